@@ -189,6 +189,7 @@ impl Replica {
 
     /// Works for a slice on a checkpoint: on the one under way, else on a new one if it is due, if `now` asks for it or
     /// if memory is used up. With `now` the newest end that may be checkpointed is durable when nothing is left to do.
+    /// Where there is none and nobody waits, it works on removing a database that was replaced.
     ///
     /// # Errors
     ///
@@ -203,7 +204,11 @@ impl Replica {
             *base = self.begin(log_durable, now);
         }
         let Some(under_way) = &mut *base else {
-            return Ok(CheckpointStep::Done(self.durable()));
+            drop(base);
+            return Ok(match !now && self.store.reclaim_step()? {
+                true => self.more(),
+                false => CheckpointStep::Done(self.durable()),
+            });
         };
         match self.step(&mut under_way.checkpoint) {
             Ok(Progress::More) => Ok(self.more()),

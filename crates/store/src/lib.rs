@@ -46,6 +46,7 @@ mod journal;
 mod open;
 mod pins;
 mod position;
+mod retired;
 mod scratch;
 mod slots;
 mod spill;

@@ -8,7 +8,7 @@ use crate::generation::{Files, Generation};
 use crate::journal::{Found, JournalReader};
 use crate::position::{Record, SLOTS};
 use crate::slots::Slots;
-use crate::spill::Spill;
+use crate::spill::{Spill, spill_path};
 use crate::table;
 use crate::{Checksum, Options, PageCount, PageSize, Side, StoreError, page_hash};
 use sqlrep_disk::{Disk, DiskError, File, OpenMode};
@@ -153,7 +153,7 @@ pub(crate) fn open_generation(
     record.side.table = table::read(disk, &at, record.table)?;
     table::remove_others(disk, &at, record.table)?;
     let sums = check_sums(&at, &record, &*base, &*sums_file)?;
-    let spill = format!("tmp/spill-{number}");
+    let spill = spill_path(number);
     let spill = Spill::create(disk, spill, record.page_size, options.spill_bytes_max)?;
     Ok(Generation::new(
         at,

@@ -7,6 +7,10 @@ use crate::{Image, PageNumber, PageSize, StoreError, page_hash};
 use sqlrep_disk::{Disk, DiskError, File, OpenMode};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+pub(crate) fn spill_path(generation: u64) -> String {
+    format!("tmp/spill-{generation}")
+}
+
 /// Where an image lies in the spill file, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SpillOffset(u64);

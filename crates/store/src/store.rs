@@ -6,6 +6,7 @@ use crate::distrust;
 use crate::generation::{Generation, numbers, size_at};
 use crate::open::{generations, open, open_generation};
 use crate::pins::{PinKind, Ticket};
+use crate::retired::Retired;
 use crate::{
     Checkpoint, Checksum, EntryEnd, Image, InstallEnd, Installer, PageCount, PageNumber, PageSize,
     Position, ScratchFile, Side, StoreError, Version,
@@ -127,6 +128,7 @@ pub struct Store {
     options: Options,
     live: RwLock<Arc<Generation>>,
     current: Mutex<Current>,
+    retired: Mutex<Vec<Retired>>,
     hold: AtomicBool,
     /// Numbers the scratch files.
     scratch_files: AtomicU64,
@@ -145,6 +147,7 @@ impl Store {
             options,
             live,
             current,
+            retired: Mutex::default(),
             hold: AtomicBool::new(false),
             scratch_files: AtomicU64::new(0),
         }))
@@ -159,6 +162,10 @@ impl Store {
 
     fn current(&self) -> MutexGuard<'_, Current> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn retired(&self) -> MutexGuard<'_, Vec<Retired>> {
+        self.retired.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Bytes of a page.
@@ -447,9 +454,25 @@ impl Store {
         // the next open removes whichever of the two isn't live.
         installer.settle();
         self.current().switch(number)?;
+        self.retired().push(Retired::of(&self.live()));
         *self.live.write().unwrap_or_else(PoisonError::into_inner) = generation;
         self.hold.store(false, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Gives the disk a piece back of a database that was replaced, and that nobody reads any more. Answers whether there was one.
+    ///
+    /// # Errors
+    ///
+    /// The disk's. The rest of that database stays until the next open.
+    pub fn reclaim_step(&self) -> Result<bool, StoreError> {
+        let unread = self.retired().extract_if(.., |one| one.is_unread()).next();
+        let Some(unread) = unread else {
+            return Ok(false);
+        };
+        let left = unread.shrink(&*self.options.disk)?;
+        self.retired().extend(left);
+        Ok(true)
     }
 
     /// Reads every page of the base file and answers those whose hash differs: what a judge and an offline check ask

@@ -5,8 +5,8 @@
 mod model;
 
 use model::{Model, Random, check_reopened, checkpoint, install, options};
-use sqlrep_disk::{Fault, Loss, SimulatedDisk};
-use sqlrep_store::{Store, StoreError};
+use sqlrep_disk::{Disk, Fault, Loss, SimulatedDisk};
+use sqlrep_store::{PinKind, Store, StoreError};
 use std::collections::BTreeMap;
 use std::io::Write;
 
@@ -57,6 +57,7 @@ fn play(disk: &SimulatedDisk, told: &mut Told) -> Result<(), StoreError> {
             (model.newest, told.durable) = (pages.clone(), model.index);
             model.ends.insert(model.index, (pages, true));
             model.version = model.store.committed().version;
+            while model.store.reclaim_step()? {}
         }
     }
     Ok(())
@@ -152,7 +153,7 @@ fn a_full_disk_heals() {
             break;
         }
         stopped += u32::from(first.is_err());
-        model.pin(sqlrep_store::PinKind::Sql);
+        model.pin(PinKind::Sql);
         model.check_pins();
         model.check_newest();
         while checkpoint(&model.store).unwrap().is_some() {}
@@ -232,4 +233,33 @@ fn a_journal_of_another_generation_is_never_read() {
     let store = Store::open(options(&after, 1 << 20, 1 << 20)).unwrap();
     check_reopened(&store, &model.ends, 20);
     assert_eq!(after.read_file("db/2/main.journal"), None);
+}
+
+#[test]
+fn a_replaced_database_goes_piece_by_piece_once_nobody_reads_it() {
+    let disk = SimulatedDisk::new(5);
+    let mut model = Model::new(Store::open(options(&disk, 1 << 20, 1 << 20)).unwrap());
+    let pages = |count| model::Pages {
+        count,
+        images: (1..=count).map(|number| (number, 7)).collect(),
+    };
+    let store = model.store.clone();
+    install(&store, &pages((17 << 20) / model::SIZE), 10).unwrap();
+    let pin = store.pin(PinKind::Backup);
+    install(&store, &pages(2), 20).unwrap();
+    model.ends.insert(20, (pages(2), true));
+    let old_mib = || disk.read_file("db/2/main.db").map(|file| file.len() >> 20);
+    while store.reclaim_step().unwrap() {}
+    assert_eq!(old_mib(), Some(17));
+    drop(pin);
+    for left in [Some(1), None] {
+        assert!(store.reclaim_step().unwrap());
+        assert_eq!(old_mib(), left);
+    }
+    assert!(!store.reclaim_step().unwrap());
+    assert_eq!(disk.list("db").unwrap(), ["3", "current"]);
+    assert_eq!(disk.list("tmp").unwrap(), ["spill-3"]);
+    // The removal isn't synced: what comes back of the folder is cut short.
+    let after = Store::open(options(&disk.crash(Loss::Everything), 1 << 20, 1 << 20)).unwrap();
+    check_reopened(&after, &model.ends, 20);
 }

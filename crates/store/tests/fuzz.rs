@@ -80,6 +80,7 @@ fn run(seed: u64, steps: u32, memory: u64, spill: u64) -> u32 {
             }
             _ => model.check_pins(),
         }
+        model.store.reclaim_step().unwrap();
         model.check_newest();
     }
     model.check_pins();

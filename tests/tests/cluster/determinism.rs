@@ -192,7 +192,7 @@ fn equal_files(cluster: &Cluster) {
     }
 }
 
-/// The newest generation is the live one; a former one goes at the next start.
+/// The newest generation is the live one; a former one may not be gone yet.
 fn main_file(node: &NodeProcess) -> std::path::PathBuf {
     let live = node
         .generations()

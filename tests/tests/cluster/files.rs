@@ -113,6 +113,13 @@ fn a_dump_is_loaded_as_people_save_it() {
         let dump = String::from_utf8(dump).unwrap();
         assert_eq!(dump.replace("\r\n", "\n"), text);
     }
+    until(
+        "the six databases that were replaced have left the disks",
+        || {
+            let mut kept = cluster.nodes.iter().map(|node| node.generations().len());
+            kept.all(|count| count == 1).then_some(())
+        },
+    );
     // What is wrong is told with its line, and nothing has changed.
     let wrong =
         "CREATE TABLE new (x);\nINSERT INTO new VALUES (1);\nINSERT INTO nowhere VALUES (1);\n";
