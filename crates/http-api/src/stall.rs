@@ -1,6 +1,6 @@
 //! A socket that gives up when its peer doesn't read.
 //!
-//! Invariant: once a write finds no room, [`PROGRESS_BYTES`] are accepted, or everything is flushed, within `limit`, or it
+//! Invariant: once a write or a flush finds no room, [`PROGRESS_BYTES`] are accepted, or everything is flushed, within `limit`, or it
 //! fails: a client that takes a byte now and then can't keep an answer in memory for ever. Reading has no limit here.
 
 use std::io::{Error, ErrorKind, IoSlice, Result};
@@ -46,6 +46,20 @@ impl<S> Stall<S> {
         if written.is_ready() {
             return written;
         }
+        self.stands(cx)
+    }
+
+    /// TLS takes the end of an answer into a buffer of its own, and waits for room only here.
+    fn judge_end(&mut self, cx: &mut Context<'_>, ended: Poll<Result<()>>) -> Poll<Result<()>> {
+        if ended.is_pending() {
+            return self.stands(cx);
+        }
+        self.moves();
+        ended
+    }
+
+    /// There is no room: fails once that has lasted for the limit.
+    fn stands<T>(&mut self, cx: &mut Context<'_>) -> Poll<Result<T>> {
         let limit = self.limit;
         if self.waiting.is_none() {
             self.accepted = 0;
@@ -91,14 +105,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Stall<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(cx);
-        if flushed.is_ready() {
-            self.moves();
-        }
-        flushed
+        self.judge_end(cx, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        let shut = Pin::new(&mut self.stream).poll_shutdown(cx);
+        self.judge_end(cx, shut)
     }
 }
 
@@ -132,6 +144,23 @@ mod tests {
     async fn a_reader_that_takes_a_byte_now_and_then_is_cut() {
         let error = served(1).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::TimedOut);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reader_that_leaves_the_end_in_a_buffer_below_is_cut() {
+        for closes in [false, true] {
+            let (near, _far) = duplex(1 << 10);
+            let mut stall = Stall::new(tokio::io::BufWriter::new(near), LIMIT);
+            stall.write_all(&[7; 4000]).await.unwrap();
+            let ended = async {
+                match closes {
+                    true => stall.shutdown().await,
+                    false => stall.flush().await,
+                }
+            };
+            let ended = tokio::time::timeout(LIMIT * 2, ended).await.unwrap();
+            assert_eq!(ended.unwrap_err().kind(), ErrorKind::TimedOut);
+        }
     }
 
     /// Answers far apart, each flushed, start the time anew.
