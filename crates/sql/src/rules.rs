@@ -1,8 +1,8 @@
 //! By which rules a text is run. What an entry of the log means never changes: it is run by the rules under which it was
 //! proposed, on replay and by every later release too.
 //!
-//! New rules begin where something would be refused, allowed or computed otherwise than before. What only reads, and what only one
-//! node executes, always has the newest.
+//! New rules begin where something would be refused, allowed or computed otherwise than before, or where an earlier release couldn't read an entry.
+//! What only reads, and what only one node executes, always has the newest.
 
 /// Ascending: later ones are greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,8 +13,10 @@ pub enum Rules {
     /// EXPLAIN describes. Math functions give the same on every machine. Pragmas are as in `pragma`: foreign keys can be switched, and a request
     /// with a setting that can't be honoured is refused whole. A list may hold its own BEGIN and COMMIT. TEMP tables, views and triggers may be
     /// made.
-    #[default]
     V2,
+    /// Texts are run as before. An entry of many statements may be packed.
+    #[default]
+    V3,
 }
 
 impl Rules {
@@ -24,6 +26,7 @@ impl Rules {
         match self {
             Self::V1 => 1,
             Self::V2 => 2,
+            Self::V3 => 3,
         }
     }
 
@@ -33,6 +36,7 @@ impl Rules {
         match number {
             1 => Some(Self::V1),
             2 => Some(Self::V2),
+            3 => Some(Self::V3),
             _ => None,
         }
     }

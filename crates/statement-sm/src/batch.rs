@@ -5,9 +5,10 @@
 //! | 1 | format version: the number of the [`Rules`] by which its requests are run |
 //! | rest | bincode (standard configuration) of [`Batch`] |
 //!
-//! A body is bounded by [`BODY_BYTES_MAX`]; a long one comes in parts (`parts`).
+//! A body is bounded by [`BODY_BYTES_MAX`]; a long one comes in parts (`parts`), one of many statements packed (`packed`).
 
 use crate::StatementError;
+use crate::packed::unpacked;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sqlrep_env::UnixMillis;
@@ -19,6 +20,9 @@ pub(crate) const BODY_BYTES_MAX: usize = 272 << 20;
 
 /// What a body has besides its requests, at most.
 pub(crate) const HEAD_BYTES_MAX: usize = 64;
+
+/// From so many statements on it pays to pack a batch, and to spare the leader its decoding.
+const BULK_STATEMENTS: usize = 100;
 
 /// What every node executes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -46,10 +50,15 @@ impl Batch {
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, StatementError> {
         let newest = Rules::default().number();
-        let decoded = codec::decode_in::<Self, BODY_BYTES_MAX>(newest, bytes);
+        let decoded = codec::decode_in::<Self, BODY_BYTES_MAX>(newest, &unpacked(bytes)?);
         let (format, batch) = decoded.map_err(|what| StatementError::Body { what })?;
         let rules = Rules::numbered(format).expect("none is left out up to the newest");
         Ok(Self { rules, ..batch })
+    }
+
+    pub(crate) fn is_bulk(&self) -> bool {
+        let statements = self.requests.iter().map(|one| one.statements.len());
+        statements.sum::<usize>() >= BULK_STATEMENTS
     }
 
     /// What the request at `place` sees of the world.

@@ -4,9 +4,12 @@
 //! proposed is just dropped.
 
 use crate::batch::{BODY_BYTES_MAX, Batch, HEAD_BYTES_MAX};
+use crate::packed::packed;
 use crate::parts::Split;
+use crate::proposed::Proposed;
 use crate::reset::ResetClock;
 use crate::side::Side;
+use bytes::Bytes;
 use sqlrep_core::{Epoch, Sealed, Step, WriteError};
 use sqlrep_env::UnixMillis;
 use sqlrep_replica::messages::request_bytes;
@@ -38,6 +41,7 @@ pub struct StatementEpoch {
     bytes: usize,
     /// A long body of which parts are left.
     split: Option<Split>,
+    proposed: Arc<Proposed>,
 }
 
 impl StatementEpoch {
@@ -47,6 +51,7 @@ impl StatementEpoch {
         settings: Arc<SqlSettings>,
         side: Side,
         known: KnownRules,
+        proposed: Arc<Proposed>,
     ) -> Self {
         let now = replica.env().clock.now();
         Self {
@@ -59,6 +64,7 @@ impl StatementEpoch {
             requests: Vec::new(),
             bytes: 0,
             split: None,
+            proposed,
         }
     }
 
@@ -95,9 +101,25 @@ impl StatementEpoch {
         Err(WriteError::Unsupported { what })
     }
 
+    /// What goes into the log of a batch of many statements.
+    fn bulk(&self, batch: Batch, plain: Bytes) -> Bytes {
+        let body = match batch.rules >= Rules::V3 {
+            true => packed(plain),
+            false => plain,
+        };
+        self.proposed.keep(batch, &body);
+        body
+    }
+
     fn stamp(&mut self) -> UnixMillis {
         self.last_stamp = leader_stamp(self.replica.env().clock.wall(), self.last_stamp);
         self.last_stamp
+    }
+}
+
+impl Drop for StatementEpoch {
+    fn drop(&mut self) {
+        self.proposed.forget();
     }
 }
 
@@ -143,6 +165,7 @@ impl Epoch for StatementEpoch {
         self.split = Split::of(&body, env.entropy.next());
         match self.split {
             Some(_) => self.next_part(),
+            None if batch.is_bulk() => Some(Sealed::whole(self.bulk(batch, body))),
             None => Some(Sealed::whole(body)),
         }
     }

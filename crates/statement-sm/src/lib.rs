@@ -34,7 +34,9 @@ mod batch;
 mod epoch;
 mod error;
 mod machine;
+mod packed;
 mod parts;
+mod proposed;
 mod reset;
 mod side;
 

@@ -4,6 +4,7 @@ use crate::apply::Apply;
 use crate::batch::Batch;
 use crate::epoch::KnownRules;
 use crate::parts::{Came, Part};
+use crate::proposed::Proposed;
 use crate::side::Side;
 use crate::{StatementEpoch, StatementError};
 use sqlrep_core::{
@@ -21,6 +22,7 @@ pub struct StatementMachine {
     /// Used by the apply worker, and by who asks for figures.
     apply: Mutex<Apply>,
     known: Mutex<KnownRules>,
+    proposed: Arc<Proposed>,
     /// Asked before an entry is run.
     runs: OnceLock<Box<dyn Fn(EntryId) -> bool + Send + Sync>>,
     /// Fingerprint of the SQLite that executes (safety rule 32: SQLite versions).
@@ -51,6 +53,7 @@ impl StatementMachine {
             settings: Mutex::new(Arc::new(settings)),
             apply,
             known: Mutex::new(Arc::new(|| Some(Rules::default()))),
+            proposed: Arc::default(),
             runs: OnceLock::new(),
             engine,
         }))
@@ -121,6 +124,7 @@ impl Mode for StatementMachine {
             settings.clone(),
             side,
             self.known().clone(),
+            self.proposed.clone(),
         );
         (epoch, Box::new(NothingRuns))
     }
@@ -134,7 +138,7 @@ impl Mode for StatementMachine {
         let batch = match Part::read(command.body)? {
             None => {
                 apply.no_part();
-                Batch::decode(command.body)?
+                self.proposed.batch_of(command.body)?
             }
             Some(part) => match apply.take_part(part, command.id.term) {
                 Came::More => return Ok(Applied::Part),

@@ -91,3 +91,25 @@ fn an_entry_names_the_rules_that_all_members_know() {
     let body = sealed(&mut begin(&again.machine), &[Request::execute("SELECT 1")]);
     assert_eq!(body[0], 2);
 }
+
+/// The leader runs what it sealed, the others what they decode.
+#[test]
+fn many_statements_are_packed_once_all_members_can_read_that() {
+    let mut texts = vec!["CREATE TABLE t(a)"];
+    texts.extend(["INSERT INTO t VALUES (random())"; 1000]);
+    let requests = [transaction(&texts)];
+    for (known, first_byte, bytes) in [(Rules::V2, 2, 33_000..34_000), (Rules::V3, 254, 1..1000)] {
+        let [leader, follower] = [Bed::new(1), Bed::new(2)];
+        leader.machine.rules_known_by_all(move || Some(known));
+        let mut epoch = begin(&leader.machine);
+        let body = sealed(&mut epoch, &requests);
+        assert_eq!(body[0], first_byte);
+        assert!(bytes.contains(&body.len()), "{}", body.len());
+        assert_eq!(sqlrep_statement_sm::requests(&body).unwrap(), requests);
+        for bed in [&leader, &follower] {
+            bed.apply(1, &body).iter().for_each(good);
+            assert_eq!(bed.value("SELECT count(*) FROM t"), Value::Integer(1000));
+        }
+        assert_eq!(leader.pages(), follower.pages());
+    }
+}
