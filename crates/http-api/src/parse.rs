@@ -115,13 +115,14 @@ impl<'a> Reader<'a> {
     }
 
     fn statements(&mut self) -> Result<Vec<Statement>, Stop> {
-        let mut statements = Vec::new();
+        let mut statements: Vec<Statement> = Vec::new();
         if self.ahead()? != b'[' {
             return Err(invalid_request());
         }
         self.elements(b']', |reader| {
             reader.item()?;
-            statements.push(reader.statement()?);
+            let before = statements.last().map_or(0, |last| last.parameters.len());
+            statements.push(reader.statement(before)?);
             Ok(())
         })?;
         Ok(statements)
@@ -150,17 +151,18 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn statement(&mut self) -> Result<Statement, Stop> {
+    /// `likely`: so many parameters it has, if it is like the one before.
+    fn statement(&mut self, likely: usize) -> Result<Statement, Stop> {
         match self.ahead()? {
             b'"' => self.string().map(Statement::text),
-            b'[' => self.with_parameters(),
+            b'[' => self.with_parameters(likely),
             _ => Err(invalid_request()),
         }
     }
 
-    fn with_parameters(&mut self) -> Result<Statement, Stop> {
+    fn with_parameters(&mut self, likely: usize) -> Result<Statement, Stop> {
         let mut sql = None;
-        let mut parameters = Vec::new();
+        let mut parameters = Vec::with_capacity(likely);
         self.elements(b']', |reader| match (&sql, reader.ahead()?) {
             (None, b'"') => {
                 sql = Some(reader.string()?);
@@ -289,12 +291,11 @@ impl<'a> Reader<'a> {
     fn run(&mut self) -> &'a [u8] {
         let rest = &self.bytes[self.at..];
         let ends = |byte: &u8| *byte == b'"' || *byte == b'\\' || *byte < 0x20;
-        // Without an early end in a block the compiler looks at all of its bytes at once.
-        let (blocks, _) = rest.as_chunks::<32>();
-        let has_end = |block: &[u8; 32]| block.iter().fold(false, |found, byte| found | ends(byte));
-        let from = 32 * blocks.iter().position(has_end).unwrap_or(blocks.len());
-        let end = rest[from..].iter().position(ends);
-        let end = end.map_or(rest.len(), |end| from + end);
+        let (words, tail) = rest.as_chunks();
+        let mut words = words.iter().enumerate();
+        let found = words.find_map(|(at, word)| Some(8 * at + end_in(*word)?));
+        let behind = || rest.len() - tail.iter().skip_while(|byte| !ends(byte)).count();
+        let end = found.unwrap_or_else(behind);
         self.at += end;
         &rest[..end]
     }
@@ -406,6 +407,16 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// The first quote, backslash or control character of eight bytes, looked at together.
+fn end_in(word: [u8; 8]) -> Option<usize> {
+    let each = |byte: u8| u64::from_le_bytes([byte; 8]);
+    // A byte below the limit borrows, which sets its top bit. Only bytes behind such a one can be marked wrongly.
+    let below = |word: u64, limit: u8| word.wrapping_sub(each(limit)) & !word & each(0x80);
+    let word = u64::from_le_bytes(word);
+    let found = below(word, 0x20) | below(word ^ each(b'"'), 1) | below(word ^ each(b'\\'), 1);
+    (found != 0).then(|| found.trailing_zeros() as usize / 8)
+}
+
 /// Appends bytes; each one that is part of no UTF-8 character becomes U+FFFD.
 fn push_bytes(text: &mut String, bytes: &[u8]) {
     if let Ok(valid) = std::str::from_utf8(bytes) {
@@ -464,6 +475,19 @@ mod tests {
 
     fn refused(body: &str) -> String {
         statements(body.as_bytes(), 1000).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn a_run_ends_at_the_first_special_byte_wherever_that_is() {
+        let ends = |byte: &u8| matches!(byte, 0..0x20 | b'"' | b'\\');
+        for around in [b' ', b'#', b']', 0x80, 0xff, b'"'] {
+            for (byte, at) in (0..=255).flat_map(|byte| (0..19).map(move |at| (byte, at))) {
+                let mut bytes = [around; 19];
+                bytes[at] = byte;
+                let expected = bytes.iter().position(ends).unwrap_or(bytes.len());
+                assert_eq!(Reader::new(&bytes, 0).run().len(), expected, "{bytes:?}");
+            }
+        }
     }
 
     #[test]
