@@ -365,11 +365,14 @@ impl Work {
         }
         let page_bytes = generation.page_size.bytes() as usize;
         let slice = self.slice(generation, from, (self.slice_bytes, page_bytes))?;
-        for (page, image) in &slice {
-            shield(generation, *page, self.end.version)?;
-            generation
-                .base
-                .write_at(page.offset(generation.page_size), image)?;
+        for run in slice.chunk_by(|(page, _), (next, _)| page.get() + 1 == next.get()) {
+            let mut bytes = Vec::with_capacity(run.len() * page_bytes);
+            for (page, image) in run {
+                shield(generation, *page, self.end.version)?;
+                bytes.extend_from_slice(image);
+            }
+            let offset = run[0].0.offset(generation.page_size);
+            generation.base.write_at(offset, &bytes)?;
         }
         generation.base.sync()?;
         self.written.pages += slice.len() as u64;
