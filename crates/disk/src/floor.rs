@@ -6,6 +6,7 @@
 
 use crate::{Disk, DiskError, File, OpenMode};
 use sqlrep_env::Clock;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -119,6 +120,10 @@ impl File for SyncFloorFile {
 
     fn sync(&self) -> Result<(), DiskError> {
         self.floor.hold(|| self.file.sync())
+    }
+
+    fn write_back(&self, range: Range<u64>) {
+        self.file.write_back(range);
     }
 
     fn size(&self) -> Result<u64, DiskError> {

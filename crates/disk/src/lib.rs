@@ -77,6 +77,7 @@ pub use overlay::OverlayDisk;
 pub use real::RealDisk;
 pub use simulated::{Fault, Loss, SimulatedDisk};
 
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The smallest unit that a power loss tears, in bytes.
@@ -206,6 +207,10 @@ pub trait File: Send + Sync {
     ///
     /// Final: fsync rule 5.
     fn sync(&self) -> Result<(), DiskError>;
+
+    /// Says that these bytes are written for good: the drive may begin with them, so that the next [`sync`](Self::sync) finds less to do.
+    /// It promises nothing, and that sync tells of whatever goes wrong.
+    fn write_back(&self, _range: Range<u64>) {}
 
     /// The file's length in bytes.
     ///

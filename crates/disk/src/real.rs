@@ -270,6 +270,17 @@ impl File for RealFile {
         self.file.sync_data().map_err(self.failed(Operation::Sync))
     }
 
+    /// Linux begins to write what is dirty in a range that isn't needed, and keeps that in its cache (`mm/fadvise.c`).
+    #[cfg(target_os = "linux")]
+    fn write_back(&self, range: std::ops::Range<u64>) {
+        let length = std::num::NonZero::new(range.end.saturating_sub(range.start));
+        if length.is_some() {
+            let advice = rustix::fs::Advice::DontNeed;
+            // Advice that isn't taken leaves the work to the sync.
+            rustix::fs::fadvise(&self.file, range.start, length, advice).ok();
+        }
+    }
+
     fn size(&self) -> Result<u64, DiskError> {
         let metadata = self.file.metadata();
         Ok(metadata.map_err(self.failed(Operation::Size))?.len())

@@ -30,6 +30,18 @@ impl ScratchFile {
         Ok(self.file.write_at(offset, bytes)?)
     }
 
+    /// As [`write`](Self::write), for a large file that lives long enough to reach the drive anyway: it goes there as it comes. The system
+    /// would write all of it at once, and the log's syncs would wait behind it.
+    ///
+    /// # Errors
+    ///
+    /// As there.
+    pub fn write_through(&self, offset: u64, bytes: &[u8]) -> Result<(), StoreError> {
+        self.write(offset, bytes)?;
+        self.file.write_back(offset..offset + bytes.len() as u64);
+        Ok(())
+    }
+
     /// Reads exactly as many bytes at `offset` as `into` has room for.
     ///
     /// # Errors

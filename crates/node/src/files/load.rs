@@ -27,6 +27,9 @@ const SHORT_BYTES_MAX: u64 = 1 << 20;
 /// Statements of such a request.
 const SHORT_STATEMENTS_MAX: usize = 1000;
 
+/// Bytes of an upload that are written at once: a client's pieces may be too small to be worth a switch of threads.
+const WRITE_BYTES: usize = 1 << 20;
+
 /// What has come.
 struct Upload {
     file: Scratch,
@@ -56,9 +59,16 @@ impl Front {
             scratch,
         };
         let worker = Worker::start(&*self.env.executor, upload);
+        let mut gathered = Vec::new();
         while let Some(piece) = pieces.next().await.map_err(FileError::Input)? {
-            worker.call(move |upload| upload.take(&piece)).await?;
+            gathered.extend_from_slice(&piece);
+            if gathered.len() >= WRITE_BYTES {
+                let rest = gathered.split_off(gathered.len() / WRITE_BYTES * WRITE_BYTES);
+                let whole = std::mem::replace(&mut gathered, rest);
+                worker.call(move |upload| upload.take(&whole)).await?;
+            }
         }
+        worker.call(move |upload| upload.take(&gathered)).await?;
         let is_file = worker.call(|upload| upload.is_file()).await?;
         if !is_file && options.only_file {
             return Err(FileError::Input("invalid SQLite data".to_owned()));
@@ -127,7 +137,10 @@ impl Front {
 
 impl Upload {
     fn take(&mut self, piece: &[u8]) -> Result<(), FileError> {
-        self.file.file.write(self.bytes, piece).map_err(of_store)?;
+        self.file
+            .file
+            .write_through(self.bytes, piece)
+            .map_err(of_store)?;
         self.bytes += piece.len() as u64;
         Ok(())
     }
