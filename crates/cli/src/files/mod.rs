@@ -4,6 +4,7 @@
 //! Invariant: a file that is written is whole or isn't there; one that is read is one state, whoever writes it meanwhile.
 
 mod import;
+mod paced;
 mod progress;
 
 pub(crate) use import::import;
@@ -12,6 +13,7 @@ use crate::arguments::{BackupArguments, LoadArguments};
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
 use crate::terminal;
+use paced::Paced;
 use progress::Progress;
 use rusqlite::backup::Backup;
 use rusqlite::{Connection, OpenFlags};
@@ -106,8 +108,8 @@ pub(crate) fn save(client: &Client, file: &Path, vacuum: bool) -> Result<(), Fil
         return download(client, &path, &mut io::stdout().lock(), file);
     }
     let folder = file.parent().filter(|folder| *folder != Path::new(""));
-    let mut new = NamedTempFile::new_in(folder.unwrap_or(Path::new("."))).map_err(of_file(file))?;
-    download(client, &path, &mut new, file)?;
+    let new = NamedTempFile::new_in(folder.unwrap_or(Path::new("."))).map_err(of_file(file))?;
+    download(client, &path, &mut Paced::new(new.as_file()), file)?;
     new.as_file().sync_all().map_err(of_file(file))?;
     let placed = new.persist(file);
     placed.map(drop).map_err(|error| of_file(file)(error.error))
