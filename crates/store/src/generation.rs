@@ -189,16 +189,18 @@ impl Generation {
     /// Reads a page of the base file and checks it. The caller holds the page's shard (invariant 2).
     pub(crate) fn read_base(&self, page: PageNumber) -> Result<Image, StoreError> {
         let mut image = vec![0; self.page_size.bytes() as usize];
-        self.base
-            .read_exact_at(page.offset(self.page_size), &mut image)?;
-        self.check_base(page, &image)?;
+        self.read_base_into(page, &mut image)?;
         Ok(image.into())
     }
 
-    fn check_base(&self, page: PageNumber, image: &[u8]) -> Result<(), StoreError> {
+    /// The same into the caller's page, which has nothing of a damaged one afterwards.
+    fn read_base_into(&self, page: PageNumber, image: &mut [u8]) -> Result<(), StoreError> {
+        self.base
+            .read_exact_at(page.offset(self.page_size), image)?;
         if self.base_hash(page) == Some(page_hash(page, image)) {
             return Ok(());
         }
+        image.fill(0);
         Err(StoreError::DamagedPage {
             file: format!("{}/main.db", self.folder),
             page,
@@ -232,6 +234,9 @@ impl Generation {
                 return Ok(());
             }
             Some(link) => link.image(page, &self.spill)?,
+            None if part.len() == self.page_size.bytes() as usize => {
+                return self.read_base_into(page, into);
+            }
             None => self.read_base(page)?,
         };
         into.copy_from_slice(&image[part]);

@@ -17,7 +17,7 @@ use std::sync::Arc;
 const BUFFER_BYTES: usize = 1 << 20;
 
 /// Bytes written before they are synced: so the end of a large database has little left to sync, while others may wait for it.
-const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
+const UNSYNCED_BYTES_MAX: u64 = 64 << 20;
 
 /// What a received database will be.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -174,7 +174,9 @@ impl Installer {
     fn flush(&mut self) -> Result<(), StoreError> {
         if !self.buffer.is_empty() {
             self.base.write_at(self.buffer_at, &self.buffer)?;
-            self.unsynced += self.buffer.len() as u64;
+            let bytes = self.buffer.len() as u64;
+            self.base.write_back(self.buffer_at..self.buffer_at + bytes);
+            self.unsynced += bytes;
             self.buffer.clear();
         }
         if self.unsynced >= UNSYNCED_BYTES_MAX {

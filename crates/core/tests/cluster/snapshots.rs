@@ -5,7 +5,8 @@ use sqlrep_core::{FrameSender, Lane, Link, SnapshotSource, StateMachine, Transpo
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-const LINES: usize = 400;
+/// Fifty windows of chunks, each a round trip.
+const LINES: usize = 1600;
 
 /// A cluster in which one member needs a snapshot of [`LINES`] chunks, on a slow network: about two seconds.
 async fn one_behind(settings: Settings) -> (Cluster, usize, usize) {

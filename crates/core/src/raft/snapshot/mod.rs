@@ -20,6 +20,7 @@
 //!
 //! [`Settings::snapshot_resume_ms`]: crate::Settings::snapshot_resume_ms
 
+mod ahead;
 mod inbox;
 mod receive;
 mod send;
@@ -33,6 +34,9 @@ use super::TypeConfig;
 use crate::codec::CodecError;
 use crate::{MachineError, Retry, StateMachine, TransportError};
 use std::time::Duration;
+
+/// Chunks sent and not yet acknowledged: about what comes while the receiver syncs.
+const WINDOW: usize = 32;
 
 /// A snapshot inside openraft.
 pub(crate) enum Carrier<M: StateMachine> {

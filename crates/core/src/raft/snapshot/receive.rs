@@ -6,6 +6,7 @@
 //! A new beginning offers what is here already, what came of another state too; one that failed is followed by one that offers
 //! nothing.
 
+use super::ahead::Ahead;
 use super::inbox::{Inbox, Kept, Staged, Turn};
 use super::{Carrier, Snapshot, TransferError};
 use crate::codec;
@@ -79,7 +80,11 @@ async fn take_in<M: StateMachine>(
     raft: &OpenRaft<M>,
     shared: &Arc<RaftShared<M>>,
 ) -> Result<Ending<M::Sink>, TransferError> {
-    let header = opened(next(&mut *link.receiver, shared).await?, raft, shared)?;
+    let header = opened(
+        pieces(&mut *link.receiver, shared).next().await?,
+        raft,
+        shared,
+    )?;
     let inbox: &Arc<Inbox<M::Sink>> = match header.vote {
         Some(_) => &shared.snapshots.inbox,
         None => &shared.snapshots.repairs,
@@ -222,13 +227,17 @@ async fn collect<M: StateMachine>(
     let offer = attended(&mut *link.sender, staged.bytes, staged.offer()).await?;
     let offer = Progress::Offer(offer.unwrap_or_default());
     while_wanted(turn, say(&mut *link.sender, offer)).await?;
+    let mut pieces = pieces(&mut *link.receiver, shared);
     loop {
-        match while_wanted(turn, next(&mut *link.receiver, shared)).await? {
+        match while_wanted(turn, pieces.next()).await? {
             Piece::Chunk(chunk) => {
-                staged.take(chunk).await?;
-                let taken = Progress::Bytes(staged.bytes);
-                while_wanted(turn, say(&mut *link.sender, taken)).await?;
-                if let Some(offer) = staged.offer().await? {
+                let (run, mut bytes) = (pieces.run_from(chunk), staged.bytes);
+                let offer = pieces.during(staged.take(run.clone())).await?;
+                for chunk in run {
+                    bytes += chunk.len() as u64;
+                    while_wanted(turn, say(&mut *link.sender, Progress::Bytes(bytes))).await?;
+                }
+                if let Some(offer) = offer {
                     let offer = Progress::Offer(offer);
                     while_wanted(turn, say(&mut *link.sender, offer)).await?;
                 }
@@ -242,13 +251,19 @@ async fn collect<M: StateMachine>(
 }
 
 impl<S: SnapshotSink> Staged<S> {
-    async fn take(&mut self, chunk: Bytes) -> Result<(), TransferError> {
-        let bytes = chunk.len() as u64;
-        let written = self.sink.call(move |sink| begun(sink).write(&chunk));
-        written.await??;
-        self.chunks += 1;
+    /// Writes chunks; what is to be offered behind them.
+    async fn take(&mut self, run: Vec<Bytes>) -> Result<Option<Bytes>, TransferError> {
+        let (chunks, offers) = (run.len() as u64, self.offers);
+        let bytes: u64 = run.iter().map(|chunk| chunk.len() as u64).sum();
+        let written = self.sink.call(move |sink| {
+            let sink = begun(sink);
+            let written = run.iter().try_for_each(|chunk| sink.write(chunk));
+            written.map(|()| offers.then(|| sink.offer()).flatten())
+        });
+        let offer = written.await??;
+        self.chunks += chunks;
         self.bytes += bytes;
-        Ok(())
+        Ok(offer)
     }
 
     /// What is to be told now of what is here already.
@@ -337,12 +352,10 @@ async fn say(sender: &mut dyn FrameSender, progress: Progress) -> Result<(), Tra
     Ok(sender.send(codec::encode(&progress)).await?)
 }
 
-async fn next<M: StateMachine>(
-    receiver: &mut dyn FrameReceiver,
+fn pieces<'a, M: StateMachine>(
+    receiver: &'a mut dyn FrameReceiver,
     shared: &RaftShared<M>,
-) -> Result<Piece, TransferError> {
+) -> Ahead<'a> {
     let stall = Duration::from_millis(shared.state.settings.snapshot_stall_ms);
-    let frame = tokio::time::timeout(stall, receiver.receive()).await;
-    let frame: Option<Bytes> = frame.map_err(|_| TransferError::Silent(stall))??;
-    Ok(codec::decode(&frame.ok_or(TransferError::Broken)?)?)
+    Ahead::new(receiver, stall)
 }

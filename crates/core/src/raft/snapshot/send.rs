@@ -3,7 +3,7 @@
 //! Promise: under one name goes one state, chunk by chunk the same, however often it is begun. Openraft asks for a
 //! state before each call of [`send`] and is told that exactly this one arrived, so going on happens inside the call.
 
-use super::{Carrier, Snapshot, TransferError};
+use super::{Carrier, Snapshot, TransferError, WINDOW};
 use crate::codec;
 use crate::raft::client::{Client, unreachable};
 use crate::raft::wire::{Piece, Progress, SnapshotName, leader_vote};
@@ -21,9 +21,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// Chunks sent and not yet acknowledged.
-const WINDOW: u32 = 8;
 
 /// The pause between a link that broke and the next.
 const NEXT_LINK: Duration = Duration::from_millis(500);
@@ -192,7 +189,7 @@ impl<'a, M: StateMachine> Transfer<'a, M> {
         sender: &mut dyn FrameSender,
         receiver: &mut dyn FrameReceiver,
     ) -> Result<Outcome, TransferError> {
-        let (mut next, mut unacknowledged, mut ended) = (None, 0u32, false);
+        let (mut next, mut unacknowledged, mut ended) = (None, 0_usize, false);
         // Behind `From` the first offer is awaited, whatever the source says.
         let mut awaits = true;
         loop {

@@ -1,0 +1,112 @@
+//! What a link brings while the chunks before it are written: network and disk work at the same time.
+//!
+//! Invariant: pieces, and the failure of the link, are handed on in the order in which they came.
+
+use super::{TransferError, WINDOW};
+use crate::raft::wire::Piece;
+use crate::{FrameReceiver, TransportError, codec};
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// Chunks that are written in one go: few of a window, so that the sender goes on meanwhile.
+const RUN_CHUNKS_MAX: usize = WINDOW / 4;
+
+/// The receiving half of a snapshot's link.
+pub(super) struct Ahead<'a> {
+    /// Keeps a call that is under way: a transport may lose the frame of one that is dropped.
+    frames: BoxStream<'a, Result<Bytes, TransportError>>,
+    silence_max: Duration,
+    /// At most a window; only the last may be something else than a chunk.
+    came: VecDeque<Result<Piece, TransferError>>,
+}
+
+impl<'a> Ahead<'a> {
+    pub(super) fn new(receiver: &'a mut dyn FrameReceiver, silence_max: Duration) -> Self {
+        let frames = stream::unfold(receiver, |receiver| async {
+            Some((receiver.receive().await.transpose()?, receiver))
+        });
+        Self {
+            frames: frames.fuse().boxed(),
+            silence_max,
+            came: VecDeque::new(),
+        }
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Piece, TransferError> {
+        if let Some(piece) = self.came.pop_front() {
+            return piece;
+        }
+        let piece = tokio::time::timeout(self.silence_max, self.receive()).await;
+        piece.map_err(|_| TransferError::Silent(self.silence_max))?
+    }
+
+    /// `first`, and chunks behind it that are here already.
+    pub(super) fn run_from(&mut self, first: Bytes) -> Vec<Bytes> {
+        let mut run = vec![first];
+        while run.len() < RUN_CHUNKS_MAX
+            && let Some(Ok(Piece::Chunk(chunk))) = self.came.front()
+        {
+            run.push(chunk.clone());
+            self.came.pop_front();
+        }
+        run
+    }
+
+    /// Does `work` to its end, and takes in what comes meanwhile. The sender may be silent: it waits for that work.
+    pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        tokio::pin!(work);
+        loop {
+            let goes_on = matches!(self.came.back(), None | Some(Ok(Piece::Chunk(_))));
+            let has_room = self.came.len() < WINDOW;
+            tokio::select! {
+                biased;
+                done = &mut work => return done,
+                piece = self.receive(), if goes_on && has_room => self.came.push_back(piece),
+            }
+        }
+    }
+
+    async fn receive(&mut self) -> Result<Piece, TransferError> {
+        let frame = self.frames.next().await.transpose()?;
+        Ok(codec::decode(&frame.ok_or(TransferError::Broken)?)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Chunks with these numbers, then the link ends. A call that is dropped loses one.
+    struct Numbered(std::ops::Range<u8>);
+
+    #[async_trait::async_trait]
+    impl FrameReceiver for Numbered {
+        async fn receive(&mut self) -> Result<Option<Bytes>, TransportError> {
+            let frame = |number| codec::encode(&Piece::Chunk(vec![number].into()));
+            let next = self.0.next().map(frame);
+            tokio::time::sleep(SECOND / 7).await;
+            Ok(next)
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_window_is_read_ahead_and_a_broken_link_told_behind_its_chunks() {
+        let mut link = Numbered(0..101);
+        let mut ahead = Ahead::new(&mut link, SECOND);
+        let (mut taken, mut most) = (Vec::new(), 0);
+        let end = loop {
+            ahead.during(tokio::time::sleep(2 * SECOND)).await;
+            most = most.max(ahead.came.len());
+            match ahead.next().await {
+                Ok(Piece::Chunk(chunk)) => taken.extend(ahead.run_from(chunk).concat()),
+                other => break other,
+            }
+        };
+        assert!(matches!(end, Err(TransferError::Broken)));
+        assert_eq!((taken, most), (Vec::from_iter(0..101), WINDOW));
+    }
+}
