@@ -28,4 +28,4 @@ pub use error::AccessError;
 pub use text::read_text;
 pub use tls::{Acceptor, Connector, Identity, Tls, begins_tls};
 pub use trust::Trust;
-pub use users::{Credentials, Permission, Users, hashed};
+pub use users::{Admitted, Credentials, Permission, Users, hashed};

@@ -122,3 +122,25 @@ async fn what_more_somebody_may_do_is_told() {
         Some(0)
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn what_a_connection_was_allowed_opens_nothing_else_to_it() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let text = r#"[{"username":"ann","password":"pw","perms":["query"]}]"#;
+    std::fs::write(&file, text).unwrap();
+    let users = Users::read(file.path(), &*Env::real().entropy).unwrap();
+    let connection = sqlrep_access::Admitted::default();
+    let asks = async |pair: &str, needs| {
+        let header = Credentials::of_pair(pair).map_or_else(String::new, |who| who.header());
+        connection.allows(&users, header.as_bytes(), needs).await
+    };
+    let (query, execute): (&[_], &[_]) = (&[Permission::Query], &[Permission::Execute]);
+    for (pair, needs) in [("ann:px", query), ("", query), ("ann:pw", execute)] {
+        assert!(asks("ann:pw", query).await && asks("ann:pw", query).await);
+        assert!(!asks(pair, needs).await && !asks(pair, needs).await);
+    }
+    assert!(asks("ann:pw", query).await);
+    std::fs::write(&file, text.replace("pw", "another")).unwrap();
+    tokio::time::advance(Duration::from_secs(1)).await;
+    assert!(!asks("ann:pw", query).await);
+}

@@ -4,8 +4,8 @@
 
 use crate::front::{Call, Route};
 use hyper::Method;
-use hyper::header::AUTHORIZATION;
-use sqlrep_access::{Credentials, Permission, Users};
+use hyper::header::{AUTHORIZATION, HeaderValue};
+use sqlrep_access::{Admitted, Credentials, Permission, Users};
 use sqlrep_hrana::Rights;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -59,7 +59,7 @@ impl Admission {
         self.users.is_some()
     }
 
-    pub(crate) async fn admits(&self, call: &Call<'_>, route: Route) -> bool {
+    pub(crate) async fn admits(&self, call: &Call<'_>, route: Route, before: &Admitted) -> bool {
         let header = call.headers.get(AUTHORIZATION);
         let Some(users) = &self.users else {
             if header.is_some() && !self.told.swap(true, Ordering::Relaxed) {
@@ -69,8 +69,10 @@ impl Admission {
             }
             return true;
         };
-        let who = header.and_then(|value| Credentials::of_header(value.as_bytes()));
-        users.allow(who.as_ref(), needs(route, call.method)).await
+        let header = header.map(HeaderValue::as_bytes).unwrap_or_default();
+        before
+            .allows(users, header, needs(route, call.method))
+            .await
     }
 
     /// What somebody may do through libSQL's protocol; none for one who may not even read.

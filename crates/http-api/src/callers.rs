@@ -2,6 +2,7 @@
 //!
 //! An IPv6 client has a whole network of addresses, so that its first 64 bits count. Who is behind one address with others shares its limits.
 
+use sqlrep_access::Admitted;
 use sqlrep_env::Room;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -47,6 +48,7 @@ pub(crate) struct Visit {
     callers: Arc<Callers>,
     address: IpAddr,
     pub(crate) bodies: Arc<Room>,
+    pub(crate) admitted: Admitted,
 }
 
 fn counted(address: IpAddr) -> IpAddr {
@@ -105,6 +107,7 @@ impl Callers {
             callers: self.clone(),
             address,
             bodies: caller.bodies.clone(),
+            admitted: Admitted::default(),
         })
     }
 }

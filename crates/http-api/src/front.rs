@@ -248,7 +248,7 @@ impl Front {
         if route == Route::Hrana {
             return Ok(Box::pin(hrana::answer(self, call, body, visit)).await);
         }
-        if !self.admission.admits(call, route).await {
+        if !self.admission.admits(call, route, &visit.admitted).await {
             return Err(Refusal::Unauthorized);
         }
         if !route.allows(call.method) {

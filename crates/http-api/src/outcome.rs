@@ -275,10 +275,14 @@ pub(crate) fn of_reply(reply: &Reply, transaction: bool) -> HeaderValue {
     HeaderValue::from_static(if nothing_done { "failed" } else { "committed" })
 }
 
+/// Of an answer to a user's write; a map that grows sorts them all in again.
+const HEADERS_USUAL: usize = 12;
+
 pub(crate) fn with_body(status: StatusCode, body: Bytes, content_type: &'static str) -> Response {
     let mut response = Response::new(Either::Left(Full::new(body)));
     *response.status_mut() = status;
     let headers = response.headers_mut();
+    headers.reserve(HEADERS_USUAL);
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }

@@ -10,9 +10,11 @@
 //! A hashed password costs tens of milliseconds and 19 MiB to check: few are checked at once, and one that was right is recognized by a
 //! keyed digest that lives in this process alone.
 
+mod admitted;
 mod book;
 mod password;
 
+pub use admitted::Admitted;
 pub use book::Permission;
 pub use password::hashed;
 
