@@ -17,7 +17,7 @@ use crate::{
 };
 use rusqlite::{Batch, ffi};
 use sqlrep_env::{Clock, Env, Moment};
-use sqlrep_store::{Pin, Store};
+use sqlrep_store::{Pin, Store, Version};
 use sqlrep_vfs::{Connection, Kind};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -136,6 +136,9 @@ impl Deadline {
 /// A connection for reads.
 pub struct Reader {
     connection: Connection,
+    store: Arc<Store>,
+    /// The newest version when a request last brought the schema up to date.
+    schema_of: Option<Version>,
     guard: Guard,
     deadline: Arc<Deadline>,
     statements_max: u32,
@@ -209,6 +212,8 @@ impl Reader {
         connection.set_statement_cache_capacity(STATEMENTS_KEPT);
         Ok(Self {
             connection,
+            store: store.clone(),
+            schema_of: None,
             guard,
             deadline,
             statements_max: settings.statements_max,
@@ -230,7 +235,7 @@ impl Reader {
     pub fn run(&mut self, request: &Request, limits: &ReadLimits) -> Result<Reply, SqlFailure> {
         self.guard.begin(request.transaction);
         let ran = caught(|| {
-            self.snapshot()?;
+            self.begin(request)?;
             self.deadline.set(Until {
                 moment: limits.run_until,
                 cancel: limits.cancel.clone(),
@@ -290,6 +295,18 @@ impl Reader {
         let ended = self.end();
         let asked = asked?;
         ended.map(|()| asked)
+    }
+
+    /// Sees to it that a request has one version, and its schema. A lone SELECT is a transaction by itself, and SQLite compiles it anew
+    /// if the schema changes under it: three statements of ours around it would cost as much as a point read.
+    fn begin(&mut self, request: &Request) -> Result<(), SqlFailure> {
+        let newest = Some(self.store.committed().version);
+        let is_lone = matches!(&request.statements[..], [one] if text::is_one_select(&one.sql));
+        if !(is_lone && self.schema_of == newest && self.connection.sqlite().is_autocommit()) {
+            self.snapshot()?;
+            self.schema_of = newest;
+        }
+        Ok(())
     }
 
     /// Pins a version and brings the schema up to it.

@@ -79,6 +79,12 @@ pub(crate) fn first_word(sql: &str) -> &str {
     tokens(sql).find(|token| *token != ";").unwrap_or_default()
 }
 
+/// Whether it is certainly one SELECT and nothing else.
+pub(crate) fn is_one_select(sql: &str) -> bool {
+    let sql = sql.trim_end().trim_end_matches(';');
+    first_word(sql).eq_ignore_ascii_case("SELECT") && !sql.contains(';')
+}
+
 /// Whether the first statement makes a TEMP table, or another object of that kind.
 #[must_use]
 pub fn makes_temporary(sql: &str) -> bool {

@@ -50,6 +50,28 @@ fn all_statements_see_one_version_and_the_next_request_the_newest() {
     assert_eq!(rows.columns, ["a", "b"]);
 }
 
+/// The second time nothing has changed, and it runs without a transaction of the reader's.
+#[test]
+fn a_lone_select_sees_each_change_and_keeps_no_pin() {
+    let mut bed = seeded();
+    let mut reader = bed.reader();
+    for (change, expected) in [
+        ("CREATE VIEW v AS SELECT sum(a) FROM t", 6),
+        ("INSERT INTO t VALUES (4)", 10),
+        ("DROP VIEW v; CREATE VIEW v AS SELECT 1", 1),
+        ("DROP VIEW v; CREATE VIEW v AS SELECT 2", 2),
+        ("DROP VIEW v; CREATE TABLE v AS SELECT 3", 3),
+    ] {
+        bed.run(change);
+        for _ in 0..2 {
+            let reply = reader.run(&Request::query("SELECT * FROM v;"), &ReadLimits::default());
+            let values = table(only(reply.unwrap())).values;
+            assert_eq!(values, [[Value::Integer(expected)]], "{change}");
+            assert_eq!(bed.store.stats().pins, 0);
+        }
+    }
+}
+
 #[test]
 fn errors_end_a_transaction_only() {
     let bed = seeded();
