@@ -8,8 +8,9 @@
 use crate::{LocalReader, Replica, ReplicaError};
 use sqlrep_env::{Clock, Moment};
 use sqlrep_sql::{Outcome, ReadLimits, Reply, Request, SqlSettings};
+use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -18,6 +19,11 @@ const SHORT: Duration = Duration::from_micros(100);
 
 /// Texts that are remembered, each in the place that its hash gives it.
 const TEXTS: usize = 1024;
+
+thread_local! {
+    /// The connection that this thread had last: its processor's cache has that one's memory.
+    static LAST: Cell<usize> = const { Cell::new(0) };
+}
 
 /// Texts that are known to be short.
 pub(crate) struct Short {
@@ -73,7 +79,7 @@ impl Short {
 /// Connections for callers.
 pub(crate) struct AtOnce {
     pub(crate) short: Arc<Short>,
-    /// The first that is free is taken; those that nobody ever needed aren't open.
+    /// Those that nobody ever needed aren't open.
     readers: Vec<Mutex<LocalReader>>,
 }
 
@@ -98,6 +104,20 @@ impl AtOnce {
         }
     }
 
+    fn free_reader(&self) -> Option<MutexGuard<'_, LocalReader>> {
+        let mut places = std::iter::once(LAST.get()).chain(0..self.readers.len());
+        places.find_map(|place| {
+            let reader = match self.readers.get(place)?.try_lock() {
+                Ok(reader) => reader,
+                // It opens its connection anew.
+                Err(TryLockError::Poisoned(reader)) => reader.into_inner(),
+                Err(TryLockError::WouldBlock) => return None,
+            };
+            LAST.set(place);
+            Some(reader)
+        })
+    }
+
     /// The answer to a request that is known to be short; none if a worker has to run it.
     pub(crate) fn run(
         &self,
@@ -105,12 +125,7 @@ impl AtOnce {
         limits: &ReadLimits,
     ) -> Option<Result<Reply, ReplicaError>> {
         let text = Short::text(request).filter(|text| self.short.has(*text))?;
-        let mut reader = self.readers.iter().find_map(|one| match one.try_lock() {
-            Ok(reader) => Some(reader),
-            // It opens its connection anew.
-            Err(TryLockError::Poisoned(reader)) => Some(reader.into_inner()),
-            Err(TryLockError::WouldBlock) => None,
-        })?;
+        let mut reader = self.free_reader()?;
         let since = self.short.clock.now();
         let end = since.after(SHORT);
         let limits = ReadLimits {
