@@ -30,6 +30,7 @@ mod data;
 mod date;
 mod durable;
 mod duration;
+mod eager;
 mod files;
 mod front;
 mod held;

@@ -8,6 +8,7 @@
 //! 3. After [`Server::stop`] returns, no request of this server runs, and no WebSocket is open.
 
 use crate::callers::Visit;
+use crate::eager::eagerly;
 use crate::front::Front;
 use crate::secured::{self, Opened};
 use crate::stall::Stall;
@@ -197,7 +198,7 @@ async fn answer(
     });
     let mut connection = std::pin::pin!(builder.serve_connection(io, service).with_upgrades());
     let ended = tokio::select! {
-        ended = connection.as_mut() => ended,
+        ended = eagerly(connection.as_mut()) => ended,
         _ = draining.changed() => {
             connection.as_mut().graceful_shutdown();
             connection.await
