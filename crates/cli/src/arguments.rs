@@ -5,6 +5,7 @@ use crate::node::{Mode, NodeArguments};
 use crate::replicas::{BackupsArguments, DatabasesArguments, ReplicateArguments, RestoreArguments};
 use crate::shell::{Format, Level};
 use crate::span::Span;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
@@ -269,6 +270,10 @@ pub(crate) struct GrowthArguments {
     /// What is replicated. Default: statement
     #[arg(long, default_value = "statement", hide_default_value = true)]
     pub(crate) mode: Mode,
+
+    /// Only a cluster of so many nodes. Default: both
+    #[arg(long, value_parser = PossibleValuesParser::new(["3", "5"]).try_map(|text| text.parse::<usize>()))]
+    pub(crate) nodes: Option<usize>,
 
     /// Rows of 100 bytes at the end. Default: 1000000
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000), hide_default_value = true)]

@@ -303,6 +303,7 @@ fn growing(
         folder: folder.to_owned(),
         env: Env::real(),
         mode: arguments.mode.of_node(),
+        nodes: arguments.nodes,
         rows: arguments.rows,
         rounds: arguments.rounds,
         slice: Duration::from_millis(arguments.slice_ms),

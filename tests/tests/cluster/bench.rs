@@ -120,6 +120,22 @@ fn reads_kills_and_restart_have_their_figures() {
 }
 
 #[test]
+fn tls_users_and_another_release_have_their_figures() {
+    let beside = format!("--beside={}", env!("CARGO_BIN_EXE_sqlrep"));
+    let run = bench(&["http", "--only=secured,releases", &beside]);
+    for says in [
+        "INSERT: over TLS / in the clear",
+        "point SELECT, level weak: as a user / without users",
+        "/ the other's",
+        "an entry without SQL, 1 client",
+        "memory of a node, this",
+        "CPU of an idle node, the other",
+    ] {
+        assert!(run.out.contains(says), "{says}: {}", run.out);
+    }
+}
+
+#[test]
 fn growth_has_a_figure_for_each_stop_and_a_page() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("page.html");

@@ -58,6 +58,8 @@ pub struct GrowthBench {
     pub env: Env,
     /// How changes travel.
     pub mode: Mode,
+    /// The one size of a cluster that is measured, 3 or 5; none: both.
+    pub nodes: Option<usize>,
     /// Rows at the last stop.
     pub rows: u64,
     /// Rounds at each stop.
@@ -126,7 +128,8 @@ impl Growth {
 /// A node or the disk fails, or no round of a stop was steady.
 pub fn growth(bench: &GrowthBench, told: &mut dyn FnMut(Growth)) -> Result<(), BenchError> {
     let runtime = runtime()?;
-    for nodes in CLUSTERS {
+    let is_asked = |nodes: &usize| bench.nodes.is_none_or(|only| only == *nodes);
+    for nodes in CLUSTERS.into_iter().filter(is_asked) {
         for growing in [Growing::Rows, Growing::Bytes] {
             let stops = match growing {
                 Growing::Rows => more_rows(bench, &runtime, nodes)?,

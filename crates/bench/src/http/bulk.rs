@@ -16,10 +16,10 @@ const STATEMENTS: i64 = 50_000;
 const PATH: &str = "/db/execute?transaction";
 
 pub(super) async fn bulk(bench: &HttpBench) -> Result<Report, BenchError> {
-    let nodes = bench.nodes("bulk", bench.sync_floor).await?;
+    let mut nodes = bench.nodes("bulk", bench.sync_floor).await?;
     let mut single = bench.cluster(&bench.program, "bulk-one", bench.sync_floor, Vec::new())?;
     single.size = 1;
-    let single = Nodes::start(single, &bench.env).await?;
+    let mut single = Nodes::start(single, &bench.env).await?;
     for nodes in [&nodes, &single] {
         nodes.execute(plain::CREATE).await?;
     }
@@ -34,7 +34,7 @@ pub(super) async fn bulk(bench: &HttpBench) -> Result<Report, BenchError> {
         let began = clock.now();
         transaction(&mut sqlite)?;
         alone.push(rate(clock, began));
-        for (nodes, rates) in [&nodes, &single].into_iter().zip(&mut through) {
+        for (nodes, rates) in [&mut nodes, &mut single].into_iter().zip(&mut through) {
             rates.push(asked(nodes, clock, &request).await?);
         }
     }
@@ -64,15 +64,18 @@ fn rate(clock: &dyn Clock, began: Moment) -> f64 {
 }
 
 /// Statements a second, from the request to its whole answer.
-async fn asked(nodes: &Nodes, clock: &dyn Clock, request: &[u8]) -> Result<f64, BenchError> {
+async fn asked(nodes: &mut Nodes, clock: &dyn Clock, request: &[u8]) -> Result<f64, BenchError> {
     let leader = nodes.http(nodes.leader().await?);
     let mut client = Connection::open(leader).await.map_err(BenchError::Http)?;
     let began = clock.now();
     let answer = client.call(request).await.map_err(BenchError::Http)?;
+    let rate = rate(clock, began);
     if !answer.is_done() {
         return Err(answer.refused());
     }
-    Ok(rate(clock, began))
+    // Followers that still execute would slow down whatever is measured next.
+    nodes.all_ready().await?;
+    Ok(rate)
 }
 
 fn transaction(sqlite: &mut rusqlite::Connection) -> rusqlite::Result<()> {

@@ -23,6 +23,16 @@ pub(crate) struct Load {
 }
 
 impl Load {
+    /// Itself, if every request was done.
+    pub(crate) fn unrefused(self) -> Result<Self, BenchError> {
+        match self.refused {
+            0 => Ok(self),
+            refused => Err(BenchError::Answer(format!(
+                "{refused} requests were refused"
+            ))),
+        }
+    }
+
     /// CPU microseconds of all nodes for each operation.
     pub(crate) fn nodes_us(&self) -> Option<f64> {
         let all: Option<Duration> = self.nodes.iter().copied().sum();

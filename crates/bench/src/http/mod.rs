@@ -184,7 +184,7 @@ pub fn http(bench: &HttpBench, part: Part, told: &mut dyn FnMut(Report)) -> Resu
         }
         Part::Bulk => told(runtime.block_on(bulk::bulk(bench))?),
         Part::Reads => told(reads::reads(bench, &runtime)?),
-        Part::Secured => told(runtime.block_on(secured::secured(bench))?),
+        Part::Secured => told(secured::secured(bench, &runtime)?),
         Part::Backup => told(runtime.block_on(backed_up::backed_up(bench))?),
         Part::Holders => told(runtime.block_on(holders::holders(bench))?),
         Part::Drivers => told(runtime.block_on(drivers::drivers(bench))?),

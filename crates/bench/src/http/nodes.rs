@@ -68,17 +68,23 @@ impl Nodes {
         for node in 0..size {
             nodes.start_one(node)?;
         }
-        for node in 0..size {
-            nodes.ready(node).await?;
-        }
+        nodes.all_ready().await?;
         Ok(nodes)
+    }
+
+    /// Waits until each founding node has applied all that is committed.
+    pub(crate) async fn all_ready(&mut self) -> Result<(), BenchError> {
+        for node in 0..self.cluster.size {
+            self.ready(node).await?;
+        }
+        Ok(())
     }
 
     /// Starts a node that doesn't run.
     pub(crate) fn start_one(&mut self, node: usize) -> Result<(), BenchError> {
         let mut command = self.command(node);
         let started = match self.cluster.apart {
-            true => apart::on_half(|| command.spawn()),
+            true => apart::on_half(apart::Half::Nodes, || command.spawn()).flatten(),
             false => command.spawn(),
         };
         let mut child = started.map_err(BenchError::Runtime)?;
@@ -325,7 +331,12 @@ impl Nodes {
         let mut request = Vec::new();
         let body = serde_json::json!([sql]).to_string();
         post(&mut request, "/db/execute", &body);
-        let (status, body) = once(self.http(self.leader().await?), &request).await?;
+        self.ask_leader(&request).await
+    }
+
+    /// Has the leader do all of a request.
+    pub(crate) async fn ask_leader(&self, request: &[u8]) -> Result<(), BenchError> {
+        let (status, body) = once(self.http(self.leader().await?), request).await?;
         let answer = super::client::Answer {
             status,
             body: &body,

@@ -10,15 +10,20 @@ use super::{HttpBench, REPLICATED, writes};
 use crate::plain::{self, CREATE, INSERT, SELECT, TEXT};
 use crate::raw::{DURABILITY, Raw, WRITE_BYTES};
 use crate::store::READ;
-use crate::{BenchError, Report, Row};
+use crate::{BenchError, Report, Row, Target};
 use sqlrep_disk::RealDisk;
 use sqlrep_vfs::rusqlite::Connection;
 use std::path::Path;
+use std::time::Duration;
 
 /// Rows of a transaction.
 const ROWS: usize = 100;
 
 const MEMORY_MIB_MAX: f64 = 100.0;
+const IDLE_PERCENT_MAX: f64 = 0.3;
+
+/// How long nodes are left alone: their CPU time is told in steps of 10 ms.
+const IDLE_SLICES: u32 = 40;
 
 struct Work {
     title: &'static str,
@@ -49,11 +54,16 @@ fn select(level: &str, number: u64, out: &mut Vec<u8>) {
     );
 }
 
+/// What Raft alone takes for a write: a strong read is an entry that changes nothing.
+fn barrier(_number: u64, out: &mut Vec<u8>) {
+    post(out, "/db/query?level=strong", "[\"SELECT 1\"]");
+}
+
 fn empty(_number: u64, out: &mut Vec<u8>) {
     bare(out, "OPTIONS", "/db/query");
 }
 
-fn works() -> [Work; 10] {
+fn works() -> [Work; 12] {
     let write = |title, clients, form| Work {
         title,
         durability: REPLICATED,
@@ -85,16 +95,23 @@ fn works() -> [Work; 10] {
             select("strong", at, out)
         }),
         read("empty answer, 16 clients", &empty),
+        Work {
+            clients: 1,
+            ..read("empty answer, 1 client", &empty)
+        },
+        write("an entry without SQL, 1 client", 1, &barrier),
     ]
 }
 
 pub(super) async fn releases(bench: &HttpBench, other: &Path) -> Result<Report, BenchError> {
     let mut clusters = Vec::new();
     for (name, program) in [("this", &*bench.program), ("other", other)] {
-        let nodes = bench.nodes_of(program, name).await?;
+        clusters.push(bench.nodes_of(program, name).await?);
+    }
+    let idle = idle(bench, &clusters).await;
+    for nodes in &clusters {
         nodes.settle(CREATE).await?;
         nodes.settle(&plain::fill()).await?;
-        clusters.push(nodes);
     }
     let works = works();
     let mut loads: Vec<[Vec<Load>; 2]> = works.iter().map(|_| Default::default()).collect();
@@ -114,19 +131,11 @@ pub(super) async fn releases(bench: &HttpBench, other: &Path) -> Result<Report, 
         .flat_map(|(work, loads)| compared(work, loads))
         .collect();
     rows.extend(floors.rows());
-    for (name, nodes) in ["this", "the other"].into_iter().zip(&clusters) {
-        let memory = Vec::from_iter(nodes.resident_mib());
-        let row = Row::of(
-            &format!("memory of a node, {name}"),
-            REPLICATED,
-            "MiB",
-            &memory,
-        );
-        rows.push(match name {
-            "this" => row.target(crate::Target::AtMost(MEMORY_MIB_MAX)),
-            _ => row,
-        });
-    }
+    let memory = clusters
+        .iter()
+        .map(|nodes| Vec::from_iter(nodes.resident_mib()));
+    rows.extend(of_both("memory of a node", "MiB", MEMORY_MIB_MAX, memory));
+    rows.extend(idle);
     for nodes in clusters {
         nodes.end().await?;
     }
@@ -210,10 +219,42 @@ async fn loaded(bench: &HttpBench, nodes: &Nodes, work: &Work) -> Result<Load, B
     let mut clients = connections(leader, work.clients).await?;
     let clock = &*bench.env.clock;
     let load = load(nodes, clock, &mut clients, bench.slice, work.form).await?;
-    match load.refused {
-        0 => Ok(load),
-        refused => Err(BenchError::Answer(format!(
-            "{refused} requests were refused"
-        ))),
-    }
+    load.unrefused()
+}
+
+/// Percent of a processor that each node of both clusters takes while nobody asks anything.
+async fn idle(bench: &HttpBench, clusters: &[Nodes]) -> Vec<Row> {
+    let (clock, before) = (
+        &bench.env.clock,
+        Vec::from_iter(clusters.iter().map(Nodes::cpu)),
+    );
+    let began = clock.now();
+    tokio::time::sleep(bench.slice * IDLE_SLICES).await;
+    let took = clock.now().since(began);
+    let percent = |(after, before): (Option<Duration>, Option<Duration>)| {
+        Some(100.0 * after?.saturating_sub(before?).div_duration_f64(took))
+    };
+    let used = clusters.iter().zip(before).map(|(nodes, before)| {
+        Vec::from_iter(nodes.cpu().into_iter().zip(before).filter_map(percent))
+    });
+    of_both("CPU of an idle node", "%", IDLE_PERCENT_MAX, used)
+}
+
+/// A row for each build of which the machine tells; the target is this one's.
+fn of_both(
+    title: &str,
+    unit: &'static str,
+    max: f64,
+    figures: impl Iterator<Item = Vec<f64>>,
+) -> Vec<Row> {
+    let named = ["this", "the other"].into_iter().zip(figures);
+    let told = named.filter(|(_, figures)| !figures.is_empty());
+    told.map(|(name, figures)| {
+        let row = Row::of(&format!("{title}, {name}"), REPLICATED, unit, &figures);
+        match name {
+            "this" => row.target(Target::AtMost(max)),
+            _ => row,
+        }
+    })
+    .collect()
 }

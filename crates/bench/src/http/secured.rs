@@ -1,20 +1,20 @@
-//! What TLS and users cost: 64 kept connections, INSERTs and point SELECTs, on the same leader in the same round.
+//! What TLS and users cost: 64 kept connections, INSERTs and point SELECTs.
 //!
-//! | slice | connections | who may |
+//! | way | connections | cluster |
 //! | --- | --- | --- |
-//! | open | in the clear | everybody |
-//! | TLS | encrypted | everybody |
-//! | user | in the clear | a user with a hashed password |
+//! | open | in the clear | without users |
+//! | TLS | encrypted | the same |
+//! | user | in the clear | another one, which serves only a user with a hashed password |
 //!
-//! The nodes have one half of the processors, the load the other: its own part of the encryption isn't counted.
+//! The nodes have one half of the processors, the load the other: its own part of the encryption isn't counted. Every request carries credentials.
 //!
-//! Every request carries credentials; they are looked at only where not everybody may. Between slices the file of users is changed, and the
-//! nodes read it again.
+//! A few percent are less than a machine drifts within a second, so the ways take many short turns within a slice.
 
 use super::client::{Connection, bare, once, post};
-use super::load::{connections, load};
+use super::load::{Form, connections, load};
 use super::nodes::Nodes;
 use super::{HttpBench, REPLICATED, writes};
+use crate::apart::{Half, on_half};
 use crate::plain::{self, CREATE};
 use crate::report::{Report, Row, Target};
 use crate::store::READ;
@@ -24,14 +24,14 @@ use rcgen::{CertificateParams, KeyPair};
 use sqlrep_access::{Connector, Credentials, Trust, hashed};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use tokio::runtime::Runtime;
 
 const CLIENTS: usize = 64;
 const TLS_MIN: f64 = 0.85;
 const USER_MIN: f64 = 0.95;
 
-/// Between two looks whether a changed file is in force.
-const PAUSE: Duration = Duration::from_millis(20);
+/// Turns of each way in a slice.
+const TURNS: u32 = 12;
 
 /// Rates of one kind of work: open, over TLS, as a user.
 type Rates = [f64; 3];
@@ -40,8 +40,6 @@ struct Files {
     certificate: PathBuf,
     key: PathBuf,
     users: PathBuf,
-    /// The user's password as it stands there.
-    hash: String,
     credentials: Credentials,
 }
 
@@ -51,40 +49,33 @@ impl Files {
         let made = KeyPair::generate().and_then(|key| Ok((named?.self_signed(&key)?, key)));
         let (certificate, key) =
             made.map_err(|error| BenchError::Runtime(io::Error::other(error)))?;
-        let files = Self {
+        let users = format!(
+            r#"[{{"username":"ann","password":"{}","perms":["all"]}}, {{"username":"*","perms":["ready","status"]}}]"#,
+            hashed("bench", &*bench.env.entropy)
+        );
+        Ok(Self {
             certificate: write(bench, "cert.pem", &certificate.pem())?,
             key: write(bench, "key.pem", &key.serialize_pem())?,
-            users: bench.folder.join("users.json"),
-            hash: hashed("bench", &*bench.env.entropy),
+            users: write(bench, "users.json", &users)?,
             credentials: Credentials::of_pair("ann:bench").expect("it has a colon"),
-        };
-        files.let_in(true)?;
-        Ok(files)
+        })
     }
 
-    fn flags(&self) -> Vec<String> {
-        let flag = |name: &str, path: &Path| format!("--{name}={}", path.display());
+    fn header(&self) -> String {
+        format!("Authorization: {}\r\n", self.credentials.header())
+    }
+
+    fn tls_flags(&self) -> Vec<String> {
         vec![
             flag("http-cert", &self.certificate),
             flag("http-key", &self.key),
-            flag("auth", &self.users),
             "--tls-optional".to_owned(),
         ]
     }
+}
 
-    /// Whether everybody may do everything, or one user.
-    fn let_in(&self, everybody: bool) -> Result<(), BenchError> {
-        let all = if everybody {
-            "\"all\""
-        } else {
-            "\"ready\", \"status\""
-        };
-        let text = format!(
-            r#"[{{"username":"ann","password":"{}","perms":["all"]}}, {{"username":"*","perms":[{all}]}}]"#,
-            self.hash
-        );
-        std::fs::write(&self.users, text).map_err(BenchError::Runtime)
-    }
+fn flag(name: &str, path: &Path) -> String {
+    format!("--{name}={}", path.display())
 }
 
 fn write(bench: &HttpBench, name: &str, text: &str) -> Result<PathBuf, BenchError> {
@@ -93,20 +84,37 @@ fn write(bench: &HttpBench, name: &str, text: &str) -> Result<PathBuf, BenchErro
     Ok(path)
 }
 
-pub(super) async fn secured(bench: &HttpBench) -> Result<Report, BenchError> {
+pub(super) fn secured(bench: &HttpBench, runtime: &Runtime) -> Result<Report, BenchError> {
     let files = Files::new(bench)?;
-    let mut cluster = bench.cluster(&bench.program, "secured", bench.sync_floor, files.flags())?;
-    cluster.apart = true;
-    let nodes = Nodes::start(cluster, &bench.env).await?;
-    nodes.execute(CREATE).await?;
-    nodes.execute(&plain::fill()).await?;
+    let start = |name, flags| runtime.block_on(filled(bench, name, flags, &files.header()));
+    let open = start("open", files.tls_flags())?;
+    let guarded = start("guarded", vec![flag("auth", &files.users)])?;
+    let measure = || runtime.block_on(measured(bench, &files, open, guarded));
+    on_half(Half::Load, measure).map_err(BenchError::Runtime)?
+}
+
+async fn measured(
+    bench: &HttpBench,
+    files: &Files,
+    open: Nodes,
+    guarded: Nodes,
+) -> Result<Report, BenchError> {
+    let header = files.header();
+    let at_open = open.http(open.leader().await?);
+    let at_guarded = guarded.http(guarded.leader().await?);
+    refuses_strangers(at_guarded).await?;
+    let mut ways = [
+        (&open, connections(at_open, CLIENTS).await?),
+        (&open, encrypted(files, at_open).await?),
+        (&guarded, connections(at_guarded, CLIENTS).await?),
+    ];
     let (mut inserts, mut selects) = (Vec::new(), Vec::new());
     for _ in 0..bench.rounds {
-        let (insert, select) = round(bench, &nodes, &files).await?;
-        inserts.push(insert);
-        selects.push(select);
+        inserts.push(in_turns(bench, &mut ways, &writes::insert, &header).await?);
+        selects.push(in_turns(bench, &mut ways, &select, &header).await?);
     }
-    nodes.end().await?;
+    open.end().await?;
+    guarded.end().await?;
     let rows = rows("INSERT", REPLICATED, &inserts).into_iter();
     Ok(Report {
         title: format!(
@@ -132,57 +140,54 @@ fn rows(what: &str, durability: &'static str, rates: &[Rates]) -> [Row; 3] {
     [
         Row::of(what, durability, "/s", &all(&|rates| rates[0])),
         ratio("over TLS / in the clear", 1, TLS_MIN),
-        ratio("as a user / as everybody", 2, USER_MIN),
+        ratio("as a user / without users", 2, USER_MIN),
     ]
 }
 
-async fn round(
+/// A cluster with its table.
+async fn filled(
     bench: &HttpBench,
-    nodes: &Nodes,
-    files: &Files,
-) -> Result<(Rates, Rates), BenchError> {
-    let address = nodes.http(nodes.leader().await?);
-    let mut open = connections(address, CLIENTS).await?;
-    let mut encrypted = encrypted(files, address).await?;
-    let mut rates = [[0.0; 2]; 3];
-    for (at, connections) in [(0, &mut open), (1, &mut encrypted)] {
-        rates[at] = slices(bench, nodes, files, connections).await?;
-    }
-    files.let_in(false)?;
-    in_force(address, 401).await?;
-    rates[2] = slices(bench, nodes, files, &mut open).await?;
-    files.let_in(true)?;
-    in_force(address, 200).await?;
-    let of = |work: usize| rates.map(|rates| rates[work]);
-    Ok((of(0), of(1)))
+    name: &str,
+    flags: Vec<String>,
+    header: &str,
+) -> Result<Nodes, BenchError> {
+    let mut cluster = bench.cluster(&bench.program, name, bench.sync_floor, flags)?;
+    cluster.apart = true;
+    let nodes = Nodes::start(cluster, &bench.env).await?;
+    let mut request = Vec::new();
+    let body = serde_json::json!([CREATE, plain::fill()]).to_string();
+    post(&mut request, "/db/execute", &body);
+    with_header(&mut request, header);
+    nodes.ask_leader(&request).await?;
+    Ok(nodes)
 }
 
-/// A slice of each kind of work; its rates.
-async fn slices(
+fn select(number: u64, out: &mut Vec<u8>) {
+    let body = format!("[[\"{SELECT}\",{}]]", number % 1000);
+    post(out, "/db/query?level=weak", &body);
+}
+
+/// A slice of one kind of work by each way.
+async fn in_turns(
     bench: &HttpBench,
-    nodes: &Nodes,
-    files: &Files,
-    connections: &mut [Connection],
-) -> Result<[f64; 2], BenchError> {
-    let header = format!("Authorization: {}\r\n", files.credentials.header());
-    let insert = |number: u64, out: &mut Vec<u8>| {
-        writes::insert(number, out);
-        with_header(out, &header);
+    ways: &mut [(&Nodes, Vec<Connection>); 3],
+    form: Form<'_>,
+    header: &str,
+) -> Result<Rates, BenchError> {
+    let form = |number: u64, out: &mut Vec<u8>| {
+        form(number, out);
+        with_header(out, header);
     };
-    let select = |number: u64, out: &mut Vec<u8>| {
-        let body = format!("[[\"{SELECT}\",{}]]", number % 1000);
-        post(out, "/db/query?level=weak", &body);
-        with_header(out, &header);
-    };
-    let clock = &*bench.env.clock;
-    let inserts = load(nodes, clock, connections, bench.slice, &insert).await?;
-    let selects = load(nodes, clock, connections, bench.slice, &select).await?;
-    match inserts.refused + selects.refused {
-        0 => Ok([inserts.slice.per_second(), selects.slice.per_second()]),
-        refused => Err(BenchError::Answer(format!(
-            "{refused} requests were refused"
-        ))),
+    let (clock, mut rates) = (&*bench.env.clock, Rates::default());
+    for turn in 0..TURNS as usize {
+        // Each comes first as often as the others.
+        for way in [0, 1, 2].map(|way| (way + turn) % 3) {
+            let (nodes, connections) = &mut ways[way];
+            let load = load(nodes, clock, connections, bench.slice / TURNS, &form).await?;
+            rates[way] += load.unrefused()?.slice.per_second() / f64::from(TURNS);
+        }
     }
+    Ok(rates)
 }
 
 /// Puts a header behind the first line.
@@ -203,15 +208,14 @@ async fn encrypted(files: &Files, address: &str) -> Result<Vec<Connection>, Benc
     all.map_err(BenchError::Http)
 }
 
-/// Waits until nobody's query is answered so.
-async fn in_force(address: &str, expected: u16) -> Result<(), BenchError> {
+/// Else no password would be looked at.
+async fn refuses_strangers(address: &str) -> Result<(), BenchError> {
     let mut request = Vec::new();
     bare(&mut request, "GET", "/db/query?q=SELECT%201");
-    let asked = async {
-        while once(address, &request).await?.0 != expected {
-            tokio::time::sleep(PAUSE).await;
-        }
-        Ok(())
-    };
-    super::nodes::late("the changed file of users is in force", asked).await
+    match once(address, &request).await?.0 {
+        401 => Ok(()),
+        status => Err(BenchError::Answer(format!(
+            "{status} to a query without credentials"
+        ))),
+    }
 }
