@@ -131,6 +131,22 @@ fn applied_again(life: &str) -> Option<u64> {
     number.split_whitespace().next()?.parse().ok()
 }
 
+/// Whether the entry that it notes as being replayed is behind the first. Its log says so only after a second, when it may be done.
+fn is_past_the_first(node: &NodeProcess, life: &str) -> bool {
+    let number = |text: &str, name: &str| -> Option<u64> {
+        text.split_once(name)?
+            .1
+            .split_whitespace()
+            .next()?
+            .parse()
+            .ok()
+    };
+    let began = life.split_once("replaying the log");
+    let first = began.and_then(|(_, fields)| number(fields, "entry="));
+    let note = std::fs::read_to_string(node.directory.join("applying"));
+    first.is_some() && note.is_ok_and(|note| number(&note, "index") > first)
+}
+
 fn has_replayed(life: &str) -> bool {
     life.contains("log replayed")
 }
@@ -144,9 +160,12 @@ fn die_while_replaying(cluster: &mut Cluster) -> bool {
     }
     for (node, before) in cluster.nodes.iter().zip(lives) {
         until("a node has applied some of its log again", || {
+            let is_new = node.lives() > before;
             let life = life(node);
-            let begun = applied_again(&life) > Some(0) || has_replayed(&life);
-            (node.lives() > before && begun).then_some(())
+            let begun = is_past_the_first(node, &life)
+                || applied_again(&life) > Some(0)
+                || has_replayed(&life);
+            (is_new && begun).then_some(())
         });
     }
     for node in &mut cluster.nodes {
