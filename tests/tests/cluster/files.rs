@@ -210,18 +210,20 @@ fn uploading(node: &Client, file: &[u8]) -> std::thread::JoinHandle<Result<Answe
     upload
 }
 
-/// Whoever dies in the middle, the database is the old one or the new one.
+/// Whoever dies in the middle, the database is the old one or the new one. `SQLREP_TEST_MB` gives it another size.
 #[test]
 fn a_large_file_is_loaded_while_others_write_and_the_leader_dies() {
+    let megabytes: u64 = std::env::var("SQLREP_TEST_MB").map_or(50, |size| size.parse().unwrap());
+    let count = megabytes * 250;
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("large.db");
     let sqlite = Connection::open(&path).unwrap();
     sqlite
-        .execute_batch(
+        .execute_batch(&format!(
             "CREATE TABLE ledger (id INTEGER); CREATE TABLE t (id INTEGER PRIMARY KEY, x);
-            WITH n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 12000)
-            INSERT INTO t SELECT i, randomblob(4000) FROM n;",
-        )
+            WITH n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {count})
+            INSERT INTO t SELECT i, randomblob(4000) FROM n;"
+        ))
         .unwrap();
     drop(sqlite);
     let file = std::fs::read(&path).unwrap();
@@ -249,7 +251,18 @@ fn a_large_file_is_loaded_while_others_write_and_the_leader_dies() {
     loaded(&cluster.nodes[leader], &file);
     assert_eq!(cluster.agree("SELECT id FROM ledger"), json!(null));
     let rows = cluster.agree("SELECT count(*), sum(length(x)) FROM t");
-    assert_eq!(rows, json!([[12000, 48_000_000]]));
+    assert_eq!(rows, json!([[count, count * 4000]]));
+    // It comes out again of a node that joins with nothing.
+    let mut newcomer = cluster.newcomer(4);
+    newcomer.spawn(&cluster.joining());
+    cluster.nodes.push(newcomer);
+    cluster.ready();
+    let copy = opened(
+        folder.path(),
+        &cluster.nodes[3].download("/db/backup").unwrap(),
+    );
+    let copied = copy.query_row("SELECT count(*) FROM t", [], |row| row.get(0));
+    assert_eq!(copied, Ok(count.cast_signed()));
     cluster.agree_on_bytes();
 }
 
