@@ -126,6 +126,8 @@ async fn a_transfer_that_holds_too_much_of_the_log_is_given_up() {
         "under way"
     );
     assert!(floor(leader) > Some(held), "{:?}", leader.member.status());
+    // The second one waits for an offer every few lines.
+    cluster.board.set_latency(Duration::from_millis(5));
     cluster.agreed(LINES + 9).await;
     assert!(behind.machine.installs.load(Ordering::Relaxed) >= 2);
 }

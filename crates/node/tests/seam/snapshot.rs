@@ -8,10 +8,10 @@ use sqlrep_service::Role;
 use sqlrep_sql::Value;
 use std::time::Duration;
 
-const ROWS: i64 = 120;
+const ROWS: i64 = 360;
 
 /// What may be on its way when the network fails, and is sent again: a window of chunks.
-const WINDOW_BYTES: f64 = 8.0 * 262_144.0;
+const WINDOW_BYTES: f64 = 32.0 * 262_144.0;
 
 fn metric(node: &Node, name: &str) -> f64 {
     node.status().metrics[name]
