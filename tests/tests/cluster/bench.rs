@@ -136,6 +136,17 @@ fn tls_users_and_another_release_have_their_figures() {
 }
 
 #[test]
+fn sizes_tells_the_memory_of_its_nodes_once_a_replica_has_come_and_gone() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = format!("--dir={}", folder.path().display());
+    let run = sqlrep(&["bench", "sizes", "--mib=4", "--rounds=1", &dir], "");
+    assert_eq!(run.code, Some(0), "{run:?}");
+    for says in ["a new read replica has", "memory of node 3, at most"] {
+        assert!(run.out.contains(says), "{says}: {}", run.out);
+    }
+}
+
+#[test]
 fn growth_has_a_figure_for_each_stop_and_a_page() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("page.html");

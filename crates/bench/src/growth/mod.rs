@@ -264,6 +264,8 @@ impl Table {
             );
             self.nodes.settle(&sql).await?;
             self.rows = last;
+            // Rows come faster than checkpoints write them, and a node with GiB of those refuses more.
+            self.rested().await?;
         }
         self.rested().await
     }

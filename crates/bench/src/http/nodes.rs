@@ -289,22 +289,22 @@ impl Nodes {
         self.nodes.iter().map(used).collect()
     }
 
-    /// Bytes of memory that each node has now.
+    /// Bytes of memory that each founding node has now.
     pub(crate) fn resident(&self) -> Option<Vec<u64>> {
         let of = |node: &Node| {
             let (child, _) = node.running.as_ref()?;
             memory::resident_of(child.id()?)
         };
-        self.nodes.iter().map(of).collect()
+        self.nodes[..self.cluster.size].iter().map(of).collect()
     }
 
-    /// The most bytes of memory that each node ever had.
+    /// The most bytes of memory that each founding node ever had.
     pub(crate) fn most_resident(&self) -> Option<Vec<u64>> {
         let of = |node: &Node| {
             let (child, _) = node.running.as_ref()?;
             memory::most_resident_of(child.id()?)
         };
-        self.nodes.iter().map(of).collect()
+        self.nodes[..self.cluster.size].iter().map(of).collect()
     }
 
     /// What the largest node has of memory, in MiB, where the machine tells.
