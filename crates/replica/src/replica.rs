@@ -370,7 +370,7 @@ impl Replica {
     /// Begins to receive a snapshot that will show `end`.
     #[must_use]
     pub fn receive(&self, end: EntryEnd) -> Sink {
-        Sink::new(self.store.clone(), end)
+        Sink::new(self.store.clone(), self.env.executor.clone(), end)
     }
 
     /// Switches to a complete snapshot; a checkpoint under way ends where it stands. Writer connections are closed before; readers open again by themselves.

@@ -13,6 +13,7 @@ use crate::offer::Offered;
 use crate::{ReplicaError, entry_end, position, table};
 use bytes::{BufMut, Bytes, BytesMut};
 use sqlrep_core::{EntryEnd, KeyTable, MachineError, SnapshotSink, SnapshotSource};
+use sqlrep_env::Executor;
 use sqlrep_store::{
     InstallEnd, Installer, PageNumber, Pin, PinKind, Side, Store, Table, TableChunks,
 };
@@ -237,6 +238,7 @@ pub struct Sink {
     /// Empty until the head came.
     mode: Bytes,
     store: Arc<Store>,
+    executor: Arc<dyn Executor>,
     state: Receiving,
     /// None until something was offered or inherited, and once it is complete. Behind a lock as above.
     at_hand: Mutex<Option<AtHand>>,
@@ -251,11 +253,12 @@ enum Receiving {
 }
 
 impl Sink {
-    pub(crate) fn new(store: Arc<Store>, end: EntryEnd) -> Self {
+    pub(crate) fn new(store: Arc<Store>, executor: Arc<dyn Executor>, end: EntryEnd) -> Self {
         Self {
             end,
             mode: Bytes::new(),
             store,
+            executor,
             state: Receiving::Nothing,
             at_hand: Mutex::default(),
         }
@@ -333,7 +336,7 @@ impl Sink {
             checksum,
             side,
         };
-        self.state = Receiving::Pages(self.store.begin_install(end)?);
+        self.state = Receiving::Pages(self.store.begin_install_on(&*self.executor, end)?);
         self.mode = head.mode;
         Ok(())
     }

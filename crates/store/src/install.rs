@@ -9,15 +9,14 @@ use crate::generation::numbers;
 use crate::position::{Record, SIDE_BYTES_MAX, SLOTS};
 use crate::slots::Slots;
 use crate::table;
+use crate::trailing::Trailing;
 use crate::{Checksum, PageCount, PageNumber, PageSize, Position, Side, StoreError, page_hash};
 use sqlrep_disk::{Disk, File, OpenMode};
+use sqlrep_env::Executor;
 use std::sync::Arc;
 
 /// Bytes gathered before they are written.
 const BUFFER_BYTES: usize = 1 << 20;
-
-/// Bytes written before they are synced: so the end of a large database has little left to sync, while others may wait for it.
-const UNSYNCED_BYTES_MAX: u64 = 64 << 20;
 
 /// What a received database will be.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,8 +43,7 @@ pub struct Installer {
     /// Pages gathered, and where they belong.
     buffer: Vec<u8>,
     buffer_at: u64,
-    /// Bytes written since the last sync.
-    unsynced: u64,
+    syncs: Trailing,
     complete: bool,
     /// Set once it may be live.
     settled: bool,
@@ -65,6 +63,7 @@ impl Installer {
         generation: u64,
         page_size: PageSize,
         end: InstallEnd,
+        executor: &dyn Executor,
     ) -> Result<Self, StoreError> {
         check_side(&end.side)?;
         let folder = folder(generation);
@@ -85,12 +84,12 @@ impl Installer {
             disk,
             record,
             folder,
+            syncs: Trailing::new(base.clone(), executor),
             base,
             sums: Vec::new(),
             next: 1,
             buffer: Vec::new(),
             buffer_at: 0,
-            unsynced: 0,
             complete: false,
             settled: false,
         })
@@ -176,12 +175,8 @@ impl Installer {
             self.base.write_at(self.buffer_at, &self.buffer)?;
             let bytes = self.buffer.len() as u64;
             self.base.write_back(self.buffer_at..self.buffer_at + bytes);
-            self.unsynced += bytes;
             self.buffer.clear();
-        }
-        if self.unsynced >= UNSYNCED_BYTES_MAX {
-            self.base.sync()?;
-            self.unsynced = 0;
+            self.syncs.wrote(bytes)?;
         }
         Ok(())
     }
@@ -207,7 +202,7 @@ impl Installer {
         self.check_whole()?;
         self.base
             .set_len(self.record.pages.file_bytes(self.record.page_size))?;
-        self.base.sync()?;
+        self.syncs.finish()?;
         self.write_rest()?;
         self.complete = true;
         Ok(())

@@ -52,6 +52,7 @@ mod slots;
 mod spill;
 mod store;
 mod table;
+mod trailing;
 
 pub use checkpoint::{Checkpoint, Progress, Written};
 pub use entry_end::{EntryEnd, Side};

@@ -12,6 +12,7 @@ use crate::{
     Position, ScratchFile, Side, StoreError, Version,
 };
 use sqlrep_disk::Disk;
+use sqlrep_env::{Executor, InlineExecutor};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -428,12 +429,26 @@ impl Store {
     ///
     /// The disk's.
     pub fn begin_install(&self, end: InstallEnd) -> Result<Installer, StoreError> {
+        self.begin_install_on(&InlineExecutor, end)
+    }
+
+    /// The same, but a worker of `executor` syncs what came while more is taken.
+    ///
+    /// # Errors
+    ///
+    /// The disk's.
+    pub fn begin_install_on(
+        &self,
+        executor: &dyn Executor,
+        end: InstallEnd,
+    ) -> Result<Installer, StoreError> {
         let newest = generations(&*self.options.disk)?
             .last()
             .copied()
             .unwrap_or(0);
         let number = newest.max(self.live().number) + 1;
-        Installer::begin(self.options.disk.clone(), number, self.page_size(), end)
+        let disk = self.options.disk.clone();
+        Installer::begin(disk, number, self.page_size(), end, executor)
     }
 
     /// Makes a complete database the live one, in one atomic, durable step. Pins of the old one go on reading
