@@ -72,7 +72,7 @@ impl<M: StateMachine> Membership<M> {
         let mut absent = Absent::default();
         let mut known = Known::default();
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            self.state.rhythm.next(POLL_INTERVAL).await;
             if self.raft.leads().is_none() {
                 (absent, known) = (Absent::default(), Known::default());
                 continue;

@@ -70,9 +70,7 @@ impl<M: StateMachine> Membership<M> {
         let mut alone: Option<Alone> = None;
         loop {
             let pause = alone.as_ref().map_or(POLL_INTERVAL.0, Alone::pause);
-            tokio::time::sleep(ROUND_INTERVAL_MIN).await;
-            let news = self.whereabouts.news();
-            let news = tokio::time::timeout(pause - ROUND_INTERVAL_MIN, news).await;
+            let has_news = self.next_look(pause).await;
             if self.is_left_alone() {
                 let alone = alone.get_or_insert_with(|| Alone::begins(patience));
                 let heard = self.look_around().await;
@@ -87,10 +85,22 @@ impl<M: StateMachine> Membership<M> {
                 tracing::warn!(%node, ?after, "there is a leader again");
             }
             self.note_removed(false);
-            if news.is_ok() {
+            if has_news {
                 self.look_around().await;
             }
         }
+    }
+
+    /// Waits for `pause` at most; whether news of a member's address have ended it.
+    async fn next_look(&self, pause: Duration) -> bool {
+        let earliest = Instant::now() + ROUND_INTERVAL_MIN;
+        let has_news = tokio::select! {
+            biased;
+            () = self.whereabouts.news() => true,
+            () = self.state.rhythm.next(pause) => false,
+        };
+        tokio::time::sleep_until(earliest).await;
+        has_news
     }
 
     /// Whether it belongs to a cluster and hears from no leader, or leads and hears from too few.

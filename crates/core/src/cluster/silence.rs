@@ -23,8 +23,8 @@ impl<M: StateMachine> Membership<M> {
         let (raft, node) = (&self.raft, self.state.node);
         let election = raft.election_timeout_max();
         let mut missed = 0;
-        loop {
-            tokio::time::sleep(election).await;
+        while raft.elected().await.is_some() {
+            self.state.rhythm.next(election).await;
             let is_followed = raft.quorum_age().is_none_or(|age| age < election);
             missed = if is_followed { 0 } else { missed + 1 };
             let Some(term) = raft.leads().filter(|_| missed >= PATIENCE) else {

@@ -36,7 +36,7 @@ impl<M: StateMachine> Membership<M> {
             let asked = tokio::select! {
                 biased;
                 asked = requests.recv() => asked,
-                () = tokio::time::sleep(POLL_INTERVAL) => None,
+                () = self.state.rhythm.next(POLL_INTERVAL) => None,
             };
             let (node, is_full) = (self.state.node, self.state.log.is_full());
             if is_full && !was_full {

@@ -53,7 +53,7 @@ pub(super) async fn keep_checkpoints<M: StateMachine>(
                 Some(demand) => Some(demand),
                 None => return,
             },
-            () = tokio::time::sleep(every) => None,
+            () = state.rhythm.next(every) => None,
         };
         let now = demand.as_ref().is_some_and(|demand| demand.now);
         let outcome = checkpointer.run(now, || !demands.is_empty()).await;

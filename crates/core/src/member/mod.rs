@@ -171,6 +171,7 @@ impl<M: StateMachine> Member<M> {
         );
         raft.publish_cluster_now();
         tasks.spawn(raft.clone().publish_cluster());
+        tasks.spawn(raft.clone().keep_time());
         tasks.spawn(checkpoints::keep_checkpoints(raft.clone(), demanded));
         let inner = Arc::new(Inner {
             raft: raft.clone(),

@@ -374,6 +374,8 @@ impl Session<'_> {
         let mut number = ECHO;
         let mut beat = tokio::time::interval_at(Instant::now() + BEAT, BEAT);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // Without unanswered calls there is nothing to say, and no timer runs.
+        let mut rests = false;
         loop {
             let outgoing = match next.take() {
                 Some(first) => {
@@ -387,7 +389,7 @@ impl Session<'_> {
                 None => tokio::select! {
                     biased;
                     // First, or callers that come without a break would keep it from being seen.
-                    _ = beat.tick() => None,
+                    _ = beat.tick(), if !rests => None,
                     outgoing = self.take(queue) => match outgoing {
                         Some(outgoing) => Some(outgoing),
                         None => return "this node stops".to_owned(),
@@ -396,10 +398,16 @@ impl Session<'_> {
             };
             let calls = match outgoing {
                 Some(outgoing) => {
+                    if std::mem::take(&mut rests) {
+                        beat.reset();
+                    }
                     number += 1;
                     Vec::from_iter(self.noted(number, outgoing))
                 }
-                None => self.beat(),
+                None => {
+                    rests = !self.waits();
+                    self.beat()
+                }
             };
             for call in calls {
                 if let Err(error) = sender.send(codec::encode(&call)).await {

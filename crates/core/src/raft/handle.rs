@@ -81,11 +81,6 @@ impl<M: StateMachine> Raft<M> {
         self.openraft.runtime_config().elect(stands);
     }
 
-    /// Whether this node sends heartbeats while it leads.
-    pub(crate) fn beat(&self, beats: bool) {
-        self.openraft.runtime_config().heartbeat(beats);
-    }
-
     /// Has `to` elected; false if Raft has ended.
     pub(crate) async fn transfer(&self, to: NodeId) -> bool {
         let trigger = self.openraft.trigger();

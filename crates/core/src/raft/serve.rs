@@ -167,6 +167,7 @@ async fn answer<M: StateMachine>(
             let answer = answer.map_err(stopped)?;
             if answer.is_success() {
                 heard(raft, shared);
+                shared.timers.heard_heartbeat();
             }
             Answer::Heartbeat(Beat::out(&answer))
         }

@@ -4,6 +4,7 @@ use crate::raft::addresses::Addresses;
 use crate::raft::lease::Lease;
 use crate::raft::news::News;
 use crate::raft::snapshot::Inbox;
+use crate::raft::timers::Timers;
 use crate::state::{ApplyWorker, Cluster, LocalState, Replacer};
 use crate::{StateMachine, Transport};
 use std::sync::Arc;
@@ -20,6 +21,7 @@ pub(crate) struct RaftShared<M: StateMachine> {
     pub lease: Arc<Lease>,
     /// What the followers have to hear at once.
     pub news: Arc<News>,
+    pub timers: Timers,
     /// The members Raft works with, and their cluster: links are opened to where they are now.
     pub cluster: watch::Sender<Arc<Cluster>>,
     /// Where they were found, if it is elsewhere.
@@ -72,6 +74,7 @@ impl<M: StateMachine> RaftShared<M> {
             transport,
             lease: Arc::default(),
             news: Arc::default(),
+            timers: Timers::default(),
             cluster: watch::channel(Arc::default()).0,
             addresses: Addresses::default(),
             snapshots: Snapshots::default(),

@@ -3,7 +3,7 @@
 use crate::codec::CodecError;
 use crate::state::{
     Contact, Done, Epochs, Flaw, InFlight, KeyLimits, Keyed, Keys, Loads, LogSize, Metadata,
-    Origin, Retention, Trust, TrustEvent,
+    Origin, Retention, Rhythm, Trust, TrustEvent,
 };
 use crate::{
     DirectoryId, EntryEnd, EntryId, LogIndex, LogStore, MachineError, MemberError, NodeId,
@@ -69,6 +69,7 @@ pub(crate) struct LocalState<M: StateMachine> {
     /// Why the process has to stop.
     pub ended: watch::Sender<Option<MemberError>>,
     pub contact: Contact,
+    pub rhythm: Rhythm,
     pub retention: Arc<Retention>,
     pub log_size: Arc<LogSize>,
 }
@@ -113,6 +114,7 @@ impl<M: StateMachine> LocalState<M> {
             handed_over: AtomicU64::new(0),
             ended: watch::channel(None).0,
             contact: Contact::default(),
+            rhythm: Rhythm::begin(),
             retention,
             log_size: Arc::default(),
         })

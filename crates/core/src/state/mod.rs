@@ -14,6 +14,7 @@
 //! | `checkpoint` | when the state becomes durable |
 //! | `retention`, `log_size` | which entries may be purged, and the sizes of the newest |
 //! | `contact` | when the leader was heard, so how fresh the state is |
+//! | `rhythm` | the times of what is done every so often |
 
 mod applier;
 pub(crate) mod checkpoint;
@@ -30,6 +31,7 @@ mod members;
 mod replace;
 mod replay;
 mod retention;
+mod rhythm;
 mod trust;
 
 pub(crate) use applier::{Applier, ApplyWorker, Halt, Stuck, apply_worker, one_leadership};
@@ -47,4 +49,5 @@ pub(crate) use members::Members;
 pub use members::{Cluster, ClusterMember};
 pub(crate) use replace::Replacer;
 pub(crate) use retention::{Hold, Retention};
+pub(crate) use rhythm::Rhythm;
 pub(crate) use trust::{Flaw, Trust, TrustEvent};

@@ -10,6 +10,7 @@ mod client;
 mod far;
 mod forward;
 mod genesis;
+mod idle;
 mod judge;
 mod keys;
 mod lanes;
