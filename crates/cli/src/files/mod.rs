@@ -108,11 +108,21 @@ pub(crate) fn save(client: &Client, file: &Path, vacuum: bool) -> Result<(), Fil
         return download(client, &path, &mut io::stdout().lock(), file);
     }
     let folder = file.parent().filter(|folder| *folder != Path::new(""));
-    let new = NamedTempFile::new_in(folder.unwrap_or(Path::new("."))).map_err(of_file(file))?;
+    let folder = folder.unwrap_or(Path::new("."));
+    let new = NamedTempFile::new_in(folder).map_err(of_file(file))?;
     download(client, &path, &mut Paced::new(new.as_file()), file)?;
     new.as_file().sync_all().map_err(of_file(file))?;
     let placed = new.persist(file);
-    placed.map(drop).map_err(|error| of_file(file)(error.error))
+    placed.map_err(|error| of_file(file)(error.error))?;
+    sync_names(folder).map_err(of_file(folder))
+}
+
+/// Makes the names in a folder durable. Windows opens no folder as a file, and one that may only be written to can't be opened.
+fn sync_names(folder: &Path) -> io::Result<()> {
+    match File::open(folder) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        opened => opened?.sync_all(),
+    }
 }
 
 /// Copies an answer, and its end says that it is whole.
