@@ -86,7 +86,8 @@ pub struct Growth {
 }
 
 struct Stop {
-    label: String,
+    /// Rows, or bytes of a row.
+    size: u64,
     rounds: usize,
     raw: Row,
     insert: Row,
@@ -96,6 +97,14 @@ struct Stop {
 }
 
 impl Growth {
+    fn label(&self, stop: &Stop) -> String {
+        let unit = match self.growing {
+            Growing::Rows => "rows",
+            Growing::Bytes => "bytes",
+        };
+        format!("{} {unit}", thousands(stop.size))
+    }
+
     /// For the terminal and for programs.
     #[must_use]
     pub fn report(&self) -> Report {
@@ -106,7 +115,7 @@ impl Growth {
         let rows = |stop: &Stop| {
             let figures = [&stop.insert, &stop.select, &stop.raw];
             let named = |row: &Row| Row {
-                name: format!("{}: {}", stop.label, row.name),
+                name: format!("{}: {}", self.label(stop), row.name),
                 ..row.clone()
             };
             let rows = figures.into_iter().chain(&stop.memory);
@@ -155,7 +164,7 @@ fn more_rows(
     let mut stops = Vec::new();
     for rows in goals(bench.rows) {
         runtime.block_on(table.fill(rows))?;
-        stops.push(table.measured(bench, runtime, format!("{} rows", thousands(rows)))?);
+        stops.push(table.measured(bench, runtime, rows)?);
     }
     table.end(runtime)?;
     Ok(stops)
@@ -168,7 +177,7 @@ fn larger_rows(
 ) -> Result<Vec<Stop>, BenchError> {
     let stop = |bytes| {
         let mut table = Table::start(bench, runtime, nodes, bytes)?;
-        let stop = table.measured(bench, runtime, format!("{} bytes", thousands(bytes as u64)))?;
+        let stop = table.measured(bench, runtime, bytes as u64)?;
         table.end(runtime)?;
         Ok(stop)
     };
@@ -287,7 +296,7 @@ impl Table {
         &mut self,
         bench: &GrowthBench,
         runtime: &Runtime,
-        label: String,
+        size: u64,
     ) -> Result<Stop, BenchError> {
         let rounds = Rounds::run(bench.rounds, || runtime.block_on(self.round(bench)))?;
         let leader = runtime.block_on(self.nodes.leader())?;
@@ -296,7 +305,7 @@ impl Table {
         let row =
             |name: &str, value: fn(&Round) -> f64| rounds.row(name, self.survives, "/s", value);
         Ok(Stop {
-            label,
+            size,
             rounds: rounds.count(),
             raw: rounds.row("raw write and sync", DURABILITY, "/s", |round| round.raw),
             insert: row(&format!("INSERT, {CLIENTS} clients"), |round| round.insert),

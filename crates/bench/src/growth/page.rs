@@ -1,7 +1,7 @@
 //! Growth as one page for a browser: a chart for each figure, both sizes of a cluster side by side.
 
 use super::{Growing, Growth, Stop};
-use crate::modes::chart::{Bar, Group, bars};
+use crate::modes::chart::{Bar, Group, bars, round};
 use crate::modes::page::head;
 use crate::report::{Row, short};
 use std::fmt::Write;
@@ -19,8 +19,8 @@ pub fn page(measured: &[Growth], about: &[String]) -> String {
         "<p class=\"legend\"><span><i class=\"s\"></i>three nodes</span><span><i class=\"p\"></i>five nodes</span></p></header><main>",
     );
     let titles = [
-        (Growing::Rows, "More rows"),
-        (Growing::Bytes, "Larger rows"),
+        (Growing::Rows, "By the number of rows"),
+        (Growing::Bytes, "By the bytes of a row"),
     ];
     for (growing, title) in titles {
         let here: Vec<&Growth> = measured
@@ -62,16 +62,17 @@ fn charts(out: &mut String, measured: &[&Growth]) {
 fn groups(measured: &[&Growth], figure: Figure) -> Vec<Group> {
     let bar = |nodes: usize, at: usize| {
         let one = measured.iter().find(|one| one.nodes == nodes)?;
-        let row = figure(one.stops.get(at)?)?;
+        let stop = one.stops.get(at)?;
+        let (label, row) = (one.label(stop), figure(stop)?);
         Some(Bar {
             parts: vec![row.median],
             range: Some(row.range),
-            told: format!("{nodes} nodes: {} {}", short(row.median), row.unit),
+            told: format!("{label}, {nodes} nodes: {} {}", short(row.median), row.unit),
         })
     };
     let stops = measured.first().map_or(&[][..], |one| &one.stops);
     let group = |(at, stop): (usize, &Stop)| Group {
-        label: stop.label.clone(),
+        label: round(stop.size as f64),
         bars: super::CLUSTERS.map(|nodes| bar(nodes, at)),
     };
     stops.iter().enumerate().map(group).collect()

@@ -54,7 +54,7 @@ pub(crate) fn brief(value: f64) -> String {
 }
 
 /// The same of a round value, at an axis.
-fn round(value: f64) -> String {
+pub(crate) fn round(value: f64) -> String {
     let brief = brief(value);
     match brief.split_once('.') {
         Some((whole, rest)) if value >= 1.0 => {
