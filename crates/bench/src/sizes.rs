@@ -4,6 +4,7 @@
 //! ```text
 //!   a file ─► .backup ─► sqlrep load ─► sqlrep backup      one client writes one row after the other beside each of them
 //!                 a new read replica with an empty disk    beside copying the file through a socket and syncing it
+//!   at the end: kill -9 of a follower and of the leader ─► all nodes restarted in turn under load
 //! ```
 //!
 //! Half of each row is random, so that packing helps about as much as with people's data. All nodes and the client share the disk, and a
@@ -15,7 +16,7 @@
 
 use crate::http::client::{Connection as Client, post};
 use crate::http::nodes::{Cluster, NODES, Nodes};
-use crate::http::{REPLICATED, runtime};
+use crate::http::{REPLICATED, rolling, runtime};
 use crate::plain::SYNCED;
 use crate::{BenchError, Report, Row, Target};
 use sqlrep_disk::{Disk, OpenMode, RealDisk};
@@ -41,6 +42,7 @@ const ROW_BYTES: u64 = 400;
 /// What is read and written at once beside a new learner.
 const CHUNK_BYTES: usize = 1 << 20;
 const LEARNER_MAX: f64 = 1.5;
+const READY_MAX_S: f64 = 1.5;
 /// What a write may wait beyond a sync of the disk, in ms.
 const WAIT_MS_MAX: f64 = 100.0;
 
@@ -103,9 +105,9 @@ fn generate(file: &Path, mib: u64) -> Result<(), BenchError> {
     let sqlite = Connection::open(file)?;
     sqlite.execute_batch(&format!(
         "PRAGMA synchronous=OFF; CREATE TABLE w (id INTEGER PRIMARY KEY, x TEXT);
-         CREATE TABLE t (id INTEGER PRIMARY KEY, text TEXT, raw BLOB);
+         CREATE TABLE notes (id INTEGER PRIMARY KEY, text TEXT, raw BLOB);
          WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {rows})
-         INSERT INTO t SELECT i, printf('%-190s', 'a note with the number ' || i), randomblob(190) FROM n;"
+         INSERT INTO notes SELECT i, printf('%-190s', 'a note with the number ' || i), randomblob(190) FROM n;"
     ))?;
     Ok(())
 }
@@ -129,7 +131,13 @@ async fn measured(bench: &SizesBench, file: &Path) -> Result<Report, BenchError>
         round(bench, &nodes, file, &mut figures).await?;
         newcomer(bench, &mut nodes, file, &mut figures).await?;
     }
-    let rows = told(&figures, nodes.most_resident());
+    let mut rows = told(&figures, nodes.most_resident());
+    rows.extend(killed(bench, &mut nodes).await?);
+    let rolled = rolling::rolled(&*bench.env.clock, &mut nodes, bench.rounds).await?;
+    rows.extend(rolled.map(|row| Row {
+        name: format!("rolling restart: {}", row.name),
+        ..row
+    }));
     nodes.end().await?;
     Ok(Report {
         title: format!(
@@ -182,6 +190,28 @@ async fn round(
         }
     }
     std::fs::remove_file(&copy).map_err(BenchError::Runtime)
+}
+
+/// From kill -9 to ready; the leader's time has an election in it.
+async fn killed(bench: &SizesBench, nodes: &mut Nodes) -> Result<Vec<Row>, BenchError> {
+    let mut rows = Vec::new();
+    for (who, behind_leader) in [("a follower", 1), ("the leader", 0)] {
+        let mut ready_s = Vec::new();
+        for _ in 0..bench.rounds {
+            let node = (nodes.leader().await? + behind_leader) % NODES;
+            let ready = nodes.revive(&*bench.env.clock, &[node]).await?;
+            ready_s.push(ready.as_secs_f64());
+            nodes.all_ready().await?;
+        }
+        let row = Row::of(
+            &format!("{who} killed: ready after"),
+            REPLICATED,
+            "s",
+            &ready_s,
+        );
+        rows.push(row.target(Target::AtMost(READY_MAX_S)));
+    }
+    Ok(rows)
 }
 
 /// What a node with an empty disk takes until it has everything, beside the least that its bytes need.

@@ -128,6 +128,7 @@ fn tls_users_and_another_release_have_their_figures() {
         "point SELECT, level weak: as a user / without users",
         "/ the other's",
         "an entry without SQL, 1 client",
+        "CPU of plain SQLite, UPDATE",
         "memory of a node, this",
         "CPU of an idle node, the other",
     ] {
@@ -141,7 +142,12 @@ fn sizes_tells_the_memory_of_its_nodes_once_a_replica_has_come_and_gone() {
     let dir = format!("--dir={}", folder.path().display());
     let run = sqlrep(&["bench", "sizes", "--mib=4", "--rounds=1", &dir], "");
     assert_eq!(run.code, Some(0), "{run:?}");
-    for says in ["a new read replica has", "memory of node 3, at most"] {
+    for says in [
+        "a new read replica has",
+        "memory of node 3, at most",
+        "the leader killed: ready after",
+        "rolling restart: longest gap",
+    ] {
         assert!(run.out.contains(says), "{says}: {}", run.out);
     }
 }

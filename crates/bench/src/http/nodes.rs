@@ -7,8 +7,7 @@ use super::client::{bare, once, post, with_body};
 use crate::wiring::{Addresses, Relays, wired};
 use crate::{BenchError, apart, cpu};
 use serde_json::Value;
-use sqlrep_env::Env;
-use sqlrep_env::memory;
+use sqlrep_env::{Clock, Env, memory};
 use sqlrep_node::Mode;
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -133,6 +132,23 @@ impl Nodes {
         let running = self.nodes[node].running.take();
         let (mut child, _leash) = running.expect("only running nodes are killed");
         child.kill().await.map_err(BenchError::Runtime)
+    }
+
+    /// Kills nodes and starts them again at once; how long the first of them takes to be ready.
+    pub(crate) async fn revive(
+        &mut self,
+        clock: &dyn Clock,
+        killed: &[usize],
+    ) -> Result<Duration, BenchError> {
+        for node in killed {
+            self.kill(*node).await?;
+        }
+        let began = clock.now();
+        for node in killed {
+            self.start_one(*node)?;
+        }
+        self.ready(killed[0]).await?;
+        Ok(clock.now().since(began))
     }
 
     /// Has it end in order, as a supervisor does.

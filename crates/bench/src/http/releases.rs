@@ -4,15 +4,13 @@
 //! sync, plain SQLite, and for each kind of work the CPU time that the nodes and the load take for one, which share the processors.
 
 use super::client::{bare, post};
+use super::floors::Floors;
 use super::load::{Form, Load, connections, load};
 use super::nodes::Nodes;
 use super::{HttpBench, REPLICATED, writes};
-use crate::plain::{self, CREATE, INSERT, SELECT, TEXT};
-use crate::raw::{DURABILITY, Raw, WRITE_BYTES};
+use crate::plain::{self, CREATE, INSERT, SELECT, TEXT, UPDATE};
 use crate::store::READ;
 use crate::{BenchError, Report, Row, Target};
-use sqlrep_disk::RealDisk;
-use sqlrep_vfs::rusqlite::Connection;
 use std::path::Path;
 use std::time::Duration;
 
@@ -35,7 +33,7 @@ struct Work {
 fn update(number: u64, out: &mut Vec<u8>) {
     // Numbers near each other are far apart in the table.
     let id = 1 + number.wrapping_mul(48_271) % 100_000;
-    let body = format!("[[\"UPDATE t SET a = a + 1 WHERE id = ?1\",{id}]]");
+    let body = format!("[[\"{UPDATE}\",{id}]]");
     post(out, "/db/execute", &body);
 }
 
@@ -59,11 +57,16 @@ fn barrier(_number: u64, out: &mut Vec<u8>) {
     post(out, "/db/query?level=strong", "[\"SELECT 1\"]");
 }
 
+/// What a linearizable read takes beside its query.
+fn confirmation(_number: u64, out: &mut Vec<u8>) {
+    post(out, "/db/query?level=linearizable", "[\"SELECT 1\"]");
+}
+
 fn empty(_number: u64, out: &mut Vec<u8>) {
     bare(out, "OPTIONS", "/db/query");
 }
 
-fn works() -> [Work; 12] {
+fn works() -> [Work; 15] {
     let write = |title, clients, form| Work {
         title,
         durability: REPLICATED,
@@ -100,6 +103,9 @@ fn works() -> [Work; 12] {
             ..read("empty answer, 1 client", &empty)
         },
         write("an entry without SQL, 1 client", 1, &barrier),
+        write("an entry without SQL, 16 clients", 16, &barrier),
+        write("an entry without SQL, 64 clients", 64, &barrier),
+        read("a confirmed leader without SQL, 16 clients", &confirmation),
     ]
 }
 
@@ -150,47 +156,6 @@ pub(super) async fn releases(bench: &HttpBench, other: &Path) -> Result<Report, 
         left_out: Vec::new(),
         rows,
     })
-}
-
-/// What no release can beat on this machine.
-struct Floors {
-    raw: Raw,
-    sqlite: Connection,
-    /// A second: raw syncs, and rows of plain SQLite.
-    rates: [Vec<f64>; 2],
-}
-
-impl Floors {
-    fn new(bench: &HttpBench) -> Result<Self, BenchError> {
-        Ok(Self {
-            raw: Raw::new(&RealDisk::open(&bench.folder)?, WRITE_BYTES)?,
-            sqlite: plain::create(&bench.folder.join("plain.db"), "FULL")?,
-            rates: Default::default(),
-        })
-    }
-
-    fn measure(&mut self, bench: &HttpBench) -> Result<(), BenchError> {
-        let (clock, slice) = (&*bench.env.clock, bench.slice);
-        let raw = self.raw.slice(clock, slice)?;
-        let plain = plain::writes(&self.sqlite, clock, slice, None)?;
-        for (rates, slice) in self.rates.iter_mut().zip([raw, plain]) {
-            rates.push(slice.per_second());
-        }
-        Ok(())
-    }
-
-    fn rows(&self) -> [Row; 2] {
-        let [raw, plain] = &self.rates;
-        [
-            Row::of("raw write and sync", DURABILITY, "/s", raw),
-            Row::of(
-                "INSERT, plain SQLite, WAL, FULL",
-                plain::SYNCED,
-                "/s",
-                plain,
-            ),
-        ]
-    }
 }
 
 fn compared(work: &Work, [this, other]: &[Vec<Load>; 2]) -> Vec<Row> {

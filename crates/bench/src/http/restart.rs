@@ -101,22 +101,13 @@ async fn loaded(bench: &HttpBench, nodes: &Nodes) -> Result<f64, BenchError> {
     Ok(load.slice.per_second())
 }
 
-/// Kills and restarts at once; the first of them is waited for.
 async fn restarted(
     bench: &HttpBench,
     nodes: &mut Nodes,
     killed: &[usize],
 ) -> Result<Restart, BenchError> {
-    for node in killed {
-        nodes.kill(*node).await?;
-    }
-    let began = bench.env.clock.now();
-    for node in killed {
-        nodes.start_one(*node)?;
-    }
+    let ready = nodes.revive(&*bench.env.clock, killed).await?;
     let first = killed[0];
-    nodes.ready(first).await?;
-    let ready = bench.env.clock.now().since(began);
     Ok(Restart {
         ready,
         replayed_bytes: nodes.metric(first, "replayed_bytes").await?,

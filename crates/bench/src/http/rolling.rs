@@ -9,6 +9,7 @@ use super::{HttpBench, REPLICATED};
 use crate::BenchError;
 use crate::plain::CREATE;
 use crate::report::{Report, Row, Target};
+use sqlrep_env::Clock;
 
 const CLIENTS: usize = 32;
 const GAP_MAX_S: f64 = 1.0;
@@ -21,41 +22,51 @@ struct Rolled {
 
 pub(super) async fn rolling(bench: &HttpBench) -> Result<Report, BenchError> {
     let mut nodes = bench.nodes("rolling", bench.sync_floor).await?;
-    nodes.execute(CREATE).await?;
-    let told = Told::default();
-    let addresses = nodes.all_http();
-    let rolled = async {
-        let mut rounds = Vec::new();
-        for _ in 0..bench.rounds {
-            rounds.push(round(&mut nodes, &told).await?);
-        }
-        Ok::<_, BenchError>(rounds)
-    };
-    let rounds = written_beside(&*bench.env.clock, &addresses, CLIENTS, &told, rolled).await?;
-    nothing_lost(&nodes, told.acknowledged.get()).await?;
+    let rows = rolled(&*bench.env.clock, &mut nodes, bench.rounds).await?;
     nodes.end().await?;
-    let row = |name: &str, unit, of: fn(&Rolled) -> f64| {
-        let values: Vec<f64> = rounds.iter().map(of).collect();
-        Row::of(name, REPLICATED, unit, &values)
-    };
     Ok(Report {
         title: format!(
             "all nodes restarted in turn, {} mode, {CLIENTS} clients that write",
             bench.mode
         ),
-        rounds: rounds.len(),
+        rounds: bench.rounds,
         left_out: Vec::new(),
-        rows: vec![
-            row("longest gap without an acknowledged write", "s", |round| {
-                round.longest_gap_s
-            })
-            .target(Target::AtMost(GAP_MAX_S)),
-            row("writes that failed at two nodes in a row", "", |round| {
-                round.errors
-            })
-            .target(Target::AtMost(0.0)),
-        ],
+        rows: rows.into(),
     })
+}
+
+/// Restarts all of `nodes` so many times; the clients write into a new table.
+pub(crate) async fn rolled(
+    clock: &dyn Clock,
+    nodes: &mut Nodes,
+    times: usize,
+) -> Result<[Row; 2], BenchError> {
+    nodes.execute(CREATE).await?;
+    let told = Told::default();
+    let addresses = nodes.all_http();
+    let rolled = async {
+        let mut rounds = Vec::new();
+        for _ in 0..times {
+            rounds.push(round(nodes, &told).await?);
+        }
+        Ok::<_, BenchError>(rounds)
+    };
+    let rounds = written_beside(clock, &addresses, CLIENTS, &told, rolled).await?;
+    nothing_lost(nodes, told.acknowledged.get()).await?;
+    let row = |name: &str, unit, of: fn(&Rolled) -> f64| {
+        let values: Vec<f64> = rounds.iter().map(of).collect();
+        Row::of(name, REPLICATED, unit, &values)
+    };
+    Ok([
+        row("longest gap without an acknowledged write", "s", |round| {
+            round.longest_gap_s
+        })
+        .target(Target::AtMost(GAP_MAX_S)),
+        row("writes that failed at two nodes in a row", "", |round| {
+            round.errors
+        })
+        .target(Target::AtMost(0.0)),
+    ])
 }
 
 async fn round(nodes: &mut Nodes, told: &Told) -> Result<Rolled, BenchError> {
