@@ -377,7 +377,10 @@ impl FrameReceiver for ChannelReceiver {
             next = self.frames.recv() => next,
         };
         if let Some((due, _)) = &next {
-            tokio::time::sleep_until(*due).await;
+            // A sleep lasts until the next full millisecond, also for what is due already.
+            if *due > Instant::now() {
+                tokio::time::sleep_until(*due).await;
+            }
         } else if self.wire.broken.load(Ordering::Acquire) {
             // The other side is gone, but its goodbye was lost as well.
             self.ended.wait_for(|ended| *ended).await.ok();
