@@ -5,6 +5,7 @@
 //! not: at a long round trip that takes longer than a heartbeat may, and none would ever be open. Append
 //! streams and snapshots have a link of their own each.
 
+use super::standby::{PAUSE, Streak};
 use super::wire::{Answer, Ask};
 use super::{RaftShared, TypeConfig, node_id};
 use crate::codec;
@@ -13,6 +14,7 @@ use openraft::error::{NetworkError, RPCError, Unreachable};
 use openraft::type_config::TypeConfigExt;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -38,6 +40,9 @@ pub(crate) struct Client<M: StateMachine> {
     opening: Option<Opening>,
     /// Calls in a row that weren't answered in time though the link was open.
     late: u32,
+    /// When it answered the last heartbeat, if a read was confirmed without that answer.
+    passed: Option<Instant>,
+    streak: Streak,
 }
 
 /// So many late answers in a row are the network's or the peer's way, and told.
@@ -75,11 +80,17 @@ impl<M: StateMachine> Client<M> {
             control: None,
             opening: None,
             late: 0,
+            passed: None,
+            streak: Streak::default(),
         }
     }
 
     pub(super) fn shared(&self) -> &Arc<RaftShared<M>> {
         &self.shared
+    }
+
+    pub(super) fn node(&self) -> NodeId {
+        self.node
     }
 
     pub(super) fn use_for(&self) -> Use {
@@ -127,6 +138,19 @@ impl<M: StateMachine> Client<M> {
         self.opening = None;
         let opened = opened.map_err(|ended| failed(ended.to_string()))?;
         Ok((opened.map_err(|error| unreachable(&error))?, took))
+    }
+
+    /// Sends a heartbeat. openraft counts its answer from the time at which it asked, so a pause lengthens no lease.
+    pub(super) async fn heartbeat(&mut self, ask: Ask, limit: Duration) -> Rpc<Answer> {
+        let confirmed = self.shared.confirmed.load(Ordering::Relaxed);
+        let was_late = self.passed.take().is_some_and(|at| at.elapsed() < PAUSE);
+        if self.streak.pauses(was_late) {
+            self.shared.heartbeat_standby.pause(self.node).await;
+        }
+        let answer = self.call(ask, limit).await?;
+        let is_passed = self.shared.confirmed.load(Ordering::Relaxed) > confirmed;
+        self.passed = is_passed.then(Instant::now);
+        Ok(answer)
     }
 
     /// Asks on the control lane.

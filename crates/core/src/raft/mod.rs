@@ -9,7 +9,7 @@
 //!                    wire            (wire.rs)       the frames in between, in our own types
 //! ```
 //!
-//! `lease` knows what a leader's lease is worth, `addresses` where the members are, `timers` when the time matters, `shared` what all of them share.
+//! `lease` knows what a leader's lease is worth, `addresses` where the members are, `timers` when the time matters, `standby` which followers can wait, `shared` what all of them share.
 //!
 //! Ids are plain `u64` inside openraft and [`NodeId`] outside; a number from a peer that is no node id is
 //! refused where it is decoded.
@@ -37,6 +37,7 @@ mod read_index;
 mod serve;
 mod shared;
 mod snapshot;
+mod standby;
 mod stream;
 mod tasks;
 mod timers;

@@ -70,7 +70,7 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
         option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
         let ask = Ask::Heartbeat(Append::out(ask, &self.shared().lease));
-        match self.call(ask, option.soft_ttl()).await? {
+        match self.heartbeat(ask, option.soft_ttl()).await? {
             Answer::Heartbeat(beat) => meant(beat.into_raft()),
             _ => mismatch("a heartbeat"),
         }

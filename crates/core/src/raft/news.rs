@@ -61,6 +61,14 @@ impl News {
         Question(self)
     }
 
+    /// Returns when a follower that was told of commits up to this one may have to hear of more at once.
+    pub(super) async fn urgent_behind(&self, told: LogIndex) {
+        let mut hurry = self.0.subscribe();
+        let untold = told.next();
+        // The sender is a field of `self`.
+        drop(hurry.wait_for(|hurry| hurry.is_on(untold.next().0)).await);
+    }
+
     /// The next request to send. openraft takes the answer to one for those before it, too.
     pub(super) async fn next<S>(&self, input: &mut S) -> Option<AppendEntriesRequest<TypeConfig>>
     where

@@ -4,12 +4,15 @@ use crate::raft::{Raft, entry_id, node_id};
 use crate::{EntryId, ReadError, StateMachine};
 use openraft::error::{LinearizableReadError, RaftError};
 use openraft::{LinearizerOption, ReadPolicy};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 impl<M: StateMachine> Raft<M> {
     /// The read index of this leader, confirmed by a majority after this was called.
     pub(crate) async fn read_index(&self) -> Result<EntryId, ReadError> {
-        self.linearizer(ReadPolicy::ReadIndex).await
+        let index = self.linearizer(ReadPolicy::ReadIndex).await?;
+        self.shared.confirmed.fetch_add(1, Ordering::Relaxed);
+        Ok(index)
     }
 
     /// The read index under this leader's lease, whose followers promise so much at least. Where that is over and they were heard

@@ -4,6 +4,7 @@ use crate::raft::addresses::Addresses;
 use crate::raft::lease::Lease;
 use crate::raft::news::News;
 use crate::raft::snapshot::Inbox;
+use crate::raft::standby::Standby;
 use crate::raft::timers::Timers;
 use crate::state::{ApplyWorker, Cluster, LocalState, Replacer};
 use crate::{StateMachine, Transport};
@@ -22,6 +23,12 @@ pub(crate) struct RaftShared<M: StateMachine> {
     /// What the followers have to hear at once.
     pub news: Arc<News>,
     pub timers: Timers,
+    /// Followers that commits do without.
+    pub append_standby: Arc<Standby>,
+    /// Followers that confirmations of reads do without.
+    pub heartbeat_standby: Standby,
+    /// Read indexes that a majority has confirmed.
+    pub confirmed: AtomicU64,
     /// The members Raft works with, and their cluster: links are opened to where they are now.
     pub cluster: watch::Sender<Arc<Cluster>>,
     /// Where they were found, if it is elsewhere.
@@ -67,6 +74,7 @@ impl<M: StateMachine> RaftShared<M> {
         worker: ApplyWorker<M>,
         transport: Arc<dyn Transport>,
     ) -> Arc<Self> {
+        let (cluster, members) = watch::channel(Arc::default());
         Arc::new(Self {
             replacer: Replacer::new(state.clone(), worker.clone()),
             state,
@@ -75,7 +83,10 @@ impl<M: StateMachine> RaftShared<M> {
             lease: Arc::default(),
             news: Arc::default(),
             timers: Timers::default(),
-            cluster: watch::channel(Arc::default()).0,
+            append_standby: Arc::new(Standby::new(members.clone())),
+            heartbeat_standby: Standby::new(members),
+            confirmed: AtomicU64::new(0),
+            cluster,
             addresses: Addresses::default(),
             snapshots: Snapshots::default(),
             estranged: AtomicU64::new(0),

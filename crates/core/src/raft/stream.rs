@@ -16,15 +16,17 @@ use super::wire::{Append, Appended};
 use crate::codec::{self, CodecError};
 use crate::raft::lease::Lease;
 use crate::raft::news::News;
+use crate::raft::standby::{Standby, Streak};
 use crate::{
-    FrameReceiver, FrameSender, Lane, Link, LogIndex, Settings, StateMachine, TransportError,
+    FrameReceiver, FrameSender, Lane, Link, LogIndex, NodeId, Settings, StateMachine,
+    TransportError,
 };
 use futures_util::{Stream, StreamExt, stream};
 use openraft::base::BoxStream;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use openraft::type_config::TypeConfigExt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
@@ -50,6 +52,8 @@ struct Window {
     slots: Semaphore,
     /// Sent and not answered.
     unanswered: AtomicUsize,
+    /// Behind the last entry that the follower has acknowledged on this stream; zero before the first.
+    matched_end: AtomicU64,
     /// Nothing more is sent.
     complete: watch::Sender<bool>,
 }
@@ -60,8 +64,21 @@ impl Window {
             requests,
             slots: Semaphore::new(requests),
             unanswered: AtomicUsize::new(0),
+            matched_end: AtomicU64::new(0),
             complete: watch::channel(false).0,
         }
+    }
+
+    fn matched(&self) -> Option<LogIndex> {
+        let end = self.matched_end.load(Ordering::Relaxed);
+        end.checked_sub(1).map(LogIndex)
+    }
+
+    /// The commit that a request tells of, if the others have made it without this follower. None while the follower catches up.
+    fn passed_by(&self, request: &AppendEntriesRequest<TypeConfig>) -> Option<LogIndex> {
+        let committed = LogIndex(request.leader_commit?.index());
+        let last = LogIndex(request.entries.last()?.log_id.index());
+        (self.matched()? < committed && committed <= last).then_some(committed)
     }
 
     fn all_answered(&self) -> bool {
@@ -92,13 +109,20 @@ impl Drop for Writer {
     }
 }
 
+/// The writing half.
+struct Requests {
+    to: NodeId,
+    window: Arc<Window>,
+    lease: Arc<Lease>,
+    news: Arc<News>,
+    standby: Arc<Standby>,
+}
+
 struct Answers {
     receiver: Box<dyn FrameReceiver>,
     _writer: Writer,
     window: Arc<Window>,
     silence_max: Duration,
-    /// What the follower has acknowledged on this stream.
-    matched: Option<LogIndex>,
     cut_offs: watch::Receiver<Option<LogIndex>>,
     done: bool,
 }
@@ -128,45 +152,63 @@ where
     let Link { sender, receiver } = link.map_err(silent)?.map_err(|error| unreachable(&error))?;
     let window = Arc::new(Window::new(window));
     let shared = client.shared();
-    let (lease, news) = (shared.lease.clone(), shared.news.clone());
-    let writing = write_all(sender, input, window.clone(), lease, news);
+    let requests = Requests {
+        to: client.node(),
+        window: window.clone(),
+        lease: shared.lease.clone(),
+        news: shared.news.clone(),
+        standby: shared.append_standby.clone(),
+    };
+    let writing = requests.write_all(sender, input);
     let answers = Answers {
         receiver,
         _writer: Writer(TypeConfig::spawn(writing)),
         window,
         silence_max,
-        matched: None,
         cut_offs: client.shared().state.retention.cut_offs(),
         done: false,
     };
     Ok(Box::pin(stream::unfold(answers, Answers::next)))
 }
 
-async fn write_all<S>(
-    mut sender: Box<dyn FrameSender>,
-    input: S,
-    window: Arc<Window>,
-    lease: Arc<Lease>,
-    news: Arc<News>,
-) where
-    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
-{
-    let mut input = input.fuse();
-    loop {
-        let Ok(slot) = window.slots.acquire().await else {
-            return;
-        };
-        slot.forget();
-        let Some(request) = news.next(&mut input).await else {
-            window.complete.send_replace(true);
-            return;
-        };
-        let before = window.unanswered.fetch_add(1, Ordering::AcqRel);
-        debug_assert!(before < window.requests, "invariant 1");
-        let frame = codec::encode(&Append::out(request, &lease));
-        if sender.send(frame).await.is_err() {
-            // The reading half sees the same broken link and reports it.
-            return;
+impl Requests {
+    async fn write_all<S>(self, mut sender: Box<dyn FrameSender>, input: S)
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    {
+        let (window, mut input) = (&self.window, input.fuse());
+        let mut streak = Streak::default();
+        loop {
+            let Ok(slot) = window.slots.acquire().await else {
+                return;
+            };
+            slot.forget();
+            let Some(request) = self.news.next(&mut input).await else {
+                window.complete.send_replace(true);
+                return;
+            };
+            let before = window.unanswered.fetch_add(1, Ordering::AcqRel);
+            debug_assert!(before < window.requests, "invariant 1");
+            let passed = window.passed_by(&request);
+            let frame = codec::encode(&Append::out(request, &self.lease));
+            if sender.send(frame).await.is_err() {
+                // The reading half sees the same broken link and reports it.
+                return;
+            }
+            if streak.pauses(passed.is_some())
+                && let Some(committed) = passed
+            {
+                self.stand_by(committed).await;
+            }
+        }
+    }
+
+    /// A member that has asked for something waits for the entries too.
+    async fn stand_by(&self, told: LogIndex) {
+        tokio::select! {
+            biased;
+            () = self.news.urgent_behind(told) => {}
+            () = self.standby.pause(self.to) => {}
         }
     }
 }
@@ -181,7 +223,8 @@ impl Answers {
                 self.window.unanswered.fetch_sub(1, Ordering::AcqRel);
                 self.window.slots.add_permits(1);
                 if let Ok(Some(id)) = &answer {
-                    self.matched = self.matched.max(Some(LogIndex(id.index())));
+                    let end = id.index().saturating_add(1);
+                    self.window.matched_end.fetch_max(end, Ordering::Relaxed);
                 }
                 self.done = answer.is_err();
                 Some((Ok(answer), self))
@@ -203,7 +246,7 @@ impl Answers {
                 biased;
                 frame = self.receiver.receive() => frame?,
                 () = waited => return Err(StreamError::Silent(self.silence_max)),
-                at = cut_off(self.matched, &mut self.cut_offs) => return Err(StreamError::CutOff(at)),
+                at = cut_off(self.window.matched(), &mut self.cut_offs) => return Err(StreamError::CutOff(at)),
                 () = self.window.over() => return Ok(None),
             }
         };
@@ -254,9 +297,9 @@ async fn silence(window: &Window, limit: Duration) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Transport;
     use crate::memory::{MemoryLog, Switchboard};
     use crate::state::Retention;
-    use crate::{NodeId, Transport};
 
     /// Rule 17: a follower that needs what has to go isn't waited for; one that is beyond it, or of which
     /// nothing is known yet, is.
@@ -293,13 +336,14 @@ mod tests {
         let Link { sender, receiver } = link;
         let window = Arc::new(Window::new(4));
         window.unanswered.fetch_add(unanswered, Ordering::AcqRel);
-        let writing = write_all(
-            sender,
-            stream::empty(),
-            window.clone(),
-            Arc::default(),
-            Arc::default(),
-        );
+        let requests = Requests {
+            to: NodeId::new(2).unwrap(),
+            window: window.clone(),
+            lease: Arc::default(),
+            news: Arc::default(),
+            standby: Arc::new(Standby::new(watch::channel(Arc::default()).1)),
+        };
+        let writing = requests.write_all(sender, stream::empty());
         let retention = Retention::new(Arc::new(MemoryLog::default()));
         let writer = async { Writer(TypeConfig::spawn(writing)) };
         Answers {
@@ -307,7 +351,6 @@ mod tests {
             _writer: super::super::scoped(1, writer).await,
             window,
             silence_max: Duration::from_secs(1),
-            matched: None,
             cut_offs: retention.cut_offs(),
             done: false,
         }

@@ -6,16 +6,24 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::watch;
 
-/// The lane of log entries of all members.
-struct Entries {
+/// One lane of all members.
+pub(crate) struct Traffic {
+    lane: Lane,
+    /// To whom each frame went.
+    sent: Mutex<Vec<NodeId>>,
     /// Frames wait on links to these nodes.
     held: watch::Sender<Vec<NodeId>>,
     /// The most frames that were sent and not answered on one link.
     unanswered_max: AtomicUsize,
 }
 
-impl Entries {
-    fn hold(&self, nodes: &[u64]) {
+impl Traffic {
+    pub(crate) fn sent_to(&self, id: u64) -> usize {
+        let sent = self.sent.lock().unwrap();
+        sent.iter().filter(|to| **to == node(id)).count()
+    }
+
+    pub(crate) fn hold(&self, nodes: &[u64]) {
         let nodes = nodes.iter().map(|id| node(*id)).collect();
         self.held.send_replace(nodes);
     }
@@ -23,13 +31,13 @@ impl Entries {
 
 struct Watched {
     transport: ChannelTransport,
-    entries: Arc<Entries>,
+    traffic: Arc<Traffic>,
 }
 
 struct WatchedSender {
     sender: Box<dyn FrameSender>,
     to: NodeId,
-    entries: Arc<Entries>,
+    traffic: Arc<Traffic>,
     unanswered: Arc<Mutex<usize>>,
 }
 
@@ -41,15 +49,16 @@ struct WatchedReceiver {
 #[async_trait]
 impl FrameSender for WatchedSender {
     async fn send(&mut self, frame: Bytes) -> Result<(), TransportError> {
-        let mut held = self.entries.held.subscribe();
+        let mut held = self.traffic.held.subscribe();
         let goes_on = |held: &Vec<NodeId>| !held.contains(&self.to);
         held.wait_for(goes_on).await.unwrap();
         {
             let mut unanswered = self.unanswered.lock().unwrap();
             *unanswered += 1;
-            let most = &self.entries.unanswered_max;
+            let most = &self.traffic.unanswered_max;
             most.fetch_max(*unanswered, Ordering::AcqRel);
         }
+        self.traffic.sent.lock().unwrap().push(self.to);
         self.sender.send(frame).await
     }
 }
@@ -72,7 +81,7 @@ impl Transport for Watched {
         lane: Lane,
     ) -> Result<Link, TransportError> {
         let link = self.transport.connect(node, peer, lane).await?;
-        if lane != Lane::Append {
+        if lane != self.traffic.lane {
             return Ok(link);
         }
         let unanswered = Arc::new(Mutex::new(0));
@@ -80,7 +89,7 @@ impl Transport for Watched {
             sender: Box::new(WatchedSender {
                 sender: link.sender,
                 to: node.unwrap(),
-                entries: self.entries.clone(),
+                traffic: self.traffic.clone(),
                 unanswered: unanswered.clone(),
             }),
             receiver: Box::new(WatchedReceiver {
@@ -98,15 +107,20 @@ impl Transport for Watched {
 }
 
 /// Three members; who leads, and who doesn't.
-async fn three(settings: Settings) -> (Cluster, Arc<Entries>, u64, [u64; 2]) {
+pub(crate) async fn three(
+    lane: Lane,
+    settings: Settings,
+) -> (Cluster, Arc<Traffic>, u64, [u64; 2]) {
     let mut cluster = Cluster::unformed(0, Style::Late, settings, 1).await;
-    let entries = Arc::new(Entries {
+    let traffic = Arc::new(Traffic {
+        lane,
+        sent: Mutex::default(),
         held: watch::channel(Vec::new()).0,
         unanswered_max: AtomicUsize::new(0),
     });
     for id in 1..=3 {
-        let entries = entries.clone();
-        let watched = |transport| Watched { transport, entries };
+        let traffic = traffic.clone();
+        let watched = |transport| Watched { transport, traffic };
         cluster.start_behind(id, watched).await;
     }
     cluster.bootstrap(3).await;
@@ -114,13 +128,13 @@ async fn three(settings: Settings) -> (Cluster, Arc<Entries>, u64, [u64; 2]) {
     cluster.agreed(1).await;
     let leader = cluster.leader().await.id.get();
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
-    (cluster, entries, leader, others.try_into().unwrap())
+    (cluster, traffic, leader, others.try_into().unwrap())
 }
 
 /// Heartbeats have a lane of their own: no node stands for election while entries stand still.
 #[tokio::test(start_paused = true)]
 async fn entries_that_stand_still_cost_no_election() {
-    let (cluster, entries, leader, others) = three(Settings::default()).await;
+    let (cluster, entries, leader, others) = three(Lane::Append, Settings::default()).await;
     let term = cluster.node(leader).member.status().term;
     entries.hold(&[1, 2, 3]);
     let (stuck, ()) = tokio::join!(cluster.node(leader).push("b"), async {
@@ -143,7 +157,7 @@ async fn entries_that_stand_still_cost_no_election() {
 /// And so do votes: a leader is elected while no entry gets through.
 #[tokio::test(start_paused = true)]
 async fn votes_do_not_wait_for_entries() {
-    let (cluster, entries, leader, others) = three(Settings::default()).await;
+    let (cluster, entries, leader, others) = three(Lane::Append, Settings::default()).await;
     entries.hold(&[1, 2, 3]);
     cluster.board.isolate(node(leader));
     let leads = |id: &u64| cluster.node(*id).member.status().role == Role::Leader;
@@ -162,7 +176,7 @@ async fn the_replication_window_is_kept() {
         settings.replication_window = window;
         settings.in_flight_entries_max = 100;
         settings.gather_requests_max = 1;
-        let (cluster, entries, leader, _) = three(settings).await;
+        let (cluster, entries, leader, _) = three(Lane::Append, settings).await;
         cluster.board.set_latency(Duration::from_millis(50));
         let pushes = (0..100).map(|n| {
             let member = cluster.node(leader).member.clone();
@@ -184,7 +198,7 @@ async fn the_replication_window_is_kept() {
 /// Freshness counts from the last contact, strict freshness from when everything was applied that the leader had committed.
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_is_heard_but_behind_is_not_strictly_fresh() {
-    let (cluster, entries, leader, [behind, _]) = three(Settings::default()).await;
+    let (cluster, entries, leader, [behind, _]) = three(Lane::Append, Settings::default()).await;
     let fresh = async |freshness_strict| {
         let bound = ReadBound {
             freshness: Some(SECOND),

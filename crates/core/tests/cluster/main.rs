@@ -29,6 +29,7 @@ mod scenarios;
 mod snapshots;
 mod space;
 mod spared;
+mod standby;
 mod stop;
 mod writes;
 
