@@ -20,8 +20,9 @@ const ROWS: usize = 100;
 const MEMORY_MIB_MAX: f64 = 100.0;
 const IDLE_PERCENT_MAX: f64 = 0.3;
 
-/// How long nodes are left alone: their CPU time is told in steps of 10 ms.
-const IDLE_SLICES: u32 = 40;
+/// How long nodes are left alone: first to end what their start began, such as the next segment of the log, then to be measured.
+const SETTLING_SLICES: u32 = 10;
+const IDLE_SLICES: u32 = 30;
 
 struct Work {
     title: &'static str,
@@ -66,7 +67,7 @@ fn empty(_number: u64, out: &mut Vec<u8>) {
     bare(out, "OPTIONS", "/db/query");
 }
 
-fn works() -> [Work; 15] {
+fn works() -> [Work; 16] {
     let write = |title, clients, form| Work {
         title,
         durability: REPLICATED,
@@ -103,6 +104,7 @@ fn works() -> [Work; 15] {
             ..read("empty answer, 1 client", &empty)
         },
         write("an entry without SQL, 1 client", 1, &barrier),
+        write("an entry without SQL, 4 clients", 4, &barrier),
         write("an entry without SQL, 16 clients", 16, &barrier),
         write("an entry without SQL, 64 clients", 64, &barrier),
         read("a confirmed leader without SQL, 16 clients", &confirmation),
@@ -189,6 +191,7 @@ async fn loaded(bench: &HttpBench, nodes: &Nodes, work: &Work) -> Result<Load, B
 
 /// Percent of a processor that each node of both clusters takes while nobody asks anything.
 async fn idle(bench: &HttpBench, clusters: &[Nodes]) -> Vec<Row> {
+    tokio::time::sleep(bench.slice * SETTLING_SLICES).await;
     let (clock, before) = (
         &bench.env.clock,
         Vec::from_iter(clusters.iter().map(Nodes::cpu)),
