@@ -3,7 +3,7 @@
 //! What the compiler and clippy can't see: which crate and which folder may use which, what no public signature names, where unsafe code may stand, that every
 //! module opens with its story, that every safety rule has its test, that documents name what exists and the flags that there are, and
 //! which licences we ship. It reads files, `cargo metadata` and the program's help; it changes
-//! nothing. `settings` writes the tables of flags. `stories` runs the stories of whole programs in both modes; `clients` runs what others wrote for rqlite, `drivers` what they wrote for libSQL, `dqlite` what they wrote for dqlite; `replicas` runs Litestream beside us; `peers` measures dqlite and hiqlite beside us; `install` uses the crates and the program as a user gets them; `upgrade` upgrades clusters of an earlier release; `planted` plants bugs into a copy and looks whether they are caught.
+//! nothing. `settings` writes the tables of flags. `stories` runs the stories of whole programs in both modes; `clients` runs what others wrote for rqlite, `drivers` what they wrote for libSQL, `dqlite` what they wrote for dqlite; `replicas` runs Litestream beside us; `peers` measures dqlite and hiqlite beside us; `tuned` builds the fastest program; `install` uses the crates and the program as a user gets them; `upgrade` upgrades clusters of an earlier release; `planted` plants bugs into a copy and looks whether they are caught.
 #![forbid(unsafe_code)]
 #![allow(
     clippy::print_stdout,
@@ -33,6 +33,7 @@ mod sim;
 mod source;
 mod stories;
 mod tree;
+mod tuned;
 mod upgrade;
 
 use std::process::ExitCode;
@@ -57,7 +58,7 @@ const FULL: [&[&str]; 12] = [
 const USAGE: &str =
     "usage: cargo xtask stories | clients | drivers | dqlite | replicas [--measure] | install | pods | tidy | rules | settings | licences
        cargo xtask console [PICTURE]
-       cargo xtask full
+       cargo xtask full | tuned
        cargo xtask peers [--program PATH] [--rounds N] [--slice-ms N]
        cargo xtask upgrade [PROGRAM]
        cargo xtask planted [WORD]
@@ -95,6 +96,7 @@ fn run(words: &[&str]) -> ExitCode {
         ["peers", ref words @ ..] => peers::run(&Tree::read(), words),
         ["console"] => console::run(&Tree::read(), None),
         ["console", picture] => console::run(&Tree::read(), Some(picture)),
+        ["tuned"] => tuned::run(&Tree::read()),
         ["pods"] => pods::run(&Tree::read()),
         ["install"] => install::run(&Tree::read()),
         ["upgrade"] => upgrade::run(&Tree::read(), None),

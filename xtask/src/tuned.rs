@@ -1,0 +1,167 @@
+//! `cargo xtask tuned`: the program of the profile `dist`, compiled for what nodes do most (profile-guided optimization).
+//!
+//! ```text
+//!   a build that counts its branches ─► its own benchmarks, in both modes ─► a build laid out by the counts ─► target/tuned/sqlrep
+//! ```
+//!
+//! SQLite and the allocator are counted too, so clang compiles them. It has to be of rustc's LLVM, or the two can't share counts. The
+//! result runs on every processor that `dist` runs on. Linux only.
+
+use crate::cargo::cargo;
+use crate::cluster::{Outcome, done, ended, target};
+use crate::tree::Tree;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode, Stdio};
+
+/// Benchmarks kill their nodes. With `%c` counts are in a mapped file all along, which takes [`RELOCATED`].
+const COUNTS_FILE: &str = "%p%c.profraw";
+const RELOCATED: &str = "-runtime-counter-relocation";
+
+/// Counts of values are written at a process's regular end only.
+const NO_VALUES: &str = "-disable-vp";
+
+/// Hot is what makes up 99.9 % of all counts. At LLVM's 99 % loops over bytes crowd out what runs once for an entry.
+const HOT: &str = "-profile-summary-cutoff-hot=999000";
+
+pub(crate) fn run(tree: &Tree) -> ExitCode {
+    let told = |program: PathBuf| println!("{}", program.display());
+    ended("tuned", build(&tree.root).map(told))
+}
+
+/// The tuned program, built; its path.
+fn build(root: &Path) -> Outcome<PathBuf> {
+    let tools = Tools::find()?;
+    let folder = target(root)?.join("tuned");
+    let counting = tools.compile(root, &folder, "profile-generate", &[RELOCATED, NO_VALUES])?;
+    // Another name each time: nothing is left that was compiled by older counts.
+    let scratch = tempfile::tempdir().map_err(|error| format!("a temporary folder: {error}"))?;
+    let (counts, merged) = (scratch.path().join("counts"), scratch.path().join("merged"));
+    train(&counting, &counts, scratch.path())?;
+    let mut merge = Command::new(tools.profdata());
+    done(
+        "merging the counts",
+        merge.args(["merge", "-o"]).args([&merged, &counts]),
+    )?;
+    let by_counts = format!("profile-use={}", merged.display());
+    let built = tools.compile(root, &folder, &by_counts, &[NO_VALUES, HOT])?;
+    let program = folder.join("sqlrep");
+    std::fs::copy(built, &program).map_err(|error| format!("{}: {error}", program.display()))?;
+    Ok(program)
+}
+
+/// What never runs here is compiled for size, so TLS, drivers, backups and snapshots have their turn.
+fn train(program: &Path, counts: &Path, scratch: &Path) -> Outcome<()> {
+    let beside = format!("--beside={}", program.display());
+    let parts = "--only=releases,secured,drivers,bulk,backup";
+    let benches: [&[&str]; 2] = [
+        &["http", parts, "--rounds=2", "--slice-ms=150", &beside],
+        &["sizes", "--mib=32", "--rounds=1"],
+    ];
+    for mode in ["--mode=page", "--mode=statement"] {
+        for words in benches {
+            let what = format!("sqlrep bench {} {mode}", words[0]);
+            eprintln!("counting: {what}");
+            let mut bench = Command::new(program);
+            bench
+                .arg("bench")
+                .args(words)
+                .args([mode, "--dir"])
+                .arg(scratch);
+            bench.env("LLVM_PROFILE_FILE", counts.join(COUNTS_FILE));
+            done(&what, bench.stdout(Stdio::null()))?;
+        }
+    }
+    Ok(())
+}
+
+/// What rustc builds for, and with.
+#[derive(Debug, PartialEq, Eq)]
+struct Tools {
+    host: String,
+    llvm_major: u32,
+}
+
+impl Tools {
+    fn find() -> Outcome<Self> {
+        let told = Command::new("rustc").arg("-vV").output();
+        let told = told.map_err(|error| format!("rustc -vV: {error}"))?;
+        let tools = Self::read(&String::from_utf8_lossy(&told.stdout));
+        let tools = tools.ok_or("rustc -vV names no host, or no version of LLVM")?;
+        tools.check()?;
+        Ok(tools)
+    }
+
+    fn read(version: &str) -> Option<Self> {
+        let field = |name| version.lines().find_map(|line| line.strip_prefix(name));
+        Some(Self {
+            host: field("host: ")?.to_owned(),
+            llvm_major: field("LLVM version: ")?.split('.').next()?.parse().ok()?,
+        })
+    }
+
+    fn clang(&self) -> String {
+        format!("clang-{}", self.llvm_major)
+    }
+
+    fn profdata(&self) -> String {
+        format!("llvm-profdata-{}", self.llvm_major)
+    }
+
+    /// Tells of a missing one before minutes of building.
+    fn check(&self) -> Outcome<()> {
+        let major = self.llvm_major;
+        let packages = format!("clang-{major} llvm-{major} libclang-rt-{major}-dev");
+        [self.clang(), self.profdata()].iter().try_for_each(|tool| {
+            done(
+                tool,
+                Command::new(tool).arg("--version").stdout(Stdio::null()),
+            )
+            .map_err(|problem| format!("{problem}; on Debian: apt-get install {packages}"))
+        })
+    }
+
+    /// Builds with an option that both compilers know by one name. With a target named, build scripts and macros count nothing.
+    fn compile(&self, root: &Path, folder: &Path, option: &str, llvm: &[&str]) -> Outcome<PathBuf> {
+        let (mut rust, mut c) = (vec![format!("-C{option}")], vec![format!("-f{option}")]);
+        rust.extend(llvm.iter().map(|flag| format!("-Cllvm-args={flag}")));
+        c.extend(llvm.iter().map(|flag| format!("-mllvm {flag}")));
+        let mut build = cargo(root);
+        build
+            .args(["build", "--locked", "--profile=dist", "--bin=sqlrep"])
+            .args(["--target", &self.host, "--target-dir"])
+            .arg(folder)
+            .env("CC", self.clang())
+            .env("CFLAGS", c.join(" "))
+            .env("CARGO_ENCODED_RUSTFLAGS", rust.join("\x1f"));
+        done("cargo build", &mut build)?;
+        Ok(folder.join(&self.host).join("dist/sqlrep"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tools_are_those_of_rustcs_llvm() {
+        let version = "rustc 1.95.0\nhost: x86_64-unknown-linux-gnu\nLLVM version: 22.1.2\n";
+        let tools = Tools::read(version).unwrap();
+        assert_eq!(tools.host, "x86_64-unknown-linux-gnu");
+        assert_eq!(
+            [tools.clang(), tools.profdata()],
+            ["clang-22", "llvm-profdata-22"]
+        );
+        assert_eq!(Tools::read("host: x86_64-unknown-linux-gnu\n"), None);
+    }
+
+    #[test]
+    fn a_missing_tool_is_named_with_its_package() {
+        let tools = Tools::read("host: any\nLLVM version: 9999.0\n").unwrap();
+        let problem = tools.check().unwrap_err();
+        assert!(problem.starts_with("clang-9999: "), "{problem}");
+        assert!(
+            problem.contains("install clang-9999 llvm-9999"),
+            "{problem}"
+        );
+    }
+}
