@@ -189,7 +189,7 @@ async fn loaded(bench: &HttpBench, nodes: &Nodes, work: &Work) -> Result<Load, B
     load.unrefused()
 }
 
-/// Percent of a processor that each node of both clusters takes while nobody asks anything.
+/// Percent of a processor that the busiest node of each cluster takes while nobody asks anything.
 async fn idle(bench: &HttpBench, clusters: &[Nodes]) -> Vec<Row> {
     tokio::time::sleep(bench.slice * SETTLING_SLICES).await;
     let (clock, before) = (
@@ -203,7 +203,8 @@ async fn idle(bench: &HttpBench, clusters: &[Nodes]) -> Vec<Row> {
         Some(100.0 * after?.saturating_sub(before?).div_duration_f64(took))
     };
     let used = clusters.iter().zip(before).map(|(nodes, before)| {
-        Vec::from_iter(nodes.cpu().into_iter().zip(before).filter_map(percent))
+        let each = nodes.cpu().into_iter().zip(before).filter_map(percent);
+        Vec::from_iter(each.reduce(f64::max))
     });
     of_both("CPU of an idle node", "%", IDLE_PERCENT_MAX, used)
 }
