@@ -7,23 +7,36 @@ use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
-/// Cuts a COMMIT everywhere. `begun` is a client's socket in a transaction that has added one to both rows, and what says COMMIT there.
-fn story(cluster: &Cluster, begun: impl Fn(usize) -> (TcpStream, Vec<u8>)) {
+/// How often all of a COMMIT is sent.
+const WHOLE: usize = 6;
+
+/// Cuts a COMMIT everywhere. `begun` is a client's socket, by turn, that has run these statements, and what says COMMIT there.
+///
+/// A COMMIT that was sent and not answered may still happen behind later requests. So each turn adds to a decimal digit of its own, which
+/// tells a late one from one that happened twice.
+fn story(cluster: &Cluster, begun: impl Fn(usize, &[String]) -> (TcpStream, Vec<u8>)) {
     let writer = &cluster.nodes[0];
-    let shown = || writer.rows("SELECT x FROM pair ORDER BY id", "linearizable");
-    let commit_bytes = begun(0).1.len();
+    let commit_bytes = begun(0, &transaction(0)).1.len();
     let parts = (0..commit_bytes).step_by(13);
-    let mut before = json!([[0], [0]]);
-    for sent in parts.chain([commit_bytes; 6]) {
-        let (mut socket, commit) = begun(sent);
+    let (mut before, mut wholes) = (0, Vec::new());
+    for (turn, sent) in parts.chain([commit_bytes; WHOLE]).enumerate() {
+        let digit = 10_i64.pow(turn.try_into().unwrap());
+        let (mut socket, commit) = begun(turn, &transaction(digit));
         socket.write_all(&commit[..sent]).unwrap();
         drop(socket);
+        wholes.extend((sent == commit_bytes).then_some(digit));
         // Whatever becomes of it, the next one isn't held up.
         writer.must("UPDATE pair SET x = x");
-        let now = shown().unwrap();
-        let one_more = json!([[before[0][0].as_i64().unwrap() + 1], [now[0][0]]]);
-        let is_whole = now == before || (sent == commit_bytes && now == one_more);
-        assert!(is_whole, "{sent} of {commit_bytes} bytes: {before}, {now}");
+        let shown = writer.rows("SELECT x FROM pair ORDER BY id", "linearizable");
+        let shown = shown.unwrap();
+        let now = shown[0][0].as_i64().unwrap();
+        let told = format!("{sent} of {commit_bytes} bytes: {before}, then {shown}");
+        assert_eq!(shown, json!([[now], [now]]), "by half; {told}");
+        let is_in = |sum: i64, digit: i64| sum / digit % 10 == 1;
+        let once: i64 = wholes.iter().filter(|digit| is_in(now, **digit)).sum();
+        assert_eq!(now, once, "twice, or without its COMMIT; {told}");
+        let is_lost = |digit: &i64| is_in(before, *digit) && !is_in(now, *digit);
+        assert!(!wholes.iter().any(is_lost), "lost; {told}");
         before = now;
     }
     cluster.agree_on_bytes();
@@ -33,11 +46,12 @@ const TABLE: [&str; 2] = [
     "CREATE TABLE pair (id INTEGER PRIMARY KEY, x)",
     "INSERT INTO pair VALUES (1, 0), (2, 0)",
 ];
-const TRANSACTION: [&str; 3] = [
-    "BEGIN IMMEDIATE",
-    "UPDATE pair SET x = x + 1 WHERE id = 1",
-    "UPDATE pair SET x = x + 1 WHERE id = 2",
-];
+
+/// All of it but its COMMIT.
+fn transaction(amount: i64) -> [String; 3] {
+    let add = |id| format!("UPDATE pair SET x = x + {amount} WHERE id = {id}");
+    ["BEGIN IMMEDIATE".to_owned(), add(1), add(2)]
+}
 
 /// A message of a WebSocket's client. It has to be masked; zeros change nothing.
 fn frame(message: &Value) -> Vec<u8> {
@@ -98,9 +112,9 @@ fn opened(http: &str) -> BufReader<TcpStream> {
 fn a_websocket_that_closes_amid_commit() {
     let cluster = Cluster::start(3);
     TABLE.iter().for_each(|sql| cluster.nodes[0].must(sql));
-    story(&cluster, |turn| {
+    story(&cluster, |turn, statements| {
         let mut socket = opened(&cluster.nodes[turn % 3].http);
-        for sql in TRANSACTION {
+        for sql in statements {
             socket.get_mut().write_all(&request(sql)).unwrap();
             let answer = said(&mut socket);
             assert_eq!(answer["type"], "response_ok", "{sql}: {answer}");
@@ -114,9 +128,9 @@ fn a_client_of_dqlite_s_that_closes_amid_commit() {
     let (cluster, nodes) = dqlite::started();
     let (_, leader) = dqlite::leader(&nodes);
     TABLE.iter().for_each(|sql| cluster.nodes[0].must(sql));
-    story(&cluster, |_| {
+    story(&cluster, |_, statements| {
         let mut client = dqlite::Client::open(&leader);
-        TRANSACTION.iter().for_each(|sql| client.must(sql));
+        statements.iter().for_each(|sql| client.must(sql));
         (client.0, dqlite::exec("COMMIT"))
     });
 }
