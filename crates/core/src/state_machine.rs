@@ -95,6 +95,16 @@ pub trait Epoch: Send {
         self.run(request)
     }
 
+    /// Takes in requests that gathered, and gives a step for each; `keyed` tells by place whose reply is kept. For a mode that does several
+    /// at less cost than one by one.
+    fn run_all(&mut self, requests: Vec<Self::Request>, keyed: &[bool]) -> Vec<Step<Self::Reply>> {
+        let step = |(request, keyed): (_, &bool)| match keyed {
+            true => self.run_keyed(request),
+            false => self.run(request),
+        };
+        requests.into_iter().zip(keyed).map(step).collect()
+    }
+
     /// Everything taken in since the last call as a command; none if there is nothing to replicate. If parts of it are left,
     /// they are asked for before anything else is.
     fn seal(&mut self) -> Option<Sealed>;

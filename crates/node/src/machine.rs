@@ -94,6 +94,10 @@ impl Epoch for ModeEpoch {
         either!(self, it => it.run_keyed(request))
     }
 
+    fn run_all(&mut self, requests: Vec<Request>, keyed: &[bool]) -> Vec<Step<Reply>> {
+        either!(self, it => it.run_all(requests, keyed))
+    }
+
     fn seal(&mut self) -> Option<Sealed> {
         either!(self, it => it.seal())
     }

@@ -107,7 +107,7 @@ impl Shape {
             sync_us: *draw.pick(&[500, 2_000, 8_000]),
             full_disks,
             ballast_bytes: if full_disks { 16 << 10 } else { 0 },
-            rules_max: *draw.pick(&[Rules::V1, Rules::V2, Rules::V3]),
+            rules_max: *draw.pick(&[Rules::V1, Rules::V2, Rules::V3, Rules::V4]),
         }
     }
 }

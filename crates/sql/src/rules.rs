@@ -15,8 +15,10 @@ pub enum Rules {
     /// made.
     V2,
     /// Texts are run as before. An entry of many statements may be packed.
-    #[default]
     V3,
+    /// Requests that only change rows [share a transaction](crate::Writer::run_shared): the same rows and replies, in other bytes.
+    #[default]
+    V4,
 }
 
 impl Rules {
@@ -27,6 +29,7 @@ impl Rules {
             Self::V1 => 1,
             Self::V2 => 2,
             Self::V3 => 3,
+            Self::V4 => 4,
         }
     }
 
@@ -37,6 +40,7 @@ impl Rules {
             1 => Some(Self::V1),
             2 => Some(Self::V2),
             3 => Some(Self::V3),
+            4 => Some(Self::V4),
             _ => None,
         }
     }

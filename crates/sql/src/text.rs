@@ -81,8 +81,18 @@ pub(crate) fn first_word(sql: &str) -> &str {
 
 /// Whether it is certainly one SELECT and nothing else.
 pub(crate) fn is_one_select(sql: &str) -> bool {
-    let sql = sql.trim_end().trim_end_matches(';');
-    first_word(sql).eq_ignore_ascii_case("SELECT") && !sql.contains(';')
+    is_one_of(sql, &["SELECT"])
+}
+
+/// Whether it is certainly one statement that changes rows, and nothing else. Entries of the log hang on its answers ([`Rules::V4`](crate::Rules::V4)).
+pub(crate) fn is_one_change(sql: &str) -> bool {
+    is_one_of(sql, &["INSERT", "UPDATE", "DELETE", "REPLACE"])
+}
+
+fn is_one_of(sql: &str, verbs: &[&str]) -> bool {
+    let sql = sql.trim_ascii_end().trim_end_matches(';');
+    let first = first_word(sql);
+    verbs.iter().any(|verb| first.eq_ignore_ascii_case(verb)) && !sql.contains(';')
 }
 
 /// Whether the first statement makes a TEMP table, or another object of that kind.

@@ -6,12 +6,13 @@
 //! (time stamps) and 40 (transaction control)).
 //!
 //! 1. Each statement runs between a BEGIN and a COMMIT of ours, so that it can be judged by what it did before it counts.
-//!    VACUUM alone can't: nothing in it is to be judged.
+//!    VACUUM alone can't: nothing in it is to be judged. Requests that only change rows may share the two (`shared`).
 //! 2. A refused transaction leaves nothing in the store, not even a version; a refused statement in a transaction of its own
 //!    leaves what SQLite leaves.
 //! 3. No clock, no cache and no thread has a say in an answer.
 
 mod again;
+mod between;
 mod draft;
 mod foreign_keys;
 mod held;
@@ -19,11 +20,13 @@ mod open;
 mod repeatable;
 mod replay;
 mod savepoints;
+mod shared;
 mod temporary;
 mod unforeseen;
 
 pub use draft::Draft;
 pub use held::{Drafted, Held};
+pub use shared::Shared;
 
 use crate::budget::Budget;
 use crate::compile;
@@ -107,6 +110,10 @@ struct Run {
     /// Savepoints of the request that are open.
     savepoints: Savepoints,
     keys: ForeignKeys,
+    /// Several requests run in one transaction.
+    shares: bool,
+    /// Whether the schema has any; none until somebody asks, and again once it may have changed.
+    virtual_tables: Option<bool>,
     /// TEMP tables, views or triggers may be left.
     temporary: bool,
     room: Room,
@@ -164,11 +171,7 @@ impl Writer {
             .is_err_and(|failure| self.is_unforeseen(failure));
         self.run.spent |= unforeseen;
         self.run.guard.own();
-        // A session's replay that ended early had more than it was given.
-        let taken = self.run.room_given.saturating_sub(self.run.room.bytes);
-        self.run.entry_room -= taken;
-        let steps = self.run.budget.used(self.run.spent);
-        self.run.entry_steps = self.run.entry_steps.saturating_sub(steps);
+        self.run.charge_entry();
         let Err(failure) = ran else {
             return Ok(Reply { outcomes });
         };
@@ -265,53 +268,6 @@ impl Run {
             }
         }
         Ok(())
-    }
-
-    /// Whether a transaction may begin in this entry.
-    fn check_entry(&mut self, connection: &Connection) -> Result<(), Halt> {
-        let pages = connection.take_pages_committed();
-        self.entry_pages = self.entry_pages.saturating_sub(pages);
-        if self.entry_pages > 0 && self.entry_steps > 0 {
-            return Ok(());
-        }
-        self.spent = true;
-        Err(refuse(
-            ffi::SQLITE_INTERRUPT,
-            "what stands before it in the same log entry used up what one entry may do (steps_max, \
-             transaction_pages_max); it wasn't begun, send it again",
-        ))
-    }
-
-    fn begin(
-        &mut self,
-        connection: &Connection,
-        transaction: bool,
-        scene: Scene,
-    ) -> Result<(), SqlFailure> {
-        self.began = self.clock.now();
-        self.guard.own();
-        self.guard.begin(transaction);
-        self.roll_back(connection)
-            .map_err(|error| self.local(connection, error))?;
-        self.restore(connection)?;
-        connection.set_time(Some(scene.now));
-        connection.set_random(Some(scene.seed));
-        self.budget.refill();
-        self.drop_temporary(connection)?;
-        self.savepoints.clear();
-        self.spent = false;
-        self.set = (false, false);
-        self.room_given = self.settings.reply_bytes_max.min(self.entry_room);
-        self.room = Room {
-            rows: u64::MAX,
-            bytes: self.room_given,
-            shared: None,
-        };
-        let reset = connection.reset_counters();
-        reset.map_err(|source| SqlFailure::Connection {
-            operation: "begin a request",
-            source,
-        })
     }
 
     /// All or nothing. An error of the COMMIT stands in the place of the last outcome.
@@ -436,10 +392,11 @@ impl Run {
     /// A statement compiled for an earlier schema takes two steps more, to find that out.
     fn forget(&mut self, connection: &Connection) {
         self.known.clear();
+        self.virtual_tables = None;
         connection.sqlite().flush_prepared_statement_cache();
     }
 
-    /// One statement: in a transaction of its own, unless the request is one.
+    /// One statement: in a transaction of its own, unless the request is one, or shares one.
     fn one(
         &mut self,
         statement: &mut rusqlite::Statement<'_>,
@@ -460,7 +417,8 @@ impl Run {
         call.arguments.bind(statement)?;
         self.temporary |= call.facts.temporary;
         self.guard.own();
-        let own_transaction = !call.request.transaction && !is_vacuum(statement, call.facts);
+        let is_within = self.shares || call.request.transaction;
+        let own_transaction = !is_within && !is_vacuum(statement, call.facts);
         if own_transaction {
             self.check_entry(connection)?;
             self.own(connection, "BEGIN IMMEDIATE")

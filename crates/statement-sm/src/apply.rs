@@ -21,7 +21,7 @@ use crate::side::Side;
 use sqlrep_core::{EntryEnd, EntryId, LogIndex, Mismatch, Term};
 use sqlrep_env::{Moment, UnixMillis};
 use sqlrep_replica::{Finished, Replica, Sink};
-use sqlrep_sql::{Counters, Reply, SqlSettings, Writer};
+use sqlrep_sql::{Counters, Reply, Shared, SqlSettings, Writer};
 use sqlrep_store::Version;
 use std::sync::Arc;
 
@@ -170,18 +170,29 @@ impl Apply {
             last_insert_id: self.side.last_insert_id,
             rows_affected: self.side.rows_affected,
         };
-        let mut replies = Vec::with_capacity(batch.requests.len());
-        for (place, request) in batch.requests.iter().enumerate() {
-            let skipped = skip.get(place).is_some_and(|skip| *skip);
-            replies.push(if skipped {
-                Reply::default()
-            } else {
-                writer.run(request, batch.scene(place), &mut counters)?
-            });
-            if let Some(what) = writer.take_unforeseen() {
-                self.replica.failed_inside(&what);
-                self.unforeseen = Some(what);
+        let (requests, mut replies) = (&batch.requests, Vec::new());
+        let skipped = (0..requests.len()).filter(|place| skip.get(*place) == Some(&true));
+        for end in skipped.chain([requests.len()]) {
+            while replies.len() < end {
+                let first = replies.len();
+                let scene = |place| batch.scene(first + place);
+                let apart = match writer.run_shared(&requests[first..end], scene, &mut counters) {
+                    Shared::Done(done) => {
+                        replies.extend(done);
+                        continue;
+                    }
+                    Shared::Apart(count) => &requests[first..first + count],
+                    Shared::Failed { failure, .. } => return Err(failure.into()),
+                };
+                for (place, request) in apart.iter().enumerate() {
+                    replies.push(writer.run(request, scene(place), &mut counters)?);
+                    if let Some(what) = writer.take_unforeseen() {
+                        self.replica.failed_inside(&what);
+                        self.unforeseen = Some(what);
+                    }
+                }
             }
+            replies.extend((end < requests.len()).then(Reply::default));
         }
         let side = Side {
             rules: batch.rules.max(self.side.rules),

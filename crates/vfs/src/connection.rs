@@ -177,6 +177,12 @@ impl Connection {
         self.context.set_transaction_pages_max(pages_max);
     }
 
+    /// Whether the open transaction is beyond that limit already, by the pages alone that SQLite's cache had no room for.
+    #[must_use]
+    pub fn has_spilled_too_much(&self) -> bool {
+        self.context.is_too_large()
+    }
+
     /// From here on `last_insert_rowid()`, `changes()` and `total_changes()`, in SQL and here, count from zero (safety rule 38:
     /// counters).
     ///

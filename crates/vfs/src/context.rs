@@ -25,6 +25,8 @@ pub(crate) struct Context {
     notes: Mutex<Notes>,
     /// Distinct pages that one transaction may change.
     transaction_pages_max: AtomicU32,
+    /// The open transaction has written more of them.
+    is_too_large: AtomicBool,
     /// The main file is open, so SQLite may call the VFS.
     open: AtomicBool,
     /// A callback panicked: its state is unknown, every later call fails.
@@ -52,6 +54,7 @@ impl Context {
             stamp: Mutex::new(None),
             notes: Mutex::default(),
             transaction_pages_max: AtomicU32::new(u32::MAX),
+            is_too_large: AtomicBool::new(false),
             open: AtomicBool::new(false),
             poisoned: AtomicBool::new(false),
         }
@@ -113,6 +116,16 @@ impl Context {
         self.transaction_pages_max.load(Ordering::Relaxed)
     }
 
+    /// The open transaction has written so many distinct pages by now.
+    pub(crate) fn written(&self, pages: u64) {
+        let is_too_large = pages > u64::from(self.transaction_pages_max());
+        self.is_too_large.store(is_too_large, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_too_large(&self) -> bool {
+        self.is_too_large.load(Ordering::Relaxed)
+    }
+
     /// Notes the store's error and says `code` to SQLite.
     pub(crate) fn failed(&self, error: StoreError, code: Code) -> Code {
         self.notes().store_error.get_or_insert(error);
@@ -135,6 +148,7 @@ impl Context {
 
     /// A write transaction begins: the refusal of the one before is history.
     pub(crate) fn forget_refusal(&self) {
+        self.written(0);
         self.notes().refusal = None;
     }
 

@@ -173,6 +173,7 @@ impl Writer {
         };
         let (layer, images) = self.layer(context);
         let written = layer.write(images, page, image);
+        context.written(layer.len() as u64);
         written.map_err(|error| context.failed(error, Code::WRITE))
     }
 

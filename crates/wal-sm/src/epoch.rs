@@ -23,7 +23,7 @@ use sqlrep_core::{Epoch, EpochEnd, EpochId, Interactive, Interrupt, Sealed, Step
 use sqlrep_env::{Env, UnixMillis};
 use sqlrep_replica::messages::kept_reply;
 use sqlrep_replica::{Replica, leader_stamp, request_seed};
-use sqlrep_sql::{Counters, Reply, Request, Scene, SqlFailure, SqlSettings, Stop, Writer};
+use sqlrep_sql::{Counters, Reply, Request, Scene, Shared, SqlFailure, SqlSettings, Stop, Writer};
 use sqlrep_store::{Delta, PageNumber, Version};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -206,13 +206,58 @@ impl PageEpoch {
                 self.ended = Some(EpochEnd::Interrupted);
                 Step::Refused(WriteError::NotDone)
             }
-            Ok((reply, changed)) if changed || keyed => {
-                self.taken = true;
-                let key_reply = kept_reply(&reply);
-                Step::Executed { reply, key_reply }
-            }
-            Ok((reply, _)) => Step::Answered(reply),
+            Ok((reply, changed)) => self.done(reply, changed || keyed),
             Err(failure) => Step::Refused(self.failed(failure)),
+        }
+    }
+
+    fn done(&mut self, reply: Reply, is_in_set: bool) -> Step<Reply> {
+        if !is_in_set {
+            return Step::Answered(reply);
+        }
+        self.taken = true;
+        let key_reply = kept_reply(&reply);
+        Step::Executed { reply, key_reply }
+    }
+
+    /// Runs the first of some requests in one transaction, if they may share one; and whether that changed anything.
+    fn share(&mut self, requests: &[Request]) -> (Shared, bool) {
+        if self.refusal().is_some() {
+            return (Shared::Apart(1), false);
+        }
+        if let Err(failure) = self.gather() {
+            return (Shared::Failed { place: 0, failure }, false);
+        }
+        let scene = |_| {
+            self.gathered += 1;
+            Scene {
+                now: stamped(self.lead.replica.env(), &mut self.last_stamp),
+                seed: request_seed(self.seed, self.gathered),
+            }
+        };
+        let writer = self.writer.as_mut().expect("just opened");
+        let before = self.counters;
+        let shared = writer.run_shared(requests, scene, &mut self.counters);
+        let changed = writer.take_published().is_some() || self.counters != before;
+        (shared, changed)
+    }
+
+    /// The steps of the first of some requests, of one at least.
+    fn steps(&mut self, requests: &[Request], keyed: &[bool]) -> Vec<Step<Reply>> {
+        match self.share(requests) {
+            (Shared::Done(replies), changed) => {
+                let done = |(reply, keyed): (_, &bool)| self.done(reply, changed || *keyed);
+                replies.into_iter().zip(keyed).map(done).collect()
+            }
+            (Shared::Apart(count), _) => {
+                let step = |(request, keyed): (_, &bool)| self.step(request, *keyed);
+                requests[..count].iter().zip(keyed).map(step).collect()
+            }
+            (Shared::Failed { place, failure }, _) => {
+                let errors = std::iter::repeat_n(WriteError::NotDone, place);
+                let errors = errors.chain([self.failed(failure)]);
+                errors.map(Step::Refused).collect()
+            }
         }
     }
 
@@ -337,6 +382,15 @@ impl Epoch for PageEpoch {
 
     fn run_keyed(&mut self, request: Request) -> Step<Reply> {
         self.step(&request, true)
+    }
+
+    fn run_all(&mut self, requests: Vec<Request>, keyed: &[bool]) -> Vec<Step<Reply>> {
+        let mut steps = Vec::with_capacity(requests.len());
+        while steps.len() < requests.len() {
+            let first = steps.len();
+            steps.extend(self.steps(&requests[first..], &keyed[first..]));
+        }
+        steps
     }
 
     fn seal(&mut self) -> Option<Sealed> {

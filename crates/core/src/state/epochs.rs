@@ -330,16 +330,10 @@ impl<E: Epoch> Living<E> {
             return Some((Ran { steps, sealed }, None));
         }
         let (batch, with) = gather()?;
-        let step = |(client, request): (T, E::Request)| {
-            let step = if keyed(&client) {
-                epoch.run_keyed(request)
-            } else {
-                epoch.run(request)
-            };
-            (client, step)
-        };
-        let steps = batch.into_iter().map(step).collect();
-        let ran = sealed(epoch, steps);
+        let (clients, requests): (Vec<T>, _) = batch.into_iter().unzip();
+        let steps = epoch.run_all(requests, &Vec::from_iter(clients.iter().map(keyed)));
+        assert_eq!(steps.len(), clients.len(), "each request has its step");
+        let ran = sealed(epoch, clients.into_iter().zip(steps).collect());
         if let Ok(Some(sealed)) = &ran.sealed {
             self.parts_left = sealed.parts_left;
         }

@@ -175,6 +175,8 @@ impl Run {
             known: BTreeMap::new(),
             savepoints: Savepoints::default(),
             keys: ForeignKeys::enforced(settings.foreign_keys),
+            shares: false,
+            virtual_tables: None,
             temporary: false,
             room: Room {
                 rows: 0,

@@ -15,4 +15,5 @@ mod reading;
 mod refusals;
 mod running;
 mod sessions;
+mod shared;
 mod unforeseen;

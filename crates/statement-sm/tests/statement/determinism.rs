@@ -5,7 +5,7 @@ use bytes::Bytes;
 use sqlrep_core::{Epoch, Step};
 use sqlrep_disk::Loss;
 use sqlrep_env::{Entropy, SimulatedEntropy};
-use sqlrep_sql::{Outcome, Parameter, Request, Shape, SqlSettings, Statement, Value};
+use sqlrep_sql::{Outcome, Parameter, Reply, Request, Rules, Shape, SqlSettings, Statement, Value};
 
 /// Schema and statements over everything that could depend on a node.
 const SCHEMA: [&str; 12] = [
@@ -94,7 +94,7 @@ fn request(luck: &SimulatedEntropy) -> Request {
 /// A log of bodies, made by `bed`, whose pages behind each entry are those that others have to show.
 struct Log {
     bodies: Vec<Bytes>,
-    replies: Vec<Vec<sqlrep_sql::Reply>>,
+    replies: Vec<Vec<Reply>>,
     checksums: Vec<u64>,
 }
 
@@ -103,15 +103,14 @@ fn index(place: usize) -> u64 {
 }
 
 impl Log {
-    fn made_by(bed: &Bed, entries: usize, luck: &SimulatedEntropy) -> Self {
+    fn made_by(bed: &Bed, schema: &[&str], entries: usize, luck: &SimulatedEntropy) -> Self {
         let mut log = Self {
             bodies: Vec::new(),
             replies: Vec::new(),
             checksums: Vec::new(),
         };
         let mut epoch = begin(&bed.machine);
-        let schema = SCHEMA.map(Request::execute);
-        let mut gathered = schema.to_vec();
+        let mut gathered = Vec::from_iter(schema.iter().copied().map(Request::execute));
         for _ in 0..entries {
             let body = sealed(&mut epoch, &gathered);
             let replies = bed.apply(index(log.bodies.len()), &body);
@@ -156,7 +155,7 @@ impl Log {
 }
 
 /// What a node is told that goes through restarts and installs; it answers what the leader answered, and shows the same bytes.
-fn lived(seed: u64, steps_max: u64) -> Vec<sqlrep_sql::Reply> {
+fn lived(seed: u64, schema: &[&str], steps_max: u64) -> Vec<Reply> {
     let luck = SimulatedEntropy::new(seed);
     let bed = |salt| {
         let settings = SqlSettings {
@@ -166,7 +165,7 @@ fn lived(seed: u64, steps_max: u64) -> Vec<sqlrep_sql::Reply> {
         Bed::with(salt + seed, settings)
     };
     let leader = bed(100);
-    let log = Log::made_by(&leader, 150, &luck);
+    let log = Log::made_by(&leader, schema, 150, &luck);
     let (mut restarts, mut installs) = (0, 0);
     let mut node = bed(200);
     while log.step(&node) {
@@ -202,7 +201,15 @@ fn lived(seed: u64, steps_max: u64) -> Vec<sqlrep_sql::Reply> {
 /// replies and the same pages behind every entry: FTS5, R-Tree, AUTOINCREMENT, triggers, VACUUM, ALTER and chance included.
 #[test]
 fn restarts_and_installs_do_not_show_in_the_bytes() {
-    (1..=2).for_each(|seed| drop(lived(seed, SqlSettings::default().steps_max)));
+    (1..=2).for_each(|seed| drop(lived(seed, &SCHEMA, SqlSettings::default().steps_max)));
+}
+
+/// Rule 44: the same without virtual tables, so that requests share transactions, and give that up for errors and the budget.
+#[test]
+fn restarts_and_installs_do_not_show_in_what_is_shared() {
+    let schema = Vec::from_iter(SCHEMA.into_iter().filter(|sql| !sql.contains("VIRTUAL")));
+    lived(1, &schema, SqlSettings::default().steps_max);
+    lived(3, &schema, 2_000);
 }
 
 /// Rule 37: which statements pass the budget is the same on a long-running node and on one that has just replayed or installed,
@@ -210,7 +217,7 @@ fn restarts_and_installs_do_not_show_in_the_bytes() {
 #[test]
 fn restarts_and_installs_do_not_show_in_the_budget() {
     for seed in 3..=4 {
-        let replies = lived(seed, 2_000);
+        let replies = lived(seed, &SCHEMA, 2_000);
         let outcomes = replies.iter().flat_map(|reply| &reply.outcomes);
         let spent = |outcome: &&Outcome| matches!(outcome, Outcome::Failed(error) if error.message.contains("steps"));
         let spent = outcomes.clone().filter(spent).count();
@@ -236,33 +243,52 @@ fn plain(luck: &SimulatedEntropy) -> Request {
     }
 }
 
-/// The unit of commit is the request: how requests were gathered into entries doesn't show in the bytes.
-#[test]
-fn gathering_does_not_show_in_the_bytes() {
+/// A node that has applied the same requests under these rules, gathered into entries of such sizes; and their replies.
+fn gathered(rules: Rules, sizes: &dyn Fn() -> usize) -> (Bed, Vec<Reply>) {
     let luck = SimulatedEntropy::new(5);
     let mut requests = vec![Request::execute(
         "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, a, b)",
     )];
     requests.extend((0..300).map(|_| plain(&luck)));
-    let gathered = |sizes: &dyn Fn() -> usize| {
-        let bed = Bed::new(6);
-        let mut epoch = begin(&bed.machine);
-        let mut left = &requests[..];
-        while !left.is_empty() {
-            let (now, later) = left.split_at(sizes().min(left.len()));
-            bed.apply(bed.next(), &sealed(&mut epoch, now));
-            left = later;
-        }
-        bed.pages()
-    };
-    let alone = gathered(&|| 1);
-    assert!(alone.len() > 20);
-    assert!(gathered(&|| 1000) == alone, "all in one entry");
+    let (bed, mut replies) = (Bed::new(6), Vec::new());
+    bed.machine.rules_known_by_all(move || Some(rules));
+    let mut epoch = begin(&bed.machine);
+    let mut left = &requests[..];
+    while !left.is_empty() {
+        let (now, later) = left.split_at(sizes().min(left.len()));
+        let applied = bed.apply(bed.next(), &sealed(&mut epoch, now));
+        replies.extend(applied.into_iter().map(timeless));
+        left = later;
+    }
+    (bed, replies)
+}
+
+fn by_chance() -> impl Fn() -> usize {
     let sizes = SimulatedEntropy::new(7);
-    assert!(
-        gathered(&|| 1 + usize::try_from(sizes.next() % 9).unwrap()) == alone,
-        "by chance"
-    );
+    move || 1 + usize::try_from(sizes.next() % 9).unwrap()
+}
+
+/// Where each request is a transaction by itself, how they were gathered into entries doesn't show in the bytes.
+#[test]
+fn gathering_does_not_show_in_the_bytes() {
+    let pages = |sizes: &dyn Fn() -> usize| gathered(Rules::V3, sizes).0.pages();
+    let alone = pages(&|| 1);
+    assert!(alone.len() > 20);
+    assert!(pages(&|| 1000) == alone, "all in one entry");
+    assert!(pages(&by_chance()) == alone, "by chance");
+}
+
+/// Rule 44: where they share transactions, the bytes hang on the entries, which all nodes have alike; nothing else does.
+#[test]
+fn gathering_shows_in_no_reply_and_no_row() {
+    let rows = "SELECT group_concat(id || ' ' || a || ' ' || hex(b)) FROM t";
+    let (alone, its_replies) = gathered(Rules::V3, &|| 1);
+    for sizes in [&by_chance() as &dyn Fn() -> usize, &|| 1000] {
+        let (bed, replies) = gathered(Rules::V4, sizes);
+        assert_eq!(replies, its_replies);
+        assert_eq!(bed.value(rows), alone.value(rows));
+        assert!(bed.pages() != alone.pages(), "some were shared");
+    }
 }
 
 /// Equal requests in one body get chance of their own each; a transaction sees one time.

@@ -388,18 +388,23 @@ fn a_body_of_another_release_is_not_skipped() {
 fn skipped_items_are_not_executed() {
     let bed = Bed::new(15);
     good(&bed.write("CREATE TABLE t(a)"));
-    let requests = ["1", "2", "3"].map(|n| Request::execute(format!("INSERT INTO t VALUES ({n})")));
+    let insert = |n| Request::execute(format!("INSERT INTO t VALUES ({n})"));
+    let requests = Vec::from_iter((1..=7).map(insert));
     let body = sealed(&mut begin(&bed.machine), &requests);
     let command = Committed {
         id: id(2),
         body: &body,
-        skip: &[false, true],
+        skip: &[false, true, false, false, true],
     };
-    bed.machine.prepare(command).unwrap();
+    let Applied::Replies(replies) = bed.machine.prepare(command).unwrap() else {
+        panic!("it is executed");
+    };
+    let outcomes = Vec::from_iter(replies.iter().map(|reply| reply.outcomes.len()));
+    assert_eq!(outcomes, [1, 0, 1, 1, 0, 1, 1]);
     bed.finish(2);
     assert_eq!(
         bed.value("SELECT group_concat(a) FROM t"),
-        Value::Text("1,3".to_owned())
+        Value::Text("1,3,4,6,7".to_owned())
     );
 }
 

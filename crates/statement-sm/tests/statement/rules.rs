@@ -113,3 +113,24 @@ fn many_statements_are_packed_once_all_members_can_read_that() {
         assert_eq!(leader.pages(), follower.pages());
     }
 }
+
+/// Rule 44: the bytes differ, so an entry of older rules is run as its release ran it.
+#[test]
+fn requests_share_a_transaction_once_all_members_do_that() {
+    let mut texts = ["INSERT INTO t VALUES (random())"; 9];
+    texts[3] = "CREATE INDEX i ON t(a)";
+    let applied = |known, commits| {
+        let bed = Bed::new(1);
+        bed.machine.rules_known_by_all(move || Some(known));
+        good(&bed.write("CREATE TABLE t(a)"));
+        let body = sealed(&mut begin(&bed.machine), &texts.map(Request::execute));
+        let Value::Integer(before) = bed.value("PRAGMA data_version") else {
+            panic!("it is a number");
+        };
+        let replies = Vec::from_iter(bed.apply(2, &body).into_iter().map(timeless));
+        let after = Value::Integer(before + commits);
+        assert_eq!(bed.value("PRAGMA data_version"), after);
+        (replies, bed.value("SELECT group_concat(a) FROM t"))
+    };
+    assert_eq!(applied(Rules::V3, 9), applied(Rules::V4, 3));
+}

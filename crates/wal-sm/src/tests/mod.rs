@@ -4,3 +4,4 @@ mod bed;
 mod held;
 mod model;
 mod scenes;
+mod shared;

@@ -1,0 +1,323 @@
+//! Requests that share a transaction, beside the same ones apart.
+
+use crate::bed::{Bed, table, transaction, untimed};
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use sqlrep_env::UnixMillis;
+use sqlrep_sql::{
+    Functions, Outcome, Replay, Reply, Request, Rules, Scene, Shared, SqlSettings, Value,
+};
+
+const SCHEMA: &str = "
+    CREATE TABLE t(a INTEGER PRIMARY KEY AUTOINCREMENT, b UNIQUE, c DEFAULT (changes()));
+    CREATE TABLE log(a, changed, total, at);
+    CREATE TABLE words(text);
+    CREATE TRIGGER noted AFTER INSERT ON t BEGIN
+        INSERT INTO log VALUES (new.a, changes(), last_insert_rowid(), unixepoch('subsec'));
+    END;
+";
+
+const TABLES: [&str; 4] = [
+    "SELECT * FROM t",
+    "SELECT rowid, * FROM log",
+    "SELECT rowid, * FROM words",
+    "SELECT * FROM sqlite_sequence",
+];
+
+fn scene(place: usize) -> Scene {
+    Scene {
+        now: UnixMillis(1_767_225_600_000 + place as u64),
+        seed: place as u64,
+    }
+}
+
+fn bed(settings: SqlSettings) -> Bed {
+    let mut bed = Bed::with(settings);
+    bed.run(SCHEMA);
+    bed
+}
+
+fn each(texts: &[&str]) -> Vec<Request> {
+    texts.iter().map(|sql| Request::execute(*sql)).collect()
+}
+
+fn share(bed: &mut Bed, requests: &[Request]) -> Shared {
+    let shared = bed.writer.run_shared(requests, scene, &mut bed.counters);
+    bed.finish();
+    shared
+}
+
+/// The replies of an entry, as a mode runs it; or all of them apart.
+fn entry(bed: &mut Bed, requests: &[Request], shares: bool) -> Vec<Reply> {
+    bed.writer.begin_entry();
+    let mut replies = Vec::new();
+    while replies.len() < requests.len() {
+        let first = replies.len();
+        let (left, scene) = (&requests[first..], |place| scene(first + place));
+        let shared = shares.then(|| bed.writer.run_shared(left, scene, &mut bed.counters));
+        match shared.unwrap_or(Shared::Apart(1)) {
+            Shared::Done(done) => replies.extend(done),
+            Shared::Apart(count) => replies.extend((0..count).map(|place| {
+                let ran = bed
+                    .writer
+                    .run(&left[place], scene(place), &mut bed.counters);
+                ran.unwrap()
+            })),
+            Shared::Failed { failure, .. } => panic!("{failure}"),
+        }
+    }
+    bed.finish();
+    replies.into_iter().map(untimed).collect()
+}
+
+/// Answers whether anything was shared.
+fn assert_as_apart(settings: &SqlSettings, entries: &[Vec<Request>]) -> bool {
+    let [mut sharing, mut apart] = [(); 2].map(|()| bed(settings.clone()));
+    for requests in entries {
+        let replies = entry(&mut sharing, requests, true);
+        assert_eq!(replies, entry(&mut apart, requests, false), "{requests:?}");
+        assert_eq!(sharing.counters, apart.counters);
+        for sql in TABLES {
+            assert_eq!(sharing.values(sql), apart.values(sql), "{requests:?}");
+        }
+    }
+    assert_eq!(sharing.text("PRAGMA integrity_check"), "ok");
+    commits(&sharing) < commits(&apart)
+}
+
+fn commits(bed: &Bed) -> u64 {
+    bed.text("PRAGMA data_version").parse().unwrap()
+}
+
+fn statement() -> impl Strategy<Value = String> {
+    let verb = prop::sample::select(vec![
+        "INSERT",
+        "INSERT OR IGNORE",
+        "INSERT OR FAIL",
+        "INSERT OR ROLLBACK",
+        "REPLACE",
+    ]);
+    let fixed = prop::sample::select(vec![
+        "INSERT INTO t(b) VALUES (random()) RETURNING *",
+        "INSERT INTO log VALUES (last_insert_rowid(), changes(), random(), unixepoch('subsec'));",
+        "INSERT INTO words VALUES ('some words')",
+        "DELETE FROM words WHERE rowid = (SELECT min(rowid) FROM words)",
+        "UPDATE t SET c = c + 1 WHERE a % 2",
+        "DELETE FROM t WHERE a % 3 = 0 RETURNING b",
+        "DELETE FROM t WHERE 0",
+    ]);
+    let never_shared = prop::sample::select(vec![
+        "CREATE TEMP TABLE log(a, b, c, d)",
+        "PRAGMA foreign_keys=ON",
+        "INSERT INTO t(b) VALUES (NULL); SELECT changes()",
+        "SAVEPOINT open",
+        "DROP TABLE words; CREATE VIRTUAL TABLE words USING fts5(text)",
+        "DROP TABLE words; CREATE TABLE words(text)",
+    ]);
+    let rows = |(verb, one, two)| format!("{verb} INTO t(b) VALUES ({one}), ({two})");
+    prop_oneof![
+        20 => fixed.prop_map(str::to_owned),
+        6 => (verb, 0..30, 0..30).prop_map(rows),
+        2 => never_shared.prop_map(str::to_owned),
+        1 => Just("UPDATE nothing SET a = 1".to_owned()),
+    ]
+}
+
+fn request() -> impl Strategy<Value = Request> {
+    let texts = proptest::collection::vec(statement(), 1..3);
+    (texts, any::<bool>()).prop_map(|(texts, is_one)| Request {
+        transaction: is_one,
+        ..transaction(&Vec::from_iter(texts.iter().map(String::as_str)))
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 128, rng_seed: RngSeed::Fixed(7), ..ProptestConfig::default() })]
+
+    /// Rule 44: replies, counters and rows, with triggers, time, random numbers, full-text search and every kind of conflict.
+    #[test]
+    fn sharing_shows_in_no_reply_and_no_row(
+        entries in proptest::collection::vec(proptest::collection::vec(request(), 1..7), 1..6),
+    ) {
+        assert_as_apart(&SqlSettings::default(), &entries);
+    }
+}
+
+#[test]
+fn each_has_its_own_scene_and_counters_and_all_have_one_commit() {
+    let mut bed = bed(SqlSettings::default());
+    let sql = "INSERT INTO log VALUES (last_insert_rowid(), changes() + total_changes(), random(), unixepoch('subsec')) RETURNING *";
+    let before = commits(&bed);
+    let Shared::Done(replies) = share(&mut bed, &each(&[sql, sql, sql, "VACUUM"])) else {
+        panic!("they are done");
+    };
+    assert_eq!((replies.len(), commits(&bed)), (3, before + 1));
+    let row = |mut reply: Reply| table(reply.outcomes.remove(0)).values.remove(0);
+    let rows = Vec::from_iter(replies.into_iter().map(row));
+    let zeros = [Value::Integer(0), Value::Integer(0)];
+    assert!(rows.iter().all(|row| row[..2] == zeros), "{rows:?}");
+    let differ = |pair: &[Vec<Value>]| pair[0][2] != pair[1][2] && pair[0][3] != pair[1][3];
+    assert!(rows.windows(2).all(differ), "{rows:?}");
+}
+
+const ROW: &str = "INSERT INTO t(b) VALUES (random())";
+const ENDLESS: &str = "INSERT INTO log(a) WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT i FROM n WHERE 0 = i";
+
+fn tight() -> SqlSettings {
+    SqlSettings {
+        steps_max: 100_000,
+        transaction_pages_max: 100,
+        ..SqlSettings::default()
+    }
+}
+
+/// Rule 44: whatever is refused, nothing of the others is lost, and the attempt doesn't count against the entry.
+#[test]
+fn a_refusal_has_all_of_them_run_apart() {
+    for refused in [
+        "INSERT OR ROLLBACK INTO t(b) VALUES (1), (1)",
+        "INSERT OR FAIL INTO t(b) VALUES (1), (1)",
+        "INSERT INTO t(a) VALUES (9223372036854775807)",
+        "INSERT INTO log(a) VALUES (zeroblob(500000))",
+        "DELETE FROM nothing",
+        ENDLESS,
+    ] {
+        let (mut bed, requests) = (bed(tight()), each(&[ROW, refused, ROW]));
+        let before = (bed.checksum(), bed.counters);
+        let shared = share(&mut bed, &requests);
+        assert!(matches!(shared, Shared::Apart(3)), "{refused}: {shared:?}");
+        assert_eq!((bed.checksum(), bed.counters), before);
+        assert!(!assert_as_apart(&tight(), &[requests]));
+    }
+    let long = "INSERT INTO log(a) WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 3000) SELECT max(i) FROM n";
+    let requests = each(&[long, long, "DELETE FROM nothing", long, long, long, long]);
+    let replies = entry(&mut bed(tight()), &requests, false);
+    let is_done = |reply: &Reply| matches!(reply.outcomes[..], [Outcome::Written(_)]);
+    assert!(is_done(&replies[3]) && !is_done(&replies[6]), "{replies:?}");
+    assert_as_apart(&tight(), &[requests]);
+}
+
+/// Those behind the one that passes the limit aren't begun: together they might fill the disk.
+#[test]
+fn what_is_too_large_together_is_given_up_soon() {
+    let mut bed = bed(tight());
+    let requests = each(&["INSERT INTO log(a) VALUES (zeroblob(300000))"; 100]);
+    let mut begun = 0;
+    let counted = |place| {
+        begun += 1;
+        scene(place)
+    };
+    let shared = bed.writer.run_shared(&requests, counted, &mut bed.counters);
+    assert!(matches!(shared, Shared::Apart(100)), "{shared:?}");
+    assert!((2..12).contains(&begun), "{begun}");
+    assert!(!assert_as_apart(&tight(), &[requests]));
+    assert!(assert_as_apart(&tight(), &[each(&[ROW; 10])]));
+}
+
+/// More than are kept compiled: our own statements are compiled anew between two requests, and not judged as a client's.
+#[test]
+fn every_request_may_have_a_text_of_its_own() {
+    let insert = |number| Request::execute(format!("INSERT INTO t(b) VALUES ({number})"));
+    let requests = Vec::from_iter((0..600).map(insert));
+    assert!(assert_as_apart(&SqlSettings::default(), &[requests]));
+}
+
+/// Entries of the log hang on this table.
+#[test]
+fn which_requests_share_stays_what_it_is() {
+    const ROW: &str = "INSERT INTO t DEFAULT VALUES";
+    let shared = |bed: &mut Bed, requests: &[Request]| match share(bed, requests) {
+        Shared::Done(replies) => replies.len(),
+        Shared::Apart(1) => 0,
+        other => panic!("{requests:?}: {other:?}"),
+    };
+    let mut bed = bed(SqlSettings::default());
+    for (second, sharing) in [
+        ("/* why */ update t SET c = 1 ;; \n", 3),
+        ("replace INTO t(b) VALUES (1)", 3),
+        ("DELETE FROM t", 3),
+        ("DELETE FROM t; DELETE FROM log", 0),
+        ("DELETE FROM t WHERE b = ';'", 0),
+        ("WITH n AS (SELECT 1) DELETE FROM t", 0),
+        ("SELECT 1", 0),
+        ("", 0),
+    ] {
+        let requests = each(&[ROW, second, ROW]);
+        assert_eq!(shared(&mut bed, &requests), sharing, "{second}");
+    }
+    let list = |statements, is_one| Request {
+        transaction: is_one,
+        ..transaction(&vec![ROW; statements])
+    };
+    let replay = Request {
+        replay: Some(Box::new(Replay {
+            scenes: Vec::new(),
+            digest: [0; 16],
+        })),
+        ..list(1, true)
+    };
+    for (requests, sharing) in [
+        (vec![list(2, false)], 1),
+        (vec![list(2, true)], 0),
+        (vec![list(1023, true), list(1, false), list(1, false)], 2),
+        (vec![list(1025, false)], 0),
+        (vec![list(1, false), list(0, false)], 0),
+        (vec![list(1, false), replay], 0),
+    ] {
+        assert_eq!(shared(&mut bed, &requests), sharing);
+    }
+    bed.writer.begin_entry_under(Rules::V3);
+    assert_eq!(shared(&mut bed, &each(&[ROW; 2])), 0);
+}
+
+/// Rule 44: the second would mend what the first has to be refused for.
+#[test]
+fn nothing_is_shared_where_foreign_keys_are_enforced() {
+    let mut bed = bed(SqlSettings {
+        foreign_keys: true,
+        ..SqlSettings::default()
+    });
+    bed.run("CREATE TABLE child(a REFERENCES t DEFERRABLE INITIALLY DEFERRED)");
+    let requests = each(&["INSERT INTO child VALUES (1)", ROW]);
+    let replies = entry(&mut bed, &requests, true);
+    assert!(matches!(replies[0].outcomes[..], [Outcome::Failed(_)]));
+    assert_eq!(bed.text("SELECT count(*) FROM child"), "0");
+}
+
+#[test]
+fn nothing_is_shared_while_there_is_a_virtual_table() {
+    let words = each(&[
+        "INSERT INTO words VALUES ('some words')",
+        "DELETE FROM words WHERE rowid IN (SELECT rowid FROM words('some'))",
+    ]);
+    let search = each(&["DROP TABLE words; CREATE VIRTUAL TABLE words USING fts5(text)"]);
+    let mut entries = vec![search, words];
+    assert!(!assert_as_apart(&SqlSettings::default(), &entries));
+    let plain = each(&["DROP TABLE words; CREATE TABLE words(text)", ROW, ROW]);
+    entries = [&entries[..], &[plain], &entries].concat();
+    assert!(assert_as_apart(&SqlSettings::default(), &entries));
+}
+
+#[test]
+fn a_function_of_the_program_s_own_is_never_called_twice() {
+    let (mut bed, mut functions) = (Bed::leading(SqlSettings::default()), Functions::default());
+    functions.add("own", Some(0), |_| Ok(Value::Null));
+    bed.writer = bed.writer.with_functions(&functions).unwrap();
+    bed.run(SCHEMA);
+    let shared = share(&mut bed, &each(&[ROW; 2]));
+    assert!(matches!(shared, Shared::Apart(1)), "{shared:?}");
+}
+
+/// Rule 36.
+#[test]
+fn behind_a_panic_they_run_apart_on_a_new_connection() {
+    let (mut bed, requests) = (bed(SqlSettings::default()), each(&[ROW; 3]));
+    let before = (bed.store.newest(), bed.counters);
+    let panics = |place| [scene(0)][place];
+    let shared = bed.writer.run_shared(&requests, panics, &mut bed.counters);
+    assert!(matches!(shared, Shared::Apart(3)), "{shared:?}");
+    assert_eq!((bed.store.newest(), bed.counters), before);
+    assert!(bed.writer.take_unforeseen().is_some());
+    entry(&mut bed, &requests, false);
+    assert_eq!(bed.text("SELECT count(*) FROM t"), "3");
+}
