@@ -6,6 +6,10 @@
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// For each new timer that is due before all that it knew at its last wake-up, tokio wakes its driver by a system call, from the driver's own
+/// thread too. A timer that is due so soon behind a chore's, and then dropped, spares that to all which the chore sets.
+const SOON: Duration = Duration::from_millis(10);
+
 /// Counts from the node's start.
 pub(crate) struct Rhythm(Instant);
 
@@ -17,7 +21,10 @@ impl Rhythm {
     /// Waits for the next multiple of `period`, so for that long at most. Those that were missed aren't made up for.
     pub(crate) async fn next(&self, period: Duration) {
         let past_ns = self.0.elapsed().as_nanos().checked_rem(period.as_nanos());
-        tokio::time::sleep(period - Duration::from_nanos_u128(past_ns.unwrap_or(0))).await;
+        let left = period - Duration::from_nanos_u128(past_ns.unwrap_or(0));
+        let ended = tokio::time::timeout(left.saturating_add(SOON), tokio::time::sleep(left));
+        // Either timer ends it: the time has come.
+        ended.await.ok();
     }
 }
 
