@@ -45,6 +45,7 @@ pub use room::{Room, Share};
 pub use simulated::{SimulatedClock, SimulatedEntropy, SimulatedExecutor, Timer};
 
 use std::fmt;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,7 +71,7 @@ impl Moment {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UnixMillis(pub u64);
 
-/// Readings of time. Waiting isn't here: async code waits on tokio's timers, workers return [`Turn::After`].
+/// Readings of time. Async code waits on tokio's timers, or for its chores on an [`Alarm`]; workers return [`Turn::After`].
 ///
 /// Duties of an implementation:
 /// 1. `now` never goes back and agrees with tokio's timers of the same runtime, paused ones too.
@@ -82,7 +83,20 @@ pub trait Clock: Send + Sync {
     fn now(&self) -> Moment;
     /// Wall-clock reading.
     fn wall(&self) -> UnixMillis;
+    /// A wait of so long, if this clock has one that costs an idle thread less than a timer of tokio's.
+    fn alarm(&self, _after: Duration) -> Option<Alarm> {
+        None
+    }
 }
+
+impl fmt::Debug for dyn Clock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Clock")
+    }
+}
+
+/// Ends when its time has come, and never before.
+pub type Alarm = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Random bits.
 ///

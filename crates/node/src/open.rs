@@ -118,7 +118,8 @@ fn surroundings(options: &NodeOptions) -> Result<(Arc<dyn Disk>, Env), NodeError
     match &options.surroundings {
         Some(Surroundings { disk, env, .. }) => Ok((disk.clone(), env.clone())),
         None => {
-            let (disk, env) = (Arc::new(RealDisk::open(&options.directory)?), Env::real());
+            let (disk, mut env) = (Arc::new(RealDisk::open(&options.directory)?), Env::real());
+            env.clock = options.clock.clone().unwrap_or(env.clock);
             Ok(match options.sync_floor {
                 None => (disk, env),
                 Some(lasts) => {

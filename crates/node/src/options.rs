@@ -4,7 +4,7 @@ use crate::{ContinuousBackup, NodeError};
 use async_trait::async_trait;
 use sqlrep_core::{NodeId, Settings, Transport, is_name};
 use sqlrep_disk::Disk;
-use sqlrep_env::Env;
+use sqlrep_env::{Clock, Env};
 use sqlrep_replica::CheckpointPolicy;
 use sqlrep_sql::{Functions, Rules};
 use sqlrep_transport_tcp::{LinkTls, Sockets};
@@ -195,6 +195,8 @@ pub struct NodeOptions {
     pub mirror: Option<PathBuf>,
     /// The cluster's copy outside of it, which whoever leads keeps up to date. None, the default: there is none.
     pub backup: Option<ContinuousBackup>,
+    /// Takes the place of this machine's clock, where there are no `surroundings`. Default none.
+    pub clock: Option<Arc<dyn Clock>>,
     /// None: this machine.
     pub surroundings: Option<Surroundings>,
 }
@@ -244,6 +246,7 @@ impl NodeOptions {
             door: None,
             mirror: None,
             backup: None,
+            clock: None,
             surroundings: None,
         }
     }

@@ -24,6 +24,8 @@ mod faults;
 mod files;
 mod hangup;
 mod hrana;
+#[cfg(target_os = "linux")]
+mod idle;
 mod keys;
 mod large;
 mod load;

@@ -8,6 +8,8 @@
 //!
 //! A flag wins over the environment, the environment over the file. It doesn't know what a node does with them.
 
+#[cfg(target_os = "linux")]
+mod alarms;
 mod arguments;
 mod automatic;
 mod continuous;

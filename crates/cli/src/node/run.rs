@@ -169,6 +169,10 @@ async fn serve(settings: &NodeSettings, clients: &Handle) -> Result<(), RunError
     let mut http = http_options(settings);
     (http.tls, http.users) = settings.security.for_clients(&Env::real())?;
     let mut options = options(settings);
+    #[cfg(target_os = "linux")]
+    {
+        options.clock = Some(Arc::new(super::alarms::AlarmClock::start()));
+    }
     options.tls = settings.security.for_nodes()?;
     if let Some(users) = &http.users {
         let door = settings.security.door(users).map_err(RunError::Door)?;

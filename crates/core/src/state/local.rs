@@ -86,7 +86,7 @@ impl<M: StateMachine> LocalState<M> {
             settings,
             key_limits,
         } = ground;
-        let boot = env.entropy.next();
+        let (boot, rhythm) = (env.entropy.next(), Rhythm::begin(env.clock.clone()));
         let retention = Arc::new(Retention::new(log.clone()));
         retention.durable(machine.durable().id.map(|id| id.index));
         let trust = machine.distrusted().map_or(Trust::Trusted, |why| {
@@ -114,7 +114,7 @@ impl<M: StateMachine> LocalState<M> {
             handed_over: AtomicU64::new(0),
             ended: watch::channel(None).0,
             contact: Contact::default(),
-            rhythm: Rhythm::begin(),
+            rhythm,
             retention,
             log_size: Arc::default(),
         })

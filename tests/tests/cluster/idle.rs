@@ -1,0 +1,20 @@
+//! A node that nobody asks anything waits on alarms of the kernel's.
+
+use crate::cluster::Cluster;
+use crate::waiting::until;
+
+#[test]
+fn each_chore_waits_on_a_timer_of_the_kernel() {
+    let mut cluster = Cluster::with(1, &[]);
+    cluster.start_all();
+    let open = format!("/proc/{}/fd", cluster.nodes[0].pid().as_raw_nonzero());
+    let is_timer = |file: &std::fs::DirEntry| {
+        // A descriptor may be closed meanwhile.
+        std::fs::read_link(file.path()).is_ok_and(|to| to.ends_with("anon_inode:[timerfd]"))
+    };
+    let timers = until("a timer is open", || {
+        let files = std::fs::read_dir(&open).unwrap().map(Result::unwrap);
+        Some(files.filter(is_timer).count()).filter(|count| *count > 0)
+    });
+    assert!(timers < 10, "{timers} timers for six chores");
+}
