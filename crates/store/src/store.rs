@@ -127,6 +127,8 @@ pub struct Stats {
 /// A versioned page store; see the crate's front page.
 pub struct Store {
     options: Options,
+    /// Of every generation. The VFS asks for it at each read and write, so it stands outside of the lock.
+    page_size: PageSize,
     live: RwLock<Arc<Generation>>,
     current: Mutex<Current>,
     retired: Mutex<Vec<Retired>>,
@@ -143,9 +145,11 @@ impl Store {
     /// The disk's, or damage by file and offset, or another page size.
     pub fn open(options: Options) -> Result<Arc<Self>, StoreError> {
         let (current, generation) = open(&options)?;
+        let page_size = generation.page_size;
         let (live, current) = (RwLock::new(generation), Mutex::new(current));
         Ok(Arc::new(Self {
             options,
+            page_size,
             live,
             current,
             retired: Mutex::default(),
@@ -172,7 +176,7 @@ impl Store {
     /// Bytes of a page.
     #[must_use]
     pub fn page_size(&self) -> PageSize {
-        self.live().page_size
+        self.page_size
     }
 
     /// The live generation. A connection that reads newest ends and was opened on another one holds pages in its cache that
