@@ -146,8 +146,8 @@ impl Context {
         code
     }
 
-    /// A write transaction begins: the refusal of the one before is history.
-    pub(crate) fn forget_refusal(&self) {
+    /// A write transaction begins: size and refusal of the one before are history.
+    pub(crate) fn begin_transaction(&self) {
         self.written(0);
         self.notes().refusal = None;
     }

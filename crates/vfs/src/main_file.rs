@@ -140,7 +140,7 @@ impl OpenFile for MainFile {
             }
         }
         if self.lock <= ffi::SQLITE_LOCK_SHARED && level > ffi::SQLITE_LOCK_SHARED {
-            self.context.forget_refusal();
+            self.context.begin_transaction();
         }
         self.lock = level;
         Ok(())
