@@ -35,7 +35,7 @@ const LEVELS: [(&str, u32); 26] = [
 /// Crates that may name a package of the outside world, where not all may.
 const ONLY: [(&str, &[&str]); 4] = [
     ("openraft", &["core"]),
-    ("hyper", &["http-api", "backup", "cli"]),
+    ("hyper", &["http-api", "backup", "bench", "cli"]),
     ("rustix", &["disk", "bench", "cli"]),
     ("getrandom", &["env"]),
 ];

@@ -1,39 +1,54 @@
-//! What no release can beat on this machine: a raw write and sync, and the CPU time that plain SQLite takes for each kind of work.
+//! What a release is measured against on this machine: a raw write and sync, plain SQLite, and plain SQLite behind HTTP.
 //!
-//! That time is of statements in one long transaction, so that no commit is in it: a node commits many requests at once.
+//! Plain SQLite's CPU time is of transactions that aren't synced and hold as many statements as a node's do at best.
 
 use super::HttpBench;
-use crate::plain::{self, Ids, UPDATE};
+use super::unreplicated::Unreplicated;
+use crate::plain::{self, INSERT, Ids, TEXT, UPDATE};
 use crate::raw::{DURABILITY, Raw, WRITE_BYTES};
 use crate::slice::{Slice, measure};
 use crate::{BenchError, Row};
 use sqlrep_disk::RealDisk;
-use sqlrep_vfs::rusqlite::Connection;
+use sqlrep_vfs::rusqlite::{self, Connection};
 
-const UNCOMMITTED: &str = "nothing (one open transaction)";
-const STATEMENTS: [&str; 3] = ["point SELECT", "UPDATE", "INSERT"];
+const UNSYNCED: &str = "the end of the process (WAL, OFF)";
+
+/// Statements of one of plain SQLite's transactions: one of each of 64 clients.
+const GATHERED: u32 = 64;
+
+/// What plain SQLite's CPU time is known of.
+#[derive(Clone, Copy)]
+pub(super) enum Statement {
+    Insert,
+    Update,
+}
 
 pub(super) struct Floors {
     raw: Raw,
-    sqlite: Connection,
+    synced: Connection,
+    unsynced: Connection,
+    /// Has the database of `unsynced`.
+    pub(super) unreplicated: Unreplicated,
     rounds: Vec<Round>,
 }
 
 struct Round {
     raw: Slice,
     synced: Slice,
-    /// Of [`STATEMENTS`].
-    statements: [Slice; 3],
+    inserts: Slice,
+    updates: Slice,
 }
 
 impl Floors {
     pub(super) fn new(bench: &HttpBench) -> Result<Self, BenchError> {
-        let sqlite = plain::create(&bench.folder.join("plain.db"), "FULL")?;
-        sqlite.execute_batch("PRAGMA cache_size=-65536")?;
-        sqlite.execute_batch(&plain::fill())?;
+        let database = bench.folder.join("unsynced.db");
+        let unsynced = plain::create(&database, "OFF")?;
+        unsynced.execute_batch(&plain::fill())?;
         Ok(Self {
             raw: Raw::new(&RealDisk::open(&bench.folder)?, WRITE_BYTES)?,
-            sqlite,
+            synced: plain::create(&bench.folder.join("plain.db"), "FULL")?,
+            unsynced,
+            unreplicated: Unreplicated::serve(&database)?,
             rounds: Vec::new(),
         })
     }
@@ -41,28 +56,41 @@ impl Floors {
     /// One more round.
     pub(super) fn measure(&mut self, bench: &HttpBench) -> Result<(), BenchError> {
         let (clock, slice) = (&*bench.env.clock, bench.slice);
+        let mut ids = Ids::default();
         let round = Round {
             raw: self.raw.slice(clock, slice)?,
-            synced: plain::writes(&self.sqlite, clock, slice, None)?,
-            statements: self.statements(bench)?,
+            synced: plain::writes(&self.synced, clock, slice, None)?,
+            inserts: self.gathered(bench, INSERT, |insert| insert.execute((0, TEXT)))?,
+            updates: self.gathered(bench, UPDATE, |update| update.execute([ids.next()]))?,
         };
         self.rounds.push(round);
         Ok(())
     }
 
-    fn statements(&self, bench: &HttpBench) -> Result<[Slice; 3], BenchError> {
-        let (clock, slice) = (&*bench.env.clock, bench.slice / 4);
-        let open = self.sqlite.unchecked_transaction()?;
-        let (mut update, mut ids) = (self.sqlite.prepare_cached(UPDATE)?, Ids::default());
-        let slices = [
-            plain::reads(&open, clock, slice)?,
-            measure(clock, slice, || {
-                Ok(update.execute([ids.next()]).map(|_| 1)?)
-            })?,
-            plain::writes(&open, clock, slice, None)?,
-        ];
-        open.rollback()?;
-        Ok(slices)
+    fn gathered(
+        &self,
+        bench: &HttpBench,
+        sql: &str,
+        mut run: impl FnMut(&mut rusqlite::Statement<'_>) -> rusqlite::Result<usize>,
+    ) -> Result<Slice, BenchError> {
+        let mut statement = self.unsynced.prepare(sql)?;
+        measure(&*bench.env.clock, bench.slice / 4, || {
+            let open = self.unsynced.unchecked_transaction()?;
+            for _ in 0..GATHERED {
+                run(&mut statement)?;
+            }
+            open.commit()?;
+            Ok(GATHERED)
+        })
+    }
+
+    /// Plain SQLite's CPU time for one statement in each round, where the machine tells.
+    pub(super) fn cpu_us(&self, statement: Statement) -> Option<Vec<f64>> {
+        let of = |round: &Round| match statement {
+            Statement::Insert => round.inserts.cpu_us(),
+            Statement::Update => round.updates.cpu_us(),
+        };
+        self.rounds.iter().map(of).collect()
     }
 
     pub(super) fn rows(&self) -> Vec<Row> {
@@ -70,18 +98,9 @@ impl Floors {
             let rates = Vec::from_iter(self.rounds.iter().map(|round| of(round).per_second()));
             Row::of(title, durability, "/s", &rates)
         };
-        let cpu = |(at, statement): (usize, &str)| {
-            let each = self
-                .rounds
-                .iter()
-                .map(|round| round.statements[at].cpu_us());
-            let each: Vec<f64> = each.collect::<Option<_>>()?;
-            Some(Row::of(
-                &format!("CPU of plain SQLite, {statement}"),
-                UNCOMMITTED,
-                "us",
-                &each,
-            ))
+        let cpu = |(name, statement)| {
+            let title = format!("CPU of plain SQLite, {name}, {GATHERED} a transaction");
+            Some(Row::of(&title, UNSYNCED, "us", &self.cpu_us(statement)?))
         };
         let mut rows = vec![
             rate("raw write and sync", DURABILITY, |round| round.raw),
@@ -89,7 +108,8 @@ impl Floors {
                 round.synced
             }),
         ];
-        rows.extend(STATEMENTS.into_iter().enumerate().filter_map(cpu));
+        let statements = [("INSERT", Statement::Insert), ("UPDATE", Statement::Update)];
+        rows.extend(statements.into_iter().filter_map(cpu));
         rows
     }
 }

@@ -26,6 +26,7 @@ pub(crate) mod client;
 mod drivers;
 mod floors;
 mod holders;
+mod idle;
 mod kills;
 pub(crate) mod load;
 pub(crate) mod nodes;
@@ -35,6 +36,7 @@ mod restart;
 pub(crate) mod rolling;
 mod secured;
 mod turning;
+mod unreplicated;
 mod writes;
 
 use crate::{BenchError, Report};
