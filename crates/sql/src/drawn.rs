@@ -48,7 +48,7 @@ pub(crate) fn has_drawn_column(
     let names: Vec<String> = names.collect::<rusqlite::Result<_>>()?;
     Ok(match rules {
         Rules::V1 => names.iter().any(|name| is_drawn(name)),
-        Rules::V2 | Rules::V3 | Rules::V4 => has_drawn(&names),
+        Rules::V2 | Rules::V3 | Rules::V4 | Rules::V5 => has_drawn(&names),
     })
 }
 

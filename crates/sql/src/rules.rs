@@ -17,8 +17,10 @@ pub enum Rules {
     /// Texts are run as before. An entry of many statements may be packed.
     V3,
     /// Requests that only change rows [share a transaction](crate::Writer::run_shared): the same rows and replies, in other bytes.
-    #[default]
     V4,
+    /// SQLite's memory for a request is limited.
+    #[default]
+    V5,
 }
 
 impl Rules {
@@ -30,6 +32,7 @@ impl Rules {
             Self::V2 => 2,
             Self::V3 => 3,
             Self::V4 => 4,
+            Self::V5 => 5,
         }
     }
 
@@ -41,6 +44,7 @@ impl Rules {
             2 => Some(Self::V2),
             3 => Some(Self::V3),
             4 => Some(Self::V4),
+            5 => Some(Self::V5),
             _ => None,
         }
     }

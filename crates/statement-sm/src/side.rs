@@ -126,7 +126,7 @@ mod tests {
             let whole = match bytes[..] {
                 [] => true,
                 [1, ..] => bytes.len() == 25,
-                [3, 1..=3, ..] => bytes.len() == 26,
+                [3, 1..=5, ..] => bytes.len() == 26,
                 _ => false,
             };
             prop_assert_eq!(Side::decode(&bytes).is_ok(), whole);
