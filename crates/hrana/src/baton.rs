@@ -51,6 +51,10 @@ pub(crate) struct Transaction {
     /// TEMP tables may have changed.
     #[serde(default)]
     pub(crate) temporary: bool,
+    /// Whether a statement that may write was sent. A client can change its baton, so this only
+    /// selects an error message and never grants a permission.
+    #[serde(default)]
+    pub(crate) wrote: bool,
 }
 
 /// Texts that a client keeps here. A copy of them shares the texts.
@@ -175,6 +179,7 @@ mod tests {
                 nested: true,
                 fresh: true,
                 temporary: false,
+                wrote: true,
             }),
             undone: true,
             seen: Some((ClusterId(u64::MAX), LogIndex(9))),

@@ -199,7 +199,11 @@ impl Stream<'_> {
     }
 
     /// As a request of its own.
-    async fn alone(&mut self, kind: &Kind, statement: Statement) -> Result<Done, HranaError> {
+    pub(super) async fn alone(
+        &mut self,
+        kind: &Kind,
+        statement: Statement,
+    ) -> Result<Done, HranaError> {
         let mut request = Request {
             statements: vec![statement],
             shape: Shape::Request,

@@ -36,7 +36,7 @@ const REASON_BYTES_MAX: usize = 120;
 /// Who may come in.
 #[async_trait::async_trait]
 pub trait Door: Send + Sync {
-    /// What the client with this token may do; none if it may not even read.
+    /// What the client with this token may do; none if it may not even read. Called for every request.
     async fn rights(&self, token: Option<&str>) -> Option<Rights>;
 }
 
@@ -79,6 +79,17 @@ fn broken(error: &Error) -> End {
         Error::Capacity(_) => End::Close(CloseCode::Size, error.to_string()),
         Error::Protocol(_) | Error::Utf8(_) => End::Close(CloseCode::Protocol, error.to_string()),
         _ => End::Gone,
+    }
+}
+
+/// The credentials of the client's latest `hello`.
+struct Login {
+    token: Option<String>,
+}
+
+impl Login {
+    async fn authorize(&self, door: &dyn Door) -> Option<Rights> {
+        door.rights(self.token.as_deref()).await
     }
 }
 
@@ -144,6 +155,7 @@ impl Hrana {
         S: AsyncRead + AsyncWrite + Unpin + Send,
     {
         let mut talk = Talk::new(self);
+        let mut login = None;
         let mut pings = interval(PING_EVERY);
         let mut heard = Instant::now();
         loop {
@@ -152,7 +164,7 @@ impl Hrana {
                 said = socket.next(), if has_room => {
                     heard = Instant::now();
                     match said {
-                        Some(Ok(message)) => self.said(&mut talk, message, door).await,
+                        Some(Ok(message)) => self.said(&mut talk, &mut login, message, door).await,
                         Some(Err(error)) => return broken(&error),
                         None => return End::Gone,
                     }
@@ -187,6 +199,7 @@ impl Hrana {
     async fn said(
         &self,
         talk: &mut Talk<'_>,
+        login: &mut Option<Login>,
         message: Message,
         door: &dyn Door,
     ) -> Result<Option<Vec<u8>>, End> {
@@ -202,17 +215,17 @@ impl Hrana {
         let said: Said = read(text.as_bytes(), self.limits.items_max)
             .map_err(|error| End::Close(CloseCode::Invalid, error.to_string()))?;
         match (said.kind, said.request_id, said.request) {
-            (SaidKind::Hello, ..) => match door
-                .rights(said.jwt.as_deref().filter(|token| !token.is_empty()))
-                .await
-            {
-                Some(rights) => {
-                    talk.enter(rights);
-                    Ok(Some(b"{\"type\":\"hello_ok\"}".to_vec()))
-                }
-                None => Err(End::Refused(unknown())),
-            },
+            (SaidKind::Hello, ..) => {
+                let token = said.jwt.filter(|token| !token.is_empty());
+                let rights = login.insert(Login { token }).authorize(door).await;
+                talk.enter(rights.ok_or_else(|| End::Refused(unknown()))?);
+                Ok(Some(b"{\"type\":\"hello_ok\"}".to_vec()))
+            }
             (SaidKind::Request, Some(id), Some(wanted)) => {
+                // Users and their permissions can change while the connection is open.
+                if let Some(login) = login {
+                    talk.enter(login.authorize(door).await.ok_or_else(unknown)?);
+                }
                 talk.take(id, wanted, text.len()).map_err(End::from)
             }
             _ => Err(HranaError::protocol(

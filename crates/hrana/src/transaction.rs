@@ -20,7 +20,17 @@ pub(crate) const IDLE_MAX: Duration = Duration::from_secs(10);
 /// How long a transaction may last.
 pub(crate) const TOTAL_MAX: Duration = Duration::from_secs(300);
 
+const READONLY: i32 = 8;
 const CONSTRAINT: i32 = 19;
+
+/// Whether a statement of this kind can change the database.
+const fn may_write(kind: &Kind) -> bool {
+    !kind.only_reads()
+        && !matches!(
+            kind,
+            Kind::Savepoint(_) | Kind::Release(_) | Kind::RollbackTo(_) | Kind::ForeignKeys(_)
+        )
+}
 
 fn request(statements: Vec<Statement>) -> Request {
     Request {
@@ -66,6 +76,7 @@ impl Stream<'_> {
             nested,
             fresh: begin != Begin::Read,
             temporary: false,
+            wrote: false,
         });
         Ok(())
     }
@@ -162,7 +173,16 @@ impl Stream<'_> {
         let Some(session) = self.session() else {
             return Err(HranaError::sqlite(ERROR, "no transaction is active"));
         };
+        if !self.rights.write && self.writes(&statement).await {
+            // The session itself may accept writes: another user opened it, or this user has lost
+            // the permission since. The read path rejects the statement with SQLite's reason.
+            let kind = Kind::of(&statement.sql);
+            return self.alone(&kind, statement).await;
+        }
         self.furnish(session).await?;
+        if let Some(transaction) = &mut self.rest.transaction {
+            transaction.wrote |= self.rights.write && may_write(kind);
+        }
         self.note_temporary(kind, &statement.sql);
         let mut sending = Sending::new(None);
         sending.add(kind, statement);
@@ -172,6 +192,40 @@ impl Stream<'_> {
             true => self.commit().await,
             false => Ok(done),
         }
+    }
+
+    /// Whether `statement` writes, or doesn't compile.
+    async fn writes(&self, statement: &Statement) -> bool {
+        if !may_write(&Kind::of(&statement.sql)) {
+            return false;
+        }
+        let request = request(vec![statement.clone()]);
+        !self.hrana.database.is_read_only(&request).await
+    }
+
+    /// Ends the transaction of a client that may not write. It is rolled back, never committed:
+    /// for a transaction that only read, the two are the same.
+    async fn end_without_permission(&mut self, session: SessionId) -> Result<Done, HranaError> {
+        let wrote = self
+            .rest
+            .transaction
+            .as_ref()
+            .is_some_and(|open| open.wrote);
+        let ended = self.ended(session).await;
+        self.roll_back().await?;
+        let error = match ended {
+            // A repeated COMMIT finds the rollback of its first attempt.
+            None | Some(SessionError::Ended(End::RolledBack)) if !wrote => {
+                return Ok(Done::default());
+            }
+            None => HranaError::sqlite(
+                READONLY,
+                "the transaction was rolled back: the user doesn't have the permission execute",
+            ),
+            Some(error) => error.into(),
+        };
+        self.rest.undone = true;
+        Err(error)
     }
 
     /// Follows the savepoints. Whether the transaction ends with this statement.
@@ -227,13 +281,11 @@ impl Stream<'_> {
                 "cannot commit - no transaction is active",
             ));
         };
+        if !self.rights.write {
+            return self.end_without_permission(session).await;
+        }
         let temporary = self.read_temporary(session).await;
-        let database = &self.hrana.database;
-        let committed = match self.rights.write {
-            true => database.commit_once(session).await,
-            // To find out what became of a COMMIT takes a write, and here was none.
-            false => database.commit(session).await,
-        };
+        let committed = self.hrana.database.commit_once(session).await;
         if let Err(SessionError::Open(error)) = committed {
             return Err(error.into());
         }

@@ -200,3 +200,46 @@ fn the_newest_version_is_spoken() {
     );
     assert!(subprotocol("chat").is_err());
 }
+
+/// A users file that changes.
+struct Changing(std::sync::Mutex<Option<Rights>>);
+
+#[async_trait]
+impl Door for Changing {
+    async fn rights(&self, _: Option<&str>) -> Option<Rights> {
+        *self.0.lock().unwrap()
+    }
+}
+
+#[tokio::test]
+async fn an_open_connection_follows_the_users_file() {
+    let mock = Mock::new(NodeRole::Leader);
+    let users = Arc::new(Changing(Some(Rights { write: true }).into()));
+    let (ours, theirs) = tokio::io::duplex(1 << 20);
+    let (hrana, door) = (mock.served(), users.clone());
+    tokio::spawn(async move { hrana.converse(theirs, &*door, std::future::pending()).await });
+    let mut client = Client(WebSocketStream::from_raw_socket(ours, Role::Client, None).await);
+    client.say(&json!({"type": "hello", "jwt": "ann:pw"})).await;
+    client.hear().await;
+    client
+        .ask(0, json!({"type": "open_stream", "stream_id": 0}))
+        .await;
+    client.hear().await;
+    let create = |table: &str| {
+        let sql = format!("CREATE TABLE {table} (x)");
+        json!({"type": "execute", "stream_id": 0, "stmt": {"sql": sql}})
+    };
+    client.ask(1, create("a")).await;
+    client.hear().await;
+    assert!(matches!(mock.asked()[..], [Asked::Write(..)]));
+
+    *users.0.lock().unwrap() = Some(Rights { write: false });
+    client.ask(2, create("b")).await;
+    client.hear().await;
+    assert!(matches!(mock.asked()[..], [Asked::Read(..)]));
+
+    *users.0.lock().unwrap() = None;
+    client.ask(3, create("c")).await;
+    assert_eq!(client.hear().await, json!(1008), "closed for its policy");
+    assert_eq!(mock.asked(), []);
+}

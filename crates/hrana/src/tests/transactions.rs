@@ -1,8 +1,8 @@
 //! Transactions over several requests, and what becomes of them.
 
 use super::http::whole;
-use super::mock::{Asked, Mock, post};
-use crate::Hrana;
+use super::mock::{Asked, Mock, post, post_as};
+use crate::{Hrana, Rights};
 use serde_json::{Value, json};
 use sqlrep_core::WriteError;
 use sqlrep_service::{End, Role};
@@ -13,6 +13,7 @@ struct Client {
     mock: Arc<Mock>,
     hrana: Hrana,
     baton: Value,
+    rights: Rights,
 }
 
 impl Client {
@@ -22,12 +23,13 @@ impl Client {
             hrana: mock.served(),
             mock,
             baton: Value::Null,
+            rights: Rights { write: true },
         }
     }
 
     async fn send(&mut self, request: Value) -> Value {
         let body = json!({"baton": self.baton, "requests": [request]});
-        let (status, answer) = post(&self.hrana, "/v3/pipeline", &body).await;
+        let (status, answer) = post_as(&self.hrana, "/v3/pipeline", &body, self.rights).await;
         assert_eq!(status, 200, "{answer}");
         self.baton = answer["baton"].clone();
         answer["results"][0].clone()
@@ -272,4 +274,46 @@ async fn what_nobody_can_go_on_with_is_taken_back() {
         mock.asked()[..],
         [Asked::Open(_), Asked::Rollback]
     ));
+}
+
+#[tokio::test]
+async fn a_baton_does_not_let_a_reader_write_or_commit() {
+    for (begin, end) in [("BEGIN", "COMMIT"), ("SAVEPOINT s", "RELEASE s")] {
+        let mut client = client().await;
+        assert_eq!(client.run(begin).await, "");
+        assert_eq!(client.run("INSERT INTO t VALUES (1)").await, "");
+        client.rights.write = false;
+        client.mock.asked();
+        for sql in [
+            "INSERT INTO t VALUES (2)",
+            "CREATE TABLE u (x)",
+            "PRAGMA user_version = 1",
+        ] {
+            client.run(sql).await;
+            let asked = client.mock.asked();
+            assert!(matches!(asked[..], [Asked::Read(..)]), "{sql}: {asked:?}");
+        }
+        assert_eq!(client.run(end).await, "SQLITE_READONLY");
+        assert!(!client.mock.asked().contains(&Asked::Commit));
+        assert!(client.is_autocommit().await);
+        assert_eq!(client.count().await, "0");
+    }
+}
+
+#[tokio::test]
+async fn a_reader_still_reads_in_a_transaction_and_commits_it() {
+    let mut client = client().await;
+    client.rights.write = false;
+    for sql in [
+        "BEGIN",
+        "SAVEPOINT s",
+        "PRAGMA table_info(t)",
+        "SELECT * FROM t",
+        "COMMIT",
+    ] {
+        assert_eq!(client.run(sql).await, "", "{sql}");
+    }
+    let asked = client.mock.asked();
+    assert!(!asked.iter().any(|asked| matches!(asked, Asked::Read(..))));
+    assert!(client.is_autocommit().await);
 }
