@@ -28,7 +28,8 @@ fn times(status: &Status, name: &str) -> u64 {
 fn all(front: &Front, status: &Status) -> Value {
     let counted = |name: &str| status.metrics.get(name).copied().unwrap_or(0.0);
     let [waiting, failed] = front.queue.counts();
-    let arguments: Vec<String> = std::env::args().collect();
+    let arguments = std::env::args_os().map(|word| hide_secret(&word.to_string_lossy()));
+    let arguments: Vec<String> = arguments.collect();
     json!({
         "cmdline": arguments,
         "memstats": { "Sys": memory::resident_of(std::process::id()) },
@@ -45,4 +46,40 @@ fn all(front: &Front, status: &Status) -> Value {
         },
         "queue": { "waiting": waiting, "failed": failed },
     })
+}
+
+/// Hides the whole value of a command-line argument that may hold a secret: a URL with a user or
+/// with parameters, or JSON. This crate doesn't know the binary's flags, so it goes by syntax.
+fn hide_secret(argument: &str) -> String {
+    const MARKS: [char; 3] = ['@', '?', '{'];
+    if !argument.contains(MARKS) {
+        return argument.to_owned();
+    }
+    match argument.split_once('=') {
+        Some((flag, _)) if flag.starts_with('-') && !flag.contains(MARKS) => {
+            format!("{flag}=[redacted]")
+        }
+        _ => "[redacted]".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_line_is_shown_without_secrets() {
+        for (argument, shown) in [
+            ("--backup=sftp://ann:hush@host/a", "--backup=[redacted]"),
+            ("sftp://ann:hush=1@host/a", "[redacted]"),
+            ("s3://bucket?secret-access-key=hush", "[redacted]"),
+            (
+                r#"-disco-config={"token":"hush"}"#,
+                "-disco-config=[redacted]",
+            ),
+            ("--backup=s3://bucket/app", "--backup=s3://bucket/app"),
+        ] {
+            assert_eq!(hide_secret(argument), shown);
+        }
+    }
 }
