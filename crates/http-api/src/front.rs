@@ -1,6 +1,7 @@
-//! What every request goes through, in rqlite's order: headers, OPTIONS, parameters, route, user, method, then the endpoint.
+//! What every request goes through, in rqlite's order: headers, origin, OPTIONS, parameters, route, user, method, then the endpoint.
 
 use crate::admission::Admission;
+use crate::browser::BrowserPolicy;
 use crate::callers::{Callers, Visit};
 use crate::options::{API_VERSION, RELEASE};
 use crate::outcome::{Refusal, Response, empty, plain, refused};
@@ -164,6 +165,7 @@ pub(crate) struct Front {
     pub(crate) api: Api,
     pub(crate) local_addr: SocketAddr,
     pub(crate) admission: Admission,
+    pub(crate) browsers: BrowserPolicy,
     pub(crate) queue: Queue,
     pub(crate) callers: Arc<Callers>,
     pub(crate) hrana: Hrana,
@@ -192,6 +194,7 @@ impl Front {
                 api.options.bodies_bytes_max,
             ),
             admission: Admission::new(api.options.users.clone()),
+            browsers: BrowserPolicy::new(&api.options, local_addr, &[]),
             hrana: hrana::new(&api),
             bodies: Room::inside(&traffic, api.options.bodies_bytes_max),
             answers: Room::inside(&traffic, api.options.answers_bytes_max),
@@ -207,7 +210,9 @@ impl Front {
     {
         let (head, body) = request.into_parts();
         let raw_query = head.uri.query();
-        let mut response = if head.method == Method::OPTIONS {
+        let mut response = if let Some(rejection) = self.browsers.reject(&head.headers) {
+            rejection
+        } else if head.method == Method::OPTIONS {
             empty(StatusCode::OK)
         } else {
             match Params::parse(raw_query.unwrap_or_default()) {

@@ -23,6 +23,7 @@
 
 mod admission;
 mod body;
+mod browser;
 mod callers;
 mod check;
 mod console;

@@ -7,6 +7,7 @@
 //! 2. One whose client doesn't read is closed after the answer stood still for `write_timeout`.
 //! 3. After [`Server::stop`] returns, no request of this server runs, and no WebSocket is open.
 
+use crate::browser::BrowserPolicy;
 use crate::callers::Visit;
 use crate::eager::eagerly;
 use crate::front::Front;
@@ -54,11 +55,25 @@ impl Server {
     /// Outside a runtime.
     #[must_use]
     pub fn start(listener: TcpListener, api: Api) -> Self {
+        Self::start_with_hosts(listener, api, &[])
+    }
+
+    /// Like [`start`](Self::start), with further host names for browsers. A server on a loopback
+    /// address without users otherwise serves browsers only as `localhost` or by IP address.
+    /// `*` allows all names.
+    ///
+    /// # Panics
+    ///
+    /// Outside a runtime.
+    #[must_use]
+    pub fn start_with_hosts(listener: TcpListener, api: Api, hosts: &[String]) -> Self {
         let local_addr = listener
             .local_addr()
             .expect("a listener is bound to an address");
         let (stop, stopped) = oneshot::channel();
-        let front = Arc::new(Front::new(api, local_addr));
+        let mut front = Front::new(api, local_addr);
+        front.browsers = BrowserPolicy::new(&front.api.options, local_addr, hosts);
+        let front = Arc::new(front);
         Self {
             local_addr,
             front: front.clone(),

@@ -1,6 +1,7 @@
 //! The whole front against a database of fixed answers: requests in, bytes and what was asked of the database out.
 
 mod admission;
+mod browser;
 mod hrana;
 mod keys;
 mod limits;

@@ -1,13 +1,11 @@
 //! WebSockets at the port for clients, for libSQL's protocol: the answer to the upgrade, and who may do what.
-//!
-//! A page of another origin is kept out as everywhere else. Browsers ask nobody before they open a WebSocket, so it is refused here.
 
 use crate::admission::Admission;
 use crate::front::Front;
 use crate::outcome::{Response, empty, with_body};
 use async_trait::async_trait;
 use hyper::header::{
-    CONNECTION, HOST, HeaderName, HeaderValue, ORIGIN, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY,
+    CONNECTION, HeaderName, HeaderValue, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY,
     SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, UPGRADE,
 };
 use hyper::upgrade::OnUpgrade;
@@ -26,17 +24,6 @@ fn text<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// Whether the page that asks, if it is one, may.
-fn is_from_here(headers: &HeaderMap, allowed: Option<&str>) -> bool {
-    let Some(origin) = headers.get(ORIGIN) else {
-        return true;
-    };
-    let origin = origin.to_str().unwrap_or_default();
-    let host = origin.split_once("://").map(|(_, host)| host);
-    matches!(allowed, Some(one) if one == "*" || one == origin)
-        || (host.is_some() && host == text(headers, &HOST))
-}
-
 impl Upgrade {
     /// The answer to a request for a WebSocket; none for any other one.
     pub(crate) fn answer<B>(&self, front: &Front, request: &mut Request<B>) -> Option<Response> {
@@ -46,9 +33,8 @@ impl Upgrade {
         if !asks || request.method() != Method::GET || request.uri().path() != "/" {
             return None;
         }
-        let allowed = front.api.options.allow_origin.as_deref();
-        if !is_from_here(headers, allowed) {
-            return Some(empty(StatusCode::FORBIDDEN));
+        if let Some(rejection) = front.browsers.reject(headers) {
+            return Some(rejection);
         }
         let key = headers.get(SEC_WEBSOCKET_KEY);
         let (Some(key), Some("13")) = (key, text(headers, &SEC_WEBSOCKET_VERSION)) else {
@@ -112,24 +98,5 @@ impl Door for Admission {
     async fn rights(&self, token: Option<&str>) -> Option<Rights> {
         let who = token.and_then(Credentials::of_token);
         Self::rights(self, who.as_ref()).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pages_of_other_origins_are_kept_out() {
-        let may = |origin: Option<&'static str>, allowed| {
-            let mut headers = HeaderMap::new();
-            headers.insert(HOST, HeaderValue::from_static("db:4001"));
-            headers.extend(origin.map(|origin| (ORIGIN, HeaderValue::from_static(origin))));
-            is_from_here(&headers, allowed)
-        };
-        assert!(may(None, None) && may(Some("http://db:4001"), None));
-        assert!(!may(Some("http://evil"), None) && !may(Some("null"), None));
-        assert!(may(Some("http://app"), Some("http://app")) && may(Some("http://app"), Some("*")));
-        assert!(!may(Some("http://evil"), Some("http://app")));
     }
 }

@@ -1,0 +1,42 @@
+//! Requests that a foreign web page makes a browser send.
+
+use super::admission::guarded;
+use super::mock::Mock;
+
+const PATHS: [&str; 9] = [
+    "/db/execute",
+    "/db/execute?queue",
+    "/db/request",
+    "/db/query",
+    "/db/load",
+    "/boot",
+    "/v1/sessions",
+    "/v2/pipeline",
+    "/snapshot",
+];
+
+#[tokio::test]
+async fn no_endpoint_acts_on_a_foreign_origin_or_host() {
+    let served = Mock::new().served();
+    for host in ["127.0.0.1:4001", "example.com:4001"] {
+        let headers = [("host", host), ("origin", "http://example.com:4001")];
+        for path in PATHS {
+            let came = served.send_with("POST", path, &headers, r#"["x"]"#).await;
+            assert_eq!(came.status, 403, "{path} at {host}");
+            assert_eq!(came.header("x-sqlrep-outcome"), Some("refused"));
+        }
+    }
+    assert!(served.asked().is_empty(), "{:?}", served.asked());
+}
+
+#[tokio::test]
+async fn a_node_with_users_checks_the_origin_but_not_the_host() {
+    let served = guarded();
+    for (origin, status) in [("http://example.com", 200), ("http://example.org", 403)] {
+        // all:pw
+        let user = ("authorization", "Basic YWxsOnB3");
+        let headers = [("host", "example.com"), ("origin", origin), user];
+        let came = served.send_with("GET", "/status", &headers, "").await;
+        assert_eq!(came.status, status, "{origin}");
+    }
+}
