@@ -86,10 +86,26 @@ pub(super) struct Book(BTreeMap<String, User>);
 
 impl Book {
     pub(super) fn read(path: &Path) -> Result<Self, AccessError> {
-        Self::parse(&text::read(path)?).map_err(|what| AccessError::Content {
+        let book = Self::parse(&text::read(path)?).map_err(|what| AccessError::Content {
             path: path.to_owned(),
             what,
-        })
+        })?;
+        // rqlite accepts such a user, so the file stays valid.
+        for user in book.users_without_password() {
+            tracing::warn!(
+                user,
+                file = %path.display(),
+                "user has no password: anyone who knows the name can log in"
+            );
+        }
+        Ok(book)
+    }
+
+    fn users_without_password(&self) -> impl Iterator<Item = &str> {
+        let users = self.0.iter();
+        users
+            .filter(|(name, user)| *name != EVERYBODY && user.password.is_empty())
+            .map(|(name, _)| name.as_str())
     }
 
     fn parse(text: &str) -> Result<Self, String> {
@@ -186,6 +202,14 @@ mod tests {
                 "{error}"
             );
         }
+    }
+
+    #[test]
+    fn named_users_without_a_password_are_found() {
+        let text = r#"[{"username":"ann"}, {"username":"bob","password":""},
+            {"username":"root","password":"x"}, {"username":"*"}]"#;
+        let book = Book::parse(text).unwrap();
+        assert!(book.users_without_password().eq(["ann", "bob"]));
     }
 
     #[test]
