@@ -6,7 +6,7 @@ use crate::MirrorError;
 use crate::wal::beside;
 use std::fs::{File, TryLockError};
 use std::io::Read;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 /// First line of a mark; the second is the cluster's name.
@@ -14,6 +14,22 @@ const TITLE: &str = "sqlrep mirror 1";
 
 /// A longer mark is none of ours.
 const BYTES_MAX: u64 = 4096;
+
+/// Creates the mirror file if it is missing, readable only by its owner like the database itself.
+/// SQLite gives the WAL and its index the same permissions. An existing file keeps its own.
+pub(crate) fn create_private(path: &Path) -> Result<(), MirrorError> {
+    // Closing a handle of an existing file would drop the locks that this process has on it.
+    if path.exists() {
+        return Ok(());
+    }
+    let mut options = File::options();
+    options.write(true).create(true).truncate(false).mode(0o600);
+    let created = options.open(path).map(drop);
+    created.map_err(|source| MirrorError::File {
+        path: path.to_owned(),
+        source,
+    })
+}
 
 /// Takes the file for `cluster`; it is ours until the answer is dropped.
 pub(crate) fn take(path: &Path, cluster: &str) -> Result<File, MirrorError> {

@@ -66,6 +66,7 @@ impl Mirror {
     /// Every [`MirrorError`].
     pub fn open(path: &Path, cluster: &str, page_bytes: u32) -> Result<Self, MirrorError> {
         let mark = mark::take(path, cluster)?;
+        mark::create_private(path)?;
         let keeper = Connection::open(path)?;
         keeper.busy_timeout(READERS_WAIT_MAX)?;
         keeper.pragma_update(None, "page_size", page_bytes)?;

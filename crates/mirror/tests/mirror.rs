@@ -344,3 +344,23 @@ fn a_database_without_anything_in_it_is_one() {
     drop(mirror);
     reader.execute_batch("CREATE TABLE t (a)").unwrap();
 }
+
+#[test]
+fn a_new_mirror_is_private_and_an_existing_file_keeps_its_permissions() {
+    use std::os::unix::fs::PermissionsExt;
+    for prepared in [None, Some(0o640)] {
+        let scene = Scene::new();
+        if let Some(mode) = prepared {
+            let file = std::fs::File::create(scene.path()).unwrap();
+            file.set_permissions(PermissionsExt::from_mode(mode))
+                .unwrap();
+        }
+        let mut mirror = scene.open();
+        mirror.update(&scene.pages(), None).unwrap();
+        for suffix in ["", "-wal", "-shm"] {
+            let path = format!("{}{suffix}", scene.path().display());
+            let mode = std::fs::metadata(path).unwrap().permissions().mode();
+            assert_eq!(mode & 0o777, prepared.unwrap_or(0o600), "{suffix}");
+        }
+    }
+}
