@@ -28,6 +28,6 @@ mod text;
 
 pub use dump::{Dumped, dump};
 pub use error::ScriptError;
-pub use run::{PROGRESS_BYTES, run};
+pub use run::{PROGRESS_BYTES, run, run_with_foreign_keys};
 pub use script::{STATEMENT_BYTES_MAX, Script, Statement};
 pub use table::{COLUMNS_MAX, ROW_BYTES_MAX, Row, Table};

@@ -85,8 +85,12 @@ impl Functions {
         Ok(())
     }
 
-    /// Adds all of them to a connection.
-    pub(crate) fn install(&self, sqlite: &Connection) -> Result<(), SqlFailure> {
+    /// Registers all functions with a connection.
+    ///
+    /// # Errors
+    ///
+    /// [`SqlFailure::Sqlite`] if SQLite rejects a function.
+    pub fn install(&self, sqlite: &Connection) -> Result<(), SqlFailure> {
         for one in &self.0 {
             one.install(sqlite).map_err(|error| {
                 let (code, message) = verdict::parts(error);

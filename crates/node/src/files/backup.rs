@@ -11,6 +11,7 @@ use sqlrep_core::{LogIndex, ReadBound, ReadLevel};
 use sqlrep_env::Actor;
 use sqlrep_replica::DatabaseImage;
 use sqlrep_service::{Backup, BackupFormat, BackupOptions, FileError, Pieces};
+use sqlrep_sql::Functions;
 use std::io::{self, Write};
 use tokio::sync::mpsc;
 
@@ -78,6 +79,7 @@ impl Write for Out {
 struct Job {
     image: DatabaseImage,
     scratch: ScratchRoom,
+    functions: Functions,
     options: BackupOptions,
 }
 
@@ -104,6 +106,7 @@ impl Front {
         let job = Job {
             image,
             scratch: self.facts.scratch.clone(),
+            functions: self.facts.replica.functions().clone(),
             options,
         };
         let (to, pieces) = mpsc::channel(PIECES_MAX);
@@ -147,14 +150,15 @@ impl Job {
             BackupFormat::Sqlite if !self.options.vacuum => self.copy(out),
             BackupFormat::Sqlite => {
                 let file = self.scratch()?;
-                let sqlite = fit::open(&file.path)?;
-                sqlite.execute_batch("VACUUM").map_err(failed)?;
-                drop(sqlite);
-                io::copy(&mut file.cursor(), out).map(drop).map_err(failed)
+                let compact = fit::compact(&fit::open(&file, &self.functions)?, &self.scratch)?;
+                drop(file);
+                io::copy(&mut compact.cursor(), out)
+                    .map(drop)
+                    .map_err(failed)
             }
             BackupFormat::Sql => {
                 let file = self.scratch()?;
-                let sqlite = fit::open(&file.path)?;
+                let sqlite = fit::open(&file, &self.functions)?;
                 let dumped = sqlrep_script::dump(&sqlite, &self.options.tables, out);
                 dumped.map(drop).map_err(of_script)
             }

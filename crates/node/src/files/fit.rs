@@ -4,9 +4,10 @@
 use super::scratch::{Scratch, ScratchRoom};
 use super::{failed, of_script};
 use sqlrep_service::FileError;
+use sqlrep_sql::{Functions, SqlSettings};
+use sqlrep_vfs::rusqlite::types::{ToSqlOutput, ValueRef};
 use sqlrep_vfs::rusqlite::{self, Connection, ErrorCode, OpenFlags};
 use std::io::{BufReader, BufWriter, Write};
-use std::path::Path;
 
 /// What a SQLite file begins with.
 pub(super) const MAGIC: &[u8] = b"SQLite format 3\0";
@@ -15,18 +16,20 @@ pub(super) const MAGIC: &[u8] = b"SQLite format 3\0";
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// A connection to an ordinary file, with the functions that a schema may name.
-pub(super) fn open(path: &Path) -> Result<Connection, FileError> {
+pub(super) fn open(file: &Scratch, functions: &Functions) -> Result<Connection, FileError> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
-    let opened = Connection::open_with_flags(path, flags).and_then(|sqlite| {
+    let opened = Connection::open_with_flags(file.path()?, flags).and_then(|sqlite| {
         sqlrep_vfs::add_math_functions(&sqlite)?;
         // It is thrown away if this process ends.
         sqlite.pragma_update(None, "synchronous", "OFF")?;
         Ok(sqlite)
     });
-    opened.map_err(|error| match error.sqlite_error_code() {
+    let sqlite = opened.map_err(|error| match error.sqlite_error_code() {
         Some(ErrorCode::NotADatabase | ErrorCode::DatabaseCorrupt) => wrong(&error),
         _ => failed(error),
-    })
+    })?;
+    functions.install(&sqlite).map_err(failed)?;
+    Ok(sqlite)
 }
 
 fn wrong(error: &rusqlite::Error) -> FileError {
@@ -34,8 +37,12 @@ fn wrong(error: &rusqlite::Error) -> FileError {
 }
 
 /// Makes of a SQLite file one with the cluster's pages, in UTF-8, whole in itself.
-pub(super) fn fit(file: Scratch, scratch: &ScratchRoom) -> Result<Scratch, FileError> {
-    let sqlite = open(&file.path)?;
+pub(super) fn fit(
+    file: Scratch,
+    scratch: &ScratchRoom,
+    functions: &Functions,
+) -> Result<Scratch, FileError> {
+    let sqlite = open(&file, functions)?;
     if let Some(damage) = checked(&sqlite).map_err(|error| wrong(&error))? {
         return Err(FileError::Input(format!(
             "the SQLite file is damaged: {damage}"
@@ -43,19 +50,40 @@ pub(super) fn fit(file: Scratch, scratch: &ScratchRoom) -> Result<Scratch, FileE
     }
     let encoding = sqlite.pragma_query_value(None, "encoding", |row| row.get::<_, String>(0));
     if encoding.map_err(|error| wrong(&error))? != "UTF-8" {
-        return translated(&sqlite, scratch);
+        return translated(&sqlite, scratch, functions);
     }
     let (found, wanted) = (
         sqlite.pragma_query_value(None, "page_size", |row| row.get::<_, u32>(0)),
         scratch.page_bytes(),
     );
     if found.map_err(|error| wrong(&error))? != wanted {
-        let resized = sqlite.pragma_update(None, "page_size", wanted);
-        let resized = resized.and_then(|()| sqlite.execute_batch("VACUUM"));
-        resized.map_err(|error| wrong(&error))?;
+        return compact(&sqlite, scratch);
     }
     closed(sqlite)?;
     Ok(file)
+}
+
+/// Copies a database into a new scratch file that has the cluster's page size and no free pages.
+///
+/// A plain VACUUM renumbers the rows of a table that has neither an INTEGER PRIMARY KEY nor an
+/// index, which breaks full-text indexes with external content. VACUUM INTO keeps all rowids.
+pub(super) fn compact(sqlite: &Connection, scratch: &ScratchRoom) -> Result<Scratch, FileError> {
+    // VACUUM INTO accepts an empty file, which keeps its private permissions.
+    let copy = scratch.file()?;
+    let path = ValueRef::Text(copy.path()?.as_os_str().as_encoded_bytes());
+    let copied = sqlite
+        .pragma_update(None, "page_size", scratch.page_bytes())
+        .and_then(|()| sqlite.execute("VACUUM INTO ?1", [ToSqlOutput::Borrowed(path)]));
+    copied.map_err(|error| match error.sqlite_error_code() {
+        Some(
+            ErrorCode::DiskFull
+            | ErrorCode::SystemIoFailure
+            | ErrorCode::CannotOpen
+            | ErrorCode::OutOfMemory,
+        ) => failed(error),
+        _ => wrong(&error),
+    })?;
+    Ok(copy)
 }
 
 /// The first damage that SQLite finds.
@@ -71,31 +99,46 @@ fn closed(sqlite: Connection) -> Result<(), FileError> {
 }
 
 /// The way from one encoding to another is SQL text.
-fn translated(sqlite: &Connection, scratch: &ScratchRoom) -> Result<Scratch, FileError> {
+fn translated(
+    sqlite: &Connection,
+    scratch: &ScratchRoom,
+    functions: &Functions,
+) -> Result<Scratch, FileError> {
     let (text, new) = (scratch.file()?, scratch.file()?);
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, text.cursor());
     sqlrep_script::dump(sqlite, &[], &mut out).map_err(of_script)?;
     out.flush().map_err(failed)?;
-    let mut translated = begun(&new, scratch)?;
-    run(&mut translated, &text)?;
+    let mut translated = open(&new, functions)?;
+    fix_format(&translated, scratch)?;
+    run(&mut translated, &text, &SqlSettings::default())?;
     closed(translated)?;
     Ok(new)
 }
 
-/// Runs the text of a file.
-pub(super) fn run(sqlite: &mut Connection, text: &Scratch) -> Result<u64, FileError> {
+/// Runs SQL text under the settings that affect the result of a statement.
+pub(super) fn run(
+    sqlite: &mut Connection,
+    text: &Scratch,
+    settings: &SqlSettings,
+) -> Result<u64, FileError> {
+    let set = sqlite.pragma_update(None, "recursive_triggers", settings.recursive_triggers);
+    set.map_err(failed)?;
+    let _local_time = settings.local_time.enter();
     let text = BufReader::with_capacity(BUFFER_BYTES, text.cursor());
-    sqlrep_script::run(sqlite, text, |_| {}).map_err(of_script)
+    sqlrep_script::run_with_foreign_keys(sqlite, settings.foreign_keys, text, |_| {})
+        .map_err(of_script)
 }
 
-/// Gives an empty file its page size and encoding for good.
-pub(super) fn begun(file: &Scratch, scratch: &ScratchRoom) -> Result<Connection, FileError> {
-    let sqlite = open(&file.path)?;
-    let begun = sqlite
-        .pragma_update(None, "page_size", scratch.page_bytes())
-        .and_then(|()| sqlite.pragma_update(None, "encoding", "UTF-8"))
-        // Neither can be changed once there was something.
-        .and_then(|()| sqlite.execute_batch("CREATE TABLE t (x); DROP TABLE t; VACUUM"));
-    begun.map_err(failed)?;
-    Ok(sqlite)
+/// Fixes the page size and encoding of a database without a schema, so that the pragmas of a
+/// script on this connection can't change them. A database with a schema has them fixed already.
+pub(super) fn fix_format(sqlite: &Connection, scratch: &ScratchRoom) -> Result<(), FileError> {
+    let fix = || {
+        sqlite.pragma_update(None, "page_size", scratch.page_bytes())?;
+        if sqlite.prepare("SELECT 1 FROM sqlite_schema")?.exists([])? {
+            return Ok(());
+        }
+        sqlite.pragma_update(None, "encoding", "UTF-8")?;
+        sqlite.execute_batch("CREATE TABLE t (x); DROP TABLE t; VACUUM")
+    };
+    fix().map_err(failed)
 }

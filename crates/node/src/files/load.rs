@@ -3,29 +3,27 @@
 //! | what comes | what becomes of it |
 //! | --- | --- |
 //! | a SQLite file, packed by gzip or not | it replaces the database |
-//! | short SQL text | one transaction, as if a client had sent it |
+//! | SQL text that fits into a request (module `request`) | one transaction, as if a client had sent it |
 //! | other SQL text | it is run on a copy of the database, which replaces it if nothing was written meanwhile |
 //!
-//! Short text that a client couldn't send so, a dump with an FTS table for example, goes the other way too: the outcome is the same.
+//! Invariant 1: the run on a copy defines what a text does. A request is used only where its success
+//! has the same result, and a text whose request failed is run on a copy, which reports the error.
+//! Invariant 2: a text is run on a copy only if its request certainly changed nothing.
 
 use super::scratch::{Scratch, ScratchRoom};
-use super::{failed, fit, of_replica, of_store};
+use super::{failed, fit, of_replica, of_store, request};
 use crate::front::Front;
 use flate2::read::MultiGzDecoder;
-use sqlrep_core::{ReadBound, ReadLevel};
+use sqlrep_core::{EntryId, ReadBound, ReadLevel, WriteError};
 use sqlrep_env::{Actor, Executor};
 use sqlrep_replica::{DatabaseChunks, Replica};
-use sqlrep_script::Script;
-use sqlrep_service::{Database, FileError, LoadOptions, Loaded, Pieces, WriteOptions};
-use sqlrep_sql::{Outcome, Request, Statement};
+use sqlrep_service::{Answer, Database, FileError, LoadOptions, Loaded, Pieces, WriteOptions};
+use sqlrep_sql::{Outcome, SqlSettings};
 use std::io::{self, BufReader, Read, Write};
 use tokio::sync::oneshot;
 
-/// Text up to this length is first tried as a request.
-const SHORT_BYTES_MAX: u64 = 1 << 20;
-
-/// Statements of such a request.
-const SHORT_STATEMENTS_MAX: usize = 1000;
+/// Maximum size of the SQL that is loaded as a request, which every node holds in memory.
+const REQUEST_BYTES_MAX: u64 = 16 << 20;
 
 /// Bytes of an upload that are written at once: a client's pieces may be too small to be worth a switch of threads.
 const WRITE_BYTES: usize = 1 << 20;
@@ -83,9 +81,10 @@ impl Front {
             self.caught_up().await?;
         }
         let replica = self.facts.replica.clone();
+        let settings = self.agreed.get();
         let ready = worker.end(move |upload| match is_file {
-            true => upload.into_file(),
-            false => upload.into_text(&replica, options.only_if_empty),
+            true => upload.into_file(&replica),
+            false => upload.into_text(&replica, &settings.sql, options.only_if_empty),
         });
         let Ready {
             chunks,
@@ -100,6 +99,25 @@ impl Front {
         })
     }
 
+    /// Replaces the database with a compacted copy of itself, unless it is written meanwhile.
+    pub(super) async fn replace_with_compacted_copy(&self) -> Result<(), FileError> {
+        let _turn = self.loading.turn.try_lock().map_err(|_| FileError::Busy)?;
+        let (scratch, replica) = (self.facts.scratch.clone(), self.facts.replica.clone());
+        let upload = Upload {
+            file: scratch.file()?,
+            bytes: 0,
+            scratch,
+        };
+        let worker = Worker::start(&*self.env.executor, upload);
+        let ready = worker.end(move |Upload { file, scratch, .. }| {
+            let base = copy_database(&replica, &file)?;
+            let compact = fit::compact(&fit::open(&file, replica.functions())?, &scratch)?;
+            Ready::of(compact, &scratch, Some(base), None)
+        });
+        let Ready { chunks, base, .. } = ready.await?;
+        Box::pin(self.replicate(chunks, base)).await.map(drop)
+    }
+
     /// Text is run on what this node has, which has to be what was acknowledged by now.
     async fn caught_up(&self) -> Result<(), FileError> {
         let bound = ReadBound {
@@ -110,29 +128,57 @@ impl Front {
         permitted.map(drop).map_err(|_| FileError::NoLeader)
     }
 
-    /// Short text as one transaction; none if it has to go the other way.
+    /// Loads text as one request. Returns `None` if the text has to be run on a copy instead.
     async fn as_request(&self, worker: &Worker) -> Result<Option<Loaded>, FileError> {
-        let Some(request) = worker.call(|upload| Ok(upload.short())).await? else {
+        let settings = self.agreed.get();
+        let bytes_max = settings.request_bytes_max.min(REQUEST_BYTES_MAX);
+        let converted = worker.call(move |upload| {
+            let text = upload.file.cursor();
+            Ok(request::convert(text, settings.sql.foreign_keys, bytes_max))
+        });
+        let Some((request, statements)) = converted.await? else {
             return Ok(None);
         };
-        let statements = request.statements.len() as u64;
-        match self.execute(request, WriteOptions::default()).await {
-            Ok(answer) => {
-                let failed = |outcome: &Outcome| matches!(outcome, Outcome::Failed(_));
-                let at = answer
-                    .entry
-                    .filter(|_| !answer.reply.outcomes.iter().any(failed));
-                Ok(at.map(|at| Loaded {
-                    index: at.index,
-                    statements: Some(statements),
-                }))
-            }
-            Err(error) if error.retry() == sqlrep_core::Retry::Ambiguous => {
-                Err(FileError::Unknown(error.to_string()))
-            }
-            Err(_refused) => Ok(None),
-        }
+        let committed = committed_at(self.execute(request, WriteOptions::default()).await)?;
+        Ok(committed.map(|at| Loaded {
+            index: at.index,
+            statements: Some(statements),
+        }))
     }
+}
+
+/// Returns the entry that committed a text's request, or `None` if the request certainly changed
+/// nothing (invariant 2).
+fn committed_at(result: Result<Answer, WriteError>) -> Result<Option<EntryId>, FileError> {
+    match result {
+        Ok(Answer { reply, entry, .. }) => {
+            let is_failure = |outcome: &Outcome| matches!(outcome, Outcome::Failed(_));
+            if reply.outcomes.iter().any(is_failure) {
+                return Ok(None);
+            }
+            let missing = || FileError::Unknown("the response names no log entry".to_owned());
+            entry.map(Some).ok_or_else(missing)
+        }
+        // The limits of a request don't apply to a copy.
+        Err(
+            WriteError::TooLarge { .. }
+            | WriteError::Unsupported { .. }
+            | WriteError::Failed { .. },
+        ) => Ok(None),
+        Err(WriteError::NotLeader { .. }) => Err(FileError::NoLeader),
+        Err(error) if error.retry() == sqlrep_core::Retry::Safe => Err(failed(error)),
+        // This includes `ReplyNotKept`: the request ran, but it may have been rolled back.
+        Err(error) => Err(FileError::Unknown(error.to_string())),
+    }
+}
+
+/// Writes this node's current database to an empty file and returns its checksum.
+fn copy_database(replica: &Replica, file: &Scratch) -> Result<u64, FileError> {
+    let (mut image, mut to) = (replica.image(), file.cursor());
+    while let Some(piece) = image.next_piece().map_err(of_replica)? {
+        to.write_all(&piece).map_err(failed)?;
+    }
+    Ok(image.checksum())
 }
 
 impl Upload {
@@ -171,49 +217,26 @@ impl Upload {
         Ok(true)
     }
 
-    /// Short text whose statements a client could send, as one transaction.
-    fn short(&self) -> Option<Request> {
-        if self.bytes > SHORT_BYTES_MAX {
-            return None;
-        }
-        let mut statements = Vec::new();
-        for found in Script::new(self.file.cursor()) {
-            let sql = found.ok()?.sql;
-            if !frames(&sql) {
-                statements.push(Statement::text(sql));
-            }
-            if statements.len() > SHORT_STATEMENTS_MAX {
-                return None;
-            }
-        }
-        (!statements.is_empty()).then(|| Request {
-            statements,
-            transaction: true,
-            ..Request::default()
-        })
-    }
-
-    fn into_file(self) -> Result<Ready, FileError> {
-        let file = fit::fit(self.file, &self.scratch)?;
+    fn into_file(self, replica: &Replica) -> Result<Ready, FileError> {
+        let file = fit::fit(self.file, &self.scratch, replica.functions())?;
         Ready::of(file, &self.scratch, None, None)
     }
 
-    fn into_text(self, replica: &Replica, only_if_empty: bool) -> Result<Ready, FileError> {
+    fn into_text(
+        self,
+        replica: &Replica,
+        settings: &SqlSettings,
+        only_if_empty: bool,
+    ) -> Result<Ready, FileError> {
         let copy = self.scratch.file()?;
-        let mut image = replica.image();
-        if only_if_empty && image.bytes() > 0 {
-            return Err(FileError::Conflict);
-        }
-        let (base, mut to) = (image.checksum(), copy.cursor());
-        while let Some(piece) = image.next_piece().map_err(of_replica)? {
-            to.write_all(&piece).map_err(failed)?;
-        }
-        let mut sqlite = match image.bytes() {
-            0 => fit::begun(&copy, &self.scratch)?,
-            _ => fit::open(&copy.path)?,
+        let base = match only_if_empty {
+            true if replica.image().bytes() > 0 => return Err(FileError::Conflict),
+            true => EMPTY,
+            false => copy_database(replica, &copy)?,
         };
-        drop(image);
-        let statements = fit::run(&mut sqlite, &self.file)?;
+        let mut sqlite = fit::open(&copy, replica.functions())?;
+        fit::fix_format(&sqlite, &self.scratch)?;
+        let statements = fit::run(&mut sqlite, &self.file, settings)?;
         drop(sqlite);
         Ready::of(copy, &self.scratch, Some(base), Some(statements))
     }
@@ -241,23 +264,6 @@ const EMPTY: u64 = 0;
 
 /// Bytes that tell a SQLite file.
 const MAGIC_BYTES: u64 = fit::MAGIC.len() as u64;
-
-/// Whether it only begins or ends a transaction, which all of the text is.
-fn frames(sql: &str) -> bool {
-    let sql = sql
-        .trim()
-        .trim_end_matches(';')
-        .trim_end()
-        .to_ascii_uppercase();
-    let framing = [
-        "BEGIN",
-        "BEGIN TRANSACTION",
-        "COMMIT",
-        "COMMIT TRANSACTION",
-        "END",
-    ];
-    framing.contains(&sql.as_str())
-}
 
 /// The thread that an upload lives on.
 struct Worker(Actor<Option<Upload>>);
@@ -296,5 +302,42 @@ impl Worker {
         queued.map_err(|_| failed("the upload is busy"))?;
         let done = receiver.await;
         done.unwrap_or_else(|_| Err(failed("the node stops")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sqlrep_core::Retry;
+
+    #[test]
+    fn a_request_that_may_have_committed_is_not_run_again() {
+        let cause = "the leader died".to_owned();
+        for error in [
+            WriteError::ReplyNotKept {
+                at: EntryId::default(),
+            },
+            WriteError::Unknown { cause },
+            WriteError::KeyExpired,
+            WriteError::KeyReused,
+        ] {
+            let outcome = committed_at(Err(error.clone()));
+            assert_eq!(
+                outcome.map_err(|error| error.retry()),
+                Err(Retry::Ambiguous),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_rejected_request_is_a_definite_outcome() {
+        let (bytes, limit_bytes) = (2, 1);
+        assert_eq!(
+            committed_at(Err(WriteError::TooLarge { bytes, limit_bytes })),
+            Ok(None)
+        );
+        let overloaded = committed_at(Err(WriteError::Overloaded));
+        assert_eq!(overloaded.unwrap_err().retry(), Retry::Safe);
     }
 }

@@ -9,6 +9,8 @@
 //! | --- | --- |
 //! | `backup` | one committed state as a file |
 //! | `load` | one upload at a time, and what of it is SQL |
+//! | `request` | the conversion of SQL text into one request |
+//! | `vacuum` | VACUUM that preserves rowids |
 //! | `fit` | what SQLite does with files of people |
 //! | `scratch` | the files in between |
 //! | `replicate` | the way of a file into the log, whoever leads |
@@ -20,7 +22,11 @@ mod backup;
 mod fit;
 mod load;
 mod replicate;
+mod request;
 mod scratch;
+#[cfg(test)]
+mod tests;
+mod vacuum;
 
 pub(crate) use replicate::{LoadStep, Stepped};
 pub(crate) use scratch::ScratchRoom;

@@ -18,15 +18,15 @@ pub(crate) struct ScratchRoom {
 /// One such file, gone with its owner.
 pub(super) struct Scratch {
     pub(super) file: ScratchFile,
-    pub(super) path: PathBuf,
+    /// `None` on a simulated disk.
+    path: Option<PathBuf>,
 }
 
 impl ScratchRoom {
     pub(super) fn file(&self) -> Result<Scratch, FileError> {
-        let directory = self.directory.as_deref();
-        let directory = directory.ok_or_else(|| failed("this node's disk isn't the machine's"))?;
         let file = self.store.scratch_file().map_err(of_store)?;
-        let path = directory.join(Path::new(file.path()));
+        let directory = self.directory.as_deref();
+        let path = directory.map(|directory| directory.join(file.path()));
         Ok(Scratch { file, path })
     }
 
@@ -36,6 +36,12 @@ impl ScratchRoom {
 }
 
 impl Scratch {
+    /// Returns the path by which SQLite can open the file.
+    pub(super) fn path(&self) -> Result<&Path, FileError> {
+        let path = self.path.as_deref();
+        path.ok_or_else(|| failed("SQLite can't open files on a simulated disk"))
+    }
+
     /// Reads or writes it from its begin on.
     pub(super) fn cursor(&self) -> Cursor<'_> {
         let (file, at) = (&self.file, 0);

@@ -56,6 +56,10 @@ const HONOURED_PRAGMAS: [&str; 10] = [
     "writable_schema",
 ];
 
+/// Pragmas that would change what later statements do if they were turned on. They are rejected
+/// rather than ignored. `case_sensitive_like` could corrupt indexes that use LIKE.
+const UNSUPPORTED_PRAGMAS: [&str; 2] = ["case_sensitive_like", "query_only"];
+
 /// What a statement does to the script's frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Act {
@@ -153,10 +157,27 @@ impl Guard {
             state.seen.refusal = Some(reason);
             return Authorization::Deny;
         }
+        if let Some(name) = unsupported_pragma(&asked.action) {
+            state.seen.refusal = Some(format!("PRAGMA {name} can't be turned on in a script"));
+            return Authorization::Deny;
+        }
         match (compiles, state.seen.note(&asked.action)) {
             (true, Note::PassOver) => Authorization::Ignore,
             _ => Authorization::Allow,
         }
+    }
+}
+
+/// Returns the name of the pragma if `action` turns on one of [`UNSUPPORTED_PRAGMAS`].
+fn unsupported_pragma(action: &AuthAction<'_>) -> Option<&'static str> {
+    match *action {
+        AuthAction::Pragma {
+            pragma_name,
+            pragma_value: Some(value),
+        } if is_on(value) => UNSUPPORTED_PRAGMAS
+            .into_iter()
+            .find(|name| name.eq_ignore_ascii_case(pragma_name)),
+        _ => None,
     }
 }
 

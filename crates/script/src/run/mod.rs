@@ -11,6 +11,7 @@
 //! | ATTACH, DETACH, VACUUM INTO, functions, pragmas and virtual tables that reach files or the process | refused by name |
 //! | ROLLBACK | refused: `.dump` ends so where it met errors |
 //! | `PRAGMA foreign_keys` | as in the `sqlite3` program: off until the script says otherwise, and fixed within a transaction |
+//! | `PRAGMA case_sensitive_like=ON`, `query_only=ON` | rejected: ignoring them would change the result |
 //! | VACUUM, pragmas that tune a connection | passed over |
 //! | INSERT into `sqlite_schema` | a virtual table at a time, as dumps have them |
 //! | rows of a SELECT | read and dropped |
@@ -34,7 +35,8 @@ pub const PROGRESS_BYTES: u64 = 1 << 20;
 
 /// Switches that a script may need otherwise, and what they are while one begins.
 const SWITCHES: [(DbConfig, Option<bool>); 5] = [
-    (DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, Some(false)),
+    // Set by the caller's choice.
+    (DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, None),
     // It keeps dumps of virtual tables from being read.
     (DbConfig::SQLITE_DBCONFIG_DEFENSIVE, Some(false)),
     (DbConfig::SQLITE_DBCONFIG_WRITABLE_SCHEMA, Some(false)),
@@ -64,10 +66,25 @@ const PRAGMAS: [&str; 2] = ["ignore_check_constraints", "recursive_triggers"];
 pub fn run(
     connection: &mut Connection,
     input: impl Read,
+    progress: impl FnMut(u64),
+) -> Result<u64, ScriptError> {
+    run_with_foreign_keys(connection, false, input, progress)
+}
+
+/// Like [`run()`], but `enforced` says whether foreign keys are enforced until the script sets
+/// `PRAGMA foreign_keys` itself.
+///
+/// # Errors
+///
+/// The same as [`run()`].
+pub fn run_with_foreign_keys(
+    connection: &mut Connection,
+    enforced: bool,
+    input: impl Read,
     mut progress: impl FnMut(u64),
 ) -> Result<u64, ScriptError> {
     let mut script = Script::new(input);
-    let mut run = Run::begin(connection)?;
+    let mut run = Run::begin(connection, enforced)?;
     let (mut statements, mut told) = (0, 0);
     while let Some(found) = script.find()? {
         run.text(found.line, script.sql(&found))?;
@@ -93,7 +110,7 @@ struct Run<'c> {
 }
 
 impl<'c> Run<'c> {
-    fn begin(sqlite: &'c mut Connection) -> Result<Self, ScriptError> {
+    fn begin(sqlite: &'c mut Connection, foreign_keys: bool) -> Result<Self, ScriptError> {
         let mut run = Self {
             sqlite,
             guard: Guard::default(),
@@ -102,12 +119,13 @@ impl<'c> Run<'c> {
             pragmas: Vec::new(),
             committed: false,
         };
-        run.prepare().map_err(failed("prepare the connection"))?;
+        let prepared = run.prepare(foreign_keys);
+        prepared.map_err(failed("prepare the connection"))?;
         Ok(run)
     }
 
     /// Reads no schema: a script may still choose the encoding of an empty database.
-    fn prepare(&mut self) -> rusqlite::Result<()> {
+    fn prepare(&mut self, foreign_keys: bool) -> rusqlite::Result<()> {
         self.guard.install(self.sqlite)?;
         for name in PRAGMAS {
             let value = self.sqlite.pragma_query_value(None, name, |row| row.get(0));
@@ -118,6 +136,8 @@ impl<'c> Run<'c> {
             self.switches.push((switch, value));
             self.sqlite.set_db_config(switch, needed.unwrap_or(value))?;
         }
+        let switch = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
+        self.sqlite.set_db_config(switch, foreign_keys)?;
         let savepoint = format!("SAVEPOINT {SAVEPOINT}");
         self.sqlite.execute_batch(&savepoint)
     }

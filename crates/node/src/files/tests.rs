@@ -1,0 +1,340 @@
+//! Loads, backups and VACUUM on a real node, compared with plain SQLite.
+
+use crate::{Mode, Node};
+use async_trait::async_trait;
+use bytes::Bytes;
+use sqlrep_service::{BackupFormat, BackupOptions, FileError, LoadOptions, Loaded, Pieces};
+use sqlrep_sql::{Request, Value};
+use sqlrep_vfs::rusqlite::{Connection, types};
+use std::path::Path;
+use std::time::Duration;
+use tempfile::TempDir;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Longer text is run on a copy.
+const REQUEST_BYTES_MAX: usize = 64 << 10;
+
+struct Upload(Option<Bytes>);
+
+#[async_trait]
+impl Pieces for Upload {
+    async fn next(&mut self) -> Result<Option<Bytes>, String> {
+        Ok(self.0.take())
+    }
+}
+
+struct Fixture {
+    node: Node,
+    directory: TempDir,
+}
+
+impl Fixture {
+    async fn start(mode: Mode, settings: &[(&str, &str)]) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let mut builder = Node::builder(directory.path().join("node")).mode(mode);
+        if mode == Mode::Page {
+            builder = builder.function("answer", Some(0), |_| Ok(Value::Integer(42)));
+        }
+        let limit = REQUEST_BYTES_MAX.to_string();
+        let builder = builder.with(|options| {
+            for (name, value) in settings.iter().chain(&[("request_bytes_max", &*limit)]) {
+                let (name, value) = ((*name).to_owned(), (*value).to_owned());
+                options.cluster_settings.insert(name, value);
+            }
+        });
+        let node = Box::pin(builder.start()).await.unwrap();
+        node.ready(TIMEOUT).await.unwrap();
+        Self { node, directory }
+    }
+
+    async fn load(&self, bytes: impl Into<Bytes>) -> Result<Loaded, FileError> {
+        let upload = Box::new(Upload(Some(bytes.into())));
+        self.node.admin().load(upload, LoadOptions::default()).await
+    }
+
+    async fn backup(&self, format: BackupFormat, vacuum: bool) -> Vec<u8> {
+        let options = BackupOptions {
+            format,
+            tables: Vec::new(),
+            vacuum,
+            compress: false,
+            local: false,
+            wait_max: TIMEOUT,
+        };
+        let mut pieces = self.node.admin().backup(options).await.unwrap().pieces;
+        let mut bytes = Vec::new();
+        while let Some(piece) = pieces.next().await.unwrap() {
+            bytes.extend_from_slice(&piece);
+        }
+        bytes
+    }
+
+    /// Runs queries on a backup of the database.
+    async fn rows(&self, vacuum: bool, queries: &[&str]) -> Vec<String> {
+        let path = self.directory.path().join("backup.db");
+        std::fs::write(&path, self.backup(BackupFormat::Sqlite, vacuum).await).unwrap();
+        rows(&Connection::open(path).unwrap(), queries)
+    }
+
+    /// Creates a SQLite file and returns its bytes.
+    fn file(&self, sql: &str) -> Vec<u8> {
+        let directory = tempfile::tempdir_in(self.directory.path()).unwrap();
+        let path = directory.path().join("input.db");
+        Connection::open(&path).unwrap().execute_batch(sql).unwrap();
+        std::fs::read(path).unwrap()
+    }
+}
+
+fn rows(sqlite: &Connection, queries: &[&str]) -> Vec<String> {
+    let mut all = Vec::new();
+    for query in queries {
+        let mut statement = sqlite.prepare(query).unwrap();
+        let columns = statement.column_count();
+        let mut rows = statement.raw_query();
+        while let Some(row) = rows.next().unwrap() {
+            let values = (0..columns).map(|at| row.get::<_, types::Value>(at).unwrap());
+            all.push(format!("{query}: {:?}", values.collect::<Vec<_>>()));
+        }
+    }
+    all
+}
+
+/// Tables with gaps in their rowids, and the state that SQLite keeps outside of user tables.
+const DATABASE: &str = "
+    PRAGMA user_version = 7; PRAGMA application_id = 9;
+    CREATE TABLE docs (body); INSERT INTO docs VALUES ('apple'), ('banana'), ('cherry'), (zeroblob(99999));
+    DELETE FROM docs WHERE rowid IN (1, 4);
+    CREATE VIRTUAL TABLE search USING fts5(body, content = docs); INSERT INTO search (search) VALUES ('rebuild');
+    CREATE TABLE odd (a CHECK (a > 0), b AS (a + 1) STORED); INSERT INTO odd (rowid, a) VALUES (-5, 1), (0, 2), (70, 3);
+    CREATE TABLE keyed (a UNIQUE); INSERT INTO keyed (rowid, a) VALUES (4, 1), (9, 2);
+    CREATE TABLE counted (id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO counted VALUES (3), (50);
+    DELETE FROM counted WHERE id = 50;
+    ANALYZE keyed;";
+
+const CONTENTS: [&str; 9] = [
+    "SELECT rowid, * FROM docs",
+    "SELECT body FROM search('banana')",
+    "SELECT rowid, * FROM odd",
+    "SELECT rowid, * FROM keyed",
+    "SELECT * FROM sqlite_sequence",
+    "SELECT * FROM sqlite_stat1",
+    "PRAGMA user_version",
+    "PRAGMA application_id",
+    "PRAGMA integrity_check",
+];
+
+fn expected_contents() -> Vec<String> {
+    let sqlite = Connection::open_in_memory().unwrap();
+    sqlite.execute_batch(DATABASE).unwrap();
+    rows(&sqlite, &CONTENTS)
+}
+
+#[tokio::test]
+async fn loading_a_file_of_any_format_preserves_rowids_and_metadata() {
+    let fixture = Fixture::start(Mode::Page, &[]).await;
+    for format in [
+        "",
+        "PRAGMA page_size = 8192;",
+        "PRAGMA page_size = 1024; PRAGMA auto_vacuum = FULL;",
+        "PRAGMA page_size = 65536; PRAGMA journal_mode = WAL;",
+        "PRAGMA encoding = 'UTF-16be';",
+    ] {
+        let file = fixture.file(&format!("{format}{DATABASE}"));
+        fixture.load(file).await.unwrap();
+        assert_eq!(
+            fixture.rows(false, &CONTENTS).await,
+            expected_contents(),
+            "{format}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn backups_preserve_rowids_and_metadata() {
+    let fixture = Fixture::start(Mode::Statement, &[("foreign_keys", "true")]).await;
+    assert_eq!(
+        fixture.rows(true, &["SELECT * FROM sqlite_schema"]).await,
+        [""; 0]
+    );
+    fixture.load(fixture.file(DATABASE)).await.unwrap();
+    assert_eq!(fixture.rows(true, &CONTENTS).await, expected_contents());
+    let dump = fixture.backup(BackupFormat::Sql, false).await;
+    fixture.load(fixture.file("VACUUM")).await.unwrap();
+    fixture.load(dump).await.unwrap();
+    assert_eq!(fixture.rows(false, &CONTENTS).await, expected_contents());
+}
+
+#[tokio::test]
+async fn vacuum_frees_pages_and_preserves_rowids() {
+    let free = ["SELECT 1 FROM pragma_freelist_count WHERE freelist_count > 0"];
+    let indexes = "CREATE INDEX i ON docs (body); CREATE INDEX j ON odd (a);";
+    for mode in [Mode::Statement, Mode::Page] {
+        let fixture = Fixture::start(mode, &[]).await;
+        fixture.node.vacuum().await.unwrap();
+        // With the indexes, VACUUM runs in place.
+        for indexes in ["", indexes] {
+            let file = fixture.file(&format!("{DATABASE}{indexes}"));
+            fixture.load(file).await.unwrap();
+            assert_eq!(fixture.rows(false, &free).await.len(), 1);
+            fixture.node.vacuum().await.unwrap();
+            assert_eq!(fixture.rows(false, &free).await.len(), 0);
+            assert_eq!(fixture.rows(false, &CONTENTS).await, expected_contents());
+        }
+    }
+}
+
+const FAMILY: &str = "
+    CREATE TABLE p (id INTEGER PRIMARY KEY); INSERT INTO p VALUES (1), (2);
+    CREATE TABLE k (p REFERENCES p ON DELETE CASCADE); INSERT INTO k VALUES (1), (2);
+    CREATE TABLE t (v);
+    CREATE TRIGGER more AFTER INSERT ON t WHEN new.v IN (1, 2) BEGIN INSERT INTO t VALUES (new.v + 1); END;";
+
+const FAMILY_CONTENTS: [&str; 5] = [
+    "SELECT * FROM p",
+    "SELECT rowid, * FROM k",
+    "SELECT rowid, * FROM t",
+    "SELECT sql FROM sqlite_schema",
+    "PRAGMA user_version",
+];
+
+const SCRIPTS: [&str; 19] = [
+    "DELETE FROM p WHERE id = 1;",
+    "INSERT INTO k VALUES (99);",
+    "PRAGMA foreign_keys=OFF; BEGIN; DELETE FROM p; COMMIT; PRAGMA foreign_keys=ON;",
+    "PRAGMA foreign_keys=ON; DELETE FROM p;",
+    "BEGIN; PRAGMA foreign_keys=OFF; DELETE FROM p; COMMIT;",
+    "BEGIN; PRAGMA foreign_keys=ON; DELETE FROM p; COMMIT;",
+    "DELETE FROM p WHERE id = 1; PRAGMA foreign_keys=ON; DELETE FROM p;",
+    "DELETE FROM p WHERE id = 1; PRAGMA foreign_keys=OFF; DELETE FROM p;",
+    "BEGIN; PRAGMA defer_foreign_keys=ON; INSERT INTO k VALUES (7); INSERT INTO p VALUES (7); COMMIT;",
+    "INSERT INTO t VALUES (1);",
+    "PRAGMA recursive_triggers=ON; INSERT INTO t VALUES (1);",
+    "BEGIN TRANSACTION; DELETE FROM k;",
+    "DELETE FROM k; COMMIT;",
+    "BEGIN; BEGIN; DELETE FROM k; COMMIT;",
+    "SAVEPOINT s; DELETE FROM k; ROLLBACK TO s; INSERT INTO t VALUES (5); RELEASE s;",
+    "CREATE TEMP TABLE p (id); INSERT INTO p VALUES (8); INSERT INTO t SELECT id FROM p;",
+    "PRAGMA journal_mode=WAL; PRAGMA user_version=3; INSERT INTO t VALUES (\"text\") RETURNING v;",
+    "INSERT INTO k VALUES (1); INSERT INTO t VALUES (last_insert_rowid() + 10 * changes());",
+    "DELETE FROM k; INSERT INTO nowhere VALUES (1);",
+];
+
+/// Runs a script in plain SQLite. A script that fails or doesn't commit is expected to do nothing.
+fn run_in_sqlite(enabled: bool, script: &str) -> (bool, Vec<String>) {
+    let sqlite = Connection::open_in_memory().unwrap();
+    let settings = format!("PRAGMA foreign_keys={enabled}; PRAGMA recursive_triggers={enabled};");
+    sqlite
+        .execute_batch(&format!("{FAMILY}{settings}"))
+        .unwrap();
+    let before = rows(&sqlite, &FAMILY_CONTENTS);
+    if sqlite.execute_batch(script).is_err() || !sqlite.is_autocommit() {
+        return (false, before);
+    }
+    sqlite.execute_batch("DROP TABLE IF EXISTS temp.p").unwrap();
+    (true, rows(&sqlite, &FAMILY_CONTENTS))
+}
+
+/// The script as it is, and padded beyond the request limit.
+fn short_and_long(script: &str) -> [String; 2] {
+    ["", &"x".repeat(REQUEST_BYTES_MAX)].map(|padding| format!("SELECT '{padding}';\n{script}"))
+}
+
+#[tokio::test]
+async fn short_and_long_text_do_what_sqlite_does() {
+    for (mode, enabled) in [
+        (Mode::Statement, true),
+        (Mode::Page, true),
+        (Mode::Page, false),
+    ] {
+        let value = enabled.to_string();
+        let settings = [("foreign_keys", &*value), ("recursive_triggers", &*value)];
+        let fixture = Fixture::start(mode, &settings).await;
+        let drops = ["k", "p", "t"].map(|name| format!("DROP TABLE IF EXISTS {name};"));
+        let reset = format!("{}PRAGMA user_version = 0;{FAMILY}", drops.concat());
+        for script in SCRIPTS {
+            let mut results = Vec::new();
+            for text in short_and_long(script) {
+                fixture.load(reset.clone()).await.unwrap();
+                let result = fixture.load(text).await.map(|loaded| loaded.statements);
+                let found = (result.is_ok(), fixture.rows(false, &FAMILY_CONTENTS).await);
+                assert_eq!(
+                    found,
+                    run_in_sqlite(enabled, script),
+                    "{mode} {enabled} {script}: {result:?}"
+                );
+                results.push(result);
+            }
+            assert_eq!(results[0], results[1], "{mode} {enabled} {script}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn short_and_long_text_use_the_local_time_and_functions_of_the_cluster() {
+    let fixture = Fixture::start(Mode::Page, &[("local_time", "IST-5:30")]).await;
+    let script = "CREATE TABLE t AS SELECT time('2020-01-01', 'localtime'), answer();";
+    for text in short_and_long(&format!("DROP TABLE IF EXISTS t; {script}")) {
+        fixture.load(text).await.unwrap();
+        let found = fixture.rows(false, &["SELECT * FROM t"]).await;
+        assert_eq!(
+            found,
+            [r#"SELECT * FROM t: [Text("05:30:00"), Integer(42)]"#]
+        );
+    }
+}
+
+#[tokio::test]
+async fn text_never_changes_the_encoding_or_ignores_a_pragma_that_matters() {
+    let fixture = Fixture::start(Mode::Page, &[]).await;
+    // A database with a header but no encoding in it.
+    let header = Request::execute("PRAGMA user_version = 1");
+    fixture.node.execute(header).await.unwrap();
+    fixture
+        .load("PRAGMA encoding = 'UTF-16le'; CREATE TABLE t (v);")
+        .await
+        .unwrap();
+    let found = fixture.rows(false, &["PRAGMA encoding"]).await;
+    assert_eq!(found, [r#"PRAGMA encoding: [Text("UTF-8")]"#]);
+    for pragma in ["case_sensitive_like", "query_only"] {
+        for text in short_and_long(&format!("PRAGMA {pragma} = ON; DELETE FROM t;")) {
+            let error = fixture.load(text).await.unwrap_err().to_string();
+            assert!(error.ends_with("can't be turned on in a script"), "{error}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn text_of_many_statements_does_not_conflict_with_concurrent_writes() {
+    let fixture = Fixture::start(Mode::Statement, &[("statements_max", "1024")]).await;
+    fixture.load("CREATE TABLE t (v);").await.unwrap();
+    let write = async {
+        loop {
+            let insert = Request::execute("INSERT INTO t VALUES (0)");
+            fixture.node.execute(insert).await.unwrap();
+        }
+    };
+    tokio::select! {
+        loaded = fixture.load("INSERT INTO t VALUES (1);".repeat(2000)) => drop(loaded.unwrap()),
+        () = write => {}
+    }
+    let found = fixture.rows(false, &["SELECT sum(v) FROM t"]).await;
+    assert_eq!(found, ["SELECT sum(v) FROM t: [Integer(2000)]"]);
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn scratch_copies_are_private() {
+    use std::os::unix::fs::PermissionsExt;
+    let fixture = Fixture::start(Mode::Page, &[]).await;
+    let scratch = &fixture.node.front.facts.scratch;
+    let file = scratch.file().unwrap();
+    let sqlite = super::fit::open(&file, &sqlrep_sql::Functions::default()).unwrap();
+    sqlite.execute_batch(FAMILY).unwrap();
+    let copy = super::fit::compact(&sqlite, scratch).unwrap();
+    let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
+    assert_eq!(
+        [&file, &copy].map(|one| mode(one.path().unwrap())),
+        [0o600; 2]
+    );
+}
