@@ -3,6 +3,9 @@
 //! 1. All statements of a request see one version of the database.
 //! 2. Nothing is written: the VFS takes no lock to write, and a statement of which SQLite says that it would write is
 //!    refused before it runs.
+//! 3. A cached statement never outlives its schema. SQLite recompiles a stale statement only if the
+//!    statement opens a table, and never an EXPLAIN, whose listing points into the freed schema. So
+//!    the cache is flushed when the schema cookie changes, and an EXPLAIN is never cached.
 
 use crate::caught::caught;
 use crate::compile;
@@ -37,7 +40,12 @@ const STATEMENTS_KEPT: usize = 128;
 /// Around each read. They stay compiled among the statements of clients.
 const BEGIN: &str = "BEGIN";
 const ROLL_BACK: &str = "ROLLBACK";
-const OWN: [&str; 2] = [BEGIN, ROLL_BACK];
+const SCHEMA_COOKIE: &str = "PRAGMA schema_version";
+const OWN: [&str; 3] = [BEGIN, ROLL_BACK, SCHEMA_COOKIE];
+
+/// A text with more semicolons bypasses the statement cache. To find out whether a text is a single
+/// statement, rusqlite recurses once per statement, which would overflow the stack.
+const CACHED_SEMICOLONS_MAX: usize = 16;
 
 /// Steps between two looks at the clock: about ten microseconds.
 const LOOK_STEPS: i32 = 1_000;
@@ -139,6 +147,8 @@ pub struct Reader {
     store: Arc<Store>,
     /// The newest version when a request last brought the schema up to date.
     schema_of: Option<Version>,
+    /// The schema cookie when the statement cache was last flushed.
+    schema_cookie: Option<i32>,
     guard: Guard,
     deadline: Arc<Deadline>,
     statements_max: u32,
@@ -214,6 +224,7 @@ impl Reader {
             connection,
             store: store.clone(),
             schema_of: None,
+            schema_cookie: None,
             guard,
             deadline,
             statements_max: settings.statements_max,
@@ -309,18 +320,24 @@ impl Reader {
         Ok(())
     }
 
-    /// Pins a version and brings the schema up to it.
-    fn snapshot(&self) -> Result<(), SqlFailure> {
+    /// Pins a version and brings the schema and the statement cache up to it (invariant 3).
+    fn snapshot(&mut self) -> Result<(), SqlFailure> {
         let sqlite = self.connection.sqlite();
         let begin = || {
             if !sqlite.is_autocommit() {
                 self.own(ROLL_BACK)?;
             }
             self.own(BEGIN)?;
-            let mut look = sqlite.prepare_cached("SELECT 1 FROM sqlite_schema LIMIT 1")?;
-            look.exists([]).map(drop)
+            // Reading a table makes SQLite reload the schema if it has changed.
+            let read_schema = "SELECT 1 FROM sqlite_schema LIMIT 1";
+            sqlite.prepare_cached(read_schema)?.exists([])?;
+            let mut cookie = sqlite.prepare_cached(SCHEMA_COOKIE)?;
+            cookie.query_row([], |row| row.get(0))
         };
-        begin().map_err(|error| self.local(error))?;
+        let cookie = begin().map_err(|error| self.local(error))?;
+        if self.schema_cookie.replace(cookie) != Some(cookie) {
+            sqlite.flush_prepared_statement_cache();
+        }
         let reset = self.connection.reset_counters();
         reset.map_err(|source| SqlFailure::Connection {
             operation: "begin a read",
@@ -406,9 +423,10 @@ impl Reader {
         let sqlite = self.connection.sqlite();
         self.guard.compile();
         // A statement of ours that is kept under this text was never judged.
-        let kept = !OWN.contains(&statement.sql.trim());
+        let kept = !OWN.contains(&statement.sql.trim())
+            && statement.sql.matches(';').count() <= CACHED_SEMICOLONS_MAX;
         match kept.then(|| sqlite.prepare_cached(&statement.sql)) {
-            Some(Ok(mut one)) if !self.guard.facts().special => {
+            Some(Ok(mut one)) if one.is_explain() == 0 && !self.guard.facts().special => {
                 if !step::reads(&one) {
                     return Err(crate::would_write());
                 }

@@ -1,8 +1,8 @@
 //! EXPLAIN describes a statement and never counts as it.
 
-use crate::bed::{Bed, transaction};
+use crate::bed::{Bed, only, table, transaction};
 use sqlrep_env::UnixMillis;
-use sqlrep_sql::{Draft, Outcome, Reply, Request, Scene, Statement};
+use sqlrep_sql::{Draft, Outcome, ReadLimits, Reply, Request, Scene, Statement, Value};
 use sqlrep_store::PinKind;
 use std::sync::Arc;
 
@@ -101,4 +101,37 @@ fn a_session_that_explains_has_no_conflict() {
     bed.reopen();
     assert_eq!(bed.write(&committed), Reply::default());
     assert_eq!(bed.text("SELECT count(*) FROM words"), "1");
+}
+
+/// Returns the rows of an EXPLAIN without `Transaction`, which counts the connection's schema reloads.
+fn listing(outcome: Outcome) -> Vec<Vec<Value>> {
+    let mut rows = table(outcome).values;
+    rows.retain(|row| row[1] != Value::Text("Transaction".to_owned()));
+    rows
+}
+
+/// SQLite doesn't recompile an EXPLAIN after a schema change, and its listing points into the schema.
+#[test]
+fn a_reader_explains_against_the_current_schema() {
+    for explain in [
+        "EXPLAIN",
+        "explain query plan",
+        "; -- a\n/* b */ EXPLAIN",
+        "\u{feff}EXPLAIN/**/QUERY PLAN",
+    ] {
+        let mut bed = Bed::new();
+        bed.run("CREATE TABLE t(a)");
+        let request = Request::query(format!("{explain} SELECT * FROM t WHERE a = 1"));
+        let mut reader = bed.reader();
+        let mut run = || only(reader.run(&request, &ReadLimits::default()).unwrap());
+        let before = listing(run());
+
+        bed.run("CREATE INDEX i ON t(a)");
+        let after = listing(run());
+        assert_ne!(after, before, "{explain}");
+        assert_eq!(after, listing(only(bed.read(&request))), "{explain}");
+
+        bed.run("DROP TABLE t");
+        assert!(matches!(run(), Outcome::Failed(_)), "{explain}");
+    }
 }

@@ -270,3 +270,33 @@ fn values_keep_their_class() {
     let bad = bed.values("SELECT CAST(x'41FF42' AS TEXT)");
     assert_eq!(bad, [[Value::Text("A\u{fffd}B".to_owned())]]);
 }
+
+/// A query that opens no table doesn't check the schema cookie when it runs.
+#[test]
+fn a_cached_query_follows_a_view_that_reads_no_table() {
+    for view in [
+        "SELECT N AS cN",
+        "SELECT * FROM (SELECT N AS cN)",
+        "WITH c(cN) AS (VALUES (N)) SELECT * FROM c",
+    ] {
+        let mut bed = Bed::new();
+        let mut reader = bed.reader();
+        let request = Request::query("SELECT * FROM v");
+        let mut run = || only(reader.run(&request, &ReadLimits::default()).unwrap());
+        for number in 1..=3 {
+            let view = view.replace('N', &number.to_string());
+            bed.run(&format!("DROP VIEW IF EXISTS v; CREATE VIEW v AS {view}"));
+            let rows = table(run());
+            assert_eq!(rows.columns, [format!("c{number}")], "{view}");
+            assert_eq!(rows.values, [[Value::Integer(number)]], "{view}");
+        }
+        bed.run("DROP VIEW v");
+        assert_eq!(failed(run()).message, "no such table: v", "{view}");
+    }
+}
+
+#[test]
+fn a_text_of_many_statements_doesnt_overflow_the_stack() {
+    let sql = "SELECT 1;".repeat(20_000) + "SELECT 2";
+    assert_eq!(Bed::new().values(&sql), [[Value::Integer(2)]]);
+}
