@@ -185,7 +185,7 @@ fn translated(words: &[String]) -> Result<Vec<String>, String> {
         ));
     }
     // What is there already keeps its mode.
-    let is_new = std::fs::read_dir(directory).map_or(true, |mut inside| inside.next().is_none());
+    let is_new = !node::is_initialized(Path::new(directory));
     let names_mode = flags.iter().any(|flag| flag.starts_with("--mode="));
     if is_new && !names_mode && std::env::var_os("SQLREP_MODE").is_none() {
         flags.push("--mode=page".to_owned());
@@ -276,6 +276,16 @@ mod tests {
         ] {
             let error = line(wrong).unwrap_err();
             assert!(error.contains(says), "{wrong}: {error}");
+        }
+    }
+
+    #[test]
+    fn only_a_directory_of_sqlrep_has_a_mode_of_its_own() {
+        let directory = tempfile::tempdir().unwrap();
+        for (file, has_default) in [("raft.db", true), ("identity", false)] {
+            std::fs::write(directory.path().join(file), "").unwrap();
+            let flags = translated(&[directory.path().display().to_string()]).unwrap();
+            assert_eq!(flags[0] == "--mode=page", has_default, "{flags:?}");
         }
     }
 

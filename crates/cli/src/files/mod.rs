@@ -215,9 +215,32 @@ pub(crate) fn opened(file: &Path) -> Result<Local, FileError> {
     Ok(Local { file, _lock })
 }
 
+/// Returns whether `file` is the database in a data directory of rqlited.
+pub(crate) fn is_rqlite_database(file: &Path) -> bool {
+    file.ends_with("db.sqlite") && file.with_file_name("raft.db").exists()
+}
+
+fn open_read_only(file: &Path) -> rusqlite::Result<Connection> {
+    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY;
+    if !is_rqlite_database(file) || !file.with_file_name("db.sqlite-shm").exists() {
+        return Connection::open_with_flags(file, flags);
+    }
+    // Even a reader rebuilds the WAL index. With `readonly_shm` it does so in memory, so that
+    // rqlite's directory stays exactly as it was.
+    let escape = |byte: &u8| format!("%{byte:02X}");
+    let path: String = file
+        .as_os_str()
+        .as_encoded_bytes()
+        .iter()
+        .map(escape)
+        .collect();
+    let uri = format!("file:{path}?readonly_shm=1");
+    Connection::open_with_flags(uri, flags | OpenFlags::SQLITE_OPEN_URI)
+}
+
 /// A lock under which nobody changes the file; none if a part of the database may be beside it.
 fn locked(file: &Path) -> rusqlite::Result<Option<Connection>> {
-    let sqlite = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+    let sqlite = open_read_only(file)?;
     sqlite.execute_batch("BEGIN")?;
     sqlite.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
     let journal = sqlite.pragma_query_value(None, "journal_mode", |row| row.get::<_, String>(0));
@@ -225,7 +248,38 @@ fn locked(file: &Path) -> rusqlite::Result<Option<Connection>> {
 }
 
 fn copied(from: &Path, to: &Path) -> rusqlite::Result<()> {
-    let from = Connection::open_with_flags(from, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+    let from = open_read_only(from)?;
     let mut to = Connection::open(to)?;
     Backup::new(&from, &mut to)?.run_to_completion(STEP_PAGES, PAUSE, None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rqlites_database_is_read_with_its_wal_and_left_unchanged() {
+        let (live, killed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let sqlite = Connection::open(live.path().join("db.sqlite")).unwrap();
+        let sql = "PRAGMA journal_mode=WAL; CREATE TABLE t (x); INSERT INTO t VALUES (7)";
+        sqlite.execute_batch(sql).unwrap();
+        let names = ["db.sqlite", "db.sqlite-wal", "db.sqlite-shm"];
+        let contents =
+            |directory: &Path| names.map(|name| std::fs::read(directory.join(name)).unwrap());
+        let before = contents(live.path());
+        for (name, bytes) in names.iter().zip(&before) {
+            std::fs::write(killed.path().join(name), bytes).unwrap();
+        }
+        std::fs::write(killed.path().join("raft.db"), "").unwrap();
+
+        let mut local = opened(&killed.path().join("db.sqlite")).unwrap();
+        let mut copy = NamedTempFile::new_in(live.path()).unwrap();
+        io::copy(&mut local.file, &mut copy).unwrap();
+        let copy = Connection::open(copy.path()).unwrap();
+        assert_eq!(
+            copy.query_row("SELECT x FROM t", [], |row| row.get(0)),
+            Ok(7)
+        );
+        assert!(contents(killed.path()) == before, "rqlite's files changed");
+    }
 }

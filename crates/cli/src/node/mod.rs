@@ -22,12 +22,14 @@ mod initial;
 mod limits;
 mod memory;
 mod ready;
+mod rqlite_data;
 mod run;
 mod security;
 mod settings;
 mod telemetry;
 
 pub(crate) use arguments::{Mode, NodeArguments};
+pub(crate) use rqlite_data::is_initialized;
 
 use crate::exit::Exit;
 use crate::{logging, terminal};
@@ -48,6 +50,10 @@ pub(crate) fn run(arguments: NodeArguments) -> Exit {
     }
     for warning in &settings.warnings {
         terminal::note(&format!("warning: {warning}\n"));
+    }
+    if let Err(error) = rqlite_data::check(&settings) {
+        terminal::error(error);
+        return Exit::DirectoryRefused;
     }
     run::run(&settings)
 }

@@ -21,8 +21,7 @@ use sqlrep_access::AccessError;
 use sqlrep_env::Env;
 use sqlrep_http_api::{Api, Server};
 use sqlrep_node::{Failure, Node, NodeError, NodeOptions};
-use sqlrep_service::{Role, WriteOptions};
-use sqlrep_sql::Request;
+use sqlrep_service::Role;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -255,16 +254,15 @@ async fn vacuumed(node: &Node, every: Option<Duration>) {
     let Some(every) = every else {
         return std::future::pending().await;
     };
-    let (database, admin) = (node.database(), node.admin());
+    let admin = node.admin();
     loop {
         tokio::time::sleep(every).await;
         if admin.role() != Role::Leader {
             continue;
         }
-        let vacuum = Request::execute("VACUUM");
-        match database.execute(vacuum, WriteOptions::default()).await {
-            Ok(_) => tracing::info!("the database was vacuumed"),
-            Err(error) => tracing::warn!(%error, "the database can't be vacuumed now"),
+        match node.vacuum().await {
+            Ok(()) => tracing::info!("the database was vacuumed"),
+            Err(error) => tracing::warn!(%error, "automatic VACUUM failed"),
         }
     }
 }
