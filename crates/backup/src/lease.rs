@@ -7,10 +7,12 @@ use crate::error::BackupError;
 use crate::store::Store;
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use sqlrep_env::Clock;
+use sqlrep_env::{Clock, Retry};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
 
 /// Litestream's library calls it so.
 const NOTE: &str = "lock.json";
@@ -18,12 +20,24 @@ const NOTE: &str = "lock.json";
 /// How long a lease holds unless it is renewed.
 const HOLDS: Duration = Duration::from_secs(30);
 
+/// Delay before a failed renewal is retried.
+const RETRY: Duration = Duration::from_secs(2);
+
 /// A lease that is held.
 pub struct Lease {
     store: Arc<dyn Store>,
     clock: Arc<dyn Clock>,
     owner: String,
     generation: u64,
+    tenure: watch::Sender<Tenure>,
+}
+
+/// A period in which the lease was held without interruption.
+#[derive(Clone, Copy, Debug, Default)]
+struct Tenure {
+    number: u64,
+    /// Expiry of the lease, in milliseconds since 1970.
+    until_ms: i64,
 }
 
 impl fmt::Debug for Lease {
@@ -78,6 +92,7 @@ impl Lease {
             clock,
             owner,
             generation: 0,
+            tenure: watch::Sender::default(),
         };
         if let Some(held) = lease.held().await? {
             lease.generation = held.generation;
@@ -108,18 +123,54 @@ impl Lease {
         }
     }
 
+    /// Renews the lease in a task of its own, however long the caller sleeps or uploads.
+    #[must_use]
+    pub fn keep_alive(mut self) -> LeaseGuard {
+        let (stop, mut stopped) = oneshot::channel();
+        let (tenure, clock) = (self.tenure.subscribe(), self.clock.clone());
+        let task = tokio::spawn(async move {
+            let mut delay = Self::RENEW;
+            // A renewal is never cancelled: its note could land after the lease was released.
+            while tokio::time::timeout(delay, &mut stopped).await.is_err() {
+                delay = match self.renew().await {
+                    Ok(()) => Self::RENEW,
+                    Err(error) if error.retry() == Retry::Useless => return Err(error),
+                    Err(error) => {
+                        if delay != RETRY {
+                            tracing::warn!(%error, "failed to renew the backup lease; retrying");
+                        }
+                        RETRY
+                    }
+                };
+            }
+            self.end().await
+        });
+        LeaseGuard {
+            stop: Some(stop),
+            task: Some(task),
+            tenure,
+            clock,
+        }
+    }
+
     async fn hold(&mut self) -> Result<(), BackupError> {
         self.generation += 1;
         let holds_ms = i64::try_from(HOLDS.as_millis()).unwrap_or_default();
-        let until =
-            Timestamp::from_millisecond(self.now_ms() + holds_ms).unwrap_or(Timestamp::UNIX_EPOCH);
+        let until_ms = self.now_ms() + holds_ms;
+        let until = Timestamp::from_millisecond(until_ms).unwrap_or(Timestamp::UNIX_EPOCH);
         let note = json!({
             "generation": self.generation,
             "expires_at": format!("{until:.3}"),
             "owner": self.owner,
         });
         let note = note.to_string().into();
-        self.store.set_note(NOTE, Some(note)).await
+        self.store.set_note(NOTE, Some(note)).await?;
+        let now_ms = self.now_ms();
+        self.tenure.send_modify(|tenure| {
+            tenure.number += u64::from(now_ms >= tenure.until_ms);
+            tenure.until_ms = until_ms;
+        });
+        Ok(())
     }
 
     /// Gives it back.
@@ -148,5 +199,72 @@ impl Lease {
 
     fn now_ms(&self) -> i64 {
         i64::try_from(self.clock.wall().0).unwrap_or(i64::MAX)
+    }
+}
+
+/// A lease that is renewed in the background. Dropping the guard stops the renewals and lets the
+/// lease expire.
+pub struct LeaseGuard {
+    stop: Option<oneshot::Sender<()>>,
+    /// `None` once its result has been returned.
+    task: Option<JoinHandle<Result<(), BackupError>>>,
+    tenure: watch::Receiver<Tenure>,
+    clock: Arc<dyn Clock>,
+}
+
+impl fmt::Debug for LeaseGuard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LeaseGuard").finish_non_exhaustive()
+    }
+}
+
+impl Drop for LeaseGuard {
+    fn drop(&mut self) {
+        if let Some(task) = &self.task {
+            task.abort();
+        }
+    }
+}
+
+impl LeaseGuard {
+    /// Completes, once, when another writer has taken the lease. Cancel safe.
+    pub async fn lost(&mut self) -> BackupError {
+        match self.join().await {
+            Err(error) => error,
+            Ok(()) => std::future::pending().await,
+        }
+    }
+
+    /// Releases the lease.
+    ///
+    /// # Errors
+    ///
+    /// The lease was lost, or the destination can't be reached; the lease then expires by itself.
+    pub async fn end(mut self) -> Result<(), BackupError> {
+        self.stop = None;
+        self.join().await
+    }
+
+    /// Returns a function that numbers the periods in which the lease was held without
+    /// interruption, and returns `None` while it is expired. Another writer may have been active
+    /// between two calls unless both return the same number.
+    pub(crate) fn tenure(&self) -> impl Fn() -> Option<u64> + Send + Sync + use<> {
+        let (tenure, clock) = (self.tenure.clone(), self.clock.clone());
+        move || {
+            let Tenure { number, until_ms } = *tenure.borrow();
+            let is_held = i64::try_from(clock.wall().0).is_ok_and(|now_ms| now_ms < until_ms);
+            is_held.then_some(number)
+        }
+    }
+
+    async fn join(&mut self) -> Result<(), BackupError> {
+        let Some(task) = &mut self.task else {
+            return Ok(());
+        };
+        let joined = task.await;
+        self.task = None;
+        joined.map_err(|error| BackupError::Source {
+            source: error.into(),
+        })?
     }
 }

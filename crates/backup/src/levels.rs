@@ -1,7 +1,8 @@
 //! Merges files into higher levels, and removes what no restore within the time kept needs.
 
 use crate::error::BackupError;
-use crate::plan::header;
+use crate::monitor::verify;
+use crate::plan::listed_header;
 use crate::store::{FileId, Level, Store, Stored};
 use crate::writer;
 use sqlrep_ltx::Txid;
@@ -19,7 +20,7 @@ pub struct Levels {
     pub merge: Vec<Duration>,
     /// How often the whole database is stored.
     pub snapshot: Duration,
-    /// How long the whole database is kept, and everything that leads on from it.
+    /// The retention window: how far back a state can be restored.
     pub keep: Duration,
     /// How long single transactions are kept once they are merged.
     pub keep_changes: Duration,
@@ -65,13 +66,40 @@ pub async fn compact(store: &Arc<dyn Store>, level: Level) -> Result<usize, Back
             files.remove(0);
         }
     }
-    let files = uncovered(files);
-    // A file that was lost stays lost: what follows leads on from a newer copy of the whole database.
-    let runs = files.chunk_by(|one, next| next.id.min <= one.id.max.next());
-    for files in runs.flat_map(|run| run.chunks(FILES_MAX)) {
-        merge(store, level, files.to_vec()).await?;
+    let mut files = uncovered(files);
+    let mut merged = 0;
+    while merged < files.len() {
+        // Never merge across a gap: the files after it continue from a newer snapshot.
+        let mut runs = files[merged..].chunk_by(|one, next| next.id.min <= one.id.max.next());
+        let run = runs.next().unwrap_or_default();
+        let batch = run[..run.len().min(FILES_MAX)].to_vec();
+        match merge(store, level, batch.clone()).await {
+            Ok(()) => merged += batch.len(),
+            Err(error @ BackupError::Damaged { .. }) => {
+                let damaged = find_superseded_damage(store, &batch).await?.ok_or(error)?;
+                files.retain(|file| file.id != damaged);
+            }
+            Err(error) => return Err(error),
+        }
     }
-    Ok(files.len())
+    Ok(merged)
+}
+
+/// Finds a damaged file among `files` that a snapshot has made unnecessary. Compaction skips such
+/// a file; otherwise it would block its level forever.
+async fn find_superseded_damage(
+    store: &Arc<dyn Store>,
+    files: &[Stored],
+) -> Result<Option<FileId>, BackupError> {
+    let snapshots = store.list(Level::SNAPSHOTS).await?;
+    let newest = snapshots.last().map(|file| file.id.max).unwrap_or_default();
+    for file in files.iter().filter(|file| file.id.max <= newest) {
+        match verify(store, *file).await {
+            Err(BackupError::Damaged { .. }) => return Ok(Some(file.id)),
+            verified => verified?,
+        }
+    }
+    Ok(None)
 }
 
 /// Those whose transactions no other one has all of: they ascend by their first transaction as by their last. Two nodes of a cluster may
@@ -102,14 +130,14 @@ async fn merge(
         min: first.id.min,
         max: newest.id.max,
     };
-    let unix_ms = header(&**store, newest.id).await?.unix_ms;
+    let unix_ms = listed_header(&**store, newest).await?.unix_ms;
     let from = store.clone();
     let merge = move |to| writer::merge(to, &from, &files);
     // One that is there already holds the same transactions.
     writer::put(&**store, id, unix_ms, merge).await.map(drop)
 }
 
-/// Removes what is older than it is kept; how many files that were.
+/// Deletes the files that no restore inside the retention window needs, and returns their number.
 ///
 /// # Errors
 ///
@@ -118,14 +146,12 @@ pub async fn expire(store: &dyn Store, levels: &Levels, now_ms: i64) -> Result<u
     if !levels.delete {
         return Ok(0);
     }
-    let mut old = old_changes(store, levels, now_ms).await?;
     let snapshots = store.list(Level::SNAPSHOTS).await?;
-    let kept = snapshots.len().saturating_sub(1);
-    let is_old = |file: &&Stored| is_older(file, levels.keep, now_ms);
-    let gone: Vec<&Stored> = snapshots[..kept].iter().take_while(is_old).collect();
-    if let Some(last) = gone.last() {
-        old.extend(gone.iter().map(|file| file.id));
-        // A restore that has begun may still read what leads on from the last one that goes.
+    let expired = expired_snapshots(store, &snapshots, levels.keep, now_ms).await?;
+    let mut old = old_changes(store, &snapshots, levels, now_ms).await?;
+    if let Some(last) = expired.last() {
+        old.extend(expired.iter().map(|file| file.id));
+        // A restore in progress may still read the files that follow the last expired snapshot.
         for level in (1..Level::SNAPSHOTS.0).map(Level) {
             let files = store.list(level).await?;
             let before = files.iter().filter(|file| file.id.max < last.id.max);
@@ -138,27 +164,58 @@ pub async fn expire(store: &dyn Store, levels: &Levels, now_ms: i64) -> Result<u
     Ok(old.len())
 }
 
-/// Single transactions that level 1 has too. The newest stays whatever its age: whoever writes next goes on behind it.
+/// Returns the snapshots that precede the base of the retention window. The base is the newest
+/// snapshot from before the window: every state up to the next snapshot is restored from it.
+async fn expired_snapshots<'a>(
+    store: &dyn Store,
+    snapshots: &'a [Stored],
+    keep: Duration,
+    now_ms: i64,
+) -> Result<&'a [Stored], BackupError> {
+    for (position, base) in snapshots.iter().enumerate().skip(1).rev() {
+        if !is_older(base.unix_ms, keep, now_ms) {
+            continue;
+        }
+        // Restores go by the time in the header, which may differ from the listed time.
+        match listed_header(store, base).await {
+            Ok(header) if is_older(header.unix_ms, keep, now_ms) => {
+                return Ok(&snapshots[..position]);
+            }
+            Ok(_) | Err(BackupError::Damaged { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(&[])
+}
+
+/// Returns the old files of level 0 that other files have replaced. The newest file is kept
+/// whatever its age, because the next writer continues from it.
 async fn old_changes(
     store: &dyn Store,
+    snapshots: &[Stored],
     levels: &Levels,
     now_ms: i64,
 ) -> Result<Vec<FileId>, BackupError> {
-    let merged = store.list(Level(1)).await?;
-    let merged = merged
-        .iter()
-        .map(|file| file.id.max)
-        .max()
-        .unwrap_or_default();
+    let mut merged = store.list(Level(1)).await?;
+    merged.sort_unstable_by_key(|file| file.id.max);
+    let oldest = snapshots.first().map(|file| file.id.max);
+    let is_expired = |file: &Stored| is_older(file.unix_ms, levels.keep, now_ms);
+    let is_replaced = |file: &&Stored| {
+        let max = file.id.max;
+        let next = merged.partition_point(|merged| merged.id.max < max);
+        merged.get(next).is_some_and(|next| next.id.min <= max)
+            || !merged.is_empty() && snapshots.iter().any(|snapshot| snapshot.id.max == max)
+            || oldest.is_some_and(|oldest| max < oldest) && is_expired(file)
+    };
     let changes = store.list(Level::CHANGES).await?;
     let kept = changes.len().saturating_sub(1);
     let old = changes[..kept]
         .iter()
-        .take_while(|file| file.id.max <= merged && is_older(file, levels.keep_changes, now_ms));
-    Ok(old.map(|file| file.id).collect())
+        .take_while(|file| is_older(file.unix_ms, levels.keep_changes, now_ms));
+    Ok(old.filter(is_replaced).map(|file| file.id).collect())
 }
 
-fn is_older(file: &Stored, keep: Duration, now_ms: i64) -> bool {
-    let age = now_ms.saturating_sub(file.unix_ms);
+fn is_older(unix_ms: i64, keep: Duration, now_ms: i64) -> bool {
+    let age = now_ms.saturating_sub(unix_ms);
     u128::try_from(age).is_ok_and(|age| age > keep.as_millis())
 }

@@ -20,11 +20,13 @@
 mod error;
 mod lease;
 mod levels;
+mod monitor;
 #[cfg(feature = "places")]
 mod place;
 mod plan;
 mod proof;
 mod reader;
+mod redact;
 mod restore;
 #[cfg(feature = "places")]
 mod single;
@@ -35,12 +37,14 @@ mod upkeep;
 mod writer;
 
 pub use error::BackupError;
-pub use lease::Lease;
+pub use lease::{Lease, LeaseGuard};
 pub use levels::{Levels, compact, expire, is_due};
+pub use monitor::{Damage, Monitor};
 #[cfg(feature = "places")]
 pub use place::{Config, Database, Place, Secret};
 pub use plan::{Goal, Plan, known};
 pub use proof::{Unproven, read_back};
+pub use redact::redact_url;
 pub use restore::{Restored, restore};
 #[cfg(feature = "places")]
 pub use single::Single;

@@ -2,8 +2,14 @@
 //!
 //! A file leads from any transaction behind which it goes on to its last one, and costs its length. The cheapest way from the empty
 //! database is found in one pass over the files, ordered by their last transaction.
+//!
+//! A plan never uses a file that ends at or before the newest snapshot up to its goal, so a new
+//! snapshot repairs any earlier damage. A plan that stops short of its goal is valid only if the
+//! next file continues from it; otherwise a lost file might have come closer.
 
 use crate::error::BackupError;
+use crate::restore::check_name;
+use crate::stamp::Stamp;
 use crate::store::{FileId, Level, Store, Stored};
 use sqlrep_ltx::{HEADER_BYTES, Header, Txid};
 use std::sync::Arc;
@@ -58,96 +64,133 @@ impl Plan {
     ///
     /// There is none, or the place doesn't answer.
     pub async fn find(store: &Arc<dyn Store>, goal: Goal) -> Result<Self, BackupError> {
-        let mut files = known(&**store).await?;
-        if files.is_empty() {
+        let store = &**store;
+        let files = known(store).await?;
+        let Some(newest) = files.iter().map(|file| file.id.max).max() else {
             return Err(BackupError::Empty {
                 place: store.name(),
             });
-        }
-        if let Goal::Before(unix_ms) = goal {
-            files = before(&**store, files, unix_ms).await?;
-            if files.is_empty() {
-                return Err(unknown(
-                    store,
-                    "it has nothing from before that time".to_owned(),
-                ));
-            }
-        }
-        let newest = files
-            .iter()
-            .map(|file| file.id.max)
-            .max()
-            .unwrap_or_default();
-        let wanted = match goal {
-            Goal::Txid(txid) => txid,
-            Goal::Newest | Goal::Before(_) => newest,
-            Goal::Until(txid) => files
-                .iter()
-                .map(|file| file.id.max)
-                .filter(|max| *max <= txid)
-                .max()
-                .ok_or_else(|| unknown(store, format!("it has nothing from before {txid}")))?,
         };
+        let up_to = |txid| files.iter().filter(move |file| file.id.max <= txid);
+        let (usable, limit) = match goal {
+            Goal::Newest => return Self::newest(store, &files),
+            Goal::Txid(txid) if txid > newest => {
+                let what = format!("it has no transaction {txid}; the newest is {newest}");
+                return Err(unknown(store, what));
+            }
+            Goal::Txid(txid) | Goal::Until(txid) => (up_to(txid).copied().collect(), Some(txid)),
+            Goal::Before(unix_ms) => (before(store, &files, unix_ms).await?, None),
+        };
+        let plan = Self::longest(&usable);
+        if plan.txid > Txid(0) && Some(plan.txid) == limit {
+            return Ok(plan);
+        }
+        // With nothing usable, the goal is older than the replica, unless its base is lost.
+        let has_base = files.iter().any(|file| file.id.min == Txid(1));
+        if !usable.is_empty() || !has_base {
+            check_continued(store, &files, plan.txid).await?;
+        }
+        let what = match limit {
+            None if plan.files.is_empty() => "it has nothing from before that time".to_owned(),
+            Some(txid) if plan.files.is_empty() => format!("it has nothing from before {txid}"),
+            Some(txid) if goal == Goal::Txid(txid) => format!(
+                "transaction {txid} is kept only together with others; the one before is {}",
+                plan.txid
+            ),
+            _ => return Ok(plan),
+        };
+        Err(unknown(store, what))
+    }
+
+    /// Plans a restore of the newest transaction in `files`, the listing of `store`.
+    pub(crate) fn newest(store: &dyn Store, files: &[Stored]) -> Result<Self, BackupError> {
+        let plan = Self::longest(files);
+        let later = files.iter().filter(|file| file.id.max > plan.txid);
+        match later.map(|file| file.id.min).min() {
+            Some(next) => Err(missing(store, plan.txid, next)),
+            None => Ok(plan),
+        }
+    }
+
+    /// The plan for the highest transaction that `files` lead to; empty if they have no base.
+    fn longest(files: &[Stored]) -> Self {
+        let snapshots = files.iter().filter(|file| is_snapshot(file.id));
+        let base = snapshots.map(|file| file.id).max();
+        let mut files = files.to_vec();
+        files.retain(|file| base.is_none_or(|base| file.id == base || file.id.max > base.max));
         let ways = Ways::of(&files);
-        if let Some(files) = ways.to(wanted) {
-            let txid = wanted;
-            return Ok(Self { files, txid });
-        }
-        // Where levels end at different transactions, the last ones before a time may be in a file that ends behind it.
-        let last = ways.last();
-        match goal {
-            Goal::Before(_) if last > Txid(0) => {
-                let files = ways.to(last).unwrap_or_default();
-                Ok(Self { files, txid: last })
-            }
-            Goal::Txid(txid) if txid > newest => Err(unknown(
-                store,
-                format!("it has no transaction {txid}; the newest is {newest}"),
-            )),
-            Goal::Txid(txid)
-                if files
-                    .iter()
-                    .any(|file| file.id.min <= txid && file.id.max > txid) =>
-            {
-                let near = ways.ends_before(txid);
-                Err(unknown(
-                    store,
-                    format!(
-                        "transaction {txid} is kept only together with others; the one before is {near}"
-                    ),
-                ))
-            }
-            _ => Err(missing(store, &files, last, wanted)),
-        }
+        let txid = ways.last();
+        let files = ways.to(txid).unwrap_or_default();
+        Self { files, txid }
     }
 }
 
-fn unknown(store: &Arc<dyn Store>, what: String) -> BackupError {
+fn is_snapshot(file: FileId) -> bool {
+    file.level == Level::SNAPSHOTS && file.min == Txid(1)
+}
+
+fn unknown(store: &dyn Store, what: String) -> BackupError {
     BackupError::Unknown {
         what: format!("{}: {what}", store.name()),
     }
 }
 
-/// The transactions behind `last` that no file leads over.
-fn missing(store: &Arc<dyn Store>, files: &[Stored], last: Txid, wanted: Txid) -> BackupError {
-    let next = files
-        .iter()
-        .map(|file| file.id.min)
-        .filter(|min| *min > last.next())
-        .min();
-    let to = next.map_or(wanted, |next| Txid(next.0 - 1));
+/// The error for a gap between the transactions `last` and `next`.
+fn missing(store: &dyn Store, last: Txid, next: Txid) -> BackupError {
     BackupError::Missing {
         place: store.name(),
         from: last.next(),
-        to,
+        to: Txid(next.0.saturating_sub(1)).max(last.next()),
     }
 }
 
-/// The files whose last transaction is older than `unix_ms`, by their headers. Times ascend with transactions, so that a few headers of
-/// each level are enough.
+/// Verifies that no file is lost or unreadable directly after transaction `last`.
+async fn check_continued(
+    store: &dyn Store,
+    files: &[Stored],
+    last: Txid,
+) -> Result<(), BackupError> {
+    let later = files.iter().filter(|file| file.id.max > last);
+    let Some(first) = later
+        .clone()
+        .min_by_key(|file| (file.id.max, !is_snapshot(file.id)))
+    else {
+        return Ok(());
+    };
+    let continuing = later
+        .clone()
+        .filter(|file| !is_snapshot(file.id) && file.id.min <= last.next());
+    if let Some(next) = continuing.min_by_key(|file| file.id.level) {
+        listed_header(store, next).await?;
+        // Each level expires from its oldest file on. If a lower level still has the file that
+        // ends with `last`, the file after it has not expired but is lost.
+        let is_finer = |file: &&Stored| file.id.level < next.id.level;
+        if !files
+            .iter()
+            .filter(is_finer)
+            .any(|file| file.id.max == last)
+        {
+            return Ok(());
+        }
+        let resumed = later.filter(is_finer).map(|file| file.id.min).min();
+        return Err(missing(store, last, resumed.unwrap_or(next.id.max.next())));
+    }
+    if !is_snapshot(first.id) {
+        return Err(missing(store, last, first.id.min));
+    }
+    // A cluster's transactions are log indexes, so its snapshots may skip numbers.
+    let is_cluster = Stamp::of(&listed_header(store, first).await?).is_some();
+    if is_cluster || first.id.max == last.next() {
+        return Ok(());
+    }
+    Err(missing(store, last, first.id.max))
+}
+
+/// Returns the files whose last transaction is older than `unix_ms`, according to their headers.
+/// Times ascend with transactions, so a binary search of each level is enough.
 async fn before(
     store: &dyn Store,
-    files: Vec<Stored>,
+    files: &[Stored],
     unix_ms: i64,
 ) -> Result<Vec<Stored>, BackupError> {
     let mut older = Vec::new();
@@ -157,10 +200,15 @@ async fn before(
         let (mut low, mut high) = (0, level.len());
         while low < high {
             let middle = usize::midpoint(low, high);
-            if header(store, level[middle].id).await?.unix_ms < unix_ms {
-                low = middle + 1;
-            } else {
-                high = middle;
+            match listed_header(store, &level[middle]).await {
+                Ok(header) if header.unix_ms < unix_ms => low = middle + 1,
+                Ok(_) => high = middle,
+                // If the restore needs this file, `check_continued` reports it.
+                Err(BackupError::Damaged { .. }) => {
+                    level.remove(middle);
+                    high -= 1;
+                }
+                Err(error) => return Err(error),
             }
         }
         older.extend_from_slice(&level[..low]);
@@ -168,13 +216,30 @@ async fn before(
     Ok(older)
 }
 
+/// Reads the header of a listed file. Object stores reject a range request for an empty file,
+/// which would look like an outage rather than damage.
+pub(crate) async fn listed_header(store: &dyn Store, file: &Stored) -> Result<Header, BackupError> {
+    if file.bytes < HEADER_BYTES as u64 {
+        return decode_header(store, file.id, &[]);
+    }
+    header(store, file.id).await
+}
+
 /// Reads what a file says of itself.
 pub(crate) async fn header(store: &dyn Store, file: FileId) -> Result<Header, BackupError> {
-    let bytes = store.read(file, 0..HEADER_BYTES as u64).await?;
+    decode_header(
+        store,
+        file,
+        &store.read(file, 0..HEADER_BYTES as u64).await?,
+    )
+}
+
+fn decode_header(store: &dyn Store, file: FileId, bytes: &[u8]) -> Result<Header, BackupError> {
     let header = match bytes.first_chunk() {
         Some(bytes) => Header::decode(bytes),
         None => Err(sqlrep_ltx::LtxError::Short { part: "header" }),
     };
+    let header = header.and_then(|header| check_name(file, &header).map(|()| header));
     header.map_err(|source| BackupError::Damaged {
         file: format!("{} of {}", file, store.name()),
         source,
@@ -253,11 +318,6 @@ impl Ways {
 
     fn last(&self) -> Txid {
         self.0.last().map(|step| step.txid).unwrap_or_default()
-    }
-
-    fn ends_before(&self, txid: Txid) -> Txid {
-        let earlier = self.0.iter().rev().find(|step| step.txid < txid);
-        earlier.map(|step| step.txid).unwrap_or_default()
     }
 }
 

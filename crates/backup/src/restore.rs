@@ -6,7 +6,7 @@
 use crate::error::{BackupError, local};
 use crate::plan::Plan;
 use crate::reader::{FAST, Reader, blamed};
-use crate::store::{Store, Stored};
+use crate::store::{FileId, Store, Stored};
 use sqlrep_ltx::{Decoder, Header, LtxError, PageSize, Txid, is_lock_page};
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -185,12 +185,18 @@ fn invalid(what: String) -> LtxError {
     LtxError::Invalid { what }
 }
 
-/// Whether a file is the one that its name says, and fits behind the one before.
-fn check(file: &Stored, header: &Header, before: Option<&Header>) -> Result<(), LtxError> {
-    if (header.min, header.max) != (file.id.min, file.id.max) {
+/// Verifies that a file holds the transactions that its name says.
+pub(crate) fn check_name(file: FileId, header: &Header) -> Result<(), LtxError> {
+    if (header.min, header.max) != (file.min, file.max) {
         let (min, max) = (header.min, header.max);
         return Err(invalid(format!("it holds transactions {min} to {max}")));
     }
+    Ok(())
+}
+
+/// Verifies that a file matches its name and can follow the previous file.
+fn check(file: &Stored, header: &Header, before: Option<&Header>) -> Result<(), LtxError> {
+    check_name(file.id, header)?;
     let Some(before) = before else {
         return Ok(());
     };

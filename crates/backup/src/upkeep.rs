@@ -1,7 +1,10 @@
 //! What a replica needs beside its newest transactions: merging, snapshots, and that old files go. One job at a time, beside the writer.
 
+use crate::error::BackupError;
 use crate::levels::{Levels, compact, expire, is_due};
+use crate::monitor::{Damage, Monitor};
 use crate::store::{Level, Store};
+use futures_util::FutureExt;
 use sqlrep_ltx::Txid;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +16,12 @@ const BEAT: Duration = Duration::from_secs(1);
 /// How often files that are too old are looked for.
 const EXPIRE: Duration = Duration::from_secs(15);
 
+/// Time between two checks for damage, in milliseconds.
+const CHECK_INTERVAL_MS: u64 = 15_000;
+
+/// A check for damage, which returns its monitor for the next check.
+type Check = JoinHandle<(Monitor, Result<Option<Damage>, BackupError>)>;
+
 /// Looks after a replica. Dropping it ends the job that is under way, which leaves no part of a file.
 #[derive(Debug)]
 pub struct Upkeep {
@@ -21,12 +30,21 @@ pub struct Upkeep {
     /// When it last looked, in milliseconds since 1970.
     beat_ms: i64,
     job: Option<JoinHandle<()>>,
+    /// `None` before the first check and during a check.
+    monitor: Option<Monitor>,
+    /// The check in progress. It is not a job, so a long upload doesn't delay it.
+    check: Option<Check>,
+    /// Start of the latest check, in milliseconds since 1970.
+    checked_ms: Option<i64>,
 }
 
 impl Drop for Upkeep {
     fn drop(&mut self) {
         if let Some(job) = &self.job {
             job.abort();
+        }
+        if let Some(check) = &self.check {
+            check.abort();
         }
     }
 }
@@ -40,7 +58,61 @@ impl Upkeep {
             levels,
             beat_ms: 0,
             job: None,
+            monitor: None,
+            check: None,
+            checked_ms: None,
         }
+    }
+
+    /// Returns the damage that the latest background check found, once, and starts the next check
+    /// when it is due. Call this at least every 10 seconds, also while nothing is written. `stored`
+    /// is the last transaction that the caller knows to be stored.
+    pub fn poll_damage(&mut self, stored: Txid, now_ms: i64) -> Option<Damage> {
+        if let Some(check) = &mut self.check {
+            let finished = check.now_or_never()?;
+            self.check = None;
+            match finished {
+                Ok((monitor, result)) => {
+                    self.monitor = Some(monitor);
+                    match result {
+                        Ok(None) => {}
+                        Ok(damage) => return damage,
+                        Err(error) => tracing::warn!(%error, "failed to check the backup"),
+                    }
+                }
+                Err(error) => tracing::warn!(%error, "failed to check the backup"),
+            }
+        }
+        let is_due = |checked_ms: i64| checked_ms.abs_diff(now_ms) >= CHECK_INTERVAL_MS;
+        if self.checked_ms.is_none_or(is_due) {
+            self.checked_ms = Some(now_ms);
+            let mut monitor = self.take_monitor();
+            self.check = Some(tokio::spawn(async move {
+                let result = monitor.check(stored).await;
+                (monitor, result)
+            }));
+        }
+        None
+    }
+
+    /// Checks for damage now, in place of a background check that is in progress.
+    ///
+    /// # Errors
+    ///
+    /// The destination can't be read.
+    pub async fn check(&mut self, stored: Txid) -> Result<Option<Damage>, BackupError> {
+        if let Some(mut check) = self.check.take() {
+            check.abort();
+            let finished = (&mut check).now_or_never().and_then(Result::ok);
+            self.monitor = finished.map(|(monitor, _)| monitor);
+        }
+        let monitor = self.take_monitor();
+        self.monitor.insert(monitor).check(stored).await
+    }
+
+    fn take_monitor(&mut self) -> Monitor {
+        let monitor = self.monitor.take();
+        monitor.unwrap_or_else(|| Monitor::new(self.store.clone()))
     }
 
     /// Whether a job is under way.
@@ -99,10 +171,10 @@ impl Upkeep {
 async fn tidy(store: Arc<dyn Store>, levels: Levels, due: Vec<Level>, now_ms: i64) {
     for level in due {
         if let Err(error) = compact(&store, level).await {
-            tracing::warn!(level = level.0, %error, "not merged");
+            tracing::warn!(level = level.0, %error, "failed to compact backup files");
         }
     }
     if let Err(error) = expire(&*store, &levels, now_ms).await {
-        tracing::warn!(%error, "old files stay");
+        tracing::warn!(%error, "failed to delete expired backup files");
     }
 }

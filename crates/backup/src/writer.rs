@@ -4,11 +4,13 @@
 //! else's file is written over, or followed unseen: whoever finds one under the name that it wants to use stops.
 
 use crate::error::BackupError;
-use crate::plan::{header, newest};
+use crate::monitor::{Damage, Monitor};
+use crate::plan::{header, listed_header, newest};
 use crate::reader::{LEAN, Reader, blamed};
 use crate::restore::Growth;
 use crate::store::{Content, ContentWriter, FileId, Level, Store, Stored};
 use sqlrep_ltx::{Encoder, Header, LtxError, PageSize, TRAILER_BYTES, Txid, Wal};
+use std::cmp::Reverse;
 use std::error::Error;
 use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
@@ -62,6 +64,7 @@ impl Default for Origin {
 pub struct Writer {
     store: Arc<dyn Store>,
     last: Option<Header>,
+    damage: Option<Damage>,
 }
 
 impl Writer {
@@ -75,7 +78,68 @@ impl Writer {
             Some(file) => Some(header(&*store, file).await?),
             None => None,
         };
-        Ok(Self { store, last })
+        Ok(Self {
+            store,
+            last,
+            damage: None,
+        })
+    }
+
+    /// Like [`open`](Self::open), but also checks that the replica has a base and no gap, and
+    /// verifies its newest file. What it finds is reported by [`damage`](Self::damage) and is not
+    /// an error. [`last`](Self::last) is then the newest header that is readable, if any.
+    ///
+    /// # Errors
+    ///
+    /// The destination can't be read.
+    pub async fn resume(store: Arc<dyn Store>) -> Result<Self, BackupError> {
+        let (mut files, mut damage) = Monitor::new(store.clone()).inspect(Txid(0), 1).await?;
+        files.sort_unstable_by_key(|file| (Reverse(file.id.max), file.id.level));
+        let mut last = None;
+        for file in &files {
+            match listed_header(&*store, file).await {
+                Ok(header) => {
+                    last = Some(header);
+                    break;
+                }
+                Err(BackupError::Damaged { .. }) if damage.is_some() => {}
+                // A restore doesn't need this file, but the writer needs some header of the
+                // newest transaction.
+                Err(error @ BackupError::Damaged { .. }) => {
+                    let same = files.iter().filter(|other| other.id.max == file.id.max);
+                    if same.map(|other| other.id).next_back() == Some(file.id) {
+                        damage = Some(Damage::new(Some(file.id), file.id.max, &error));
+                    }
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Self {
+            store,
+            last,
+            damage,
+        })
+    }
+
+    /// The damage that [`put_whole`](Self::put_whole) must repair before changes can be appended.
+    #[must_use]
+    pub fn damage(&self) -> Option<&Damage> {
+        self.damage.as_ref()
+    }
+
+    /// Rejects changes until the next snapshot.
+    pub fn set_damage(&mut self, mut damage: Damage) {
+        damage.newest = damage.newest.max(self.newest());
+        self.damage = Some(damage);
+    }
+
+    /// The highest transaction number in use, even if its file is damaged or lost; 0 if the replica
+    /// is new.
+    #[must_use]
+    pub fn newest(&self) -> Txid {
+        let damaged = self.damage.as_ref().map(|damage| damage.newest);
+        let last = self.last.map(|last| last.max);
+        damaged.max(last).unwrap_or_default()
     }
 
     /// The newest transaction's header; none if the replica is empty.
@@ -113,6 +177,9 @@ impl Writer {
         unix_ms: i64,
         origin: Origin,
     ) -> Result<(), BackupError> {
+        if let Some(damage) = &self.damage {
+            return Err(needs_snapshot(damage));
+        }
         let next = self.header(&*changed, self.next(), max, unix_ms, origin);
         self.check_size(&next)?;
         let before = self.last.map_or(0, |last| last.pages);
@@ -122,6 +189,10 @@ impl Writer {
     }
 
     /// Stores the whole database as it is behind `max`, with which the next change goes on.
+    ///
+    /// This repairs [`damage`](Self::damage), for which `max` must be at least
+    /// [`newest`](Self::newest). If `max` is higher, no restore combines the snapshot or later
+    /// changes with earlier files, so the database may be unrelated or have another page size.
     ///
     /// # Errors
     ///
@@ -134,9 +205,20 @@ impl Writer {
         origin: Origin,
     ) -> Result<(), BackupError> {
         let next = self.header(&*whole, Txid(1), max, unix_ms, origin);
-        self.check_size(&next)?;
+        if max <= self.newest() {
+            self.check_size(&next)?;
+        }
+        if let Some(damage) = &self.damage {
+            if max < self.newest() {
+                return Err(needs_snapshot(damage));
+            }
+            let has_same_name = |file: &FileId| file.level == Level::SNAPSHOTS && file.max == max;
+            if let Some(file) = damage.file.filter(has_same_name) {
+                self.store.delete(file).await?;
+            }
+        }
         self.store(Level::SNAPSHOTS, next, 0, whole).await?;
-        self.last = Some(next);
+        (self.last, self.damage) = (Some(next), None);
         Ok(())
     }
 
@@ -159,7 +241,7 @@ impl Writer {
     }
 
     fn next(&self) -> Txid {
-        self.last.map_or(Txid(1), |last| last.max.next())
+        self.newest().next()
     }
 
     fn header(
@@ -225,6 +307,15 @@ impl Writer {
         // Some places refuse a range that a shorter file doesn't have.
         let stored = self.store.read(id, range).await;
         Ok(stored.is_ok_and(|stored| stored[..] == trailer))
+    }
+}
+
+fn needs_snapshot(damage: &Damage) -> BackupError {
+    BackupError::Unknown {
+        what: format!(
+            "the backup needs a new snapshot at transaction {} or later: {damage}",
+            damage.newest
+        ),
     }
 }
 

@@ -1,6 +1,9 @@
 //! A replica in a folder against a model: the pages of a database behind each transaction.
 #![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
+#[path = "replica/damage.rs"]
+mod damage;
+
 use proptest::prelude::*;
 use sqlrep_backup::{
     BackupError, FileId, Goal, Lease, Level, Levels, Origin, PageSize, PageSource, Place, Plan,

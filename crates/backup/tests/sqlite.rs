@@ -1,6 +1,9 @@
 //! A database that a program writes through SQLite while it is replicated.
 #![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
+#[path = "sqlite/history.rs"]
+mod history;
+
 use rusqlite::Connection;
 use sqlrep_backup::{
     Goal, Level, Levels, Place, Plan, Replicating, Store, Txid, replicate, restore,

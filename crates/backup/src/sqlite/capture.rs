@@ -4,15 +4,22 @@
 //! anew, or it copies nothing of the next round into the database. A new reader begins before the old one ends, and everything up to the
 //! new one is taken in between. So nothing is lost, without a table or a write of ours in the database.
 //!
-//! **Invariant:** everything that the open reader sees has been taken.
+//! **Invariant:** everything that the open reader sees has been taken. The exception is the time
+//! between resuming and catching up: if the log restarts then, the capture has diverged.
+//!
+//! Only a program that ignores SQLite's locks can break the invariant otherwise, by removing or
+//! overwriting files. The capture keeps the checksum of what has been taken to detect that.
 //!
 //! The log can begin anew only while our reader sees no part of it. For that, once it is long, writers wait for as long as it takes to copy
 //! the last few pages ([`Capture::shorten`]).
 
+use super::checksum::{self, Diverged, PageHashes, Verified};
+use super::files::{Files, Version};
 use super::pages::{Changes, Whole};
 use super::wal::{HEAD_BYTES, Position, read_at};
 use crate::error::{BackupError, local};
-use crate::writer::Origin;
+use crate::writer::{Origin, PageSource};
+use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
 use sqlrep_ltx::{Header, PageSize, Wal};
 use std::collections::BTreeMap;
@@ -20,7 +27,7 @@ use std::error::Error;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// How long we wait for the program's locks.
@@ -34,7 +41,7 @@ const LITTLE_BYTES: u64 = 1 << 20;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-fn failed(source: impl Into<Failure>) -> BackupError {
+pub(super) fn failed(source: impl Into<Failure>) -> BackupError {
     BackupError::Source {
         source: source.into(),
     }
@@ -54,6 +61,40 @@ pub(super) struct Capture {
     position: Option<Position>,
     /// Pages that the database had there.
     pages: u32,
+    /// The pages' hashes there.
+    hashes: PageHashes,
+    /// Whether the reader may see commits that have not been taken, after a resume.
+    is_catching_up: bool,
+    diverged: Diverged,
+    files: Files,
+    /// The database file when its contents were last known to be right; `None` if they are in
+    /// doubt.
+    audited: Option<Version>,
+}
+
+impl Drop for Capture {
+    fn drop(&mut self) {
+        // The last connection to close copies its log into the database file and removes the log,
+        // and by now either file may belong to another database.
+        if self.files.are_replaced() || self.diverged.is_set() {
+            for connection in [&self.reader, &self.spare] {
+                if let Err(error) = keep_log_on_close(connection) {
+                    tracing::warn!(%error, "failed to disable the checkpoint on close");
+                }
+            }
+        }
+    }
+}
+
+fn keep_log_on_close(connection: &Connection) -> rusqlite::Result<()> {
+    let disabled = connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true);
+    disabled.map(drop)
+}
+
+/// Reads all of `whole` on a thread that may block.
+pub(super) async fn hash(mut whole: Whole) -> Result<PageHashes, BackupError> {
+    let read = tokio::task::spawn_blocking(move || PageHashes::read(&mut whole));
+    read.await.map_err(failed)?.map_err(failed)
 }
 
 fn connect(path: &Path) -> rusqlite::Result<Connection> {
@@ -81,8 +122,8 @@ fn checkpoint(connection: &Connection) -> rusqlite::Result<()> {
 
 impl Capture {
     /// Opens the database, which is in WAL mode from then on.
-    pub(super) fn open(path: &Path) -> Result<Self, BackupError> {
-        let path = fs::canonicalize(path).map_err(local(path))?;
+    pub(super) fn open(given: &Path) -> Result<Self, BackupError> {
+        let path = fs::canonicalize(given).map_err(local(given))?;
         let database = Arc::new(File::open(&path).map_err(local(&path))?);
         let opened = || -> Result<(Connection, Connection), Failure> {
             let reader = connect(&path)?;
@@ -98,11 +139,23 @@ impl Capture {
             Ok((reader, connect(&path)?))
         };
         let (reader, spare) = opened().map_err(failed)?;
+        let files = Files::new(given, &path, &database.metadata().map_err(local(&path))?);
+        // Opened now, so that it is the log that the reader has locked.
+        let wal = match File::open(files.wal_path()) {
+            Ok(wal) => Some(Arc::new(wal)),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            Err(error) => return Err(local(files.wal_path())(error)),
+        };
         Ok(Self {
+            audited: Version::of(&path),
+            files,
+            hashes: PageHashes::default(),
+            is_catching_up: false,
+            diverged: Diverged::default(),
             reader,
             spare,
             database,
-            wal: None,
+            wal,
             path,
             begun: false,
             position: None,
@@ -110,30 +163,52 @@ impl Capture {
         })
     }
 
-    /// Goes on behind the newest file of a replica, if the log is still in the round that it tells of.
-    pub(super) fn resume(&mut self, last: &Header) -> Result<(), BackupError> {
-        self.position = self.resumed(last).map_err(failed)?;
-        self.begun = self.position.is_some();
-        self.pages = last.pages;
+    /// Continues after `last`, the newest file of a replica, if the database file and a prefix of
+    /// the log have the checksum that `last` records. Otherwise the whole database is next.
+    pub(super) async fn resume(&mut self, last: &Header) -> Result<(), BackupError> {
+        let Some(expected) = checksum::decode(last) else {
+            return Ok(());
+        };
+        // Salts and offset only suggest which prefix to try. If they don't fit, it is the empty one.
+        self.position = match self.round().map_err(failed)? {
+            Some((wal, first)) if first.salts == last.wal.salts => {
+                let later = first.later(&wal, last.wal.end()).map_err(failed)?;
+                later.or(Some(first))
+            }
+            round => round.map(|(_, first)| first),
+        };
+        (self.begun, self.pages) = (true, last.pages);
+        let whole = self.whole(None)?.filter(|(whole, end)| {
+            (whole.page_size, whole.pages, *end) == (last.page_size, last.pages, self.position)
+        });
+        if let Some((whole, _)) = whole {
+            self.hashes = hash(whole).await?;
+            if self.hashes.checksum() == expected {
+                self.is_catching_up = self.position.is_some();
+                return Ok(());
+            }
+        }
+        tracing::info!("the database doesn't continue the backup; uploading the whole database");
+        self.restart();
         Ok(())
     }
 
-    fn resumed(&mut self, last: &Header) -> io::Result<Option<Position>> {
-        let Some((wal, first)) = self.round()? else {
-            return Ok(None);
-        };
-        if first.salts != last.wal.salts || first.page_size != last.page_size {
-            return Ok(None);
-        }
-        first.later(&wal, last.wal.end())
+    /// Forgets what has been taken: the whole database is next.
+    pub(super) fn restart(&mut self) {
+        (self.begun, self.position, self.is_catching_up) = (false, None, false);
+        (self.hashes, self.diverged) = Default::default();
+    }
+
+    /// Closes the database. Closing any handle of a file releases all POSIX locks of the process on
+    /// that file, so the database must not be opened again while the returned handle is in use.
+    pub(super) fn close(self) -> Weak<File> {
+        Arc::downgrade(&self.database)
     }
 
     /// The log and its present round, once there is one.
     fn round(&mut self) -> io::Result<Option<(Arc<File>, Position)>> {
         if self.wal.is_none() {
-            let mut path = self.path.clone().into_os_string();
-            path.push("-wal");
-            match File::open(path) {
+            match File::open(self.files.wal_path()) {
                 Ok(wal) => self.wal = Some(Arc::new(wal)),
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
                 Err(error) => return Err(error),
@@ -154,26 +229,46 @@ impl Capture {
         Ok(wal.metadata().map_err(local(&self.path))?.len())
     }
 
-    /// Ends our reader: the log may begin anew without us, and what was taken counts no more.
-    pub(super) fn let_go(&mut self) -> Result<(), BackupError> {
-        self.begun = false;
-        unpin(&self.reader).map_err(failed)
+    pub(super) const fn files(&self) -> &Files {
+        &self.files
     }
 
-    /// Whether the path still leads to the file that is followed.
-    pub(super) fn is_there(&self) -> bool {
-        #[cfg(unix)]
-        {
-            use std::os::unix::fs::MetadataExt;
-            let file = |data: fs::Metadata| (data.dev(), data.ino());
-            let now = fs::metadata(&self.path).map(file);
-            self.database
-                .metadata()
-                .map(file)
-                .is_ok_and(|own| now.is_ok_and(|now| now == own))
+    /// The flag that is set when the files don't hold what has been taken from them.
+    pub(super) const fn diverged(&self) -> &Diverged {
+        &self.diverged
+    }
+
+    /// Whether the files may have been overwritten since they were last verified.
+    pub(super) fn needs_audit(&self) -> bool {
+        self.begun && (self.audited.is_none() || Version::of(&self.path) != self.audited)
+    }
+
+    /// The whole database after what has been taken, for an audit or a snapshot. Reading it fails
+    /// and sets [`diverged`](Self::diverged) unless it has the checksum of what has been taken.
+    /// `reader` is as for [`whole`](Self::whole).
+    pub(super) fn verified(&mut self, reader: Option<Connection>) -> Option<Box<dyn PageSource>> {
+        let Ok(Some((whole, _))) = self.whole(reader) else {
+            // The files were readable and not empty when they were taken.
+            self.diverged.set();
+            return None;
+        };
+        let (checksum, diverged) = (self.hashes.checksum(), self.diverged.clone());
+        Some(Box::new(Verified::new(whole, checksum, diverged)))
+    }
+
+    /// Notes that an audit starts now.
+    pub(super) fn start_audit(&mut self) {
+        self.audited = Version::of(&self.path);
+    }
+
+    /// Runs a checkpoint, whose writes to the database file need no audit.
+    fn checkpoint(&mut self, connection: fn(&Self) -> &Connection) -> rusqlite::Result<()> {
+        let needs_audit = self.needs_audit();
+        let done = checkpoint(connection(self));
+        if !needs_audit {
+            self.audited = Version::of(&self.path);
         }
-        #[cfg(not(unix))]
-        self.path.exists()
+        done
     }
 
     /// Whether the whole database is to be taken next.
@@ -188,27 +283,56 @@ impl Capture {
     }
 
     fn found(&mut self) -> io::Result<Option<Changes>> {
-        let Some((wal, first)) = self.round()?.filter(|_| self.begun) else {
+        if !self.begun || self.diverged.is_set() {
+            return Ok(None);
+        }
+        let round = self.round()?;
+        let salts = round.as_ref().map(|(_, first)| first.salts);
+        let same = self.position.filter(|taken| Some(taken.salts) == salts);
+        if let (Some(taken), None) = (self.position, same) {
+            if self.is_catching_up {
+                self.diverged.set();
+                return Ok(None);
+            }
+            // A round ends only once all of it was taken. SQLite then increments the first salt;
+            // any other log was truncated or overwritten, maybe not by SQLite.
+            if salts.is_none_or(|salts| salts.0 != taken.salts.0.wrapping_add(1)) {
+                self.audited = None;
+            }
+            self.position = round.as_ref().map(|(_, first)| *first);
+        }
+        let Some((wal, first)) = round else {
             return Ok(None);
         };
-        // A round ends only once all of it was taken.
-        let same = self
-            .position
-            .filter(|position| position.salts == first.salts);
         let from = same.unwrap_or(first);
-        if let Some(scan) = from.scan(&wal)? {
+        let scan = from.scan(&wal)?;
+        // A restart during the scan may have hidden frames from it.
+        let has_restarted = || Ok::<_, io::Error>(Position::first(&wal)? != Some(first));
+        if self.is_catching_up && has_restarted()? {
+            self.diverged.set();
+            return Ok(None);
+        }
+        if let Some(scan) = scan {
             return Ok(Some(Changes::new(wal, from, self.pages, scan)));
         }
-        if !from.holds(&wal)? {
-            tracing::warn!("the write-ahead log isn't what it was: the whole database is copied");
-            self.begun = false;
+        if !from.holds(&wal)? && !has_restarted()? {
+            self.diverged.set();
         }
+        self.is_catching_up = false;
         Ok(None)
+    }
+
+    /// The header fields of the file that holds `changes`.
+    pub(super) fn origin(&self, changes: &Changes) -> Origin {
+        let checksum = self.hashes.checksum_after(changes.pages, changes.hashes());
+        origin(Some(changes.from.at), Some(changes.end), checksum)
     }
 
     /// Notes that `changes` are stored.
     pub(super) fn taken(&mut self, changes: &Changes) {
         (self.position, self.pages) = (Some(changes.end), changes.pages);
+        self.hashes.apply(changes.pages, changes.hashes());
+        self.is_catching_up &= changes.is_cut;
     }
 
     /// The whole database: as it is behind what has been taken, or if nothing has been, behind the last commit. `reader` has to have begun
@@ -239,16 +363,19 @@ impl Capture {
             frames.extend(scan.frames);
             (end, pages) = (Some(scan.end), scan.pages);
         }
+        if let Some((wal, first)) = &round
+            && Position::first(wal)? != Some(*first)
+        {
+            // The log restarted, so the scan may have stopped in the middle of the old round. Our
+            // reader allows only one restart.
+            return self.assembled(reader);
+        }
         let (page_size, stored) = self.size()?;
         let page_size = end
             .filter(|_| pages > 0)
             .map_or(page_size, |end| Some(end.page_size));
         if pages == 0 {
-            pages = if self.position.is_some() {
-                self.pages
-            } else {
-                stored
-            };
+            pages = stored;
         }
         let Some(page_size) = page_size.filter(|_| pages > 0) else {
             return Ok(None);
@@ -287,8 +414,9 @@ impl Capture {
     }
 
     /// Notes that the whole database is stored.
-    pub(super) fn taken_whole(&mut self, end: Option<Position>, pages: u32) {
+    pub(super) fn taken_whole(&mut self, end: Option<Position>, pages: u32, hashes: PageHashes) {
         (self.begun, self.position, self.pages) = (true, end, pages);
+        self.hashes = hashes;
     }
 
     /// Whether the log is long enough to begin anew.
@@ -300,6 +428,8 @@ impl Capture {
     /// Another reader of the newest state, for a copy that takes its time.
     pub(super) fn another_reader(&self) -> Result<Connection, BackupError> {
         let reader = connect(&self.path).map_err(failed)?;
+        // It may outlive the capture, and the files may be replaced by then.
+        keep_log_on_close(&reader).map_err(failed)?;
         pin(&reader).map_err(failed)?;
         Ok(reader)
     }
@@ -318,7 +448,7 @@ impl Capture {
 
     /// Copies what has been taken from the log into the database, while everybody writes on. Whether little has been committed since then.
     pub(super) fn copy(&mut self) -> Result<bool, BackupError> {
-        checkpoint(&self.spare).map_err(failed)?;
+        self.checkpoint(|this| &this.spare).map_err(failed)?;
         let left = self.found().map_err(failed)?;
         Ok(left.is_none_or(|left| left.end.at - left.from.at < LITTLE_BYTES))
     }
@@ -346,15 +476,18 @@ impl Capture {
             last.hold()?;
         }
         unpin(&self.reader)?;
-        checkpoint(&self.reader)?;
+        self.checkpoint(|this| &this.reader)?;
         pin(&self.reader)?;
         Ok(last)
     }
 }
 
 /// What a replica's file tells of where it came from.
-pub(super) fn origin(from: Option<u64>, end: Option<Position>) -> Origin {
-    let mut origin = Origin::default();
+pub(super) fn origin(from: Option<u64>, end: Option<Position>, checksum: u64) -> Origin {
+    let mut origin = Origin {
+        reserved: checksum::encode(checksum),
+        ..Origin::default()
+    };
     if let Some(end) = end {
         let offset = from.unwrap_or(HEAD_BYTES);
         origin.wal = Wal {

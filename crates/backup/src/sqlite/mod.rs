@@ -5,34 +5,33 @@
 //!                a look once it was written     └─ beside it: merging, snapshots, what is too old
 //! ```
 //!
-//! A commit after a quiet time leaves at once; those that follow wait together for the rest of the interval.
+//! Changes are appended only to a history whose checksum the database has (`checksum`). When the
+//! database's files are replaced or overwritten (`files`, `audit`), the database is closed and
+//! opened again, and has to prove that once more; otherwise all of it is uploaded.
 
+mod audit;
 mod capture;
+mod checksum;
+mod files;
 mod idle;
 mod pages;
+mod replicator;
 mod wal;
 
 use crate::error::BackupError;
 use crate::lease::Lease;
 use crate::levels::Levels;
 use crate::store::Store;
-use crate::upkeep::Upkeep;
-use crate::writer::{Origin, PageSource, Writer};
-use capture::{Capture, origin};
-use idle::Idle;
-use pages::{Changes, FirstPage};
-use sqlrep_env::{Env, Moment, Retry};
-use sqlrep_ltx::Txid;
+use crate::writer::Writer;
+use capture::{Capture, failed};
+use files::Version;
+use replicator::{Interrupt, Replicator};
+use sqlrep_env::{Env, Retry};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
-
-/// Between two looks at the log: from the first after a change to the last before it counts as quiet. A change is told before it is
-/// committed.
-const LOOK_MIN: Duration = Duration::from_millis(2);
-const LOOK_MAX: Duration = Duration::from_millis(20);
 
 /// Between two attempts at a place that fails.
 const AGAIN_MIN: Duration = Duration::from_millis(100);
@@ -41,11 +40,13 @@ const AGAIN_MAX: Duration = Duration::from_secs(10);
 /// How long a place that fails is waited for once we are to stop.
 const STOP_MAX: Duration = Duration::from_secs(30);
 
-/// Between two attempts to let a long log begin anew. The more often, the fewer pages writers wait for.
-const SHORTEN_AGAIN: Duration = Duration::from_millis(500);
+/// A database that was replaced is opened once it has been unchanged for one poll, or after the
+/// maximum number of polls: it may be in the middle of being copied.
+const SETTLE_POLL: Duration = Duration::from_millis(100);
+const SETTLE_POLLS_MAX: u32 = 20;
 
-/// A program that writes faster than its log is copied waits after so many attempts to catch up.
-const COPIES_MAX: u32 = 8;
+/// Attempts to open a database that was replaced, and to store it after the request to stop.
+const REOPENS_MAX: u32 = 10;
 
 /// How a database is replicated.
 #[derive(Clone, Debug)]
@@ -78,17 +79,13 @@ impl Default for Patience {
 
 impl Patience {
     /// Returns when it is time to try again, or with the error if that is in vain.
-    async fn wait(
-        &mut self,
-        error: BackupError,
-        stop: &watch::Receiver<bool>,
-    ) -> Result<(), BackupError> {
+    async fn wait(&mut self, error: BackupError, is_stopping: bool) -> Result<(), BackupError> {
         if error.retry() == Retry::Useless || self.left.is_zero() {
             return Err(error);
         }
-        tracing::warn!(%error, "not stored, and tried again");
+        tracing::warn!(%error, "backup failed; retrying");
         sleep(self.pause).await;
-        if *stop.borrow() {
+        if is_stopping {
             self.left = self.left.saturating_sub(self.pause);
         }
         self.pause = (self.pause * 2).min(AGAIN_MAX);
@@ -96,27 +93,15 @@ impl Patience {
     }
 }
 
-/// As what a transaction is stored.
-#[derive(Clone, Copy)]
-enum Stored {
-    /// In level 0.
-    Change,
-    /// As the whole database with which a replica begins.
-    Base,
-}
-
-struct Replicator {
+/// The parts of one call of [`replicate`] that outlast reopening the database.
+struct Run {
     path: PathBuf,
     env: Env,
     settings: Replicating,
     stop: watch::Receiver<bool>,
     store: Arc<dyn Store>,
-    capture: Capture,
-    writer: Writer,
-    stored: Moment,
-    shortened: Moment,
-    upkeep: Upkeep,
-    idle: Idle,
+    /// See `LeaseGuard::tenure`.
+    tenure: Box<dyn Fn() -> Option<u64> + Send + Sync>,
 }
 
 /// Replicates the database at `path`, once it is there, until `stop` is true, and what was committed until then is stored.
@@ -134,30 +119,23 @@ pub async fn replicate(
     if !settings.once && !has_come(path, stop.clone()).await {
         return Ok(());
     }
-    let mut capture = Capture::open(path)?;
+    let capture = Capture::open(path)?;
     let (process, random) = (std::process::id(), env.entropy.next());
     let owner = format!("process {process} for {} ({random:016x})", path.display());
-    let mut lease = Lease::take(store.clone(), env.clock.clone(), owner).await?;
-    let writer = Writer::open(store.clone()).await?;
-    if let Some(last) = writer.last() {
-        capture.resume(last)?;
-    }
-    let upkeep = Upkeep::new(store.clone(), settings.levels.clone());
-    let mut replicator = Replicator {
-        store,
-        capture,
+    let lease = Lease::take(store.clone(), env.clock.clone(), owner).await?;
+    let mut lease = lease.keep_alive();
+    let run = Run {
         path: path.to_owned(),
-        stored: Moment::default(),
-        shortened: Moment::default(),
         env,
         settings,
         stop,
-        writer,
-        upkeep,
-        idle: Idle::beside(path),
+        store,
+        tenure: Box::new(lease.tenure()),
     };
-    let done = replicator.run(&mut lease).await;
-    drop(replicator);
+    let done = tokio::select! {
+        done = run.replicate(capture) => done,
+        error = lease.lost() => Err(error),
+    };
     let ended = lease.end().await;
     done.and(ended)
 }
@@ -187,216 +165,75 @@ async fn stopped(stop: &mut watch::Receiver<bool>) {
     }
 }
 
-impl Replicator {
-    async fn run(&mut self, lease: &mut Lease) -> Result<(), BackupError> {
-        let (mut look, mut renewed) = (LOOK_MIN, self.env.clock.now());
+impl Run {
+    fn is_stopping(&self) -> bool {
+        *self.stop.borrow()
+    }
+
+    async fn replicate(&self, mut capture: Capture) -> Result<(), BackupError> {
+        let mut tenure = (self.tenure)();
+        let mut writer = Writer::resume(self.store.clone()).await?;
+        let mut reopens_left = REOPENS_MAX;
         loop {
-            let stops = *self.stop.borrow() || self.settings.once;
-            if self.sync().await? {
-                look = LOOK_MIN;
-            }
-            if stops {
-                return Ok(());
-            }
-            if self.env.clock.now().since(renewed) >= Lease::RENEW {
-                renewed = self.env.clock.now();
-                self.renew(lease).await?;
-            }
-            self.shorten().await?;
-            self.look_after_levels().await?;
-            let early = self
-                .settings
-                .interval
-                .saturating_sub(self.env.clock.now().since(self.stored));
-            let is_quiet = look == LOOK_MAX && !self.capture.is_long();
-            let idle = &self.idle;
-            let next = async {
-                sleep(early.max(if is_quiet { Duration::ZERO } else { look })).await;
-                is_quiet && idle.over().await
+            let replicator = Replicator::new(self, &mut capture, writer, tenure);
+            let reason = match replicator.run().await {
+                Ok(()) => return Ok(()),
+                Err(Interrupt::Failed(error)) => return Err(error),
+                Err(Interrupt::Reopen(reason)) => reason,
             };
-            let told = tokio::select! {
-                told = next => told,
-                () = stopped(&mut self.stop) => false,
-            };
-            look = if told {
-                LOOK_MIN
-            } else {
-                (look * 3 / 2).min(LOOK_MAX)
+            if self.is_stopping() || self.settings.once {
+                reopens_left = reopens_left.checked_sub(1).ok_or_else(|| failed(reason))?;
+            }
+            tracing::warn!(path = %self.path.display(), "{reason}; reopening the database");
+            let handle = capture.close();
+            // A snapshot or an audit may still be reading.
+            while handle.strong_count() > 0 {
+                sleep(AGAIN_MIN).await;
+            }
+            // The database stays closed until the destination is back, so that its log can restart.
+            (tenure, writer) = self.resume_writer().await?;
+            capture = match self.reopen().await? {
+                Some(capture) => capture,
+                None => return Ok(()),
             };
         }
     }
 
-    /// Keeps the right to write. A place that doesn't answer is no reason to stop: the next file tells whether somebody else was there.
-    async fn renew(&mut self, lease: &mut Lease) -> Result<(), BackupError> {
-        match lease.renew().await {
-            Err(error) if error.retry() == Retry::Useless => return Err(error),
-            Err(error) => tracing::warn!(%error, "the lease isn't renewed"),
-            Ok(()) => {}
-        }
-        if !self.capture.is_there() {
-            tracing::warn!(
-                "there is another file at the database's path: the whole database is copied"
-            );
-            self.capture = Capture::open(&self.path)?;
-        }
-        Ok(())
-    }
-
-    /// Stores everything that has been committed until now; whether there was anything.
-    async fn sync(&mut self) -> Result<bool, BackupError> {
-        let mut any = false;
-        if self.capture.is_new() {
-            any = self.store_whole().await?;
-        }
-        while let Some(changes) = self.capture.changes()? {
-            self.store(&changes).await?;
-            any = true;
-            if !changes.is_cut {
-                break;
-            }
-        }
-        Ok(any)
-    }
-
-    async fn store(&mut self, changes: &Changes) -> Result<(), BackupError> {
-        let from = origin(Some(changes.from.at), Some(changes.end));
-        let source = || Ok(changes.source());
-        if self.put(Stored::Change, source, from).await? {
-            self.capture.taken(changes);
-        }
-        Ok(())
-    }
-
-    async fn store_whole(&mut self) -> Result<bool, BackupError> {
-        let Some((whole, end)) = self.capture.whole(None)? else {
-            return Ok(false);
-        };
-        let pages = whole.pages;
-        let from = origin(None, end);
-        let all = || Ok(Box::new(whole.again()) as Box<dyn PageSource>);
-        let first = || Ok(Box::new(FirstPage(whole.again())) as Box<dyn PageSource>);
-        let is_stored = match self.writer.last() {
-            Some(_) => self.put(Stored::Change, all, from).await?,
-            // Where nothing merges it into another file. Litestream goes on from the newest file of level 0 alone, so there has to be one.
-            None => {
-                self.put(Stored::Base, all, from).await?
-                    && self.put(Stored::Change, first, from).await?
-            }
-        };
-        if is_stored {
-            self.capture.taken_whole(end, pages);
-        }
-        Ok(true)
-    }
-
-    /// Stores the next transaction, and tries until it is there: a later attempt has to have the same pages. False if the log got too long
-    /// meanwhile: then nothing counts as taken, and the whole database is next.
-    async fn put(
-        &mut self,
-        stored: Stored,
-        source: impl Fn() -> Result<Box<dyn PageSource>, BackupError>,
-        from: Origin,
-    ) -> Result<bool, BackupError> {
-        let unix_ms = self.now_ms();
-        // A log that began anew keeps its file's length.
-        let log_bytes_max = self.settings.log_bytes_max.max(self.capture.log_bytes()?);
+    /// Returns a writer, and the tenure of the lease before the writer read the replica.
+    async fn resume_writer(&self) -> Result<(Option<u64>, Writer), BackupError> {
         let mut patience = Patience::default();
         loop {
-            let (writer, source) = (&mut self.writer, source()?);
-            let put = match stored {
-                Stored::Change => writer.put(source, unix_ms, from).await.map(drop),
-                Stored::Base => writer.put_whole(Txid(1), source, unix_ms, from).await,
-            };
-            match put {
-                Ok(()) => {
-                    tracing::debug!(last = ?self.writer.last(), "stored");
-                    self.stored = self.env.clock.now();
-                    return Ok(true);
+            let tenure = (self.tenure)();
+            match Writer::resume(self.store.clone()).await {
+                Ok(writer) => return Ok((tenure, writer)),
+                Err(error) => patience.wait(error, self.is_stopping()).await?,
+            }
+        }
+    }
+
+    /// Opens the database that is at the path now. Returns `None` if there is none when it is time
+    /// to stop.
+    async fn reopen(&self) -> Result<Option<Capture>, BackupError> {
+        let mut attempts = 0;
+        loop {
+            if !self.settings.once && !has_come(&self.path, self.stop.clone()).await {
+                return Ok(None);
+            }
+            for _ in 0..SETTLE_POLLS_MAX {
+                let before = Version::of(&self.path).filter(|version| version.bytes > 0);
+                sleep(SETTLE_POLL).await;
+                if before.is_some() && before == Version::of(&self.path) {
+                    break;
                 }
-                Err(error) => patience.wait(error, &self.stop).await?,
             }
-            if self.capture.log_bytes()? > log_bytes_max {
-                self.begin_anew().await?;
-                return Ok(false);
-            }
-        }
-    }
-
-    /// Lets go of the database until the place is back, and forgets how far it was taken.
-    async fn begin_anew(&mut self) -> Result<(), BackupError> {
-        tracing::warn!(
-            "the database's log is too long to wait for the place: the whole database is copied once that is back"
-        );
-        self.capture.let_go()?;
-        let mut patience = Patience::default();
-        self.writer = loop {
-            match Writer::open(self.store.clone()).await {
-                Ok(writer) => break writer,
-                Err(error) => patience.wait(error, &self.stop).await?,
-            }
-        };
-        self.capture = Capture::open(&self.path)?;
-        Ok(())
-    }
-
-    /// Lets a long log begin anew.
-    async fn shorten(&mut self) -> Result<(), BackupError> {
-        let now = self.env.clock.now();
-        // A snapshot that is being copied needs the log as it is.
-        if !self.capture.is_long()
-            || self.upkeep.is_busy()
-            || now.since(self.shortened) < SHORTEN_AGAIN
-        {
-            return Ok(());
-        }
-        self.shortened = now;
-        for _ in 0..COPIES_MAX {
-            self.capture.moving()?;
-            self.sync().await?;
-            if self.capture.is_new() {
-                return Ok(());
-            }
-            self.capture.moved()?;
-            if self.capture.copy()? {
-                break;
+            attempts += 1;
+            match Capture::open(&self.path) {
+                Err(error) if attempts < REOPENS_MAX => {
+                    tracing::warn!(%error, "failed to reopen the database; retrying");
+                    sleep(AGAIN_MIN * attempts).await;
+                }
+                opened => return opened.map(Some),
             }
         }
-        if let Some(last) = self.capture.shorten()? {
-            self.store(&last).await?;
-        }
-        Ok(())
-    }
-
-    /// Merges, removes and takes snapshots when their time has come, beside the rest.
-    async fn look_after_levels(&mut self) -> Result<(), BackupError> {
-        let now_ms = self.now_ms();
-        match self.writer.last().map(|last| last.max) {
-            Some(newest) if self.upkeep.is_time_for_snapshot(newest, now_ms).await => {
-                self.snapshot().await
-            }
-            _ => Ok(()),
-        }
-    }
-
-    async fn snapshot(&mut self) -> Result<(), BackupError> {
-        let reader = self.capture.another_reader()?;
-        self.sync().await?;
-        if self.capture.is_new() {
-            return Ok(());
-        }
-        let Some((whole, _)) = self.capture.whole(Some(reader))? else {
-            return Ok(());
-        };
-        let writer = self.writer.clone();
-        self.upkeep.begin(async move {
-            if let Err(error) = writer.snapshot(Box::new(whole)).await {
-                tracing::warn!(%error, "no snapshot is stored");
-            }
-        });
-        Ok(())
-    }
-
-    fn now_ms(&self) -> i64 {
-        i64::try_from(self.env.clock.wall().0).unwrap_or(i64::MAX)
     }
 }

@@ -3,6 +3,7 @@
 //! The format is the one of SQLite's page "Database File Format": a header of 32 bytes with two salts, then for each page 24 bytes and the
 //! page. Each frame's checksum covers all before it, so that frames of an earlier round are told from those of this one.
 
+use super::checksum::hash_page;
 use sqlrep_ltx::PageSize;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -29,14 +30,23 @@ pub(super) struct Position {
     is_big: bool,
 }
 
+/// The image of a page in the log.
+#[derive(Clone, Copy)]
+pub(super) struct Frame {
+    /// Offset of the image.
+    pub(super) at: u64,
+    /// Hash of the image when the log was scanned.
+    pub(super) hash: u64,
+}
+
 /// What has been committed behind a position.
 pub(super) struct Scan {
     /// Behind the last commit.
     pub(super) end: Position,
     /// Pages that the database has there.
     pub(super) pages: u32,
-    /// Where the newest image of each changed page begins.
-    pub(super) frames: BTreeMap<u32, u64>,
+    /// The newest image of each changed page.
+    pub(super) frames: BTreeMap<u32, Frame>,
     /// Whether there may be more, since this is as much as one file takes.
     pub(super) is_cut: bool,
 }
@@ -158,7 +168,11 @@ impl Position {
             if salts != at.salts || at.sums != (number(head, 16), number(head, 20)) {
                 break;
             }
-            open.push((number(head, 0), at.at + FRAME_HEAD_BYTES as u64));
+            let image = Frame {
+                at: at.at + FRAME_HEAD_BYTES as u64,
+                hash: hash_page(number(head, 0), page),
+            };
+            open.push((number(head, 0), image));
             at.at += frame.len() as u64;
             let pages = number(head, 4);
             if pages > 0 {
@@ -170,7 +184,9 @@ impl Position {
                 }
             }
         }
-        found.frames.retain(|page, _| *page <= found.pages);
+        found
+            .frames
+            .retain(|page, _| (1..=found.pages).contains(page));
         Ok((found.pages > 0).then_some(found))
     }
 }

@@ -104,7 +104,7 @@ impl Store for Folder {
     ) -> Result<bool, BackupError> {
         self.blocking(move |this| {
             let (folder, path) = (this.level(file.level), this.path(file));
-            fs::create_dir_all(&folder).map_err(away(&folder))?;
+            create_private_directory(&folder).map_err(away(&folder))?;
             let mut new = unfinished(&folder, &file.name()).map_err(away(&path))?;
             let mut write = || {
                 while let Some(piece) = content.blocking_next()? {
@@ -146,7 +146,7 @@ impl Store for Folder {
                 return remove(&path);
             };
             let write = || {
-                fs::create_dir_all(&this.folder)?;
+                create_private_directory(&this.folder)?;
                 let mut new = unfinished(&this.folder, "note")?;
                 new.write_all(&text)?;
                 new.persist(&path).map(drop).map_err(|error| error.error)
@@ -163,7 +163,7 @@ impl Whole for Folder {
         let (name, path) = (name.to_owned(), self.folder.join(name));
         self.blocking(move |this| {
             let mut write = || {
-                fs::create_dir_all(&this.folder)?;
+                create_private_directory(&this.folder)?;
                 let mut new = unfinished(&this.folder, &name)?;
                 while let Some(piece) = content.blocking_next()? {
                     new.write_all(&piece)?;
@@ -201,6 +201,14 @@ fn away(path: &Path) -> impl Fn(io::Error) -> BackupError + use<> {
         place: place.clone(),
         source: source.into(),
     }
+}
+
+/// Creates a directory and its missing parents, accessible only to their owner.
+fn create_private_directory(path: &Path) -> io::Result<()> {
+    let mut builder = fs::DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.recursive(true).create(path)
 }
 
 fn remove(path: &Path) -> Result<(), BackupError> {

@@ -4,6 +4,7 @@
 //! renames over a file that is there. A broken connection is opened again by the next call.
 
 use super::ranges::Ranges;
+use super::unfinished::FILE_MODE;
 use super::{Content, FileId, Level, Store, Stored};
 use crate::error::BackupError;
 use crate::place::Secret;
@@ -16,6 +17,7 @@ use russh::keys::{
 use russh::{ChannelStream, Preferred, cipher};
 use russh_sftp::client::SftpSession;
 use russh_sftp::client::error::Error as SftpError;
+use russh_sftp::client::fs::File;
 use russh_sftp::protocol::{FileAttributes, OpenFlags, StatusCode};
 use std::error::Error;
 use std::ops::Range;
@@ -170,8 +172,7 @@ impl Sftp {
         unix_ms: Option<i64>,
         content: &mut Content,
     ) -> Result<(), SftpError> {
-        let flags = OpenFlags::CREATE | OpenFlags::TRUNCATE | OpenFlags::WRITE;
-        let mut file = sftp.open_with_flags(path, flags).await?;
+        let mut file = create_private_file(sftp, path).await?;
         while let Some(piece) = content.next().await? {
             file.write_all(&piece).await?;
         }
@@ -215,6 +216,17 @@ impl Sftp {
         }
         Ok(())
     }
+}
+
+/// Creates or truncates a file. A new file is readable only by its owner from the start.
+async fn create_private_file(sftp: &SftpSession, path: &str) -> Result<File, SftpError> {
+    let flags = OpenFlags::CREATE | OpenFlags::TRUNCATE | OpenFlags::WRITE;
+    let attributes = FileAttributes {
+        permissions: Some(FILE_MODE),
+        ..FileAttributes::empty()
+    };
+    sftp.open_with_flags_and_attributes(path, flags, attributes)
+        .await
 }
 
 async fn connect(login: &Login) -> Result<Session, Failure> {
@@ -388,8 +400,7 @@ impl Store for Sftp {
                 return sftp.remove_file(path.as_str()).await;
             };
             self.make_folder(&sftp, &self.folder).await?;
-            let flags = OpenFlags::CREATE | OpenFlags::TRUNCATE | OpenFlags::WRITE;
-            let mut file = sftp.open_with_flags(path.as_str(), flags).await?;
+            let mut file = create_private_file(&sftp, &path).await?;
             file.write_all(&text).await?;
             file.flush().await?;
             Ok(file.close().await?)

@@ -1,6 +1,6 @@
 //! Files of this machine that get their name only once they are whole.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::path::Path;
 use tempfile::NamedTempFile;
@@ -8,15 +8,17 @@ use tempfile::NamedTempFile;
 /// What unfinished files end in.
 const UNFINISHED: &str = ".tmp";
 
-/// A file that goes by itself unless it gets its name. Its rights are those of any file that a program makes.
+/// Permissions of every file that holds pages of a database.
+#[cfg(any(unix, feature = "places"))]
+pub(super) const FILE_MODE: u32 = 0o600;
+
+/// Creates a file that is deleted unless it is given its final name. Only its owner can read it,
+/// because the permissions of the database that it is a copy of aren't known here.
 pub(crate) fn unfinished(folder: &Path, name: &str) -> io::Result<NamedTempFile> {
     let (prefix, mut builder) = (format!("{name}."), tempfile::Builder::new());
     builder.prefix(&prefix).suffix(UNFINISHED);
     #[cfg(unix)]
-    {
-        use std::os::unix::fs::PermissionsExt;
-        builder.permissions(fs::Permissions::from_mode(0o666));
-    }
+    builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(FILE_MODE));
     builder.tempfile_in(folder)
 }
 

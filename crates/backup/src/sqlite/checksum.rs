@@ -1,0 +1,169 @@
+//! The checksum of the replicated database, which proves that a replica's history is this
+//! database's history.
+//!
+//! Every uploaded file records the checksum of the state that it leads to. WAL salts and offsets
+//! prove nothing: they repeat after a power loss or when files are replaced by older copies, and
+//! they say nothing about the database file.
+
+use crate::writer::PageSource;
+use sqlrep_ltx::{Header, PageSize, page_checksum};
+use std::error::Error;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// Identifies the checksum, and its version, in the reserved bytes of a header.
+const MARK: [u8; 4] = *b"sqd1";
+
+/// Hashes one page. A CRC is linear, so the same change to two pages would cancel out in the XOR
+/// of their CRCs; the multiplications prevent that.
+pub(super) fn hash_page(number: u32, page: &[u8]) -> u64 {
+    const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
+    let mix = |value: u64| (value ^ (value >> 32)).wrapping_mul(ODD);
+    mix(mix(page_checksum(number, page)))
+}
+
+/// Encodes a database checksum for the reserved bytes of a header.
+pub(super) fn encode(checksum: u64) -> [u8; 20] {
+    let mut reserved = [0; 20];
+    reserved[..4].copy_from_slice(&MARK);
+    reserved[4..12].copy_from_slice(&checksum.to_be_bytes());
+    reserved
+}
+
+/// Returns the checksum that a file records; `None` if another program or release wrote the file.
+pub(super) fn decode(header: &Header) -> Option<u64> {
+    let checksum = header.reserved.strip_prefix(&MARK)?.first_chunk()?;
+    Some(u64::from_be_bytes(*checksum))
+}
+
+/// The hash of every page of one state of the database: 8 bytes of memory per page.
+#[derive(Default)]
+pub(super) struct PageHashes {
+    /// By page number minus one; 0 for SQLite's lock page.
+    hashes: Vec<u64>,
+    checksum: u64,
+}
+
+impl PageHashes {
+    /// Reads all pages of `source`. Blocks.
+    pub(super) fn read(source: &mut dyn PageSource) -> Result<Self, Failure> {
+        let mut hashes = vec![0; source.pages() as usize];
+        let (mut page, mut checksum) = (vec![0; source.page_size().length()], 0);
+        while let Some(number) = source.next(&mut page)? {
+            let hash = hash_page(number, &page);
+            hashes[number as usize - 1] = hash;
+            checksum ^= hash;
+        }
+        Ok(Self { hashes, checksum })
+    }
+
+    /// The XOR of all hashes.
+    pub(super) const fn checksum(&self) -> u64 {
+        self.checksum
+    }
+
+    /// The checksum after the database is resized to `pages` and `changed` pages get new hashes.
+    pub(super) fn checksum_after(
+        &self,
+        pages: u32,
+        changed: impl Iterator<Item = (u32, u64)>,
+    ) -> u64 {
+        let removed = self.hashes.iter().skip(pages as usize);
+        let checksum = removed.fold(self.checksum, |checksum, hash| checksum ^ hash);
+        changed.fold(checksum, |checksum, (number, hash)| {
+            checksum ^ hash ^ self.hashes.get(number as usize - 1).unwrap_or(&0)
+        })
+    }
+
+    /// Resizes the database to `pages` and gives `changed` pages their new hashes.
+    pub(super) fn apply(&mut self, pages: u32, changed: impl Iterator<Item = (u32, u64)> + Clone) {
+        self.checksum = self.checksum_after(pages, changed.clone());
+        self.hashes.resize(pages as usize, 0);
+        for (number, hash) in changed {
+            self.hashes[number as usize - 1] = hash;
+        }
+    }
+}
+
+/// Set when the database's files turn out not to hold what was captured from them.
+#[derive(Clone, Default)]
+pub(super) struct Diverged(Arc<AtomicBool>);
+
+impl Diverged {
+    pub(super) fn set(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_set(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// A source that fails at its end unless its pages have the expected checksum, so that a file with
+/// other pages is never completed.
+pub(super) struct Verified<S> {
+    source: S,
+    /// The expected checksum XOR the hashes so far.
+    remainder: u64,
+    diverged: Diverged,
+}
+
+impl<S> Verified<S> {
+    pub(super) const fn new(source: S, checksum: u64, diverged: Diverged) -> Self {
+        Self {
+            source,
+            remainder: checksum,
+            diverged,
+        }
+    }
+}
+
+impl<S: PageSource> PageSource for Verified<S> {
+    fn page_size(&self) -> PageSize {
+        self.source.page_size()
+    }
+
+    fn pages(&self) -> u32 {
+        self.source.pages()
+    }
+
+    fn next(&mut self, page: &mut [u8]) -> Result<Option<u32>, Failure> {
+        let number = self.source.next(page)?;
+        match number {
+            Some(number) => self.remainder ^= hash_page(number, page),
+            None if self.remainder == 0 => {}
+            None => {
+                self.diverged.set();
+                return Err("its files were overwritten while they were being replicated".into());
+            }
+        }
+        Ok(number)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sqlrep_ltx::Txid;
+
+    /// The bytes of `docs/formats.md`.
+    #[test]
+    fn a_checksum_round_trips_through_a_header() {
+        let mut header = Header::new(PageSize::new(512).unwrap(), 1, Txid(1), Txid(1), 0);
+        assert_eq!(decode(&header), None);
+        header.reserved = encode(0x0102);
+        assert_eq!(
+            &header.reserved,
+            b"sqd1\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\0"
+        );
+        assert_eq!(decode(&header), Some(0x0102));
+    }
+
+    #[test]
+    fn the_same_change_to_two_pages_changes_the_checksum() {
+        let checksum = |byte| hash_page(2, &[byte; 512]) ^ hash_page(3, &[byte; 512]);
+        assert_ne!(checksum(1), checksum(2));
+    }
+}

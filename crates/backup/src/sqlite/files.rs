@@ -1,0 +1,95 @@
+//! Detects that a database's files were removed, replaced or overwritten without SQLite's locks.
+
+use std::fs::{self, Metadata};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+/// Device and inode of a file; `None` if there is no file.
+type Identity = Option<(u64, u64)>;
+
+#[cfg(unix)]
+fn identify(data: &Metadata) -> (u64, u64) {
+    use std::os::unix::fs::MetadataExt;
+    (data.dev(), data.ino())
+}
+
+/// Other systems don't let anybody replace a file that SQLite has open.
+#[cfg(not(unix))]
+fn identify(_: &Metadata) -> (u64, u64) {
+    (0, 0)
+}
+
+fn identify_path(path: &Path) -> Identity {
+    fs::metadata(path).ok().as_ref().map(identify)
+}
+
+/// Size and times of a file, which change with every write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Version {
+    pub(super) bytes: u64,
+    modified: Option<SystemTime>,
+    /// The inode's change time, which `cp -p` can't set.
+    changed: (i64, i64),
+}
+
+impl Version {
+    /// Returns `None` if there is no file at `path`.
+    pub(super) fn of(path: &Path) -> Option<Self> {
+        let data = fs::metadata(path).ok()?;
+        #[cfg(unix)]
+        let changed = {
+            use std::os::unix::fs::MetadataExt;
+            (data.ctime(), data.ctime_nsec())
+        };
+        #[cfg(not(unix))]
+        let changed = (0, 0);
+        Some(Self {
+            bytes: data.len(),
+            modified: data.modified().ok(),
+            changed,
+        })
+    }
+}
+
+/// The files that SQLite opened for one database.
+pub(super) struct Files {
+    database: (PathBuf, Identity),
+    wal: (PathBuf, Identity),
+    shm: (PathBuf, Identity),
+}
+
+impl Files {
+    /// Records the files while SQLite has them open. `given` is the configured path, which may be
+    /// a symbolic link to `resolved`, and `database` describes the open database file.
+    pub(super) fn new(given: &Path, resolved: &Path, database: &Metadata) -> Self {
+        let sibling = |suffix: &str| {
+            let mut path = resolved.as_os_str().to_owned();
+            path.push(suffix);
+            let path = PathBuf::from(path);
+            let identity = identify_path(&path);
+            (path, identity)
+        };
+        Self {
+            database: (given.to_owned(), Some(identify(database))),
+            wal: sibling("-wal"),
+            shm: sibling("-shm"),
+        }
+    }
+
+    pub(super) fn wal_path(&self) -> &Path {
+        &self.wal.0
+    }
+
+    /// Whether a program that opens the database now gets other files than the recorded ones.
+    pub(super) fn are_replaced(&self) -> bool {
+        let files = [&self.database, &self.wal, &self.shm];
+        files
+            .iter()
+            .any(|(path, identity)| identify_path(path) != *identity)
+    }
+
+    /// Whether no other database can have written to the recorded WAL.
+    pub(super) fn is_wal_orphaned(&self) -> bool {
+        identify_path(&self.wal.0) != self.wal.1 || !self.database.0.exists()
+    }
+}

@@ -1,0 +1,401 @@
+//! Uploads the changes of one open database, for as long as its files can be trusted.
+//!
+//! A commit after a quiet time is uploaded at once; the commits that follow are batched for the
+//! rest of the interval.
+
+use super::audit::Auditor;
+use super::capture::{self, Capture, failed, origin};
+use super::checksum::Verified;
+use super::idle::Idle;
+use super::pages::{Changes, FirstPage};
+use super::{Patience, Run, stopped};
+use crate::error::BackupError;
+use crate::monitor::Damage;
+use crate::plan::known;
+use crate::store::{FileId, Level};
+use crate::upkeep::Upkeep;
+use crate::writer::{Origin, PageSource, Writer};
+use sqlrep_env::Moment;
+use sqlrep_ltx::Txid;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Time between two polls of the log: from the first after a change to the last before the database
+/// counts as quiet. The file system reports a change before it is committed.
+const LOOK_MIN: Duration = Duration::from_millis(2);
+const LOOK_MAX: Duration = Duration::from_millis(20);
+
+/// Longest sleep for the sync interval. The replica is checked and maintained in between.
+const SLEEP_MAX: Duration = Duration::from_secs(5);
+
+/// How long uploads wait for an audit. A longer audit continues in the background.
+const AUDIT_WAIT: Duration = Duration::from_millis(500);
+
+/// Time between two attempts to restart a long log. The shorter, the fewer pages writers wait for.
+const SHORTEN_AGAIN: Duration = Duration::from_millis(500);
+
+/// Attempts to catch up with an application that writes faster than its log is checkpointed, before
+/// the application has to wait.
+const COPIES_MAX: u32 = 8;
+
+/// Why a replicator ends before it is asked to.
+pub(super) enum Interrupt {
+    /// The database has to be closed and opened again, for this reason.
+    Reopen(&'static str),
+    Failed(BackupError),
+}
+
+impl From<BackupError> for Interrupt {
+    fn from(error: BackupError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+const REPLACED: Interrupt = Interrupt::Reopen("the database or its WAL was removed or replaced");
+const OVERWRITTEN: Interrupt = Interrupt::Reopen("the database or its WAL was overwritten");
+
+pub(super) struct Replicator<'a> {
+    run: &'a Run,
+    capture: &'a mut Capture,
+    writer: Writer,
+    /// The tenure of the lease in which no other writer's file was found.
+    confirmed: Option<u64>,
+    stored: Moment,
+    shortened: Moment,
+    upkeep: Upkeep,
+    auditor: Auditor,
+}
+
+impl<'a> Replicator<'a> {
+    /// `tenure` is that of the lease before `writer` was opened.
+    pub(super) fn new(
+        run: &'a Run,
+        capture: &'a mut Capture,
+        writer: Writer,
+        tenure: Option<u64>,
+    ) -> Self {
+        Self {
+            run,
+            capture,
+            writer,
+            confirmed: tenure,
+            stored: Moment::default(),
+            shortened: Moment::default(),
+            upkeep: Upkeep::new(run.store.clone(), run.settings.levels.clone()),
+            auditor: Auditor::new(run.env.clock.clone()),
+        }
+    }
+
+    /// Replicates until it is asked to stop and everything is stored.
+    pub(super) async fn run(mut self) -> Result<(), Interrupt> {
+        match self.follow().await {
+            // Files that are being replaced cause all kinds of errors.
+            Err(Interrupt::Failed(BackupError::Source { .. })) if self.is_source_in_doubt() => {
+                Err(OVERWRITTEN)
+            }
+            done => done,
+        }
+    }
+
+    fn is_source_in_doubt(&self) -> bool {
+        let capture = &self.capture;
+        capture.diverged().is_set() || capture.files().are_replaced() || capture.needs_audit()
+    }
+
+    async fn follow(&mut self) -> Result<(), Interrupt> {
+        let (idle, mut stop) = (Idle::beside(&self.run.path), self.run.stop.clone());
+        match (self.writer.damage(), self.writer.last()) {
+            (Some(damage), _) => self.start_repair(damage.clone()),
+            (None, Some(last)) => self.capture.resume(last).await?,
+            (None, None) => {}
+        }
+        let (mut look, mut is_due) = (LOOK_MIN, true);
+        loop {
+            if *stop.borrow() || self.run.settings.once {
+                return self.finish().await;
+            }
+            self.check_source().await?;
+            if is_due || self.capture.is_new() {
+                if self.sync().await? {
+                    look = LOOK_MIN;
+                }
+                self.shorten().await?;
+            }
+            if let Some(damage) = self.upkeep.poll_damage(self.writer.newest(), self.now_ms()) {
+                self.start_repair(damage);
+                continue;
+            }
+            self.look_after_levels().await?;
+            let since_stored = self.run.env.clock.now().since(self.stored);
+            let early = self.run.settings.interval.saturating_sub(since_stored);
+            is_due = early <= SLEEP_MAX;
+            let is_quiet = is_due && look == LOOK_MAX && !self.capture.is_long();
+            let next = async {
+                let least = if is_quiet { Duration::ZERO } else { look };
+                sleep(early.clamp(least, SLEEP_MAX)).await;
+                is_quiet && idle.over().await
+            };
+            let has_changed = tokio::select! {
+                has_changed = next => has_changed,
+                () = stopped(&mut stop) => false,
+            };
+            look = if has_changed {
+                LOOK_MIN
+            } else {
+                (look * 3 / 2).min(LOOK_MAX)
+            };
+        }
+    }
+
+    /// Stores the last commits, and succeeds only if a restore then yields the database.
+    async fn finish(&mut self) -> Result<(), Interrupt> {
+        self.check_source().await?;
+        self.sync().await?;
+        self.wait_for_audit(Duration::MAX).await?;
+        self.audit(Duration::MAX).await?;
+        let mut patience = Patience::default();
+        let damage = loop {
+            match self.upkeep.check(self.writer.newest()).await {
+                Ok(damage) => break damage,
+                Err(error) => patience.wait(error, true).await?,
+            }
+        };
+        if let Some(damage) = damage {
+            self.start_repair(damage);
+            self.sync().await?;
+        }
+        if self.capture.files().are_replaced() {
+            return Err(REPLACED);
+        }
+        Ok(())
+    }
+
+    /// Ends the replicator if the files are no longer those whose history the replica holds.
+    async fn check_source(&mut self) -> Result<(), Interrupt> {
+        if self.capture.files().are_replaced() {
+            if self.capture.files().is_wal_orphaned() && !self.capture.is_new() {
+                // The last commits of the previous database.
+                self.sync().await?;
+            }
+            return Err(REPLACED);
+        }
+        self.wait_for_audit(Duration::ZERO).await?;
+        if self.auditor.is_rested() {
+            self.audit(AUDIT_WAIT).await?;
+        }
+        self.check_diverged()
+    }
+
+    fn check_diverged(&self) -> Result<(), Interrupt> {
+        if self.capture.diverged().is_set() {
+            return Err(OVERWRITTEN);
+        }
+        Ok(())
+    }
+
+    /// Starts an audit if one is needed, and waits at most `wait_max` for it.
+    async fn audit(&mut self, wait_max: Duration) -> Result<(), Interrupt> {
+        if !self.capture.needs_audit() {
+            return Ok(());
+        }
+        self.capture.start_audit();
+        // The capture's own reader stays in place, because the log isn't shortened meanwhile.
+        let source = self.capture.verified(None).ok_or(OVERWRITTEN)?;
+        self.auditor.start(source);
+        self.wait_for_audit(wait_max).await
+    }
+
+    async fn wait_for_audit(&mut self, wait_max: Duration) -> Result<(), Interrupt> {
+        self.auditor.wait(wait_max).await.map_err(|error| {
+            tracing::info!(%error, "the database failed its audit");
+            self.capture.diverged().set();
+            OVERWRITTEN
+        })
+    }
+
+    /// Makes the next upload a snapshot.
+    fn start_repair(&mut self, damage: Damage) {
+        tracing::error!(%damage, "the backup can't be restored; uploading a new snapshot");
+        self.writer.set_damage(damage);
+        self.capture.restart();
+    }
+
+    /// Stores everything that has been committed until now. Returns whether there was anything.
+    async fn sync(&mut self) -> Result<bool, Interrupt> {
+        let mut any = false;
+        if self.capture.is_new() {
+            any = self.store_whole().await?;
+        }
+        while let Some(changes) = self.capture.changes()? {
+            self.store(&changes).await?;
+            any = true;
+            if !changes.is_cut {
+                break;
+            }
+        }
+        self.check_diverged()?;
+        Ok(any)
+    }
+
+    async fn store(&mut self, changes: &Changes) -> Result<(), Interrupt> {
+        let (from, diverged) = (
+            self.capture.origin(changes),
+            self.capture.diverged().clone(),
+        );
+        let source = || changes.source(diverged.clone());
+        self.put(Level::CHANGES, source, from).await?;
+        self.capture.taken(changes);
+        Ok(())
+    }
+
+    async fn store_whole(&mut self) -> Result<bool, Interrupt> {
+        let Some((whole, end)) = self.capture.whole(None)? else {
+            return Ok(false);
+        };
+        // The checksum goes into the header, so the database is read twice.
+        let hashes = capture::hash(whole.again()).await?;
+        let (checksum, diverged) = (hashes.checksum(), self.capture.diverged().clone());
+        let from = origin(None, end, checksum);
+        let all = || -> Box<dyn PageSource> {
+            Box::new(Verified::new(whole.again(), checksum, diverged.clone()))
+        };
+        let last = self
+            .writer
+            .last()
+            .filter(|_| self.writer.damage().is_none());
+        if last.is_some_and(|last| last.page_size == whole.page_size) {
+            // This keeps level 0 free of gaps, which Litestream needs in order to follow or
+            // compact the replica.
+            self.put(Level::CHANGES, all, from).await?;
+        } else {
+            let first = FirstPage::read(whole.again()).map_err(failed)?;
+            self.put(Level::SNAPSHOTS, all, from).await?;
+            // Litestream continues only from a file of level 0, so there has to be one.
+            self.put(Level::CHANGES, || Box::new(first.clone()), from)
+                .await?;
+        }
+        self.capture.taken_whole(end, whole.pages, hashes);
+        Ok(true)
+    }
+
+    /// Stores the next transaction as a change or a snapshot, and retries with the same pages until
+    /// that succeeds or the log gets too long.
+    async fn put(
+        &mut self,
+        level: Level,
+        source: impl Fn() -> Box<dyn PageSource>,
+        from: Origin,
+    ) -> Result<(), Interrupt> {
+        let (unix_ms, max) = (self.now_ms(), self.writer.newest().next());
+        let is_snapshot = level == Level::SNAPSHOTS;
+        let min = if is_snapshot { Txid(1) } else { max };
+        // A log that has restarted keeps the length of its file.
+        let log_bytes_max = self.capture.log_bytes()?;
+        let log_bytes_max = log_bytes_max.max(self.run.settings.log_bytes_max);
+        let mut patience = Patience::default();
+        loop {
+            let put = match self.confirm_sole_writer(FileId { level, min, max }).await {
+                Ok(()) if is_snapshot => self.writer.put_whole(max, source(), unix_ms, from).await,
+                Ok(()) => self.writer.put_to(max, source(), unix_ms, from).await,
+                Err(error) => Err(error),
+            };
+            match put {
+                Ok(()) => {
+                    tracing::debug!(last = ?self.writer.last(), "stored");
+                    self.stored = self.run.env.clock.now();
+                    return Ok(());
+                }
+                Err(error) => patience.wait(error, self.run.is_stopping()).await?,
+            }
+            if self.capture.log_bytes()? > log_bytes_max {
+                return Err(Interrupt::Reopen(
+                    "the WAL is too long to wait for the backup destination",
+                ));
+            }
+        }
+    }
+
+    /// After the lease has lapsed, verifies that no other writer has extended the replica. The name
+    /// of the `next` file doesn't show that: the other writer's file may have expired already.
+    async fn confirm_sole_writer(&mut self, next: FileId) -> Result<(), BackupError> {
+        let tenure = (self.run.tenure)();
+        if tenure.is_some() && tenure == self.confirmed {
+            return Ok(());
+        }
+        let files = known(&*self.run.store).await?;
+        let mut files = files.iter().map(|file| file.id);
+        // An earlier attempt may have stored `next`, which may have been compacted since.
+        let may_be_ours =
+            |file: &FileId| *file == next || file.max == next.max && file.level != Level::SNAPSHOTS;
+        if let Some(file) = files.find(|file| file.max >= next.max && !may_be_ours(file)) {
+            return Err(BackupError::Taken {
+                place: self.run.store.name(),
+                what: format!("it stored {file} while the lease had expired"),
+            });
+        }
+        self.confirmed = tenure;
+        Ok(())
+    }
+
+    /// Lets a long log restart.
+    async fn shorten(&mut self) -> Result<(), Interrupt> {
+        let now = self.run.env.clock.now();
+        // A snapshot or an audit in progress needs the log as it is.
+        if !self.capture.is_long()
+            || self.upkeep.is_busy()
+            || self.auditor.is_running()
+            || now.since(self.shortened) < SHORTEN_AGAIN
+        {
+            return Ok(());
+        }
+        self.shortened = now;
+        for _ in 0..COPIES_MAX {
+            self.capture.moving()?;
+            self.sync().await?;
+            // An upload takes time, and a checkpoint must not write to another database.
+            if self.capture.files().are_replaced() {
+                return Err(REPLACED);
+            }
+            self.capture.moved()?;
+            if self.capture.copy()? {
+                break;
+            }
+        }
+        self.check_diverged()?;
+        if let Some(last) = self.capture.shorten()? {
+            self.store(&last).await?;
+        }
+        Ok(())
+    }
+
+    /// Compacts, deletes and takes snapshots in the background when that is due.
+    async fn look_after_levels(&mut self) -> Result<(), Interrupt> {
+        let now_ms = self.now_ms();
+        match self.writer.last().map(|last| last.max) {
+            Some(newest) if self.upkeep.is_time_for_snapshot(newest, now_ms).await => {
+                self.snapshot().await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn snapshot(&mut self) -> Result<(), Interrupt> {
+        let reader = self.capture.another_reader()?;
+        self.sync().await?;
+        if self.capture.is_new() {
+            return Ok(());
+        }
+        let whole = self.capture.verified(Some(reader)).ok_or(OVERWRITTEN)?;
+        let writer = self.writer.clone();
+        self.upkeep.begin(async move {
+            if let Err(error) = writer.snapshot(whole).await {
+                tracing::warn!(%error, "failed to upload a snapshot");
+            }
+        });
+        Ok(())
+    }
+
+    fn now_ms(&self) -> i64 {
+        i64::try_from(self.run.env.clock.wall().0).unwrap_or(i64::MAX)
+    }
+}

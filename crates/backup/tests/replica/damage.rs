@@ -1,0 +1,230 @@
+//! Lost and damaged files, retention, leases and permissions.
+
+use super::*;
+use sqlrep_backup::{Monitor, Upkeep};
+
+fn id(level: u8, min: u64, max: u64) -> FileId {
+    let (level, min, max) = (Level(level), Txid(min), Txid(max));
+    FileId { level, min, max }
+}
+
+/// A replica with one transaction a minute, in level 0.
+async fn replica_of(transactions: u8) -> Replica {
+    let mut replica = Replica::new().await;
+    for seed in 1..=transactions {
+        replica.change(4, &[(2, seed)]).await;
+    }
+    replica
+}
+
+fn just_after(txid: i64) -> Goal {
+    Goal::Before(txid * MINUTE_MS + 1)
+}
+
+/// Removes, empties, truncates or corrupts a file.
+const DAMAGES: [fn(&Path); 4] = [
+    |path| fs::remove_file(path).unwrap(),
+    |path| fs::write(path, []).unwrap(),
+    |path| fs::write(path, &fs::read(path).unwrap()[..110]).unwrap(),
+    |path| {
+        let mut bytes = fs::read(path).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        fs::write(path, bytes).unwrap();
+    },
+];
+
+#[test]
+fn damage_to_any_file_is_detected_and_repaired_by_a_snapshot() {
+    run(async {
+        for damage in DAMAGES {
+            for file in [id(9, 1, 2), id(0, 3, 3), id(0, 4, 4)] {
+                let mut replica = replica_of(2).await;
+                replica.snapshot().await;
+                for old in [id(0, 1, 1), id(0, 2, 2)] {
+                    replica.store.delete(old).await.unwrap();
+                }
+                replica.change(4, &[(1, 3)]).await;
+                replica.change(4, &[(3, 4)]).await;
+                let mut monitor = Monitor::new(replica.store.clone());
+                assert_eq!(monitor.check(Txid(4)).await.unwrap(), None);
+                damage(&replica.path(file));
+                let found = monitor.check(Txid(4)).await.unwrap();
+                replica.writer.set_damage(found.expect("it is detected"));
+                let (writer, origin) = (&mut replica.writer, Origin::default());
+                let append = writer.put(source(4, &Pages::new()), 0, origin).await;
+                assert!(append.unwrap_err().to_string().contains("new snapshot"));
+                let whole = source(4, &replica.database);
+                writer.put_whole(Txid(4), whole, 0, origin).await.unwrap();
+                assert_eq!(monitor.check(Txid(4)).await.unwrap(), None);
+                replica.change(4, &[(4, 5)]).await;
+                // The damaged file doesn't block compaction.
+                compact(&replica.store, Level(1)).await.unwrap();
+                let merged = replica.store.list(Level(1)).await.unwrap();
+                assert_eq!(merged.last().unwrap().id.max, Txid(5));
+                let restored = replica.restored(Goal::Newest).await.unwrap();
+                assert_eq!(restored, (Txid(5), replica.states[5].clone()));
+            }
+        }
+    });
+}
+
+#[test]
+fn a_writer_resumes_on_a_damaged_snapshot_and_replaces_it() {
+    run(async {
+        for damage in &DAMAGES[1..] {
+            let replica = replica_of(2).await;
+            replica.snapshot().await;
+            damage(&replica.path(id(9, 1, 2)));
+            let mut writer = Writer::resume(replica.store.clone()).await.unwrap();
+            assert_eq!(writer.damage().unwrap().file, Some(id(9, 1, 2)));
+            assert_eq!(writer.newest(), Txid(2));
+            let whole = source(4, &replica.database);
+            let put = writer.put_whole(Txid(2), whole, 0, Origin::default());
+            put.await.unwrap();
+            assert_eq!(writer.damage(), None);
+            let restored = replica.restored(Goal::Newest).await.unwrap();
+            assert_eq!(restored.1, replica.states[2]);
+        }
+    });
+}
+
+#[test]
+fn upkeep_reports_an_emptied_replica() {
+    run(async {
+        let replica = replica_of(2).await;
+        let mut upkeep = Upkeep::new(replica.store.clone(), Levels::default());
+        fs::remove_dir_all(replica.folder.path().join("ltx")).unwrap();
+        let damage = loop {
+            match upkeep.poll_damage(Txid(2), 0) {
+                Some(damage) => break damage,
+                None => tokio::task::yield_now().await,
+            }
+        };
+        assert!(damage.to_string().contains("missing"), "{damage}");
+    });
+}
+
+#[test]
+fn a_gap_is_an_error_for_every_goal() {
+    run(async {
+        let replica = replica_of(6).await;
+        replica.store.delete(id(0, 3, 3)).await.unwrap();
+        // A later snapshot doesn't bring back the states before it.
+        for has_snapshot in [false, true] {
+            if has_snapshot {
+                replica.snapshot().await;
+            }
+            for goal in [
+                just_after(3),
+                just_after(5),
+                Goal::Txid(Txid(3)),
+                Goal::Txid(Txid(4)),
+                Goal::Until(Txid(3)),
+                Goal::Until(Txid(5)),
+            ] {
+                let error = replica.restored(goal).await.unwrap_err();
+                let (from, to) = match error {
+                    BackupError::Missing { from, to, .. } => (from, to),
+                    error => panic!("{goal:?}: {error}"),
+                };
+                assert_eq!((from, to), (Txid(3), Txid(3)), "{goal:?}");
+            }
+            assert_eq!(replica.restored(just_after(1)).await.unwrap().0, Txid(1));
+            let exact = replica.restored(Goal::Txid(Txid(2))).await;
+            assert_eq!(exact.unwrap().0, Txid(2));
+        }
+        assert_eq!(replica.restored(just_after(6)).await.unwrap().0, Txid(6));
+    });
+}
+
+#[test]
+fn an_unreadable_newest_file_is_an_error_only_for_times_that_may_need_it() {
+    run(async {
+        let replica = replica_of(4).await;
+        fs::write(replica.path(id(0, 4, 4)), []).unwrap();
+        let error = replica.restored(just_after(4)).await.unwrap_err();
+        assert!(matches!(error, BackupError::Damaged { .. }), "{error}");
+        assert_eq!(replica.restored(just_after(2)).await.unwrap().0, Txid(2));
+    });
+}
+
+#[test]
+fn expired_changes_are_no_gap_but_lost_ones_are() {
+    run(async {
+        let mut replica = replica_of(2).await;
+        compact(&replica.store, Level(1)).await.unwrap();
+        for seed in 3..=6 {
+            replica.change(4, &[(2, seed)]).await;
+        }
+        compact(&replica.store, Level(1)).await.unwrap();
+        replica.store.delete(id(0, 3, 3)).await.unwrap();
+        let error = replica.restored(just_after(4)).await.unwrap_err();
+        assert!(matches!(error, BackupError::Missing { .. }), "{error}");
+        for expired in [id(0, 1, 1), id(0, 2, 2)] {
+            replica.store.delete(expired).await.unwrap();
+        }
+        for goal in [just_after(4), Goal::Until(Txid(4))] {
+            assert_eq!(replica.restored(goal).await.unwrap().0, Txid(2));
+        }
+    });
+}
+
+#[test]
+fn every_moment_of_the_retention_window_is_restorable() {
+    run(async {
+        let mut replica = Replica::new().await;
+        let levels = Levels {
+            keep: Duration::from_secs(600),
+            ..Levels::default()
+        };
+        for now in 1..=30 {
+            replica.change(3, &[(2, now)]).await;
+            if now % 7 == 1 {
+                replica.snapshot().await;
+            }
+            compact(&replica.store, Level(1)).await.unwrap();
+            let now = i64::from(now);
+            let expired = expire(&*replica.store, &levels, now * MINUTE_MS).await;
+            expired.unwrap();
+            for moment in (now - 10).max(1)..=now {
+                let plan = Plan::find(&replica.store, just_after(moment)).await;
+                assert_eq!(plan.unwrap().txid.0, moment.unsigned_abs(), "at {now}");
+            }
+        }
+        let snapshots = replica.store.list(Level::SNAPSHOTS).await.unwrap();
+        assert_eq!(snapshots[0].id.max, Txid(15));
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_is_renewed_while_its_owner_does_nothing() {
+    let folder = TempDir::new().unwrap();
+    let (store, clock) = (opened(folder.path()), Env::real().clock);
+    let take = |owner: &str| Lease::take(store.clone(), clock.clone(), owner.to_owned());
+    let mut first = take("first").await.unwrap().keep_alive();
+    let error = take("second").await.unwrap_err();
+    assert!(error.to_string().contains("first writes to it"), "{error}");
+    // The owner learns of a takeover without writing anything.
+    store.set_note("lock.json", None).await.unwrap();
+    let third = take("third").await.unwrap().keep_alive();
+    assert!(first.lost().await.to_string().contains("third writes"));
+    first.end().await.unwrap();
+    third.end().await.unwrap();
+    assert_eq!(store.note("lock.json").await.unwrap(), None);
+}
+
+#[cfg(unix)]
+#[test]
+fn only_the_owner_can_read_a_replica_and_a_restored_file() {
+    use std::os::unix::fs::PermissionsExt;
+    let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+    run(async {
+        let replica = replica_of(1).await;
+        let file = replica.path(id(0, 1, 1));
+        assert_eq!((mode(&file), mode(file.parent().unwrap())), (0o600, 0o700));
+        let plan = Plan::find(&replica.store, Goal::Newest).await.unwrap();
+        let to = replica.folder.path().join("restored.db");
+        let restored = restore(replica.store.clone(), plan, to).await.unwrap();
+        assert_eq!(mode(restored.path()), 0o600);
+    });
+}
