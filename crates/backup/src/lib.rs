@@ -21,6 +21,7 @@ mod error;
 mod lease;
 mod levels;
 mod monitor;
+mod owner;
 #[cfg(feature = "places")]
 mod place;
 mod plan;
@@ -40,6 +41,7 @@ pub use error::BackupError;
 pub use lease::{Lease, LeaseGuard};
 pub use levels::{Levels, compact, expire, is_due};
 pub use monitor::{Damage, Monitor};
+pub use owner::{Grant, Owner, Provenance};
 #[cfg(feature = "places")]
 pub use place::{Config, Database, Place, Secret};
 pub use plan::{Goal, Plan, known};
@@ -47,10 +49,10 @@ pub use proof::{Unproven, read_back};
 pub use redact::redact_url;
 pub use restore::{Restored, restore};
 #[cfg(feature = "places")]
-pub use single::Single;
+pub use single::{Marker, Single};
 pub use sqlite::{Replicating, replicate};
 pub use sqlrep_ltx::{Header, PageSize, Txid, Wal};
-pub use stamp::{Stamp, stamped};
+pub use stamp::{Stamp, stamp_at, stamped};
 pub use store::{Content, ContentWriter, FileId, Level, Store, Stored};
 pub use upkeep::Upkeep;
 pub use writer::{Origin, PageSource, Writer};

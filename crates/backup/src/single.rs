@@ -1,9 +1,11 @@
 //! One file with a whole database, under a name of the user's own, as often as there is a newer one: what rqlite's automatic backups are.
 
 use crate::error::{BackupError, local, settings};
+use crate::owner::Owner;
 use crate::place::Place;
 use crate::store::{Content, Whole};
-use std::io::Write;
+use serde_json::{Value, json};
+use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
 use tempfile::NamedTempFile;
 
@@ -12,6 +14,15 @@ use tempfile::NamedTempFile;
 pub struct Single {
     place: Place,
     name: String,
+}
+
+/// The contents of the marker file that records which cluster uploads a [`Single`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Marker {
+    /// The id of the cluster.
+    pub cluster: u64,
+    /// The log index of the last upload, or 0 before the cluster's first upload.
+    pub index: u64,
 }
 
 impl Single {
@@ -49,13 +60,82 @@ impl Single {
         let mut pieces = self.store()?.whole(&self.name).await?;
         let mut file = NamedTempFile::new().map_err(local(&std::env::temp_dir()))?;
         while let Some(piece) = pieces.next().await.map_err(local(file.path()))? {
-            // A short wait for the disk: nobody else is served from this thread yet.
-            file.write_all(&piece).map_err(local(file.path()))?;
+            let failed = local(file.path());
+            let write = tokio::task::spawn_blocking(move || file.write_all(&piece).map(|()| file));
+            let written = write.await.unwrap_or_else(|error| Err(error.into()));
+            file = written.map_err(failed)?;
         }
         Ok(file)
+    }
+
+    /// Like [`fetch`](Self::fetch), but returns `None` if the file doesn't exist.
+    ///
+    /// # Errors
+    ///
+    /// A request to the destination fails.
+    pub async fn fetch_if_exists(&self) -> Result<Option<NamedTempFile>, BackupError> {
+        match self.fetch().await {
+            Err(error) if is_not_found(&error) => Ok(None),
+            fetched => fetched.map(Some),
+        }
+    }
+
+    /// Returns the location of the file, without secrets.
+    ///
+    /// # Errors
+    ///
+    /// The settings of the destination are invalid.
+    pub fn location(&self) -> Result<String, BackupError> {
+        let directory = self.place.open()?.name();
+        Ok(format!("{}/{}", directory.trim_end_matches('/'), self.name))
+    }
+
+    /// Reads the marker. Returns `None` if it is missing or malformed.
+    ///
+    /// # Errors
+    ///
+    /// The request fails.
+    pub async fn marker(&self) -> Result<Option<Marker>, BackupError> {
+        let text = self.place.open()?.note(&self.marker_name()).await?;
+        Ok(text.and_then(|text| {
+            let note: Value = serde_json::from_slice(&text).ok()?;
+            let Owner::Cluster(cluster) = note.get("cluster")?.as_str()?.parse().ok()? else {
+                return None;
+            };
+            let index = note.get("index")?.as_u64()?;
+            Some(Marker { cluster, index })
+        }))
+    }
+
+    /// Replaces the marker.
+    ///
+    /// # Errors
+    ///
+    /// The request fails.
+    pub async fn set_marker(&self, marker: Marker) -> Result<(), BackupError> {
+        let cluster = Owner::Cluster(marker.cluster).to_string();
+        let note = json!({ "cluster": cluster, "index": marker.index }).to_string();
+        let store = self.place.open()?;
+        store.set_note(&self.marker_name(), Some(note.into())).await
+    }
+
+    fn marker_name(&self) -> String {
+        format!(".{}.owner.json", self.name)
     }
 
     fn store(&self) -> Result<Arc<dyn Whole>, BackupError> {
         self.place.whole()
     }
+}
+
+fn is_not_found(error: &BackupError) -> bool {
+    let BackupError::Store { source, .. } = error else {
+        return false;
+    };
+    let of_directory = source.downcast_ref::<io::Error>();
+    of_directory.is_some_and(|error| error.kind() == ErrorKind::NotFound)
+        || matches!(
+            source.downcast_ref(),
+            Some(object_store::Error::NotFound { .. })
+        )
 }

@@ -2,7 +2,7 @@
 
 use crate::error::BackupError;
 use crate::plan::{header, newest};
-use crate::store::Store;
+use crate::store::{Level, Store};
 use crate::writer::Origin;
 use sqlrep_ltx::{Header, Txid};
 
@@ -65,6 +65,21 @@ pub async fn stamped(store: &dyn Store) -> Result<Option<(Txid, Stamp)>, BackupE
     };
     let header = header(store, file).await?;
     Ok(Stamp::of(&header).map(|stamp| (header.max, stamp)))
+}
+
+/// Returns the stamp of the file that ends at `txid`, or `None` if no such file has a stamp.
+///
+/// # Errors
+///
+/// A request to the destination fails, or the file is damaged.
+pub async fn stamp_at(store: &dyn Store, txid: Txid) -> Result<Option<Stamp>, BackupError> {
+    for level in [Level::SNAPSHOTS, Level::CHANGES] {
+        let files = store.list(level).await?;
+        if let Some(file) = files.iter().find(|file| file.id.max == txid) {
+            return Ok(Stamp::of(&header(store, file.id).await?));
+        }
+    }
+    Ok(None)
 }
 
 #[cfg(test)]
