@@ -104,6 +104,13 @@ pub type Alarm = Pin<Box<dyn Future<Output = ()> + Send>>;
 pub trait Entropy: Send + Sync {
     /// The next 64 bits.
     fn next(&self) -> u64;
+
+    /// Fills `bytes` with random bits. Override it if one large request is cheaper than many small ones.
+    fn fill(&self, bytes: &mut [u8]) {
+        for chunk in bytes.chunks_mut(8) {
+            chunk.copy_from_slice(&self.next().to_le_bytes()[..chunk.len()]);
+        }
+    }
 }
 
 /// What a worker wants after a turn.

@@ -46,6 +46,10 @@ impl Entropy for OsEntropy {
     fn next(&self) -> u64 {
         getrandom::u64().expect("the operating system has randomness once it is up")
     }
+
+    fn fill(&self, bytes: &mut [u8]) {
+        getrandom::fill(bytes).expect("the operating system has randomness once it is up");
+    }
 }
 
 /// A thread per worker.

@@ -10,39 +10,63 @@ use rusqlite::limits::Limit;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Error, Result, ffi};
 use sqlrep_env::Entropy;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Bytes requested from the entropy source at a time, because each request is a system call.
+const BUFFER_BYTES: usize = 512;
 
 /// Where a connection's random bits come from.
 pub(crate) struct Random {
     entropy: Arc<dyn Entropy>,
-    /// State of the seeded sequence; none draws from `entropy`.
-    seeded: Mutex<Option<u64>>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// State of the seeded sequence; `None` uses the entropy source.
+    seeded: Option<u64>,
+    /// Unused bytes from the entropy source.
+    buffer: Vec<u8>,
 }
 
 impl Random {
     pub(crate) fn new(entropy: Arc<dyn Entropy>) -> Self {
         Self {
             entropy,
-            seeded: Mutex::new(None),
+            state: Mutex::default(),
         }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn set_seed(&self, seed: Option<u64>) {
-        *self.seeded.lock().unwrap_or_else(PoisonError::into_inner) = seed;
+        self.state().seeded = seed;
     }
 
     fn next(&self) -> u64 {
-        let mut seeded = self.seeded.lock().unwrap_or_else(PoisonError::into_inner);
-        match seeded.as_mut() {
-            Some(state) => split_mix(state),
-            None => self.entropy.next(),
-        }
+        let mut word = [0; 8];
+        self.fill(&mut word);
+        u64::from_le_bytes(word)
     }
 
     pub(crate) fn fill(&self, bytes: &mut [u8]) {
-        for chunk in bytes.chunks_mut(8) {
-            let word = self.next().to_le_bytes();
-            chunk.copy_from_slice(&word[..chunk.len()]);
+        let State { seeded, buffer } = &mut *self.state();
+        if let Some(state) = seeded {
+            for chunk in bytes.chunks_mut(8) {
+                chunk.copy_from_slice(&split_mix(state).to_le_bytes()[..chunk.len()]);
+            }
+        } else if bytes.len() >= BUFFER_BYTES {
+            self.entropy.fill(bytes);
+        } else {
+            if buffer.len() < bytes.len() {
+                buffer.resize(BUFFER_BYTES, 0);
+                self.entropy.fill(buffer);
+            }
+            let left = buffer.len() - bytes.len();
+            bytes.copy_from_slice(&buffer[left..]);
+            buffer.truncate(left);
         }
     }
 }
@@ -130,6 +154,37 @@ fn leading_integer(text: &[u8]) -> i64 {
 mod tests {
     use super::*;
     use sqlrep_env::SimulatedEntropy;
+    use std::collections::BTreeSet;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    /// Counts requests, each of which is a system call in production.
+    struct CountingEntropy(SimulatedEntropy, AtomicUsize);
+
+    impl Entropy for CountingEntropy {
+        fn next(&self) -> u64 {
+            self.1.fetch_add(1, Ordering::Relaxed);
+            self.0.next()
+        }
+
+        fn fill(&self, bytes: &mut [u8]) {
+            self.1.fetch_add(1, Ordering::Relaxed);
+            self.0.fill(bytes);
+        }
+    }
+
+    #[test]
+    fn entropy_is_requested_in_bulk_and_never_reused() {
+        let entropy = Arc::new(CountingEntropy(SimulatedEntropy::new(1), 0.into()));
+        let random = Random::new(entropy.clone());
+        let mut words: BTreeSet<u64> = (0..640).map(|_| random.next()).collect();
+        assert_eq!(entropy.1.load(Ordering::Relaxed), 10);
+        let mut blob = vec![0; 80_000];
+        random.fill(&mut blob);
+        assert_eq!(entropy.1.load(Ordering::Relaxed), 11);
+        let (chunks, _) = blob.as_chunks();
+        words.extend(chunks.iter().copied().map(u64::from_le_bytes));
+        assert_eq!(words.len(), 10_640);
+    }
 
     #[test]
     fn the_sequence_of_a_seed_is_fixed_for_ever() {
