@@ -2,6 +2,7 @@
 
 use clap::ValueEnum;
 use serde::Deserialize;
+use sqlrep_vfs::{FatalLogFormat, log_fatal_signals};
 use std::io::{self, IsTerminal};
 use tracing_subscriber::EnvFilter;
 
@@ -31,7 +32,7 @@ pub(crate) fn filter(text: &str) -> Result<EnvFilter, String> {
     })
 }
 
-/// Starts logging for the rest of the process.
+/// Starts logging for the rest of the process, fatal signals included.
 ///
 /// # Errors
 ///
@@ -45,7 +46,12 @@ pub(crate) fn start(format: LogFormat, level: &str) -> Result<(), String> {
         LogFormat::Text => builder.try_init(),
         LogFormat::Json => builder.json().with_ansi(false).try_init(),
     };
-    started.map_err(|error| format!("logging can't start: {error}"))
+    started.map_err(|error| format!("logging can't start: {error}"))?;
+    let installed = log_fatal_signals(match format {
+        LogFormat::Text => FatalLogFormat::Text,
+        LogFormat::Json => FatalLogFormat::Json,
+    });
+    installed.map_err(|error| format!("failed to install the fatal signal handlers: {error}"))
 }
 
 #[cfg(test)]

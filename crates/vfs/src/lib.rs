@@ -53,7 +53,7 @@
 //! SQLite calls us through C function pointers and hands over raw buffers: files and the VFS in `register` and `file`, functions and
 //! tables in `math`, `pages`, `counters`, `locale` and `local_time`; each hands on to safe code at once. A panic never leaves an
 //! `extern "C"` function: it is caught. One of a file or the VFS makes the connection answer every later call with an I/O error, one of a function is
-//! that call's error.
+//! that call's error. The signal handlers in `fatal` are here too, because no other crate may contain unsafe code.
 //!
 //! It doesn't do: deciding what SQL a client may run, Raft, durability, waiting.
 
@@ -63,6 +63,7 @@ mod context;
 mod counters;
 mod engine;
 mod error;
+mod fatal;
 mod file;
 mod images;
 mod layer;
@@ -89,6 +90,7 @@ pub use connection::{Connection, Kind};
 pub use counters::COUNTERS_TABLE;
 pub use engine::{Engine, check_engine};
 pub use error::{Refusal, VfsError};
+pub use fatal::{FatalLogFormat, log_fatal_signals};
 pub use local_time::{LocalTime, LocalTimeScope};
 pub use math::add_math_functions;
 pub use room::TransactionBytes;
