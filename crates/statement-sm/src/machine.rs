@@ -13,14 +13,17 @@ use sqlrep_core::{
 use sqlrep_replica::{Mode, Replica, ReplicaError, Sink};
 use sqlrep_sql::{Reply, Rules, SqlSettings, Writer};
 use sqlrep_vfs::check_engine;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// Statement mode on one node.
 pub struct StatementMachine {
     replica: Arc<Replica>,
     settings: Mutex<Arc<SqlSettings>>,
-    /// Used by the apply worker, and by who asks for figures.
+    /// Locked for as long as an entry executes, so only the apply worker may lock it.
     apply: Mutex<Apply>,
+    /// A copy of the counter in `apply`, for status requests.
+    mismatches: AtomicU64,
     known: Mutex<KnownRules>,
     proposed: Arc<Proposed>,
     /// Asked before an entry is run.
@@ -52,6 +55,7 @@ impl StatementMachine {
             replica,
             settings: Mutex::new(Arc::new(settings)),
             apply,
+            mismatches: AtomicU64::new(0),
             known: Mutex::new(Arc::new(|| Some(Rules::default()))),
             proposed: Arc::default(),
             runs: OnceLock::new(),
@@ -151,7 +155,10 @@ impl Mode for StatementMachine {
     }
 
     fn finish(&self, end: EntryEnd) -> Result<(), StatementError> {
-        self.apply().finish(end)
+        let mut apply = self.apply();
+        let finished = apply.finish(end);
+        self.mismatches.store(apply.mismatches(), Ordering::Relaxed);
+        finished
     }
 
     fn install(&self, sink: Sink) -> Result<(), StatementError> {
@@ -163,7 +170,7 @@ impl Mode for StatementMachine {
     }
 
     fn checksum_mismatches(&self) -> u64 {
-        self.apply().mismatches()
+        self.mismatches.load(Ordering::Relaxed)
     }
 
     fn unforeseen(&self) -> Option<String> {
@@ -176,3 +183,28 @@ impl Mode for StatementMachine {
 }
 
 sqlrep_replica::state_machine!(StatementMachine);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sqlrep_disk::SimulatedDisk;
+    use sqlrep_env::Env;
+    use sqlrep_replica::CheckpointPolicy;
+    use sqlrep_store::{Options, Store};
+    use std::time::Duration;
+
+    #[test]
+    fn status_requests_dont_wait_for_the_entry_being_applied() {
+        let store = Store::open(Options::new(Arc::new(SimulatedDisk::new(1)))).unwrap();
+        let replica = Replica::new(store, Env::inline(1), CheckpointPolicy::default());
+        let machine = StatementMachine::open(Arc::new(replica), SqlSettings::default()).unwrap();
+        let applying = machine.apply();
+        let (sender, receiver) = std::sync::mpsc::channel();
+        std::thread::scope(|scope| {
+            scope.spawn(|| sender.send(machine.checksum_mismatches()));
+            let received = receiver.recv_timeout(Duration::from_secs(30));
+            drop(applying);
+            assert_eq!(received, Ok(0));
+        });
+    }
+}

@@ -5,6 +5,7 @@
 
 use crate::{Image, PageNumber, PageSize, StoreError, page_hash};
 use sqlrep_disk::{Disk, DiskError, File, OpenMode};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub(crate) fn spill_path(generation: u64) -> String {
@@ -26,7 +27,10 @@ pub(crate) struct Spill {
     path: String,
     page_size: PageSize,
     bytes_max: u64,
+    /// Locked during writes to the file.
     state: Mutex<State>,
+    /// Bytes in use, for status requests, which must not wait for a write.
+    used_bytes: AtomicU64,
 }
 
 impl Spill {
@@ -45,6 +49,7 @@ impl Spill {
             page_size,
             bytes_max,
             state,
+            used_bytes: AtomicU64::new(0),
         })
     }
 
@@ -69,6 +74,7 @@ impl Spill {
             end,
             live: state.live + 1,
         };
+        self.used_bytes.store(end, Ordering::Relaxed);
         Ok(Some(SpillOffset(offset)))
     }
 
@@ -98,6 +104,9 @@ impl Spill {
         let mut state = self.state();
         assert!(state.live > 0, "an image was released twice");
         state.live -= 1;
+        if state.live == 0 {
+            self.used_bytes.store(0, Ordering::Relaxed);
+        }
     }
 
     /// Gives the file's space back if no image is left in it.
@@ -111,8 +120,7 @@ impl Spill {
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        let state = self.state();
-        if state.live == 0 { 0 } else { state.end }
+        self.used_bytes.load(Ordering::Relaxed)
     }
 }
 
@@ -131,6 +139,9 @@ mod tests {
         let first = spill.keep(&image(1)).unwrap().unwrap();
         let second = spill.keep(&image(2)).unwrap().unwrap();
         assert_eq!(spill.keep(&image(3)).unwrap(), None);
+        let writing = spill.state();
+        assert_eq!(spill.bytes(), 1024, "it takes no lock");
+        drop(writing);
         let hash = page_hash(page, &image(2));
         assert_eq!(spill.read(second, page, hash).unwrap(), image(2));
         disk.flip("spill", 600, 1);

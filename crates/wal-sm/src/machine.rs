@@ -7,13 +7,17 @@ use crate::{PART_IMAGE_BYTES_MAX, PageModeError};
 use sqlrep_core::{Applied, Committed, EntryEnd, EpochId, Interrupt, Mismatch};
 use sqlrep_replica::{Mode, Replica, ReplicaError, Sink};
 use sqlrep_sql::{Reply, SqlSettings, Stop, Writer};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Page mode on one node.
 pub struct PageMachine {
     replica: Arc<Replica>,
     lead: Mutex<Lead>,
+    /// Locked for as long as a page set is applied.
     state: SharedState,
+    /// A copy of the counter in `state`, for status requests.
+    mismatches: AtomicU64,
 }
 
 impl PageMachine {
@@ -51,6 +55,7 @@ impl PageMachine {
             replica,
             lead: Mutex::new(lead),
             state,
+            mismatches: AtomicU64::new(0),
         }))
     }
 
@@ -62,6 +67,14 @@ impl PageMachine {
 
     fn lead(&self) -> MutexGuard<'_, Lead> {
         self.lead.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs a step of applying an entry, and publishes the mismatch counter.
+    fn apply<T>(&self, step: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = lock(&self.state);
+        let result = step(&mut state);
+        self.mismatches.store(state.mismatches(), Ordering::Relaxed);
+        result
     }
 
     /// The pages and their readers.
@@ -95,11 +108,11 @@ impl Mode for PageMachine {
     }
 
     fn prepare(&self, command: Committed<'_>) -> Result<Applied<Reply>, PageModeError> {
-        lock(&self.state).prepare(&command)
+        self.apply(|state| state.prepare(&command))
     }
 
     fn finish(&self, end: EntryEnd) -> Result<(), PageModeError> {
-        lock(&self.state).finish(end)
+        self.apply(|state| state.finish(end))
     }
 
     fn install(&self, sink: Sink) -> Result<(), PageModeError> {
@@ -111,8 +124,33 @@ impl Mode for PageMachine {
     }
 
     fn checksum_mismatches(&self) -> u64 {
-        lock(&self.state).mismatches()
+        self.mismatches.load(Ordering::Relaxed)
     }
 }
 
 sqlrep_replica::state_machine!(PageMachine);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sqlrep_disk::SimulatedDisk;
+    use sqlrep_env::Env;
+    use sqlrep_replica::CheckpointPolicy;
+    use sqlrep_store::{Options, Store};
+    use std::time::Duration;
+
+    #[test]
+    fn status_requests_dont_wait_for_the_entry_being_applied() {
+        let store = Store::open(Options::new(Arc::new(SimulatedDisk::new(1)))).unwrap();
+        let replica = Replica::new(store, Env::inline(1), CheckpointPolicy::default());
+        let machine = PageMachine::open(Arc::new(replica), SqlSettings::default()).unwrap();
+        let applying = lock(&machine.state);
+        let (sender, receiver) = std::sync::mpsc::channel();
+        std::thread::scope(|scope| {
+            scope.spawn(|| sender.send(machine.checksum_mismatches()));
+            let received = receiver.recv_timeout(Duration::from_secs(30));
+            drop(applying);
+            assert_eq!(received, Ok(0));
+        });
+    }
+}
