@@ -1,7 +1,11 @@
 //! Short queries, run where they are asked: to hand one to a worker and back costs more than a point read.
 //!
 //! A text that a worker has answered within [`SHORT`] is run on its caller's thread from then on. Once it takes longer there it is ended, and goes
-//! to a worker again. So no caller is held for much longer than that, whatever is asked, and a slow disk sends its queries to the workers.
+//! to a worker again. So a slow disk sends its queries to the workers.
+//!
+//! SQLite can be interrupted only between steps, and one step, such as `instr()` over a large value,
+//! may take seconds. Callers that serve other requests on the same threads must therefore limit how
+//! many queries run inline at once, so that a thread stays free.
 //!
 //! It doesn't run anything where the program has SQL functions of its own: how long those take can't be bounded.
 
@@ -104,10 +108,12 @@ impl AtOnce {
         }
     }
 
-    fn free_reader(&self) -> Option<MutexGuard<'_, LocalReader>> {
-        let mut places = std::iter::once(LAST.get()).chain(0..self.readers.len());
+    /// Locks an idle connection among the first `concurrency_max`.
+    fn free_reader(&self, concurrency_max: usize) -> Option<MutexGuard<'_, LocalReader>> {
+        let readers = &self.readers[..self.readers.len().min(concurrency_max)];
+        let mut places = std::iter::once(LAST.get()).chain(0..readers.len());
         places.find_map(|place| {
-            let reader = match self.readers.get(place)?.try_lock() {
+            let reader = match readers.get(place)?.try_lock() {
                 Ok(reader) => reader,
                 // It opens its connection anew.
                 Err(TryLockError::Poisoned(reader)) => reader.into_inner(),
@@ -123,9 +129,10 @@ impl AtOnce {
         &self,
         request: &Request,
         limits: &ReadLimits,
+        concurrency_max: usize,
     ) -> Option<Result<Reply, ReplicaError>> {
         let text = Short::text(request).filter(|text| self.short.has(*text))?;
-        let mut reader = self.free_reader()?;
+        let mut reader = self.free_reader(concurrency_max)?;
         let since = self.short.clock.now();
         let end = since.after(SHORT);
         let limits = ReadLimits {

@@ -261,7 +261,20 @@ impl Readers {
         request: &Request,
         limits: &ReadLimits,
     ) -> Option<Result<Reply, ReplicaError>> {
-        self.at_once.run(request, limits)
+        self.at_once_limited(request, limits, usize::MAX)
+    }
+
+    /// Like [`at_once`](Self::at_once), but at most `concurrency_max` such calls run a query at the
+    /// same time; the others return `None`. A query that is usually short can block its thread for
+    /// seconds in a single step of SQLite.
+    #[must_use]
+    pub fn at_once_limited(
+        &self,
+        request: &Request,
+        limits: &ReadLimits,
+        concurrency_max: usize,
+    ) -> Option<Result<Reply, ReplicaError>> {
+        self.at_once.run(request, limits, concurrency_max)
     }
 
     /// Runs a request that only reads.

@@ -2,7 +2,7 @@
 
 use super::bed::*;
 use sqlrep_disk::{Fault, Operation};
-use sqlrep_env::{Env, Executor, Wake, Worker};
+use sqlrep_env::{Entropy, Env, Executor, Wake, Worker};
 use sqlrep_replica::{
     CheckpointPolicy, QueryJob, ReadOnlyJob, ReaderOptions, Readers, Replica, ReplicaError,
 };
@@ -86,6 +86,51 @@ fn a_query_that_a_worker_found_short_is_run_at_once() {
     let none = readers.at_once(&to(10_000_000), &ReadLimits::default());
     assert!(none.is_none(), "it was ended");
     assert!(readers.at_once(&to(1), &ReadLimits::default()).is_none());
+}
+
+/// Blocks the first query that calls `randomblob()` after `block` is set, in the middle of a step.
+struct BlockingEntropy {
+    block: AtomicBool,
+    barrier: Barrier,
+}
+
+impl Entropy for BlockingEntropy {
+    fn next(&self) -> u64 {
+        if self.block.swap(false, Ordering::SeqCst) {
+            self.barrier.wait();
+            self.barrier.wait();
+        }
+        4
+    }
+}
+
+#[test]
+fn inline_queries_occupy_no_more_threads_than_allowed() {
+    let entropy = Arc::new(BlockingEntropy {
+        block: AtomicBool::new(false),
+        barrier: Barrier::new(2),
+    });
+    let env = Env {
+        entropy: entropy.clone(),
+        ..Env::inline(1)
+    };
+    let node = Node::on_env(1, env);
+    let readers = pool(&node.replica, 4);
+    let sql = "SELECT length(randomblob(1000))";
+    until_known(&readers, sql);
+    let runs_inline = |concurrency_max| {
+        let (request, limits) = (Request::query(sql), ReadLimits::default());
+        let result = readers.at_once_limited(&request, &limits, concurrency_max);
+        result.is_some()
+    };
+    entropy.block.store(true, Ordering::SeqCst);
+    std::thread::scope(|scope| {
+        scope.spawn(|| runs_inline(1));
+        entropy.barrier.wait();
+        let results = [runs_inline(1), runs_inline(2)];
+        entropy.barrier.wait();
+        assert_eq!(results, [false, true]);
+    });
 }
 
 /// The first run opens the connection, which takes longer.
