@@ -4,6 +4,7 @@
 //! module opens with its story, that every safety rule has its test, that documents name what exists and the flags that there are, and
 //! which licences we ship. It reads files, `cargo metadata` and the program's help; it changes
 //! nothing. `settings` writes the tables of flags. `stories` runs the stories of whole programs in both modes; `clients` runs what others wrote for rqlite, `drivers` what they wrote for libSQL, `dqlite` what they wrote for dqlite; `replicas` runs Litestream beside us; `peers` measures dqlite and hiqlite beside us; `tuned` builds the fastest program; `install` uses the crates and the program as a user gets them; `upgrade` upgrades clusters of an earlier release; `planted` plants bugs into a copy and looks whether they are caught.
+//! `valgrind` checks cached statements for memory errors.
 #![forbid(unsafe_code)]
 #![allow(
     clippy::print_stdout,
@@ -35,12 +36,13 @@ mod stories;
 mod tree;
 mod tuned;
 mod upgrade;
+mod valgrind;
 
 use std::process::ExitCode;
 use tree::Tree;
 
 /// What takes too long for each change, and what `.ci/run` does in turns; before each landing all of it is run.
-const FULL: [&[&str]; 12] = [
+const FULL: [&[&str]; 13] = [
     &["stories"],
     &["install"],
     &["clients"],
@@ -51,6 +53,7 @@ const FULL: [&[&str]; 12] = [
     &["pods"],
     &["upgrade"],
     &["planted"],
+    &["valgrind"],
     &["sim", "--seeds", "500"],
     &["differential", "--seeds", "10000"],
 ];
@@ -58,7 +61,7 @@ const FULL: [&[&str]; 12] = [
 const USAGE: &str =
     "usage: cargo xtask stories | clients | drivers | dqlite | replicas [--measure] | install | pods | tidy | rules | settings | licences
        cargo xtask console [PICTURE]
-       cargo xtask full | tuned
+       cargo xtask full | tuned | valgrind
        cargo xtask peers [--program PATH] [--rounds N] [--slice-ms N]
        cargo xtask upgrade [PROGRAM]
        cargo xtask planted [WORD]
@@ -97,6 +100,7 @@ fn run(words: &[&str]) -> ExitCode {
         ["console"] => console::run(&Tree::read(), None),
         ["console", picture] => console::run(&Tree::read(), Some(picture)),
         ["tuned"] => tuned::run(&Tree::read()),
+        ["valgrind"] => valgrind::run(&Tree::read()),
         ["pods"] => pods::run(&Tree::read()),
         ["install"] => install::run(&Tree::read()),
         ["upgrade"] => upgrade::run(&Tree::read(), None),

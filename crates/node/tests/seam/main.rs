@@ -11,6 +11,7 @@ mod divergence;
 mod drafts;
 mod forgotten;
 mod full;
+mod schema;
 mod sessions;
 mod slow;
 mod snapshot;

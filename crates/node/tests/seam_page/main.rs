@@ -13,6 +13,8 @@ mod drafts;
 #[path = "../seam/full.rs"]
 mod full;
 mod holding;
+#[path = "../seam/schema.rs"]
+mod schema;
 #[path = "../seam/sessions.rs"]
 mod sessions;
 #[path = "../seam/slow.rs"]

@@ -1,0 +1,70 @@
+//! `cargo xtask valgrind`: runs the seeded mix of schema changes, EXPLAIN, `describe` and cached
+//! reads under Valgrind's Memcheck, in both modes.
+//!
+//! SQLite is C code whose statements point into its schema, so safe Rust alone doesn't rule out a
+//! use after free. The test binaries use the system allocator, which Memcheck replaces.
+
+use crate::cargo::cargo;
+use crate::cluster::{Outcome, done, ended};
+use crate::tree::Tree;
+use std::process::{Command, ExitCode, Stdio};
+
+const TEST: &str = "schema::cached_statements_follow_schema_changes";
+
+/// The test binaries of `sqlrep-node` that contain [`TEST`]: statement mode and page mode.
+const BINARIES: [&str; 2] = ["seam", "seam_page"];
+
+const SEEDS: &str = "4";
+
+/// Builds the tests and runs them under Valgrind. Any memory error is a failure.
+pub(crate) fn run(tree: &Tree) -> ExitCode {
+    ended("valgrind", check(tree))
+}
+
+fn check(tree: &Tree) -> Outcome<()> {
+    let mut version = Command::new("valgrind");
+    done("failed to run valgrind", version.arg("--version"))?;
+    for binary in BINARIES {
+        let mut valgrind = Command::new("valgrind");
+        valgrind
+            .args(["--quiet", "--error-exitcode=1", "--leak-check=no"])
+            .arg(build(tree, binary)?)
+            .args(["--exact", TEST])
+            .env("SQLREP_TEST_SEEDS", SEEDS)
+            .stderr(Stdio::inherit());
+        let output = valgrind.output();
+        let output = output.map_err(|error| format!("failed to run valgrind: {error}"))?;
+        let report = String::from_utf8_lossy(&output.stdout);
+        print!("{report}");
+        if !output.status.success() {
+            return Err(format!("{binary} failed under valgrind: {}", output.status));
+        }
+        // A filter that matches no test succeeds too.
+        if !report.contains(" 1 passed") {
+            return Err(format!("{binary} has no test named {TEST}"));
+        }
+    }
+    Ok(())
+}
+
+/// Builds a test binary and returns its path.
+fn build(tree: &Tree, binary: &str) -> Outcome<String> {
+    let mut cargo = cargo(&tree.root);
+    cargo
+        .args(["test", "--locked", "--no-run", "--test", binary])
+        .arg("--message-format=json-render-diagnostics")
+        .stderr(Stdio::inherit());
+    let output = cargo.output();
+    let output = output.map_err(|error| format!("failed to run cargo: {error}"))?;
+    if !output.status.success() {
+        return Err(format!("failed to build {binary}: {}", output.status));
+    }
+    let executable = |line: &str| {
+        let message: serde_json::Value = serde_json::from_str(line).ok()?;
+        let path = message["executable"].as_str()?;
+        (message["target"]["name"] == binary).then(|| path.to_owned())
+    };
+    let messages = String::from_utf8_lossy(&output.stdout);
+    let path = messages.lines().find_map(executable);
+    path.ok_or_else(|| format!("cargo reported no executable for {binary}"))
+}
