@@ -76,6 +76,13 @@ pub enum WriteError {
 }
 
 impl WriteError {
+    /// Whether the request is known not to have been executed. [`retry`](Self::retry) can't answer
+    /// this: [`ReplyNotKept`](Self::ReplyNotKept) is useless to retry because it was executed.
+    #[must_use]
+    pub const fn is_rejection(&self) -> bool {
+        !matches!(self, Self::ReplyNotKept { .. }) && !matches!(self.retry(), Retry::Ambiguous)
+    }
+
     /// Whether the client may send the same request again.
     #[must_use]
     pub const fn retry(&self) -> Retry {

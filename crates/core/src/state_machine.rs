@@ -44,6 +44,14 @@ pub enum Step<R> {
     Refused(WriteError),
 }
 
+impl<R> Step<R> {
+    /// Whether the request was rejected with [`WriteError::Overloaded`].
+    #[must_use]
+    pub const fn is_overloaded(&self) -> bool {
+        matches!(self, Self::Refused(WriteError::Overloaded))
+    }
+}
+
 /// Why an epoch has come to its end by itself.
 #[derive(Clone, Debug)]
 pub enum EpochEnd {
@@ -97,10 +105,19 @@ pub trait Epoch: Send {
 
     /// Takes in requests that gathered, and gives a step for each; `keyed` tells by place whose reply is kept. For a mode that does several
     /// at less cost than one by one.
+    ///
+    /// Once a request is rejected with [`WriteError::Overloaded`], all later requests must be too:
+    /// otherwise they would overtake its retry.
     fn run_all(&mut self, requests: Vec<Self::Request>, keyed: &[bool]) -> Vec<Step<Self::Reply>> {
-        let step = |(request, keyed): (_, &bool)| match keyed {
-            true => self.run_keyed(request),
-            false => self.run(request),
+        let mut overloaded = false;
+        let step = |(request, keyed): (_, &bool)| {
+            let step = match keyed {
+                _ if overloaded => Step::Refused(WriteError::Overloaded),
+                true => self.run_keyed(request),
+                false => self.run(request),
+            };
+            overloaded = step.is_overloaded();
+            step
         };
         requests.into_iter().zip(keyed).map(step).collect()
     }

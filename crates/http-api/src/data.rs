@@ -5,7 +5,7 @@ use crate::front::{Call, Front, tell_index};
 use crate::held::hold;
 use crate::idle::Idle;
 use crate::key;
-use crate::outcome::{OUTCOME, Refusal, Response, json_as_is, laid_out, of_reply};
+use crate::outcome::{OUTCOME, Refusal, Response, json_as_is, laid_out, of_write_effect};
 use crate::parse;
 use crate::render::{self, Envelope, Format};
 use hyper::Method;
@@ -96,7 +96,7 @@ async fn write(
 ) -> Result<Response, Refusal> {
     let is_durable = durable::is_asked(front, call)?;
     front.redirect(call).await?;
-    let (transaction, idle) = (request.is_transaction(), Idle::of(&request));
+    let idle = Idle::of(&request);
     let options = WriteOptions {
         wait_max: call
             .params
@@ -104,11 +104,16 @@ async fn write(
             .or(front.api.options.apply_timeout),
         key: key::of(call)?,
     };
-    let mut answer = match front.api.database.execute(request, options).await {
-        Ok(answer) => answer,
+    let executed = match front
+        .api
+        .database
+        .execute_with_effect(request, options)
+        .await
+    {
+        Ok(executed) => executed,
         Err(error) => return Err(refused_write(front, call, error).await),
     };
-    let outcome = of_reply(&answer.reply, transaction);
+    let (mut answer, outcome) = (executed.answer, of_write_effect(executed.failed));
     idle.tell(&mut answer.reply);
     let missing = if is_durable {
         durable::missing(front, call, answer.entry.map(|entry| entry.index)).await
@@ -124,7 +129,7 @@ async fn write(
 }
 
 /// It is done, and there is no room to say what it gave.
-fn untold() -> Refusal {
+pub(crate) fn untold() -> Refusal {
     let cause = "it was done, but too many bytes of answers are under way to tell its rows";
     Refusal::Write(WriteError::Unknown {
         cause: cause.to_owned(),

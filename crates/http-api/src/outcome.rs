@@ -23,7 +23,6 @@ use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER};
 use sqlrep_core::{ReadError, Retry, WriteError};
 use sqlrep_service::{AdminError, End, FileError, SessionError};
-use sqlrep_sql::{Outcome, Reply};
 use std::io;
 
 /// An answer in one piece, or one that is written piece by piece.
@@ -261,18 +260,9 @@ pub(crate) fn refused(refusal: &Refusal, pretty: bool) -> Response {
     response
 }
 
-/// What became of a write that has a reply.
-pub(crate) fn of_reply(reply: &Reply, transaction: bool) -> HeaderValue {
-    let mut failed = reply
-        .outcomes
-        .iter()
-        .map(|outcome| matches!(outcome, Outcome::Failed(_)));
-    let nothing_done = if transaction {
-        failed.any(|failed| failed)
-    } else {
-        !reply.outcomes.is_empty() && failed.all(|failed| failed)
-    };
-    HeaderValue::from_static(if nothing_done { "failed" } else { "committed" })
+/// The outcome of a write that has a reply; `failed` means that it changed nothing.
+pub(crate) fn of_write_effect(failed: bool) -> HeaderValue {
+    HeaderValue::from_static(if failed { "failed" } else { "committed" })
 }
 
 /// Of an answer to a user's write; a map that grows sorts them all in again.

@@ -1,24 +1,26 @@
-//! `/db/execute?queue`: writes that are answered before they are done, and done many at once, in the order in which they came.
+//! `/db/execute?queue`: writes that are acknowledged before they are executed, and replicated in
+//! batches in the order of their arrival.
 //!
 //! ```text
-//!   requests ─► queue of this node ─► a batch: one request under an idempotency key ─► log
-//!                                      └─ tried again until it is known to be done or refused
+//!   requests ─► this node's queue ─► a batch of independent requests ─► one log entry
+//!                                     └─ retried until each request has a result (`batch`)
 //! ```
 //!
-//! Promises: each is done once, also if its leader is lost meanwhile. With `wait` it is committed before the answer. Without, a node that
-//! stops in order writes what it has first; one that is killed loses it.
-//!
-//! Requests with statements about transactions or settings, which concern all of their request, go alone.
+//! Each request is executed once, even across a leader change, with its own transaction, limits and
+//! idempotency key. With `wait` the response reports its outcome. Without `wait`, a node that shuts
+//! down gracefully writes its queue first, and a node that is killed loses it.
 
-use crate::durable;
+mod batch;
+
 use crate::front::{Call, Front};
-use crate::outcome::{Refusal, Response, json};
-use crate::parse;
+use crate::outcome::{OUTCOME, Refusal, Response, json, of_write_effect};
+use crate::{durable, key, parse};
+use batch::{Batch, Completion};
 use serde_json::{Value, json};
-use sqlrep_core::{IdempotencyKey, Retry, WriteError};
+use sqlrep_core::{IdempotencyKey, LogIndex, WriteError};
 use sqlrep_env::Share;
-use sqlrep_service::{Database, Role, WriteOptions};
-use sqlrep_sql::{Outcome, Reply, Request, Shape, Statement};
+use sqlrep_service::{Admin, Database, Role};
+use sqlrep_sql::Request;
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,23 +30,16 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Before a batch that couldn't be written is tried again.
-const PAUSE: Duration = Duration::from_millis(200);
+/// Bounds of the exponential backoff between attempts that make no progress.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// Bytes of bodies in one batch; a larger one goes alone.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// Words of statements that concern all of their request.
-const ALONE: [&str; 8] = [
-    "pragma",
-    "begin",
-    "commit",
-    "end",
-    "rollback",
-    "savepoint",
-    "release",
-    "attach",
-];
+/// Requests in one batch, whatever is configured: a batch's short-lived idempotency keys must be a
+/// small part of those that the cluster remembers.
+const BATCH_REQUESTS_MAX: usize = 4096;
 
 /// How writes are queued.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +50,7 @@ pub struct QueueOptions {
     pub batch_requests_max: usize,
     /// How long a batch waits for more. Default 50 ms.
     pub gather_max: Duration,
-    /// Whether each batch is one transaction: all of it or nothing. Default false.
+    /// Whether each request is a transaction, as if it had the `transaction` parameter. Default false.
     pub transaction: bool,
 }
 
@@ -73,12 +68,14 @@ impl Default for QueueOptions {
 /// One request on its way.
 struct Queued {
     number: u64,
-    statements: Vec<Statement>,
+    request: Request,
+    /// The client's `Idempotency-Key`.
+    key: Option<IdempotencyKey>,
     bytes: usize,
     /// Its body's part of what all clients may hold.
     _share: Share,
     /// Who waits for it.
-    done: Option<oneshot::Sender<Result<(), WriteError>>>,
+    done: Option<oneshot::Sender<Result<Completion, WriteError>>>,
 }
 
 enum State {
@@ -126,15 +123,17 @@ impl Queue {
     }
 
     /// Where requests go; the first one starts the queue's task.
-    fn sender(&self) -> Result<mpsc::Sender<Queued>, WriteError> {
+    fn sender(&self, admin: &Arc<dyn Admin>) -> Result<mpsc::Sender<Queued>, WriteError> {
         let mut state = self.state();
         if let State::Idle = *state {
             let (sender, queued) = mpsc::channel(self.options.requests_max);
             let writer = Writer {
                 database: self.database.clone(),
+                admin: admin.clone(),
                 options: self.options.clone(),
                 counts: self.counts.clone(),
                 name: drawn(),
+                committed: LogIndex::default(),
             };
             *state = State::Running(sender, tokio::spawn(writer.run(queued)));
         }
@@ -191,12 +190,19 @@ pub(crate) async fn accept(
         Err(Refusal::BadRequest(_)) if waits && body.trim_ascii().is_empty() => Vec::new(),
         parsed => parsed?,
     };
+    let queue = &front.queue;
+    let request = Request {
+        statements,
+        transaction: queue.options.transaction || call.params.has("transaction"),
+        ..Request::default()
+    };
+    let key = key::of(call)?;
+    front.api.database.check_limits(&request)?;
     if !call.params.has("noleader") && !leader_is_known(front) {
         return Err(Refusal::NoLeader);
     }
     let until = Instant::now() + front.members_timeout(call);
-    let queue = &front.queue;
-    let sender = queue.sender()?;
+    let sender = queue.sender(&front.api.admin)?;
     let room = timeout_at(until, sender.reserve()).await;
     let room = room.map_err(|_| WriteError::Overloaded)?;
     let room = room.map_err(|_| WriteError::Stopped)?;
@@ -207,20 +213,31 @@ pub(crate) async fn accept(
         queue.counts.waiting.fetch_add(1, Ordering::Relaxed);
         room.send(Queued {
             number: *next,
-            statements,
+            request,
+            key,
             bytes: body.len(),
             _share: share,
             done: waits.then_some(done),
         });
         *next
     };
-    if waits {
-        let written = timeout_at(until, written).await;
-        let written = written.map_err(|_| Refusal::QueueTimeout)?;
-        written.map_err(|_| WriteError::Stopped)??;
+    let mut body = json!({ "results": [], "sequence_number": number });
+    if !waits {
+        return Ok(json(body.to_string().into_bytes(), call.pretty()));
     }
-    let answer = json!({ "results": [], "sequence_number": number });
-    Ok(json(answer.to_string().into_bytes(), call.pretty()))
+    let written = timeout_at(until, written).await;
+    let written = written.map_err(|_| Refusal::QueueTimeout)?;
+    let stopped = |_| WriteError::Unknown {
+        cause: "the node stopped before the queued write had a result".to_owned(),
+    };
+    let completion = written.map_err(stopped)??;
+    if let Some(error) = completion.errors.into_iter().next() {
+        body["error"] = error.into();
+    }
+    let mut response = json(body.to_string().into_bytes(), call.pretty());
+    let outcome = of_write_effect(completion.failed);
+    response.headers_mut().insert(OUTCOME, outcome);
+    Ok(response)
 }
 
 fn leader_is_known(front: &Front) -> bool {
@@ -231,13 +248,16 @@ fn leader_is_known(front: &Front) -> bool {
 /// The task that empties the queue.
 struct Writer {
     database: Arc<dyn Database>,
+    admin: Arc<dyn Admin>,
     options: QueueOptions,
     counts: Arc<Counts>,
     name: u64,
+    /// The newest entry that this queue has written; the node may not have applied it yet.
+    committed: LogIndex,
 }
 
 impl Writer {
-    async fn run(self, mut queued: mpsc::Receiver<Queued>) {
+    async fn run(mut self, mut queued: mpsc::Receiver<Queued>) {
         let mut left: Option<Queued> = None;
         loop {
             let first = match left.take() {
@@ -258,15 +278,16 @@ impl Writer {
         queued: &mut mpsc::Receiver<Queued>,
     ) -> Option<Queued> {
         let until = Instant::now() + self.options.gather_max;
-        let mut bytes = batch[0].bytes;
-        while batch.len() < self.options.batch_requests_max {
+        let (mut bytes, mut client_waits) = (0, false);
+        while batch.len() < self.options.batch_requests_max.min(BATCH_REQUESTS_MAX) {
             let last = batch.last()?;
-            if last.done.is_some() || goes_alone(last) {
-                return None;
-            }
-            let next = timeout_at(until, queued.recv()).await.ok().flatten()?;
-            bytes += next.bytes;
-            if bytes > BATCH_BYTES_MAX || goes_alone(&next) {
+            bytes += last.bytes;
+            client_waits |= last.done.is_some();
+            let next = match client_waits {
+                true => queued.try_recv().ok()?,
+                false => timeout_at(until, queued.recv()).await.ok().flatten()?,
+            };
+            if bytes + next.bytes > BATCH_BYTES_MAX {
                 return Some(next);
             }
             batch.push(next);
@@ -274,93 +295,64 @@ impl Writer {
         None
     }
 
-    async fn write(&self, batch: Vec<Queued>) {
-        let written = self.written(&batch).await;
-        if written.is_err() && batch.len() > 1 {
-            // One of them can't be done at all: the others can.
-            for one in batch {
-                let written = self.written(std::slice::from_ref(&one)).await;
-                self.tell(one, &written);
-            }
-            return;
-        }
-        for one in batch {
-            self.tell(one, &written);
-        }
-    }
-
-    fn tell(&self, one: Queued, written: &Result<(), WriteError>) {
-        self.counts.waiting.fetch_sub(1, Ordering::Relaxed);
-        if let Err(error) = written {
-            self.counts.failed.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!(number = one.number, %error, "a queued write was refused");
-        }
-        if let Some(done) = one.done {
-            // Who doesn't wait any more has had its answer.
-            done.send(written.clone()).ok();
-        }
-    }
-
-    /// Writes these as one request, until it is known what became of it.
-    async fn written(&self, batch: &[Queued]) -> Result<(), WriteError> {
-        let statements: Vec<Statement> = batch
-            .iter()
-            .flat_map(|one| one.statements.iter().cloned())
-            .collect();
-        if statements.is_empty() {
-            return Ok(());
-        }
-        let request = Request {
-            statements,
-            transaction: self.options.transaction,
-            shape: Shape::Execute,
-            qualify_columns: false,
-            replay: None,
-        };
-        // The length tells a batch from the first of its requests.
-        let name = format!("queue-{:x}-{}-{}", self.name, batch[0].number, batch.len());
-        let key = IdempotencyKey::new(&name).ok();
+    /// Returns when every request has a result.
+    async fn write(&mut self, requests: Vec<Queued>) {
+        let mut batch = Batch::new(requests, self.name, self.known_index());
+        let mut pause = PAUSE_MIN;
         loop {
-            let options = WriteOptions {
-                wait_max: None,
-                key: key.clone(),
-            };
-            match self.database.execute(request.clone(), options).await {
-                Ok(answer) => {
-                    self.failures(batch[0].number, &answer.reply);
-                    return Ok(());
-                }
-                Err(WriteError::ReplyNotKept { .. }) => return Ok(()),
-                Err(error) if error.retry() == Retry::Useless => return Err(error),
+            while let Some((queued, result)) = batch.pop_finished() {
+                self.report(queued, result);
+            }
+            let writes = batch.next_attempt();
+            if writes.is_empty() {
+                return;
+            }
+            let results = self.database.execute_batch(writes).await;
+            let entries = results
+                .iter()
+                .flatten()
+                .filter_map(|done| done.answer.entry);
+            self.committed = entries.fold(self.committed, |max, entry| max.max(entry.index));
+            match batch.record(results, || self.known_index()) {
+                Ok(()) => pause = PAUSE_MIN,
                 Err(error) => {
-                    tracing::info!(%error, "queued writes are tried again");
-                    tokio::time::sleep(PAUSE).await;
+                    if pause == PAUSE_MAX {
+                        tracing::info!(%error, "failed to write queued requests; retrying");
+                    }
+                    tokio::time::sleep(pause).await;
+                    pause = (pause * 2).min(PAUSE_MAX);
                 }
             }
         }
     }
 
-    /// Nobody else hears of SQL errors.
-    fn failures(&self, number: u64, reply: &Reply) {
-        let failed = reply.outcomes.iter().filter_map(|outcome| match outcome {
-            Outcome::Failed(error) => Some(&error.message),
-            _ => None,
-        });
-        let failed: Vec<&String> = failed.collect();
-        if let Some(first) = failed.first() {
-            let count = failed.len();
-            self.counts
-                .failed
-                .fetch_add(count as u64, Ordering::Relaxed);
-            tracing::warn!(number, count, error = %first, "statements of queued writes failed");
+    /// A log index that precedes every future attempt.
+    fn known_index(&self) -> LogIndex {
+        let applied = self.admin.status().log.applied;
+        applied.map_or(self.committed, |entry| entry.index.max(self.committed))
+    }
+
+    /// Logs and counts failures, which a client without `wait` never sees.
+    fn report(&self, queued: Queued, result: Result<Completion, WriteError>) {
+        let number = queued.number;
+        let failures = match &result {
+            Ok(Completion { errors, .. }) => {
+                if let Some(error) = errors.first() {
+                    let count = errors.len();
+                    tracing::warn!(number, count, %error, "statements of queued writes failed");
+                }
+                errors.len() as u64
+            }
+            Err(error) => {
+                tracing::warn!(number, %error, "a queued write failed");
+                1
+            }
+        };
+        self.counts.failed.fetch_add(failures, Ordering::Relaxed);
+        self.counts.waiting.fetch_sub(1, Ordering::Relaxed);
+        if let Some(done) = queued.done {
+            // The client may have timed out.
+            done.send(result).ok();
         }
     }
-}
-
-fn goes_alone(queued: &Queued) -> bool {
-    queued.statements.iter().any(|statement| {
-        let words = statement.sql.split(|c: char| !c.is_ascii_alphanumeric());
-        let concerns_all = |word: &str| ALONE.iter().any(|alone| word.eq_ignore_ascii_case(alone));
-        words.into_iter().any(concerns_all)
-    })
 }

@@ -13,7 +13,7 @@
 use crate::data;
 use crate::durable;
 use crate::front::{Call, Front, tell_index};
-use crate::outcome::{OUTCOME, Refusal, Response, empty, json, of_reply};
+use crate::outcome::{OUTCOME, Refusal, Response, empty, json};
 use crate::{parse, render};
 use hyper::header::HeaderValue;
 use hyper::{Method, StatusCode};
@@ -143,10 +143,9 @@ async fn run(
     };
     let body = render::reply(&reply, format, envelope);
     // What was run stays run: the client has to end the transaction, as it doesn't know what it saw.
-    let mut response = data::held(front, call, body).ok_or(Refusal::AnswersFull)?;
-    let outcome = of_reply(&reply, false);
-    if outcome == "failed" {
-        response.headers_mut().insert(OUTCOME, outcome);
+    let mut response = data::held(front, call, body).ok_or_else(data::untold)?;
+    if reply.all_failed() {
+        told(&mut response, "failed");
     }
     Ok(response)
 }

@@ -17,12 +17,13 @@ use crate::peer::{self, Ask};
 use crate::session::{Ground, Registry};
 use async_trait::async_trait;
 use sqlrep_core::{
-    AskError, EntryId, NodeId, ReadBound, ReadError, ReadLevel, ReadPermit, Route, WriteError,
+    AskError, EntryId, IdempotencyKey, NodeId, ReadBound, ReadError, ReadLevel, ReadPermit,
+    WriteError,
 };
 use sqlrep_env::{Env, Latency};
 use sqlrep_replica::{QueryJob, ReadOnlyJob, Readers, ReplicaError};
 use sqlrep_service::{
-    Answer, Database, QueryOptions, Session, SessionError, SessionOptions, WriteOptions,
+    Answer, Database, Executed, QueryOptions, Session, SessionError, SessionOptions, WriteOptions,
 };
 use sqlrep_sql::{ReadLimits, Reply, Request};
 use std::sync::Arc;
@@ -178,7 +179,7 @@ impl Front {
     }
 
     /// The raft address of another node that served.
-    fn address(&self, node: NodeId) -> Option<String> {
+    pub(crate) fn address(&self, node: NodeId) -> Option<String> {
         if node == self.facts.node {
             return None;
         }
@@ -206,26 +207,31 @@ pub(crate) fn unread(member: &Member, error: ReplicaError) -> ReadError {
 #[async_trait]
 impl Database for Front {
     async fn execute(&self, request: Request, options: WriteOptions) -> Result<Answer, WriteError> {
-        let (bytes, limit_bytes) = (
-            u64::try_from(request.size_bytes()).unwrap_or(u64::MAX),
-            self.agreed.get().request_bytes_max,
-        );
-        if bytes > limit_bytes {
-            return Err(WriteError::TooLarge { bytes, limit_bytes });
-        }
-        let wait_max = options.wait_max.unwrap_or(WRITE_WAIT_MAX);
-        let since = self.env.clock.now();
-        let written = self
-            .member
-            .write_keyed(request, options.key, Route::Forward, wait_max)
-            .await?;
-        self.writes.observe(self.env.clock.now().since(since));
-        Ok(Answer {
-            reply: written.reply,
-            entry: Some(written.at),
-            served_by: self.address(written.by),
-            replayed: written.replayed,
-        })
+        let mut answer = self.write(request, options).await?;
+        answer.reply.take_partly_applied();
+        Ok(answer)
+    }
+
+    async fn execute_with_effect(
+        &self,
+        request: Request,
+        options: WriteOptions,
+    ) -> Result<Executed, WriteError> {
+        let transaction = request.is_transaction();
+        let answer = self.write(request, options).await?;
+        Ok(Executed::new(answer, transaction))
+    }
+
+    async fn execute_batch(
+        &self,
+        writes: Vec<(Request, IdempotencyKey)>,
+    ) -> Vec<Result<Executed, WriteError>> {
+        self.write_batch(writes).await
+    }
+
+    fn check_limits(&self, request: &Request) -> Result<(), WriteError> {
+        self.check_size(request)?;
+        self.check_statement_count(request)
     }
 
     async fn query(&self, request: Request, options: QueryOptions) -> Result<Answer, ReadError> {

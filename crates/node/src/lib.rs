@@ -51,6 +51,7 @@ mod rules;
 mod session;
 mod settings;
 mod start;
+mod writes;
 
 pub use backup::ContinuousBackup;
 pub use builder::NodeBuilder;

@@ -34,6 +34,15 @@ fn loads(release: &str) -> bool {
 }
 
 impl Front {
+    /// Whether `leader` understands a forwarded batch of writes, which came with version 5. Without
+    /// handshakes, all members are assumed to run this release.
+    pub(crate) fn accepts_batches(&self, leader: NodeId) -> bool {
+        self.facts.tcp.as_ref().is_none_or(|tcp| {
+            let release = tcp.release_of(leader);
+            release.and_then(|release| of(&release)) >= Some(Rules::V5)
+        })
+    }
+
     /// A member of an earlier release would be out of service behind an entry with `what`. One that wasn't heard of since the start is
     /// taken for an equal.
     pub(crate) fn all_take(&self, what: &str) -> Result<(), String> {

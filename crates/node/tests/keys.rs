@@ -10,7 +10,7 @@ use lone::{start, value};
 use sqlrep_core::{IdempotencyKey, WriteError};
 use sqlrep_disk::{Loss, SimulatedDisk};
 use sqlrep_node::Node;
-use sqlrep_service::Answer;
+use sqlrep_service::{Answer, WriteOptions};
 use sqlrep_sql::{Outcome, Request, Value};
 
 async fn once(node: &Node, key: &str, sql: &str) -> Result<Answer, WriteError> {
@@ -84,5 +84,68 @@ async fn a_retry_after_the_retention_is_told_so() {
     }
     assert_eq!(write().await.unwrap_err(), WriteError::KeyExpired);
     assert_eq!(count(&node).await, Value::Integer(1));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_keyed_request_that_was_not_started_runs_once_when_it_is_sent_again() {
+    let node = start(&SimulatedDisk::new(3), &[("steps_max", "20000")]).await;
+    once(&node, "create", "CREATE TABLE t (x)").await.unwrap();
+    let endless =
+        "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i) SELECT max(i) FROM i";
+    let insert = "INSERT INTO t VALUES (1); INSERT INTO t VALUES (2)";
+    let write = |(key, sql)| (Request::execute(sql), IdempotencyKey::new(key).unwrap());
+    let writes = [("a", endless), ("b", endless), ("c", insert)].map(write);
+    let results = node.database().execute_batch(writes.to_vec()).await;
+    let last = results[2].as_ref().unwrap();
+    assert!(last.failed && last.answer.reply.is_not_started(&writes[2].0));
+    for replayed in [false, true] {
+        let answer = once(&node, "c", insert).await.unwrap();
+        assert!(!answer.reply.all_failed(), "{answer:?}");
+        assert_eq!(answer.replayed, replayed);
+    }
+    assert_eq!(count(&node).await, Value::Integer(2));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_means_that_nothing_changed_also_in_a_retry() {
+    let node = start(&SimulatedDisk::new(4), &[]).await;
+    let schema = "CREATE TABLE t (x PRIMARY KEY); INSERT INTO t VALUES (1);
+        CREATE TABLE logged (x UNIQUE); INSERT INTO logged VALUES (1);
+        CREATE TRIGGER log BEFORE INSERT ON logged BEGIN INSERT INTO t VALUES (NULL); END";
+    once(&node, "schema", schema).await.unwrap();
+    let cases = [
+        ("INSERT INTO t VALUES (2), (1)", true),
+        ("INSERT OR FAIL INTO t VALUES (1), (2)", true),
+        ("INSERT OR FAIL INTO t VALUES (2), (1)", false),
+        ("INSERT INTO t VALUES (1); INSERT INTO t VALUES (3)", true),
+        ("INSERT INTO t VALUES (3); INSERT INTO t VALUES (1)", false),
+        ("DELETE FROM t WHERE x = 99; SELECT 1; nonsense", true),
+        ("INSERT INTO logged VALUES (1)", true),
+        ("INSERT OR FAIL INTO logged VALUES (1)", false),
+        (
+            "CREATE TABLE u (x UNIQUE ON CONFLICT FAIL); nonsense",
+            false,
+        ),
+        ("INSERT INTO u VALUES (1), (1)", false),
+        ("INSERT INTO t VALUES (1)", true),
+    ];
+    for (number, (sql, failed)) in cases.into_iter().enumerate() {
+        let key = number.to_string();
+        for _ in 0..2 {
+            let options = WriteOptions {
+                key: IdempotencyKey::new(&key).ok(),
+                ..WriteOptions::default()
+            };
+            let database = node.database();
+            let executed = database
+                .execute_with_effect(Request::execute(sql), options)
+                .await;
+            assert_eq!(executed.unwrap().failed, failed, "{sql}");
+        }
+        let reply = once(&node, &key, sql).await.unwrap().reply;
+        assert!(matches!(&reply.outcomes[..], [Outcome::Failed(error)] if error.code <= 0xffff));
+    }
     node.stop().await;
 }

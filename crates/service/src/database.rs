@@ -3,7 +3,7 @@
 use crate::{Session, SessionError, SessionOptions, Sessions};
 use async_trait::async_trait;
 use sqlrep_core::{EntryId, IdempotencyKey, ReadBound, ReadError, ReadLevel, WriteError};
-use sqlrep_sql::{Reply, Request};
+use sqlrep_sql::{Outcome, Reply, Request};
 use std::time::Duration;
 
 /// How a write is to be treated.
@@ -51,6 +51,32 @@ pub struct Answer {
     pub replayed: bool,
 }
 
+/// The response to a write, and its effect on the database.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Executed {
+    /// The response.
+    pub answer: Answer,
+    /// Whether the request failed without changing anything. Errors in the reply don't imply this:
+    /// `INSERT OR FAIL` keeps the rows before the error.
+    pub failed: bool,
+}
+
+impl Executed {
+    /// Derives the effect from a reply. `transaction` is [`Request::is_transaction`].
+    #[must_use]
+    pub fn new(mut answer: Answer, transaction: bool) -> Self {
+        let reply = &mut answer.reply;
+        let partly_applied = reply.take_partly_applied();
+        let is_error = |outcome| matches!(outcome, &Outcome::Failed(_));
+        let failed = match transaction {
+            true => reply.outcomes.iter().any(is_error),
+            false => reply.all_failed() && !partly_applied,
+        };
+        Self { answer, failed }
+    }
+}
+
 /// A database of this cluster, whatever node and mode. Forwards to the leader where that is needed.
 #[async_trait]
 pub trait Database: Sessions {
@@ -60,6 +86,50 @@ pub trait Database: Sessions {
     ///
     /// [`WriteError`]; its `retry` tells whether the write may have happened. An SQL error is an outcome in the answer.
     async fn execute(&self, request: Request, options: WriteOptions) -> Result<Answer, WriteError>;
+
+    /// Like [`execute`](Self::execute), and also reports whether the request failed without effect.
+    ///
+    /// # Errors
+    ///
+    /// As [`execute`](Self::execute).
+    async fn execute_with_effect(
+        &self,
+        request: Request,
+        options: WriteOptions,
+    ) -> Result<Executed, WriteError> {
+        let transaction = request.is_transaction();
+        let answer = self.execute(request, options).await?;
+        Ok(Executed::new(answer, transaction))
+    }
+
+    /// Makes one attempt to execute independent requests in order, if possible in one log entry.
+    ///
+    /// Returns the results of the first requests, at least one unless `writes` is empty. The other
+    /// requests were not attempted. No request overtakes an earlier one that can be retried. A
+    /// request that [was not started](Reply::is_not_started) is retried under its key's
+    /// [successor](IdempotencyKey::successor), any other request under the same key.
+    async fn execute_batch(
+        &self,
+        writes: Vec<(Request, IdempotencyKey)>,
+    ) -> Vec<Result<Executed, WriteError>> {
+        let Some((request, key)) = writes.into_iter().next() else {
+            return Vec::new();
+        };
+        let options = WriteOptions {
+            wait_max: None,
+            key: Some(key),
+        };
+        vec![self.execute_with_effect(request, options).await]
+    }
+
+    /// Checks a request against the limits that can be verified without executing it.
+    ///
+    /// # Errors
+    ///
+    /// The limit that the request exceeds.
+    fn check_limits(&self, _request: &Request) -> Result<(), WriteError> {
+        Ok(())
+    }
 
     /// Runs statements that only read; one that would write is an outcome of its own.
     ///

@@ -23,7 +23,7 @@ pub use admin::{
     SqliteStatus, Status, TWO_VOTERS,
 };
 pub use backup::BackupStatus;
-pub use database::{Answer, Database, QueryOptions, WriteOptions};
+pub use database::{Answer, Database, Executed, QueryOptions, WriteOptions};
 pub use files::{Backup, BackupFormat, BackupOptions, FileError, LoadOptions, Loaded, Pieces};
 pub use metrics::{METRICS, Measured, Metric, RENAMED_METRICS, metric_help};
 pub use session::{

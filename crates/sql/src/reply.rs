@@ -1,8 +1,23 @@
 //! What a client gets back.
 
-use crate::Value;
+use crate::split::statements;
+use crate::text::first_word;
+use crate::{Request, Value};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
+
+/// The error of a request that was not started because its log entry had reached its limits.
+pub(crate) const NOT_STARTED: &str = "earlier requests in the same log entry used up the entry's limits (steps_max, \
+     transaction_pages_max); this request was not started, send it again";
+
+/// The same error before [`Rules::V5`](crate::Rules::V5), which could also occur between two
+/// statements of a request. Idempotency records store it, so its text is replicated state.
+pub(crate) const NOT_STARTED_BEFORE_V5: &str = "what stands before it in the same log entry used up what one entry may do (steps_max, \
+     transaction_pages_max); it wasn't begun, send it again";
+
+/// Set in the code of the last error if every outcome is an error and the request changed the
+/// database nevertheless. SQLite's extended result codes use only the low 16 bits.
+const PARTLY_APPLIED: i32 = 1 << 30;
 
 /// The answer to a request: one outcome per statement that ran, in order. A statement of white space or
 /// comments alone runs to no outcome.
@@ -13,6 +28,60 @@ pub struct Reply {
 }
 
 impl Reply {
+    /// Whether nothing of `request` ran because other requests used up the limits of its log
+    /// entry. The request can succeed in a later entry.
+    #[must_use]
+    pub fn is_not_started(&self, request: &Request) -> bool {
+        // The older error is ambiguous for a text whose first statements were committed separately.
+        let count = |sql| {
+            statements(sql)
+                .filter(|one| !first_word(one).is_empty())
+                .count()
+        };
+        let mut counts = request.statements.iter().map(|one| count(&one.sql));
+        match self.only_interrupt() {
+            Some(NOT_STARTED) => true,
+            Some(NOT_STARTED_BEFORE_V5) => {
+                request.is_transaction() || counts.find(|count| *count > 0) == Some(1)
+            }
+            _ => false,
+        }
+    }
+
+    /// The message of the only outcome, if it has a code that SQL text can't raise.
+    fn only_interrupt(&self) -> Option<&str> {
+        match &self.outcomes[..] {
+            [Outcome::Failed(error)] if error.code == rusqlite::ffi::SQLITE_INTERRUPT => {
+                Some(&error.message)
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether there is at least one outcome and all outcomes are errors.
+    #[must_use]
+    pub fn all_failed(&self) -> bool {
+        let failed = |outcome| matches!(outcome, &Outcome::Failed(_));
+        !self.outcomes.is_empty() && self.outcomes.iter().all(failed)
+    }
+
+    pub(crate) fn mark_partly_applied(&mut self) {
+        if let Some(Outcome::Failed(error)) = self.outcomes.last_mut() {
+            error.code |= PARTLY_APPLIED;
+        }
+    }
+
+    /// Removes the mark of [`Writer::run_marked`](crate::Writer::run_marked), which clients must
+    /// not see, and returns whether it was set.
+    pub fn take_partly_applied(&mut self) -> bool {
+        let Some(Outcome::Failed(error)) = self.outcomes.last_mut() else {
+            return false;
+        };
+        let marked = error.code & PARTLY_APPLIED != 0;
+        error.code &= !PARTLY_APPLIED;
+        marked
+    }
+
     /// What a replay answers that gave something else than its session was shown: it was rolled back, on every node alike.
     #[must_use]
     pub(crate) fn conflict() -> Self {

@@ -14,6 +14,7 @@
 mod again;
 mod between;
 mod draft;
+mod effect;
 mod foreign_keys;
 mod held;
 mod open;
@@ -39,6 +40,7 @@ use crate::{
     Outcome, Reply, Request, Rules, Shape, SqlError, SqlFailure, SqlSettings, Statement, Written,
 };
 use again::Again;
+use effect::Effect;
 use foreign_keys::ForeignKeys;
 use open::Opening;
 use rusqlite::fallible_iterator::FallibleIterator;
@@ -125,6 +127,9 @@ struct Run {
     entry_steps: u64,
     /// Pages left for this entry.
     entry_pages: u64,
+    /// Pages that the running request has committed.
+    request_pages: u64,
+    effect: Effect,
     /// The budget is used up.
     spent: bool,
     /// What the statements of a session's text did, beside their outcome.
@@ -420,7 +425,7 @@ impl Run {
         let is_within = self.shares || call.request.transaction;
         let own_transaction = !is_within && !is_vacuum(statement, call.facts);
         if own_transaction {
-            self.check_entry(connection)?;
+            self.check_request(connection)?;
             self.own(connection, "BEGIN IMMEDIATE")
                 .map_err(|error| self.local(connection, error))?;
         }
@@ -436,6 +441,7 @@ impl Run {
         match ran {
             Ok((outcome, after)) => {
                 *call.counters = after;
+                self.note_commit(call, reads, total);
                 Ok(outcome)
             }
             Err(halt) => Err(self.end_refused(connection, total, halt)),
@@ -444,13 +450,16 @@ impl Run {
 
     /// Ends the transaction of a refused statement as SQLite would have: `OR FAIL` keeps the rows before the bad one, and what
     /// a trigger did for it. With ABORT SQLite has undone the statement already: what is committed then is what was there.
-    fn end_refused(&self, connection: &Connection, total: u64, halt: Halt) -> Halt {
+    fn end_refused(&mut self, connection: &Connection, total: u64, halt: Halt) -> Halt {
         let keeps = matches!(&halt, Halt::Refused(error) if error.code & 0xff == ffi::SQLITE_CONSTRAINT)
             && connection.total_changes() != total
             && !self.refused_rowid();
         if keeps && !connection.sqlite().is_autocommit() {
             match self.commit(connection) {
-                Ok(()) => return halt,
+                Ok(()) => {
+                    self.note_commit_after_error(connection);
+                    return halt;
+                }
                 Err(Halt::Failed(failure)) => return failure.into(),
                 Err(Halt::Refused(_)) => {}
             }

@@ -185,7 +185,7 @@ impl Apply {
                     Shared::Failed { failure, .. } => return Err(failure.into()),
                 };
                 for (place, request) in apart.iter().enumerate() {
-                    replies.push(writer.run(request, scene(place), &mut counters)?);
+                    replies.push(writer.run_marked(request, scene(place), &mut counters)?);
                     if let Some(what) = writer.take_unforeseen() {
                         self.replica.failed_inside(&what);
                         self.unforeseen = Some(what);

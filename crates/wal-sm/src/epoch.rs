@@ -183,7 +183,7 @@ impl PageEpoch {
         };
         let writer = self.writer.as_mut().expect("just opened");
         let before = self.counters;
-        let reply = writer.run(request, scene, &mut self.counters)?;
+        let reply = writer.run_marked(request, scene, &mut self.counters)?;
         // Only this node runs it: the others take what came of it, which is nothing.
         if let Some(what) = writer.take_unforeseen() {
             self.lead.replica.failed_inside(&what);
@@ -250,7 +250,15 @@ impl PageEpoch {
                 replies.into_iter().zip(keyed).map(done).collect()
             }
             (Shared::Apart(count), _) => {
-                let step = |(request, keyed): (_, &bool)| self.step(request, *keyed);
+                let mut overloaded = false;
+                let step = |(request, keyed): (_, &bool)| {
+                    let step = match overloaded {
+                        true => Step::Refused(WriteError::Overloaded),
+                        false => self.step(request, *keyed),
+                    };
+                    overloaded = step.is_overloaded();
+                    step
+                };
                 requests[..count].iter().zip(keyed).map(step).collect()
             }
             (Shared::Failed { place, failure }, _) => {
@@ -389,6 +397,9 @@ impl Epoch for PageEpoch {
         while steps.len() < requests.len() {
             let first = steps.len();
             steps.extend(self.steps(&requests[first..], &keyed[first..]));
+            if steps.last().is_some_and(Step::is_overloaded) {
+                steps.resize_with(requests.len(), || Step::Refused(WriteError::Overloaded));
+            }
         }
         steps
     }

@@ -50,6 +50,25 @@ impl<M: StateMachine> Member<M> {
         writes.write(request, key, route, wait_max).await
     }
 
+    /// Makes one attempt to replicate `writes` in order, in one log entry. Each write is a request
+    /// of its own. `accepts_batches` reports whether a leader's release understands a forwarded
+    /// batch; if it doesn't, only the first write is attempted.
+    ///
+    /// Returns the results of the first writes, at least one unless `writes` is empty. The other
+    /// writes were not attempted. No write overtakes an earlier write that can be retried.
+    pub async fn write_batch(
+        &self,
+        writes: Vec<(M::Request, IdempotencyKey)>,
+        accepts_batches: impl FnOnce(NodeId) -> bool,
+        wait_max: Duration,
+    ) -> Vec<Result<Written<M::Reply>, WriteError>> {
+        let batch = self
+            .inner
+            .writes
+            .write_batch(writes, accepts_batches, wait_max);
+        Box::pin(batch).await
+    }
+
     /// Waits in line for the writer, and begins a transaction on the newest state, which has to be `base` if that is given (see
     /// [`Interactive::begin`](crate::Interactive::begin)).
     ///

@@ -8,7 +8,7 @@ use crate::codec::{self, CodecError};
 use crate::member::Inner;
 use crate::peers::{Answer, Ask, Call, HOPS_MAX, Held, Return, fitting};
 use crate::raft::scoped;
-use crate::state::{Key, Keyed};
+use crate::state::{Done, Key, Keyed};
 use crate::{
     FrameReceiver, FrameSender, Lane, Link, NodeId, StateMachine, TransportError, WriteError,
 };
@@ -178,6 +178,10 @@ async fn answer<M: StateMachine>(from: NodeId, ask: Ask, inner: &Arc<Inner<M>>) 
             let wait = Duration::from_millis(wait_ms).min(WAIT_MAX);
             Answer::Written(written(from, &request, key, wait, inner).await)
         }
+        Ask::WriteBatch { writes, wait_ms } => {
+            let wait = Duration::from_millis(wait_ms).min(WAIT_MAX);
+            Answer::BatchWritten(write_batch(from, writes, wait, inner).await)
+        }
         Ask::ReadIndex => Answer::Index(inner.reads.confirmations().join().await),
         Ask::Barrier => Answer::Index(inner.reads.barriers().join().await),
         Ask::Opaque(bytes) => Answer::Opaque(inner.service.call(from, bytes).await),
@@ -213,22 +217,65 @@ async fn written<M: StateMachine>(
     wait: Duration,
     inner: &Inner<M>,
 ) -> Result<(Bytes, crate::EntryId, bool), WriteError> {
-    if !key.is_sound() {
-        let what = "a forwarded request has no sound key".to_owned();
-        return Err(WriteError::Unsupported { what });
-    }
-    let machine = &inner.state.machine;
-    let request = machine.decode_request(request).map_err(|error| {
-        tracing::warn!(%from, %error, "a forwarded request can't be read");
-        let what = format!("node {} can't read this request: {error}", inner.state.node);
-        WriteError::Unsupported { what }
-    })?;
+    let request = Keyed {
+        request: decode_write(from, request, &key, inner)?,
+        key: Some(key),
+        follows: false,
+    };
     let since = Instant::now();
-    let key = Some(key);
-    let request = Keyed { request, key };
     let done = inner
         .writes
         .write_here(request, since, since + wait)
         .await?;
-    Ok((machine.encode_reply(&done.reply), done.at, done.replayed))
+    Ok(encode_done(&done, inner))
+}
+
+/// Proposes a forwarded batch, up to the first write that can't be decoded.
+async fn write_batch<M: StateMachine>(
+    from: NodeId,
+    writes: Vec<(Bytes, Key)>,
+    wait: Duration,
+    inner: &Inner<M>,
+) -> Vec<Result<(Bytes, crate::EntryId, bool), WriteError>> {
+    let mut decoded = Vec::with_capacity(writes.len());
+    for (request, key) in writes {
+        match decode_write(from, &request, &key, inner) {
+            Ok(request) => decoded.push((request, key)),
+            Err(error) if decoded.is_empty() => return vec![Err(error)],
+            Err(_) => break,
+        }
+    }
+    let since = Instant::now();
+    let results = inner.writes.write_batch_here(decoded, since, since + wait);
+    let encode = |result: Result<_, _>| result.map(|done| encode_done(&done, inner));
+    results.await.into_iter().map(encode).collect()
+}
+
+fn decode_write<M: StateMachine>(
+    from: NodeId,
+    request: &[u8],
+    key: &Key,
+    inner: &Inner<M>,
+) -> Result<M::Request, WriteError> {
+    if !key.is_sound() {
+        let what = "a forwarded request has no sound key".to_owned();
+        return Err(WriteError::Unsupported { what });
+    }
+    inner
+        .state
+        .machine
+        .decode_request(request)
+        .map_err(|error| {
+            tracing::warn!(%from, %error, "a forwarded request can't be read");
+            let what = format!("node {} can't read this request: {error}", inner.state.node);
+            WriteError::Unsupported { what }
+        })
+}
+
+fn encode_done<M: StateMachine>(
+    done: &Done<M::Reply>,
+    inner: &Inner<M>,
+) -> (Bytes, crate::EntryId, bool) {
+    let reply = inner.state.machine.encode_reply(&done.reply);
+    (reply, done.at, done.replayed)
 }

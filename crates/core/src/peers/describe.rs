@@ -25,6 +25,7 @@ pub fn describe_entry(entry: &Entry) -> String {
 fn ask(ask: &Ask) -> String {
     match ask {
         Ask::Write { .. } => "forwarded write".to_owned(),
+        Ask::WriteBatch { writes, .. } => format!("{} forwarded writes", writes.len()),
         Ask::Opaque(_) => "question of the embedder".to_owned(),
         Ask::Compare { index, .. } => format!("compare checksums at {index}"),
         Ask::ReadIndex => "read index?".to_owned(),
@@ -48,6 +49,7 @@ fn told(answer: &Answer) -> String {
         Answer::Written(Ok((_, at, replayed))) if *replayed => format!("written before, at {at}"),
         Answer::Written(Ok((_, at, _))) => format!("written at {at}"),
         Answer::Written(Err(error)) => format!("not written: {error}"),
+        Answer::BatchWritten(results) => format!("results of {} writes", results.len()),
         Answer::Index(Ok(index)) => format!("read index {index}"),
         Answer::Index(Err(error)) => format!("no read index: {error}"),
         Answer::Opaque(_) => "answer of the embedder".to_owned(),

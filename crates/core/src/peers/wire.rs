@@ -9,6 +9,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+/// Allowance for the key, entry id or error that accompanies each write of a batch.
+const BATCH_ITEM_BYTES: usize = 256;
+
 /// One question.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Call {
@@ -59,6 +62,11 @@ pub(crate) enum Ask {
     Space,
     /// I'm a member, and now here. How do you stand?
     Meet { peer: Peer },
+    /// Like `Write`, for several requests that go into one entry, in order.
+    WriteBatch {
+        writes: Vec<(Bytes, Key)>,
+        wait_ms: u64,
+    },
 }
 
 /// The answer to a question between members.
@@ -89,6 +97,8 @@ pub(crate) enum Answer {
     Space(bool),
     /// To a member that introduced itself.
     Met(Bearing),
+    /// The results of the first writes of a batch, each as in `Written`.
+    BatchWritten(Vec<Result<(Bytes, EntryId, bool), WriteError>>),
 }
 
 /// What a member says of its state.
@@ -120,6 +130,10 @@ impl Ask {
             Self::Echo | Self::ReadIndex | Self::Barrier | Self::Greet | Self::Change { .. } => 0,
             Self::Compare { .. } | Self::Repair | Self::Withdraw { .. } => 0,
             Self::Space | Self::Meet { .. } => 0,
+            Self::WriteBatch { writes, .. } => {
+                let bytes = |(request, _): &(Bytes, Key)| BATCH_ITEM_BYTES + request.len();
+                writes.iter().map(bytes).sum()
+            }
         }
     }
 
@@ -128,7 +142,11 @@ impl Ask {
     pub(crate) fn ends_with_caller(&self) -> bool {
         matches!(
             self,
-            Self::Write { .. } | Self::ReadIndex | Self::Barrier | Self::Opaque(_)
+            Self::Write { .. }
+                | Self::WriteBatch { .. }
+                | Self::ReadIndex
+                | Self::Barrier
+                | Self::Opaque(_)
         )
     }
 }
@@ -138,6 +156,10 @@ impl Answer {
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Written(Ok((bytes, ..))) | Self::Opaque(bytes) => bytes.len(),
+            Self::BatchWritten(results) => {
+                let replies = results.iter().flatten().map(|(reply, ..)| reply.len());
+                BATCH_ITEM_BYTES * results.len() + replies.sum::<usize>()
+            }
             _ => 0,
         }
     }

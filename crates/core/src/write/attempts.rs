@@ -4,7 +4,6 @@
 //! key whose outcome isn't known there is none.
 //! Invariant 2: once an attempt is unknown, no refusal of a later one is told as the outcome.
 
-use crate::state::keys::KeyKind;
 use crate::state::{Key, Keyed, LocalState};
 use crate::{EntryId, IdempotencyKey, NodeId, StateMachine, WriteError};
 use bytes::Bytes;
@@ -30,6 +29,8 @@ pub(crate) struct Attempts<M: StateMachine> {
     encoded: Option<Bytes>,
     /// The client's, or this node's own from the first time on that it is forwarded; every attempt has the same.
     key: Option<Key>,
+    /// Whether the caller supplied `key`.
+    caller_has_key: bool,
     /// Of an attempt that may have done it, or may still.
     unknown: Option<WriteError>,
 }
@@ -44,6 +45,7 @@ impl<M: StateMachine> Attempts<M> {
             request: Some(request),
             encoded: None,
             key: None,
+            caller_has_key: key.is_some(),
             unknown: None,
         };
         if let Some(key) = key {
@@ -87,7 +89,11 @@ impl<M: StateMachine> Attempts<M> {
             what: format!("the request can't be read back: {error}"),
         };
         let request = request.map_err(unreadable)?;
-        Ok(Keyed { request, key })
+        Ok(Keyed {
+            request,
+            key,
+            follows: false,
+        })
     }
 
     /// Notes why an attempt failed; whether there may be another. An unknown outcome is found out by another attempt
@@ -103,14 +109,13 @@ impl<M: StateMachine> Attempts<M> {
 
     /// The outcome after the last attempt failed with `error`.
     pub(crate) fn outcome(self, error: WriteError) -> WriteError {
-        let of_gateway = self.key.is_some_and(|key| key.kind == KeyKind::Gateway);
+        let of_gateway = self.key.is_some() && !self.caller_has_key;
         outcome(error, self.unknown, of_gateway)
     }
 
     /// The outcome of one that was done; a client that gave no key doesn't know of any.
     pub(crate) fn written(&self, written: Written<M::Reply>) -> Written<M::Reply> {
-        let of_client = |key: &Key| key.kind == KeyKind::Client;
-        let replayed = written.replayed && self.key.as_ref().is_some_and(of_client);
+        let replayed = written.replayed && self.caller_has_key;
         Written {
             replayed,
             ..written

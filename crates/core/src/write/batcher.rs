@@ -2,9 +2,9 @@
 //!
 //! So it has everything that came while the one before it ran, and the writer waits for nobody between the two.
 
+use crate::state::LocalState;
 use crate::state::in_flight::{Claims, reply_to};
 use crate::state::keys::Verdict;
-use crate::state::{Keyed, LocalState};
 use crate::write::counters::Counters;
 use crate::write::queue::give_back;
 use crate::write::requests::{BatchOf, ClientOf, KeyedOf, Requests};
@@ -52,7 +52,15 @@ impl<M: StateMachine> Batcher<M> {
             self.state.in_flight.claims(),
         );
         let newest = self.state.log.state().last.map(|id| id.index);
-        for (client, Keyed { request, key }) in taken {
+        let mut rejected = false;
+        for (client, keyed) in taken {
+            // The rest of a batch must not overtake a request that may be retried.
+            rejected &= keyed.follows;
+            if rejected {
+                give_back(client, keyed, &WriteError::NotDone);
+                continue;
+            }
+            let key = &keyed.key;
             // Claimed before it is looked up: the outcome of an earlier claim is known before that ends.
             let is_free = key.as_ref().is_none_or(|key| claims.claim(key));
             let known = key.as_ref().and_then(|key| {
@@ -63,9 +71,15 @@ impl<M: StateMachine> Batcher<M> {
                 Some(Verdict::Replayed { at, reply }) => {
                     reply_to(client, self.state.replayed(at, reply.as_ref()));
                 }
-                Some(Verdict::Refused(error)) => reply_to(client, Err(error)),
-                _ if is_free => batch.push(((client, key), request)),
-                _ => give_back(client, Keyed { request, key }, &WriteError::NotDone),
+                Some(Verdict::Refused(error)) => {
+                    rejected = true;
+                    reply_to(client, Err(error));
+                }
+                _ if is_free => batch.push(((client, keyed.key), keyed.request)),
+                _ => {
+                    rejected = true;
+                    give_back(client, keyed, &WriteError::NotDone);
+                }
             }
         }
         (batch, claims)

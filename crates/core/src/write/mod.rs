@@ -3,6 +3,7 @@
 //! | part | owns |
 //! | --- | --- |
 //! | `writes`, `attempts` | where a write goes, and its outcome where that isn't known |
+//! | `ordered` | several writes that go into one entry, in order |
 //! | `under_way` | the writes that wait on this node |
 //! | `queue`, `requests`, `proposer`, `batcher` | what waits, and which of it becomes one entry |
 //! | `load` | another state for the whole cluster |
@@ -12,6 +13,7 @@ mod attempts;
 mod batcher;
 mod counters;
 mod load;
+mod ordered;
 mod proposer;
 mod queue;
 mod requests;

@@ -26,6 +26,8 @@ enum Waiting<Q, R, G> {
         request: Q,
         bytes: usize,
         client: Client<Q, R>,
+        /// It is taken out together with the request before it.
+        follows: bool,
     },
     Exclusive(Exclusive<G>),
 }
@@ -116,19 +118,68 @@ impl<Q, R, G> Queue<Q, R, G> {
 
     /// Queues a request of about `bytes` bytes.
     pub(crate) fn push(&self, request: Q, bytes: usize) -> Result<Ticket<'_, Q, R, G>, WriteError> {
+        self.check_size(bytes)?;
+        let (client, answer) = oneshot::channel();
+        let place = self.enter(Waiting::Request {
+            request,
+            bytes,
+            client,
+            follows: false,
+        })?;
+        Ok(Ticket { place, answer })
+    }
+
+    /// Rejects a request that is larger than the limit.
+    pub(crate) fn check_size(&self, bytes: usize) -> Result<(), WriteError> {
         if bytes > self.request_bytes_max {
             return Err(WriteError::TooLarge {
                 bytes: bytes as u64,
                 limit_bytes: self.request_bytes_max as u64,
             });
         }
-        let (client, answer) = oneshot::channel();
-        let place = self.enter(Waiting::Request {
-            request,
-            bytes,
-            client,
-        })?;
-        Ok(Ticket { place, answer })
+        Ok(())
+    }
+
+    /// Queues all requests or none; they are taken out together. The caller has checked their sizes.
+    ///
+    /// Returns the tickets in reverse order. Awaiting or dropping them in that order withdraws a
+    /// request only after the requests that follow it.
+    pub(crate) fn push_all(
+        &self,
+        requests: Vec<(Q, usize)>,
+    ) -> Result<Vec<Ticket<'_, Q, R, G>>, WriteError> {
+        let mut tickets = Vec::with_capacity(requests.len());
+        let mut state = self.state();
+        self.check_capacity(&state, requests.iter().map(|(_, bytes)| bytes).sum())?;
+        for (request, bytes) in requests {
+            let (client, answer) = oneshot::channel();
+            let number = state.take_in(Waiting::Request {
+                request,
+                bytes,
+                client,
+                follows: !tickets.is_empty(),
+            });
+            let place = Place {
+                queue: self,
+                number,
+            };
+            tickets.push(Ticket { place, answer });
+        }
+        drop(state);
+        self.filled.notify_one();
+        tickets.reverse();
+        Ok(tickets)
+    }
+
+    fn check_capacity(&self, state: &State<Q, R, G>, bytes: usize) -> Result<(), WriteError> {
+        if let Some(error) = &state.closed {
+            return Err(error.clone());
+        }
+        let fits = state.bytes.saturating_add(bytes) <= self.bytes_max;
+        if state.waiting.len() >= self.requests_max || (!fits && state.bytes > 0) {
+            return Err(WriteError::Overloaded);
+        }
+        Ok(())
     }
 
     /// Queues a client that wants the writer for itself.
@@ -144,14 +195,7 @@ impl<Q, R, G> Queue<Q, R, G> {
     fn enter(&self, waiting: Waiting<Q, R, G>) -> Result<Place<'_, Q, R, G>, WriteError> {
         let number = {
             let mut state = self.state();
-            if let Some(error) = &state.closed {
-                return Err(error.clone());
-            }
-            let bytes = waiting.bytes().unwrap_or(0);
-            let fits = state.bytes.saturating_add(bytes) <= self.bytes_max;
-            if state.waiting.len() >= self.requests_max || (!fits && state.bytes > 0) {
-                return Err(WriteError::Overloaded);
-            }
+            self.check_capacity(&state, waiting.bytes().unwrap_or(0))?;
             state.take_in(waiting)
         };
         self.filled.notify_one();
@@ -224,7 +268,8 @@ impl<Q, R, G> Queue<Q, R, G> {
     }
 
     /// Takes the oldest requests: up to `requests_max` of them, ending behind the one that reaches
-    /// `bytes_max`, and before one that wants exclusive use. A larger one than that travels alone.
+    /// `bytes_max`, and before one that wants exclusive use. A larger one than that travels alone. Requests
+    /// that were queued together are never separated.
     pub(crate) fn take_batch(
         &self,
         requests_max: usize,
@@ -232,11 +277,14 @@ impl<Q, R, G> Queue<Q, R, G> {
     ) -> Vec<(Client<Q, R>, Q)> {
         let mut state = self.state();
         let (mut taken, mut bytes) = (Vec::new(), 0);
-        while state.holds == 0 && taken.len() < requests_max && bytes < bytes_max {
+        while state.holds == 0 {
             let Some((number, size)) = state.first_request() else {
                 break;
             };
-            if bytes > 0 && size > bytes_max {
+            let is_full = taken.len() >= requests_max
+                || bytes >= bytes_max
+                || (bytes > 0 && size > bytes_max);
+            if is_full && !state.first_follows() {
                 break;
             }
             bytes += size;
@@ -307,6 +355,11 @@ impl<Q, R, G> State<Q, R, G> {
     fn first_request(&self) -> Option<(u64, usize)> {
         let (number, waiting) = self.waiting.first_key_value()?;
         Some((*number, waiting.bytes()?))
+    }
+
+    fn first_follows(&self) -> bool {
+        let first = self.waiting.values().next();
+        matches!(first, Some(Waiting::Request { follows: true, .. }))
     }
 
     fn take_out(&mut self, number: u64) -> Option<(Client<Q, R>, Q)> {
@@ -430,6 +483,17 @@ mod tests {
         assert_eq!(requests(queue.take_batch(1, 40)), [4]);
         drop(tickets);
         assert_eq!(queue.len(), 0, "a dropped ticket withdraws its request");
+    }
+
+    #[test]
+    fn requests_that_are_queued_together_are_taken_out_together() {
+        let queue = queue(100, 1000);
+        let _first = queue.push(0, 10);
+        let _batch = queue.push_all(vec![(1, 10), (2, 500), (3, 10)]).unwrap();
+        let _last = queue.push(4, 10);
+        assert!(queue.push_all(vec![(5, 10), (6, 500)]).is_err());
+        assert_eq!(requests(queue.take_batch(2, 40)), [0, 1, 2, 3]);
+        assert_eq!(requests(queue.take_batch(2, 40)), [4]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -17,7 +17,7 @@ use crate::state::{Answer, Done, Key, Keyed, LocalState};
 use crate::write::attempts::{Attempts, Written};
 use crate::write::requests::{AnswerOf, Requests};
 use crate::write::under_way::UnderWay;
-use crate::{IdempotencyKey, NodeId, StateMachine, WriteError};
+use crate::{EntryId, IdempotencyKey, NodeId, StateMachine, WriteError};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,7 +42,7 @@ pub enum Route {
 pub(crate) struct Writes<M: StateMachine> {
     pub(super) raft: Raft<M>,
     pub(super) state: Arc<LocalState<M>>,
-    peers: Arc<Peers<M>>,
+    pub(super) peers: Arc<Peers<M>>,
     pub(crate) queue: Arc<Requests<M>>,
     pub(crate) under_way: UnderWay,
     /// Keys that this node gave to writes that it forwarded.
@@ -185,7 +185,7 @@ impl<M: StateMachine> Writes<M> {
 
     /// Holds a reply back while this node can't know whether the others have the same (safety rule 36: replies and
     /// failures).
-    async fn compared(
+    pub(super) async fn compared(
         &self,
         done: Done<M::Reply>,
         deadline: Instant,
@@ -217,28 +217,36 @@ impl<M: StateMachine> Writes<M> {
         }
     }
 
-    async fn forward(
+    pub(super) async fn forward(
         &self,
         leader: NodeId,
         request: Bytes,
         key: Key,
         deadline: Instant,
     ) -> Result<Written<M::Reply>, WriteError> {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let wait = left - ANSWER_MARGIN.min(left / 8);
-        let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+        let wait_ms = leader_wait_ms(deadline);
         let ask = Ask::Write {
             request,
             key,
             wait_ms,
         };
         let answer = self.peers.call(leader, ask, deadline).await;
-        let (reply, at, replayed) = match answer.map_err(|error| unanswered(&error))? {
-            PeerAnswer::Written(Ok(done)) => done,
+        match answer.map_err(|error| unanswered(&error))? {
+            PeerAnswer::Written(result) => self.decode_result(leader, result),
+            _ => Err(unanswered(&AskError::Mismatch { node: leader })),
+        }
+    }
+
+    /// Converts the leader's result of a forwarded write.
+    pub(super) fn decode_result(
+        &self,
+        leader: NodeId,
+        result: Result<(Bytes, EntryId, bool), WriteError>,
+    ) -> Result<Written<M::Reply>, WriteError> {
+        let (reply, at, replayed) = match result {
             // It stops, this node doesn't.
-            PeerAnswer::Written(Err(WriteError::Stopped)) => return Err(WriteError::NotDone),
-            PeerAnswer::Written(Err(error)) => return Err(error),
-            _ => return Err(unanswered(&AskError::Mismatch { node: leader })),
+            Err(WriteError::Stopped) => return Err(WriteError::NotDone),
+            result => result?,
         };
         let reply = self.state.machine.decode_reply(&reply);
         let unreadable = |error: crate::MachineError| WriteError::Unknown {
@@ -253,8 +261,15 @@ impl<M: StateMachine> Writes<M> {
     }
 }
 
+/// How long the leader may wait for a forwarded write, in milliseconds.
+pub(super) fn leader_wait_ms(deadline: Instant) -> u64 {
+    let left = deadline.saturating_duration_since(Instant::now());
+    let wait = left - ANSWER_MARGIN.min(left / 8);
+    u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// What a call without an answer means for its write.
-fn unanswered(error: &AskError) -> WriteError {
+pub(super) fn unanswered(error: &AskError) -> WriteError {
     match *error {
         AskError::Unreachable { .. } => WriteError::NotLeader { leader: None },
         AskError::Overloaded { .. } => WriteError::Overloaded,

@@ -191,3 +191,62 @@ async fn a_retry_after_a_lost_leader_is_done_once() {
         }
     }
 }
+
+async fn batch(
+    node: &Node,
+    lines: &[&str],
+    accepted: bool,
+) -> Vec<Result<Written<String>, WriteError>> {
+    let write = |line: &&str| {
+        (
+            Ask::Push((*line).to_owned()),
+            IdempotencyKey::new(line).unwrap(),
+        )
+    };
+    let writes = lines.iter().map(write).collect();
+    node.member
+        .write_batch(writes, |_| accepted, 5 * SECOND)
+        .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_is_one_entry_and_is_executed_once_and_in_order() {
+    for style in BOTH {
+        let mut settings = Settings::default();
+        settings.gather_requests_max = 2;
+        let cluster = Cluster::form_with(3, style, settings, 1).await;
+        cluster.leader().await;
+        cluster.agreed(0).await;
+        let lines = ["a", "b", "c", "d", "e"];
+        let mut entries = Vec::new();
+        for (attempt, node) in cluster.nodes.iter().enumerate() {
+            for result in batch(node, &lines, true).await {
+                let written = result.unwrap();
+                assert_eq!(written.replayed, attempt > 0);
+                entries.push(written.at);
+            }
+        }
+        assert_eq!(entries, [entries[0]; 15]);
+        assert_eq!(cluster.agreed(5).await, lines);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_write_of_a_batch_overtakes_a_rejected_write() {
+    for style in BOTH {
+        let cluster = Cluster::form(3, style).await;
+        let leader = cluster.leader().await;
+        cluster.agreed(0).await;
+        // The second "a" has to wait for the outcome of the first.
+        let results = batch(leader, &["a", "a", "b"], true).await;
+        let done: Vec<bool> = results.iter().map(Result::is_ok).collect();
+        assert_eq!(done, [true, false, false]);
+        assert_eq!(cluster.agreed(1).await, ["a"]);
+
+        // A leader of an earlier release gets one write at a time.
+        let follows = |node: &&Node| !std::ptr::eq(*node, leader);
+        let follower = cluster.nodes.iter().find(follows).unwrap();
+        assert_eq!(batch(follower, &["b", "c"], false).await.len(), 1);
+        assert_eq!(cluster.agreed(2).await, ["a", "b"]);
+    }
+}

@@ -16,7 +16,7 @@ use sqlrep_service::{
     Status, WriteOptions,
 };
 use sqlrep_sql::{Outcome, Reply, Request, Rows, SqlError, Value, Written};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -41,6 +41,8 @@ pub(super) enum Asked {
 pub(super) struct Mock {
     pub(super) write: Result<Answer, WriteError>,
     pub(super) read: Result<Answer, ReadError>,
+    /// Results of the next writes, which take precedence over `write`.
+    pub(super) script: Mutex<VecDeque<Result<Answer, WriteError>>>,
     /// What every call of a session gives.
     pub(super) session: Result<Reply, SessionError>,
     pub(super) read_only: bool,
@@ -139,6 +141,7 @@ impl Mock {
         Self {
             write: Ok(answer(vec![written(1, 1)])),
             read: Ok(answer(vec![])),
+            script: Mutex::default(),
             session: Ok(Reply::default()),
             read_only: false,
             status: status(),
@@ -266,7 +269,16 @@ impl Database for Mock {
     async fn execute(&self, request: Request, options: WriteOptions) -> Result<Answer, WriteError> {
         self.ask(Asked::Write(request, options));
         self.wait().await;
-        self.write.clone()
+        let scripted = self.script.lock().unwrap().pop_front();
+        scripted.unwrap_or_else(|| self.write.clone())
+    }
+
+    fn check_limits(&self, request: &Request) -> Result<(), WriteError> {
+        let what = "more than 1000 statements".to_owned();
+        match request.statements.len() {
+            ..=1000 => Ok(()),
+            _ => Err(WriteError::Unsupported { what }),
+        }
     }
 
     async fn query(&self, request: Request, options: QueryOptions) -> Result<Answer, ReadError> {

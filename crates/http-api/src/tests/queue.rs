@@ -1,7 +1,10 @@
 //! Queued writes: batches, order, waiting, what can't be done, and the end.
 
-use super::mock::{Asked, Mock, failed, written};
-use sqlrep_core::WriteError;
+use super::mock::{Asked, Mock, Served, answer, failed, written};
+use sqlrep_core::{IdempotencyKey, LogIndex, WriteError};
+use sqlrep_service::Answer;
+use sqlrep_sql::{Outcome, SqlError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 fn statements(asked: &[Asked]) -> Vec<Vec<String>> {
@@ -37,7 +40,8 @@ async fn writes_are_gathered_in_order_and_numbered() {
     assert_eq!(
         statements(&served.asked()),
         [
-            vec!["INSERT 1", "INSERT 2"],
+            vec!["INSERT 1"],
+            vec!["INSERT 2"],
             vec!["PRAGMA x"],
             vec!["INSERT 3"]
         ]
@@ -49,15 +53,14 @@ async fn writes_are_gathered_in_order_and_numbered() {
 #[tokio::test(start_paused = true)]
 async fn what_fails_is_counted_and_who_waits_is_told_of_refusals() {
     let mock = Mock {
-        write: Ok(super::mock::answer(vec![
-            written(0, 0),
-            failed("no such table: t"),
-        ])),
+        write: Ok(answer(vec![written(0, 0), failed("no such table: t")])),
         ..Mock::new()
     };
     let served = mock.served();
     let came = served.post("/db/execute?queue&wait", r#"["INSERT"]"#).await;
     assert_eq!(came.status, 200, "{}", came.body);
+    assert!(came.body.contains(r#""error":"no such table: t""#));
+    assert_eq!(came.header("x-sqlrep-outcome"), Some("committed"));
     let metrics = served.get("/metrics").await.body;
     assert!(
         metrics.contains("\nsqlrep_queue_failures_total 1\n"),
@@ -93,4 +96,106 @@ async fn while_there_is_no_leader_writes_wait_and_a_stop_ends_it() {
     served.close(Duration::from_secs(1)).await;
     let came = served.post("/db/execute?queue", r#"["INSERT"]"#).await;
     assert_eq!(came.status, 503);
+}
+
+fn scripted(results: impl IntoIterator<Item = Result<Answer, WriteError>>) -> Served {
+    let script = Mutex::new(results.into_iter().collect());
+    Mock {
+        script,
+        ..Mock::new()
+    }
+    .served()
+}
+
+/// The first statement and the key of every attempt.
+fn attempts(served: &Served) -> (Vec<String>, Vec<IdempotencyKey>) {
+    let attempt = |asked| match asked {
+        Asked::Write(request, options) => Some((request.statements[0].sql.clone(), options.key?)),
+        _ => None,
+    };
+    served.asked().into_iter().filter_map(attempt).unzip()
+}
+
+fn unknown() -> Result<Answer, WriteError> {
+    let cause = "the link ended".to_owned();
+    Err(WriteError::Unknown { cause })
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_keeps_its_key_and_transaction() {
+    let served = scripted([Ok(answer(vec![written(1, 1), failed("NOT NULL")]))]);
+    let (target, key) = (
+        "/db/execute?queue&wait&transaction",
+        [("idempotency-key", "k")],
+    );
+    let came = served.send_with("POST", target, &key, r#"["A","B"]"#).await;
+    assert_eq!(came.header("x-sqlrep-outcome"), Some("failed"));
+    let [Asked::Write(request, options)] = &served.asked()[..] else {
+        panic!("{:?}", served.asked());
+    };
+    assert!(request.transaction);
+    assert_eq!(options.key, IdempotencyKey::new("k").ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_invalid_request_is_rejected_before_it_is_acknowledged() {
+    let served = Mock::new().served();
+    let too_many = serde_json::to_string(&vec!["A"; 1001]).unwrap();
+    assert_eq!(
+        served.post("/db/execute?queue", &too_many).await.status,
+        400
+    );
+    let key = [("idempotency-index", "7")];
+    let came = served
+        .send_with("POST", "/db/execute?queue", &key, r#"["A"]"#)
+        .await;
+    assert_eq!(came.status, 400);
+    served.post("/db/execute?queue&wait", "").await;
+    assert!(served.asked().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_changes_its_key_only_if_the_request_never_ran() {
+    let not_started = Outcome::Failed(SqlError {
+        code: 9,
+        message: "what stands before it in the same log entry used up what one entry may do \
+                  (steps_max, transaction_pages_max); it wasn't begun, send it again"
+            .to_owned(),
+    });
+    let served = scripted([
+        unknown(),
+        Ok(answer(vec![not_started])),
+        Err(WriteError::KeyExpired),
+    ]);
+    served.post("/db/execute?queue", r#"["A"]"#).await;
+    let came = served.post("/db/execute?queue&wait", r#"["B"]"#).await;
+    assert!(!came.body.contains("error"), "{}", came.body);
+    let (sql, keys) = attempts(&served);
+    assert_eq!(sql, ["A", "A", "A", "A", "B"]);
+    assert_eq!(keys[0], keys[0].clone().known_at(LogIndex(11)));
+    let second = keys[0].successor();
+    assert_eq!(
+        keys[1..4],
+        [keys[0].clone(), second.clone(), second.successor()]
+    );
+    assert_ne!(keys[0], keys[0].clone().short_lived());
+    assert_eq!(keys[4], keys[4].clone().short_lived());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_expired_key_after_an_unknown_outcome_is_never_retried() {
+    let served = scripted([unknown(), Err(WriteError::KeyExpired)]);
+    let came = served.post("/db/execute?queue&wait", r#"["A"]"#).await;
+    assert_eq!(came.header("x-sqlrep-outcome"), Some("unknown"));
+    assert_eq!(attempts(&served).0, ["A", "A"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_the_leader_always_fails_on_does_not_block_the_queue() {
+    let what = "out of memory".to_owned();
+    let served = scripted(vec![Err(WriteError::Failed { what }); 25]);
+    served.post("/db/execute?queue", r#"["A"]"#).await;
+    let came = served.post("/db/execute?queue&wait", r#"["B"]"#).await;
+    assert_eq!(came.header("x-sqlrep-outcome"), Some("committed"));
+    assert_eq!(attempts(&served).0[24..], ["A", "B"]);
 }

@@ -1,9 +1,10 @@
 //! Between two requests on one connection: the first is counted against its entry, and the second sees nothing of it but its rows.
 
-use super::{Run, Scene};
-use crate::SqlFailure;
+use super::{ENTRY_WORK, Effect, Run, Scene};
+use crate::reply::{NOT_STARTED, NOT_STARTED_BEFORE_V5};
 use crate::step::Room;
 use crate::verdict::{Halt, refuse};
+use crate::{Rules, SqlFailure};
 use rusqlite::ffi;
 use sqlrep_vfs::Connection;
 
@@ -16,18 +17,43 @@ impl Run {
         self.entry_steps = self.entry_steps.saturating_sub(steps);
     }
 
-    /// Whether a transaction may begin in this entry.
+    /// Checks that the entry's limits allow another request to start.
     pub(super) fn check_entry(&mut self, connection: &Connection) -> Result<(), Halt> {
         let pages = connection.take_pages_committed();
         self.entry_pages = self.entry_pages.saturating_sub(pages);
+        self.request_pages = 0;
         if self.entry_pages > 0 && self.entry_steps > 0 {
+            return Ok(());
+        }
+        self.spent = true;
+        let message = match self.rules >= Rules::V5 {
+            true => NOT_STARTED,
+            false => NOT_STARTED_BEFORE_V5,
+        };
+        Err(refuse(ffi::SQLITE_INTERRUPT, message))
+    }
+
+    /// Checks that a running request may start another transaction. Since [`Rules::V5`] only the
+    /// request's own pages count, so that other clients can't cut a request short.
+    pub(super) fn check_request(&mut self, connection: &Connection) -> Result<(), Halt> {
+        if self.rules < Rules::V5 {
+            return self.check_entry(connection);
+        }
+        let pages = connection.take_pages_committed();
+        self.entry_pages = self.entry_pages.saturating_sub(pages);
+        self.request_pages += pages;
+        let max = u64::from(self.settings.transaction_pages_max) * ENTRY_WORK;
+        if self.request_pages < max {
             return Ok(());
         }
         self.spent = true;
         Err(refuse(
             ffi::SQLITE_INTERRUPT,
-            "what stands before it in the same log entry used up what one entry may do (steps_max, \
-             transaction_pages_max); it wasn't begun, send it again",
+            format!(
+                "the earlier statements of this request changed {max} or more pages in the same log \
+                 entry (twice transaction_pages_max); they are committed, send the remaining \
+                 statements in another request"
+            ),
         ))
     }
 
@@ -66,6 +92,7 @@ impl Run {
         connection.set_random(Some(scene.seed));
         self.budget.refill();
         self.spent = false;
+        self.effect = Effect::None;
         self.set = (false, false);
         self.room_given = self.settings.reply_bytes_max.min(self.entry_room);
         self.room = Room {

@@ -187,6 +187,8 @@ impl Run {
             entry_room: u64::MAX,
             entry_steps: u64::MAX,
             entry_pages: u64::MAX,
+            request_pages: 0,
+            effect: super::Effect::None,
             spent: false,
             marked: Marked::default(),
             set: (false, false),

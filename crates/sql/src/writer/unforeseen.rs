@@ -53,6 +53,7 @@ impl Writer {
             .set(closed.take_published().or(self.published.get()));
         let pages = closed.take_pages_committed();
         self.keep_to(former.rules);
+        self.run.effect = former.effect;
         self.run.entry_room = former.entry_room;
         self.run.entry_steps = former.entry_steps;
         self.run.entry_pages = former.entry_pages.saturating_sub(pages);

@@ -259,3 +259,24 @@ fn an_entry_has_a_bound_in_pages() {
     bed.writer.begin_entry();
     assert_eq!(bed.run("INSERT INTO t VALUES (1)").rows_affected, 1);
 }
+
+/// Since version 5, the pages of other requests can't end a request between two statements.
+#[test]
+fn a_request_that_has_started_is_not_cut_short_by_other_requests() {
+    let large = "INSERT INTO t VALUES (zeroblob(60 * 4096))";
+    for (rules, rows) in [(sqlrep_sql::Rules::V4, "4"), (sqlrep_sql::Rules::V5, "6")] {
+        let mut bed = Bed::with(SqlSettings {
+            transaction_pages_max: 100,
+            ..SqlSettings::default()
+        });
+        bed.run("CREATE TABLE t(a)");
+        bed.writer.begin_entry_under(rules);
+        let request = Request::execute([large; 3].join(";"));
+        for _ in 0..2 {
+            assert!(!bed.write(&request).is_not_started(&request));
+        }
+        let single = Request::execute(large);
+        assert!(bed.write(&single).is_not_started(&single));
+        assert_eq!(bed.text("SELECT count(*) FROM t"), rows);
+    }
+}

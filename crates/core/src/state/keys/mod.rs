@@ -77,6 +77,9 @@ impl KeyLimits {
 pub(crate) struct Keyed<Q> {
     pub request: Q,
     pub key: Option<Key>,
+    /// The request belongs to the same batch as the one before it in the queue, and must not
+    /// overtake it.
+    pub follows: bool,
 }
 
 /// Both tables behind one entry.

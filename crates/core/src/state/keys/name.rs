@@ -3,7 +3,7 @@
 use crate::LogIndex;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 /// The longest name of a key.
 const NAME_BYTES_MAX: usize = 64;
@@ -11,6 +11,7 @@ const NAME_BYTES_MAX: usize = 64;
 /// A client's name for one request: the same request under the same name is done once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdempotencyKey {
+    kind: KeyKind,
     name: Bytes,
     known: Option<LogIndex>,
 }
@@ -32,7 +33,11 @@ impl IdempotencyKey {
             return Err(NoKey);
         }
         let name = Bytes::copy_from_slice(name.as_bytes());
-        Ok(Self { name, known: None })
+        Ok(Self {
+            kind: KeyKind::Client,
+            name,
+            known: None,
+        })
     }
 
     /// The same with a log index that its maker knew when it made the key: that of an earlier answer, or what the node
@@ -44,10 +49,29 @@ impl IdempotencyKey {
         Self { known, ..self }
     }
 
+    /// The same key in the small table that serves the server's own retries, which forgets it after
+    /// about 40,000 newer keys. Combine it with [`known_at`](Self::known_at).
+    #[must_use]
+    pub fn short_lived(self) -> Self {
+        let kind = KeyKind::Gateway;
+        Self { kind, ..self }
+    }
+
+    /// The key for another attempt, after the attempt under this key is known not to have run.
+    /// Every node derives the same successor, so a client's retry finds that attempt too.
+    #[must_use]
+    pub fn successor(&self) -> Self {
+        let name = format!("~retry-{:032x}", xxh3_128(&self.name)).into();
+        Self {
+            name,
+            ..self.clone()
+        }
+    }
+
     /// As an entry carries it, for the request with these bytes; `now` stands in for an index that wasn't given.
     pub(crate) fn of_request(&self, request: &[u8], now: LogIndex) -> Key {
         Key {
-            kind: KeyKind::Client,
+            kind: self.kind,
             name: self.name.clone(),
             digest: xxh3_64(request),
             known: self.known.unwrap_or(now),
@@ -110,6 +134,16 @@ mod tests {
         for bad in ["", "tab\t", "newline\n", "ä", "\u{7f}", &"x".repeat(65)] {
             assert_eq!(IdempotencyKey::new(bad), Err(NoKey), "{bad:?}");
         }
+    }
+
+    /// Nodes of different releases must derive the same successor.
+    #[test]
+    fn the_successor_is_stable_and_keeps_the_index() {
+        let key = IdempotencyKey::new("k").unwrap().known_at(LogIndex(3));
+        let name = format!("~retry-{:032x}", xxh3_128(b"k"));
+        let expected = IdempotencyKey::new(&name).unwrap().known_at(LogIndex(3));
+        assert_eq!(key.successor(), expected);
+        assert_ne!(expected.successor(), expected);
     }
 
     #[test]

@@ -1,0 +1,121 @@
+//! Ordered batches: several independent writes that reach the leader's queue together and go into
+//! one log entry, so that a single client gets both order and throughput.
+//!
+//! Invariant: a write is not proposed if an earlier write of its batch was rejected for a reason
+//! that allows a retry. Every write has a key, so the caller can repeat the batch after any error.
+
+use crate::deadline::after;
+use crate::peers::{Answer as PeerAnswer, Ask, AskError};
+use crate::state::{Answer, Done, Key, Keyed};
+use crate::write::writes::{leader_wait_ms, unanswered};
+use crate::write::{Writes, Written};
+use crate::{IdempotencyKey, NodeId, StateMachine, WriteError};
+use bytes::Bytes;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The results of the first writes of a batch.
+type Results<T> = Vec<Result<T, WriteError>>;
+
+impl<M: StateMachine> Writes<M> {
+    /// See [`Member::write_batch`](crate::Member::write_batch).
+    pub(crate) async fn write_batch(
+        &self,
+        mut writes: Vec<(M::Request, IdempotencyKey)>,
+        accepts_batches: impl FnOnce(NodeId) -> bool,
+        wait_max: Duration,
+    ) -> Results<Written<M::Reply>> {
+        if writes.is_empty() {
+            return Vec::new();
+        }
+        let Some(_pass) = self.under_way.enter() else {
+            return vec![Err(WriteError::Stopped)];
+        };
+        let since = Instant::now();
+        let deadline = after(since, wait_max);
+        let encode = |(request, key): &(M::Request, IdempotencyKey)| {
+            let encoded = self.state.machine.encode_request(request);
+            let key = key.of_request(&encoded, self.state.applied_index());
+            (encoded, key)
+        };
+        let Some(leader) = self.raft.leader_elsewhere() else {
+            let keys: Vec<Key> = writes.iter().map(|write| encode(write).1).collect();
+            let requests = writes.into_iter().map(|(request, _)| request).zip(keys);
+            let results = self.write_batch_here(requests.collect(), since, deadline);
+            let own = |result: Result<_, _>| result.map(|done| self.own(done));
+            return results.await.into_iter().map(own).collect();
+        };
+        if !accepts_batches(leader) {
+            writes.truncate(1);
+        }
+        let writes = writes.iter().map(encode).collect();
+        self.forward_batch(leader, writes, deadline).await
+    }
+
+    async fn forward_batch(
+        &self,
+        leader: NodeId,
+        mut writes: Vec<(Bytes, Key)>,
+        deadline: Instant,
+    ) -> Results<Written<M::Reply>> {
+        let count = writes.len();
+        if count == 1 {
+            let (request, key) = writes.remove(0);
+            return vec![self.forward(leader, request, key, deadline).await];
+        }
+        let wait_ms = leader_wait_ms(deadline);
+        let ask = Ask::WriteBatch { writes, wait_ms };
+        let error = match self.peers.call(leader, ask, deadline).await {
+            Ok(PeerAnswer::BatchWritten(results)) if (1..=count).contains(&results.len()) => {
+                let decode = |result| self.decode_result(leader, result);
+                return results.into_iter().map(decode).collect();
+            }
+            Ok(_) => unanswered(&AskError::Mismatch { node: leader }),
+            Err(error) => unanswered(&error),
+        };
+        (0..count).map(|_| Err(error.clone())).collect()
+    }
+
+    /// Proposes a batch on this node, up to the first write that is too large.
+    pub(crate) async fn write_batch_here(
+        &self,
+        writes: Vec<(M::Request, Key)>,
+        since: Instant,
+        deadline: Instant,
+    ) -> Results<Done<M::Reply>> {
+        if !self.state.serves() {
+            return vec![Err(self.not_leader())];
+        }
+        let mut requests = Vec::with_capacity(writes.len());
+        for (request, key) in writes {
+            let bytes = self.state.machine.request_bytes(&request);
+            let (key, follows) = (Some(key), !requests.is_empty());
+            match self.queue.check_size(bytes) {
+                Ok(()) => requests.push((
+                    Keyed {
+                        request,
+                        key,
+                        follows,
+                    },
+                    bytes,
+                )),
+                Err(_) if follows => break,
+                Err(error) => return vec![Err(error)],
+            }
+            self.state.in_flight.crowd.came();
+        }
+        let tickets = match self.queue.push_all(requests) {
+            Ok(tickets) => tickets,
+            Err(error) => return vec![Err(error)],
+        };
+        let mut results = Vec::with_capacity(tickets.len());
+        for ticket in tickets {
+            results.push(match ticket.answer(since, deadline).await {
+                Answer::Outcome(Ok(done)) => self.compared(done, deadline).await,
+                Answer::Outcome(Err(error)) | Answer::Back(_, error) => Err(error),
+            });
+        }
+        results.reverse();
+        results
+    }
+}

@@ -1,0 +1,177 @@
+//! The state of a batch of queued requests across attempts: which requests to send next, under
+//! which idempotency keys, and which results are final.
+//!
+//! A request without a client's key gets a short-lived key, because a long-lived key for every
+//! queued request would fill the cluster's key table. Only the first such key of a batch is
+//! long-lived. After a long outage it shows whether an attempt with an unknown outcome was
+//! committed, even if the short-lived keys have expired.
+//!
+//! Invariant: a request gets a new key only if it can never be executed under its previous key.
+
+use super::Queued;
+use sqlrep_core::{IdempotencyKey, LogIndex, Retry, WriteError};
+use sqlrep_service::Executed;
+use sqlrep_sql::{Outcome, Request};
+use std::collections::VecDeque;
+
+/// A request that the leader fails to execute this many times is dropped, so that it doesn't block
+/// the requests of other clients forever.
+const LEADER_FAILURES_MAX: u32 = 25;
+
+/// The result of a request that was executed.
+#[derive(Default)]
+pub(super) struct Completion {
+    /// The messages of its SQL errors.
+    pub(super) errors: Vec<String>,
+    /// See [`Executed::failed`].
+    pub(super) failed: bool,
+}
+
+impl From<Executed> for Completion {
+    fn from(executed: Executed) -> Self {
+        let message = |outcome| match outcome {
+            Outcome::Failed(error) => Some(error.message),
+            _ => None,
+        };
+        let outcomes = executed.answer.reply.outcomes.into_iter();
+        Self {
+            errors: outcomes.filter_map(message).collect(),
+            failed: executed.failed,
+        }
+    }
+}
+
+struct Pending {
+    queued: Queued,
+    key: IdempotencyKey,
+    /// An attempt with an unknown outcome may have executed the request.
+    in_doubt: bool,
+    leader_failures: u32,
+    result: Option<Result<Completion, WriteError>>,
+}
+
+/// The requests of a batch that have not been reported yet, in order.
+pub(super) struct Batch(VecDeque<Pending>);
+
+impl Batch {
+    /// `name` is unique to this process, and `known` precedes the batch's first attempt in the log.
+    pub(super) fn new(requests: Vec<Queued>, name: u64, known: LogIndex) -> Self {
+        let mut has_long_lived = false;
+        let pending = |queued: Queued| {
+            let is_empty = queued.request.statements.is_empty();
+            let key = queued.key.clone().unwrap_or_else(|| {
+                let key = IdempotencyKey::new(&format!("queue-{name:x}-{:x}", queued.number));
+                let key = key.expect("it is short and printable").known_at(known);
+                if has_long_lived {
+                    return key.short_lived();
+                }
+                has_long_lived = !is_empty;
+                key
+            });
+            Pending {
+                queued,
+                key,
+                in_doubt: false,
+                leader_failures: 0,
+                result: is_empty.then(|| Ok(Completion::default())),
+            }
+        };
+        Self(requests.into_iter().map(pending).collect())
+    }
+
+    /// Removes the first request if it has a result. Results are reported in order, so a client
+    /// that waits knows that all earlier requests are finished too.
+    pub(super) fn pop_finished(&mut self) -> Option<(Queued, Result<Completion, WriteError>)> {
+        let result = self.0.front_mut()?.result.take()?;
+        Some((self.0.pop_front()?.queued, result))
+    }
+
+    /// The writes of the next attempt; empty if all requests have a result.
+    pub(super) fn next_attempt(&self) -> Vec<(Request, IdempotencyKey)> {
+        let mut writes = Vec::new();
+        for pending in self.0.iter().filter(|pending| pending.result.is_none()) {
+            // A request that the leader fails on takes its whole log entry down, so it goes alone.
+            let goes_alone = pending.leader_failures > 0;
+            if writes.is_empty() || !goes_alone {
+                writes.push((pending.queued.request.clone(), pending.key.clone()));
+            }
+            if goes_alone {
+                break;
+            }
+        }
+        writes
+    }
+
+    /// Records the results of an attempt. `known` returns a log index for new keys.
+    ///
+    /// # Errors
+    ///
+    /// Why the attempt made no progress; the next attempt should wait.
+    pub(super) fn record(
+        &mut self,
+        results: Vec<Result<Executed, WriteError>>,
+        known: impl Fn() -> LogIndex,
+    ) -> Result<(), WriteError> {
+        let mut results = results.into_iter();
+        let (mut progress, mut first_error) = (false, None);
+        let mut never_ran = false;
+        for pending in self.0.iter_mut().filter(|pending| pending.result.is_none()) {
+            pending.in_doubt &= !never_ran;
+            let Some(result) = results.next() else {
+                continue;
+            };
+            // Requests run in order: if this one ran only now, no earlier attempt ran a later one.
+            never_ran |= result.as_ref().is_ok_and(|done| !done.answer.replayed);
+            match pending.record(result, &known) {
+                Ok(()) => progress = true,
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        match progress {
+            true => Ok(()),
+            false => Err(first_error.unwrap_or(WriteError::NotDone)),
+        }
+    }
+}
+
+impl Pending {
+    /// Returns the error if the request must be retried after a pause.
+    fn record(
+        &mut self,
+        result: Result<Executed, WriteError>,
+        known: impl Fn() -> LogIndex,
+    ) -> Result<(), WriteError> {
+        let error = match result {
+            Ok(done) if done.answer.reply.is_not_started(&self.queued.request) => {
+                (self.key, self.in_doubt) = (self.key.successor(), false);
+                return Ok(());
+            }
+            Ok(done) => {
+                self.result = Some(Ok(done.into()));
+                return Ok(());
+            }
+            Err(error) => error,
+        };
+        self.leader_failures += u32::from(matches!(error, WriteError::Failed { .. }));
+        let gives_up = self.leader_failures >= LEADER_FAILURES_MAX;
+        self.result = Some(match error {
+            WriteError::ReplyNotKept { .. } => Ok(Completion::default()),
+            WriteError::KeyExpired if self.queued.key.is_none() && !self.in_doubt => {
+                self.key = self.key.successor().known_at(known());
+                return Err(error);
+            }
+            WriteError::KeyExpired | WriteError::KeyReused => Err(error),
+            _ if error.retry() != Retry::Useless && !gives_up => {
+                self.in_doubt |= !error.is_rejection();
+                return Err(error);
+            }
+            _ if self.in_doubt => Err(WriteError::Unknown {
+                cause: format!(
+                    "an earlier attempt may have succeeded, and the last one failed: {error}"
+                ),
+            }),
+            _ => Err(error),
+        });
+        Ok(())
+    }
+}

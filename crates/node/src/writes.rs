@@ -1,0 +1,124 @@
+//! The node's side of a write: limits that are checked before it is proposed, and new attempts for
+//! a request with an idempotency key that its log entry had no capacity for.
+
+use crate::front::{Front, WRITE_WAIT_MAX};
+use sqlrep_core::{IdempotencyKey, Route, WriteError, Written};
+use sqlrep_service::{Answer, Executed, WriteOptions};
+use sqlrep_sql::{Reply, Request};
+use std::time::Duration;
+
+impl Front {
+    pub(crate) fn check_size(&self, request: &Request) -> Result<(), WriteError> {
+        let bytes = u64::try_from(request.size_bytes()).unwrap_or(u64::MAX);
+        let limit_bytes = self.agreed.get().request_bytes_max;
+        if bytes > limit_bytes {
+            return Err(WriteError::TooLarge { bytes, limit_bytes });
+        }
+        Ok(())
+    }
+
+    pub(crate) fn check_statement_count(&self, request: &Request) -> Result<(), WriteError> {
+        let (count, max) = (
+            request.statements.len(),
+            self.agreed.get().sql.statements_max,
+        );
+        if count as u64 <= u64::from(max) {
+            return Ok(());
+        }
+        let what = format!(
+            "the request has {count} statements, more than {max} (statements_max); split it"
+        );
+        Err(WriteError::Unsupported { what })
+    }
+
+    /// Replicates one request. The reply may still be marked as partly applied.
+    pub(crate) async fn write(
+        &self,
+        request: Request,
+        options: WriteOptions,
+    ) -> Result<Answer, WriteError> {
+        self.check_size(&request)?;
+        let wait_max = options.wait_max.unwrap_or(WRITE_WAIT_MAX);
+        let since = self.env.clock.now();
+        let written = match options.key {
+            Some(key) => self.write_until_started(&request, key, wait_max).await?,
+            None => self.member.write(request, Route::Forward, wait_max).await?,
+        };
+        self.writes.observe(self.env.clock.now().since(since));
+        Ok(self.answer_of(written))
+    }
+
+    /// The cluster records "not started" under the key like any other reply, so only an attempt
+    /// under another key can succeed. A client's retry follows the same chain of keys, and ends at
+    /// the attempt that ran.
+    async fn write_until_started(
+        &self,
+        request: &Request,
+        mut key: IdempotencyKey,
+        wait_max: Duration,
+    ) -> Result<Written<Reply>, WriteError> {
+        let since = self.env.clock.now();
+        let mut left = wait_max;
+        loop {
+            let attempt = Some(key.clone());
+            let written = self
+                .member
+                .write_keyed(request.clone(), attempt, Route::Forward, left);
+            let written = written.await?;
+            if !written.reply.is_not_started(request) {
+                return Ok(written);
+            }
+            let waited = self.env.clock.now().since(since);
+            left = wait_max.saturating_sub(waited);
+            // After a recorded reply, the next key may belong to an attempt that ran.
+            if left.is_zero() && !written.replayed {
+                return Ok(written);
+            }
+            key = key.successor();
+        }
+    }
+
+    pub(crate) async fn write_batch(
+        &self,
+        mut writes: Vec<(Request, IdempotencyKey)>,
+    ) -> Vec<Result<Executed, WriteError>> {
+        let too_large = |(index, (request, _)): (usize, &(Request, _))| {
+            Some((index, self.check_size(request).err()?))
+        };
+        match writes.iter().enumerate().find_map(too_large) {
+            Some((0, error)) => return vec![Err(error)],
+            Some((index, _)) => writes.truncate(index),
+            None => {}
+        }
+        let transactions: Vec<bool> = writes
+            .iter()
+            .map(|(request, _)| request.is_transaction())
+            .collect();
+        let since = self.env.clock.now();
+        let accepts_batches = |leader| self.accepts_batches(leader);
+        let results = self
+            .member
+            .write_batch(writes, accepts_batches, WRITE_WAIT_MAX)
+            .await;
+        let latency = self.env.clock.now().since(since);
+        let executed = |(result, transaction): (Result<_, WriteError>, bool)| {
+            let answer = self.answer_of(result?);
+            self.writes.observe(latency);
+            Ok(Executed::new(answer, transaction))
+        };
+        results
+            .into_iter()
+            .zip(transactions)
+            .map(executed)
+            .collect()
+    }
+
+    fn answer_of(&self, written: Written<Reply>) -> Answer {
+        Answer {
+            reply: written.reply,
+            entry: Some(written.at),
+            served_by: self.address(written.by),
+            replayed: written.replayed,
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Tracks whether a request that reports only errors changed the database nevertheless.
+//!
+//! Outside a transaction there are two such cases: a text of several statements fails after some
+//! of them were committed, or the FAIL conflict resolution keeps the changes made before the error.
+
+use super::{Call, Counters, Run, Scene, Writer};
+use crate::{Reply, Request, Rules, SqlFailure, tokens};
+use sqlrep_vfs::Connection;
+
+/// What the running request has left in the database, in ascending order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Effect {
+    None,
+    /// Triggers changed rows before a constraint failed. FAIL keeps those changes and ABORT rolls
+    /// them back, and SQLite doesn't report which resolution it used.
+    TriggersRan,
+    Changed,
+}
+
+impl Writer {
+    /// Like [`run`](Self::run), but marks a reply whose outcomes are all errors if the request
+    /// changed the database. [`Reply::take_partly_applied`] reads and removes the mark.
+    ///
+    /// # Errors
+    ///
+    /// As [`run`](Self::run).
+    pub fn run_marked(
+        &mut self,
+        request: &Request,
+        scene: Scene,
+        counters: &mut Counters,
+    ) -> Result<Reply, SqlFailure> {
+        let mut reply = self.run(request, scene, counters)?;
+        // Idempotency records store replies, so all members must mark the same replies.
+        if self.run.rules < Rules::V5 || !reply.all_failed() {
+            return Ok(reply);
+        }
+        let changed = match self.run.effect {
+            Effect::None => false,
+            Effect::TriggersRan => self.run.may_resolve_by_fail(&self.connection, request)?,
+            Effect::Changed => true,
+        };
+        if changed {
+            reply.mark_partly_applied();
+        }
+        Ok(reply)
+    }
+}
+
+impl Run {
+    /// Records a statement that succeeded in its own transaction. `total` is the value of
+    /// `total_changes()` before the statement.
+    pub(super) fn note_commit(&mut self, call: &Call<'_, '_>, reads: bool, total: u64) {
+        let only_rows = call.facts.changes_rows && !call.facts.changes_schema;
+        let no_rows = only_rows && call.connection.total_changes() == total;
+        if !reads && !no_rows && !call.facts.changes_only_temporary() {
+            self.effect = Effect::Changed;
+        }
+    }
+
+    /// Records a statement that violated a constraint after it, or its triggers, had changed rows.
+    pub(super) fn note_commit_after_error(&mut self, connection: &Connection) {
+        // SQLite resets `changes()` when it rolls a statement back.
+        self.effect = self.effect.max(match connection.changes() {
+            0 => Effect::TriggersRan,
+            _ => Effect::Changed,
+        });
+    }
+
+    /// Whether the request or the schema uses the FAIL conflict resolution anywhere.
+    fn may_resolve_by_fail(
+        &self,
+        connection: &Connection,
+        request: &Request,
+    ) -> Result<bool, SqlFailure> {
+        if request.statements.iter().any(|one| uses_fail(&one.sql)) {
+            return Ok(true);
+        }
+        let search = || {
+            let sql = "SELECT sql FROM sqlite_schema WHERE instr(lower(sql), 'fail')";
+            let mut statement = connection.sqlite().prepare(sql)?;
+            let mut rows = statement.query([])?;
+            while let Some(row) = rows.next()? {
+                if uses_fail(&String::from_utf8_lossy(row.get_ref(0)?.as_bytes()?)) {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        };
+        search().map_err(|error| self.local(connection, error))
+    }
+}
+
+/// Finds `OR FAIL`, `ON CONFLICT FAIL` and `RAISE(FAIL`.
+fn uses_fail(sql: &str) -> bool {
+    let introduces = |token: &str| {
+        let words = ["OR", "CONFLICT", "("];
+        words.iter().any(|word| token.eq_ignore_ascii_case(word))
+    };
+    let mut pairs = tokens(sql).zip(tokens(sql).skip(1));
+    pairs.any(|(first, second)| second.eq_ignore_ascii_case("FAIL") && introduces(first))
+}
