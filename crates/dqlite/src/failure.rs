@@ -122,6 +122,7 @@ fn of_session(error: &SessionError) -> u64 {
         | SessionError::Unreachable(_) => code::NOT_LEADER,
         SessionError::Ended(End::Refused(error)) => of_write(error),
         SessionError::Ended(End::Unknown(_)) => code::LEADERSHIP_LOST,
+        SessionError::Ended(End::Committed(_)) => code::ERROR,
         SessionError::ReadOnly => code::READ_ONLY,
         SessionError::Outdated => code::BUSY_SNAPSHOT,
         SessionError::Full { .. } => code::BUSY,
@@ -147,6 +148,7 @@ mod tests {
             (WriteError::Expired { waited }.into(), 5),
             (SessionError::Outdated.into(), 517),
             (SessionError::Ended(End::Idle).into(), 516),
+            (SessionError::Ended(End::Committed(None)).into(), 1),
             (SessionError::Ended(End::LeaderChanged).into(), 10_250),
             (SessionError::Ended(End::Unknown(cause())).into(), 10_506),
             (

@@ -254,7 +254,7 @@ impl<'a> Talk<'a> {
     fn rows(&self, ran: Ran) -> Result<Answer, Failure> {
         let mut share = self.served.traffic.share();
         if !share.grow(ran.bytes()) {
-            let text = "the statement ran, but so many answers are under way that there is no room for its rows; ask again later";
+            let text = "the statement was executed, but its rows were dropped: response memory limit reached";
             return Err(Failure::new(code::NO_MEMORY, text));
         }
         Ok(Answer::Rows(Parts::new(ran.columns, ran.rows), share))

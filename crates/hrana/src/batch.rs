@@ -59,11 +59,13 @@ impl Stream<'_> {
             let condition = step.condition.as_ref();
             if !condition.is_none_or(|condition| condition.holds(&gave, self.is_autocommit())) {
                 gave.push(Step::Skipped);
+                self.advance(1);
                 continue;
             }
             let at = gave.len();
             if let Some(whole) = self.whole(&steps, at) {
                 gave.extend(self.run_whole(&mut steps, at, whole).await);
+                self.advance(gave.len() - at);
                 continue;
             }
             let stmt = std::mem::take(&mut steps[at].stmt);

@@ -55,6 +55,9 @@ pub(crate) struct Transaction {
     /// selects an error message and never grants a permission.
     #[serde(default)]
     pub(crate) wrote: bool,
+    /// Where an earlier attempt of the request that began the transaction has committed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) committed: Option<LogIndex>,
 }
 
 /// Texts that a client keeps here. A copy of them shares the texts.
@@ -180,6 +183,7 @@ mod tests {
                 fresh: true,
                 temporary: false,
                 wrote: true,
+                committed: Some(LogIndex(8)),
             }),
             undone: true,
             seen: Some((ClusterId(u64::MAX), LogIndex(9))),

@@ -70,6 +70,7 @@ impl Connection<'_> {
     /// [`HranaError`]; the connection goes on.
     pub async fn run(&mut self, sql: &str, mut values: Vec<Value>) -> Result<Ran, HranaError> {
         self.stream.room = self.stream.hrana.limits.rows_bytes_max;
+        self.stream.begin_failed = false;
         values.resize(parameters(sql).max(values.len()), Value::Null);
         let kind = Kind::of(sql);
         let statement = Statement {

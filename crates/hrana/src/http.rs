@@ -121,14 +121,15 @@ impl Hrana {
     }
 
     /// The stream that a request belongs to.
-    fn stream(
-        &self,
+    fn stream<'a>(
+        &'a self,
+        body: &'a [u8],
         baton: Option<&str>,
         key: Option<&str>,
         rights: Rights,
-    ) -> Result<Stream<'_>, HranaError> {
+    ) -> Result<Stream<'a>, HranaError> {
         let rest = self.rest(baton, key)?;
-        Ok(Stream::new(self, rights, rest, baton.or(key).is_some()))
+        Ok(Stream::new(self, rights, rest, baton.or(key).map(|_| body)))
     }
 
     async fn pipeline(
@@ -138,7 +139,7 @@ impl Hrana {
         rights: Rights,
     ) -> Result<Bytes, HranaError> {
         let asked: Pipeline = read(body, self.limits.items_max)?;
-        let mut stream = self.stream(asked.baton.as_deref(), key, rights)?;
+        let mut stream = self.stream(body, asked.baton.as_deref(), key, rights)?;
         let mut results = Vec::with_capacity(asked.requests.len());
         for request in asked.requests {
             let kind = request.kind.word();
@@ -163,7 +164,7 @@ impl Hrana {
     ) -> Result<Bytes, HranaError> {
         let asked: Single = read(body, self.limits.items_max)?;
         let batch = asked.batch.ok_or_else(|| lacks("batch"))?;
-        let mut stream = self.stream(asked.baton.as_deref(), key, rights)?;
+        let mut stream = self.stream(body, asked.baton.as_deref(), key, rights)?;
         let steps = match stream.batch(batch).await {
             Ok(steps) => steps,
             Err(error) => {
@@ -194,7 +195,7 @@ impl Hrana {
             ("/v1/execute", None, _) => return Err(lacks("stmt")),
             (_, _, batch) => of_batch(batch.ok_or_else(|| lacks("batch"))?),
         };
-        let mut stream = Stream::new(self, rights, self.rest(None, key)?, key.is_some());
+        let mut stream = self.stream(body, None, key, rights)?;
         let gave = stream.answer(request).await?;
         stream.close().await;
         Ok(render::single(&gave).into())

@@ -33,6 +33,7 @@ mod error;
 mod http;
 mod parameters;
 mod render;
+mod repeat;
 mod result;
 mod run;
 mod socket;

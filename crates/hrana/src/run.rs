@@ -7,7 +7,7 @@ use crate::result::{Column, Done};
 use crate::stream::Stream;
 use crate::text::{Change, Kind, only};
 use sqlrep_service::WriteOptions;
-use sqlrep_sql::{Begin, Outcome, Request, Rows, Shape, Statement, Value};
+use sqlrep_sql::{Begin, Outcome, Request, Rows, Shape, Statement, Value, tokens};
 
 /// Stands behind an INSERT that answers with rows, as its answer has no room for the rowid.
 const ROWID: &str = "SELECT last_insert_rowid()";
@@ -107,6 +107,23 @@ pub(super) fn done(
     Ok(done)
 }
 
+/// Like [`done`] for a statement that was sent on its own. It has taken effect even if the query for
+/// its rowid fails, so that failure only leaves the rowid out.
+pub(super) fn done_alone(
+    kind: &Kind,
+    outcomes: impl Iterator<Item = Outcome>,
+) -> Result<Done, HranaError> {
+    let counts =
+        |(index, outcome): &(usize, Outcome)| *index == 0 || !matches!(outcome, Outcome::Failed(_));
+    done(
+        kind,
+        &mut outcomes
+            .enumerate()
+            .filter(counts)
+            .map(|(_, outcome)| outcome),
+    )
+}
+
 fn rowid(rows: &Rows) -> Option<i64> {
     match rows.values.first()?.first()? {
         // Nothing was inserted.
@@ -122,7 +139,13 @@ impl Stream<'_> {
     /// # Errors
     ///
     /// [`HranaError::Protocol`] ends the stream, all others are answers.
-    pub(crate) async fn execute(&mut self, mut stmt: Stmt) -> Result<Done, HranaError> {
+    pub(crate) async fn execute(&mut self, stmt: Stmt) -> Result<Done, HranaError> {
+        let result = self.execute_current(stmt).await;
+        self.advance(1);
+        result
+    }
+
+    async fn execute_current(&mut self, mut stmt: Stmt) -> Result<Done, HranaError> {
         let sql = self.text(stmt.sql.take(), stmt.sql_id)?;
         self.told(stmt.replication_index);
         only(&sql)?;
@@ -156,6 +179,15 @@ impl Stream<'_> {
         kind: &Kind,
         statement: Statement,
     ) -> Result<Done, HranaError> {
+        if self.begin_failed {
+            // The statements that were sent with the BEGIN must not run in autocommit mode.
+            self.begin_failed = !kind.is_control();
+            self.rest.undone = true;
+            if !matches!(kind, Kind::Begin(_) | Kind::Rollback) {
+                let text = "not executed: the transaction failed to begin";
+                return Err(HranaError::request("TRANSACTION_CLOSED", text));
+            }
+        }
         if *kind == Kind::Rollback {
             return self.roll_back().await.map(|()| Done::default());
         }
@@ -232,7 +264,7 @@ impl Stream<'_> {
             .execute(request, self.write_options())
             .await?;
         let at = self.saw_entry(answer.entry);
-        let done = done(kind, &mut sending.strip(answer.reply.outcomes))?;
+        let done = done_alone(kind, sending.strip(answer.reply.outcomes))?;
         Ok(Done { at, ..done })
     }
 
@@ -244,15 +276,24 @@ impl Stream<'_> {
         request: &Request,
     ) -> bool {
         let writes = self.rights.write;
+        // A repeated schema change may not compile any more, and must still find its key.
+        let certainly_not = certainly_not
+            || (self.repeatable.is_some() && request.statements.iter().any(changes_schema));
         !writes || certainly || (!certainly_not && self.hrana.database.is_read_only(request).await)
     }
 
-    pub(super) fn write_options(&mut self) -> WriteOptions {
+    pub(super) fn write_options(&self) -> WriteOptions {
         WriteOptions {
             wait_max: None,
             key: self.key(),
         }
     }
+}
+
+fn changes_schema(statement: &Statement) -> bool {
+    let first = tokens(&statement.sql).find(|token| *token != ";");
+    let is_first = |verb: &&str| first.is_some_and(|first| first.eq_ignore_ascii_case(verb));
+    ["CREATE", "DROP", "ALTER"].iter().any(is_first)
 }
 
 /// To `PRAGMA foreign_keys`, where the stream has a setting of its own.

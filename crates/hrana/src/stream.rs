@@ -4,10 +4,11 @@
 
 use crate::ask::{Asked, Kind, Seen};
 use crate::baton::{Rest, Texts};
+use crate::repeat::Repeatable;
 use crate::result::{Description, Done, Step};
 use crate::{Hrana, HranaError, Rights};
-use sqlrep_core::{EntryId, IdempotencyKey, LogIndex, ReadBound, ReadLevel};
-use sqlrep_service::{CallNumber, QueryOptions, Role};
+use sqlrep_core::{EntryId, LogIndex, ReadBound, ReadLevel};
+use sqlrep_service::{End, QueryOptions, Role, SessionError};
 
 /// One stream at work.
 pub(crate) struct Stream<'a> {
@@ -15,19 +16,14 @@ pub(crate) struct Stream<'a> {
     pub(super) rights: Rights,
     pub(super) rest: Rest,
     /// What its writes of this turn are known by, if the same request may come again.
-    again: Option<Again>,
+    pub(super) repeatable: Option<Repeatable<'a>>,
+    /// A BEGIN of the current request failed, and the client can't know that yet.
+    pub(super) begin_failed: bool,
     /// Bytes that rows may still take.
     pub(super) room: usize,
     closed: bool,
     /// Its client stays connected, and has TEMP tables as long as that.
     pub(super) stays: bool,
-}
-
-/// The request may be a repetition.
-struct Again {
-    /// A log index that all repetitions know.
-    known: Option<LogIndex>,
-    calls: u32,
 }
 
 /// What a request of a stream gave.
@@ -47,17 +43,24 @@ pub(crate) enum Gave {
 }
 
 impl<'a> Stream<'a> {
-    /// Goes on from where it rested. `repeatable`: the same request may come again.
-    pub(crate) fn new(hrana: &'a Hrana, rights: Rights, rest: Rest, repeatable: bool) -> Self {
+    /// Goes on from where it rested. `body` is that of the request, if the client may repeat it.
+    pub(crate) fn new(
+        hrana: &'a Hrana,
+        rights: Rights,
+        rest: Rest,
+        body: Option<&'a [u8]>,
+    ) -> Self {
         // An index of another cluster, before a recovery perhaps, says nothing here.
         let cluster = hrana.admin.cluster();
         let own = rest.seen.filter(|(known, _)| *known == cluster);
         let known = own.map(|(_, index)| index);
+        let has_texts = rest.texts != Texts::default();
         Self {
             hrana,
             rights,
             rest,
-            again: repeatable.then_some(Again { known, calls: 0 }),
+            repeatable: body.map(|body| Repeatable::new(body, known, has_texts)),
+            begin_failed: false,
             room: hrana.limits.rows_bytes_max,
             closed: false,
             stays: false,
@@ -66,7 +69,7 @@ impl<'a> Stream<'a> {
 
     /// The stream of a client that stays connected.
     pub(crate) fn staying(hrana: &'a Hrana, rights: Rights) -> Self {
-        let mut stream = Self::new(hrana, rights, Rest::default(), false);
+        let mut stream = Self::new(hrana, rights, Rest::default(), None);
         stream.stays = true;
         stream
     }
@@ -74,6 +77,7 @@ impl<'a> Stream<'a> {
     /// Another request of a client that stays connected: its rows have room again, and the texts are those of its connection.
     pub(crate) fn enter(&mut self, rights: Rights, texts: Texts) {
         self.rights = rights;
+        self.begin_failed = false;
         self.rest.texts = texts;
         self.room = self.hrana.limits.rows_bytes_max;
     }
@@ -177,13 +181,23 @@ impl<'a> Stream<'a> {
 
     /// Runs statement by statement, up to the first error.
     async fn sequence(&mut self, sql: &str) -> Result<(), HranaError> {
-        for statement in crate::text::statements(sql) {
+        let mut statements = crate::text::statements(sql);
+        while let Some(statement) = statements.next() {
             let stmt = crate::ask::Stmt {
                 sql: Some(statement.to_owned()),
                 want_rows: Some(false),
                 ..crate::ask::Stmt::default()
             };
-            self.execute(stmt).await?;
+            match self.execute(stmt).await {
+                Ok(_) => {}
+                // An earlier attempt ran the statement, and a sequence needs no results.
+                Err(HranaError::Session(SessionError::Ended(End::Committed(_))))
+                    if self.committed_earlier().is_some() => {}
+                Err(error) => {
+                    self.advance(statements.count());
+                    return Err(error);
+                }
+            }
         }
         Ok(())
     }
@@ -235,26 +249,6 @@ impl<'a> Stream<'a> {
             run_max: None,
         }
     }
-
-    /// A number for the next call: the same one when the request comes again.
-    pub(super) fn number(&mut self) -> Option<CallNumber> {
-        let again = self.again.as_mut()?;
-        let (turn, call) = (self.rest.turn, again.calls);
-        again.calls += 1;
-        Some(CallNumber { turn, call })
-    }
-
-    /// The same for a write outside of a transaction.
-    pub(super) fn key(&mut self) -> Option<IdempotencyKey> {
-        let CallNumber { turn, call } = self.number()?;
-        let (first, second) = self.rest.name;
-        let key = IdempotencyKey::new(&format!("h{first:x}.{second:x}.{turn:x}.{call:x}")).ok()?;
-        let known = self.again.as_ref().and_then(|again| again.known);
-        Some(match known {
-            Some(index) => key.known_at(index),
-            None => key,
-        })
-    }
 }
 
 impl Drop for Stream<'_> {
@@ -263,7 +257,7 @@ impl Drop for Stream<'_> {
             return;
         };
         // Its client has the baton still, and idles it out if it doesn't come again.
-        if self.again.is_some() {
+        if self.repeatable.is_some() {
             return;
         }
         // Without a runtime the transaction ends when it has idled for long enough.

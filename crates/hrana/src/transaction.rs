@@ -6,11 +6,11 @@
 use crate::HranaError;
 use crate::baton::Transaction;
 use crate::result::Done;
-use crate::run::{ERROR, Sending, done, switch};
+use crate::run::{ERROR, Sending, done, done_alone, switch};
 use crate::stream::Stream;
 use crate::text::Kind;
-use sqlrep_core::WriteError;
-use sqlrep_service::{End, SessionError, SessionId, SessionOptions};
+use sqlrep_core::{LogIndex, WriteError};
+use sqlrep_service::{CallNumber, End, SessionError, SessionId, SessionOptions};
 use sqlrep_sql::{Begin, Outcome, Request, Shape, SqlError, Statement};
 use std::time::Duration;
 
@@ -21,7 +21,6 @@ pub(crate) const IDLE_MAX: Duration = Duration::from_secs(10);
 pub(crate) const TOTAL_MAX: Duration = Duration::from_secs(300);
 
 const READONLY: i32 = 8;
-const CONSTRAINT: i32 = 19;
 
 /// Whether a statement of this kind can change the database.
 const fn may_write(kind: &Kind) -> bool {
@@ -44,7 +43,7 @@ impl Stream<'_> {
     /// `nested`: it is begun by a savepoint, and ends with it.
     pub(super) async fn begin(&mut self, begin: Begin, nested: bool) -> Result<(), HranaError> {
         if let Some(transaction) = &self.rest.transaction
-            && self.ended(transaction.session).await.is_none()
+            && (transaction.committed.is_some() || self.ended(transaction.session).await.is_none())
         {
             return Err(HranaError::sqlite(
                 ERROR,
@@ -52,6 +51,12 @@ impl Stream<'_> {
             ));
         }
         self.rest.transaction = None;
+        let opened = self.open(begin, nested).await;
+        self.begin_failed = opened.is_err();
+        opened
+    }
+
+    async fn open(&mut self, begin: Begin, nested: bool) -> Result<(), HranaError> {
         let begin = if self.rights.write {
             begin
         } else {
@@ -70,6 +75,15 @@ impl Stream<'_> {
             Begin::Immediate => database.open(options).await?,
             Begin::Deferred | Begin::Read => database.open_private(options).await?,
         };
+        // After the wait for the writer, which an earlier attempt of this request may have held.
+        let committed = match begin {
+            Begin::Read => Ok(None),
+            Begin::Deferred | Begin::Immediate => self.name_commit().await,
+        };
+        if !matches!(committed, Ok(None)) {
+            let ended = self.hrana.database.rollback(session).await;
+            tracing::debug!(%session, ?ended, "closed an unused session");
+        }
         self.rest.transaction = Some(Transaction {
             session,
             savepoints: Vec::new(),
@@ -77,8 +91,14 @@ impl Stream<'_> {
             fresh: begin != Begin::Read,
             temporary: false,
             wrote: false,
+            committed: committed?,
         });
         Ok(())
+    }
+
+    /// Where an earlier attempt of the same request has committed the open transaction.
+    pub(super) fn committed_earlier(&self) -> Option<LogIndex> {
+        self.rest.transaction.as_ref()?.committed
     }
 
     /// What the connection has beside the database comes before the first statement, not with BEGIN: as in SQLite, that one shows no state of
@@ -130,13 +150,23 @@ impl Stream<'_> {
         asked.err().filter(over)
     }
 
+    /// Runs statements of the server's own, which a repeated request may run again.
     pub(super) async fn call(
         &mut self,
         session: SessionId,
         statements: Vec<Statement>,
     ) -> Result<Vec<Outcome>, HranaError> {
+        self.call_numbered(session, None, statements).await
+    }
+
+    async fn call_numbered(
+        &mut self,
+        session: SessionId,
+        number: Option<CallNumber>,
+        statements: Vec<Statement>,
+    ) -> Result<Vec<Outcome>, HranaError> {
         let (database, request) = (self.hrana.database.clone(), request(statements));
-        let reply = match self.number() {
+        let reply = match number {
             Some(number) => database.run_once(session, number, request).await?,
             None => database.run(session, request).await?,
         };
@@ -152,7 +182,8 @@ impl Stream<'_> {
 
     /// A statement has failed, and may have ended the transaction.
     async fn look_after(&mut self, session: SessionId, error: &SqlError) {
-        let asked = error.code & 0xff == CONSTRAINT;
+        // Any other error that ends the transaction is the server's decision, not the client's.
+        let asked = error.is_constraint_violation();
         if asked && let Some(SessionError::Ended(End::Statement)) = self.ended(session).await {
             self.rest.transaction = None;
         }
@@ -173,6 +204,12 @@ impl Stream<'_> {
         let Some(session) = self.session() else {
             return Err(HranaError::sqlite(ERROR, "no transaction is active"));
         };
+        if let Some(at) = self.committed_earlier() {
+            return match self.follow(kind) {
+                true => self.commit().await,
+                false => Err(SessionError::Ended(End::Committed(Some(at))).into()),
+            };
+        }
         if !self.rights.write && self.writes(&statement).await {
             // The session itself may accept writes: another user opened it, or this user has lost
             // the permission since. The read path rejects the statement with SQLite's reason.
@@ -186,8 +223,10 @@ impl Stream<'_> {
         self.note_temporary(kind, &statement.sql);
         let mut sending = Sending::new(None);
         sending.add(kind, statement);
-        let outcomes = self.call(session, sending.statements).await?;
-        let done = done(kind, &mut outcomes.into_iter())?;
+        let outcomes = self
+            .call_numbered(session, self.number(), sending.statements)
+            .await?;
+        let done = done_alone(kind, outcomes.into_iter())?;
         match self.follow(kind) {
             true => self.commit().await,
             false => Ok(done),
@@ -262,12 +301,22 @@ impl Stream<'_> {
             return Ok(());
         };
         let release = format!("RELEASE \"{}\"", first.replace('"', "\"\""));
-        let released = self.call(session, vec![Statement::text(release)]).await?;
+        let released = self
+            .call_numbered(session, self.number(), vec![Statement::text(release)])
+            .await?;
         done(&Kind::Other, &mut released.into_iter()).map(drop)
     }
 
     /// Ends it. Whatever comes of it, but for an error that leaves it open in SQLite too, the client has done its part.
     pub(super) async fn commit(&mut self) -> Result<Done, HranaError> {
+        if let Some(at) = self.committed_earlier() {
+            self.rest.transaction = None;
+            self.saw(at);
+            return Ok(Done {
+                at: Some(at),
+                ..Done::default()
+            });
+        }
         // One that is over tells below what became of it.
         if let Err(error @ HranaError::Sql(_)) = self.release().await {
             let ended = self.roll_back().await;
@@ -285,7 +334,10 @@ impl Stream<'_> {
             return self.end_without_permission(session).await;
         }
         let temporary = self.read_temporary(session).await;
-        let committed = self.hrana.database.commit_once(session).await;
+        let committed = match self.commit_name() {
+            Some(name) => self.hrana.database.commit_named(session, name).await,
+            None => self.hrana.database.commit_once(session).await,
+        };
         if let Err(SessionError::Open(error)) = committed {
             return Err(error.into());
         }
@@ -317,7 +369,10 @@ impl Stream<'_> {
             let none = HranaError::sqlite(ERROR, "cannot rollback - no transaction is active");
             return undone.then_some(()).ok_or(none);
         };
-        let ended = self.hrana.database.rollback(session).await;
+        let ended = match self.committed_earlier() {
+            Some(at) => Err(SessionError::Ended(End::Committed(Some(at)))),
+            None => self.hrana.database.rollback(session).await,
+        };
         self.rest.transaction = None;
         match ended {
             Err(error @ SessionError::Ended(End::Committed(_) | End::Unknown(_))) => {

@@ -110,7 +110,7 @@ impl Stream<'_> {
             sending.add(kind, Statement { sql, parameters });
         }
         let mut gave = Vec::with_capacity(kinds.len() + 2);
-        self.rest.undone = false;
+        (self.rest.undone, self.begin_failed) = (false, false);
         let (outcomes, entry) = match self.send(&mut sending, reads, &kinds).await {
             Ok(answered) => answered,
             Err(error) => {

@@ -20,9 +20,9 @@ use hyper::{Method, StatusCode};
 use serde_json::{Map, Value, json as object};
 use sqlrep_core::ReadLevel;
 use sqlrep_service::{
-    SESSION_IDLE, SESSION_MAX, SESSION_TOTAL, SessionError, SessionId, SessionOptions,
+    QueryOptions, SESSION_IDLE, SESSION_MAX, SESSION_TOTAL, SessionError, SessionId, SessionOptions,
 };
-use sqlrep_sql::{Begin, Request, Shape};
+use sqlrep_sql::{Begin, Outcome, Reply, Request, Shape, uses_fail};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -135,6 +135,9 @@ async fn run(
         qualify_columns: call.params.has("qualify_columns"),
         ..Request::default()
     };
+    let texts = || request.statements.iter().map(|statement| &*statement.sql);
+    let is_atomic =
+        texts().all(|sql| sqlrep_hrana::statements(sql).nth(1).is_none() && !uses_fail(sql));
     let reply = front.api.database.run(session, request).await?;
     let (format, took) = (data::format(call, true), started.elapsed());
     let envelope = render::Envelope {
@@ -144,10 +147,33 @@ async fn run(
     let body = render::reply(&reply, format, envelope);
     // What was run stays run: the client has to end the transaction, as it doesn't know what it saw.
     let mut response = data::held(front, call, body).ok_or_else(data::untold)?;
-    if reply.all_failed() {
+    if reply.all_failed() && is_atomic && !may_keep_changes(front, &reply).await {
         told(&mut response, "failed");
     }
     Ok(response)
+}
+
+/// Whether the schema's conflict resolution may have kept changes of a statement that failed.
+async fn may_keep_changes(front: &Front, reply: &Reply) -> bool {
+    let violates = |outcome: &Outcome| matches!(outcome, Outcome::Failed(error) if error.is_constraint_violation());
+    if !reply.outcomes.iter().any(violates) {
+        return false;
+    }
+    let request = Request::query("SELECT sql FROM sqlite_schema WHERE instr(lower(sql), 'fail')");
+    let options = QueryOptions {
+        level: ReadLevel::None,
+        ..QueryOptions::linearizable()
+    };
+    let Ok(answer) = front.api.database.query(request, options).await else {
+        return true;
+    };
+    answer.reply.outcomes.iter().any(|outcome| match outcome {
+        Outcome::Rows(rows) => {
+            let mut values = rows.values.iter().flatten();
+            values.any(|value| matches!(value, sqlrep_sql::Value::Text(sql) if uses_fail(sql)))
+        }
+        _ => true,
+    })
 }
 
 /// What the body says, and whether the session is to keep nobody waiting.

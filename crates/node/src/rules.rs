@@ -34,11 +34,11 @@ fn loads(release: &str) -> bool {
 }
 
 impl Front {
-    /// Whether `leader` understands a forwarded batch of writes, which came with version 5. Without
-    /// handshakes, all members are assumed to run this release.
-    pub(crate) fn accepts_batches(&self, leader: NodeId) -> bool {
+    /// Whether `node` understands forwarded batches of writes and named COMMITs, which came with
+    /// version 5. Without handshakes, all members are assumed to run this release.
+    pub(crate) fn knows_version_5(&self, node: NodeId) -> bool {
         self.facts.tcp.as_ref().is_none_or(|tcp| {
-            let release = tcp.release_of(leader);
+            let release = tcp.release_of(node);
             release.and_then(|release| of(&release)) >= Some(Rules::V5)
         })
     }

@@ -95,7 +95,7 @@ impl Front {
             .map(|(request, _)| request.is_transaction())
             .collect();
         let since = self.env.clock.now();
-        let accepts_batches = |leader| self.accepts_batches(leader);
+        let accepts_batches = |leader| self.knows_version_5(leader);
         let results = self
             .member
             .write_batch(writes, accepts_batches, WRITE_WAIT_MAX)

@@ -27,6 +27,7 @@ pub use database::{Answer, Database, Executed, QueryOptions, WriteOptions};
 pub use files::{Backup, BackupFormat, BackupOptions, FileError, LoadOptions, Loaded, Pieces};
 pub use metrics::{METRICS, Measured, Metric, RENAMED_METRICS, metric_help};
 pub use session::{
-    CALLS_BYTES_MAX, CallNumber, Committed, End, NoSessionId, SESSION_IDLE, SESSION_MAX,
-    SESSION_TOTAL, Session, SessionError, SessionId, SessionOptions, Sessions, WRITER_WAIT_MAX,
+    CALLS_BYTES_MAX, CallNumber, CommitName, Committed, End, FoundCommit, NoSessionId,
+    SESSION_IDLE, SESSION_MAX, SESSION_TOTAL, Session, SessionError, SessionId, SessionOptions,
+    Sessions, WRITER_WAIT_MAX,
 };

@@ -299,6 +299,25 @@ pub struct Committed {
     pub wrote: bool,
 }
 
+/// Identifies a transaction that a client may run again in another session, because it lost the
+/// response to the request that contained the whole transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommitName {
+    /// The same for every repetition of the transaction.
+    pub name: u128,
+    /// The number of earlier COMMITs under this name that failed.
+    pub attempt: u32,
+}
+
+/// The result of [`Sessions::find_commit`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FoundCommit {
+    /// The transaction was committed at this index.
+    Committed(LogIndex),
+    /// It has not been committed; pass this to [`Sessions::commit_named`].
+    Absent(CommitName),
+}
+
 /// The sessions of a cluster, by name: for protocols whose clients keep it between calls.
 #[async_trait]
 pub trait Sessions: Send + Sync {
@@ -360,6 +379,28 @@ pub trait Sessions: Send + Sync {
     /// nobody leads for long.
     async fn commit_once(&self, session: SessionId) -> Result<Committed, SessionError> {
         self.commit(session).await
+    }
+
+    /// Looks up whether a transaction was committed under `name`.
+    ///
+    /// # Errors
+    ///
+    /// [`SessionError::Read`] if the node can't confirm that it is up to date.
+    async fn find_commit(&self, name: u128) -> Result<FoundCommit, SessionError> {
+        Ok(FoundCommit::Absent(CommitName { name, attempt: 0 }))
+    }
+
+    /// Like [`commit_once`](Self::commit_once), but at most one session commits under `name`.
+    ///
+    /// # Errors
+    ///
+    /// As there; [`End::Committed`] also if another session committed under `name`.
+    async fn commit_named(
+        &self,
+        session: SessionId,
+        _name: CommitName,
+    ) -> Result<Committed, SessionError> {
+        self.commit_once(session).await
     }
 
     /// Takes it back; no error if that has happened already.

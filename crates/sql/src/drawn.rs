@@ -29,11 +29,11 @@ impl Marks {
     }
 }
 
+pub(crate) const LARGEST_ROWID: &str =
+    "rowid 9223372036854775807 isn't allowed: behind it SQLite would choose rowids at random";
+
 pub(crate) fn largest_rowid() -> Halt {
-    refuse(
-        ffi::SQLITE_CONSTRAINT_ROWID,
-        "rowid 9223372036854775807 isn't allowed: behind it SQLite would choose rowids at random",
-    )
+    refuse(ffi::SQLITE_CONSTRAINT_ROWID, LARGEST_ROWID)
 }
 
 /// Whether a table that was made from a SELECT, or a view, has a column whose name SQLite may have drawn.

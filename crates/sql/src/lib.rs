@@ -74,7 +74,7 @@ pub use settings::SqlSettings;
 pub use split::Ends;
 pub use text::{makes_temporary, tokens};
 pub use value::Value;
-pub use writer::{Counters, Draft, Drafted, Held, Scene, Shared, Writer};
+pub use writer::{Counters, Draft, Drafted, Held, Scene, Shared, Writer, uses_fail};
 
 use rusqlite::ffi;
 use std::time::Duration;

@@ -143,3 +143,13 @@ pub struct SqlError {
     /// For the client.
     pub message: String,
 }
+
+impl SqlError {
+    /// Whether SQLite reported a constraint violation, which the statement's conflict resolution
+    /// handled. The server's rejection of the largest rowid has such a code, but is not one.
+    #[must_use]
+    pub fn is_constraint_violation(&self) -> bool {
+        self.code & 0xff == rusqlite::ffi::SQLITE_CONSTRAINT
+            && self.message != crate::drawn::LARGEST_ROWID
+    }
+}

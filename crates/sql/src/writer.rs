@@ -26,6 +26,7 @@ mod temporary;
 mod unforeseen;
 
 pub use draft::Draft;
+pub use effect::uses_fail;
 pub use held::{Drafted, Held};
 pub use shared::Shared;
 

@@ -69,6 +69,39 @@ impl<M: StateMachine> Member<M> {
         Box::pin(batch).await
     }
 
+    /// Looks up, linearizably, which entry recorded `key`, and the reply if it was stored.
+    ///
+    /// # Errors
+    ///
+    /// As [`permit`](Self::permit).
+    pub async fn find_key(
+        &self,
+        key: &IdempotencyKey,
+    ) -> Result<Option<(EntryId, Option<M::Reply>)>, ReadError> {
+        let permit = self
+            .permit(ReadLevel::Linearizable, ReadBound::default())
+            .await?;
+        let state = &self.inner.state;
+        // A permit only waits for the entry's pages, and its keys are published after them.
+        let published = state
+            .applied
+            .subscribe()
+            .wait_for(|at| *at >= permit.at)
+            .await
+            .is_ok();
+        if !published {
+            return Err(ReadError::Stopped);
+        }
+        let Some((at, reply)) = state.keys.borrow().find(key) else {
+            return Ok(None);
+        };
+        let reply = reply.map(|bytes| state.machine.decode_reply(&bytes));
+        let unreadable = |error: MachineError| ReadError::Failed {
+            what: format!("failed to decode a stored reply: {error}"),
+        };
+        Ok(Some((at, reply.transpose().map_err(unreadable)?)))
+    }
+
     /// Waits in line for the writer, and begins a transaction on the newest state, which has to be `base` if that is given (see
     /// [`Interactive::begin`](crate::Interactive::begin)).
     ///

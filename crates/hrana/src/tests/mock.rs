@@ -10,9 +10,9 @@ use sqlrep_core::{
 };
 use sqlrep_env::Env;
 use sqlrep_service::{
-    Admin, AdminError, Answer, CallNumber, Committed, Database, End, Health, LogStatus, NodeStatus,
-    QueryOptions, Role, Session, SessionError, SessionId, SessionOptions, Sessions, SqliteStatus,
-    Status, WriteOptions,
+    Admin, AdminError, Answer, CallNumber, CommitName, Committed, Database, End, FoundCommit,
+    Health, LogStatus, NodeStatus, QueryOptions, Role, Session, SessionError, SessionId,
+    SessionOptions, Sessions, SqliteStatus, Status, WriteOptions,
 };
 use sqlrep_sql::{Outcome, Parameter, Reply, Request, Rows, SqlError, Statement, Value, Written};
 use std::collections::BTreeMap;
@@ -39,6 +39,11 @@ pub(super) struct Mock {
     pub(super) ended: Mutex<Option<End>>,
     /// What the next COMMIT gives instead of being one.
     pub(super) refuses: Mutex<Option<WriteError>>,
+    /// The error of the next attempt to open a session.
+    pub(super) unavailable: Mutex<Option<SessionError>>,
+    /// Statements with this text fail with this error; a transaction is rolled back if they write.
+    pub(super) rejects: Mutex<Option<(&'static str, SqlError)>>,
+    commits: Mutex<BTreeMap<u128, LogIndex>>,
     entries: Mutex<u64>,
     calls: Mutex<BTreeMap<CallNumber, Reply>>,
     role: Role,
@@ -146,6 +151,9 @@ impl Mock {
             asked: Mutex::default(),
             ended: Mutex::default(),
             refuses: Mutex::default(),
+            unavailable: Mutex::default(),
+            rejects: Mutex::default(),
+            commits: Mutex::default(),
             entries: Mutex::new(10),
             calls: Mutex::default(),
             role,
@@ -176,7 +184,15 @@ impl Mock {
             sqlite.execute_batch("BEGIN").unwrap();
         }
         for statement in &request.statements {
-            outcomes.push(outcome(&sqlite, statement));
+            outcomes.push(match self.rejects.lock().unwrap().clone() {
+                Some((sql, error)) if sql == statement.sql => {
+                    if !sqlite.is_autocommit() && sql.starts_with("INSERT") {
+                        sqlite.execute_batch("ROLLBACK").unwrap();
+                    }
+                    Outcome::Failed(error)
+                }
+                _ => outcome(&sqlite, statement),
+            });
             if request.transaction && matches!(outcomes.last(), Some(Outcome::Failed(_))) {
                 break;
             }
@@ -255,6 +271,9 @@ impl Database for Mock {
 impl Sessions for Mock {
     async fn open(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
         self.ask(Asked::Open(options));
+        if let Some(error) = self.unavailable.lock().unwrap().take() {
+            return Err(error);
+        }
         *self.ended.lock().unwrap() = None;
         self.calls.lock().unwrap().clear();
         self.sqlite.lock().unwrap().execute_batch("BEGIN").unwrap();
@@ -297,6 +316,22 @@ impl Sessions for Mock {
         let at = self.next().index;
         *self.ended.lock().unwrap() = Some(End::Committed(Some(at)));
         Ok(Committed { at, wrote: true })
+    }
+
+    async fn find_commit(&self, name: u128) -> Result<FoundCommit, SessionError> {
+        let absent = FoundCommit::Absent(CommitName { name, attempt: 0 });
+        let at = self.commits.lock().unwrap().get(&name).copied();
+        Ok(at.map_or(absent, FoundCommit::Committed))
+    }
+
+    async fn commit_named(
+        &self,
+        session: SessionId,
+        name: CommitName,
+    ) -> Result<Committed, SessionError> {
+        let committed = self.commit(session).await?;
+        self.commits.lock().unwrap().insert(name.name, committed.at);
+        Ok(committed)
     }
 
     async fn rollback(&self, _: SessionId) -> Result<(), SessionError> {

@@ -6,6 +6,7 @@ use crate::{Hrana, Rights};
 use serde_json::{Value, json};
 use sqlrep_core::WriteError;
 use sqlrep_service::{End, Role};
+use sqlrep_sql::SqlError;
 use std::sync::Arc;
 
 /// A client that keeps its baton.
@@ -316,4 +317,139 @@ async fn a_reader_still_reads_in_a_transaction_and_commits_it() {
     let asked = client.mock.asked();
     assert!(!asked.iter().any(|asked| matches!(asked, Asked::Read(..))));
     assert!(client.is_autocommit().await);
+}
+
+fn execute(sql: &str) -> Value {
+    json!({"type": "execute", "stmt": {"sql": sql}})
+}
+
+/// Sends `requests` with the client's baton, which it keeps, and returns their error codes.
+async fn error_codes(client: &Client, requests: &[Value]) -> Vec<String> {
+    let body = json!({"baton": client.baton, "requests": requests});
+    let (_, answer) = post(&client.mock.served(), "/v2/pipeline", &body).await;
+    let code = |result: &Value| {
+        result["error"]["code"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned()
+    };
+    answer["results"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(code)
+        .collect()
+}
+
+#[tokio::test]
+async fn a_repeated_request_with_a_whole_transaction_commits_once() {
+    let insert = "INSERT INTO t VALUES (NULL)";
+    let sequence = |sql: String| vec![json!({"type": "sequence", "sql": sql})];
+    for (requests, repeated) in [
+        (
+            ["BEGIN", insert, "COMMIT"].map(execute).to_vec(),
+            &["", "TRANSACTION_COMMITTED", ""][..],
+        ),
+        (sequence(format!("BEGIN IMMEDIATE; {insert}; END")), &[""]),
+        (sequence(format!("SAVEPOINT a; {insert}; RELEASE a")), &[""]),
+    ] {
+        let mut client = client().await;
+        assert!(
+            error_codes(&client, &requests)
+                .await
+                .iter()
+                .all(String::is_empty)
+        );
+        assert_eq!(error_codes(&client, &requests).await, repeated);
+        assert_eq!(client.count().await, "1");
+        // With the next baton it is a new request.
+        error_codes(&client, &requests).await;
+        assert_eq!(client.count().await, "2");
+    }
+}
+
+#[tokio::test]
+async fn a_repetition_that_takes_another_path_uses_the_same_keys() {
+    let client = client().await;
+    let last = "INSERT INTO t VALUES (NULL)";
+    let batch = json!({"type": "batch", "batch": {"steps": [
+        {"stmt": {"sql": "CREATE TABLE u (x)"}},
+        {"stmt": {"sql": "DELETE FROM u"}, "condition": {"type": "ok", "step": 0}},
+    ]}});
+    let sequence = json!({"type": "sequence", "sql": "CREATE TABLE v (x); DELETE FROM v"});
+    let requests = [batch, sequence, execute(last)];
+    let mut attempts = Vec::new();
+    for _ in 0..2 {
+        client.mock.asked();
+        error_codes(&client, &requests).await;
+        attempts.push(client.mock.asked());
+    }
+    // The mock ignores keys, so both CREATE statements fail in the repetition.
+    assert_eq!(
+        attempts[1],
+        [0, 2, 4].map(|index| attempts[0][index].clone())
+    );
+}
+
+#[tokio::test]
+async fn nothing_runs_in_autocommit_after_the_server_rejects_the_largest_rowid() {
+    let mut client = client().await;
+    let sql = "INSERT INTO t (rowid) VALUES (9223372036854775807)";
+    let message =
+        "rowid 9223372036854775807 isn't allowed: behind it SQLite would choose rowids at random";
+    let error = SqlError {
+        code: 2579,
+        message: message.to_owned(),
+    };
+    *client.mock.rejects.lock().unwrap() = Some((sql, error));
+    client.run("BEGIN").await;
+    assert_eq!(client.run(sql).await, "SQLITE_CONSTRAINT");
+    assert_eq!(
+        client.run("INSERT INTO t VALUES (1)").await,
+        "TRANSACTION_CLOSED"
+    );
+    assert_eq!(client.run("ROLLBACK").await, "");
+    assert_eq!(client.count().await, "0");
+}
+
+#[tokio::test]
+async fn nothing_runs_in_autocommit_after_a_failed_begin_of_the_same_request() {
+    let mut client = client().await;
+    *client.mock.unavailable.lock().unwrap() = Some(WriteError::Overloaded.into());
+    let requests = [
+        "BEGIN",
+        "INSERT INTO t VALUES (1)",
+        "COMMIT",
+        "INSERT INTO t VALUES (2)",
+    ];
+    let codes = error_codes(&client, &requests.map(execute)).await;
+    assert_eq!(
+        codes,
+        [
+            "SQLITE_BUSY",
+            "TRANSACTION_CLOSED",
+            "TRANSACTION_CLOSED",
+            ""
+        ]
+    );
+    assert_eq!(client.count().await, "1");
+}
+
+#[tokio::test]
+async fn an_insert_succeeds_even_if_the_query_for_its_rowid_fails() {
+    let mut client = client().await;
+    let error = SqlError {
+        code: 9,
+        message: "not started".to_owned(),
+    };
+    *client.mock.rejects.lock().unwrap() = Some(("SELECT last_insert_rowid()", error));
+    for sql in [
+        "INSERT INTO t VALUES (1) RETURNING x",
+        "BEGIN",
+        "INSERT INTO t VALUES (2) RETURNING x",
+        "COMMIT",
+    ] {
+        assert_eq!(client.run(sql).await, "", "{sql}");
+    }
+    assert_eq!(client.count().await, "2");
 }

@@ -225,3 +225,29 @@ async fn every_error_has_its_status() {
     let idle = SessionError::Ended(End::Idle).to_string();
     assert!(idle.contains("(idle)"), "{idle}");
 }
+
+#[tokio::test]
+async fn a_statement_that_may_have_kept_changes_is_not_reported_as_failed() {
+    for (sql, schema, outcome) in [
+        ("INSERT a", "CREATE TABLE t (failed_at)", Some("failed")),
+        ("INSERT OR FAIL a", "", None),
+        ("INSERT a; INSERT b", "", None),
+        (
+            "INSERT a",
+            "CREATE TABLE t (x UNIQUE ON CONFLICT FAIL)",
+            None,
+        ),
+    ] {
+        let outcomes = vec![failed("UNIQUE constraint failed")];
+        let schema = rows(&["sql:text"], vec![vec![Value::Text(schema.into())]]);
+        let mock = Mock {
+            session: Ok(Reply { outcomes }),
+            ..Mock::reading(vec![schema])
+        };
+        let came = mock
+            .served()
+            .post(&path("/statements"), &format!("[\"{sql}\"]"))
+            .await;
+        assert_eq!(came.header("x-sqlrep-outcome"), outcome, "{sql}");
+    }
+}

@@ -5,7 +5,7 @@ use super::Registry;
 use super::drafting::Drafting;
 use super::holding::Holding;
 use super::reading::Reading;
-use super::settling::{is_unsettled, name_of, settle};
+use super::settling::{find_commit, is_unsettled, key_of, name_of, settle};
 use super::transaction::Transaction;
 use crate::front::{Front, QUERY_WAIT_MAX};
 use crate::machine::Member;
@@ -15,8 +15,8 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use sqlrep_core::{AskError, NodeId, WriteError};
 use sqlrep_service::{
-    CallNumber, Committed, SESSION_MAX, Session, SessionError, SessionId, SessionOptions, Sessions,
-    WRITER_WAIT_MAX,
+    CallNumber, CommitName, Committed, FoundCommit, SESSION_MAX, Session, SessionError, SessionId,
+    SessionOptions, Sessions, WRITER_WAIT_MAX,
 };
 use sqlrep_sql::{Begin, Reply, Request};
 use std::sync::Arc;
@@ -37,6 +37,7 @@ pub(crate) enum SessionCall {
     Rollback,
     RunOnce(CallNumber, Request),
     CommitOnce,
+    CommitNamed(CommitName),
 }
 
 /// How a session that may write comes to it.
@@ -100,6 +101,10 @@ impl Registry {
             SessionCall::Commit => self.commit(session, None).await.map(Told::Committed),
             SessionCall::CommitOnce => {
                 let committed = self.commit(session, Some(name_of(session)));
+                committed.await.map(Told::Committed)
+            }
+            SessionCall::CommitNamed(name) => {
+                let committed = self.commit(session, Some(key_of(name)));
                 committed.await.map(Told::Committed)
             }
             SessionCall::Rollback => self.rollback(session).await.map(|()| Told::RolledBack),
@@ -220,9 +225,10 @@ impl Reach {
         let wait_max = match call {
             SessionCall::Run(_) | SessionCall::RunOnce(..) => SESSION_MAX,
             // A statement may run out its time before it.
-            SessionCall::Commit | SessionCall::CommitOnce | SessionCall::Rollback => {
-                WRITE_WAIT_MAX + SESSION_MAX
-            }
+            SessionCall::Commit
+            | SessionCall::CommitOnce
+            | SessionCall::CommitNamed(_)
+            | SessionCall::Rollback => WRITE_WAIT_MAX + SESSION_MAX,
         };
         self.ask(owner, &Ask::Session { session, call }, wait_max)
             .await
@@ -255,9 +261,17 @@ impl Reach {
         }
     }
 
-    async fn commit_once(&self, session: SessionId) -> Result<Committed, SessionError> {
-        match self.commit(session, SessionCall::CommitOnce).await {
-            Err(error) if is_unsettled(&error) => settle(&self.member, session, error).await,
+    async fn commit_once(
+        &self,
+        session: SessionId,
+        name: Option<CommitName>,
+    ) -> Result<Committed, SessionError> {
+        let (call, key) = match name {
+            Some(name) => (SessionCall::CommitNamed(name), key_of(name)),
+            None => (SessionCall::CommitOnce, name_of(session)),
+        };
+        match self.commit(session, call).await {
+            Err(error) if is_unsettled(&error) => settle(&self.member, session, key, error).await,
             told => told,
         }
     }
@@ -337,7 +351,21 @@ impl Sessions for Front {
     }
 
     async fn commit_once(&self, session: SessionId) -> Result<Committed, SessionError> {
-        Box::pin(self.reach().commit_once(session)).await
+        Box::pin(self.reach().commit_once(session, None)).await
+    }
+
+    async fn find_commit(&self, name: u128) -> Result<FoundCommit, SessionError> {
+        Ok(find_commit(&self.member, name).await?)
+    }
+
+    async fn commit_named(
+        &self,
+        session: SessionId,
+        name: CommitName,
+    ) -> Result<Committed, SessionError> {
+        let owner = session.owner();
+        let name = (owner == self.facts.node || self.knows_version_5(owner)).then_some(name);
+        Box::pin(self.reach().commit_once(session, name)).await
     }
 
     async fn rollback(&self, session: SessionId) -> Result<(), SessionError> {

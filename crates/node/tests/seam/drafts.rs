@@ -4,7 +4,7 @@ use crate::sessions::{agree, commit, counted, filled, leader, rollback, run};
 use crate::world::{LIMIT, World, simulated, write};
 use sqlrep_core::WriteError;
 use sqlrep_node::Node;
-use sqlrep_service::{End, SessionError, SessionId, SessionOptions};
+use sqlrep_service::{CommitName, End, FoundCommit, SessionError, SessionId, SessionOptions};
 use sqlrep_sql::{Begin, Outcome, Value};
 
 async fn open(node: &Node, begin: Begin) -> SessionId {
@@ -177,5 +177,60 @@ fn a_transaction_holds_so_many_statements() {
             counted(&nodes[0], "SELECT x FROM t WHERE id = 1").await,
             1_010
         );
+    });
+}
+
+/// A COMMIT that had a conflict is in the log under its key, like one that succeeded.
+#[test]
+fn a_conflict_is_not_reported_as_committed_after_the_session_is_lost() {
+    simulated(async || {
+        let mut world = World::begin(46);
+        let mut nodes = filled(&mut world).await;
+        let session = open(&nodes[2], Begin::Immediate).await;
+        let statements = ["SELECT x FROM t", "DELETE FROM t"];
+        run(&nodes[2], session, &statements).await.unwrap();
+        write(&nodes[0], "UPDATE t SET x = x + 1".to_owned()).await;
+        let conflict = nodes[2].database().commit_once(session).await;
+        assert_eq!(conflict, Err(WriteError::Conflict.into()));
+        nodes.remove(2).stop().await;
+        // A call on a link that is just closing has an unknown outcome, with the same result.
+        let repeated = nodes[0].database().commit_once(session).await;
+        assert_eq!(
+            repeated,
+            Err(SessionError::Ended(End::Refused(WriteError::Conflict)))
+        );
+    });
+}
+
+#[test]
+fn only_one_session_commits_under_a_name() {
+    simulated(async || {
+        let mut world = World::begin(47);
+        let nodes = filled(&mut world).await;
+        let name = |attempt| CommitName { name: 7, attempt };
+        let session = open(&nodes[0], Begin::Immediate).await;
+        run(&nodes[0], session, &["SELECT x FROM t", "DELETE FROM t"])
+            .await
+            .unwrap();
+        write(&nodes[0], "UPDATE t SET x = 0".to_owned()).await;
+        let conflict = nodes[0].database().commit_named(session, name(0)).await;
+        assert_eq!(conflict, Err(WriteError::Conflict.into()));
+        let found = nodes[1].database().find_commit(7).await;
+        assert_eq!(found, Ok(FoundCommit::Absent(name(1))));
+
+        let mut results = Vec::new();
+        for node in &nodes {
+            let session = crate::sessions::open(node, Begin::Immediate).await;
+            run(node, session, &["UPDATE t SET x = x + 1"])
+                .await
+                .unwrap();
+            results.push(node.database().commit_named(session, name(1)).await);
+        }
+        let at = results[0].as_ref().unwrap().at;
+        let duplicate = Err(SessionError::Ended(End::Committed(Some(at))));
+        assert_eq!(results[1..], [duplicate.clone(), duplicate]);
+        let found = nodes[2].database().find_commit(7).await;
+        assert_eq!(found, Ok(FoundCommit::Committed(at)));
+        assert_eq!(counted(&nodes[0], "SELECT max(x) FROM t").await, 1);
     });
 }

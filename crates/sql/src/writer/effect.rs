@@ -91,8 +91,10 @@ impl Run {
     }
 }
 
-/// Finds `OR FAIL`, `ON CONFLICT FAIL` and `RAISE(FAIL`.
-fn uses_fail(sql: &str) -> bool {
+/// Whether `sql` contains `OR FAIL`, `ON CONFLICT FAIL` or `RAISE(FAIL`. With this conflict
+/// resolution, a statement that fails keeps the changes that it made before the error.
+#[must_use]
+pub fn uses_fail(sql: &str) -> bool {
     let introduces = |token: &str| {
         let words = ["OR", "CONFLICT", "("];
         words.iter().any(|word| token.eq_ignore_ascii_case(word))

@@ -97,6 +97,13 @@ impl Keys {
         }
     }
 
+    /// The entry that recorded `key` and its stored reply, whichever request the key was used for.
+    pub(crate) fn find(&self, key: &IdempotencyKey) -> Option<(EntryId, Option<Bytes>)> {
+        let key = key.of_request(&[], LogIndex::default());
+        let record = self.table(key.kind).get(&key.name)?;
+        Some((record.at, record.reply.clone()))
+    }
+
     /// The table in the form that a state machine keeps.
     pub(crate) fn shared(&self) -> KeyTable {
         if self.is_empty() {

@@ -1,0 +1,119 @@
+//! Repeated requests. A client that loses a response may send the same HTTP request again, with
+//! the same baton or `Idempotency-Key`, to any node; the repetition must write nothing twice.
+//!
+//! Every statement is identified by its stream, the request's turn and its position in the request.
+//! Skipped statements have positions too, so a repetition that takes another path through the
+//! request still uses the same identifiers.
+//!
+//! | statement | protected by |
+//! | --- | --- |
+//! | a write outside a transaction | an idempotency key |
+//! | in a transaction of an earlier request | a call number of its session |
+//! | in a transaction that began in this request | the name of its COMMIT: the repetition has a new session |
+
+use crate::HranaError;
+use crate::stream::Stream;
+use sqlrep_core::{IdempotencyKey, LogIndex};
+use sqlrep_service::{CallNumber, CommitName, FoundCommit};
+use std::sync::OnceLock;
+use xxhash_rust::xxh3::xxh3_128;
+
+/// The state of a request that may be a repetition, or may be repeated.
+pub(super) struct Repeatable<'a> {
+    /// A log index that all repetitions know.
+    known: Option<LogIndex>,
+    body: &'a [u8],
+    /// Whether the stream had stored texts when the request began.
+    has_texts: bool,
+    /// The hash of `body`; `None` if the request can't contain a COMMIT.
+    digest: OnceLock<Option<u128>>,
+    /// The position of the current statement.
+    position: u32,
+    /// The name for the COMMIT of the open transaction, if it began in this request.
+    commit: Option<CommitName>,
+}
+
+impl<'a> Repeatable<'a> {
+    pub(super) const fn new(body: &'a [u8], known: Option<LogIndex>, has_texts: bool) -> Self {
+        Self {
+            known,
+            body,
+            has_texts,
+            digest: OnceLock::new(),
+            position: 0,
+            commit: None,
+        }
+    }
+
+    /// Saves the lookup for the usual request that only begins a transaction. A false positive
+    /// costs that lookup and nothing else; `\u00` covers letters that JSON escapes.
+    fn digest(&self) -> Option<u128> {
+        let contains = |word: &str| {
+            let mut windows = self.body.windows(word.len());
+            windows.any(|window| window.eq_ignore_ascii_case(word.as_bytes()))
+        };
+        *self.digest.get_or_init(|| {
+            let words = ["commit", "end", "release", "\\u00"];
+            let may_commit = self.has_texts || words.into_iter().any(contains);
+            may_commit.then(|| xxh3_128(self.body))
+        })
+    }
+}
+
+impl Stream<'_> {
+    /// Moves past `count` statements, whether they ran or not.
+    pub(super) fn advance(&mut self, count: usize) {
+        if let Some(request) = &mut self.repeatable {
+            let count = u32::try_from(count).unwrap_or(u32::MAX);
+            request.position = request.position.saturating_add(count);
+        }
+    }
+
+    /// The current statement's call number within a session.
+    pub(super) fn number(&self) -> Option<CallNumber> {
+        let (turn, call) = (self.rest.turn, self.repeatable.as_ref()?.position);
+        Some(CallNumber { turn, call })
+    }
+
+    /// The current statement's idempotency key outside a transaction.
+    pub(super) fn key(&self) -> Option<IdempotencyKey> {
+        let CallNumber { turn, call } = self.number()?;
+        let (first, second) = self.rest.name;
+        let key = IdempotencyKey::new(&format!("h{first:x}.{second:x}.{turn:x}.{call:x}")).ok()?;
+        Some(match self.repeatable.as_ref()?.known {
+            Some(index) => key.known_at(index),
+            None => key,
+        })
+    }
+
+    /// Names the COMMIT of the transaction that the current statement begins. Returns the index of
+    /// the COMMIT if an earlier attempt of this request has committed the transaction.
+    pub(super) async fn name_commit(&mut self) -> Result<Option<LogIndex>, HranaError> {
+        let Some(request) = &mut self.repeatable else {
+            return Ok(None);
+        };
+        let Some(digest) = request.digest() else {
+            return Ok(None);
+        };
+        // With the digest, a different request under the same baton isn't mistaken for a repetition.
+        let ((first, second), turn) = (self.rest.name, self.rest.turn);
+        let name = format!(
+            "{first:x}.{second:x}.{turn:x}.{:x}.{digest:x}",
+            request.position
+        );
+        match self
+            .hrana
+            .database
+            .find_commit(xxh3_128(name.as_bytes()))
+            .await?
+        {
+            FoundCommit::Committed(at) => return Ok(Some(at)),
+            FoundCommit::Absent(name) => request.commit = Some(name),
+        }
+        Ok(None)
+    }
+
+    pub(super) fn commit_name(&self) -> Option<CommitName> {
+        self.repeatable.as_ref()?.commit
+    }
+}
