@@ -50,8 +50,8 @@ impl Run {
         Err(refuse(
             ffi::SQLITE_INTERRUPT,
             format!(
-                "the earlier statements of this request changed {max} or more pages in the same log \
-                 entry (twice transaction_pages_max); they are committed, send the remaining \
+                "the earlier statements of this request changed {max} or more pages \
+                 (twice transaction_pages_max); they are committed, send the remaining \
                  statements in another request"
             ),
         ))

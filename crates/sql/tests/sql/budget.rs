@@ -251,7 +251,9 @@ fn an_entry_has_a_bound_in_pages() {
     bed.writer.begin_entry();
     let reply = bed.write(&request);
     let (last, done) = reply.outcomes.split_last().unwrap();
-    assert!(refused_by_entry(last), "{last:?}");
+    // The request must not be sent again as a whole: its first statements are committed.
+    assert!(!refused_by_entry(last), "{last:?}");
+    assert!(matches!(last, Outcome::Failed(error) if error.message.contains("remaining")));
     assert_eq!(done.len(), 4, "200 pages, 61 and some at a time");
     assert!(done.iter().all(|one| matches!(one, Outcome::Written(_))));
     assert!(refused_by_entry(&bed.execute("INSERT INTO t VALUES (1)")));
