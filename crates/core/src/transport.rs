@@ -136,6 +136,9 @@ pub struct Link {
 }
 
 /// Sends frames. Dropping it ends this direction.
+///
+/// Keep the sender until every expected response has been received: a proxy between two nodes may
+/// close both directions as soon as one of them ends.
 #[async_trait]
 pub trait FrameSender: Send + Sync {
     /// Hands a frame over; waits while the queue is full.

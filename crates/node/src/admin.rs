@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use futures_util::future::join_all;
 use sqlrep_core::{
     ClusterId, Comparison, DirectoryId, LogIndex, LogStore, MemberError, MemberStatus, NodeId,
-    ReadBound, ReadLevel, Role,
+    Role,
 };
 use sqlrep_env::{LatencyCounts, Moment, UnixMillis};
 use sqlrep_raft_log::RaftLog;
@@ -399,16 +399,14 @@ impl Admin for Front {
             Some(leader) if leader == self.facts.node => Ok(()),
             Some(leader) => self.describe(leader, wait_max).await.map(|_| ()),
         };
-        let bound = ReadBound {
-            wait_max: Some(wait_max),
-            ..ReadBound::default()
-        };
         let sync = if sync {
-            let reached = self.member.permit(ReadLevel::Linearizable, bound).await;
-            Some(reached.map(|_| ()).map_err(|error| error.to_string()))
+            let reached = self.member.catch_up(wait_max).await;
+            Some(reached.map_err(|error| error.to_string()))
         } else {
             None
         };
+        // The waits above may have been long.
+        let status = self.member.status();
         let one = Request::query("SELECT 1");
         let read = self.read(&one, Some(wait_max), By::Worker);
         let database = match tokio::time::timeout(wait_max, read).await {
@@ -418,7 +416,7 @@ impl Admin for Front {
         Health {
             leader: status.leader.is_some(),
             leader_contact,
-            store: status.applied.is_some()
+            store: status.caught_up
                 && status.cluster.0 != 0
                 && status.out_of_service.is_none(),
             sync,

@@ -4,7 +4,6 @@
 use crate::cluster::Membership;
 use crate::{NodeId, StateMachine};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -18,22 +17,43 @@ const QUIET: Duration = Duration::from_secs(10);
 #[derive(Default)]
 struct Absent(BTreeMap<NodeId, (Instant, bool)>);
 
-/// Since when this leader knows each member: who has just come in can't have answered yet.
-#[derive(Default)]
-struct Known(BTreeMap<NodeId, Instant>);
+/// A longer interval between two checks means that this process was paused.
+const INTERVAL_MAX: Duration = Duration::from_millis(1500);
 
-impl Known {
-    fn look<'a>(&mut self, members: impl Iterator<Item = &'a NodeId>) {
-        let now = Instant::now();
-        let before = std::mem::take(&mut self.0);
-        let since = |node: &NodeId| (*node, before.get(node).copied().unwrap_or(now));
-        self.0 = members.map(since).collect();
+/// How long each member has been silent. Time counts only while this leader was running and a
+/// majority was responding to it: otherwise the fault may be the leader's own.
+#[derive(Default)]
+struct Silences {
+    members: BTreeMap<NodeId, Duration>,
+    /// The time of the previous check, if a majority was responding then.
+    checked: Option<Instant>,
+}
+
+impl Silences {
+    /// `members` has the age of each member's last acknowledgement, if there was one. `quorum_age`
+    /// is that of the majority's, or `None` if no majority is responding.
+    fn update(
+        &mut self,
+        members: impl Iterator<Item = (NodeId, Option<Duration>)>,
+        quorum_age: Option<Duration>,
+    ) {
+        let interval = self.checked.map(|checked| checked.elapsed());
+        let counted = interval.filter(|interval| *interval <= INTERVAL_MAX && quorum_age.is_some());
+        self.checked = quorum_age.map(|_| Instant::now());
+        let before = std::mem::take(&mut self.members);
+        let update = |(node, acknowledged): (NodeId, Option<Duration>)| {
+            let total = before
+                .get(&node)
+                .map(|sum| *sum + counted.unwrap_or_default());
+            let age = acknowledged.unwrap_or(Duration::MAX);
+            let limit = age.saturating_sub(quorum_age.unwrap_or_default());
+            (node, total.unwrap_or_default().min(limit))
+        };
+        self.members = members.map(update).collect();
     }
 
-    /// How long `node` is silent, as far as this leader can tell, that heard it `acknowledged` ago or never.
-    fn silence(&self, node: NodeId, acknowledged: Option<Duration>) -> Duration {
-        let known = self.0.get(&node).map_or(Duration::ZERO, Instant::elapsed);
-        acknowledged.map_or(known, |age| age.min(known))
+    fn of(&self, node: NodeId) -> Duration {
+        self.members.get(&node).copied().unwrap_or_default()
     }
 }
 
@@ -68,17 +88,19 @@ impl Absent {
 
 impl<M: StateMachine> Membership<M> {
     /// Logs which voters are gone for long while this node leads.
-    pub(super) async fn keep_watch(self: Arc<Self>) {
+    pub(super) async fn keep_watch(&self) {
         let mut absent = Absent::default();
-        let mut known = Known::default();
+        let mut silences = Silences::default();
         loop {
             self.state.rhythm.next(POLL_INTERVAL).await;
             if self.raft.leads().is_none() {
-                (absent, known) = (Absent::default(), Known::default());
+                (absent, silences) = (Absent::default(), Silences::default());
                 continue;
             }
-            known.look(self.raft.members().peers.keys());
-            self.reap(&known).await;
+            let members = self.raft.members().peers.into_keys();
+            let ages = members.map(|node| (node, self.raft.follower(node).acknowledged));
+            silences.update(ages, self.recent_quorum_age());
+            self.reap(&silences).await;
             let voters: BTreeSet<NodeId> =
                 self.raft.members().voters.into_iter().flatten().collect();
             let heard = self.raft.voters_heard();
@@ -97,8 +119,14 @@ impl<M: StateMachine> Membership<M> {
 }
 
 impl<M: StateMachine> Membership<M> {
+    /// The age of the majority's last acknowledgement, if this node leads and it is recent.
+    pub(super) fn recent_quorum_age(&self) -> Option<Duration> {
+        let age = self.raft.quorum_age();
+        age.filter(|age| *age < self.raft.election_timeout_max())
+    }
+
     /// Removes a member that hasn't answered for as long as it may be away.
-    async fn reap(&self, known: &Known) {
+    async fn reap(&self, silences: &Silences) {
         let members = self.raft.members();
         let settings = &self.state.settings;
         let is_dead = |node: &&NodeId| {
@@ -106,12 +134,21 @@ impl<M: StateMachine> Membership<M> {
                 true => settings.reap_voter_ms,
                 false => settings.reap_learner_ms,
             };
-            let silent = known.silence(**node, self.raft.follower(**node).acknowledged);
+            let silent = silences.of(**node);
             allowed > 0 && **node != self.state.node && silent >= Duration::from_millis(allowed)
         };
         let Some(node) = members.peers.keys().find(is_dead) else {
             return;
         };
+        // A pause shorter than a check interval goes unnoticed, and may exceed a short timeout. So
+        // the member gets one more chance to respond, while the majority does.
+        let since = Instant::now();
+        tokio::time::sleep(self.raft.election_timeout_max()).await;
+        let acknowledged = self.raft.follower(*node).acknowledged;
+        let is_back = acknowledged.is_some_and(|age| age <= since.elapsed());
+        if is_back || self.recent_quorum_age().is_none() {
+            return;
+        }
         match self.remove_here(*node).await {
             Ok(()) => tracing::warn!(%node, "a member that didn't answer for long is removed"),
             // Too few others answer, or another node leads now: the next look finds out.
@@ -127,22 +164,44 @@ impl<M: StateMachine> Membership<M> {
 mod tests {
     use super::*;
 
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Makes one check per second, while the majority responds.
+    async fn run(silences: &mut Silences, seconds: u32, members: &[(NodeId, Option<Duration>)]) {
+        for _ in 0..seconds {
+            tokio::time::advance(SECOND).await;
+            silences.update(members.iter().copied(), Some(Duration::ZERO));
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn who_has_just_come_in_is_not_silent_for_as_long_as_its_leader_leads() {
         let [old, new] = [1, 2].map(|id| NodeId::new(id).unwrap());
-        let (long, short) = (Duration::from_secs(60), Duration::from_secs(1));
-        let mut known = Known::default();
-        known.look([old].iter());
-        tokio::time::advance(long).await;
-        known.look([old, new].iter());
-        tokio::time::advance(short).await;
-        known.look([old, new].iter());
-        assert_eq!(known.silence(new, None), short);
-        assert_eq!(known.silence(old, None), long + short);
-        assert_eq!(known.silence(old, Some(short)), short);
-        known.look([old].iter());
-        known.look([old, new].iter());
-        assert_eq!(known.silence(new, None), Duration::ZERO, "it came anew");
+        let mut silences = Silences::default();
+        run(&mut silences, 60, &[(old, None)]).await;
+        run(&mut silences, 2, &[(old, None), (new, None)]).await;
+        assert_eq!((silences.of(old), silences.of(new)), (61 * SECOND, SECOND));
+        run(&mut silences, 1, &[(old, Some(SECOND))]).await;
+        assert_eq!(silences.of(old), SECOND);
+        run(&mut silences, 1, &[(old, None), (new, None)]).await;
+        assert_eq!(silences.of(new), Duration::ZERO, "it has rejoined");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn time_in_which_the_leader_was_paused_or_had_no_majority_is_not_silence() {
+        let node = NodeId::new(2).unwrap();
+        let silent = [(node, Some(1000 * SECOND))];
+        let mut silences = Silences::default();
+        run(&mut silences, 3, &silent).await;
+        tokio::time::advance(60 * SECOND).await;
+        run(&mut silences, 1, &silent).await;
+        assert_eq!(silences.of(node), 2 * SECOND);
+        for _ in 0..60 {
+            tokio::time::advance(SECOND).await;
+            silences.update(silent.into_iter(), None);
+        }
+        run(&mut silences, 2, &silent).await;
+        assert_eq!(silences.of(node), 3 * SECOND);
     }
 
     #[tokio::test(start_paused = true)]

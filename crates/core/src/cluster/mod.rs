@@ -9,6 +9,7 @@
 //! | `lookout`, `leaderless` | what a node finds out, and logs for its operator, when it hears from no leader |
 //! | `whereabouts` | where the members are now, whatever the membership says |
 //! | `absent` | which voters don't answer, for the leader's log |
+//! | `stall` | the warning of a leader that commits nothing |
 //! | `alone` | a survivor that goes on without the others |
 //! | `space` | who leads while the leader's disk is full |
 //! | `silence` | who leads where the leader reaches only a minority |
@@ -26,6 +27,7 @@ mod membership;
 mod settings;
 mod silence;
 mod space;
+mod stall;
 mod transfer;
 mod whereabouts;
 
@@ -89,7 +91,10 @@ impl<M: StateMachine> Membership<M> {
         });
         tasks.spawn(membership.clone().keep_space(way_requests));
         tasks.spawn(membership.clone().keep_silence());
-        tasks.spawn(membership.clone().keep_watch());
+        let watcher = membership.clone();
+        tasks.spawn(async move {
+            tokio::join!(watcher.keep_watch(), watcher.detect_stalls());
+        });
         tasks.spawn(membership.clone().keep_lookout());
         membership
     }

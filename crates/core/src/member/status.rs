@@ -1,7 +1,9 @@
 //! What a member knows of itself and its cluster, as plain data.
 
 use crate::member::Member;
-use crate::{ClusterId, DirectoryId, EntryId, LogIndex, NodeId, Peer, Role, StateMachine, Term};
+use crate::{
+    ClusterId, DirectoryId, EntryId, LogIndex, NodeId, Peer, ReadError, Role, StateMachine, Term,
+};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -93,6 +95,10 @@ pub struct Status {
     pub in_flight: usize,
     /// Time since the leader was last heard; none on a node that never followed one.
     pub contact: Option<Duration>,
+    /// Whether this node has the cluster's data. False after a start, a snapshot or a long loss of
+    /// contact, until the node has applied what was committed meanwhile, and while committed entries
+    /// fail to reach it. A node that is merely busy applying a long write stays caught up.
+    pub caught_up: bool,
     /// Whether the other members go on without this node: it was removed.
     pub removed: bool,
     /// Why this node serves nothing, if so.
@@ -138,6 +144,7 @@ impl<M: StateMachine> Member<M> {
             waiting: self.inner.writes.queue.len(),
             in_flight: *state.in_flight.count().borrow(),
             contact: state.contact.age(),
+            caught_up: self.inner.reads.is_caught_up(),
             removed: self.inner.membership.is_removed(),
             out_of_service: trust.flaw().map(|flaw| flaw.why.clone()),
             in_doubt: trust.suspicion().map(|suspicion| suspicion.why.clone()),
@@ -145,6 +152,16 @@ impl<M: StateMachine> Member<M> {
             failed: raft.failure(),
             counts: self.counts(),
         }
+    }
+
+    /// Waits until this node has applied everything that was committed before the call. Afterwards
+    /// it is [caught up](Status::caught_up).
+    ///
+    /// # Errors
+    ///
+    /// Those of a linearizable read.
+    pub async fn catch_up(&self, wait_max: Duration) -> Result<(), ReadError> {
+        self.inner.reads.catch_up(wait_max).await
     }
 
     /// What this member is in Raft, without the rest of its [`status`](Self::status).

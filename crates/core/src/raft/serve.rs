@@ -2,16 +2,16 @@
 
 use super::snapshot;
 use super::wire::{Answer, Append, Appended, Ask, Beat, ballot_out, transfer_out};
-use super::{OpenRaft, Raft, RaftEntry, RaftShared, TypeConfig, vote_in};
+use super::{OpenRaft, Raft, RaftEntry, RaftShared, TypeConfig, entry_id, vote_in, vote_out};
 use crate::codec::{self, CodecError};
 use crate::log_store::ENTRY_FRAME_BYTES;
 use crate::{FrameReceiver, Lane, Link, LogIndex, LogStore, NodeId, StateMachine, TransportError};
 use futures_util::{Stream, StreamExt, stream};
 use openraft::EntryPayload;
-use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::time::Instant;
 
 /// Why a link was given up.
 #[derive(Debug, thiserror::Error)]
@@ -59,13 +59,20 @@ async fn appends<M: StateMachine>(
         mut sender,
         receiver,
     } = link;
-    let requests = requests(receiver, raft.clone(), shared.clone());
+    // One more than the newest commit index that a request on this link has reported; 0: none.
+    let commit_end = Arc::new(AtomicU64::new(0));
+    let reported = commit_end.clone();
+    let requests = requests(receiver, raft.clone(), shared.clone()).inspect(move |request| {
+        let end = current_commit(request).map_or(0, |index| index.next().0);
+        reported.fetch_max(end, Ordering::Relaxed);
+    });
     let answers = raft.stream_append(requests).fuse();
     let mut answers = std::pin::pin!(answers);
     while let Some(answer) = answers.next().await {
         let answer = answer.map_err(stopped)?;
         if answer.is_ok() {
-            heard(raft, shared);
+            let committed = commit_end.load(Ordering::Relaxed).checked_sub(1);
+            shared.state.contact.record_append(committed.map(LogIndex));
         }
         sender.send(codec::encode(&Appended::out(&answer))).await?;
     }
@@ -147,8 +154,11 @@ async fn control<M: StateMachine>(
     raft: &OpenRaft<M>,
     shared: &RaftShared<M>,
 ) -> Result<(), ServeError> {
+    // The peer sends a request only after the handshake, or after the previous response.
+    let mut not_before = Instant::now();
     while let Some(frame) = link.receiver.receive().await? {
-        let answer = answer(codec::decode(&frame)?, raft, shared).await?;
+        let answer = answer(codec::decode(&frame)?, not_before, raft, shared).await?;
+        not_before = Instant::now();
         link.sender.send(codec::encode(&answer)).await?;
     }
     Ok(())
@@ -156,6 +166,7 @@ async fn control<M: StateMachine>(
 
 async fn answer<M: StateMachine>(
     ask: Ask,
+    not_before: Instant,
     raft: &OpenRaft<M>,
     shared: &RaftShared<M>,
 ) -> Result<Answer, ServeError> {
@@ -163,10 +174,11 @@ async fn answer<M: StateMachine>(
         Ask::Heartbeat(append) => {
             let request = append.into_raft()?;
             fits(&request, &*shared.state.log)?;
+            let committed = current_commit(&request);
             let answer = raft.append_entries(request).await;
             let answer = answer.map_err(stopped)?;
             if answer.is_success() {
-                heard(raft, shared);
+                shared.state.contact.record_heartbeat(not_before, committed);
                 shared.timers.heard_heartbeat();
             }
             Answer::Heartbeat(Beat::out(&answer))
@@ -186,12 +198,9 @@ async fn answer<M: StateMachine>(
     })
 }
 
-/// Notes that the leader was heard.
-fn heard<M: StateMachine>(raft: &OpenRaft<M>, shared: &RaftShared<M>) {
-    let metrics = raft.metrics();
-    let committed = metrics.borrow_watched().cluster_committed;
-    let committed = committed.map(|id| LogIndex(id.index()));
-    let state = &shared.state;
-    let applied = state.applied.borrow().map(|id| id.index);
-    state.contact.heard(committed, applied);
+/// The leader's commit index, once it has committed an entry of its own term. Until then the index
+/// may be far too low: after a restart it is the leader's last checkpoint.
+fn current_commit(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogIndex> {
+    let committed = entry_id(request.leader_commit.as_ref()?);
+    (committed.term == vote_out(&request.vote).term).then_some(committed.index)
 }

@@ -9,6 +9,7 @@
 //! because each has its own link. openraft waits between tries *inside* the requests it hands out, so the first
 //! one is pulled before the link is opened: a peer that refuses connections would be tried without a pause
 //! otherwise. Invariant 1: requests sent and not answered never exceed the window.
+//! Invariant 2: the link stays open in both directions until the last response has been read.
 
 use super::TypeConfig;
 use super::client::{Client, Rpc, unreachable};
@@ -185,7 +186,10 @@ impl Requests {
             slot.forget();
             let Some(request) = self.news.next(&mut input).await else {
                 window.complete.send_replace(true);
-                return;
+                drop(input);
+                // Invariant 2: dropping `sender` would half-close the connection, and many proxies
+                // then close the other direction too. `Writer` ends this task with the stream.
+                return std::future::pending().await;
             };
             let before = window.unanswered.fetch_add(1, Ordering::AcqRel);
             debug_assert!(before < window.requests, "invariant 1");

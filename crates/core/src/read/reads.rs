@@ -234,23 +234,37 @@ impl<M: StateMachine> Reads<M> {
         let Some(limit) = bound.freshness else {
             return Ok(());
         };
-        // A leader that is cut off shows what grows old like a follower's.
-        if let Some(age) = self.raft.quorum_age() {
-            return if age <= limit {
-                Ok(())
-            } else {
-                Err(ReadError::Stale)
-            };
-        }
-        let contact = &self.state.contact;
-        let (age, lag) = (contact.age(), contact.lag());
-        let heard = age.is_some_and(|age| age <= limit);
-        let current = !bound.freshness_strict || lag.is_some_and(|lag| lag <= limit);
-        if heard && current {
-            Ok(())
-        } else {
-            Err(ReadError::Stale)
-        }
+        let follows = || self.state.contact.is_fresh(limit, bound.freshness_strict);
+        let is_fresh = match self.raft.quorum_age() {
+            // A leader that is cut off shows what grows old like a follower's.
+            Some(age) => age <= limit && (self.has_applied_own_term() || follows()),
+            None => follows(),
+        };
+        is_fresh.then_some(()).ok_or(ReadError::Stale)
+    }
+
+    /// Whether this node leads and has applied everything that earlier leaders committed.
+    fn has_applied_own_term(&self) -> bool {
+        let applied = self.state.applied.borrow().map(|id| id.term);
+        applied.is_some() && applied == self.raft.leads()
+    }
+
+    /// See [`Status::caught_up`](crate::Status::caught_up).
+    pub(crate) fn is_caught_up(&self) -> bool {
+        let stored = self.state.log.state().last.map(|id| id.index);
+        self.has_applied_own_term() || self.state.contact.is_caught_up(stored)
+    }
+
+    /// See [`Member::catch_up`](crate::Member::catch_up).
+    pub(crate) async fn catch_up(&self, wait_max: Duration) -> Result<(), ReadError> {
+        let bound = ReadBound {
+            wait_max: Some(wait_max),
+            ..ReadBound::default()
+        };
+        let requested = Instant::now();
+        self.permit(ReadLevel::Linearizable, bound).await?;
+        self.state.contact.record_read_index(requested);
+        Ok(())
     }
 
     /// Waits until this index of this cluster is applied here.

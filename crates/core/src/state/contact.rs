@@ -1,82 +1,340 @@
-//! When this node last heard its leader, and how old what it shows may be.
+//! A follower's contact with its leader: when it last heard the leader, and how old its data is.
 //!
-//! A follower is caught up at the moment of a contact if it had applied, then or later, everything the
-//! leader had committed by that contact. It doesn't serve safety: a clock that jumps makes a read at level
-//! none look fresher or older than it is, nothing else.
+//! A message can wait in a socket for a long time, for example while this process is paused. So a
+//! contact counts from the estimated time at which the leader sent the message, not from its
+//! arrival. The leader sends a heartbeat only after it has received the response to the previous
+//! one on the same connection, or after it has opened a new connection. That local event, plus one
+//! heartbeat interval, bounds the estimate. Append requests are pipelined, so the newest heartbeat
+//! bounds theirs.
+//!
+//! An *outage* is a period in which this node may have missed commits: everything before its start,
+//! a gap between two contacts, or whatever made a snapshot necessary. The outage is over once the
+//! node has applied what the leader reported as committed afterwards.
+//!
+//! Raft's safety doesn't depend on any of this. A clock that jumps only affects readiness and the
+//! freshness of reads at level none.
 
-use crate::LogIndex;
+use crate::{LogIndex, Settings};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// If applying a backlog took longer than this, the commits made meanwhile are a backlog too.
+const ROUND_MAX: Duration = Duration::from_secs(1);
+
+/// Maximum number of backlogs to wait for, so that constant load can't prolong an outage forever.
+const ROUNDS_MAX: u32 = 3;
+
+/// Outages up to this many election timeouts don't affect readiness. A failover is shorter.
+const TOLERATED_ELECTIONS: u32 = 4;
+
+/// The leader's commit index at one moment.
+#[derive(Clone, Copy)]
+struct Commit {
+    index: LogIndex,
+    at: Instant,
+}
+
+/// A period in which this node may have missed commits that it hasn't applied yet.
+#[derive(Clone, Copy)]
+struct Outage {
+    /// `Duration::MAX` if it is unknown.
+    length: Duration,
+    ended: Instant,
+    /// Backlogs that were applied since `ended`.
+    rounds: u32,
+}
+
+impl Outage {
+    fn new(length: Duration, ended: Instant) -> Self {
+        Self {
+            length,
+            ended,
+            rounds: 0,
+        }
+    }
+}
+
 #[derive(Default)]
 struct State {
-    last: Option<Instant>,
-    /// What the leader had committed at `last`.
-    committed: Option<LogIndex>,
-    /// Newest contact whose committed entries are all applied here.
+    /// When the last message arrived.
+    received: Option<Instant>,
+    /// When the newest heartbeat was sent.
+    heartbeat: Option<Instant>,
+    /// When the newest message of any kind was sent.
+    sent: Option<Instant>,
+    applied: Option<LogIndex>,
+    newest: Option<Commit>,
+    /// The next commit to reach. It stays fixed until it is applied, because a busy follower may
+    /// never reach `newest`.
+    target: Option<Commit>,
+    /// Everything that was committed at this time is applied here.
     caught_up: Option<Instant>,
+    outage: Option<Outage>,
+}
+
+impl State {
+    /// Updates `target`, `caught_up` and `outage` after a commit was reported or applied.
+    fn advance(&mut self) {
+        let applied = self.applied;
+        let is_applied = |commit: &Commit| applied >= Some(commit.index);
+        if let Some(newest) = self.newest.filter(is_applied) {
+            self.target = None;
+            return self.catch_up(newest.at);
+        }
+        if let Some(target) = self.target.take_if(|target| is_applied(target)) {
+            self.finish_round(target.at);
+        }
+        self.target = self.target.or(self.newest);
+    }
+
+    /// Everything that was committed `at` that time is applied, and newer commits aren't yet.
+    fn finish_round(&mut self, at: Instant) {
+        if let Some(outage) = self.outage.as_mut().filter(|outage| at >= outage.ended) {
+            outage.rounds += 1;
+            if outage.rounds < ROUNDS_MAX && at.elapsed() > ROUND_MAX {
+                self.caught_up = self.caught_up.max(Some(at));
+                return;
+            }
+        }
+        self.catch_up(at);
+    }
+
+    fn catch_up(&mut self, at: Instant) {
+        self.caught_up = self.caught_up.max(Some(at));
+        self.outage = self.outage.filter(|outage| at < outage.ended);
+    }
+
+    fn outage_length(&self) -> Duration {
+        self.outage.map_or(Duration::ZERO, |outage| outage.length)
+    }
 }
 
 /// The follower's view of its leader.
-#[derive(Default)]
-pub(crate) struct Contact(Mutex<State>);
+pub(crate) struct Contact {
+    heartbeat_interval: Duration,
+    /// A longer gap between two contacts is an outage.
+    gap_max: Duration,
+    /// A longer outage makes this node unready until it has caught up.
+    tolerated: Duration,
+    state: Mutex<State>,
+}
 
 impl Contact {
+    pub(crate) fn new(settings: &Settings, applied: Option<LogIndex>) -> Self {
+        let ms = Duration::from_millis;
+        Self {
+            heartbeat_interval: ms(settings.heartbeat_ms),
+            gap_max: ms(settings.election_timeout_min_ms),
+            tolerated: TOLERATED_ELECTIONS * ms(settings.election_timeout_max_ms),
+            state: Mutex::new(State {
+                applied,
+                outage: Some(Outage::new(Duration::MAX, Instant::now())),
+                ..State::default()
+            }),
+        }
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         // Plain values only; nothing under this lock can panic half way.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The leader's request was taken.
-    pub(crate) fn heard(&self, committed: Option<LogIndex>, applied: Option<LogIndex>) {
+    /// Records an accepted heartbeat that the leader can't have sent before `not_before`.
+    /// `committed` is `None` until the leader has committed an entry of its own term.
+    pub(crate) fn record_heartbeat(&self, not_before: Instant, committed: Option<LogIndex>) {
+        let now = Instant::now();
+        let sent = now.min(not_before + self.heartbeat_interval);
+        let mut state = self.state();
+        state.received = Some(now);
+        state.heartbeat = state.heartbeat.max(Some(sent));
+        self.record(&mut state, sent, committed);
+    }
+
+    /// Records an accepted append request.
+    pub(crate) fn record_append(&self, committed: Option<LogIndex>) {
         let now = Instant::now();
         let mut state = self.state();
-        state.last = Some(now);
-        state.committed = state.committed.max(committed);
-        if applied >= state.committed {
-            state.caught_up = Some(now);
+        state.received = Some(now);
+        if let Some(heartbeat) = state.heartbeat {
+            let sent = now.min(heartbeat + self.heartbeat_interval);
+            self.record(&mut state, sent, committed);
         }
     }
 
-    /// An entry was applied here.
+    fn record(&self, state: &mut State, sent: Instant, committed: Option<LogIndex>) {
+        let sent = state.sent.map_or(sent, |before| before.max(sent));
+        let gap = state.sent.map_or(Duration::ZERO, |before| sent - before);
+        if gap > self.gap_max {
+            state.outage = Some(Outage::new(gap.max(state.outage_length()), sent));
+        }
+        state.sent = Some(sent);
+        if let Some(index) = committed {
+            let index = state.newest.map_or(index, |newest| newest.index.max(index));
+            state.newest = Some(Commit { index, at: sent });
+            state.advance();
+        }
+    }
+
+    /// Records that the leader has started to send a snapshot: this node is far behind.
+    pub(crate) fn record_snapshot(&self) {
+        let mut state = self.state();
+        state.outage = Some(Outage::new(Duration::MAX, Instant::now()));
+        (state.newest, state.target) = (None, None);
+    }
+
+    /// Records that this node has applied a read index that it requested at `requested`.
+    pub(crate) fn record_read_index(&self, requested: Instant) {
+        let mut state = self.state();
+        state.sent = state.sent.max(Some(requested));
+        state.catch_up(requested);
+    }
+
+    /// Records that an entry was applied here.
     pub(crate) fn applied(&self, applied: Option<LogIndex>) {
         let mut state = self.state();
-        if applied >= state.committed {
-            state.caught_up = state.last;
-        }
+        state.applied = applied;
+        state.advance();
     }
 
-    /// Time since the last contact; none if there was none.
+    /// Time since a message of the leader last arrived; `None` if none ever did.
     pub(crate) fn age(&self) -> Option<Duration> {
-        self.state().last.map(|last| last.elapsed())
+        self.state().received.map(|received| received.elapsed())
     }
 
-    /// Time for which what is applied here may have been overtaken; none if it never was caught up.
-    pub(crate) fn lag(&self) -> Option<Duration> {
-        self.state().caught_up.map(|at| at.elapsed())
+    /// Whether the leader was in contact within `limit`, and this node has caught up after every
+    /// longer outage. With `strict`, the applied data itself must not be older than `limit`.
+    pub(crate) fn is_fresh(&self, limit: Duration, strict: bool) -> bool {
+        let state = self.state();
+        let is_recent = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() <= limit);
+        let length = state.outage_length();
+        let is_covered = length <= limit && length < Duration::MAX;
+        is_recent(state.caught_up) || (!strict && is_covered && is_recent(state.sent))
+    }
+
+    /// Whether this node has caught up after every long outage, and receives what is committed.
+    /// `stored` is the end of its log. A node that is merely busy applying stays caught up.
+    pub(crate) fn is_caught_up(&self, stored: Option<LogIndex>) -> bool {
+        let state = self.state();
+        let is_recent = |at: Instant| at.elapsed() <= self.tolerated;
+        let is_missing = |target: Commit| stored < Some(target.index) && !is_recent(target.at);
+        state.outage_length() <= self.tolerated
+            && state.sent.is_some_and(is_recent)
+            && !state.target.is_some_and(is_missing)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::time::advance;
+
+    const MS: Duration = Duration::from_millis(1);
+    const SECOND: Duration = Duration::from_secs(1);
 
     fn at(index: u64) -> Option<LogIndex> {
         Some(LogIndex(index))
     }
 
+    fn contact(applied: Option<LogIndex>) -> Contact {
+        Contact::new(&Settings::default(), applied)
+    }
+
+    /// Receives this many heartbeats on time.
+    async fn beat(contact: &Contact, heartbeats: u32, committed: Option<LogIndex>) {
+        for _ in 0..heartbeats {
+            let responded = Instant::now();
+            advance(100 * MS).await;
+            contact.record_heartbeat(responded, committed);
+        }
+    }
+
+    /// Whether the node is caught up, fresh, and strictly fresh, with a limit of one second.
+    fn state(contact: &Contact) -> [bool; 3] {
+        let fresh = |strict| contact.is_fresh(SECOND, strict);
+        [contact.is_caught_up(at(1000)), fresh(false), fresh(true)]
+    }
+
     #[tokio::test(start_paused = true)]
     async fn lag_counts_from_the_last_contact_that_was_caught_up_with() {
-        let contact = Contact::default();
-        assert_eq!((contact.age(), contact.lag()), (None, None));
-        contact.heard(at(5), at(5));
-        tokio::time::advance(Duration::from_millis(30)).await;
-        contact.heard(at(8), at(6));
-        let ms = Duration::from_millis;
-        assert_eq!((contact.age(), contact.lag()), (Some(ms(0)), Some(ms(30))));
-        tokio::time::advance(ms(10)).await;
+        let contact = contact(at(5));
+        let lag_is = |lag| contact.is_fresh(lag, true) && !contact.is_fresh(lag - MS, true);
+        assert_eq!(contact.age(), None);
+        assert!(!contact.is_fresh(Duration::MAX, false));
+        beat(&contact, 1, at(5)).await;
+        advance(30 * MS).await;
+        contact.record_append(at(8));
+        assert!(contact.age() == Some(Duration::ZERO) && lag_is(30 * MS));
+        advance(10 * MS).await;
         contact.applied(at(8));
-        assert_eq!((contact.age(), contact.lag()), (Some(ms(10)), Some(ms(10))));
+        assert!(contact.age() == Some(10 * MS) && lag_is(10 * MS));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_has_started_waits_for_a_commit_of_the_current_leader() {
+        let contact = contact(at(3));
+        beat(&contact, 2, None).await;
+        assert_eq!(state(&contact), [false; 3]);
+        beat(&contact, 2, at(9)).await;
+        contact.applied(at(8));
+        assert_eq!(state(&contact), [false; 3]);
+        contact.applied(at(9));
+        assert_eq!(state(&contact), [true; 3]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn messages_that_waited_during_a_pause_are_not_recent() {
+        let contact = contact(at(5));
+        beat(&contact, 1, at(5)).await;
+        let responded = Instant::now();
+        advance(4 * SECOND).await;
+        contact.record_heartbeat(responded, at(5));
+        contact.record_append(at(6));
+        contact.applied(at(6));
+        assert_eq!(state(&contact), [false; 3]);
+        beat(&contact, 1, at(400)).await;
+        contact.record_append(at(7));
+        contact.applied(at(7));
+        assert_eq!(state(&contact), [false; 3]);
+        assert!(
+            contact.is_fresh(10 * SECOND, false),
+            "a longer limit is met"
+        );
+        contact.applied(at(400));
+        assert_eq!(state(&contact), [true; 3]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_write_and_a_failover_keep_a_node_ready() {
+        let contact = contact(at(5));
+        beat(&contact, 1, at(5)).await;
+        beat(&contact, 100, at(6)).await;
+        assert_eq!(state(&contact), [true, true, false]);
+        assert!(!contact.is_caught_up(at(5)), "the entry never arrived");
+        advance(1500 * MS).await;
+        beat(&contact, 1, at(7)).await;
+        assert_eq!(state(&contact), [true, false, false]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_snapshot_and_the_backlog_after_it_have_to_be_applied() {
+        let contact = contact(at(5));
+        beat(&contact, 1, at(5)).await;
+        contact.record_snapshot();
+        beat(&contact, 20, at(100)).await;
+        beat(&contact, 1, at(200)).await;
+        assert_eq!(state(&contact), [false; 3]);
+        contact.applied(at(100));
+        assert_eq!(state(&contact), [false; 3]);
+        beat(&contact, 1, at(210)).await;
+        contact.applied(at(200));
+        assert_eq!(state(&contact), [true; 3], "writes never stop");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_applied_read_index_ends_an_outage() {
+        let contact = contact(at(5));
+        contact.record_read_index(Instant::now());
+        assert_eq!(state(&contact), [true; 3]);
     }
 }

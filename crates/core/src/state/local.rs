@@ -89,6 +89,7 @@ impl<M: StateMachine> LocalState<M> {
         let (boot, rhythm) = (env.entropy.next(), Rhythm::begin(env.clock.clone()));
         let retention = Arc::new(Retention::new(log.clone()));
         retention.durable(machine.durable().id.map(|id| id.index));
+        let contact = Contact::new(&settings, start.id.map(|id| id.index));
         let trust = machine.distrusted().map_or(Trust::Trusted, |why| {
             Trust::Quarantined(Flaw {
                 why,
@@ -113,7 +114,7 @@ impl<M: StateMachine> LocalState<M> {
             trust: watch::channel(trust).0,
             handed_over: AtomicU64::new(0),
             ended: watch::channel(None).0,
-            contact: Contact::default(),
+            contact,
             rhythm,
             retention,
             log_size: Arc::default(),

@@ -98,6 +98,9 @@ async fn take_in<M: StateMachine>(
     if let Some(vote) = turn.installed(header.name) {
         return Ok(Ending::Outcome(Progress::Done(vote)));
     }
+    if header.vote.is_some() && *shared.state.applied.borrow() < header.end.id {
+        shared.state.contact.record_snapshot();
+    }
     let mut staged = staged(link, shared, &turn, &header).await?;
     match collect(link, shared, &turn, &mut staged).await {
         Err(error) if error.is_of_the_link() => Ok(Ending::Broken(turn, staged, error)),
