@@ -70,6 +70,8 @@ pub use state_machine::{
     MachineError, Mismatch, NothingRuns, Sealed, SnapshotSink, SnapshotSource, StateMachine, Step,
     Which,
 };
-pub use transport::{FrameReceiver, FrameSender, Lane, Link, Transport, TransportError};
+pub use transport::{
+    FrameReceiver, FrameSender, Lane, Link, MemberCall, Transport, TransportError,
+};
 pub use trust::{ComparedMember, Comparison};
 pub use write::{Committing, Reserved, Route, Written};

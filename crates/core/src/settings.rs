@@ -67,6 +67,12 @@ pub struct Settings {
     pub reap_voter_ms: u64,
     /// The same for a learner. ms.
     pub reap_learner_ms: u64,
+    /// Before an empty node forms a cluster by itself, it waits this long for calls from a cluster
+    /// that it belonged to before it lost its data; 0: no wait. ms.
+    pub rejoin_wait_ms: u64,
+    /// Whether this node's id was generated. During that wait, a call for any id may then be meant
+    /// for this node.
+    pub node_id_is_random: bool,
     /// What is proposed gets this long to commit before leadership is handed over, and what waits at the end of a node
     /// (safety rule 20: leadership transfer). ms.
     pub drain_ms: u64,
@@ -100,6 +106,8 @@ impl Default for Settings {
             snapshot_resume_ms: 60_000,
             reap_voter_ms: 0,
             reap_learner_ms: 0,
+            rejoin_wait_ms: 0,
+            node_id_is_random: false,
             drain_ms: 2_000,
             transfer_ms: 2_000,
         }

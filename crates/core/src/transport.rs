@@ -1,6 +1,6 @@
 //! Frames between members. What a frame means is `core`'s business; a transport carries bytes in order.
 
-use crate::{NodeId, Peer, Retry};
+use crate::{ClusterId, NodeId, Peer, Retry};
 use async_trait::async_trait;
 use bytes::Bytes;
 use std::io;
@@ -92,6 +92,17 @@ impl TransportError {
     }
 }
 
+/// An attempt of a cluster's member to reach another member at this node's address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemberCall {
+    /// The member that called.
+    pub caller: NodeId,
+    /// The caller's cluster.
+    pub cluster: ClusterId,
+    /// The node that the caller expected to find here.
+    pub expected: NodeId,
+}
+
 /// Connections to and from members, each authenticated by a handshake.
 ///
 /// Duties of an implementation:
@@ -122,6 +133,12 @@ pub trait Transport: Send + Sync {
 
     /// Waits for a link from a member; none once the transport is closed.
     async fn accept(&self) -> Option<(NodeId, Lane, Link)>;
+
+    /// The calls, accepted or rejected, that arrived while this node had no cluster. They show that
+    /// the node may have lost its data. A transport without a handshake reports none.
+    fn member_calls(&self) -> Vec<MemberCall> {
+        Vec::new()
+    }
 
     /// Refuses new links and ends those there are.
     fn close(&self);

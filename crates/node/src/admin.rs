@@ -10,8 +10,7 @@ use crate::{ClusterSettings, Mode, NodeError};
 use async_trait::async_trait;
 use futures_util::future::join_all;
 use sqlrep_core::{
-    ClusterId, Comparison, DirectoryId, LogIndex, LogStore, MemberError, MemberStatus, NodeId,
-    Role,
+    ClusterId, Comparison, DirectoryId, LogIndex, LogStore, MemberError, MemberStatus, NodeId, Role,
 };
 use sqlrep_env::{LatencyCounts, Moment, UnixMillis};
 use sqlrep_raft_log::RaftLog;
@@ -416,9 +415,7 @@ impl Admin for Front {
         Health {
             leader: status.leader.is_some(),
             leader_contact,
-            store: status.caught_up
-                && status.cluster.0 != 0
-                && status.out_of_service.is_none(),
+            store: status.caught_up && status.cluster.0 != 0 && status.out_of_service.is_none(),
             sync,
             database,
         }

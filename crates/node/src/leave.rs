@@ -2,8 +2,13 @@
 //!
 //! Invariant: the directory is emptied only behind a synced mark, `left`, which goes last: whatever ends this half way, the next start ends
 //! it. The mark is made only once the cluster goes on without this node.
+//!
+//! No member calls a node that has left. So a node that has no addresses to join keeps those of the
+//! remaining members in the file `rejoin`: otherwise its next start would form a second cluster.
 
 use crate::NodeError;
+use crate::replace::replace;
+use sqlrep_core::ClusterId;
 use sqlrep_disk::{Disk, DiskError, OpenMode};
 
 const MARK: &str = "left";
@@ -11,6 +16,47 @@ const MARK: &str = "left";
 /// Everything of a node but its lock.
 const FILES: [&str; 4] = ["identity", "identity.new", "applying", "passed-over"];
 const FOLDERS: [&str; 3] = ["log", "db", "tmp"];
+
+/// Raft addresses of the cluster that the node has left, one per line.
+const REJOIN: &str = "rejoin";
+
+/// Enough for the largest cluster with the longest addresses.
+const REJOIN_BYTES_MAX: u64 = 256 << 10;
+
+/// Stores the addresses through which the next start rejoins. Must come before [`empty`].
+pub(crate) fn save_members(disk: &dyn Disk, addresses: &[String]) -> Result<(), NodeError> {
+    let lines: String = addresses.iter().flat_map(|one| [one, "\n"]).collect();
+    replace(disk, REJOIN, lines.as_bytes())
+}
+
+/// The addresses of the cluster that the node has left; empty if it hasn't left one. They are
+/// deleted once the node belongs to a `cluster` again.
+pub(crate) fn former_members(
+    disk: &dyn Disk,
+    cluster: ClusterId,
+) -> Result<Vec<String>, NodeError> {
+    let file = match disk.open(REJOIN, OpenMode::Existing) {
+        Ok(file) => file,
+        Err(DiskError::NotFound { .. }) => return Ok(Vec::new()),
+        Err(error) => return Err(error.into()),
+    };
+    if cluster.0 != 0 {
+        disk.remove(REJOIN)?;
+        return Ok(Vec::new());
+    }
+    let damaged = || {
+        NodeError::refused(format!(
+            "the file {REJOIN} in the data directory is damaged; start this node with --join, or \
+             delete the file to form a new cluster"
+        ))
+    };
+    let size = Some(file.size()?).filter(|size| (1..=REJOIN_BYTES_MAX).contains(size));
+    let size = size.and_then(|size| usize::try_from(size).ok());
+    let mut bytes = vec![0; size.ok_or_else(damaged)?];
+    file.read_exact_at(0, &mut bytes)?;
+    let text = String::from_utf8(bytes).map_err(|_| damaged())?;
+    Ok(text.lines().map(str::to_owned).collect())
+}
 
 /// Empties the data directory.
 pub(crate) fn empty(disk: &dyn Disk) -> Result<(), NodeError> {
@@ -75,6 +121,19 @@ mod tests {
             .unwrap();
         disk.sync_dir("").unwrap();
         disk
+    }
+
+    #[test]
+    fn the_members_are_kept_until_the_node_has_rejoined() {
+        let (disk, members) = (filled(), ["a:1".to_owned(), "b:2".to_owned()]);
+        let former = |cluster| former_members(&disk, ClusterId(cluster));
+        assert!(former(0).unwrap().is_empty());
+        save_members(&disk, &members).unwrap();
+        empty(&disk).unwrap();
+        assert_eq!(former(0).unwrap(), members);
+        assert!(former(7).unwrap().is_empty() && former(0).unwrap().is_empty());
+        save_members(&disk, &[]).unwrap();
+        assert!(former(0).unwrap_err().to_string().contains("damaged"));
     }
 
     #[test]

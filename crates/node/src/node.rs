@@ -28,6 +28,7 @@ use sqlrep_service::{
     WriteOptions,
 };
 use sqlrep_sql::Request;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -66,6 +67,8 @@ pub struct Node {
     pub(crate) lock: Box<dyn Send + Sync>,
     /// Whether its stop empties the data directory.
     pub(crate) left: AtomicBool,
+    /// Whether its options would have it form a new cluster on an empty directory.
+    pub(crate) forms_alone: bool,
 }
 
 impl Node {
@@ -282,11 +285,21 @@ impl Node {
         assert_eq!(queued, Ok(()), "the worker was just started");
         receiver.await.ok();
         if self.left.load(Ordering::Acquire)
-            && let Err(error) = leave::empty(&*self.disk)
+            && let Err(error) = self.empty_directory()
         {
-            tracing::warn!(%error, "the data directory isn't emptied yet; the next start does it");
+            tracing::warn!(%error, "failed to empty the data directory after leaving the cluster");
         }
         drop(self.lock);
+    }
+
+    fn empty_directory(&self) -> Result<(), NodeError> {
+        if self.forms_alone {
+            let mut members = self.front.member.membership().borrow().members.clone();
+            members.remove(&self.front.facts.node);
+            let addresses: BTreeSet<_> = members.into_values().map(|one| one.peer.raft).collect();
+            leave::save_members(&*self.disk, &Vec::from_iter(addresses))?;
+        }
+        leave::empty(&*self.disk)
     }
 }
 

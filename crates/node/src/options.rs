@@ -184,6 +184,10 @@ pub struct NodeOptions {
     pub functions: Functions,
     /// How long a node tries to enter a cluster before it gives up. Default ten years: as long as it takes.
     pub enter_wait_max: Duration,
+    /// Before a node with an empty directory forms a cluster by itself, it waits this long for
+    /// calls from a cluster that it belonged to, and then rejoins that cluster or refuses to start.
+    /// Default 1.5 s. There is no wait on port 0 or with [`Net::Links`].
+    pub rejoin_wait: Duration,
     /// Each sync of this machine's disk lasts at least this long: shows on a fast disk how a cluster behaves on a slow
     /// one. None, the default: as long as it takes.
     pub sync_floor: Option<Duration>,
@@ -241,6 +245,7 @@ impl NodeOptions {
             checkpoint: CheckpointPolicy::default(),
             functions: Functions::default(),
             enter_wait_max: Duration::from_secs(10 * 365 * 24 * 3600),
+            rejoin_wait: Duration::from_millis(1500),
             sync_floor: None,
             tls: None,
             door: None,
@@ -260,6 +265,10 @@ impl NodeOptions {
         };
         settings.reap_voter_ms = ms(self.reap_voter_after);
         settings.reap_learner_ms = ms(self.reap_learner_after);
+        if self.can_be_called() {
+            settings.rejoin_wait_ms = ms(Some(self.rejoin_wait));
+            settings.node_id_is_random = self.node_id.is_none();
+        }
         settings.log_retention_entries = self.log_retention_entries;
         settings.log_retention_bytes = self.log_retention_bytes;
         settings.queue_requests_max = self.queue_requests_max;
@@ -270,6 +279,18 @@ impl NodeOptions {
         settings.log_retention_max_bytes =
             self.log_retention_max_bytes.max(self.log_retention_bytes);
         settings
+    }
+
+    /// Whether a cluster may know this node's address from an earlier run, and call it there.
+    fn can_be_called(&self) -> bool {
+        let network = self.surroundings.as_ref().map(|own| &own.network);
+        let address = self.raft_advertised.as_ref().unwrap_or(&self.raft_address);
+        !matches!(network, Some(Net::Links(_))) && !address.ends_with(":0")
+    }
+
+    /// Whether this node forms a cluster by itself if its directory is empty.
+    pub(crate) fn forms_alone(&self) -> bool {
+        self.join.is_empty() || self.bootstrap_expect == Some(1)
     }
 
     /// Whether what is registered suits the mode.
@@ -347,6 +368,16 @@ mod tests {
         assert_eq!(settings.log_retention_entries, 7);
         assert_eq!(settings.log_retention_bytes, 2 << 30);
         assert_eq!(settings.log_retention_max_bytes, 2 << 30);
+    }
+
+    #[test]
+    fn only_a_node_with_a_fixed_address_waits_for_its_former_cluster() {
+        let mut options = NodeOptions::new("x");
+        assert_eq!(options.settings().rejoin_wait_ms, 0);
+        options.raft_advertised = Some("db:4002".to_owned());
+        let settings = options.settings();
+        assert_eq!(settings.rejoin_wait_ms, 1500);
+        assert!(settings.node_id_is_random);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::open::{Opened, open};
 use crate::options::Net;
 use crate::peer::{self, Ask, Description};
 use crate::session::{Ground, Manner, Registry, Told};
-use crate::{Door, NodeError, NodeOptions, rules};
+use crate::{Door, NodeError, NodeOptions, leave, rules};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -125,6 +125,7 @@ pub(crate) fn start(options: NodeOptions) -> BoxFuture<'static, Result<Node, Nod
 async fn started(options: NodeOptions) -> Result<Node, NodeError> {
     let opened = open(&options)?;
     let network = network(&options, &opened).await?;
+    let plan = plan(&options, &opened, &network.peer)?;
     // Before anything is applied, so that it misses nothing.
     let tracker = options
         .backup
@@ -147,7 +148,7 @@ async fn started(options: NodeOptions) -> Result<Node, NodeError> {
     desk.front
         .set(Arc::downgrade(&front))
         .expect("set once, right here");
-    Ok(run(&options, opened, network, front, tracker))
+    Ok(run(&options, opened, network, plan, front, tracker))
 }
 
 /// Why a member can't start. Raft tells as text what its storage told; a log that failed tells itself.
@@ -267,10 +268,10 @@ fn run(
     options: &NodeOptions,
     opened: Opened,
     network: Network,
+    plan: BootstrapPlan,
     front: Arc<Front>,
     tracker: Option<Tracker>,
 ) -> Node {
-    let plan = plan(options, &opened, &network.peer);
     let Opened {
         disk,
         env,
@@ -328,11 +329,12 @@ fn run(
         disk,
         lock,
         left: AtomicBool::new(false),
+        forms_alone: options.forms_alone(),
     }
 }
 
-fn plan(options: &NodeOptions, opened: &Opened, peer: &Peer) -> BootstrapPlan {
-    BootstrapPlan {
+fn plan(options: &NodeOptions, opened: &Opened, peer: &Peer) -> Result<BootstrapPlan, NodeError> {
+    let mut plan = BootstrapPlan {
         own: (opened.identity.node, peer.clone()),
         join: options.join.clone(),
         expect: options.bootstrap_expect,
@@ -340,7 +342,19 @@ fn plan(options: &NodeOptions, opened: &Opened, peer: &Peer) -> BootstrapPlan {
         mode: opened.identity.mode.to_string(),
         settings: opened.identity.settings.encode().into(),
         wait_max: options.enter_wait_max,
+    };
+    if options.forms_alone() {
+        let members = leave::former_members(&*opened.disk, opened.identity.cluster)?;
+        if !members.is_empty() {
+            tracing::warn!(
+                ?members,
+                "this node has left its cluster and is rejoining it; to form a new cluster \
+                 instead, delete the file rejoin in the data directory"
+            );
+            (plan.join, plan.expect) = (members, None);
+        }
     }
+    Ok(plan)
 }
 
 /// Real sockets, unless the options bring a network of their own.

@@ -46,6 +46,7 @@
 //! reaches it.
 #![forbid(unsafe_code)]
 
+mod callers;
 mod echo;
 mod encrypted;
 mod frames;

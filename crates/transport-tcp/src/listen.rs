@@ -75,6 +75,7 @@ async fn answer(socket: Halves, from: SocketAddr, shared: &Shared) -> Result<Arr
     let (mut permit, mut itself) = (None, false);
     let judge = |call: &Call| {
         itself = shared.echo.hears(&us, call);
+        shared.record_call(&us, call);
         match shared.judge_caller(&us, call) {
             Verdict::Accepted => take_room(shared, &mut permit),
             refused => refused,

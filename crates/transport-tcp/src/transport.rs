@@ -1,5 +1,6 @@
 //! The transport of one node: what it belongs to, its links, and calling others.
 
+use crate::callers::Callers;
 use crate::echo::Echo;
 use crate::handshake::{self, Failure};
 use crate::hello::{Call, Card, Verdict};
@@ -9,7 +10,9 @@ use crate::options::{Counters, TEXT_BYTES_MAX};
 use crate::sockets::{Halves, Listener, Machine, Sockets};
 use crate::{Identity, Options, Stats, judge, names};
 use async_trait::async_trait;
-use sqlrep_core::{ClusterId, DirectoryId, Lane, Link, NodeId, Peer, Transport, TransportError};
+use sqlrep_core::{
+    ClusterId, DirectoryId, Lane, Link, MemberCall, NodeId, Peer, Transport, TransportError,
+};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -30,6 +33,7 @@ struct Books {
     members: BTreeMap<NodeId, DirectoryId>,
     /// Releases that the other nodes told last.
     releases: BTreeMap<NodeId, String>,
+    callers: Callers,
     ties: Vec<Weak<Tie>>,
     closed: bool,
 }
@@ -104,6 +108,7 @@ impl TcpTransport {
                 card: Card::new(identity, ClusterId(0)),
                 members: BTreeMap::new(),
                 releases: BTreeMap::new(),
+                callers: Callers::default(),
                 ties: Vec::new(),
                 closed: false,
             }),
@@ -170,6 +175,23 @@ impl Shared {
     pub(crate) fn room(&self) -> Result<OwnedSemaphorePermit, String> {
         let room = self.links.clone().try_acquire_owned();
         room.map_err(|_| format!("it has {} links, its limit", self.options.links_max))
+    }
+
+    /// Records a call that may be meant for this node as it was before it lost its data.
+    pub(crate) fn record_call(&self, us: &Card, call: &Call) {
+        let Some(call) = self.books().callers.record(us, call) else {
+            return;
+        };
+        tracing::error!(
+            node = %us.node,
+            cluster = %us.cluster,
+            caller = %call.caller,
+            other_cluster = %call.cluster,
+            "two clusters claim this node: a member of another cluster is calling for its node id. \
+             If this node was restarted with an empty data directory, it has formed a second \
+             cluster, and writes to it don't reach the first one: stop it, save what it has \
+             accepted, empty its data directory and start it with --join"
+        );
     }
 
     /// The judgement about a caller.
@@ -337,6 +359,10 @@ impl Transport for TcpTransport {
             [_] if !names::is_service(address) => vec![address.to_owned()],
             _ => found,
         }
+    }
+
+    fn member_calls(&self) -> Vec<MemberCall> {
+        self.shared.books().callers.calls()
     }
 
     fn close(&self) {

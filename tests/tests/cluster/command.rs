@@ -22,6 +22,8 @@ pub(crate) fn program() -> Command {
             command.env_remove(name);
         }
     }
+    // A single node would start 1.5 s later. Tests of that wait pass the flag.
+    command.env("SQLREP_REJOIN_WAIT", "0s");
     command
 }
 

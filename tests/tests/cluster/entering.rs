@@ -57,3 +57,35 @@ fn founders_that_lack_one_name_it_and_what_the_others_answered() {
     cluster.start_all();
     cluster.nodes[2].must("CREATE TABLE t (x)");
 }
+
+#[test]
+fn a_first_node_without_join_rejoins_after_losing_its_disk_and_after_leaving() {
+    let mut cluster = Cluster::of(3);
+    let join = [format!("--join={}", cluster.nodes[0].raft)];
+    cluster.nodes[0].spawn(&[]);
+    for node in &mut cluster.nodes[1..] {
+        node.spawn(&join);
+    }
+    let has_three_voters = |node: &NodeProcess| {
+        let (_, nodes) = node.get("/nodes?ver=2")?;
+        (node.is_ready() && nodes.matches("\"id\"").count() == 3).then_some(())
+    };
+    until("all have joined", || has_three_voters(&cluster.nodes[0]));
+    cluster.nodes[0].must("CREATE TABLE t AS SELECT 1 AS x");
+
+    cluster.nodes[0].kill();
+    std::fs::remove_dir_all(&cluster.nodes[0].directory).unwrap();
+    // The wait ends as soon as the cluster is found. It is long for the sake of a busy machine.
+    cluster.nodes[0].spawn(&["--rejoin-wait=60s", "--leave-on-stop"].map(str::to_owned));
+    until("it has rejoined", || has_three_voters(&cluster.nodes[0]));
+    cluster.nodes[0].must("INSERT INTO t VALUES (2)");
+
+    assert!(cluster.nodes[0].stop().success());
+    assert!(!cluster.nodes[0].directory.join("identity").exists());
+    cluster.nodes[0].spawn(&[]);
+    until("it has rejoined", || has_three_voters(&cluster.nodes[0]));
+    assert_eq!(
+        cluster.agree("SELECT sum(x) FROM t"),
+        serde_json::json!([[3]])
+    );
+}

@@ -190,6 +190,10 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_BOOTSTRAP_EXPECT_TIMEOUT", value_name = "TIME")]
     pub(crate) bootstrap_expect_timeout: Option<Period>,
 
+    /// How long a node with an empty data directory waits for calls from its former cluster before it forms a new cluster by itself; 0s disables the wait. Default: 1500ms
+    #[arg(long, env = "SQLREP_REJOIN_WAIT", value_name = "TIME")]
+    pub(crate) rejoin_wait: Option<Period>,
+
     /// Join as a read replica, without a vote. Default: false, since votes are what survives a lost machine
     #[arg(long, env = "SQLREP_NON_VOTER", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) non_voter: Option<bool>,
@@ -545,6 +549,7 @@ impl NodeArguments {
             bootstrap_expect_timeout: self
                 .bootstrap_expect_timeout
                 .or(file.bootstrap_expect_timeout),
+            rejoin_wait: self.rejoin_wait.or(file.rejoin_wait),
             non_voter: self.non_voter.or(file.non_voter),
             reap_node_timeout: self.reap_node_timeout.or(file.reap_node_timeout),
             reap_read_only_node_timeout: self

@@ -342,6 +342,7 @@ pub(super) fn options(settings: &NodeSettings) -> NodeOptions {
     if let Some(wait_max) = settings.enter_wait_max {
         options.enter_wait_max = wait_max;
     }
+    options.rejoin_wait = settings.rejoin_wait.unwrap_or(options.rejoin_wait);
     if let Some(readers) = settings.readers {
         options.readers = readers;
     }

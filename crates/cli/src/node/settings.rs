@@ -87,6 +87,8 @@ pub(crate) struct NodeSettings {
     /// None: as long as it takes.
     pub(crate) enter_wait_max: Option<Duration>,
     /// None: the node's default.
+    pub(crate) rejoin_wait: Option<Duration>,
+    /// None: the node's default.
     pub(crate) log_retention_entries: Option<u64>,
     /// None: the node's default.
     pub(crate) log_retention_bytes: Option<u64>,
@@ -177,6 +179,7 @@ impl NodeSettings {
             },
             write_timeout: some_time(arguments.write_timeout),
             vacuum_every: some_time(arguments.auto_vacuum_int),
+            rejoin_wait: arguments.rejoin_wait.map(|period| period.0),
             enter_wait_max: some_time(arguments.bootstrap_expect_timeout),
             write_queue: write_queue(
                 arguments.write_queue_capacity,

@@ -6,6 +6,8 @@
 //!        └─ no ─► greet all addresses ─► judge ─► form | join | wait and greet again | refused
 //! ```
 //!
+//! Before a node forms a cluster by itself, it checks that no existing cluster expects it (`rejoin`).
+//!
 //! It doesn't keep what the node was started with: each start says it anew.
 
 use crate::cluster::founding::{Heard, Verdict, judge, misplaced, other_directory};
@@ -294,6 +296,17 @@ impl<M: StateMachine> Entry<'_, M> {
     }
 
     async fn form(&mut self, members: BTreeMap<NodeId, Peer>) -> Result<(), MemberError> {
+        if members.len() == 1
+            && let Some(addresses) = self
+                .membership
+                .find_former_cluster(&self.plan.own.1)
+                .await?
+        {
+            (self.plan.join, self.plan.expect) = (addresses, None);
+            let whereabouts = &self.membership.whereabouts;
+            whereabouts.begin(&self.plan.own.1.raft, &self.plan.join);
+            return Ok(());
+        }
         tracing::info!(node = %self.plan.own.0, members = members.len(), "forming a cluster");
         self.membership.form(members).await?;
         self.formed = true;

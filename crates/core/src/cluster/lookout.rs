@@ -21,8 +21,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Between two looks, for the first while and later.
-const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(2));
+/// Between two looks, for the first while and later. Both are shorter than the wait of a member
+/// that restarts without its data (`rejoin`).
+const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(1));
 
 /// Nodes that tell each other news don't keep each other busy.
 const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -129,7 +130,11 @@ impl<M: StateMachine> Membership<M> {
 
     /// The member `from` says that it is at `peer`, and asks how this one stands.
     pub(crate) fn met(&self, from: NodeId, peer: &Peer) -> Bearing {
-        if let Some(known) = self.raft.members().peers.get(&from) {
+        let members = self.raft.members().peers;
+        if members.is_empty() {
+            self.record_caller(peer);
+        }
+        if let Some(known) = members.get(&from) {
             self.whereabouts
                 .hear(&self.raft.shared.addresses, from, known, peer);
         }

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `founder` | the cluster's name |
 //! | `enter`, `founding`, `greet` | how a node comes to belong to a cluster |
+//! | `rejoin` | whether an empty node is new, or a member that has lost its data |
 //! | `change`, `membership`, `transfer` | members that come and go, leadership handed over |
 //! | `settings` | what is equal on all members, while the cluster runs |
 //! | `lookout`, `leaderless` | what a node finds out, and logs for its operator, when it hears from no leader |
@@ -24,6 +25,7 @@ mod greet;
 mod leaderless;
 mod lookout;
 mod membership;
+mod rejoin;
 mod settings;
 mod silence;
 mod space;
@@ -40,6 +42,7 @@ use crate::peers::{PeerService, Peers, Terms};
 use crate::raft::{Raft, Tasks, WayRequests};
 use crate::state::LocalState;
 use crate::write::Writes;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 use whereabouts::Whereabouts;
@@ -61,6 +64,8 @@ pub(crate) struct Membership<M: StateMachine> {
     /// Whether the others go on without this node.
     removed: watch::Sender<bool>,
     whereabouts: Whereabouts,
+    /// Addresses of the nodes that introduced themselves while this node had no cluster.
+    callers: watch::Sender<BTreeSet<String>>,
 }
 
 impl<M: StateMachine> Membership<M> {
@@ -88,12 +93,17 @@ impl<M: StateMachine> Membership<M> {
             terms: watch::channel(None).0,
             removed: watch::channel(false).0,
             whereabouts: Whereabouts::default(),
+            callers: watch::Sender::default(),
         });
         tasks.spawn(membership.clone().keep_space(way_requests));
         tasks.spawn(membership.clone().keep_silence());
         let watcher = membership.clone();
         tasks.spawn(async move {
-            tokio::join!(watcher.keep_watch(), watcher.detect_stalls());
+            tokio::join!(
+                watcher.keep_watch(),
+                watcher.detect_stalls(),
+                watcher.introduce_to_silent_members()
+            );
         });
         tasks.spawn(membership.clone().keep_lookout());
         membership

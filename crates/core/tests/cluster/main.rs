@@ -27,6 +27,7 @@ mod readiness;
 mod reads;
 mod reaping;
 mod recorded;
+mod rejoin;
 mod reserve;
 mod scenarios;
 mod snapshots;

@@ -1,0 +1,158 @@
+//! Rejoining: a node that is about to form a cluster by itself first checks whether it is a member
+//! of a living cluster that has merely lost its data.
+//!
+//! The first node of a cluster is often started without addresses to join. With an empty directory
+//! it looks exactly like a new node, except that the other members still call it:
+//!
+//! | caller | call | interval |
+//! | --- | --- | --- |
+//! | a leader | heartbeat for the old node id, which the handshake rejects | each heartbeat |
+//! | a leader | greeting with its own address (`introduce_to_silent_members`) | 1 s |
+//! | a member without a leader | greeting with its own address (`lookout`) | at most 1 s |
+//!
+//! A rejected call proves that the cluster exists, and a greeting says where it is. Leaders of
+//! earlier releases don't greet; the node then refuses to start. If no member can reach the node
+//! during the wait, it forms a new cluster.
+
+use crate::cluster::Membership;
+use crate::cluster::greet::greet_all;
+use crate::cluster::membership::ADDRESS_BYTES_MAX;
+use crate::deadline::after;
+use crate::{MemberError, NodeId, Peer, StateMachine};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Interval between two checks for calls.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Interval at which a leader greets the members that don't respond to it.
+const GREETING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Additional wait for a member's address once a call has proved that the cluster exists.
+const ADDRESS_WAIT: Duration = Duration::from_secs(5);
+
+/// Maximum number of callers' addresses that are kept until they are checked.
+const CALLERS_MAX: usize = 16;
+
+impl<M: StateMachine> Membership<M> {
+    /// Waits for calls from a cluster that this node, which is at `own`, belonged to. Returns the
+    /// addresses of its members, or `None` if there is no sign of such a cluster.
+    ///
+    /// # Errors
+    ///
+    /// [`MemberError::Refused`] if there is such a cluster and this node can't rejoin it.
+    pub(super) async fn find_former_cluster(
+        &self,
+        own: &Peer,
+    ) -> Result<Option<Vec<String>>, MemberError> {
+        let wait = Duration::from_millis(self.state.settings.rejoin_wait_ms);
+        if wait.is_zero() {
+            return Ok(None);
+        }
+        let (node, deadline) = (self.state.node, after(Instant::now(), wait));
+        loop {
+            // Read first, so that calls that arrive during a slow greeting are still checked.
+            let now = Instant::now();
+            let calls = self.raft.shared.transport.member_calls();
+            let call = calls
+                .iter()
+                .find(|call| call.expected.name() == node.name());
+            if let Some(addresses) = self.check_callers(own, call.is_some()).await? {
+                return Ok(Some(addresses));
+            }
+            match (call, calls.first()) {
+                (Some(call), _) if now >= after(deadline, ADDRESS_WAIT) => {
+                    let what = format!(
+                        "the data directory is empty, but node {} of cluster {} is calling node \
+                         {node} at this address; refusing to form a second cluster. Start this \
+                         node with --join and the Raft address of another member",
+                        call.caller, call.cluster
+                    );
+                    return Err(MemberError::Refused { what });
+                }
+                (Some(_), _) => {}
+                (None, Some(other)) => self.check_other_id(other.expected)?,
+                (None, None) => {}
+            }
+            if call.is_none() && now >= deadline {
+                return Ok(None);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Asks the nodes that have introduced themselves for their cluster's members. Returns their
+    /// addresses if this node is one of them. `is_called`: a member has called for this node's id.
+    async fn check_callers(
+        &self,
+        own: &Peer,
+        is_called: bool,
+    ) -> Result<Option<Vec<String>>, MemberError> {
+        let node = self.state.node;
+        let callers = Vec::from_iter(self.callers.send_replace(BTreeSet::new()));
+        for heard in greet_all(&*self.raft.shared.transport, &callers, None).await {
+            let Ok(greeting) = heard.said else { continue };
+            for (id, peer) in &greeting.members {
+                let is_here = peer.raft == own.raft;
+                if id.name() == node.name() && (is_here || is_called) {
+                    tracing::warn!(%node, cluster = %greeting.cluster, "the data directory is empty, but this node is a member of a running cluster; rejoining it");
+                    let others = greeting.members.iter().filter(|(other, _)| *other != id);
+                    let others = others.map(|(_, other)| other.raft.clone());
+                    let all: BTreeSet<_> = others.chain([heard.address.clone()]).collect();
+                    return Ok(Some(Vec::from_iter(all)));
+                }
+                if is_here {
+                    self.check_other_id(*id)?;
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// A cluster expects another node at this address. If the operator has chosen this node's id,
+    /// this really is another node. If the id is random, the old one was lost with the directory.
+    fn check_other_id(&self, expected: NodeId) -> Result<(), MemberError> {
+        if !self.state.settings.node_id_is_random {
+            return Ok(());
+        }
+        let what = format!(
+            "the data directory is empty, but a running cluster expects its node {expected} at \
+             this address; refusing to form a second cluster. To rejoin, start this node with \
+             --node-id {expected}; to form a new cluster, choose another --node-id or address"
+        );
+        Err(MemberError::Refused { what })
+    }
+
+    /// Keeps the address of a node that has introduced itself while this one has no cluster.
+    pub(super) fn record_caller(&self, peer: &Peer) {
+        self.callers.send_if_modified(|callers| {
+            let fits = callers.len() < CALLERS_MAX && peer.raft.len() <= ADDRESS_BYTES_MAX;
+            fits && callers.insert(peer.raft.clone())
+        });
+    }
+
+    /// While this node leads, gives its address to the members that don't respond, in case they
+    /// have lost their data. Runs until the member ends.
+    pub(super) async fn introduce_to_silent_members(&self) {
+        let mut silent_before = BTreeSet::new();
+        loop {
+            self.state.rhythm.next(GREETING_INTERVAL).await;
+            if self.raft.leads().is_none() {
+                silent_before.clear();
+                continue;
+            }
+            let mut members = self.raft.members().peers;
+            let own = members.remove(&self.state.node);
+            let is_recent = |age| age < self.raft.election_timeout_max();
+            let responds = |node| self.raft.follower(node).acknowledged.is_some_and(is_recent);
+            let silent: BTreeSet<_> = members.into_keys().filter(|id| !responds(*id)).collect();
+            // A member that has just been added, or has just got this leader, needs no greeting.
+            let lasting = silent.intersection(&silent_before);
+            let peers = lasting.filter_map(|node| self.raft.peer(*node));
+            let addresses: Vec<_> = peers.map(|peer| peer.raft).collect();
+            greet_all(&*self.raft.shared.transport, &addresses, own.as_ref()).await;
+            silent_before = silent;
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! The first node of a cluster restarts with an empty directory and no addresses to join.
+
+use super::*;
+use bootstrap::{peer, plan};
+use sqlrep_core::{BootstrapPlan, Entered, Lane, Link, MemberCall, TransportError};
+
+const WAIT: Duration = Duration::from_millis(1500);
+
+/// Reports the calls that a handshake would have seen.
+struct Called(ChannelTransport, Vec<MemberCall>);
+
+#[async_trait]
+impl Transport for Called {
+    async fn connect(
+        &self,
+        node: Option<NodeId>,
+        peer: &Peer,
+        lane: Lane,
+    ) -> Result<Link, TransportError> {
+        self.0.connect(node, peer, lane).await
+    }
+
+    async fn accept(&self) -> Option<(NodeId, Lane, Link)> {
+        self.0.accept().await
+    }
+
+    fn member_calls(&self) -> Vec<MemberCall> {
+        self.1.clone()
+    }
+
+    fn close(&self) {
+        self.0.close();
+    }
+}
+
+/// Starts the node `name` at node 1's address, on a new directory, as a cluster by itself. `called`
+/// is the node that a member's rejected call was for.
+async fn start_empty(
+    cluster: &mut Cluster,
+    name: u64,
+    called: Option<u64>,
+) -> Result<Entered, MemberError> {
+    let (id, at) = (node(name).of_directory(7), peer(1, 77));
+    let call = |expected| MemberCall {
+        caller: node(2),
+        cluster: ClusterId(1),
+        expected: node(expected),
+    };
+    let calls = called.map(call).into_iter().collect();
+    let (machine, log) = (Arc::new(List::new(Style::Late)), MemoryLog::default());
+    let mut parts = cluster.parts(99, machine, log.clone());
+    (parts.node, parts.directory) = (id, at.directory);
+    parts.transport = Arc::new(Called(cluster.board.plug_at(id, &at), calls));
+    parts.genesis.as_mut().unwrap().settings = Bytes::from_static(b"same");
+    parts.settings.rejoin_wait_ms = 1500;
+    let alone = BootstrapPlan {
+        own: (id, at),
+        ..plan(1, &[], None)
+    };
+    let started = cluster.start_parts(parts, log).await;
+    started.member.enter(alone).await
+}
+
+/// A cluster that the nodes 2 and 3 have joined, and whose first node has been gone for a while.
+async fn without_first_node(voter: bool, gone_for: Duration) -> Cluster {
+    let mut cluster = Cluster::of_nobody();
+    for (id, join) in [(1, &[][..]), (2, &[1]), (3, &[1])] {
+        let mut plan = plan(id, join, None);
+        plan.voter = voter || id == 1;
+        cluster.enter(plan).await.await.unwrap().unwrap();
+    }
+    cluster.node(1).send("before").await.unwrap();
+    cluster.agreed(1).await;
+    cluster.take(1).member.stop().await;
+    tokio::time::sleep(gone_for).await;
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_node_that_lost_its_data_rejoins() {
+    for gone_for in [Duration::ZERO, 60 * SECOND] {
+        let mut cluster = without_first_node(true, gone_for).await;
+        let entered = start_empty(&mut cluster, 1, Some(1)).await;
+        assert_eq!(entered.unwrap(), Entered::Joined);
+        cluster.nodes[2].send("after").await.unwrap();
+        assert_eq!(cluster.agreed(2).await, ["before", "after"]);
+    }
+}
+
+/// Read replicas call for no votes. Only their greetings reveal the cluster.
+#[tokio::test(start_paused = true)]
+async fn no_second_cluster_is_formed_beside_one_that_has_no_leader() {
+    let mut cluster = without_first_node(false, 60 * SECOND + WAIT / 10).await;
+    let error = start_empty(&mut cluster, 1, None).await.unwrap_err();
+    assert!(matches!(error, MemberError::Timeout { .. }), "{error}");
+    assert_eq!(cluster.nodes[2].member.status().last, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_called_but_learns_no_address_refuses_to_start() {
+    let error = start_empty(&mut Cluster::of_nobody(), 1, Some(1)).await;
+    let error = error.unwrap_err().to_string();
+    assert!(error.contains("second cluster") && error.contains("--join"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_with_a_random_id_refuses_to_start_at_the_address_of_a_member() {
+    let mut cluster = without_first_node(true, 5 * SECOND).await;
+    cluster.settings.node_id_is_random = true;
+    let error = start_empty(&mut cluster, 8, Some(1)).await.unwrap_err();
+    assert!(error.to_string().contains("--node-id 1"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_node_forms_its_cluster_after_the_wait() {
+    let other = without_first_node(true, 5 * SECOND).await;
+    for (mut cluster, called) in [(Cluster::of_nobody(), None), (other, Some(1))] {
+        let since = tokio::time::Instant::now();
+        let entered = start_empty(&mut cluster, 8, called).await;
+        assert_eq!(entered.unwrap(), Entered::Formed);
+        assert!((WAIT..2 * SECOND).contains(&since.elapsed()));
+    }
+}

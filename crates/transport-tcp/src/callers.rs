@@ -1,0 +1,110 @@
+//! Calls from members of a cluster that this node doesn't belong to, for a node that they expect at
+//! this address. They reveal that this node may have lost its data directory.
+
+use crate::hello::{Call, Card};
+use sqlrep_core::{MemberCall, NodeId};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Maximum number of other expected nodes that are remembered.
+const EXPECTED_MAX: usize = 16;
+
+/// Interval at which the error about a second cluster is repeated.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(crate) struct Callers {
+    /// The newest call for each expected name, from the time before this node had a cluster.
+    calls: BTreeMap<NodeId, MemberCall>,
+    reported: Option<Instant>,
+}
+
+impl Callers {
+    pub(crate) fn calls(&self) -> Vec<MemberCall> {
+        self.calls.values().copied().collect()
+    }
+
+    /// Records `call`, whatever the handshake makes of it. Returns it if it is time to report that
+    /// this node belongs to one cluster while another one still counts it as a member.
+    pub(crate) fn record(&mut self, us: &Card, call: &Call) -> Option<MemberCall> {
+        let (expected, cluster) = (call.expects?, call.caller.cluster);
+        if cluster.0 == 0 || cluster == us.cluster {
+            return None;
+        }
+        let call = MemberCall {
+            caller: call.caller.node,
+            cluster,
+            expected,
+        };
+        let has_our_name = expected.name() == us.node.name();
+        if us.cluster.0 == 0 {
+            if has_our_name || self.calls.len() < EXPECTED_MAX {
+                self.calls.insert(expected.name(), call);
+            }
+            return None;
+        }
+        // A survivor has kept its directory, and left the caller's cluster on purpose.
+        let is_survivor = expected == us.node && expected != expected.name();
+        let is_due = (self.reported).is_none_or(|at| at.elapsed() >= REPORT_INTERVAL);
+        if !has_our_name || is_survivor || !is_due {
+            return None;
+        }
+        self.reported = Some(Instant::now());
+        Some(call)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hello::tests::card;
+    use sqlrep_core::{ClusterId, Lane};
+
+    fn id(name: u64, directory: u64) -> NodeId {
+        NodeId::new(name).unwrap().of_directory(directory)
+    }
+
+    fn us(cluster: u64) -> Card {
+        Card {
+            cluster: ClusterId(cluster),
+            node: id(1, 5),
+            ..card(1)
+        }
+    }
+
+    fn call(expects: Option<NodeId>) -> Call {
+        Call {
+            caller: card(2),
+            lane: Lane::Control,
+            expects,
+        }
+    }
+
+    #[test]
+    fn calls_are_kept_within_a_bound_while_there_is_no_cluster() {
+        let mut callers = Callers::default();
+        callers.record(&us(0), &call(None));
+        assert_eq!(callers.calls(), []);
+        for name in (1..100).rev() {
+            assert_eq!(callers.record(&us(0), &call(Some(id(name, 4)))), None);
+        }
+        assert_eq!(callers.calls().len(), EXPECTED_MAX + 1);
+        assert_eq!(callers.calls()[0].expected, id(1, 4));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_of_the_former_cluster_is_reported_repeatedly() {
+        let mut callers = Callers::default();
+        let mut reports = |cluster, expected| {
+            let reported = callers.record(&us(cluster), &call(Some(expected)));
+            reported.is_some()
+        };
+        assert!(!reports(card(2).cluster.0, id(1, 4)), "it has rejoined");
+        assert!(!reports(7, id(3, 4)), "another node is meant");
+        assert!(!reports(7, id(1, 5)), "it is a survivor");
+        assert!(reports(7, id(1, 4)) && !reports(7, id(1, 4)));
+        tokio::time::advance(REPORT_INTERVAL).await;
+        assert!(reports(7, id(1, 4)));
+    }
+}
