@@ -20,6 +20,7 @@
 mod error;
 mod lease;
 mod levels;
+mod log_index;
 mod monitor;
 mod owner;
 #[cfg(feature = "places")]

@@ -67,8 +67,12 @@ impl Plan {
         let store = &**store;
         let files = known(store).await?;
         let Some(newest) = files.iter().map(|file| file.id.max).max() else {
-            return Err(BackupError::Empty {
-                place: store.name(),
+            let place = store.name();
+            return Err(match store.find_unsupported().await? {
+                Some(backup) => BackupError::Unknown {
+                    what: format!("{place} holds {backup}"),
+                },
+                None => BackupError::Empty { place },
             });
         };
         let up_to = |txid| files.iter().filter(move |file| file.id.max <= txid);

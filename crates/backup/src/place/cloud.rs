@@ -4,11 +4,11 @@ use super::settings::Settings;
 use super::url::endpoint;
 use super::{Secret, Variables, at_home};
 use crate::error::{BackupError, settings};
-use crate::store::{Https, Names, Objects};
+use crate::store::{Bucket, Https, Names, Objects};
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder};
-use object_store::{BackoffConfig, ObjectStore, RetryConfig, StaticCredentialProvider};
+use object_store::{BackoffConfig, RetryConfig, StaticCredentialProvider};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use std::time::Duration;
 #[derive(Clone)]
 pub(super) struct Cloud {
     bucket: String,
+    /// As Litestream reads it from the same settings; see [`Cloud::key_prefix`].
     path: String,
     provider: Provider,
 }
@@ -55,10 +56,7 @@ enum Access {
 
 fn bucket(given: &mut Settings, kind: &str) -> Result<(String, String), BackupError> {
     let path = given.take("path").unwrap_or_default();
-    Ok((
-        given.need(kind, "bucket")?,
-        path.trim_matches('/').to_owned(),
-    ))
+    Ok((given.need(kind, "bucket")?, path))
 }
 
 pub(super) fn s3(given: &mut Settings, variables: Variables<'_>) -> Result<Cloud, BackupError> {
@@ -120,6 +118,11 @@ pub(super) fn google(given: &mut Settings, variables: Variables<'_>) -> Result<C
     let credentials = variables("GOOGLE_APPLICATION_CREDENTIALS").ok_or_else(|| {
         settings("there is no key for Google's storage: GOOGLE_APPLICATION_CREDENTIALS names its file; a machine's own account isn't asked for one")
     })?;
+    if credentials.trim_start().starts_with('{') {
+        return Err(settings(
+            "GOOGLE_APPLICATION_CREDENTIALS must be the path of a key file, not its contents",
+        ));
+    }
     let credentials = at_home(&credentials, variables);
     let provider = Provider::Google { credentials };
     Ok(Cloud {
@@ -174,8 +177,27 @@ fn retries() -> RetryConfig {
 }
 
 impl Cloud {
+    /// The path with which our keys begin: without a slash at either end, and empty for the root.
+    fn key_prefix(&self) -> &str {
+        match self.path.trim_matches('/') {
+            "." => "",
+            path => path,
+        }
+    }
+
+    fn secrets(&self) -> Vec<Secret> {
+        match &self.provider {
+            Provider::Amazon { key, token, .. } => token.iter().chain([key]).cloned().collect(),
+            Provider::Azure {
+                access: Access::Key(secret) | Access::Token(secret),
+                ..
+            } => vec![secret.clone()],
+            Provider::Google { .. } | Provider::GoogleEmulator { .. } => Vec::new(),
+        }
+    }
+
     pub(super) fn name(&self) -> String {
-        let Self { bucket, path, .. } = self;
+        let (bucket, path) = (&self.bucket, self.key_prefix());
         match &self.provider {
             Provider::Amazon { .. } => format!("s3://{bucket}/{path}"),
             Provider::Google { .. } | Provider::GoogleEmulator { .. } => {
@@ -187,7 +209,10 @@ impl Cloud {
 
     pub(super) fn open(&self) -> Result<Objects, BackupError> {
         let https = Https::new().map_err(|error| settings(format!("TLS: {error}")))?;
-        let failed = |error: object_store::Error| settings(format!("{}: {error}", self.name()));
+        let failed = |error: object_store::Error| {
+            let error = Secret::scrub(&self.secrets(), Box::new(error));
+            settings(format!("{}: {error}", self.name()))
+        };
         let (names, time) = match self.provider {
             Provider::Amazon { .. } => (Names::Hexadecimal, "litestream-timestamp"),
             Provider::Google { .. } | Provider::GoogleEmulator { .. } => {
@@ -199,13 +224,15 @@ impl Cloud {
         Ok(Objects {
             store: self.store(https).map_err(failed)?,
             name: self.name(),
-            path: self.path.clone(),
+            path: self.key_prefix().to_owned(),
+            spelling: self.path.clone(),
+            secrets: self.secrets(),
             names,
             time,
         })
     }
 
-    fn store(&self, https: Https) -> object_store::Result<Arc<dyn ObjectStore>> {
+    fn store(&self, https: Https) -> object_store::Result<Arc<dyn Bucket>> {
         Ok(match &self.provider {
             Provider::Amazon { .. } => Arc::new(self.amazon().with_http_connector(https).build()?),
             Provider::Google { credentials } => {

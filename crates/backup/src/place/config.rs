@@ -8,6 +8,7 @@ use super::yaml::{self, Node};
 use super::{Place, Variables, at_home, url};
 use crate::error::{BackupError, settings};
 use crate::levels::Levels;
+use crate::redact::redact_url;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -171,16 +172,19 @@ impl Reading<'_> {
                 levels.snapshot = self
                     .time(name, "interval", node)?
                     .unwrap_or(levels.snapshot);
-                levels.keep = self.time(name, "retention", node)?.unwrap_or(levels.keep);
+                let keep = self.time(name, "retention", node)?;
+                levels.keep = keep.map_or(levels.keep, forever_if_zero);
             }
             ("l0-retention", Node::Text(text)) => {
-                levels.keep_changes = self.duration(name, text)?
+                levels.keep_changes = forever_if_zero(self.duration(name, text)?);
             }
             ("retention", Node::Map(nodes)) => {
                 for (name, node) in nodes {
                     match node {
                         Node::Text(text) if name == "enabled" => {
-                            levels.delete = self.filled(text) != "false"
+                            let enabled = boolean(&self.filled(text));
+                            levels.delete = enabled
+                                .ok_or_else(|| settings("retention: enabled is true or false"))?;
                         }
                         _ => return Err(unknown(&format!("retention: {name}"))),
                     }
@@ -245,7 +249,11 @@ impl Reading<'_> {
                 Err(settings("dbs: a database has no path"))
             };
         };
-        let named = |what: &str| settings(format!("{}: {what}", path.display()));
+        let shown = redact_url(&path.to_string_lossy());
+        let named = |what: &str| settings(format!("{shown}: {what}"));
+        if Place::is_url(&shown) {
+            return Err(named("the path of a database can't be a URL"));
+        }
         let replica = match <[Node; 1]>::try_from(replicas) {
             Ok([replica]) => map("replica", replica)?,
             Err(replicas) if replicas.is_empty() => return Err(named("it has no replica")),
@@ -321,6 +329,20 @@ impl Reading<'_> {
     }
 }
 
+/// A retention of zero turns deletion off.
+fn forever_if_zero(keep: Duration) -> Duration {
+    if keep.is_zero() { Duration::MAX } else { keep }
+}
+
+/// A boolean as YAML 1.1 writes it, which Litestream reads. An empty value is the default, true.
+fn boolean(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "true" | "yes" | "y" | "on" | "" | "~" | "null" => Some(true),
+        "false" | "no" | "n" | "off" => Some(false),
+        _ => None,
+    }
+}
+
 fn unknown(name: &str) -> BackupError {
     settings(format!("nobody knows the setting {name}"))
 }
@@ -341,6 +363,9 @@ fn map(name: &str, node: Node) -> Result<Vec<(String, Node)>, BackupError> {
 
 /// A length of time as Go writes it: `1h30m`, `1.5s`.
 fn duration(text: &str) -> Option<Duration> {
+    if text == "0" {
+        return Some(Duration::ZERO);
+    }
     let (mut rest, mut whole) = (text, Duration::ZERO);
     while !rest.is_empty() {
         let digits = rest.find(|letter: char| !letter.is_ascii_digit() && letter != '.')?;

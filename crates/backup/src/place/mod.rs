@@ -98,6 +98,7 @@ impl Place {
 
     /// Reads settings as a configuration file has them.
     fn of(mut settings: Settings, variables: Variables<'_>) -> Result<Self, BackupError> {
+        settings.check_public()?;
         let kind = settings.take("type").unwrap_or_else(|| "file".to_owned());
         let place = match kind.as_str() {
             "file" => Kind::Folder(folder(&mut settings, variables)?),
@@ -173,12 +174,18 @@ fn sftp(given: &mut Settings, variables: Variables<'_>) -> Result<Kind, BackupEr
         }
         None => None,
     };
+    let key = given.take("key-path");
+    if key.as_ref().is_some_and(|key| key.contains("PRIVATE KEY")) {
+        return Err(settings(
+            "key-path must be the path of a key file, not its contents",
+        ));
+    }
     let login = Login {
         host: host.trim_matches(['[', ']']).to_owned(),
         port,
         user: given.need("sftp", "user")?,
         password: given.take("password").map(Secret::new),
-        key: given.take("key-path").map(|path| at_home(&path, variables)),
+        key: key.map(|path| at_home(&path, variables)),
         host_key,
         home: variables("HOME").map(PathBuf::from),
     };

@@ -1,6 +1,13 @@
 //! A key or a password, which nothing prints.
 
+use percent_encoding::percent_decode_str;
+use std::error::Error;
 use std::fmt;
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// Shortest text that is searched for in errors. A shorter one would match ordinary words.
+const SCRUBBED_BYTES_MIN: usize = 6;
 
 /// Text that is only handed to the place that asks for it.
 #[derive(Clone, PartialEq, Eq)]
@@ -15,6 +22,24 @@ impl Secret {
 
     pub(crate) fn reveal(&self) -> &str {
         &self.0
+    }
+
+    /// Returns `error`, or just its message with `***` for each of `secrets` if it quotes one.
+    pub(crate) fn scrub(secrets: &[Self], error: Failure) -> Failure {
+        let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+        let mut message = decode(&error.to_string());
+        let mut is_quoted = false;
+        for Self(secret) in secrets {
+            // Only the signature of a shared access token is secret, and its parameters may be
+            // quoted in another order.
+            let mut parameters = secret.trim_start_matches('?').split('&');
+            let signature = parameters.find_map(|parameter| parameter.strip_prefix("sig="));
+            let secret = decode(signature.unwrap_or(secret));
+            if secret.len() >= SCRUBBED_BYTES_MIN && message.contains(&secret) {
+                (message, is_quoted) = (message.replace(&secret, "***"), true);
+            }
+        }
+        if is_quoted { message.into() } else { error }
     }
 }
 

@@ -1,7 +1,9 @@
 //! Settings of one replica by name, as a URL and a configuration file give them. What nobody asks for is refused at the end.
 
 use crate::error::{BackupError, settings};
+use crate::redact::redact_url;
 use std::collections::BTreeMap;
+use std::path::Path;
 
 /// Known to Litestream, and not done here, with the reason.
 const REFUSED: [(&str, &str); 9] = [
@@ -62,7 +64,7 @@ impl Settings {
     /// Names are written `like-this`, or in URLs `likeThis`.
     pub(crate) fn put(&mut self, name: &str, value: String) {
         let mut plain = String::new();
-        for letter in name.chars() {
+        for letter in printable_name(name).chars() {
             if letter.is_ascii_uppercase() {
                 plain.push('-');
             }
@@ -120,12 +122,39 @@ impl Settings {
         }
     }
 
+    /// Rejects credentials in a setting that is part of the destination's name, which is shown.
+    pub(crate) fn check_public(&self) -> Result<(), BackupError> {
+        for name in ["type", "path", "bucket", "host", "user", "account-name"] {
+            let value = self.own.get(name).or_else(|| self.common.get(name));
+            let is_url = |value: &&String| !Path::new(value).is_absolute() && value.contains(':');
+            if let Some(value) = value.filter(is_url)
+                && let shown = redact_url(value)
+                && shown != *value
+            {
+                return Err(settings(format!(
+                    "invalid replica {name} {shown:?}: it looks like a malformed or misplaced URL"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Refuses what is left.
     pub(crate) fn end(self, kind: &str) -> Result<(), BackupError> {
         match self.own.first_key_value() {
             Some((name, _)) => Err(refusal(name, &format!("replicas at {kind}"))),
             None => Ok(()),
         }
+    }
+}
+
+/// Cuts a setting's name at the first character that no name has. Errors quote unknown names, and
+/// after a typo such as `password:secret` the value is part of the name.
+pub(super) fn printable_name(name: &str) -> String {
+    let is_foreign = |letter: char| !letter.is_ascii_alphanumeric() && !"-_".contains(letter);
+    match name.find(is_foreign) {
+        Some(end) => format!("{}...", &name[..end]),
+        None => name.to_owned(),
     }
 }
 

@@ -196,6 +196,71 @@ fn a_configuration_that_cant_be_kept_is_refused_by_name() {
     );
 }
 
+#[test]
+fn settings_that_keep_files_in_litestream_keep_them() {
+    let levels = |top: &str| {
+        let text = format!("{top}\ndbs: [{{path: a, replica: {{path: b}}}}]");
+        Config::parse(&text, &variables).map(|config| config.databases[0].levels.clone())
+    };
+    for zero in ["0", "0s", "0h"] {
+        let kept = levels(&format!("l0-retention: {zero}")).unwrap();
+        assert_eq!(kept.keep_changes, Duration::MAX);
+        let kept = levels(&format!("snapshot: {{retention: {zero}}}")).unwrap();
+        assert_eq!(kept.keep, Duration::MAX);
+    }
+    let deletes = |word: &str| levels(&format!("retention: {{enabled: {word}}}"));
+    for word in ["false", "False", "FALSE", "no", "Off", "n"] {
+        assert!(!deletes(word).unwrap().delete, "{word}");
+    }
+    assert!(deletes("True").unwrap().delete);
+    assert!(deletes("flase").is_err());
+}
+
+#[test]
+fn a_mistyped_url_or_configuration_shows_no_secret() {
+    for url in [
+        "sftp:/ann:hush@host/srv",
+        " sftp://ann:hush@host/srv",
+        "sftp+ssh://ann:hush@host/srv",
+        "sftp://ann:x@hush/hush@host/srv",
+        "sftp://ann:x@hush?hush@host/srv",
+        "sftp://ann:x@hush#hush@host/srv",
+        "s3://key:12/hush@bucket/app",
+        "s3://bucket/app?secret-access-key:hush",
+        "s3://bucket/app?secretAccessKey=x&hush",
+        "abs://account@container/app?endpoint=https://host/?sig=hush",
+    ] {
+        let error = place(url).unwrap_err();
+        assert!(!error.contains("hush"), "{url}: {error}");
+    }
+    for replica in [
+        "{path: 'sftp://ann:hush@host/srv'}",
+        "{type: 'sftp://ann:hush@host/srv'}",
+        "{type: sftp, user: ann, host: 'ann:hush@host:22'}",
+        "{type: sftp, user: ann, host: host, password:hush}",
+        "{type: sftp, user: ann, host: host, key-path: '-----BEGIN PRIVATE KEY-----hush'}",
+    ] {
+        let text = format!("dbs: [{{path: a, replica: {replica}}}]");
+        let error = Config::parse(&text, &variables).unwrap_err().to_string();
+        assert!(!error.contains("hush"), "{replica}: {error}");
+    }
+    let error = Config::parse("password=hush: x", &variables).unwrap_err();
+    assert!(!error.to_string().contains("hush"), "{error}");
+    let contents = |name: &str| name.starts_with("GOOGLE").then(|| "{hush}".to_owned());
+    assert!(Place::parse("gs://bucket/app", &contents).is_err());
+    // An `@` is fine where no password can have been cut short.
+    place("sftp://ann@host:22/srv/a@b").unwrap();
+    place("sftp://ann:p@ss@host/srv/a%40b").unwrap();
+}
+
+#[test]
+fn secrets_that_a_server_quotes_are_removed_from_its_error() {
+    let secrets = ["hush/hush", "?sv=1&sig=mum%2Bmum"].map(|text| Secret::new(text.to_owned()));
+    let error = "x-amz-security-token:hush/hush, GET /a?sig=mum%2bmum&sv=1";
+    let scrubbed = Secret::scrub(&secrets, error.into()).to_string();
+    assert_eq!(scrubbed, "x-amz-security-token:***, GET /a?sig=***&sv=1");
+}
+
 proptest! {
     #[test]
     fn any_text_is_read_without_a_panic(text in "\\PC{0,60}|(s3|sftp|abs|gs)://[ -~]{0,40}|([a-z{}:,\\[\\]$\n -]{0,60})") {

@@ -3,6 +3,7 @@
 use super::Place;
 use super::settings::Settings;
 use crate::error::{BackupError, settings};
+use crate::redact::redact_url;
 use percent_encoding::percent_decode_str;
 use std::net::IpAddr;
 use url::{ParseError, Url};
@@ -35,7 +36,13 @@ pub(super) fn settings_of(text: &str) -> Result<Settings, BackupError> {
     let url = Url::parse(text).map_err(no_url)?;
     let host = plain(url.host_str().unwrap_or_default())?;
     found.put("type", url.scheme().to_owned());
-    found.put("path", plain(url.path())?);
+    check_unambiguous(&url)?;
+    // Litestream turns an empty path into `.`, and removes the slashes around any other.
+    let path = match url.path() {
+        "" if url.scheme() != "sftp" => ".",
+        path => path.trim_matches('/'),
+    };
+    found.put("path", plain(path)?);
     match url.scheme() {
         "s3" => s3_host(&host, url.port(), &mut found),
         "sftp" => {
@@ -55,6 +62,31 @@ pub(super) fn settings_of(text: &str) -> Result<Settings, BackupError> {
         found.put(&name, value.into_owned());
     }
     Ok(found)
+}
+
+/// Rejects a URL in which an unescaped character may have cut a secret short. The rest of the secret
+/// would be taken for a host, a path or a setting's name, and be shown in errors.
+fn check_unambiguous(url: &Url) -> Result<(), BackupError> {
+    let query = url.query().unwrap_or_default().split('&');
+    let names = query.clone().filter_map(|pair| pair.split('=').next());
+    let mut after_host = names.chain([url.path()]).chain(url.fragment());
+    let has_user = !url.username().is_empty();
+    let may_have_password = url.password().is_some() || !has_user && url.port().is_some();
+    if may_have_password && after_host.any(|part| part.contains('@')) {
+        return Err(settings(
+            "ambiguous replica URL: percent-encode `/`, `?` and `#` in a password, and write `@` \
+             after the host as %40",
+        ));
+    }
+    let is_secret =
+        |pair: &str| pair.contains('=') && redact_url(&format!("?{pair}")).ends_with('*');
+    let mut from_secret = query.skip_while(|pair| !is_secret(pair));
+    if from_secret.any(|pair| !pair.is_empty() && !pair.contains('=')) {
+        return Err(settings(
+            "the replica URL has a parameter without a value: write `&` in a value as %26",
+        ));
+    }
+    Ok(())
 }
 
 /// `BUCKET`, `BUCKET.s3.REGION.amazonaws.com`, the same with another provider's name, or `BUCKET.HOST:PORT`.
@@ -92,6 +124,11 @@ pub(super) fn endpoint(text: &str) -> Result<String, BackupError> {
     if !parsed.username().is_empty() || parsed.password().is_some() {
         return Err(settings(
             "an endpoint has no user: keys have settings of their own",
+        ));
+    }
+    if parsed.query().is_some() {
+        return Err(settings(
+            "an endpoint can't have a query: give a shared access signature as sas-token",
         ));
     }
     let host = parsed.host_str().unwrap_or_default();

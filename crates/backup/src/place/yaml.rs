@@ -2,6 +2,7 @@
 //!
 //! Values stay the text that they are, so that a key made of digits isn't taken for a number. An error tells the place, never the value.
 
+use super::settings::printable_name;
 use crate::error::{BackupError, settings};
 use saphyr_parser::{Event, Parser};
 
@@ -74,7 +75,7 @@ impl Open {
             {
                 return Err(at(line, "a name stands there twice"));
             }
-            (Self::Map(_, key), Node::Text(name)) => *key = Some(name),
+            (Self::Map(_, key), Node::Text(name)) => *key = Some(printable_name(&name)),
             _ => return Err(at(line, "a name is text")),
         }
         Ok(())

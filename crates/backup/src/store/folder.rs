@@ -1,5 +1,6 @@
 //! A folder of this machine, or one that is mounted.
 
+use super::foreign::{GENERATIONS, VERSION_0_3, is_generation};
 use super::unfinished::{sync_folder, unfinished};
 use super::{Content, ContentWriter, FileId, Level, Store, Stored, Whole};
 use crate::error::BackupError;
@@ -152,6 +153,24 @@ impl Store for Folder {
                 new.persist(&path).map(drop).map_err(|error| error.error)
             };
             write().map_err(away(&path))
+        })
+        .await
+    }
+
+    async fn find_unsupported(&self) -> Result<Option<String>, BackupError> {
+        let path = self.folder.join(GENERATIONS);
+        self.blocking(move |_| {
+            let entries = match fs::read_dir(&path) {
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+                entries => entries.map_err(away(&path))?,
+            };
+            for entry in entries {
+                let name = entry.map_err(away(&path))?.file_name();
+                if name.to_str().is_some_and(is_generation) {
+                    return Ok(Some(VERSION_0_3.to_owned()));
+                }
+            }
+            Ok(None)
         })
         .await
     }

@@ -4,6 +4,8 @@ mod content;
 #[cfg(feature = "places")]
 mod folder;
 #[cfg(feature = "places")]
+mod foreign;
+#[cfg(feature = "places")]
 mod http;
 #[cfg(feature = "places")]
 mod object;
@@ -19,7 +21,7 @@ pub(crate) use folder::Folder;
 #[cfg(feature = "places")]
 pub(crate) use http::Https;
 #[cfg(feature = "places")]
-pub(crate) use object::{Names, Objects};
+pub(crate) use object::{Bucket, Names, Objects};
 #[cfg(feature = "places")]
 pub(crate) use sftp::{Login, Sftp};
 pub(crate) use unfinished::{sync_folder, unfinished};
@@ -147,6 +149,16 @@ pub trait Store: fmt::Debug + Send + Sync {
     ///
     /// The place doesn't answer.
     async fn set_note(&self, name: &str, text: Option<Bytes>) -> Result<(), BackupError>;
+
+    /// Describes a backup that Litestream restores from this destination although
+    /// [`list`](Self::list) shows none of its files. Returns `None` if there is no such backup.
+    ///
+    /// # Errors
+    ///
+    /// The destination can't be read.
+    async fn find_unsupported(&self) -> Result<Option<String>, BackupError> {
+        Ok(None)
+    }
 }
 
 #[cfg(feature = "places")]

@@ -3,12 +3,15 @@
 //! A short file is one request that fails if there is one of its name. A long one goes up in parts, which no store ties to that condition;
 //! there the name is looked for before.
 
+use super::foreign::{VERSION_0_3, generation_prefixes, is_generation, level_prefixes};
 use super::{Content, FileId, Level, Store, Stored, Whole};
 use crate::error::{BackupError, settings};
+use crate::place::Secret;
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures_util::TryStreamExt;
 use jiff::Timestamp;
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
 use object_store::{
     Attribute, Attributes, Error, ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions,
@@ -33,12 +36,21 @@ pub(crate) enum Names {
     Decimal,
 }
 
+/// A client of an object store that can also list keys by any prefix.
+pub(crate) trait Bucket: ObjectStore + PaginatedListStore {}
+
+impl<T: ObjectStore + PaginatedListStore> Bucket for T {}
+
 /// Files below a path of a bucket.
 pub(crate) struct Objects {
-    pub(crate) store: Arc<dyn ObjectStore>,
+    pub(crate) store: Arc<dyn Bucket>,
     /// For people.
     pub(crate) name: String,
     pub(crate) path: String,
+    /// The path as Litestream reads it from the same settings.
+    pub(crate) spelling: String,
+    /// Removed from errors: a server may quote the request that it rejects.
+    pub(crate) secrets: Vec<Secret>,
     pub(crate) names: Names,
     /// The key of the time among a file's metadata.
     pub(crate) time: &'static str,
@@ -75,7 +87,24 @@ impl Objects {
     fn failed(&self, error: Error) -> BackupError {
         BackupError::Store {
             place: self.name.clone(),
-            source: Box::new(error),
+            source: Secret::scrub(&self.secrets, Box::new(error)),
+        }
+    }
+
+    /// Lists the first page of keys that begin with `prefix`. Returns `None` if there are keys that
+    /// the client can't represent, such as those with `//`.
+    async fn first_keys(&self, prefix: &str) -> Result<Option<Vec<Path>>, BackupError> {
+        let options = PaginatedListOptions::default();
+        match self.store.list_paginated(Some(prefix), options).await {
+            Ok(page) => {
+                let objects = page.result.objects.into_iter();
+                Ok(Some(objects.map(|object| object.location).collect()))
+            }
+            Err(Error::InvalidPath { .. }) => Ok(None),
+            // Servers such as MinIO allow no such keys, and reject the prefix too. The client
+            // reports the status only in its message.
+            Err(error) if error.to_string().contains("400 Bad Request") => Ok(Some(Vec::new())),
+            Err(error) => Err(self.failed(error)),
         }
     }
 
@@ -162,7 +191,8 @@ impl Objects {
                 Err(error) => {
                     // What stays behind are parts without a name, which stores expire.
                     if let Err(error) = upload.abort().await {
-                        tracing::warn!(place = self.name, %error, "parts of an upload stay behind");
+                        let error = self.failed(error);
+                        tracing::warn!(%error, "failed to abort a multipart upload");
                     }
                     return Err(error);
                 }
@@ -258,6 +288,30 @@ impl Store for Objects {
             Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(self.failed(error)),
         }
+    }
+
+    async fn find_unsupported(&self) -> Result<Option<String>, BackupError> {
+        for prefix in level_prefixes(self.names, &self.path, &self.spelling) {
+            let keys = self.first_keys(&prefix).await?;
+            if keys.is_none_or(|keys| keys.iter().any(|key| key.extension() == Some("ltx"))) {
+                return Ok(Some(format!(
+                    "a Litestream backup whose keys begin with {prefix:?}, which sqlrep can't \
+                     read; restore it with `litestream restore`"
+                )));
+            }
+        }
+        for prefix in generation_prefixes(&self.path, &self.spelling) {
+            let is_of_generation = |key: &Path| {
+                let below = key.as_ref().strip_prefix(prefix.trim_start_matches('/'));
+                let below = below.and_then(|below| below.split_once('/'));
+                below.is_some_and(|(name, _)| is_generation(name))
+            };
+            let keys = self.first_keys(&prefix).await?;
+            if keys.is_none_or(|keys| keys.iter().any(is_of_generation)) {
+                return Ok(Some(VERSION_0_3.to_owned()));
+            }
+        }
+        Ok(None)
     }
 }
 

@@ -3,6 +3,7 @@
 //! A file is written under a temporary name, synced where the server can, given its time, and renamed; version 3 of the protocol never
 //! renames over a file that is there. A broken connection is opened again by the next call.
 
+use super::foreign::{GENERATIONS, VERSION_0_3, is_generation};
 use super::ranges::Ranges;
 use super::unfinished::FILE_MODE;
 use super::{Content, FileId, Level, Store, Stored};
@@ -162,6 +163,15 @@ impl Sftp {
             *self.session.lock().await = None;
         }
         self.failed(path, error)
+    }
+
+    /// Whether the directory `path` is readable and has an entry whose name is `wanted`.
+    async fn has_entry(&self, path: &str, wanted: fn(&str) -> bool) -> Result<bool, BackupError> {
+        match self.session().await?.sftp.read_dir(path).await {
+            Ok(mut entries) => Ok(entries.any(|entry| wanted(&entry.file_name()))),
+            Err(SftpError::Status(_)) => Ok(false),
+            Err(error) => Err(self.broken(path, error).await),
+        }
     }
 
     /// Writes a file under a temporary name.
@@ -409,5 +419,26 @@ impl Store for Sftp {
             Err(error) if !is_missing(&error) => Err(self.broken(&path, error).await),
             _ => Ok(()),
         }
+    }
+
+    async fn find_unsupported(&self) -> Result<Option<String>, BackupError> {
+        // Litestream resolves a relative path from the login directory, sqlrep from the root.
+        let relative = format!(".{}", self.folder);
+        for folder in [&self.folder, &relative] {
+            let generations = format!("{folder}/{GENERATIONS}");
+            if self.has_entry(&generations, is_generation).await? {
+                return Ok(Some(VERSION_0_3.to_owned()));
+            }
+        }
+        let is_ltx = |name: &str| FileId::parse(Level::CHANGES, name).is_some();
+        for level in Level::all() {
+            let path = format!("{relative}/ltx/{}", level.0);
+            if self.has_entry(&path, is_ltx).await? {
+                return Ok(Some(format!(
+                    "no backup, but {relative} in the login directory does; give its absolute path"
+                )));
+            }
+        }
+        Ok(None)
     }
 }

@@ -1,7 +1,7 @@
 //! Lost and damaged files, retention, leases and permissions.
 
 use super::*;
-use sqlrep_backup::{Monitor, Upkeep};
+use sqlrep_backup::{Monitor, Stamp, Upkeep};
 
 fn id(level: u8, min: u64, max: u64) -> FileId {
     let (level, min, max) = (Level(level), Txid(min), Txid(max));
@@ -226,5 +226,47 @@ fn only_the_owner_can_read_a_replica_and_a_restored_file() {
         let to = replica.folder.path().join("restored.db");
         let restored = restore(replica.store.clone(), plan, to).await.unwrap();
         assert_eq!(mode(restored.path()), 0o600);
+    });
+}
+
+#[test]
+fn a_replica_of_litestream_0_3_is_not_reported_as_empty() {
+    run(async {
+        let replica = Replica::new().await;
+        let generations = replica.folder.path().join("generations");
+        fs::create_dir_all(generations.join("unrelated")).unwrap();
+        let error = replica.restored(Goal::Newest).await.unwrap_err();
+        assert!(matches!(error, BackupError::Empty { .. }), "{error}");
+        fs::create_dir_all(generations.join("0123456789abcdef/snapshots")).unwrap();
+        let error = replica.restored(Goal::Newest).await.unwrap_err();
+        assert!(error.to_string().contains("Litestream 0.3"), "{error}");
+    });
+}
+
+#[test]
+fn a_log_index_is_found_before_and_after_the_numbering_changes() {
+    run(async {
+        let mut replica = replica_of(1).await;
+        let (pages, writer) = (replica.database.clone(), &mut replica.writer);
+        // The snapshot of entry 8 starts a new history with another offset.
+        for (txid, index) in [(2, 2), (4, 4), (6, 6), (14, 8), (16, 10)] {
+            let (cluster, checksum) = (7, 0);
+            let stamp = Stamp {
+                cluster,
+                index,
+                checksum,
+            };
+            let (txid, pages, origin) = (Txid(txid), source(4, &pages), stamp.origin());
+            if [2, 8].contains(&index) {
+                writer.put_whole(txid, pages, 0, origin).await.unwrap();
+            } else {
+                writer.put_to(txid, pages, 0, origin).await.unwrap();
+            }
+        }
+        for (index, txid) in [(2, 2), (3, 2), (4, 4), (7, 6), (8, 14), (9, 14), (10, 16)] {
+            let goal = Goal::at_log_index(&*replica.store, index).await.unwrap();
+            let plan = Plan::find(&replica.store, goal).await.unwrap();
+            assert_eq!(plan.txid, Txid(txid), "entry {index}");
+        }
     });
 }

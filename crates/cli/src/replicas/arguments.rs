@@ -3,15 +3,32 @@
 use crate::span::Span;
 use clap::{Args, ValueEnum};
 use jiff::Timestamp;
-use sqlrep_backup::Txid;
+use sqlrep_backup::{Txid, redact_url};
+use std::fmt;
 use std::path::PathBuf;
+
+/// An argument that may be a URL with secrets, which `Debug` hides.
+#[derive(Clone)]
+pub(crate) struct Destination(pub(super) String);
+
+impl From<String> for Destination {
+    fn from(text: String) -> Self {
+        Self(text)
+    }
+}
+
+impl fmt::Debug for Destination {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        redact_url(&self.0).fmt(f)
+    }
+}
 
 /// Where a replica is.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ReplicaAddress {
     /// The replica: a URL, its folder, or the path of a database that the configuration file names
     #[arg(value_name = "URL|DB")]
-    pub(crate) replica: String,
+    pub(crate) replica: Destination,
 
     /// Litestream's configuration file. Default: /etc/litestream.yml if it is there
     #[arg(long, env = "LITESTREAM_CONFIG", value_name = "FILE")]
@@ -124,7 +141,7 @@ pub(crate) struct ReplicateArguments {
 
     /// Where its replica is: a URL or a folder
     #[arg(value_name = "URL")]
-    pub(crate) replica: Option<String>,
+    pub(crate) replica: Option<Destination>,
 
     /// Litestream's configuration file. Default: /etc/litestream.yml if it is there
     #[arg(long, env = "LITESTREAM_CONFIG", value_name = "FILE")]

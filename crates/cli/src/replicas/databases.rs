@@ -7,7 +7,7 @@ use crate::exit::Exit;
 use crate::terminal::{self, harmless};
 use comfy_table::{Table, presets};
 use serde_json::{Value, json};
-use sqlrep_backup::{BackupError, Database, known};
+use sqlrep_backup::{BackupError, Database, Monitor, Txid, known, redact_url};
 use std::path::Path;
 
 /// Lists the databases with their replicas.
@@ -49,7 +49,9 @@ fn named(config: Option<&Path>, only: Option<&Path>) -> Result<Vec<Database>, Ba
     let wanted = all.filter(|database| only.is_none_or(|only| only == database.path));
     let databases: Vec<Database> = wanted.collect();
     if databases.is_empty() {
-        let which = only.map_or("a database".to_owned(), |only| only.display().to_string());
+        let which = only.map_or("a database".to_owned(), |only| {
+            redact_url(&only.to_string_lossy())
+        });
         let what = format!("no configuration file names {which}: give one with --config");
         return Err(BackupError::Settings { what });
     }
@@ -63,13 +65,9 @@ async fn look(database: &Database) -> Row<4> {
     let (path, mut log) = (&database.path, database.path.clone().into_os_string());
     log.push("-wal");
     let log_bytes = std::fs::metadata(log).map_or(0, |log| log.len());
-    let files = async { known(&*database.place.open()?).await };
-    let (state, newest) = match files.await {
+    let (state, newest) = match check_replica(database).await {
         _ if !path.exists() => ("no database".to_owned(), None),
-        Ok(files) => match files.iter().map(|file| file.id.max).max() {
-            None => ("not initialized".to_owned(), None),
-            newest => ("ok".to_owned(), newest),
-        },
+        Ok(checked) => checked,
         Err(error) => (format!("error: {error}"), None),
     };
     [
@@ -78,6 +76,18 @@ async fn look(database: &Database) -> Row<4> {
         ("txid", json!(newest.map(|newest| newest.to_string()))),
         ("wal_size", json!(log_bytes)),
     ]
+}
+
+/// Returns the state of the replica and its newest transaction. It is `ok` only if it restores.
+async fn check_replica(database: &Database) -> Result<(String, Option<Txid>), BackupError> {
+    let store = database.place.open()?;
+    let newest = known(&*store).await?.iter().map(|file| file.id.max).max();
+    let state = match Monitor::new(store).check(Txid(0)).await? {
+        Some(damage) => format!("error: {damage}"),
+        None if newest.is_none() => "not initialized".to_owned(),
+        None => "ok".to_owned(),
+    };
+    Ok((state, newest))
 }
 
 fn told<const COLUMNS: usize>(rows: &[Row<COLUMNS>], as_json: bool) -> Exit {
@@ -104,4 +114,32 @@ fn told<const COLUMNS: usize>(rows: &[Row<COLUMNS>], as_json: bool) -> Exit {
         }));
     }
     terminal::told(Ok::<_, String>(plain(&table)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sqlrep_backup::{Levels, Place};
+    use std::fs;
+
+    #[tokio::test]
+    async fn a_replica_without_its_base_is_not_ok() {
+        let directory = tempfile::tempdir().unwrap();
+        let database = Database {
+            path: directory.path().join("app.db"),
+            place: Place::parse(directory.path().to_str().unwrap(), &|_| None).unwrap(),
+            sync_interval: None,
+            levels: Levels::default(),
+        };
+        fs::write(&database.path, []).unwrap();
+        assert_eq!(look(&database).await[1].1, "not initialized");
+        let level = directory.path().join("ltx/0");
+        fs::create_dir_all(&level).unwrap();
+        fs::write(level.join(format!("{0}-{0}.ltx", Txid(3))), []).unwrap();
+        let status = look(&database).await[1].1.to_string();
+        assert!(
+            status.contains("error: ") && status.contains("missing"),
+            "{status}"
+        );
+    }
 }

@@ -1,7 +1,7 @@
 //! Which replica a command line means.
 
 use super::arguments::ReplicaAddress;
-use sqlrep_backup::{BackupError, Config, Place};
+use sqlrep_backup::{BackupError, Config, Place, redact_url};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ pub(crate) fn variable(name: &str) -> Option<String> {
 pub(super) fn config(named: Option<&Path>) -> Result<Option<Config>, BackupError> {
     let path = named.unwrap_or(Path::new(CONFIG));
     let told = |what: String| BackupError::Settings {
-        what: format!("{}: {what}", path.display()),
+        what: format!("{}: {what}", redact_url(&path.to_string_lossy())),
     };
     match fs::read_to_string(path) {
         Ok(text) => match Config::parse(&text, &variable) {
@@ -38,7 +38,7 @@ pub(super) fn config(named: Option<&Path>) -> Result<Option<Config>, BackupError
 
 /// The replica of a URL, of a database that the configuration names, or in a folder.
 pub(super) fn replica(address: &ReplicaAddress) -> Result<Found, BackupError> {
-    let name = &address.replica;
+    let name = &address.replica.0;
     if !Place::is_url(name) {
         let path = PathBuf::from(name);
         let config = config(address.config.as_deref())?;
@@ -49,6 +49,7 @@ pub(super) fn replica(address: &ReplicaAddress) -> Result<Found, BackupError> {
             });
         }
         if !path.is_dir() {
+            let name = redact_url(name);
             let what = format!(
                 "{name} is no URL, no folder with a replica, and no database of a configuration file"
             );

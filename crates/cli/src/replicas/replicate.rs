@@ -40,9 +40,13 @@ pub(crate) fn run(arguments: &ReplicateArguments) -> Exit {
 
 fn job(arguments: &ReplicateArguments) -> Result<Job, BackupError> {
     if let (Some(path), Some(url)) = (&arguments.database, &arguments.replica) {
+        if Place::is_url(&path.to_string_lossy()) {
+            let what = "the database must be a file, not a URL: give FILE first, then URL".into();
+            return Err(BackupError::Settings { what });
+        }
         let database = Database {
             path: path.clone(),
-            place: Place::parse(url, &found::variable)?,
+            place: Place::parse(&url.0, &found::variable)?,
             sync_interval: None,
             levels: Levels::default(),
         };

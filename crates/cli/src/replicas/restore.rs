@@ -5,7 +5,7 @@ use super::{failed, found, list, waited};
 use crate::exit::Exit;
 use crate::terminal::{self, harmless};
 use rusqlite::{Connection, OpenFlags};
-use sqlrep_backup::{BackupError, Goal, Plan, Restored, Store, Txid, restore, stamped};
+use sqlrep_backup::{BackupError, Goal, Plan, Restored, restore};
 use std::path::{Path, PathBuf};
 
 /// Restores, and tells what.
@@ -40,7 +40,7 @@ fn restored(arguments: &RestoreArguments) -> Result<String, Exit> {
     waited(async {
         let store = found.place.open()?;
         let goal = match arguments.raft_index {
-            Some(index) => behind(&*store, index).await?,
+            Some(index) => Goal::at_log_index(&*store, index).await?,
             None => goal,
         };
         let plan = match Plan::find(&store, goal).await {
@@ -54,25 +54,6 @@ fn restored(arguments: &RestoreArguments) -> Result<String, Exit> {
         }
         finish(restore(store, plan, to.clone()).await?, arguments, to)
     })
-}
-
-/// The transaction that a cluster's log has at `index`.
-async fn behind(store: &dyn Store, index: u64) -> Result<Goal, BackupError> {
-    let unknown = |why: &str| BackupError::Unknown {
-        what: format!("{}: {why}", harmless(&store.name())),
-    };
-    let Some((newest, stamp)) = stamped(store).await? else {
-        return Err(unknown(
-            "no cluster wrote this backup, so give --txid instead",
-        ));
-    };
-    // Before it lies what another cluster wrote, whose log counted for itself.
-    let before = newest.0.saturating_sub(stamp.index);
-    match stamp.index.checked_sub(index) {
-        Some(_) if index > 0 => Ok(Goal::Until(Txid(before + index))),
-        Some(_) => Err(unknown("a log begins with entry 1")),
-        None => Err(unknown(&format!("the newest log entry is {}", stamp.index))),
-    }
 }
 
 /// Gives the database its name once SQLite is content too.

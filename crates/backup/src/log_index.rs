@@ -1,0 +1,53 @@
+//! Finds the transaction of a cluster's backup that corresponds to an index of its Raft log.
+//!
+//! A transaction number is the log index plus an offset. The offset changes only at a snapshot with
+//! which a cluster starts a new history, so the snapshots' stamps give the offset for every index.
+
+use crate::error::BackupError;
+use crate::plan::{Goal, listed_header};
+use crate::stamp::{Stamp, stamped};
+use crate::store::{Level, Store};
+use sqlrep_ltx::Txid;
+
+impl Goal {
+    /// The goal for the newest state at or before entry `index` of the log of the cluster that
+    /// wrote the newest file.
+    ///
+    /// # Errors
+    ///
+    /// No cluster wrote the backup, it doesn't reach `index`, or it can't be read.
+    pub async fn at_log_index(store: &dyn Store, index: u64) -> Result<Self, BackupError> {
+        let unknown = |why: &str| BackupError::Unknown {
+            what: format!("{}: {why}", store.name()),
+        };
+        let Some((newest, last)) = stamped(store).await? else {
+            return Err(unknown(
+                "no cluster wrote this backup, so give --txid instead",
+            ));
+        };
+        if index == 0 {
+            return Err(unknown("a log begins with entry 1"));
+        }
+        if index > last.index {
+            return Err(unknown(&format!("the newest log entry is {}", last.index)));
+        }
+        let (mut offset, mut limit) = (newest.0.saturating_sub(last.index), newest.0);
+        for snapshot in store.list(Level::SNAPSHOTS).await?.iter().rev() {
+            let stamp = match listed_header(store, snapshot).await {
+                Ok(header) => Stamp::of(&header),
+                // If the restore needs this snapshot, it reports the damage.
+                Err(BackupError::Damaged { .. }) => continue,
+                Err(error) => return Err(error),
+            };
+            let Some(stamp) = stamp.filter(|stamp| stamp.cluster == last.cluster) else {
+                break;
+            };
+            offset = snapshot.id.max.0.saturating_sub(stamp.index);
+            if stamp.index <= index {
+                break;
+            }
+            limit = snapshot.id.max.0.saturating_sub(1);
+        }
+        Ok(Self::Until(Txid(offset.saturating_add(index).min(limit))))
+    }
+}

@@ -1,0 +1,69 @@
+//! Finds backups that Litestream restores from a destination and sqlrep can't.
+//!
+//! Such a destination must not count as empty: a start script would begin with an empty database.
+
+use super::Names;
+
+/// The directory in which Litestream 0.3 keeps its files.
+pub(super) const GENERATIONS: &str = "generations";
+
+/// Describes a replica of Litestream 0.3.
+pub(super) const VERSION_0_3: &str =
+    "a Litestream 0.3 backup, which sqlrep can't read; restore it with `litestream restore`";
+
+/// Whether `name` is that of a directory below [`GENERATIONS`].
+pub(super) fn is_generation(name: &str) -> bool {
+    name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Returns the key prefixes of Litestream's levels that differ from sqlrep's for the same setting.
+///
+/// sqlrep's keys begin with `path`, which has no slash at either end. Litestream uses `spelling`,
+/// the setting as it was written: verbatim on S3, and with a leading slash kept elsewhere. The
+/// object store client can list such keys, but can't read them.
+pub(super) fn level_prefixes(names: Names, path: &str, spelling: &str) -> Vec<String> {
+    match names {
+        Names::Hexadecimal if spelling != path || path.is_empty() => {
+            vec![format!("{spelling}/000")]
+        }
+        Names::Decimal if spelling.starts_with('/') => vec![format!("/{}", join(path, "ltx/"))],
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the key prefixes below which Litestream looks for the generations of version 0.3.
+pub(super) fn generation_prefixes(path: &str, spelling: &str) -> Vec<String> {
+    let prefix = join(path, &format!("{GENERATIONS}/"));
+    let absolute = spelling.starts_with('/').then(|| format!("/{prefix}"));
+    [prefix].into_iter().chain(absolute).collect()
+}
+
+fn join(path: &str, name: &str) -> String {
+    match path {
+        "" => name.to_owned(),
+        path => format!("{path}/{name}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prefixes_are_those_that_litestream_writes() {
+        for (path, spelling, prefix) in [
+            ("db/app", "/db/app", "/db/app/000"),
+            ("db", "db/", "db//000"),
+            ("", ".", "./000"),
+            ("", "", "/000"),
+        ] {
+            assert_eq!(level_prefixes(Names::Hexadecimal, path, spelling), [prefix]);
+        }
+        assert!(level_prefixes(Names::Hexadecimal, "db", "db").is_empty());
+        assert!(level_prefixes(Names::Decimal, "db", "db/").is_empty());
+        assert_eq!(level_prefixes(Names::Decimal, "db", "/db"), ["/db/ltx/"]);
+        assert_eq!(generation_prefixes("", "."), ["generations/"]);
+        let both = ["db/generations/", "/db/generations/"];
+        assert_eq!(generation_prefixes("db", "/db"), both);
+    }
+}
