@@ -3,6 +3,7 @@
 
 use super::scratch::{Scratch, ScratchRoom};
 use super::{failed, of_script};
+use crate::Mode;
 use sqlrep_service::FileError;
 use sqlrep_sql::{Functions, SqlSettings};
 use sqlrep_vfs::rusqlite::types::{ToSqlOutput, ValueRef};
@@ -84,6 +85,48 @@ pub(super) fn compact(sqlite: &Connection, scratch: &ScratchRoom) -> Result<Scra
         _ => wrong(&error),
     })?;
     Ok(copy)
+}
+
+/// Rejects a database on which the nodes would diverge in statement mode: once a table has the
+/// largest rowid, SQLite picks new rowids at random (safety rule 34: random numbers).
+pub(super) fn check_rowids(sqlite: &Connection, mode: Mode) -> Result<(), FileError> {
+    if mode != Mode::Statement {
+        return Ok(());
+    }
+    match table_with_largest_rowid(sqlite).map_err(failed)? {
+        None => Ok(()),
+        Some(table) => Err(FileError::Input(format!(
+            "table {table} has the rowid {}, after which each node would choose different rowids in statement mode; change that rowid or use page mode",
+            i64::MAX
+        ))),
+    }
+}
+
+fn table_with_largest_rowid(sqlite: &Connection) -> rusqlite::Result<Option<String>> {
+    // Each table with a name for its rowid that no column hides.
+    let mut tables = sqlite.prepare(
+        "SELECT t.name, min(alias.column1)
+         FROM main.sqlite_schema AS t, (VALUES ('rowid'), ('_rowid_'), ('oid')) AS alias
+         WHERE t.type = 'table' AND t.rootpage > 0 AND alias.column1 NOT IN
+             (SELECT lower(name) FROM pragma_table_xinfo(t.name, 'main'))
+         GROUP BY t.name",
+    )?;
+    for found in tables.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))? {
+        let (table, rowid): (String, String) = found?;
+        // WITHOUT ROWID has none, and AUTOINCREMENT fails instead of picking one at random.
+        let (main, name) = (Some("main"), table.as_str());
+        if !sqlite.column_exists(main, name, &rowid)?
+            || sqlite.column_metadata(main, name, &rowid)?.4
+        {
+            continue;
+        }
+        let quoted = table.replace('"', "\"\"");
+        let query = format!("SELECT 1 FROM main.\"{quoted}\" WHERE {rowid} = ?1");
+        if sqlite.prepare(&query)?.exists([i64::MAX])? {
+            return Ok(Some(table));
+        }
+    }
+    Ok(None)
 }
 
 /// The first damage that SQLite finds.

@@ -12,6 +12,7 @@
 
 use super::scratch::{Scratch, ScratchRoom};
 use super::{failed, fit, of_replica, of_store, request};
+use crate::Mode;
 use crate::front::Front;
 use flate2::read::MultiGzDecoder;
 use sqlrep_core::{EntryId, ReadBound, ReadLevel, WriteError};
@@ -81,10 +82,10 @@ impl Front {
             self.caught_up().await?;
         }
         let replica = self.facts.replica.clone();
-        let settings = self.agreed.get();
+        let (settings, mode) = (self.agreed.get(), self.facts.mode);
         let ready = worker.end(move |upload| match is_file {
-            true => upload.into_file(&replica),
-            false => upload.into_text(&replica, &settings.sql, options.only_if_empty),
+            true => upload.into_file(&replica, mode),
+            false => upload.into_text(&replica, mode, &settings.sql, options.only_if_empty),
         });
         let Ready {
             chunks,
@@ -217,14 +218,16 @@ impl Upload {
         Ok(true)
     }
 
-    fn into_file(self, replica: &Replica) -> Result<Ready, FileError> {
+    fn into_file(self, replica: &Replica, mode: Mode) -> Result<Ready, FileError> {
         let file = fit::fit(self.file, &self.scratch, replica.functions())?;
+        fit::check_rowids(&fit::open(&file, replica.functions())?, mode)?;
         Ready::of(file, &self.scratch, None, None)
     }
 
     fn into_text(
         self,
         replica: &Replica,
+        mode: Mode,
         settings: &SqlSettings,
         only_if_empty: bool,
     ) -> Result<Ready, FileError> {
@@ -237,6 +240,7 @@ impl Upload {
         let mut sqlite = fit::open(&copy, replica.functions())?;
         fit::fix_format(&sqlite, &self.scratch)?;
         let statements = fit::run(&mut sqlite, &self.file, settings)?;
+        fit::check_rowids(&sqlite, mode)?;
         drop(sqlite);
         Ready::of(copy, &self.scratch, Some(base), Some(statements))
     }

@@ -18,7 +18,9 @@ const GROUP_BYTES: usize = 16 << 10;
 enum Kind {
     Begin,
     Commit,
+    Savepoint,
     ForeignKeys(bool),
+    DeferForeignKeys(bool),
     /// A pragma that a request either rejects or treats like a script does.
     Pragma,
     Other,
@@ -30,6 +32,8 @@ enum Kind {
 pub(super) fn convert(text: impl Read, enforced: bool, bytes_max: u64) -> Option<(Request, u64)> {
     let mut groups: Vec<Statement> = Vec::new();
     let (mut count, mut bytes, mut in_transaction) = (0, 0, false);
+    // A savepoint outside of BEGIN starts a transaction too, whose end isn't tracked here.
+    let mut had_savepoint = false;
     // The current setting, and the one under which all statements so far ran.
     let (mut foreign_keys, mut used) = (enforced, None);
     for statement in Script::new(text) {
@@ -39,16 +43,27 @@ pub(super) fn convert(text: impl Read, enforced: bool, bytes_max: u64) -> Option
         if bytes > bytes_max {
             return None;
         }
-        match classify(&sql)? {
+        let kind = classify(&sql)?;
+        had_savepoint |= kind == Kind::Savepoint && !in_transaction;
+        match kind {
+            Kind::Begin | Kind::ForeignKeys(_) | Kind::DeferForeignKeys(_) if had_savepoint => {
+                return None;
+            }
             Kind::Begin if !in_transaction => in_transaction = true,
             Kind::Commit if in_transaction => in_transaction = false,
             Kind::Begin | Kind::Commit => return None,
             // SQLite ignores this pragma inside a transaction.
             Kind::ForeignKeys(_) if in_transaction => {}
             Kind::ForeignKeys(on) => foreign_keys = on,
+            // It would discard violations that SQLite rejects at the text's COMMIT.
+            Kind::DeferForeignKeys(false) if !in_transaction => {}
             // A transactional request has one setting for all of its statements.
-            Kind::Other if *used.get_or_insert(foreign_keys) != foreign_keys => return None,
-            Kind::Other | Kind::Pragma => append(&mut groups, sql),
+            Kind::Other | Kind::Savepoint if *used.get_or_insert(foreign_keys) != foreign_keys => {
+                return None;
+            }
+            Kind::Other | Kind::Savepoint | Kind::Pragma | Kind::DeferForeignKeys(_) => {
+                append(&mut groups, sql)
+            }
         }
     }
     // Without its COMMIT the text was truncated.
@@ -78,7 +93,7 @@ fn append(groups: &mut Vec<Statement>, sql: String) {
 /// statements that [`convert`] evaluates.
 fn classify(sql: &str) -> Option<Kind> {
     let first = tokens(sql).next().unwrap_or_default();
-    let keywords = ["begin", "commit", "end", "rollback", "pragma"];
+    let keywords = ["begin", "commit", "end", "rollback", "savepoint", "pragma"];
     if !keywords.iter().any(|word| word.eq_ignore_ascii_case(first)) {
         return Some(Kind::Other);
     }
@@ -86,22 +101,36 @@ fn classify(sql: &str) -> Option<Kind> {
     let words = tokens(sql).take_while(|token| *token != ";").take(8);
     let words: Vec<String> = words.map(str::to_ascii_lowercase).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let names = |pragma: &str| words.iter().any(|word| word.trim_matches(QUOTES) == pragma);
-    match words.strip_suffix(&["transaction"]).unwrap_or(&words) {
-        ["begin"] | ["begin", "deferred" | "immediate" | "exclusive"] => Some(Kind::Begin),
-        ["commit" | "end"] => Some(Kind::Commit),
+    match words[..] {
+        ["pragma", ..] => classify_pragma(&words[1..]),
+        ["savepoint", ..] => Some(Kind::Savepoint),
         ["rollback", "to", ..] | ["rollback", "transaction", "to", ..] => Some(Kind::Other),
-        ["pragma", "foreign_keys", "=", value] | ["pragma", "foreign_keys", "(", value, ")"]
-            if words.last() != Some(&"transaction") =>
-        {
-            match value.trim_matches(QUOTES) {
-                "on" | "true" | "yes" | "1" => Some(Kind::ForeignKeys(true)),
-                "off" | "false" | "no" | "0" => Some(Kind::ForeignKeys(false)),
-                _ => None,
-            }
-        }
-        ["pragma", "foreign_keys"] => Some(Kind::Pragma),
-        ["pragma", ..] if !names("foreign_keys") && !names("writable_schema") => Some(Kind::Pragma),
+        _ => match words.strip_suffix(&["transaction"]).unwrap_or(&words) {
+            ["begin"] | ["begin", "deferred" | "immediate" | "exclusive"] => Some(Kind::Begin),
+            ["commit" | "end"] => Some(Kind::Commit),
+            _ => None,
+        },
+    }
+}
+
+/// `words` are the lowercase tokens after PRAGMA.
+fn classify_pragma(words: &[&str]) -> Option<Kind> {
+    let special = ["foreign_keys", "defer_foreign_keys", "writable_schema"];
+    let is_special = |word: &&str| special.contains(&word.trim_matches(QUOTES));
+    if words.len() == 1 || !words.iter().any(is_special) {
+        return Some(Kind::Pragma);
+    }
+    let ([name, "=", value] | [name, "(", value, ")"]) = *words else {
+        return None;
+    };
+    let on = match value.trim_matches(QUOTES) {
+        "on" | "true" | "yes" | "1" => true,
+        "off" | "false" | "no" | "0" => false,
+        _ => return None,
+    };
+    match name {
+        "foreign_keys" => Some(Kind::ForeignKeys(on)),
+        "defer_foreign_keys" => Some(Kind::DeferForeignKeys(on)),
         _ => None,
     }
 }

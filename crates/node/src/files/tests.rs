@@ -184,6 +184,32 @@ async fn vacuum_frees_pages_and_preserves_rowids() {
     }
 }
 
+#[tokio::test]
+async fn statement_mode_rejects_a_database_with_the_largest_rowid() {
+    for mode in [Mode::Statement, Mode::Page] {
+        let fixture = Fixture::start(mode, &[]).await;
+        for (definition, is_random) in [
+            ("(id INTEGER PRIMARY KEY, _rowid_)", true),
+            ("(id INTEGER PRIMARY KEY AUTOINCREMENT)", false),
+            ("(id INTEGER PRIMARY KEY) WITHOUT ROWID", false),
+        ] {
+            let sql = format!(
+                "DROP TABLE IF EXISTS t; CREATE TABLE t {definition}; INSERT INTO t (id) VALUES ({});",
+                i64::MAX
+            );
+            for upload in [fixture.file(&sql), sql.into_bytes()] {
+                let error = fixture.load(upload).await.err();
+                assert_eq!(
+                    error.is_some(),
+                    is_random && mode == Mode::Statement,
+                    "{definition}: {error:?}"
+                );
+                assert!(error.is_none_or(|error| error.to_string().contains("page mode")));
+            }
+        }
+    }
+}
+
 const FAMILY: &str = "
     CREATE TABLE p (id INTEGER PRIMARY KEY); INSERT INTO p VALUES (1), (2);
     CREATE TABLE k (p REFERENCES p ON DELETE CASCADE); INSERT INTO k VALUES (1), (2);
@@ -198,7 +224,13 @@ const FAMILY_CONTENTS: [&str; 5] = [
     "PRAGMA user_version",
 ];
 
-const SCRIPTS: [&str; 19] = [
+const SCRIPTS: [&str; 25] = [
+    "BEGIN; PRAGMA defer_foreign_keys=ON; INSERT INTO k VALUES (7); COMMIT; PRAGMA defer_foreign_keys=OFF;",
+    "BEGIN; PRAGMA defer_foreign_keys=ON; PRAGMA defer_foreign_keys=OFF; INSERT INTO k VALUES (7); INSERT INTO p VALUES (7); END;",
+    "SAVEPOINT s; DELETE FROM k;",
+    "SAVEPOINT s; DELETE FROM k; COMMIT;",
+    "SAVEPOINT s; BEGIN; DELETE FROM k; COMMIT; RELEASE s;",
+    "SAVEPOINT s; PRAGMA foreign_keys=OFF; DELETE FROM p; RELEASE s;",
     "DELETE FROM p WHERE id = 1;",
     "INSERT INTO k VALUES (99);",
     "PRAGMA foreign_keys=OFF; BEGIN; DELETE FROM p; COMMIT; PRAGMA foreign_keys=ON;",

@@ -67,6 +67,16 @@ pub(super) enum Act {
     Commit,
     Rollback,
     ForeignKeys(bool),
+    /// `PRAGMA defer_foreign_keys=OFF`, which also discards the violations counted so far.
+    StopDeferring,
+}
+
+/// A savepoint that a statement opens, releases or rolls back to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Savepoint {
+    Open(String),
+    Release(String),
+    RollBackTo(String),
 }
 
 /// What was seen while a statement was compiled.
@@ -75,6 +85,7 @@ pub(super) struct Seen {
     /// Why it was refused.
     pub(super) refusal: Option<String>,
     pub(super) act: Option<Act>,
+    pub(super) savepoint: Option<Savepoint>,
     /// It creates, alters or drops something: SQLite writes the schema for it.
     pub(super) defines: bool,
     /// The schema gets rows.
@@ -241,6 +252,17 @@ impl Seen {
             {
                 self.changes_schema = true;
             }
+            AuthAction::Savepoint {
+                operation,
+                savepoint_name,
+            } => {
+                let name = savepoint_name.to_owned();
+                self.savepoint = Some(match operation {
+                    TransactionOperation::Begin => Savepoint::Open(name),
+                    TransactionOperation::Rollback => Savepoint::RollBackTo(name),
+                    _ => Savepoint::Release(name),
+                });
+            }
             AuthAction::CreateVtable { table_name, .. } => {
                 self.defines = true;
                 self.virtual_table = Some(table_name.to_owned());
@@ -251,8 +273,7 @@ impl Seen {
             | AuthAction::Read { .. }
             | AuthAction::Select
             | AuthAction::Function { .. }
-            | AuthAction::Recursive
-            | AuthAction::Savepoint { .. } => {}
+            | AuthAction::Recursive => {}
             _ => self.defines = true,
         }
         Note::Do
@@ -261,6 +282,12 @@ impl Seen {
     fn note_pragma(&mut self, name: &str, value: Option<&str>) -> Note {
         if let (true, Some(value)) = (name.eq_ignore_ascii_case("foreign_keys"), value) {
             self.act = Some(Act::ForeignKeys(is_on(value)));
+        }
+        if name.eq_ignore_ascii_case("defer_foreign_keys")
+            && value.is_some_and(|value| !is_on(value))
+        {
+            self.act = Some(Act::StopDeferring);
+            return Note::PassOver;
         }
         let is = |one: &&str| one.eq_ignore_ascii_case(name);
         match HONOURED_PRAGMAS.iter().any(is) {

@@ -6,6 +6,8 @@
 //!
 //! The script's own BEGIN and COMMIT only have to match: a file that was cut short ends before its COMMIT, and is refused.
 //!
+//! A SAVEPOINT outside of a transaction counts as a BEGIN, as in SQLite.
+//!
 //! | in a script | here |
 //! | --- | --- |
 //! | ATTACH, DETACH, VACUUM INTO, functions, pragmas and virtual tables that reach files or the process | refused by name |
@@ -154,7 +156,7 @@ impl<'c> Run<'c> {
     }
 
     fn commit(mut self) -> Result<(), ScriptError> {
-        if let Some(line) = self.frame.begun {
+        if let Some(line) = self.frame.open_transaction() {
             return Err(ScriptError::Unfinished { line });
         }
         self.guard.own();

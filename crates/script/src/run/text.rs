@@ -1,6 +1,6 @@
 //! One statement of a script: what it is for, and whether it may run.
 
-use super::guard::{Act, Guard, Seen};
+use super::guard::{Act, Guard, Savepoint, Seen};
 use crate::ScriptError;
 use crate::error::said;
 use crate::script::first_words;
@@ -16,10 +16,34 @@ const ONLY_VIRTUAL_TABLES: &str =
 pub(super) struct Frame {
     /// The line of its BEGIN, up to its COMMIT.
     pub(super) begun: Option<u64>,
+    /// Its open savepoints, outermost first, each with its line.
+    savepoints: Vec<(String, u64)>,
     /// Where its newest statement begins.
     pub(super) line: u64,
     /// It wrote into the schema, and the connection doesn't know.
     pub(super) wrote_schema: bool,
+}
+
+impl Frame {
+    /// Returns the line of the BEGIN or SAVEPOINT that started the script's open transaction.
+    pub(super) fn open_transaction(&self) -> Option<u64> {
+        let outermost = self.savepoints.first().map(|(_, line)| *line);
+        self.begun.or(outermost)
+    }
+
+    /// Follows a savepoint statement that SQLite has run.
+    fn track(&mut self, savepoint: Savepoint) {
+        let newest = |name: &str| {
+            let mut open = self.savepoints.iter();
+            open.rposition(|(open, _)| open.eq_ignore_ascii_case(name))
+        };
+        let remaining = match savepoint {
+            Savepoint::Open(name) => return self.savepoints.push((name, self.line)),
+            Savepoint::Release(name) => newest(&name),
+            Savepoint::RollBackTo(name) => newest(&name).map(|position| position + 1),
+        };
+        self.savepoints.truncate(remaining.unwrap_or(0));
+    }
 }
 
 pub(super) struct Text<'r> {
@@ -63,7 +87,12 @@ impl<'r> Text<'r> {
                     self.add_virtual_table(statement)?;
                     frame.wrote_schema = true;
                 }
-                None => self.step(statement)?,
+                None => {
+                    self.step(statement)?;
+                    if let Some(savepoint) = seen.savepoint {
+                        frame.track(savepoint);
+                    }
+                }
             }
         }
         Ok(())
@@ -121,12 +150,15 @@ impl<'r> Text<'r> {
             code: ffi::SQLITE_ERROR,
             message: message.to_owned(),
         };
-        match (act, frame.begun) {
+        match (act, frame.open_transaction()) {
             (Act::Begin, None) => frame.begun = Some(self.line),
             (Act::Begin, Some(_)) => {
                 return Err(wrong("cannot start a transaction within a transaction"));
             }
-            (Act::Commit, Some(_)) => frame.begun = None,
+            (Act::Commit, Some(_)) => {
+                frame.begun = None;
+                frame.savepoints.clear();
+            }
             (Act::Commit, None) => return Err(wrong("cannot commit - no transaction is active")),
             (Act::Rollback, _) => {
                 return Err(self.refused(
@@ -138,7 +170,14 @@ impl<'r> Text<'r> {
                 let set = self.sqlite.set_db_config(switch, on);
                 set.map_err(|error| self.failed(&error))?;
             }
-            (Act::ForeignKeys(_), Some(_)) => {}
+            (Act::StopDeferring, Some(_)) => {
+                self.guard.own();
+                let set = self.sqlite.pragma_update(None, "defer_foreign_keys", false);
+                set.map_err(|error| self.failed(&error))?;
+            }
+            // SQLite ignores the first. Before the second it would have rejected the violations at
+            // the script's COMMIT, so they have to remain until ours.
+            (Act::ForeignKeys(_), Some(_)) | (Act::StopDeferring, None) => {}
         }
         Ok(())
     }
