@@ -2,7 +2,7 @@
 
 use crate::backup::Shared;
 use crate::files::ScratchRoom;
-use crate::front::{By, Front};
+use crate::front::Front;
 use crate::mirror::Shown;
 use crate::open::Replay;
 use crate::peer::{self, Ask, Description};
@@ -20,7 +20,6 @@ use sqlrep_service::{
     LogStatus, NodeStatus, NodeTls, Pieces, RENAMED_METRICS, Role as ShownRole, SqliteStatus,
     Status,
 };
-use sqlrep_sql::Request;
 use sqlrep_store::Store;
 use sqlrep_transport_tcp::TcpTransport;
 use sqlrep_vfs::{Engine, PRAGMAS};
@@ -396,7 +395,7 @@ impl Admin for Front {
         let leader_contact = match status.leader {
             None => Err("leader does not exist".to_owned()),
             Some(leader) if leader == self.facts.node => Ok(()),
-            Some(leader) => self.describe(leader, wait_max).await.map(|_| ()),
+            Some(leader) => self.probe_leader(leader, status.contact, wait_max).await,
         };
         let sync = if sync {
             let reached = self.member.catch_up(wait_max).await;
@@ -406,12 +405,7 @@ impl Admin for Front {
         };
         // The waits above may have been long.
         let status = self.member.status();
-        let one = Request::query("SELECT 1");
-        let read = self.read(&one, Some(wait_max), By::Worker);
-        let database = match tokio::time::timeout(wait_max, read).await {
-            Ok(read) => read.map(|_| ()).map_err(|error| error.to_string()),
-            Err(_) => Err(format!("no reader was free for {wait_max:?}")),
-        };
+        let database = self.probe_database(sync.is_some(), wait_max).await;
         Health {
             leader: status.leader.is_some(),
             leader_contact,

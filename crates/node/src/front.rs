@@ -14,6 +14,7 @@ use crate::agreed::Agreed;
 use crate::files::Loading;
 use crate::machine::Member;
 use crate::peer::{self, Ask};
+use crate::probe::Probes;
 use crate::session::{Ground, Registry};
 use async_trait::async_trait;
 use sqlrep_core::{
@@ -28,6 +29,7 @@ use sqlrep_service::{
 use sqlrep_sql::{ReadLimits, Reply, Request};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
 
 /// How long a write waits that doesn't say.
@@ -42,6 +44,23 @@ const FORWARD_GRACE: Duration = Duration::from_secs(1);
 /// How long a query waits for its permit if it doesn't say.
 pub const QUERY_WAIT_MAX: Duration = Duration::from_secs(10);
 
+thread_local! {
+    /// Cached, because every access to the runtime's handle writes to memory that all threads share.
+    static INLINE_MAX: usize = inline_max();
+}
+
+/// Returns how many queries may run inline at once on the current runtime. An inline query can
+/// block its thread for seconds, so one thread always stays free for health checks and other
+/// clients. A single-threaded runtime has no thread to reserve.
+fn inline_max() -> usize {
+    match Handle::try_current() {
+        Ok(runtime) if runtime.runtime_flavor() == RuntimeFlavor::MultiThread => {
+            runtime.metrics().num_workers() - 1
+        }
+        _ => usize::MAX,
+    }
+}
+
 /// What clients of this node are served by.
 pub(crate) struct Front {
     pub(crate) member: Member,
@@ -51,6 +70,7 @@ pub(crate) struct Front {
     pub(crate) facts: crate::admin::Facts,
     /// Held while a database is loaded through this node.
     pub(crate) loading: Loading,
+    pub(crate) probes: Probes,
     /// Those that live here.
     pub(crate) sessions: Arc<Registry>,
     pub(crate) ground: Arc<Ground>,
@@ -122,7 +142,9 @@ impl Front {
             ..ReadLimits::default()
         };
         if by == By::Caller
-            && let Some(answer) = self.readers.at_once(request, &limits)
+            && let Some(answer) =
+                self.readers
+                    .at_once_limited(request, &limits, INLINE_MAX.with(|max| *max))
         {
             return answer.map_err(|error| unread(&self.member, error));
         }

@@ -45,6 +45,7 @@ mod node;
 mod open;
 mod options;
 mod peer;
+mod probe;
 pub mod recovery;
 mod replace;
 mod rules;

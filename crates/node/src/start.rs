@@ -12,6 +12,7 @@ use crate::node::{Entering, Node};
 use crate::open::{Opened, open};
 use crate::options::Net;
 use crate::peer::{self, Ask, Description};
+use crate::probe::Probes;
 use crate::session::{Ground, Manner, Registry, Told};
 use crate::{Door, NodeError, NodeOptions, leave, rules};
 use async_trait::async_trait;
@@ -216,6 +217,7 @@ fn front(
         agreed,
         facts: facts(options, opened, network),
         loading: Loading::default(),
+        probes: Probes::default(),
         writes: Latency::default(),
         queries: Latency::default(),
     })

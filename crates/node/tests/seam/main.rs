@@ -11,6 +11,7 @@ mod divergence;
 mod drafts;
 mod forgotten;
 mod full;
+mod health;
 mod schema;
 mod sessions;
 mod slow;

@@ -1,0 +1,195 @@
+//! The two active checks of `/readyz`: a query on the database and a request to the leader.
+//!
+//! A health check never waits for SQL. The query has its own connection and thread, because all
+//! readers may be busy. The request shares the link to the leader with forwarded statements. So each
+//! check runs in the background, and if it takes longer than [`WAIT_MAX`] the caller gets the result
+//! of the previous check.
+
+use crate::front::{Front, unread};
+use crate::peer::{self, Ask};
+use sqlrep_core::{AskError, NodeId};
+use sqlrep_env::Actor;
+use sqlrep_replica::LocalReader;
+use sqlrep_sql::{ReadLimits, Request};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, timeout};
+
+/// Maximum time that a health check waits for a current result.
+const WAIT_MAX: Duration = Duration::from_millis(25);
+
+/// A probe query that takes this long makes the node unready: the disk doesn't respond.
+const QUERY_MAX: Duration = Duration::from_secs(10);
+
+/// A leader counts as alive if its last message is at most this old: two heartbeat intervals of the
+/// slowest profile.
+const CONTACT_AGE_MAX: Duration = Duration::from_millis(500);
+
+/// The state of a node's checks.
+#[derive(Default)]
+pub(crate) struct Probes {
+    /// Started by the first check.
+    reader: OnceLock<Actor<LocalReader>>,
+    database: Arc<Check>,
+    /// The check of the most recent leader.
+    leader: Mutex<Option<(NodeId, Arc<Check>)>>,
+}
+
+/// A check that runs at most once at a time, however many callers wait for it.
+#[derive(Default)]
+struct Check(watch::Sender<State>);
+
+#[derive(Clone, Default)]
+struct State {
+    running_since: Option<Instant>,
+    /// The error of the last completed run, if it failed.
+    error: Option<String>,
+}
+
+/// Marks a check as idle when its task ends, even if the runtime drops the task.
+struct Running(Arc<Check>);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.0.send_modify(|state| state.running_since = None);
+    }
+}
+
+impl Check {
+    /// Spawns `check`, unless an earlier run is still in progress.
+    fn start(self: &Arc<Self>, check: impl Future<Output = Result<(), String>> + Send + 'static) {
+        let was_idle = self.0.send_if_modified(|state| {
+            let is_idle = state.running_since.is_none();
+            state.running_since.get_or_insert_with(Instant::now);
+            is_idle
+        });
+        if was_idle {
+            let running = Running(self.clone());
+            tokio::spawn(async move {
+                let error = check.await.err();
+                running.0.0.send_modify(|state| state.error = error);
+                drop(running);
+            });
+        }
+    }
+
+    /// Waits up to `wait_max` for the run in progress, and returns the state at that point.
+    async fn wait(&self, wait_max: Duration) -> State {
+        let mut states = self.0.subscribe();
+        let since = states.borrow().running_since;
+        let ended = states.wait_for(|state| since.is_none() || state.running_since != since);
+        if let Ok(Ok(state)) = timeout(wait_max, ended).await {
+            return State {
+                running_since: None,
+                ..state.clone()
+            };
+        }
+        self.0.borrow().clone()
+    }
+}
+
+impl Front {
+    /// Checks that the database can be read. With `sync`, waits up to `wait_max` for a current result.
+    pub(crate) async fn probe_database(
+        &self,
+        sync: bool,
+        wait_max: Duration,
+    ) -> Result<(), String> {
+        let reader = self.probes.reader.get_or_init(|| {
+            let reader = self.facts.replica.reader(&self.agreed.get().sql);
+            Actor::start(&*self.env.executor, "probe", 1, reader)
+        });
+        let (reader, member) = (reader.clone(), self.member.clone());
+        self.probes.database.start(async move {
+            let (sender, receiver) = oneshot::channel();
+            let queued = reader.send(move |reader| {
+                let result = reader.run(&Request::query("SELECT 1"), &ReadLimits::default());
+                // The receiver is gone only if the runtime has shut down.
+                sender.send(result).ok();
+            });
+            queued.map_err(|_| "the previous probe query hasn't finished")?;
+            let result = receiver.await.map_err(|_| "the node is stopping")?;
+            let to_text = |error| unread(&member, error).to_string();
+            result.map(drop).map_err(to_text)
+        });
+        let wait_max = if sync {
+            wait_max
+        } else {
+            wait_max.min(WAIT_MAX)
+        };
+        let state = self.probes.database.wait(wait_max).await;
+        match state.running_since.map(|since| since.elapsed()) {
+            Some(elapsed) if sync || elapsed >= QUERY_MAX => {
+                Err(format!("the probe query hasn't finished after {elapsed:?}"))
+            }
+            _ => state.error.map_or(Ok(()), Err),
+        }
+    }
+
+    /// Checks that `leader` responds. `contact` is the age of the leader's last Raft message: if
+    /// the leader has fallen silent, the check waits up to `wait_max` for a current result.
+    pub(crate) async fn probe_leader(
+        &self,
+        leader: NodeId,
+        contact: Option<Duration>,
+        wait_max: Duration,
+    ) -> Result<(), String> {
+        let check = self.probes.leader_check(leader);
+        let member = self.member.clone();
+        check.start(async move {
+            match peer::ask(&member, leader, &Ask::Describe, wait_max).await {
+                // An overloaded link is busy with forwarded statements, not broken.
+                Ok(peer::Answer::Describe(_)) | Err(AskError::Overloaded { .. }) => Ok(()),
+                Ok(peer::Answer::Refused(reason)) => Err(reason),
+                Ok(_) => Err("the leader sent an unexpected response".to_owned()),
+                Err(error) => Err(error.to_string()),
+            }
+        });
+        let is_alive = contact.is_some_and(|age| age <= CONTACT_AGE_MAX);
+        let wait_max = if is_alive {
+            wait_max.min(WAIT_MAX)
+        } else {
+            wait_max
+        };
+        let state = check.wait(wait_max).await;
+        if state.running_since.is_some() && !is_alive {
+            return Err(format!("no response within {wait_max:?}"));
+        }
+        state.error.map_or(Ok(()), Err)
+    }
+}
+
+impl Probes {
+    /// Returns the check of `leader`. The results of a previous leader don't carry over.
+    fn leader_check(&self, leader: NodeId) -> Arc<Check> {
+        let mut current = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
+        current.take_if(|(checked, _)| *checked != leader);
+        let (_, check) = current.get_or_insert_with(|| (leader, Arc::default()));
+        check.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_check_runs_once_and_reports_the_previous_result() {
+        let check = Arc::<Check>::default();
+        check.start(async { Err("first".to_owned()) });
+        let state = check.wait(WAIT_MAX).await;
+        assert_eq!(state.error.as_deref(), Some("first"));
+        assert_eq!(state.running_since, None);
+
+        let (finish, finished) = oneshot::channel();
+        check.start(async { finished.await.unwrap() });
+        check.start(async { Err("a second run".to_owned()) });
+        let state = check.wait(WAIT_MAX).await;
+        assert_eq!(state.error.as_deref(), Some("first"));
+        assert!(state.running_since.is_some());
+
+        finish.send(Ok(())).unwrap();
+        assert_eq!(check.wait(WAIT_MAX).await.error, None);
+    }
+}

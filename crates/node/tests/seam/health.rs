@@ -1,0 +1,60 @@
+//! Health checks respond promptly, and report a healthy node, while SQL occupies the node.
+
+use crate::world::{World, rows, simulated, write};
+use sqlrep_core::ReadLevel;
+use sqlrep_node::Node;
+use sqlrep_service::Role;
+use sqlrep_sql::{Parameter, Request, Value};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// In simulated time.
+const RESPONSE_MAX: Duration = Duration::from_millis(100);
+
+async fn assert_healthy(nodes: &[Node]) {
+    // Lets the statement that runs concurrently reach its worker.
+    sleep(Duration::from_millis(10)).await;
+    for node in nodes {
+        let started = Instant::now();
+        let health = node.admin().health(false, Duration::from_secs(30)).await;
+        assert!(started.elapsed() < RESPONSE_MAX, "{:?}", started.elapsed());
+        assert_eq!((health.leader_contact, health.database), (Ok(()), Ok(())));
+    }
+}
+
+#[test]
+fn a_node_whose_readers_are_busy_is_healthy() {
+    simulated(async || {
+        let mut world = World::begin(1);
+        world.cost = |worker| match worker {
+            "reader" => Duration::from_secs(5),
+            _ => Duration::from_micros(50),
+        };
+        let nodes = world.ready().await;
+        let query = rows(&nodes[0], "SELECT 2", ReadLevel::None);
+        let (result, ()) = tokio::join!(query, assert_healthy(&nodes));
+        assert_eq!(result, Some(vec![vec![Value::Integer(2)]]));
+    });
+}
+
+/// The write takes all the bytes that the link to the leader allows for requests in flight.
+#[test]
+fn a_follower_that_forwards_a_large_write_is_healthy() {
+    simulated(async || {
+        let mut world = World::begin(2);
+        world.cost = |worker| match worker {
+            "log" => Duration::from_millis(100),
+            _ => Duration::from_micros(50),
+        };
+        let nodes = world.ready().await;
+        write(&nodes[0], "CREATE TABLE t (length)".to_owned()).await;
+        let is_follower = |node: &&Node| node.admin().role() != Role::Leader;
+        let follower = nodes.iter().find(is_follower).unwrap();
+        let mut request = Request::execute("INSERT INTO t VALUES (length(?))");
+        let blob = Value::Blob(vec![0; 32 << 20]);
+        request.statements[0].parameters = vec![Parameter::Positional(blob)];
+        let written = Box::pin(follower.execute(request));
+        let (written, ()) = tokio::join!(written, assert_healthy(&nodes));
+        written.unwrap();
+    });
+}
