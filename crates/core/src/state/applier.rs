@@ -46,7 +46,7 @@ pub(crate) struct Applier<M: StateMachine> {
     /// A state on its way through the log.
     pub(super) staged: Option<Staged<M::Sink>>,
     /// The entry up to which the state may be replaced.
-    replaceable: Option<EntryId>,
+    pub(super) replaceable: Option<EntryId>,
 }
 
 /// Entries that couldn't be applied; the first of them is why.

@@ -7,13 +7,17 @@
 //! Its parts are chunks as those of a snapshot; members, settings and idempotency keys stay what they are.
 //!
 //! Invariant 1: whether a state is replaced follows from the log alone: all parts came, in order, and no request between them if
-//! the load has to be alone. What this node couldn't write down takes it out of service instead, and the log has it still.
+//! the load has to be alone. If this node fails to write the state, it stages the parts again from
+//! the log after a transient error, such as a full disk, and goes out of service after any other.
 //! Invariant 2: while parts are here, no entry's end is checkpointed or sent: whoever begins at one finds all parts behind it.
 //! Invariant 3: an installed state is durable, so its entry is durable in the log before, and no epoch lives on the former one.
 
 use crate::codec;
-use crate::state::{Applier, ApplyWorker, LocalState};
-use crate::{Entry, EntryEnd, EntryId, MachineError, Retry, SnapshotSink, StateMachine};
+use crate::state::{Applier, ApplyWorker, Envelope, LocalState};
+use crate::worker::called;
+use crate::{
+    Entry, EntryEnd, EntryId, LogIndex, MachineError, Payload, Retry, SnapshotSink, StateMachine,
+};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -26,6 +30,8 @@ pub(crate) struct Staged<S> {
     load: u64,
     /// The part that is due.
     next: u32,
+    /// The log entries of the parts that were accepted, in order.
+    entries: Vec<EntryId>,
     /// Whether a request between its parts spoils it.
     alone: bool,
     spoiled: bool,
@@ -81,7 +87,7 @@ impl<M: StateMachine> Applier<M> {
                 if part == 1 {
                     self.begin_load(load, alone, at);
                 }
-                self.take_part(load, part, &chunks);
+                self.take_part(at, load, part, &chunks);
                 Ok(false)
             }
             LoadStep::Replace { load, parts } => self.end_load(at, load, parts),
@@ -98,26 +104,24 @@ impl<M: StateMachine> Applier<M> {
         }
         self.drop_load(LoadEnd::Dropped);
         self.state.machine.stage(true);
-        let end = EntryEnd {
-            id: Some(at),
-            ..EntryEnd::default()
-        };
         self.staged = Some(Staged {
             load,
             next: 1,
+            entries: Vec::new(),
             alone,
             spoiled: false,
-            sink: self.state.machine.receive(end),
+            sink: self.state.open_sink(at),
         });
     }
 
     /// A part that isn't due was sent twice, or belongs to a load that is over.
-    fn take_part(&mut self, load: u64, part: u32, chunks: &[u8]) {
+    fn take_part(&mut self, at: EntryId, load: u64, part: u32, chunks: &[u8]) {
         let due = |staged: &&mut Staged<M::Sink>| staged.load == load && staged.next == part;
         let Some(staged) = self.staged.as_mut().filter(due) else {
             return;
         };
         staged.next += 1;
+        staged.entries.push(at);
         if let Ok(sink) = &mut staged.sink
             && let Err(error) = write(sink, chunks)
         {
@@ -176,11 +180,41 @@ impl<M: StateMachine> Applier<M> {
             // It comes again, and isn't another state's then.
             let sink = Err(error.clone());
             self.staged = Some(Staged { sink, ..staged });
+            // The retry passes through `make_replaceable`, which stages the parts again.
+            self.replaceable = None;
             return Err(error);
         }
         self.over(load, LoadEnd::Replaced(at));
         tracing::info!(node = %self.state.node, entry = %at.index, "the database was replaced by the one that was loaded");
         Ok(true)
+    }
+
+    /// Starts over with an empty sink if staging failed with a transient error. Returns the entries
+    /// whose parts must be written again.
+    fn reopen_sink(&mut self) -> Vec<EntryId> {
+        let is_transient = |error: &MachineError| error.retry == Retry::Safe && !error.is_final;
+        let Some(staged) = &mut self.staged else {
+            return Vec::new();
+        };
+        let failed = staged.sink.as_ref().is_err_and(is_transient);
+        let Some(first) = staged.entries.first().filter(|_| failed) else {
+            return Vec::new();
+        };
+        staged.sink = self.state.open_sink(*first);
+        staged.entries.clone()
+    }
+
+    /// Writes a part that was read from the log. Returns whether to continue with the next part.
+    fn rewrite_part(&mut self, chunks: Result<Bytes, MachineError>) -> bool {
+        let Some(staged) = &mut self.staged else {
+            return false;
+        };
+        if let Ok(sink) = &mut staged.sink
+            && let Err(error) = chunks.and_then(|chunks| write(sink, &chunks))
+        {
+            staged.sink = Err(error);
+        }
+        staged.sink.is_ok()
     }
 
     /// Whether what came of `load` is a whole state that this node could switch to; none if it isn't the one that is staged.
@@ -213,10 +247,46 @@ impl<M: StateMachine> LocalState<M> {
         while self.log.durable() < Some(at) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+        self.restage(worker).await;
         // Without a worker nothing is applied any more.
         worker
             .call(move |applier| applier.make_replaceable(at))
             .await
             .ok();
+    }
+
+    fn open_sink(&self, first_part: EntryId) -> Result<M::Sink, MachineError> {
+        self.machine.receive(EntryEnd {
+            id: Some(first_part),
+            ..EntryEnd::default()
+        })
+    }
+
+    /// Stages the load again after a transient failure. The log still has its parts (invariant 2).
+    async fn restage(&self, worker: &ApplyWorker<M>) {
+        let entries = worker.call(Applier::reopen_sink).await;
+        for entry in entries.unwrap_or_default() {
+            let chunks = self.read_part(entry.index).await;
+            let written = worker.call(|applier| applier.rewrite_part(chunks)).await;
+            if !written.unwrap_or(false) {
+                return;
+            }
+        }
+    }
+
+    async fn read_part(&self, index: LogIndex) -> Result<Bytes, MachineError> {
+        let read = called(|done| self.log.read(index..LogIndex(index.0 + 1), 1, done)).await;
+        let read = read.map_err(|error| MachineError::new(error, Retry::Useless))?;
+        let entries = read.map_err(|error| {
+            let retry = error.retry();
+            MachineError::new(error, retry)
+        })?;
+        let Some(Payload::Command(bytes)) = entries.first().map(|entry| &entry.payload) else {
+            let missing = std::io::Error::other(format!("log entry {index} of a load is missing"));
+            return Err(MachineError::new(missing, Retry::Useless));
+        };
+        let opened = Envelope::open(bytes);
+        let (_, chunks) = opened.map_err(|error| MachineError::new(error, Retry::Useless))?;
+        Ok(chunks)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::membership::until;
 use super::*;
-use sqlrep_core::{EntryId, Role, StateMachine};
+use sqlrep_core::{EntryId, Retry, Role, StateMachine};
 
 const LOAD: u64 = 77;
 
@@ -163,4 +163,25 @@ async fn a_load_that_stands_still_is_given_up() {
     assert!(leader.member.checkpoint(true).await.unwrap() > Some(at));
     assert!(leader.load_end(1).await.is_err());
     assert_eq!(cluster.agreed(1).await, ["a"]);
+}
+
+/// A full disk may strike all members at once, so they must recover without each other's help.
+#[tokio::test(start_paused = true)]
+async fn members_stage_a_load_again_after_a_transient_failure() {
+    for style in [Style::Late, Style::Ahead] {
+        let cluster = Cluster::form(3, style).await;
+        let leader = cluster.leader().await;
+        let chunks = chunks(&["x", "y", "z"]);
+        leader.load_part(1, &chunks[..3]).await.unwrap();
+        leader.load_part(1, &chunks[..3]).await.unwrap();
+        leader.push("a").await.unwrap();
+        leader.load_part(2, &chunks[3..]).await.unwrap();
+        assert_eq!(cluster.agreed(1).await, ["a"]);
+        for node in &cluster.nodes {
+            *node.machine.failing.lock().unwrap() = Some((2, Retry::Safe));
+        }
+        let loaded = tokio::time::timeout(10 * SECOND, leader.load_end(2)).await;
+        loaded.expect("the load is stuck").unwrap();
+        assert_eq!(cluster.agreed(3).await, ["x", "y", "z"]);
+    }
 }
