@@ -59,7 +59,8 @@ impl Stream<'_> {
     async fn look(&mut self, sql: String, parameters: Vec<Parameter>) -> Result<Done, HranaError> {
         let statement = Statement { sql, parameters };
         if !self.is_autocommit() {
-            return self.within(&Kind::Explain, statement).await;
+            // A `describe` has no position in its request, and so no call number.
+            return self.within_numbered(&Kind::Explain, statement, None).await;
         }
         if self.has_temporary() {
             return self.apart(&Kind::Explain, statement).await;

@@ -202,7 +202,7 @@ impl Stream<'_> {
                 let ended = self.roll_back().await;
                 tracing::debug!(?ended, "a statement by itself wasn't done");
             }
-            self.rest.undone = false;
+            (self.rest.undone, self.begin_failed) = (false, false);
             match ran {
                 Err(HranaError::Write(WriteError::Conflict)) if attempts > 0 => {}
                 ran => return ran,

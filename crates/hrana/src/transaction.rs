@@ -201,6 +201,16 @@ impl Stream<'_> {
         kind: &Kind,
         statement: Statement,
     ) -> Result<Done, HranaError> {
+        self.within_numbered(kind, statement, self.number()).await
+    }
+
+    /// Without a `number`, a repeated request runs the statement again.
+    pub(super) async fn within_numbered(
+        &mut self,
+        kind: &Kind,
+        statement: Statement,
+        number: Option<CallNumber>,
+    ) -> Result<Done, HranaError> {
         let Some(session) = self.session() else {
             return Err(HranaError::sqlite(ERROR, "no transaction is active"));
         };
@@ -224,7 +234,7 @@ impl Stream<'_> {
         let mut sending = Sending::new(None);
         sending.add(kind, statement);
         let outcomes = self
-            .call_numbered(session, self.number(), sending.statements)
+            .call_numbered(session, number, sending.statements)
             .await?;
         let done = done_alone(kind, outcomes.into_iter())?;
         match self.follow(kind) {

@@ -453,3 +453,16 @@ async fn an_insert_succeeds_even_if_the_query_for_its_rowid_fails() {
     }
     assert_eq!(client.count().await, "2");
 }
+
+#[tokio::test]
+async fn a_describe_does_not_take_the_call_number_of_the_next_statement() {
+    let mut client = client().await;
+    client.run("BEGIN").await;
+    let sql = "INSERT INTO t VALUES (1) RETURNING x";
+    let requests = [json!({"type": "describe", "sql": sql}), execute(sql)];
+    for _ in 0..2 {
+        assert_eq!(error_codes(&client, &requests).await, ["", ""]);
+    }
+    assert_eq!(client.run("COMMIT").await, "");
+    assert_eq!(client.count().await, "1");
+}
