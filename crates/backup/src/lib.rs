@@ -17,6 +17,7 @@
 //! It doesn't know: Raft, a node, or flags. What a cluster notes of its log in its files (`Stamp`) is only carried here.
 #![forbid(unsafe_code)]
 
+mod blocking;
 mod error;
 mod lease;
 mod levels;

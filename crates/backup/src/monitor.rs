@@ -157,7 +157,7 @@ impl Monitor {
 /// Reads a file in full and verifies its checksum.
 pub(crate) async fn verify(store: &Arc<dyn Store>, file: Stored) -> Result<(), BackupError> {
     let reader = Reader::start(store.clone(), file, FAST);
-    let read = tokio::task::spawn_blocking(move || {
+    let read = crate::blocking::spawn(store.is_inline(), move || {
         let mut decoder = Decoder::new(reader)?;
         check_name(file.id, decoder.header())?;
         let mut page = vec![0; decoder.header().page_size.length()];

@@ -47,6 +47,7 @@ pub async fn read_back(
     clock: Arc<dyn Clock>,
     mut visit: impl FnMut(u32, &[u8]) + Send + 'static,
 ) -> Result<Header, Unproven> {
+    let inline = store.is_inline();
     let blocking = move || {
         let (mut seen, mut last) = (RoaringBitmap::new(), None);
         for file in plan.files.into_iter().rev() {
@@ -74,7 +75,7 @@ pub async fn read_back(
             .into()),
         }
     };
-    match tokio::task::spawn_blocking(blocking).await {
+    match crate::blocking::spawn(inline, blocking).await {
         Ok(read) => read,
         Err(error) => Err(BackupError::Source {
             source: error.into(),
@@ -96,7 +97,7 @@ fn read(
     while let Some(page) = decoder.page(&mut image)? {
         visit(&header, page, &image);
         pages += 1;
-        if pages % PAGES == 0 {
+        if pages % PAGES == 0 && !store.is_inline() {
             let worked = clock.now().since(began);
             Handle::current().block_on(tokio::time::sleep(worked * REST));
             began = clock.now();

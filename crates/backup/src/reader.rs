@@ -3,11 +3,12 @@
 use crate::error::BackupError;
 use crate::store::{Store, Stored};
 use bytes::{Buf, Bytes};
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use sqlrep_ltx::LtxError;
 use std::io::{self, Read};
 use std::sync::Arc;
 use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TryRecvError;
 
 /// How a file is fetched: the length of a request, and how many are on their way at once.
 #[derive(Clone, Copy)]
@@ -41,6 +42,13 @@ impl Reader {
     /// Begins to fetch `file`.
     pub(crate) fn start(store: Arc<dyn Store>, file: Stored, pace: Pace) -> Self {
         let (to, pieces) = mpsc::channel(WAITING);
+        if store.is_inline() {
+            let whole = store.read(file.id, 0..file.bytes).now_or_never();
+            let whole = whole.expect("an inline store reads without waiting");
+            to.try_send(whole).expect("the channel is new");
+            let piece = Bytes::new();
+            return Self { pieces, piece };
+        }
         tokio::spawn(async move {
             let length = pace.piece_bytes;
             let starts = (0..file.bytes.div_ceil(length)).map(|piece| piece * length);
@@ -66,7 +74,12 @@ impl Reader {
 impl Read for Reader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         while self.piece.is_empty() {
-            match self.pieces.blocking_recv() {
+            // Block only if necessary: `blocking_recv` panics on a runtime's own thread.
+            let next = match self.pieces.try_recv() {
+                Err(TryRecvError::Empty) => self.pieces.blocking_recv(),
+                next => next.ok(),
+            };
+            match next {
                 Some(piece) => self.piece = piece.map_err(io::Error::other)?,
                 None => return Ok(0),
             }

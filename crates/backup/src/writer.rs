@@ -356,12 +356,16 @@ pub(crate) async fn put(
     + Send
     + 'static,
 ) -> Result<(bool, Option<End>), BackupError> {
-    let (to, content) = Content::pipe();
+    let (to, content) = if store.is_inline() {
+        Content::buffered()
+    } else {
+        Content::pipe()
+    };
     let end = End {
         bytes: 0,
         trailer: [0; TRAILER_BYTES],
     };
-    let made = tokio::task::spawn_blocking(move || {
+    let made = crate::blocking::spawn(store.is_inline(), move || {
         let Ending { to, end } = make(Ending { to, end })?;
         to.finish().map_err(unwritten)?;
         Ok(end)

@@ -37,6 +37,7 @@ mod front;
 mod held;
 mod hrana;
 mod idle;
+mod in_process;
 mod json;
 mod key;
 mod members;
@@ -62,6 +63,7 @@ mod vars;
 
 pub use callers::CallerLimits;
 pub use duration::parse as duration;
+pub use in_process::InProcess;
 pub use options::{Api, Options};
 pub use queue::QueueOptions;
 pub use server::{HEAD_BYTES_MAX, Server};

@@ -99,6 +99,7 @@ pub(crate) struct Queue {
     /// The next number. They begin with the start of the node, so that they grow from process to process.
     next: Mutex<u64>,
     counts: Arc<Counts>,
+    pub(crate) name: u64,
 }
 
 /// Tells the batches of this process from those of any other in their keys.
@@ -114,6 +115,7 @@ impl Queue {
             state: Mutex::new(State::Idle),
             next: Mutex::new(began_ms.saturating_mul(1_000_000)),
             counts: Arc::default(),
+            name: drawn(),
         }
     }
 
@@ -132,7 +134,7 @@ impl Queue {
                 admin: admin.clone(),
                 options: self.options.clone(),
                 counts: self.counts.clone(),
-                name: drawn(),
+                name: self.name,
                 committed: LogIndex::default(),
             };
             *state = State::Running(sender, tokio::spawn(writer.run(queued)));

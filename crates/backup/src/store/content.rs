@@ -5,10 +5,14 @@
 use bytes::Bytes;
 use std::io::{self, ErrorKind, Write};
 use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
 
 /// Bytes that travel at once, and how many such pieces wait.
 const PIECE_BYTES: usize = 1 << 20;
 const PIECES: usize = 4;
+
+/// Capacity of a pipe that holds a whole file: at least 1 GiB.
+const BUFFERED_PIECES: usize = 1024;
 
 enum Piece {
     Bytes(Bytes),
@@ -24,7 +28,16 @@ impl Content {
     /// Both ends.
     #[must_use]
     pub fn pipe() -> (ContentWriter, Self) {
-        let (to, pieces) = mpsc::channel(PIECES);
+        Self::with_capacity(PIECES)
+    }
+
+    /// Creates a pipe for a writer that finishes before the reader starts.
+    pub(crate) fn buffered() -> (ContentWriter, Self) {
+        Self::with_capacity(BUFFERED_PIECES)
+    }
+
+    fn with_capacity(capacity: usize) -> (ContentWriter, Self) {
+        let (to, pieces) = mpsc::channel(capacity);
         let writer = ContentWriter {
             to,
             piece: Vec::new(),
@@ -76,7 +89,7 @@ impl ContentWriter {
     /// Nobody stores it any more.
     pub fn finish(mut self) -> io::Result<()> {
         self.send()?;
-        self.to.blocking_send(Piece::End).map_err(|_| gone())
+        self.push(Piece::End)
     }
 
     /// Sends a piece from where nothing may block.
@@ -99,9 +112,15 @@ impl ContentWriter {
             return Ok(());
         }
         let piece = Bytes::from(std::mem::take(&mut self.piece));
-        self.to
-            .blocking_send(Piece::Bytes(piece))
-            .map_err(|_| gone())
+        self.push(Piece::Bytes(piece))
+    }
+
+    /// Blocks only if the pipe is full: `blocking_send` panics on a runtime's own thread.
+    fn push(&self, piece: Piece) -> io::Result<()> {
+        match self.to.try_send(piece) {
+            Err(TrySendError::Full(piece)) => self.to.blocking_send(piece).map_err(|_| gone()),
+            sent => sent.map_err(|_| gone()),
+        }
     }
 }
 

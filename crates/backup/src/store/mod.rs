@@ -108,6 +108,13 @@ pub trait Store: fmt::Debug + Send + Sync {
     /// The place, for people.
     fn name(&self) -> String;
 
+    /// Whether backups to this store run entirely on the caller's runtime, without threads of their
+    /// own. Deterministic simulations need this. Files are then buffered in memory, and
+    /// [`read`](Self::read) must complete without waiting. A wrapper must forward this method.
+    fn is_inline(&self) -> bool {
+        false
+    }
+
     /// The files of a level, by transaction.
     ///
     /// # Errors

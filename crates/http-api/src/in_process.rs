@@ -1,0 +1,55 @@
+//! The HTTP API without sockets, for simulations.
+//!
+//! A request takes the same path as one that hyper has parsed from a loopback connection.
+
+use crate::Api;
+use crate::front::Front;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::{Request, Response};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+/// Serves requests that are passed by function call.
+pub struct InProcess(Front);
+
+impl InProcess {
+    /// Creates the service. `seed` replaces the random part of the write queue's idempotency keys,
+    /// so it must be different for every instance that writes to one cluster.
+    #[must_use]
+    pub fn new(api: Api, seed: u64) -> Self {
+        let mut front = Front::new(api, SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+        front.queue.name = seed;
+        Self(front)
+    }
+
+    /// Sends a POST request to `target`, a path with its query, and returns the whole response.
+    ///
+    /// # Errors
+    ///
+    /// The target or a header is invalid, too many requests are in flight, or the response body
+    /// failed.
+    pub async fn post(
+        &self,
+        target: &str,
+        headers: &[(&str, &str)],
+        body: Bytes,
+    ) -> io::Result<Response<Bytes>> {
+        let mut request = Request::post(target);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let request = request.body(Full::new(body)).map_err(io::Error::other)?;
+        let visit = self.0.callers.enter(Ipv4Addr::LOCALHOST.into());
+        let visit = visit.ok_or_else(|| io::Error::other("too many requests are in flight"))?;
+        let (head, body) = Box::pin(self.0.answer(request, &visit)).await.into_parts();
+        let body = body.collect().await.map_err(io::Error::other)?;
+        Ok(Response::from_parts(head, body.to_bytes()))
+    }
+
+    /// Closes and drains the write queue, like [`Server::end_queue`](crate::Server::end_queue).
+    pub async fn end_queue(&self, wait_max: Duration) {
+        self.0.queue.close(wait_max).await;
+    }
+}
