@@ -2,6 +2,7 @@
 
 use crate::{AccessError, text};
 use argon2::PasswordHash;
+use ring::hmac;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -82,7 +83,23 @@ pub(super) struct User {
     may: BTreeSet<Permission>,
 }
 
-pub(super) struct Book(BTreeMap<String, User>);
+pub(super) struct Book {
+    users: BTreeMap<String, User>,
+    /// Derived from all names, passwords and permissions, but not from the file's layout.
+    pub(super) key: hmac::Key,
+}
+
+fn derive_key(users: &BTreeMap<String, User>) -> hmac::Key {
+    let fields = |(name, user): (&String, &User)| {
+        let granted = Permission::NAMES
+            .iter()
+            .filter(|(_, one)| user.may.contains(one));
+        let granted: Vec<&str> = granted.map(|(name, _)| *name).collect();
+        serde_json::json!([name, user.password, granted])
+    };
+    let canonical: serde_json::Value = users.iter().map(fields).collect();
+    hmac::Key::new(hmac::HMAC_SHA256, canonical.to_string().as_bytes())
+}
 
 impl Book {
     pub(super) fn read(path: &Path) -> Result<Self, AccessError> {
@@ -102,7 +119,7 @@ impl Book {
     }
 
     fn users_without_password(&self) -> impl Iterator<Item = &str> {
-        let users = self.0.iter();
+        let users = self.users.iter();
         users
             .filter(|(name, user)| *name != EVERYBODY && user.password.is_empty())
             .map(|(name, _)| name.as_str())
@@ -140,7 +157,8 @@ impl Book {
                 return Err(format!("{name:?} stands there twice; keep one"));
             }
         }
-        Ok(Self(users))
+        let key = derive_key(&users);
+        Ok(Self { users, key })
     }
 
     /// Whether everybody may do this.
@@ -151,19 +169,19 @@ impl Book {
     /// Whether `user`, who was recognized, may do this.
     pub(super) fn gives(&self, user: &str, need: Permission) -> bool {
         let has = |name: &str| {
-            let user = self.0.get(name);
+            let user = self.users.get(name);
             user.is_some_and(|user| user.may.contains(&need) || user.may.contains(&Permission::All))
         };
         has(user) || has(EVERYBODY)
     }
 
     pub(super) fn user(&self, name: &str) -> Option<&User> {
-        self.0.get(name).filter(|_| name != EVERYBODY)
+        self.users.get(name).filter(|_| name != EVERYBODY)
     }
 
     /// Any hashed password: whoever isn't known is checked against it, so that this takes as long.
     pub(super) fn some_hash(&self) -> Option<&str> {
-        let passwords = self.0.values().map(|user| user.password.as_str());
+        let passwords = self.users.values().map(|user| user.password.as_str());
         passwords
             .into_iter()
             .find(|text| text.starts_with("$argon2"))
@@ -201,6 +219,26 @@ mod tests {
                 !error.contains("hush") && !error.contains("12345"),
                 "{error}"
             );
+        }
+    }
+
+    #[test]
+    fn the_key_depends_on_the_users_and_not_on_the_layout() {
+        let tag = |text: &str| {
+            hmac::sign(&Book::parse(text).unwrap().key, b"")
+                .as_ref()
+                .to_vec()
+        };
+        let text = r#"[{"username":"a","password":"x","perms":["query","ui"]},{"username":"*"}]"#;
+        let reordered = r#"[ {"username":"*", "perms":[]},
+            {"perms":["ui","query"], "username":"a", "password":"x"} ]"#;
+        assert_eq!(tag(text), tag(reordered));
+        for (from, to) in [
+            ("\"a\"", "\"b\""),
+            ("\"x\"", "\"y\""),
+            ("\"ui\"", "\"all\""),
+        ] {
+            assert_ne!(tag(text), tag(&text.replace(from, to)));
         }
     }
 

@@ -26,6 +26,7 @@ use base64::engine::general_purpose::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use book::Book;
 use password::Checked;
+use ring::hmac;
 use sqlrep_env::Entropy;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -141,6 +142,19 @@ impl Users {
             user: name.to_owned(),
             password,
         })
+    }
+
+    /// A proof that this node has exactly these users, passwords and permissions. It is valid only
+    /// for `audience`, so its receiver can't present it elsewhere.
+    #[must_use]
+    pub fn prove(&self, audience: &[u8]) -> Vec<u8> {
+        hmac::sign(&self.book.get().key, audience).as_ref().to_vec()
+    }
+
+    /// Whether `proof` was [made](Self::prove) for `audience` by a node with the same users.
+    #[must_use]
+    pub fn verify(&self, audience: &[u8], proof: &[u8]) -> bool {
+        hmac::verify(&self.book.get().key, audience, proof).is_ok()
     }
 
     /// Whether a node may join that shows this, as a voter or a read replica. Where passwords are hashed, its file has the same hash.

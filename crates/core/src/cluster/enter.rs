@@ -275,9 +275,36 @@ impl<M: StateMachine> Entry<'_, M> {
         if known == own && promoted {
             return Ok(());
         }
-        self.membership
-            .change(self.plan.change(Bytes::new()), self.plan.wait_max)
+        let has_moved = known != own;
+        let pass = match promoted {
+            true => Bytes::new(),
+            false => self.membership.service.pass(),
+        };
+        let (membership, wait_max) = (self.membership, self.plan.wait_max);
+        match membership.change(self.plan.change(pass), wait_max).await {
+            Err(MemberError::Refused { what }) if self.give_up_promotion(&what) => {}
+            outcome => return outcome,
+        }
+        if !has_moved {
+            return Ok(());
+        }
+        membership
+            .change(self.plan.change(Bytes::new()), wait_max)
             .await
+    }
+
+    /// After a rejection: a read replica that asked for a vote continues without one. Returns
+    /// whether this node is such a read replica.
+    fn give_up_promotion(&mut self, why: &str) -> bool {
+        let (members, (node, own)) = (self.membership.raft.members(), &self.plan.own);
+        let known = members.peers.get(node);
+        let is_member = known.is_some_and(|known| known.directory == own.directory);
+        if !self.plan.voter || !is_member || members.votes(*node) {
+            return false;
+        }
+        tracing::warn!(%node, %why, "the leader refused this node a vote; it remains a read replica");
+        self.plan.voter = false;
+        true
     }
 
     /// What the cluster agreed on counts (safety rule 36: replies and failures).
@@ -374,7 +401,10 @@ impl<M: StateMachine> Entry<'_, M> {
                 return Ok(());
             }
             Ok(Answer::Changed(Err(ChangeError::Refused { what }))) => {
-                return Err(MemberError::Refused { what });
+                return match self.give_up_promotion(&what) {
+                    true => Ok(()),
+                    false => Err(MemberError::Refused { what }),
+                };
             }
             Ok(Answer::Changed(Err(undone))) => undone.error().to_string(),
             Ok(_) => "it answered something else".to_owned(),

@@ -116,9 +116,17 @@ impl<M: StateMachine> Membership<M> {
     ) -> Result<(), ChangeError> {
         let turn = self.turn().await;
         self.settle(&turn).await?;
-        let admission = admit(&self.raft.members(), node, &peer)?;
-        if matches!(admission, Admission::New | Admission::Succeeds(_)) {
-            let admitted = self.service.admits(pass, voter).await;
+        let members = self.raft.members();
+        let admission = admit(&members, node, &peer)?;
+        // `Some(true)` if the pass has to be that of a voter.
+        let checked_as = match admission {
+            Admission::New => Some(voter),
+            // Taking a voter's place removes its vote.
+            Admission::Succeeds(before) => Some(voter || members.votes(before)),
+            _ => (voter && !members.votes(node)).then_some(true),
+        };
+        if let Some(as_voter) = checked_as {
+            let admitted = self.service.admits(pass, as_voter).await;
             admitted.map_err(ChangeError::refused)?;
         }
         match admission {

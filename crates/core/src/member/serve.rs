@@ -3,14 +3,19 @@
 //! A link that ends takes its calls with it, where they wait: a write that still stands in the queue is
 //! withdrawn, one that is proposed goes on, and its caller knows neither. A call that its caller withdraws ends alike,
 //! and is answered with that.
+//!
+//! Invariant: a request of a node that isn't a voter changes something only if the embedder
+//! authorizes it. Each receiver checks that, not only the leader, because a receiver may pass the
+//! request on under its own id.
 
 use crate::codec::{self, CodecError};
 use crate::member::Inner;
-use crate::peers::{Answer, Ask, Call, HOPS_MAX, Held, Return, fitting};
+use crate::peers::{Answer, Ask, Call, ChangeError, HOPS_MAX, Held, Return, fitting};
 use crate::raft::scoped;
 use crate::state::{Done, Key, Keyed};
 use crate::{
-    FrameReceiver, FrameSender, Lane, Link, NodeId, StateMachine, TransportError, WriteError,
+    FrameReceiver, FrameSender, Lane, Link, NodeId, PeerService, StateMachine, TransportError,
+    WriteError,
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -26,6 +31,9 @@ const LINKS_MAX: usize = 1024;
 
 /// No call of another member waits longer, whatever it says.
 const WAIT_MAX: Duration = Duration::from_secs(600);
+
+/// A larger voucher is treated as none.
+const VOUCHER_BYTES_MAX: usize = 4 << 10;
 
 #[derive(Debug, thiserror::Error)]
 enum ServeError {
@@ -84,12 +92,17 @@ async fn read<M: StateMachine>(
     inner: Arc<Inner<M>>,
 ) -> Result<(), ServeError> {
     let (mut calls, bytes) = (Calls::default(), Arc::new(AtomicUsize::new(0)));
-    let settings = &inner.state.settings;
+    let (settings, mut voucher) = (&inner.state.settings, Bytes::new());
     while let Some(frame) = receiver.receive().await? {
         let Call { number, ask } = codec::decode(&frame)?;
         calls.reap();
         if let Ask::Withdraw { calls: numbers } = ask {
             calls.withdraw(&numbers);
+            continue;
+        }
+        if let Ask::Voucher(pass) = ask {
+            let fits = pass.0.len() <= VOUCHER_BYTES_MAX;
+            voucher = if fits { pass.0 } else { Bytes::new() };
             continue;
         }
         let room = calls.tasks.len() < settings.client_calls_max;
@@ -105,13 +118,13 @@ async fn read<M: StateMachine>(
             continue;
         };
         let withdrawn = calls.enter(number, &ask);
-        let (answers, inner) = (answers.clone(), inner.clone());
+        let (answers, inner, voucher) = (answers.clone(), inner.clone(), voucher.clone());
         let seed = inner.state.env.entropy.next();
         calls.tasks.spawn(scoped(seed, async move {
             let question = inner.raft.shared.news.asked();
             let answer = tokio::select! {
                 biased;
-                answer = Box::pin(answer(from, ask, &inner)) => fitting(answer),
+                answer = Box::pin(answer(from, ask, voucher, &inner)) => fitting(answer),
                 () = withdrawn => Answer::Withdrawn,
             };
             question.answered(inner.state.applied_index());
@@ -166,10 +179,41 @@ impl Calls {
     }
 }
 
-async fn answer<M: StateMachine>(from: NodeId, ask: Ask, inner: &Arc<Inner<M>>) -> Answer {
+/// The response that rejects `ask`, if it needs an authorization that `from` doesn't have.
+async fn rejection(
+    from: NodeId,
+    ask: &Ask,
+    voucher: &Bytes,
+    service: &dyn PeerService,
+) -> Option<Answer> {
+    let reject: fn(String) -> Answer = match ask {
+        Ask::Write { .. } => |what| Answer::Written(Err(WriteError::Unsupported { what })),
+        Ask::WriteBatch { .. } => {
+            |what| Answer::BatchWritten(vec![Err(WriteError::Unsupported { what })])
+        }
+        Ask::Change { change, .. } if !change.is_open_to(from) => {
+            |what| Answer::Changed(Err(ChangeError::Refused { what }))
+        }
+        _ => return None,
+    };
+    let authorized = service.authorize(from, voucher.clone()).await;
+    authorized.err().map(reject)
+}
+
+async fn answer<M: StateMachine>(
+    from: NodeId,
+    ask: Ask,
+    voucher: Bytes,
+    inner: &Arc<Inner<M>>,
+) -> Answer {
+    let is_restricted = ask.may_change() && !inner.raft.is_voter(from);
+    if is_restricted && let Some(rejection) = rejection(from, &ask, &voucher, &*inner.service).await
+    {
+        return rejection;
+    }
     match ask {
         Ask::Echo => Answer::Echo,
-        Ask::Withdraw { .. } => Answer::Withdrawn,
+        Ask::Withdraw { .. } | Ask::Voucher(_) => Answer::Withdrawn,
         Ask::Write {
             request,
             key,
@@ -184,6 +228,12 @@ async fn answer<M: StateMachine>(from: NodeId, ask: Ask, inner: &Arc<Inner<M>>) 
         }
         Ask::ReadIndex => Answer::Index(inner.reads.confirmations().join().await),
         Ask::Barrier => Answer::Index(inner.reads.barriers().join().await),
+        Ask::Opaque(bytes) if is_restricted => Answer::Opaque(
+            inner
+                .service
+                .call_from_non_voter(from, voucher, bytes)
+                .await,
+        ),
         Ask::Opaque(bytes) => Answer::Opaque(inner.service.call(from, bytes).await),
         Ask::Greet => Answer::Greeting(Box::new(inner.membership.greeting())),
         Ask::Change {

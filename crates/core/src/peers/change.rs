@@ -72,6 +72,15 @@ impl ChangeError {
 }
 
 impl ChangeRequest {
+    /// Whether any node may request it. A join is checked by its own pass, and `from` may leave.
+    pub(crate) fn is_open_to(&self, from: NodeId) -> bool {
+        match self {
+            Self::Join { .. } | Self::JoinBy { .. } => true,
+            Self::Remove { node } => *node == from,
+            Self::Transfer { .. } | Self::Settings { .. } | Self::Vote { .. } => false,
+        }
+    }
+
     /// Whether asking twice changes nothing more.
     pub(crate) fn is_idempotent(&self) -> bool {
         !matches!(self, Self::Transfer { to: None })

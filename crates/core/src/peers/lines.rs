@@ -9,14 +9,15 @@
 //! the other side doesn't work for nobody. Its place is free with the answer, which then comes at once. One that was on its way
 //! already is told to the service: it may have opened something.
 
-use super::AskError;
 use super::held::Held;
 use super::wire::{Answer, Ask, Call, Return};
+use super::{AskError, Pass};
 use crate::codec;
 use crate::raft::Tasks;
 use crate::{
     FrameReceiver, FrameSender, Lane, Link, NodeId, Peer, PeerService, Settings, Transport,
 };
+use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -44,6 +45,8 @@ type Told = Result<Answer, AskError>;
 /// A call on its way to a link.
 struct Outgoing {
     ask: Ask,
+    /// See [`PeerService::voucher`].
+    with_pass: bool,
     /// Its bytes, for as long as they wait here.
     _held: Arc<Held>,
     /// Set by whoever is first: the link that sends it, or the caller who withdraws it.
@@ -130,6 +133,7 @@ impl Lines {
         node: NodeId,
         peer: &Peer,
         ask: Ask,
+        with_pass: bool,
         deadline: Instant,
     ) -> Told {
         fits(ask.bytes())?;
@@ -140,6 +144,7 @@ impl Lines {
         let (sender, answer) = oneshot::channel();
         let outgoing = Outgoing {
             ask,
+            with_pass,
             _held: held.clone(),
             taken: taken.clone(),
             answer: sender,
@@ -376,6 +381,7 @@ impl Session<'_> {
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Without unanswered calls there is nothing to say, and no timer runs.
         let mut rests = false;
+        let mut presented = Bytes::new();
         loop {
             let outgoing = match next.take() {
                 Some(first) => {
@@ -402,7 +408,11 @@ impl Session<'_> {
                         beat.reset();
                     }
                     number += 1;
-                    Vec::from_iter(self.noted(number, outgoing))
+                    let voucher = self.voucher(&outgoing, &mut presented);
+                    voucher
+                        .into_iter()
+                        .chain(self.noted(number, outgoing))
+                        .collect()
                 }
                 None => {
                     rests = !self.waits();
@@ -415,6 +425,21 @@ impl Session<'_> {
                 }
             }
         }
+    }
+
+    /// The voucher to send before `outgoing`, unless it is the one last `presented` on this link.
+    fn voucher(&self, outgoing: &Outgoing, presented: &mut Bytes) -> Option<Call> {
+        if !outgoing.ask.may_change() {
+            return None;
+        }
+        let service = &self.far.unclaimed.service;
+        let voucher = service.voucher(self.far.node, outgoing.with_pass);
+        if voucher == *presented {
+            return None;
+        }
+        presented.clone_from(&voucher);
+        let ask = Ask::Voucher(Pass(voucher));
+        Some(Call { number: ECHO, ask })
     }
 
     /// What is said while calls are unanswered.

@@ -56,10 +56,35 @@ pub trait PeerService: Send + Sync {
         Bytes::new()
     }
 
-    /// Whether a node that isn't a member may become one, as a voter or a read replica. The error is told to it.
+    /// Whether a node may become a voter or a read replica. A read replica that asks for a vote is
+    /// checked again. The error is sent to that node.
     async fn admits(&self, pass: Bytes, voter: bool) -> Result<(), String> {
         let _ = (pass, voter);
         Ok(())
+    }
+
+    /// The credentials that this node presents to the member `to` before a request that may change
+    /// something, for [`authorize`](Self::authorize). Called after the handshake with `to`.
+    /// `with_pass` is true if a read replica calls a voter; otherwise the voucher must not contain
+    /// a secret that `to` could reuse. At most 4 KiB. Empty: none, which is required if `to` runs a
+    /// release without vouchers.
+    fn voucher(&self, to: NodeId, with_pass: bool) -> Bytes {
+        let _ = (to, with_pass);
+        Bytes::new()
+    }
+
+    /// Whether the node `from`, which isn't a voter, may write or change the cluster. Called for
+    /// each such request, with the newest voucher on its connection. The error is sent to `from`.
+    async fn authorize(&self, from: NodeId, voucher: Bytes) -> Result<(), String> {
+        let _ = (from, voucher);
+        Ok(())
+    }
+
+    /// Replaces [`call`](Self::call) if `from` isn't a voter. Only the embedder knows which of its
+    /// own requests need [authorization](Self::authorize).
+    async fn call_from_non_voter(&self, from: NodeId, voucher: Bytes, ask: Bytes) -> Bytes {
+        let _ = voucher;
+        self.call(from, ask).await
     }
 
     /// The member `from` has answered an ask whose asker was gone by then: what the answer names is nobody's.
@@ -103,6 +128,7 @@ impl<M: StateMachine> Peers<M> {
             let cause = "it is no member".to_owned();
             return Err(AskError::Unreachable { node, cause });
         };
-        self.lines.call(node, &peer, ask, deadline).await
+        let with_pass = !self.raft.is_voter(self.raft.node()) && self.raft.is_voter(node);
+        self.lines.call(node, &peer, ask, with_pass, deadline).await
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! New kinds of asks are added at the end: a member that doesn't know one ends the link.
 
-use crate::peers::{Bearing, ChangeError, ChangeRequest, Greeting};
+use crate::peers::{Bearing, ChangeError, ChangeRequest, Greeting, Pass};
 use crate::state::Key;
 use crate::{EntryId, LogIndex, Peer, ReadError, WriteError};
 use bytes::Bytes;
@@ -67,6 +67,8 @@ pub(crate) enum Ask {
         writes: Vec<(Bytes, Key)>,
         wait_ms: u64,
     },
+    /// The caller's credentials for the following calls on this link. Has no response.
+    Voucher(Pass),
 }
 
 /// The answer to a question between members.
@@ -129,11 +131,24 @@ impl Ask {
             Self::Write { request: bytes, .. } | Self::Opaque(bytes) => bytes.len(),
             Self::Echo | Self::ReadIndex | Self::Barrier | Self::Greet | Self::Change { .. } => 0,
             Self::Compare { .. } | Self::Repair | Self::Withdraw { .. } => 0,
-            Self::Space | Self::Meet { .. } => 0,
+            Self::Space | Self::Meet { .. } | Self::Voucher(_) => 0,
             Self::WriteBatch { writes, .. } => {
                 let bytes = |(request, _): &(Bytes, Key)| BATCH_ITEM_BYTES + request.len();
                 writes.iter().map(bytes).sum()
             }
+        }
+    }
+
+    /// Whether it may change the database or the cluster.
+    pub(crate) fn may_change(&self) -> bool {
+        match self {
+            Self::Write { .. }
+            | Self::WriteBatch { .. }
+            | Self::Change { .. }
+            | Self::Opaque(_) => true,
+            Self::Echo | Self::ReadIndex | Self::Barrier | Self::Greet | Self::Repair => false,
+            Self::Compare { .. } | Self::Withdraw { .. } | Self::Space => false,
+            Self::Meet { .. } | Self::Voucher(_) => false,
         }
     }
 
@@ -168,7 +183,6 @@ impl Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peers::Pass;
     use crate::peers::Terms;
     use crate::state::keys::KeyKind;
     use crate::{ClusterId, DirectoryId, NodeId, Term, codec};
@@ -241,6 +255,8 @@ mod tests {
             asked(Ask::Meet { peer: peer() }),
             b"\x01\x09\x0b\x03a:1\x03b:2\x08"
         );
+        let voucher = Ask::Voucher(Pass(request.clone()));
+        assert_eq!(asked(voucher), b"\x01\x09\x0d\x02ab");
         assert_eq!(asked(Ask::ReadIndex), b"\x01\x09\x02");
         assert_eq!(asked(Ask::Barrier), b"\x01\x09\x03");
         assert_eq!(asked(opaque), b"\x01\x09\x04\x02ab");

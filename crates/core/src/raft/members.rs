@@ -126,6 +126,14 @@ impl<M: StateMachine> Raft<M> {
         });
     }
 
+    /// Whether `node` is a voter among the newest members, committed or not.
+    pub(crate) fn is_voter(&self, node: NodeId) -> bool {
+        let metrics = self.openraft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let voters = metrics.membership_config.membership().get_joint_config();
+        voters.iter().any(|set| set.contains(&node.get()))
+    }
+
     /// Where the member `node` is now.
     pub(crate) fn peer(&self, node: NodeId) -> Option<Peer> {
         let known = self.stored().membership().get_node(&node.get()).cloned()?;

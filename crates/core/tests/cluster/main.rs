@@ -4,6 +4,7 @@
     reason = "a test says what went wrong by panicking"
 )]
 
+mod authorization;
 mod bootstrap;
 mod checkpoint;
 mod client;
