@@ -13,7 +13,7 @@ use crate::ask::{Asked, Batch, Kind, Pipeline, Single, read};
 use crate::baton::Rest;
 use crate::socket::unknown;
 use crate::stream::Stream;
-use crate::{Hrana, HranaError, Rights, render};
+use crate::{Hrana, HranaError, Rights, offload, render};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -65,9 +65,13 @@ impl Answer {
 }
 
 /// The answer of a stream, with the baton for what comes next.
-fn ended(stream: Stream<'_>, write: impl FnOnce(Option<&str>) -> Vec<u8>) -> Bytes {
+async fn ended(
+    stream: Stream<'_>,
+    write: impl FnOnce(Option<&str>) -> Vec<u8> + Send + 'static,
+) -> Bytes {
+    let bytes = stream.row_bytes();
     let baton = stream.leave().map(|rest| rest.baton());
-    write(baton.as_deref()).into()
+    offload(bytes, move || write(baton.as_deref())).await.into()
 }
 
 /// Two halves of 128 bits.
@@ -153,7 +157,7 @@ impl Hrana {
             }
             results.push((kind, gave));
         }
-        Ok(ended(stream, |baton| render::pipeline(&results, baton)))
+        Ok(ended(stream, move |baton| render::pipeline(&results, baton)).await)
     }
 
     async fn cursor(
@@ -172,7 +176,7 @@ impl Hrana {
                 return Err(error);
             }
         };
-        Ok(ended(stream, |baton| render::cursor(&steps, baton)))
+        Ok(ended(stream, move |baton| render::cursor(&steps, baton)).await)
     }
 
     /// A stream for one request.
@@ -198,7 +202,8 @@ impl Hrana {
         let mut stream = self.stream(body, None, key, rights)?;
         let gave = stream.answer(request).await?;
         stream.close().await;
-        Ok(render::single(&gave).into())
+        let body = offload(stream.row_bytes(), move || render::single(&gave));
+        Ok(body.await.into())
     }
 }
 

@@ -31,6 +31,7 @@ mod connection;
 mod describe;
 mod error;
 mod http;
+mod offload;
 mod parameters;
 mod render;
 mod repeat;
@@ -49,6 +50,7 @@ mod whole;
 pub use connection::{Connection, Counted, Ran, parameters, statements};
 pub use error::HranaError;
 pub use http::{Answer, PATHS};
+pub use offload::{OFFLOAD_BYTES_MIN, offload};
 pub use result::Column;
 pub use socket::{Door, accept_key, subprotocol};
 

@@ -74,6 +74,11 @@ impl<'a> Stream<'a> {
         stream
     }
 
+    /// Returns the size of the rows that the current request has produced.
+    pub(crate) fn row_bytes(&self) -> usize {
+        self.hrana.limits.rows_bytes_max - self.room
+    }
+
     /// Another request of a client that stays connected: its rows have room again, and the texts are those of its connection.
     pub(crate) fn enter(&mut self, rights: Rights, texts: Texts) {
         self.rights = rights;

@@ -10,7 +10,7 @@
 use crate::ask::{Asked, Batch, Kind, Stmt};
 use crate::baton::Texts;
 use crate::stream::{Gave, Stream};
-use crate::{Hrana, HranaError, Rights, render};
+use crate::{Hrana, HranaError, Rights, offload, render};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::Deserialize;
@@ -409,7 +409,7 @@ async fn run(id: i32, mut seat: Seat<'_>, job: Job) -> Ended<'_> {
     };
     let reply = match gave {
         Err(error) if error.is_fatal() => Err(error),
-        gave => Ok(reply(request, kind, &gave)),
+        gave => Ok(offload(seat.stream.row_bytes(), move || reply(request, kind, &gave)).await),
     };
     Ended {
         request,
@@ -426,7 +426,9 @@ impl Seat<'_> {
         match work {
             Work::Ask(asked) => return self.stream.answer(asked).await,
             Work::OpenCursor(batch) => {
-                let entries = render::entries(&self.stream.batch(batch).await?);
+                let steps = self.stream.batch(batch).await?;
+                let entries =
+                    offload(self.stream.row_bytes(), move || render::entries(&steps)).await;
                 self.bytes = entries.iter().map(Vec::len).sum();
                 self.entries = Some(entries.into());
             }

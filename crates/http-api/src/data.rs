@@ -8,20 +8,22 @@ use crate::key;
 use crate::outcome::{OUTCOME, Refusal, Response, json_as_is, laid_out, of_write_effect};
 use crate::parse;
 use crate::render::{self, Envelope, Format};
+use bytes::Bytes;
 use hyper::Method;
 use sqlrep_core::{ReadBound, ReadError, ReadLevel, WriteError};
+use sqlrep_hrana::{OFFLOAD_BYTES_MIN, offload};
 use sqlrep_service::{Answer, QueryOptions, WriteOptions};
-use sqlrep_sql::{Request, Shape, Statement};
+use sqlrep_sql::{Outcome, Reply, Request, Shape, Statement, Value};
 use tokio::time::Instant;
 
 /// Always through the log.
 pub(crate) async fn execute(
     front: &Front,
     call: &Call<'_>,
-    body: &[u8],
+    body: &Bytes,
 ) -> Result<Response, Refusal> {
     let started = Instant::now();
-    let statements = text_or_json(front, call, body)?;
+    let statements = text_or_json(front, call, body).await?;
     write(
         front,
         call,
@@ -35,13 +37,13 @@ pub(crate) async fn execute(
 pub(crate) async fn query(
     front: &Front,
     call: &Call<'_>,
-    body: &[u8],
+    body: &Bytes,
 ) -> Result<Response, Refusal> {
     let started = Instant::now();
     let statements = if call.method == Method::GET {
         vec![Statement::text(call.params.get("q").unwrap_or_default())]
     } else {
-        text_or_json(front, call, body)?
+        text_or_json(front, call, body).await?
     };
     read(
         front,
@@ -56,10 +58,10 @@ pub(crate) async fn query(
 pub(crate) async fn request(
     front: &Front,
     call: &Call<'_>,
-    body: &[u8],
+    body: &Bytes,
 ) -> Result<Response, Refusal> {
     let started = Instant::now();
-    let statements = parse::statements(body, front.api.options.items_max)?;
+    let statements = parse_json(front, body).await?;
     let request = request_of(call, statements, Shape::Request);
     if key::of(call)?.is_some() {
         return write(front, call, request, started).await;
@@ -71,11 +73,24 @@ pub(crate) async fn request(
     }
 }
 
-fn text_or_json(front: &Front, call: &Call<'_>, body: &[u8]) -> Result<Vec<Statement>, Refusal> {
+async fn text_or_json(
+    front: &Front,
+    call: &Call<'_>,
+    body: &Bytes,
+) -> Result<Vec<Statement>, Refusal> {
     if call.content_type().starts_with(b"text/plain") {
         return Ok(vec![Statement::text(String::from_utf8_lossy(body))]);
     }
-    parse::statements(body, front.api.options.items_max)
+    parse_json(front, body).await
+}
+
+async fn parse_json(front: &Front, body: &Bytes) -> Result<Vec<Statement>, Refusal> {
+    let items_max = front.api.options.items_max;
+    if body.len() < OFFLOAD_BYTES_MIN {
+        return parse::statements(body, items_max);
+    }
+    let body = body.clone();
+    offload(body.len(), move || parse::statements(&body, items_max)).await
 }
 
 fn request_of(call: &Call<'_>, statements: Vec<Statement>, shape: Shape) -> Request {
@@ -121,7 +136,7 @@ async fn write(
         None
     };
     let format = format(call, false);
-    let answered = answered(front, call, &answer, started, format, missing.as_deref());
+    let answered = answered(front, call, answer, started, format, missing).await;
     let mut response = answered.ok_or_else(untold)?;
     durable::tell(front, &mut response);
     response.headers_mut().insert(OUTCOME, outcome);
@@ -164,7 +179,9 @@ async fn read(
         Ok(mut answer) => {
             idle.tell(&mut answer.reply);
             let format = format(call, true);
-            answered(front, call, &answer, started, format, None).ok_or(Refusal::AnswersFull)
+            answered(front, call, answer, started, format, None)
+                .await
+                .ok_or(Refusal::AnswersFull)
         }
         Err(error) => Err(refused_read(front, call, error).await),
     }
@@ -211,20 +228,44 @@ pub(crate) fn format(call: &Call<'_>, read: bool) -> Format {
     }
 }
 
-/// None if there is no room for it.
-pub(crate) fn held(front: &Front, call: &Call<'_>, body: Vec<u8>) -> Option<Response> {
-    let body = hold(&front.answers, laid_out(body, call.pretty()))?;
-    Some(json_as_is(body))
+/// Returns the size of a reply in memory, counting only until it is large enough to be offloaded.
+pub(crate) fn reply_bytes(reply: &Reply) -> usize {
+    let mut bytes = reply.outcomes.len() * size_of::<Outcome>();
+    for outcome in &reply.outcomes {
+        let Outcome::Rows(rows) = outcome else {
+            continue;
+        };
+        for value in rows.values.iter().flatten() {
+            bytes += size_of::<Value>() + value.heap_bytes();
+            if bytes >= OFFLOAD_BYTES_MIN {
+                return bytes;
+            }
+        }
+    }
+    bytes
+}
+
+/// Builds a response from the JSON that `render` produces for a reply of `bytes`. Returns `None` if
+/// the response memory limit is reached.
+pub(crate) async fn respond(
+    front: &Front,
+    call: &Call<'_>,
+    bytes: usize,
+    render: impl FnOnce() -> Vec<u8> + Send + 'static,
+) -> Option<Response> {
+    let pretty = call.pretty();
+    let body = offload(bytes, move || laid_out(render(), pretty)).await;
+    Some(json_as_is(hold(&front.answers, body)?))
 }
 
 /// None if there is no room for it. `error` is of the request as a whole, whose results stand all the same.
-fn answered(
+async fn answered(
     front: &Front,
     call: &Call<'_>,
-    answer: &Answer,
+    answer: Answer,
     started: Instant,
     format: Format,
-    error: Option<&str>,
+    error: Option<String>,
 ) -> Option<Response> {
     let params = &call.params;
     let index = answer.entry.map(|entry| u64::from(entry.index));
@@ -232,10 +273,14 @@ fn answered(
         took: format.timings.then(|| started.elapsed()),
         raft_index: index.filter(|_| params.has("raft_index")),
         replayed: answer.replayed,
-        error,
+        error: None,
     };
-    let body = render::reply(&answer.reply, format, envelope);
-    let mut response = held(front, call, body)?;
+    let (bytes, reply) = (reply_bytes(&answer.reply), answer.reply);
+    let render = move || {
+        let error = error.as_deref();
+        render::reply(&reply, format, Envelope { error, ..envelope })
+    };
+    let mut response = respond(front, call, bytes, render).await?;
     front.served_by(&mut response, answer.served_by.as_deref());
     if let Some(index) = index {
         tell_index(&mut response, index);

@@ -144,10 +144,14 @@ async fn run(
         took: format.timings.then_some(took),
         ..render::Envelope::default()
     };
-    let body = render::reply(&reply, format, envelope);
+    let failed = reply.all_failed() && is_atomic && !may_keep_changes(front, &reply).await;
+    let bytes = data::reply_bytes(&reply);
+    let render = move || render::reply(&reply, format, envelope);
     // What was run stays run: the client has to end the transaction, as it doesn't know what it saw.
-    let mut response = data::held(front, call, body).ok_or_else(data::untold)?;
-    if reply.all_failed() && is_atomic && !may_keep_changes(front, &reply).await {
+    let mut response = data::respond(front, call, bytes, render)
+        .await
+        .ok_or_else(data::untold)?;
+    if failed {
         told(&mut response, "failed");
     }
     Ok(response)
