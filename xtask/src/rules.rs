@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 /// Rules of docs/safety-rules.md.
-const RULES: std::ops::RangeInclusive<u32> = 1..=44;
+const RULES: std::ops::RangeInclusive<u32> = 1..=45;
 
 const PAGE: &str = "docs/safety-rules.md";
 

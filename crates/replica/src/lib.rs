@@ -35,6 +35,7 @@ mod scenes;
 mod seed;
 mod settled;
 mod snapshot;
+mod sql_memory;
 mod stamp;
 
 pub use database::{DatabaseChunks, DatabaseImage};
@@ -50,6 +51,7 @@ pub use replica::{Finished, Replica};
 pub use scenes::Scenes;
 pub use seed::request_seed;
 pub use snapshot::{Sink, Source};
+pub use sql_memory::{SQL_MEMORY_BYTES_DEFAULT, SQL_MEMORY_BYTES_MIN, SqlMemory};
 pub use stamp::leader_stamp;
 
 use sqlrep_core::{EntryEnd, EntryId, KeyTable, LogIndex, Term};

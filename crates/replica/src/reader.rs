@@ -10,6 +10,7 @@ use crate::settled::Followed;
 use sqlrep_env::Env;
 use sqlrep_sql::{Functions, ReadLimits, Reader, Reply, Request, SqlFailure, SqlSettings};
 use sqlrep_store::Store;
+use sqlrep_vfs::MemoryPool;
 use sqlrep_vfs::rusqlite::InterruptHandle;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -19,6 +20,7 @@ pub struct LocalReader {
     env: Env,
     settings: Followed,
     functions: Functions,
+    pool: Arc<MemoryPool>,
     open: Option<Open>,
     stop: Arc<Stop>,
 }
@@ -52,12 +54,14 @@ impl LocalReader {
         env: &Env,
         settings: Followed,
         functions: &Functions,
+        pool: &Arc<MemoryPool>,
     ) -> Self {
         Self {
             store: store.clone(),
             env: env.clone(),
             settings,
             functions: functions.clone(),
+            pool: pool.clone(),
             open: None,
             stop: Arc::default(),
         }
@@ -118,6 +122,7 @@ impl LocalReader {
             None => {
                 let reader = Reader::open(&self.store, &self.env, &settings)?;
                 let reader = reader.with_functions(&self.functions)?;
+                let reader = reader.with_memory_pool(&self.pool);
                 *self.stop.handle() = Some(reader.interrupt_handle());
                 Open {
                     generation,

@@ -2,6 +2,7 @@
 
 use crate::made::Made;
 use crate::settled::Settled;
+use crate::sql_memory::{SQL_MEMORY_BYTES_DEFAULT, SqlMemory};
 use crate::{
     CheckpointPolicy, Checkpoints, DatabaseImage, LocalReader, Memory, Pressure, ReplicaError,
     Sink, Source, entry_end, position, table,
@@ -41,6 +42,7 @@ pub struct Replica {
     base: Mutex<Option<UnderWay>>,
     made: Made,
     functions: Functions,
+    sql_memory: SqlMemory,
     unforeseen: AtomicU64,
     /// Whether another state comes through the log: then no end is an anchor.
     staged: AtomicBool,
@@ -77,6 +79,7 @@ impl Replica {
             base: Mutex::new(None),
             made: Made::default(),
             functions: Functions::default(),
+            sql_memory: SqlMemory::new(SQL_MEMORY_BYTES_DEFAULT),
             unforeseen: AtomicU64::new(0),
             staged: AtomicBool::new(false),
             settings: Settled::default(),
@@ -115,6 +118,19 @@ impl Replica {
         &self.functions
     }
 
+    /// Gives SQLite `bytes` of memory for all queries and sessions, and as much for one write.
+    #[must_use]
+    pub fn with_sql_memory(self, bytes: u64) -> Self {
+        let sql_memory = SqlMemory::new(bytes);
+        Self { sql_memory, ..self }
+    }
+
+    /// Returns SQLite's memory limits.
+    #[must_use]
+    pub const fn sql_memory(&self) -> &SqlMemory {
+        &self.sql_memory
+    }
+
     /// The pages.
     #[must_use]
     pub fn store(&self) -> &Arc<Store> {
@@ -136,7 +152,8 @@ impl Replica {
     #[must_use]
     pub fn reader(&self, settings: &SqlSettings) -> LocalReader {
         let settings = self.settings.or(settings);
-        LocalReader::new(&self.store, &self.env, settings, &self.functions)
+        let pool = self.sql_memory.pool();
+        LocalReader::new(&self.store, &self.env, settings, &self.functions, pool)
     }
 
     /// Makes an entry's end the applied one.

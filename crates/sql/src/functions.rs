@@ -144,8 +144,9 @@ impl Function {
     }
 
     fn called(&self, context: &Context<'_>) -> rusqlite::Result<Value> {
-        let arguments = (0..context.len()).map(|place| context.get_raw(place).into());
-        let arguments: Vec<Value> = arguments.collect();
+        let argument = |place| sqlrep_vfs::read_value(|| context.get_raw(place)).map(Value::from);
+        let arguments = (0..context.len()).map(argument);
+        let arguments: Vec<Value> = arguments.collect::<rusqlite::Result<_>>()?;
         // Whatever the function left half done is its own.
         let called = catch_unwind(AssertUnwindSafe(|| (self.call)(&arguments)));
         called

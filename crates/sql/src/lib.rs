@@ -45,6 +45,7 @@ mod drawn;
 mod error;
 mod functions;
 mod guard;
+mod memory;
 mod outline;
 mod pragma;
 mod read_room;

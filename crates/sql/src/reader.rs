@@ -10,6 +10,7 @@
 use crate::caught::caught;
 use crate::compile;
 use crate::guard::{Facts, Guard};
+use crate::memory;
 use crate::pragma::{self, Act, Role};
 use crate::read_room::Drawn;
 use crate::step::{self, Arguments, Full, Room, StepError};
@@ -21,7 +22,7 @@ use crate::{
 use rusqlite::{Batch, ffi};
 use sqlrep_env::{Clock, Env, Moment};
 use sqlrep_store::{Pin, Store, Version};
-use sqlrep_vfs::{Connection, Kind};
+use sqlrep_vfs::{Connection, Kind, MemoryPool};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -190,6 +191,13 @@ impl Reader {
         Ok(self)
     }
 
+    /// Reserves SQLite's memory from `pool`. A statement that doesn't fit fails with an SQL error.
+    #[must_use]
+    pub fn with_memory_pool(self, pool: &Arc<MemoryPool>) -> Self {
+        self.connection.join_pool(pool);
+        self
+    }
+
     fn open_kind(
         store: &Arc<Store>,
         env: &Env,
@@ -245,21 +253,30 @@ impl Reader {
     /// A failure of this node.
     pub fn run(&mut self, request: &Request, limits: &ReadLimits) -> Result<Reply, SqlFailure> {
         self.guard.begin(request.transaction);
-        let ran = caught(|| {
-            self.begin(request)?;
-            self.deadline.set(Until {
+        self.serve(|reader| {
+            reader.begin(request)?;
+            reader.connection.meter().begin_request();
+            reader.deadline.set(Until {
                 moment: limits.run_until,
                 cancel: limits.cancel.clone(),
             });
-            self.statements(request, limits)
-        });
-        self.guard.own();
-        self.deadline.set(Until::default());
-        let ended = self.end();
-        match ran {
-            Ok(reply) => ended.map(|()| reply),
-            Err(failure) => Err(failure),
-        }
+            reader.statements(request, limits)
+        })
+    }
+
+    /// Runs `act`, then ends its transaction and returns its memory to the pool.
+    fn serve<T>(
+        &mut self,
+        act: impl FnOnce(&mut Self) -> Result<T, SqlFailure>,
+    ) -> Result<T, SqlFailure> {
+        let meter = self.connection.meter().clone();
+        meter.count(|| {
+            let result = caught(|| act(self));
+            self.guard.own();
+            self.deadline.set(Until::default());
+            let ended = self.end().and_then(|()| memory::release(&self.connection));
+            result.and_then(|value| ended.map(|()| value))
+        })
     }
 
     /// Whether nothing of it would write. What doesn't compile may do so with a newer schema, another node's perhaps, unless
@@ -298,14 +315,34 @@ impl Reader {
         otherwise: impl Fn(&str) -> bool,
     ) -> Result<bool, SqlFailure> {
         self.guard.begin(transaction);
-        let asked = caught(|| {
-            self.snapshot()?;
-            self.each(request, what, otherwise)
-        });
+        self.serve(|reader| {
+            reader.snapshot()?;
+            let meter = reader.connection.meter();
+            meter.begin_request();
+            let (result, exceeded) = meter.enforce(|| reader.each(request, what, otherwise));
+            let Some(reason) = exceeded else {
+                return result;
+            };
+            crate::failed(memory::exceeded(result.map_err(Halt::from), reason))?;
+            reader.resume()?;
+            // Whichever connection runs the request reports the error, unless it has more memory.
+            let mut texts = request.statements.iter();
+            Ok(texts.all(|one| text::only_reads(&one.sql)))
+        })
+    }
+
+    /// Restarts the transaction if SQLite ended it because a statement exceeded the memory limit.
+    /// The VFS has kept the version pinned (invariant 1).
+    fn resume(&mut self) -> Result<(), SqlFailure> {
+        if !self.connection.sqlite().is_autocommit() {
+            return Ok(());
+        }
         self.guard.own();
-        let ended = self.end();
-        let asked = asked?;
-        ended.map(|()| asked)
+        // The deadline must not interrupt our own statements.
+        let until = std::mem::take(&mut *self.deadline.until());
+        let resumed = self.snapshot();
+        *self.deadline.until() = until;
+        resumed
     }
 
     /// Sees to it that a request has one version, and its schema. A lone SELECT is a transaction by itself, and SQLite compiles it anew
@@ -370,7 +407,7 @@ impl Reader {
         }
     }
 
-    fn statements(&self, request: &Request, limits: &ReadLimits) -> Result<Reply, SqlFailure> {
+    fn statements(&mut self, request: &Request, limits: &ReadLimits) -> Result<Reply, SqlFailure> {
         let mut reply = Reply::default();
         let mut room = Room {
             rows: limits.rows_max,
@@ -382,7 +419,14 @@ impl Reader {
             return Ok(reply);
         }
         for statement in &request.statements {
-            match self.text(statement, request, limits, &mut room) {
+            self.connection.trim_statement_cache();
+            let run = || self.text(statement, request, limits, &mut room);
+            let (mut result, exceeded) = self.connection.meter().enforce(run);
+            if let Some(reason) = exceeded {
+                result = Err(memory::exceeded(result, reason));
+                self.resume()?;
+            }
+            match result {
                 Ok(outcome) => reply.outcomes.extend(outcome),
                 Err(halt) => {
                     reply.outcomes.push(crate::failed(halt)?);

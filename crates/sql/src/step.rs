@@ -5,6 +5,7 @@ use crate::verdict::{Halt, refuse};
 use crate::{Parameter, Rows, Value};
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Row, Statement, ToSql, ffi};
+use sqlrep_vfs::read_value;
 use std::time::Duration;
 
 /// The parameters of a text, used up from left to right by its statements.
@@ -122,6 +123,12 @@ impl From<rusqlite::Error> for StepError {
     }
 }
 
+impl From<Full> for StepError {
+    fn from(full: Full) -> Self {
+        Self::Full(full)
+    }
+}
+
 /// Runs a bound statement to its end and throws its rows away.
 pub(crate) fn run(statement: &mut Statement<'_>) -> Result<(), StepError> {
     let mut rows = statement.raw_query();
@@ -141,7 +148,7 @@ pub(crate) fn rows(
     while let Some(row) = rows.next()? {
         let row_statement: &Statement<'_> = row.as_ref();
         let table = table.get_or_insert_with(|| columns(row_statement, tables));
-        take(row, table, room).map_err(StepError::Full)?;
+        take(row, table, room)?;
     }
     drop(rows);
     Ok(table.unwrap_or_else(|| columns(statement, tables)))
@@ -171,11 +178,11 @@ fn columns(statement: &Statement<'_>, tables: bool) -> Rows {
     }
 }
 
-fn take(row: &Row<'_>, table: &mut Rows, room: &mut Room) -> Result<(), Full> {
+fn take(row: &Row<'_>, table: &mut Rows, room: &mut Room) -> Result<(), StepError> {
     room.rows = room.rows.checked_sub(1).ok_or(Full::Rows)?;
     let mut values = Vec::with_capacity(table.columns.len());
     for index in 0..table.columns.len() {
-        let value = row.get_ref(index).expect("the statement has this column");
+        let value = read_value(|| row.get_ref(index))?.expect("the statement has this column");
         let bytes = size_of::<Value>() + heap_bytes(value);
         room.take(bytes as u64)?;
         values.push(value.into());

@@ -17,6 +17,7 @@ mod draft;
 mod effect;
 mod foreign_keys;
 mod held;
+mod memory;
 mod open;
 mod repeatable;
 mod replay;
@@ -110,6 +111,10 @@ struct Run {
     settings: SqlSettings,
     /// Texts of one statement whose compiled form may be kept, with what the authorizer saw.
     known: BTreeMap<String, Facts>,
+    /// Total length of those texts.
+    known_bytes: usize,
+    /// The limit of [`Writer::set_memory_limit`].
+    memory_bytes_max: u64,
     /// Savepoints of the request that are open.
     savepoints: Savepoints,
     keys: ForeignKeys,
@@ -206,7 +211,7 @@ impl Writer {
         self.keep_to(rules);
         let run = &mut self.run;
         let each = run.settings.reply_bytes_max;
-        run.entry_room = each.saturating_mul(ENTRY_REPLIES);
+        run.entry_room = each.saturating_mul(ENTRY_REPLIES).min(run.memory_limit());
         run.entry_steps = run.settings.steps_max.saturating_mul(ENTRY_WORK);
         run.entry_pages = u64::from(run.settings.transaction_pages_max) * ENTRY_WORK;
         // What was committed in an entry that was given up.
@@ -220,6 +225,7 @@ impl Writer {
         }
         self.run.rules = rules;
         self.run.guard.keep_to(rules);
+        self.run.apply_memory_limit(&self.connection);
         self.connection.set_host_math(rules == Rules::V1);
     }
 
@@ -356,8 +362,10 @@ impl Run {
         let mut keep = None;
         let mut batch = Batch::new(sqlite, &statement.sql);
         loop {
-            let next = compile::next(sqlite, &self.guard, &mut batch, self.rules);
-            let next = next.map_err(|error| self.judge(connection, error))?;
+            let next = self.within_memory(connection, |run| {
+                let next = compile::next(sqlite, &run.guard, &mut batch, run.rules);
+                next.map_err(|error| run.judge(connection, error))
+            })?;
             let Some((mut one, facts)) = next else {
                 break;
             };
@@ -392,12 +400,14 @@ impl Run {
         if self.known.len() >= STATEMENTS_KEPT {
             self.forget(connection);
         }
+        self.known_bytes += sql.len();
         self.known.insert(sql.to_owned(), facts);
     }
 
     /// A statement compiled for an earlier schema takes two steps more, to find that out.
     fn forget(&mut self, connection: &Connection) {
         self.known.clear();
+        self.known_bytes = 0;
         self.virtual_tables = None;
         connection.sqlite().flush_prepared_statement_cache();
     }
@@ -420,7 +430,7 @@ impl Run {
         if let Some(outcome) = self.carry_out(call)? {
             return Ok(outcome);
         }
-        call.arguments.bind(statement)?;
+        self.within_memory(connection, |_| call.arguments.bind(statement))?;
         self.temporary |= call.facts.temporary;
         self.guard.own();
         let is_within = self.shares || call.request.transaction;
@@ -479,16 +489,19 @@ impl Run {
         let connection = call.connection;
         connection.begin_statement();
         self.marks.begin();
-        self.guard.run(is_vacuum(statement, call.facts));
-        self.budget.begin(statement);
-        let ran = if answers_rows(call.request.shape, statement) {
-            step::rows(statement, call.request.qualify_columns, &mut self.room).map(Some)
-        } else {
-            step::run(statement).map(|()| None)
-        };
-        let enough = self.budget.end(statement);
-        self.guard.own();
-        let rows = self.judge_end(connection, ran, enough)?;
+        let vacuum = is_vacuum(statement, call.facts);
+        let rows = self.run_limited(connection, vacuum, |run| {
+            run.guard.run(vacuum);
+            run.budget.begin(statement);
+            let ran = if answers_rows(call.request.shape, statement) {
+                step::rows(statement, call.request.qualify_columns, &mut run.room).map(Some)
+            } else {
+                step::run(statement).map(|()| None)
+            };
+            let enough = run.budget.end(statement);
+            run.guard.own();
+            run.judge_end(connection, ran, enough)
+        })?;
         let checked = self.check_bytes(call);
         if let Err(halt) = checked.and_then(|()| self.check_columns(rows.as_ref())) {
             self.marked.ruled = true;
@@ -536,11 +549,11 @@ impl Run {
     fn too_much(&mut self, full: Full) -> Halt {
         debug_assert_eq!(full, Full::Bytes);
         self.marked.ruled = true;
-        let max = self.settings.reply_bytes_max;
+        let (max, setting) = self.reply_limit();
         refuse(
             ffi::SQLITE_TOOBIG,
             format!(
-                "the request answers with more than {max} bytes (reply_bytes_max); ask for less, or send a query"
+                "the request answers with more than {max} bytes ({setting}); ask for less, or send a query"
             ),
         )
     }

@@ -164,6 +164,7 @@ impl Apply {
                 &self.settings,
             )?),
         };
+        writer.set_memory_limit(batch.memory_bytes_max.unwrap_or(u64::MAX));
         writer.begin_entry_under(batch.rules);
         self.replica.store().open_version();
         let mut counters = Counters {

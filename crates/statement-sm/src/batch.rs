@@ -3,6 +3,7 @@
 //! | size | field |
 //! | ---: | --- |
 //! | 1 | format version: the number of the [`Rules`] by which its requests are run |
+//! | varint | from version 5 on: the memory limit of its requests |
 //! | rest | bincode (standard configuration) of [`Batch`] |
 //!
 //! A body is bounded by [`BODY_BYTES_MAX`]; a long one comes in parts (`parts`), one of many statements packed (`packed`).
@@ -30,6 +31,9 @@ pub(crate) struct Batch {
     /// By which its requests are run, for ever.
     #[serde(skip)]
     pub(crate) rules: Rules,
+    /// The memory that SQLite may use for each request. `None` before [`Rules::V5`].
+    #[serde(skip)]
+    pub(crate) memory_bytes_max: Option<u64>,
     /// The time that SQL sees, in milliseconds since the Unix epoch.
     pub(crate) stamp_unix_ms: u64,
     /// What `random()` and `randomblob()` grow from; each request derives its own from it and its place.
@@ -45,15 +49,32 @@ pub(crate) struct Batch {
 
 impl Batch {
     pub(crate) fn encode(&self) -> Bytes {
-        codec::encode_in(self.rules.number(), self)
+        let format = self.rules.number();
+        debug_assert_eq!(self.memory_bytes_max.is_some(), self.rules >= Rules::V5);
+        match self.memory_bytes_max {
+            Some(limit) => codec::encode_in(format, &(limit, self)),
+            None => codec::encode_in(format, self),
+        }
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, StatementError> {
         let newest = Rules::default().number();
-        let decoded = codec::decode_in::<Self, BODY_BYTES_MAX>(newest, &unpacked(bytes)?);
-        let (format, batch) = decoded.map_err(|what| StatementError::Body { what })?;
+        let bytes = unpacked(bytes)?;
+        let decoded = if bytes.first() >= Some(&Rules::V5.number()) {
+            codec::decode_in::<(u64, Self), BODY_BYTES_MAX>(newest, &bytes)
+                .map(|(format, (limit, batch))| (format, Some(limit), batch))
+        } else {
+            codec::decode_in::<Self, BODY_BYTES_MAX>(newest, &bytes)
+                .map(|(format, batch)| (format, None, batch))
+        };
+        let (format, memory_bytes_max, batch) =
+            decoded.map_err(|what| StatementError::Body { what })?;
         let rules = Rules::numbered(format).expect("none is left out up to the newest");
-        Ok(Self { rules, ..batch })
+        Ok(Self {
+            rules,
+            memory_bytes_max,
+            ..batch
+        })
     }
 
     pub(crate) fn is_bulk(&self) -> bool {
@@ -80,7 +101,8 @@ mod tests {
 
     fn batch(requests: Vec<Request>) -> Batch {
         Batch {
-            rules: Rules::V2,
+            rules: Rules::V5,
+            memory_bytes_max: Some(u64::MAX),
             stamp_unix_ms: u64::MAX,
             seed: u64::MAX,
             reset: true,
@@ -197,6 +219,7 @@ mod tests {
         }));
         let mut batch = Batch {
             rules: Rules::V1,
+            memory_bytes_max: None,
             stamp_unix_ms: 1 << 40,
             seed: 251,
             reset: true,
@@ -211,6 +234,10 @@ mod tests {
         assert_eq!(Batch::decode(expected).unwrap(), batch);
         batch.rules = Rules::V2;
         assert_eq!(batch.encode()[..], [&[2], &expected[1..]].concat());
+        (batch.rules, batch.memory_bytes_max) = (Rules::V5, Some(1 << 30));
+        let expected = [b"\x05\xfc\0\0\0\x40", &expected[1..]].concat();
+        assert_eq!(batch.encode()[..], expected);
+        assert_eq!(Batch::decode(&expected).unwrap(), batch);
     }
 
     proptest! {

@@ -151,8 +151,10 @@ impl Epoch for StatementEpoch {
         let env = self.replica.env().clone();
         let end = self.replica.store().committed();
         let images = self.replica.pressure().image_bytes;
+        let memory_limit = || self.replica.sql_memory().write_limit();
         let batch = Batch {
             rules: self.rules,
+            memory_bytes_max: (self.rules >= Rules::V5).then(memory_limit),
             stamp_unix_ms: self.stamp().0,
             seed: env.entropy.next(),
             reset: self.reset.count(bytes, images, env.clock.now()),

@@ -18,6 +18,7 @@
 //! | how long a connection lives | at reset points every node closes it; restarts and installs begin there (safety rule 33: reset points) |
 //! | SQLite's own version in page 1 | written as a constant (safety rule 32: SQLite versions) |
 //! | limits, budgets | cluster settings, the same on every node, changed between two entries |
+//! | the memory limit | recorded in the body (safety rule 45: memory of statements) |
 //!
 //! It is checked, too: bodies carry the leader's checksum of an earlier entry, and every node compares (safety rule 31:
 //! divergence). Judging who is wrong isn't done here.

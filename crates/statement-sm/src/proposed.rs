@@ -43,6 +43,7 @@ mod tests {
     fn batch(sql: &str) -> Batch {
         Batch {
             rules: Rules::default(),
+            memory_bytes_max: Some(3),
             stamp_unix_ms: 1,
             seed: 2,
             reset: false,

@@ -4,17 +4,26 @@ use crate::context::Context;
 use crate::counters::Counters;
 use crate::error::{Refusal, VfsError};
 use crate::main_file::Role;
+use crate::memory_pool::MemoryPool;
+use crate::meter::{Allowance, Meter};
 use crate::reader::Reader;
 use crate::register::{MAIN_FILE, Registration};
 use crate::room::TransactionBytes;
 use crate::writer::Writer;
-use crate::{local_time, locale, math, pages, random, settings};
+use crate::{allocator, local_time, locale, math, pages, random, settings};
 use rusqlite::{InterruptHandle, OpenFlags};
 use sqlrep_env::{Env, UnixMillis};
 use sqlrep_store::{Pin, Store, StoreError, Version};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+/// What a request of a long-lived reader may allocate even if the pool is full: its page cache and
+/// a small statement.
+const READER_ALLOWANCE: Allowance = Allowance::PerRequest(3 << 20);
+
+/// What a session's connection may hold even if the pool is full.
+const SESSION_ALLOWANCE: Allowance = Allowance::Total(128 << 10);
 
 /// What a connection sees and may do.
 #[derive(Clone)]
@@ -80,6 +89,7 @@ pub struct Connection {
     context: Arc<Context>,
     counters: Counters,
     writes: bool,
+    allowance: Allowance,
     /// Whether the math functions are the C library's.
     host_math: Arc<AtomicBool>,
 }
@@ -92,6 +102,7 @@ impl Connection {
     ///
     /// What SQLite or the store said.
     pub fn open(store: &Arc<Store>, env: &Env, kind: Kind) -> Result<Self, VfsError> {
+        allocator::install();
         match kind.is_replayed() {
             true => locale::open_marked(|| Self::open_once(store, env, kind.clone())),
             false => Self::open_once(store, env, kind),
@@ -102,10 +113,14 @@ impl Connection {
         local_time::install();
         let context = Arc::new(Context::new(store, env));
         let writes = kind.writes();
+        let allowance = match kind {
+            Kind::Reader => READER_ALLOWANCE,
+            _ => SESSION_ALLOWANCE,
+        };
         let host_math = Arc::default();
         let role = kind.role(&context);
         let registration = Registration::new(context.clone(), role)?;
-        let opened = open_sqlite(&registration, writes).and_then(|sqlite| {
+        let configure = |sqlite| {
             let counters = Counters::default();
             settings::apply(&sqlite, &context, writes)?;
             random::install(&sqlite, &context)?;
@@ -113,7 +128,11 @@ impl Connection {
             pages::install(&sqlite, context.page_size().bytes(), writes)?;
             counters.install(&sqlite)?;
             Ok((sqlite, counters))
-        });
+        };
+        // Configuring may load the schema, which counts as the connection's memory.
+        let opened = open_sqlite(&registration, writes)
+            .and_then(|sqlite| context.meter().count(|| configure(sqlite)));
+        context.meter().record_flush();
         let (sqlite, counters) =
             opened.map_err(|source| failure(&context, "open SQLite on the page store", source))?;
         Ok(Self {
@@ -122,6 +141,7 @@ impl Connection {
             context,
             counters,
             writes,
+            allowance,
             host_math,
         })
     }
@@ -138,6 +158,54 @@ impl Connection {
     /// never freed.
     pub fn sqlite_mut(&mut self) -> &mut rusqlite::Connection {
         &mut self.sqlite
+    }
+
+    /// Returns the account of the memory that SQLite allocates for this connection.
+    #[must_use]
+    pub fn meter(&self) -> &Arc<Meter> {
+        self.context.meter()
+    }
+
+    /// Reserves this connection's memory from `pool`. Call it once.
+    ///
+    /// Statements then fail depending on what other connections do, so this isn't for a connection
+    /// that applies log entries.
+    pub fn join_pool(&self, pool: &Arc<MemoryPool>) {
+        self.context.room().join_pool(pool.clone());
+        self.meter().join_pool(pool.clone(), self.allowance);
+    }
+
+    /// Flushes the statement cache if the connection has grown by several MiB, and returns whether
+    /// it did. The cache limits the number of statements, but not their size.
+    pub fn trim_statement_cache(&self) -> bool {
+        let should_flush = self.meter().should_flush_statements();
+        if should_flush {
+            let flush = || self.sqlite.flush_prepared_statement_cache();
+            self.meter().count(flush);
+            self.meter().record_flush();
+        }
+        should_flush
+    }
+
+    /// Returns unneeded memory to the pool before the connection becomes idle. If the pool is under
+    /// pressure, SQLite's caches are released too.
+    ///
+    /// # Errors
+    ///
+    /// Changed pages couldn't be written to a scratch file.
+    pub fn release_memory(&self) -> Result<(), VfsError> {
+        self.trim_statement_cache();
+        if !self.meter().settle() {
+            return Ok(());
+        }
+        let released = self.meter().count(|| {
+            self.sqlite.flush_prepared_statement_cache();
+            self.sqlite.cache_flush()?;
+            self.sqlite.release_memory()
+        });
+        self.meter().record_flush();
+        self.meter().settle();
+        released.map_err(|source| failure(&self.context, "release SQLite's caches", source))
     }
 
     /// Stops what the connection runs, from any thread.

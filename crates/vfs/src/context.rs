@@ -2,6 +2,7 @@
 
 use crate::code::Code;
 use crate::error::Refusal;
+use crate::meter::Meter;
 use crate::random::Random;
 use crate::room::Room;
 use crate::time;
@@ -20,6 +21,8 @@ pub(crate) struct Context {
     random: Random,
     /// Memory for its transactions.
     room: Arc<Room>,
+    /// Memory that SQLite allocates.
+    meter: Arc<Meter>,
     /// None: the clock's reading.
     stamp: Mutex<Option<UnixMillis>>,
     notes: Mutex<Notes>,
@@ -51,6 +54,7 @@ impl Context {
             clock: env.clock.clone(),
             random: Random::new(env.entropy.clone()),
             room: Arc::new(Room::new(store.transaction_bytes_max())),
+            meter: Arc::default(),
             stamp: Mutex::new(None),
             notes: Mutex::default(),
             transaction_pages_max: AtomicU32::new(u32::MAX),
@@ -66,6 +70,10 @@ impl Context {
 
     pub(crate) fn room(&self) -> &Arc<Room> {
         &self.room
+    }
+
+    pub(crate) fn meter(&self) -> &Arc<Meter> {
+        &self.meter
     }
 
     pub(crate) fn page_size(&self) -> PageSize {

@@ -4,7 +4,7 @@
 //! so what it got is checked when a node starts, not assumed.
 
 use crate::error::VfsError;
-use crate::math;
+use crate::{allocator, math};
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -48,6 +48,7 @@ pub struct Engine {
 ///
 /// [`VfsError::Engine`] with what is missing, if it can't be used.
 pub fn check_engine() -> Result<Engine, VfsError> {
+    allocator::install();
     let (version, source_id, compile_options) = ask().map_err(|source| VfsError::Sqlite {
         operation: "ask SQLite for its version",
         source,
@@ -56,7 +57,11 @@ pub fn check_engine() -> Result<Engine, VfsError> {
         return Err(VfsError::Engine { version, reason });
     }
     let (options, math) = (compile_options.join("\n"), math::probe());
-    let all = format!("{source_id}\n{options}\n{math:x}");
+    let mut all = format!("{source_id}\n{options}\n{math:x}");
+    if !allocator::is_installed() {
+        // Statements that exceed the memory limit on other nodes succeed on this node.
+        all.push_str("\nunmetered");
+    }
     Ok(Engine {
         version,
         source_id,

@@ -44,19 +44,24 @@
 //! program's own use of SQLite included, keeps the machine's. SQLite's random numbers are the process's, too: `locale` seeds them for
 //! the moment in which a connection is opened.
 //!
+//! SQLite's allocator is global too. Ours (`allocator`) counts only what is allocated while a
+//! connection's [`Meter`] is active on the thread.
+//!
 //! # No flags
 //!
 //! SQLite is taken as `libsqlite3-sys` builds it, and what that lacks is here: the math functions, the table `sqlite_dbpage`.
 //!
 //! # Why unsafe
 //!
-//! SQLite calls us through C function pointers and hands over raw buffers: files and the VFS in `register` and `file`, functions and
+//! SQLite calls us through C function pointers and hands over raw buffers: memory in `allocator`,
+//! files and the VFS in `register` and `file`, functions and
 //! tables in `math`, `pages`, `counters`, `locale` and `local_time`; each hands on to safe code at once. A panic never leaves an
 //! `extern "C"` function: it is caught. One of a file or the VFS makes the connection answer every later call with an I/O error, one of a function is
 //! that call's error. The signal handlers in `fatal` are here too, because no other crate may contain unsafe code.
 //!
 //! It doesn't do: deciding what SQL a client may run, Raft, durability, waiting.
 
+mod allocator;
 mod code;
 mod connection;
 mod context;
@@ -75,6 +80,8 @@ mod local_time;
 mod locale;
 mod main_file;
 mod math;
+mod memory_pool;
+mod meter;
 mod pages;
 mod pragma;
 mod random;
@@ -93,6 +100,8 @@ pub use error::{Refusal, VfsError};
 pub use fatal::{FatalLogFormat, log_fatal_signals};
 pub use local_time::{LocalTime, LocalTimeScope};
 pub use math::add_math_functions;
+pub use memory_pool::MemoryPool;
+pub use meter::{MemoryExceeded, Meter, read_value};
 pub use room::TransactionBytes;
 pub use settings::PRAGMAS;
 pub use writer::PAGE_ONE_VERSION;

@@ -153,7 +153,7 @@ impl OpenFile for MainFile {
         }
         self.lock = level;
         match &mut self.role {
-            Role::Reader(reader) => reader.release(),
+            Role::Reader(reader) => reader.release(&self.context),
             Role::Writer(writer) => {
                 writer.roll_back();
                 if level == ffi::SQLITE_LOCK_NONE {

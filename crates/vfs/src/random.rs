@@ -5,6 +5,7 @@
 //! replicated databases: replicas draw it on different builds.
 
 use crate::context::Context;
+use crate::meter::read_value;
 use rusqlite::functions::{self, FunctionFlags};
 use rusqlite::limits::Limit;
 use rusqlite::types::ValueRef;
@@ -90,12 +91,14 @@ pub(crate) fn install(sqlite: &Connection, context: &Arc<Context>) -> Result<()>
     })?;
     let own = context.clone();
     sqlite.create_scalar_function("randomblob", 1, flags, move |call| {
-        let bytes = blob_bytes(integer_of(call.get_raw(0)));
+        let bytes = blob_bytes(read_value(|| integer_of(call.get_raw(0)))?);
         if bytes > value_bytes_max(call)? {
             let code = ffi::Error::new(ffi::SQLITE_TOOBIG);
             let text = "string or blob too big".to_owned();
             return Err(Error::SqliteFailure(code, Some(text)));
         }
+        // SQLite copies the result, so it exists twice for a moment.
+        own.meter().check_available(2 * bytes)?;
         let mut blob = vec![0; bytes];
         own.random().fill(&mut blob);
         Ok(blob)

@@ -9,7 +9,7 @@ use std::sync::Arc;
 pub(crate) enum Reader {
     /// The newest entry end, pinned while SQLite holds a lock.
     ///
-    /// Invariant: `pinned` is there exactly while the lock is SHARED, so one transaction sees one version.
+    /// Invariant: `pinned` is there while the lock is SHARED, so one transaction sees one version.
     Newest { pinned: Option<Pin> },
     /// Always this one.
     At(Arc<Pin>),
@@ -19,13 +19,16 @@ impl Reader {
     /// SQLite takes SHARED.
     pub(crate) fn share(&mut self, context: &Context) {
         if let Self::Newest { pinned } = self {
-            *pinned = Some(context.store().pin(PinKind::Sql));
+            pinned.get_or_insert_with(|| context.store().pin(PinKind::Sql));
         }
     }
 
-    /// SQLite lets go.
-    pub(crate) fn release(&mut self) {
-        if let Self::Newest { pinned } = self {
+    /// SQLite lets go. It also does so in the middle of a request when a statement exceeds a memory
+    /// limit. The version then stays pinned for the next transaction, which continues the request.
+    pub(crate) fn release(&mut self, context: &Context) {
+        if let Self::Newest { pinned } = self
+            && !context.meter().is_exceeded()
+        {
             *pinned = None;
         }
     }

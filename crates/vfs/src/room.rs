@@ -3,7 +3,9 @@
 //! Promise: the bytes given out never exceed the limit. Who gets none keeps his bytes in a scratch file; that changes
 //! no answer and no byte of the database (safety rules 33 (reset points) and 36 (replies and failures)).
 
+use crate::memory_pool::MemoryPool;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// What a connection that writes holds of its transactions, in bytes: changed pages, the rollback journal, and temporary files of
 /// its statements.
@@ -24,6 +26,10 @@ pub(crate) struct Room {
     taken: AtomicU64,
     most: AtomicU64,
     scratch_written: AtomicU64,
+    /// The pool from which the same bytes are reserved, if the connection shares one.
+    pool: OnceLock<Arc<MemoryPool>>,
+    /// The part of `taken` that is reserved there. The rest was taken before `join_pool`.
+    pooled: AtomicU64,
 }
 
 impl Room {
@@ -33,7 +39,14 @@ impl Room {
             taken: AtomicU64::new(0),
             most: AtomicU64::new(0),
             scratch_written: AtomicU64::new(0),
+            pool: OnceLock::new(),
+            pooled: AtomicU64::new(0),
         }
+    }
+
+    /// Also reserves from `pool` from now on.
+    pub(crate) fn join_pool(&self, pool: Arc<MemoryPool>) {
+        self.pool.get_or_init(|| pool);
     }
 
     /// Takes so many bytes if there are as many left, and answers whether there were.
@@ -47,6 +60,13 @@ impl Room {
         let Ok(before) = self.taken.fetch_update(order, order, more) else {
             return false;
         };
+        if let Some(pool) = self.pool.get() {
+            if !pool.reserve_for_files(bytes) {
+                self.taken.fetch_sub(bytes, order);
+                return false;
+            }
+            self.pooled.fetch_add(bytes, order);
+        }
         self.most.fetch_max(before + bytes, order);
         true
     }
@@ -54,6 +74,11 @@ impl Room {
     pub(crate) fn give_back(&self, bytes: u64) {
         let before = self.taken.fetch_sub(bytes, Ordering::Relaxed);
         assert!(before >= bytes, "more was given back than taken");
+        if let Some(pool) = self.pool.get() {
+            let pooled = self.pooled.load(Ordering::Relaxed).min(bytes);
+            self.pooled.fetch_sub(pooled, Ordering::Relaxed);
+            pool.release_for_files(pooled);
+        }
     }
 
     pub(crate) fn note_scratch(&self, bytes: usize) {
@@ -70,6 +95,13 @@ impl Room {
     }
 }
 
+impl Drop for Room {
+    fn drop(&mut self) {
+        // A connection that closes drops its page images without giving them back.
+        self.give_back(self.bytes().memory);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -82,5 +114,18 @@ mod tests {
         assert!(!room.take(u64::MAX) && room.take(2));
         let bytes = room.bytes();
         assert_eq!((bytes.memory, bytes.memory_most), (6, 10));
+    }
+
+    #[test]
+    fn connections_together_use_a_quarter_of_their_pool() {
+        let pool = MemoryPool::new(40);
+        let [first, second] = [Room::new(8), Room::new(8)];
+        first.join_pool(pool.clone());
+        second.join_pool(pool.clone());
+        assert!(first.take(8) && !second.take(3) && second.take(2));
+        drop(first);
+        assert!(second.take(6));
+        second.give_back(8);
+        assert_eq!(pool.bytes_reserved(), 0);
     }
 }

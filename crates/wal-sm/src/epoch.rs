@@ -166,7 +166,10 @@ impl PageEpoch {
     /// The connection, for something that the next set is to hold; the first such thing since the last seal begins it.
     pub(crate) fn gather(&mut self) -> Result<&mut Writer, SqlFailure> {
         if self.gathered == 0 {
-            self.writer()?.begin_entry();
+            let memory_limit = self.lead.replica.sql_memory().write_limit();
+            let writer = self.writer()?;
+            writer.set_memory_limit(memory_limit);
+            writer.begin_entry();
             self.lead.replica.store().open_version();
             self.seed = self.lead.replica.env().entropy.next();
         }

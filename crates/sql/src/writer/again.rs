@@ -18,7 +18,7 @@ pub(super) struct Again<'c, 'r> {
 impl Run {
     /// Sees to it that `again` is the compiled form of `sql`, if that is kept.
     pub(super) fn find<'c, 'r>(
-        &self,
+        &mut self,
         connection: &'c Connection,
         sql: &'r str,
         again: &mut Option<Again<'c, 'r>>,
@@ -27,12 +27,15 @@ impl Run {
             return Ok(());
         }
         *again = None;
+        self.trim_statements(connection);
         let Some(facts) = self.known.get(sql).cloned() else {
             return Ok(());
         };
         self.guard.compile();
-        let statement = connection.sqlite().prepare_cached(sql);
-        let statement = statement.map_err(|error| self.judge(connection, error))?;
+        let statement = self.within_memory(connection, |run| {
+            let statement = connection.sqlite().prepare_cached(sql);
+            statement.map_err(|error| run.judge(connection, error))
+        })?;
         *again = Some(Again {
             sql,
             facts,

@@ -94,13 +94,14 @@ impl Run {
         self.spent = false;
         self.effect = Effect::None;
         self.set = (false, false);
-        self.room_given = self.settings.reply_bytes_max.min(self.entry_room);
+        self.room_given = self.reply_limit().0.min(self.entry_room);
         self.room = Room {
             rows: u64::MAX,
             bytes: self.room_given,
             shared: None,
         };
         let reset = connection.reset_counters();
+        connection.meter().begin_request();
         reset.map_err(|source| SqlFailure::Connection {
             operation: "begin a request",
             source,

@@ -14,11 +14,11 @@ use super::{Counters, Drafted, Held, Scene, Writer};
 use crate::budget::Stop;
 use crate::pragma::Role;
 use crate::replay::{Digest, Replay};
-use crate::{Functions, Request, Shape, SqlError, SqlFailure, SqlSettings, Statement};
+use crate::{Functions, Request, Shape, SqlError, SqlFailure, SqlSettings, Statement, memory};
 use rusqlite::InterruptHandle;
 use sqlrep_env::Env;
 use sqlrep_store::{Pin, Store};
-use sqlrep_vfs::Kind;
+use sqlrep_vfs::{Kind, MemoryPool};
 use std::fmt;
 use std::sync::Arc;
 
@@ -99,6 +99,15 @@ impl Draft {
         Ok(Self { writer, held, kept })
     }
 
+    /// Limits the transaction to `bytes_max`, as its replay will be, and reserves its memory from
+    /// `pool`.
+    #[must_use]
+    pub fn with_memory(mut self, bytes_max: u64, pool: &Arc<MemoryPool>) -> Self {
+        self.writer.set_memory_limit(bytes_max);
+        self.writer.connection.join_pool(pool);
+        self
+    }
+
     /// Stops what runs, from any thread. The transaction is over then, if what ran could write.
     #[must_use]
     pub fn interrupt_handle(&self) -> InterruptHandle {
@@ -129,9 +138,11 @@ impl Draft {
         scene: impl FnMut() -> Scene,
     ) -> Result<Drafted, SqlFailure> {
         let Self { writer, held, kept } = self;
-        held.texts(writer, request, scene, |statement, scene, text| {
+        let drafted = held.texts(writer, request, scene, |statement, scene, text| {
             kept.keep(statement, scene, text);
-        })
+        })?;
+        memory::release(&writer.connection)?;
+        Ok(drafted)
     }
 
     /// Commits privately and answers what has to be replicated: none if nothing of it could write, but for TEMP objects. An error of SQLite's

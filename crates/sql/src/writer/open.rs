@@ -173,6 +173,8 @@ impl Run {
             began: Moment::default(),
             settings: settings.clone(),
             known: BTreeMap::new(),
+            known_bytes: 0,
+            memory_bytes_max: u64::MAX,
             savepoints: Savepoints::default(),
             keys: ForeignKeys::enforced(settings.foreign_keys),
             shares: false,

@@ -96,7 +96,7 @@ impl Run {
     pub(super) fn whole_room(&self) -> Room {
         Room {
             rows: u64::MAX,
-            bytes: self.settings.reply_bytes_max,
+            bytes: self.reply_limit().0,
             shared: None,
         }
     }

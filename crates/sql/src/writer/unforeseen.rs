@@ -29,7 +29,7 @@ impl Writer {
             connection, run, ..
         } = self;
         // What a panic leaves half done is dropped by `renew`.
-        caught(|| act(run, connection))
+        connection.meter().count(|| caught(|| act(run, connection)))
     }
 
     /// Whether it is neither the disk's doing, nor that of somebody who ended what runs.
@@ -52,6 +52,7 @@ impl Writer {
         self.published
             .set(closed.take_published().or(self.published.get()));
         let pages = closed.take_pages_committed();
+        self.run.memory_bytes_max = former.memory_bytes_max;
         self.keep_to(former.rules);
         self.run.effect = former.effect;
         self.run.entry_room = former.entry_room;

@@ -10,6 +10,7 @@ mod differential;
 mod explain;
 mod failures;
 mod foreign_keys;
+mod memory;
 mod pragmas;
 mod reading;
 mod refusals;

@@ -10,5 +10,6 @@ mod determinism;
 mod failures;
 mod machine;
 mod members;
+mod memory;
 mod power_loss;
 mod rules;

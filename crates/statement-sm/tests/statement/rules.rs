@@ -26,6 +26,8 @@ fn mixed(seed: u64) -> Bed {
 #[test]
 fn an_entry_that_ended_every_node_is_applied() {
     let beds = [Bed::new(1), Bed::new(1)];
+    // The newest version whose fields are those of the first.
+    beds[0].machine.rules_known_by_all(|| Some(Rules::V4));
     let table = Request::execute("CREATE TABLE t(a)");
     let body = sealed(&mut begin(&beds[0].machine), &[table]);
     beds.iter().for_each(|bed| drop(bed.apply(1, &body)));

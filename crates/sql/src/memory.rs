@@ -1,0 +1,46 @@
+//! The SQL error of a statement that exceeded a memory limit (safety rule 45: memory of
+//! statements).
+//!
+//! A real allocation failure doesn't pass through here: it remains a failure of this node.
+
+use crate::SqlFailure;
+use crate::verdict::{Halt, refuse};
+use rusqlite::ffi;
+use sqlrep_vfs::{Connection, MemoryExceeded};
+
+/// Returns memory to the pool before `connection` becomes idle.
+pub(crate) fn release(connection: &Connection) -> Result<(), SqlFailure> {
+    let released = connection.release_memory();
+    released.map_err(|source| SqlFailure::Connection {
+        operation: "release memory after a request",
+        source,
+    })
+}
+
+/// Replaces the result of a statement during which an allocation was rejected.
+///
+/// SQLite may have reported any error code, or none, so only failures that the VFS recorded and
+/// panics take precedence.
+pub(crate) fn exceeded<T>(result: Result<T, Halt>, reason: MemoryExceeded) -> Halt {
+    if let Err(Halt::Failed(failure)) = result
+        && !matches!(failure, SqlFailure::Sqlite { .. })
+    {
+        return failure.into();
+    }
+    let too_large = |max: u64, setting: &str| {
+        let message = format!(
+            "the statement needs more than {max} bytes of memory ({setting}); process fewer rows \
+             or smaller values at a time"
+        );
+        refuse(ffi::SQLITE_TOOBIG, message)
+    };
+    match reason {
+        MemoryExceeded::RequestLimit(max) => too_large(max, "write_memory_bytes_max"),
+        MemoryExceeded::PoolSize(max) => too_large(max, "this node's --memory"),
+        _ => refuse(
+            ffi::SQLITE_NOMEM,
+            "other queries and transactions are using the memory that the statement needs (this \
+             node's --memory); try again later, or process fewer rows at a time",
+        ),
+    }
+}

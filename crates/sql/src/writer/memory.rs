@@ -1,0 +1,87 @@
+//! Limits the memory of a request that writes, from [`Rules::V5`] on (safety rule 45: memory of
+//! statements).
+//!
+//! The limit applies while a client's statement is compiled, bound and executed. What SQLite
+//! allocates depends on the connection's caches, which are equal on all nodes because the
+//! connection is reopened at every reset point (safety rule 33: reset points).
+
+use super::{Run, Writer};
+use crate::verdict::Halt;
+use crate::{Rules, memory};
+use sqlrep_vfs::Connection;
+
+/// Total length of the SQL texts that a writer remembers.
+const KNOWN_BYTES_MAX: usize = 2 << 20;
+
+impl Writer {
+    /// Limits the memory that SQLite may allocate for one request or held transaction. Initially
+    /// there is no limit.
+    ///
+    /// Call it before [`begin_entry`](Self::begin_entry). If other nodes execute the same entry,
+    /// they must all use the same limit.
+    pub fn set_memory_limit(&mut self, bytes_max: u64) {
+        self.run.memory_bytes_max = bytes_max;
+        self.run.apply_memory_limit(&self.connection);
+    }
+}
+
+impl Run {
+    /// The limit under the current rules.
+    pub(super) fn memory_limit(&self) -> u64 {
+        match self.rules >= Rules::V5 {
+            true => self.memory_bytes_max,
+            false => u64::MAX,
+        }
+    }
+
+    pub(super) fn apply_memory_limit(&self, connection: &Connection) {
+        connection.meter().set_request_limit(self.memory_limit());
+    }
+
+    /// The limit on a request's result rows, and the setting that it comes from. Every node holds
+    /// the rows outside SQLite, so they are bounded by the memory limit too.
+    pub(super) fn reply_limit(&self) -> (u64, &'static str) {
+        let (configured, half) = (self.settings.reply_bytes_max, self.memory_limit() / 2);
+        match configured <= half {
+            true => (configured, "reply_bytes_max"),
+            false => (half, "half of write_memory_bytes_max"),
+        }
+    }
+
+    /// Runs one phase of a client's statement under the limit.
+    pub(super) fn within_memory<T>(
+        &mut self,
+        connection: &Connection,
+        act: impl FnOnce(&mut Self) -> Result<T, Halt>,
+    ) -> Result<T, Halt> {
+        self.run_limited(connection, false, act)
+    }
+
+    /// Like `within_memory`. If `commits` is set, the phase commits by itself, as VACUUM does, so
+    /// its success stands even if SQLite did without an allocation.
+    pub(super) fn run_limited<T>(
+        &mut self,
+        connection: &Connection,
+        commits: bool,
+        act: impl FnOnce(&mut Self) -> Result<T, Halt>,
+    ) -> Result<T, Halt> {
+        match connection.meter().enforce(|| act(self)) {
+            (result, None) => result,
+            (Ok(value), Some(_)) if commits => Ok(value),
+            (result, Some(reason)) => {
+                self.marked.ruled = true;
+                Err(memory::exceeded(result, reason))
+            }
+        }
+    }
+
+    /// Forgets the cached statements if they, or their texts, take too much memory. No cached
+    /// statement may be in use.
+    pub(super) fn trim_statements(&mut self, connection: &Connection) {
+        if self.rules >= Rules::V5
+            && (connection.trim_statement_cache() || self.known_bytes > KNOWN_BYTES_MAX)
+        {
+            self.forget(connection);
+        }
+    }
+}

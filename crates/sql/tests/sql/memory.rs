@@ -1,0 +1,321 @@
+//! Rule 45: a statement that needs too much memory fails with an SQL error and changes nothing.
+
+use crate::bed::{Bed, only, table, transaction};
+use sqlrep_env::UnixMillis;
+use sqlrep_sql::{
+    Draft, Held, Outcome, Parameter, ReadLimits, Reader, Request, Rules, Scene, SqlError,
+    SqlSettings, Statement, Stop, Value,
+};
+use sqlrep_store::PinKind;
+use sqlrep_vfs::MemoryPool;
+use sqlrep_vfs::rusqlite::ffi;
+use std::sync::Arc;
+
+const LIMIT: u64 = 8 << 20;
+
+const SCENE: Scene = Scene {
+    now: UnixMillis(1),
+    seed: 1,
+};
+
+/// Prefixes `select` with a table `c` of `count` rows, each with 100 kB of text in `v`.
+fn over_rows(count: u32, select: &str) -> String {
+    format!(
+        "WITH RECURSIVE c(i, v) AS (SELECT 1, printf('%.*c', 100000, 'x') UNION ALL \
+         SELECT i + 1, v FROM c WHERE i < {count}) {select}"
+    )
+}
+
+/// One query for each way in which SQLite allocates. Each needs far more than [`LIMIT`].
+fn large_queries() -> Vec<String> {
+    let terms = |term: &str, count| vec![term; count].join(", ");
+    let mut queries = [
+        "SELECT length(json_group_array(v)) FROM c",
+        "SELECT length(jsonb_group_object(i, v)) FROM c",
+        "SELECT length(group_concat(v)) FROM c",
+        "SELECT max(length(w)) FROM (SELECT group_concat(v) OVER (ROWS 300 PRECEDING) w FROM c)",
+    ]
+    .map(|select| over_rows(300, select))
+    .to_vec();
+    let sorted = "SELECT max(length(w)) FROM (SELECT i || replace(v, 'x', 'xxxxxxxxxxxxxxxxxxxx') w \
+                  FROM c ORDER BY w LIMIT -1)";
+    queries.push(over_rows(20, sorted));
+    queries.extend(
+        [
+            "SELECT length(printf('%.*c', 30000000, 'x'))",
+            "SELECT length(replace(hex(zeroblob(500000)), '0', '012345678901234567890123456789'))",
+            "SELECT length(randomblob(30000000))",
+            "SELECT zeroblob(30000000)",
+            "WITH RECURSIVE d(v) AS (SELECT 'x' UNION ALL SELECT v || v FROM d LIMIT 26) \
+             SELECT max(length(v)) FROM d",
+            "SELECT json_array_length('[' || replace(hex(zeroblob(1500000)), '0', '1,') || '1]')",
+        ]
+        .map(String::from),
+    );
+    queries.push(format!("SELECT {}", terms("hex(randomblob(500000))", 30)));
+    queries
+}
+
+#[track_caller]
+fn assert_too_large(outcome: &Outcome, setting: &str) {
+    let Outcome::Failed(SqlError { code, message }) = outcome else {
+        panic!("the statement succeeded");
+    };
+    assert_eq!(*code, ffi::SQLITE_TOOBIG, "{message}");
+    let named = message.contains("bytes of memory") && message.contains(setting);
+    assert!(named, "{message}");
+}
+
+fn limited_beds() -> [Bed; 2] {
+    Bed::both(&SqlSettings::default()).map(|mut bed| {
+        bed.writer.set_memory_limit(LIMIT);
+        bed.run("CREATE TABLE t(a)");
+        bed
+    })
+}
+
+fn list(texts: &[&str]) -> Request {
+    Request {
+        transaction: false,
+        ..transaction(texts)
+    }
+}
+
+fn read(reader: &mut Reader, sql: &str) -> Outcome {
+    let reply = reader.run(&Request::query(sql), &ReadLimits::default());
+    only(reply.unwrap())
+}
+
+fn draft(bed: &Bed, pool: &Arc<MemoryPool>) -> Draft {
+    let pin = Arc::new(bed.store.pin(PinKind::Sql));
+    let draft = Draft::begin(&bed.store, &bed.env, &bed.settings, pin);
+    draft.unwrap().with_memory(LIMIT, pool)
+}
+
+#[test]
+fn a_query_is_bounded_by_the_pool() {
+    let (bed, pool) = (Bed::new(), MemoryPool::new(LIMIT / 2));
+    let mut reader = bed.reader().with_memory_pool(&pool);
+    for sql in large_queries() {
+        assert_too_large(&read(&mut reader, &sql), "--memory");
+        assert_eq!(pool.bytes_reserved(), 0);
+        let small = read(&mut reader, "SELECT length(hex(zeroblob(1000000)))");
+        assert_eq!(table(small).values, [[Value::Integer(2_000_000)]]);
+    }
+}
+
+#[test]
+fn a_write_is_bounded_by_its_limit_in_both_modes() {
+    for mut bed in limited_beds() {
+        bed.run("CREATE VIRTUAL TABLE f USING fts5(a)");
+        let before = bed.checksum();
+        let create = |select| format!("CREATE TABLE large AS {select}");
+        let mut writes: Vec<String> = large_queries().into_iter().map(create).collect();
+        let words = "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c LIMIT 150000)";
+        writes.push(format!(
+            "{words} INSERT INTO f SELECT group_concat(i, ' ') FROM c"
+        ));
+        let rows = vec!["(1)"; 200_000].join(",");
+        writes.push(format!("INSERT INTO t VALUES {rows}"));
+        // SQLite writes a trailing zeroblob without allocating it.
+        writes.retain(|sql| !sql.ends_with("zeroblob(30000000)"));
+        for sql in writes {
+            assert_too_large(&bed.execute(&sql), "write_memory_bytes_max");
+            assert_eq!(bed.checksum(), before);
+            assert_eq!(bed.writer.take_unforeseen(), None);
+        }
+        bed.run("INSERT INTO f VALUES ('word'); INSERT INTO f(f) VALUES ('integrity-check')");
+    }
+}
+
+#[test]
+fn only_the_statement_or_its_transaction_is_rolled_back() {
+    let large = "INSERT INTO t VALUES (2), (printf('%.*c', 30000000, 'x'))";
+    let texts = [
+        "INSERT INTO t VALUES (1)",
+        large,
+        "INSERT INTO t VALUES (3)",
+    ];
+    for mut bed in limited_beds() {
+        let reply = bed.write(&transaction(&texts));
+        assert_eq!(reply.outcomes.len(), 2);
+        assert_too_large(&reply.outcomes[1], "write_memory_bytes_max");
+        assert_eq!(bed.text("SELECT count(*) FROM t"), "0");
+        let reply = bed.write(&list(&texts));
+        assert_too_large(&reply.outcomes[1], "write_memory_bytes_max");
+        assert_eq!(bed.text("SELECT group_concat(a) FROM t"), "1,3");
+    }
+}
+
+/// Raises the limit in small steps, so that allocations fail in many different places.
+#[test]
+fn a_statement_is_atomic_wherever_its_allocation_fails() {
+    let [mut bed, _] = limited_beds();
+    for sql in [
+        "CREATE TABLE u(id INTEGER PRIMARY KEY AUTOINCREMENT, b UNIQUE, c CHECK (c <> 0))",
+        "CREATE VIRTUAL TABLE f USING fts5(a)",
+        "CREATE VIRTUAL TABLE r USING rtree(id, low, high)",
+        "CREATE TRIGGER copy AFTER INSERT ON u BEGIN INSERT INTO f VALUES (new.b); END",
+        "INSERT INTO u(b) SELECT hex(randomblob(3000)) FROM json_each('[1,2,3,4]') RETURNING b",
+        "INSERT INTO r SELECT id, id, sqrt(id) + 9 FROM u",
+        "UPDATE OR FAIL u SET c = (SELECT count(*) + 1 FROM f WHERE f MATCH 'a*')",
+        "INSERT INTO f(f) VALUES ('optimize')",
+        "CREATE INDEX i ON u(c, b)",
+        "CREATE VIEW v AS SELECT b, row_number() OVER (ORDER BY c) FROM u",
+        "ALTER TABLE u RENAME COLUMN c TO d",
+        "ANALYZE",
+        "DROP TABLE r",
+        "VACUUM",
+    ] {
+        let before = bed.checksum();
+        let mut limit = 0;
+        loop {
+            bed.writer.set_memory_limit(limit);
+            let outcome = bed.execute(sql);
+            assert_eq!(bed.writer.take_unforeseen(), None, "{sql} with {limit}");
+            if !matches!(outcome, Outcome::Failed(_)) {
+                break;
+            }
+            // Result rows have their own message.
+            let message = format!("{outcome:?}");
+            assert!(message.contains("write_memory"), "{sql}: {message}");
+            assert_eq!(bed.checksum(), before, "{sql} with {limit}");
+            limit += 200 + limit / 20;
+        }
+    }
+    assert_eq!(bed.text("PRAGMA integrity_check"), "ok");
+    assert_eq!(bed.text("SELECT count(*) FROM f"), "4");
+}
+
+#[test]
+fn entries_of_earlier_versions_have_no_limit() {
+    let [mut bed, _] = limited_beds();
+    let sql = "INSERT INTO t SELECT length(printf('%.*c', 30000000, 'x'))";
+    bed.writer.begin_entry_under(Rules::V4);
+    bed.run(sql);
+    bed.writer.begin_entry_under(Rules::V5);
+    assert_too_large(&bed.execute(sql), "write_memory_bytes_max");
+}
+
+#[test]
+fn work_that_streams_needs_little_memory() {
+    let [mut bed, _] = limited_beds();
+    let rows = "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c LIMIT 12000)";
+    bed.run(&format!(
+        "{rows} INSERT INTO t SELECT printf('%0900d', i * 7919 % 12000) FROM c"
+    ));
+    bed.run("CREATE INDEX i ON t(a)");
+    bed.run("VACUUM");
+    // Each text is cached on its second use, and together they exceed the limit.
+    let padding = "x".repeat(100_000);
+    let texts = (0..200).map(|n| format!("SELECT {}, length('{padding}')", n / 2));
+    let texts: Vec<String> = texts.collect();
+    let request = list(&Vec::from_iter(texts.iter().map(String::as_str)));
+    let mut reader = bed.reader().with_memory_pool(&MemoryPool::new(LIMIT));
+    let read = reader.run(&request, &ReadLimits::default()).unwrap();
+    for reply in [bed.write(&request), read] {
+        let failed = |outcome: &&Outcome| matches!(outcome, Outcome::Failed(_));
+        assert_eq!(reply.outcomes.iter().find(failed), None);
+    }
+}
+
+#[test]
+fn the_rows_that_a_write_returns_are_bounded_too() {
+    let [mut bed, _] = limited_beds();
+    let error = bed.error(&over_rows(50, "INSERT INTO t SELECT v FROM c RETURNING a"));
+    let message = error.message;
+    assert!(message.contains("half of write_memory"), "{message}");
+}
+
+/// SQLite copies a parameter for each column when the column is read.
+#[test]
+fn reading_a_value_at_the_limit_is_an_sql_error() {
+    let bed = Bed::new();
+    let mut request = Request::query("");
+    request.statements[0] = Statement {
+        sql: format!("SELECT {}", vec!["?1"; 40].join(", ")),
+        parameters: vec![Parameter::Positional(Value::Text("x".repeat(1 << 20)))],
+    };
+    let mut reader = bed.reader().with_memory_pool(&MemoryPool::new(LIMIT));
+    let reply = reader.run(&request, &ReadLimits::default()).unwrap();
+    assert_too_large(&only(reply), "--memory");
+}
+
+#[test]
+fn classifying_a_statement_is_bounded_too() {
+    let [bed, _] = limited_beds();
+    let pool = MemoryPool::new(1 << 20);
+    let mut reader = bed.reader().with_memory_pool(&pool);
+    let rows = vec!["(1)"; 200_000].join(",");
+    let select = Request::query(format!("SELECT * FROM (VALUES {rows})"));
+    let insert = Request::execute(format!("INSERT INTO t VALUES {rows}"));
+    assert!(reader.is_read_only(&select).unwrap());
+    assert!(!reader.is_read_only(&insert).unwrap());
+    assert!(reader.needs_writer(&insert).unwrap());
+    assert_eq!(pool.bytes_reserved(), 0);
+}
+
+/// SQLite ends the read transaction when an allocation fails.
+#[test]
+fn a_request_keeps_its_snapshot_after_a_statement_exceeds_the_pool() {
+    let [bed, _] = limited_beds();
+    let reader = bed.reader().with_memory_pool(&MemoryPool::new(LIMIT));
+    let bed = Arc::new(std::sync::Mutex::new(bed));
+    let mut functions = sqlrep_sql::Functions::default();
+    functions.add("commit_a_row", Some(0), move |_| {
+        bed.lock().unwrap().run("INSERT INTO t VALUES (1)");
+        Ok(Value::Null)
+    });
+    let mut reader = reader.with_functions(&functions).unwrap();
+    let large = "SELECT count(*), length(hex(zeroblob(30000000))) FROM t";
+    let count = "SELECT count(*) FROM t";
+    let request = Request {
+        shape: sqlrep_sql::Shape::Query,
+        ..list(&["SELECT commit_a_row()", large, count])
+    };
+    let mut reply = reader.run(&request, &ReadLimits::default()).unwrap();
+    assert_too_large(&reply.outcomes[1], "--memory");
+    let before = table(reply.outcomes.remove(2));
+    assert_eq!(before.values, [[Value::Integer(0)]]);
+    let after = table(read(&mut reader, count));
+    assert_eq!(after.values, [[Value::Integer(1)]]);
+}
+
+#[test]
+fn a_held_transaction_and_a_draft_end_at_the_limit() {
+    let [bed, mut leader] = limited_beds();
+    let large = "INSERT INTO t VALUES (printf('%.*c', 30000000, 'x'))";
+    let request = list(&["INSERT INTO t VALUES (1)", large]);
+    let mut held = Held::begin(&mut leader.writer, Stop::default()).unwrap();
+    let on_leader = held.run(&mut leader.writer, &request, || SCENE).unwrap();
+    let pool = MemoryPool::new(4 * LIMIT);
+    let drafted = draft(&bed, &pool).run(&request, || SCENE).unwrap();
+    for result in [on_leader, drafted] {
+        assert_too_large(&result.reply.outcomes[1], "write_memory_bytes_max");
+        assert!(!result.open);
+    }
+    leader.run("INSERT INTO t VALUES (3)");
+    assert_eq!(leader.text("SELECT group_concat(a) FROM t"), "3");
+    assert_eq!(pool.bytes_reserved(), 0);
+}
+
+#[test]
+fn idle_drafts_release_their_caches_when_the_pool_is_under_pressure() {
+    let [bed, _] = limited_beds();
+    let pool = MemoryPool::new(LIMIT);
+    let insert = Request::execute(over_rows(15, "INSERT INTO t SELECT v FROM c"));
+    let mut drafts: Vec<Draft> = (0..12).map(|_| draft(&bed, &pool)).collect();
+    for draft in &mut drafts {
+        let result = draft.run(&insert, || SCENE).unwrap();
+        assert!(matches!(only(result.reply), Outcome::Written(_)));
+        assert!(pool.bytes_reserved() <= LIMIT * 3 / 4);
+    }
+    assert!(pool.bytes_reserved() > 0);
+    for mut draft in drafts {
+        let sum = Request::query("SELECT sum(length(a)) FROM t");
+        let rows = table(only(draft.run(&sum, || SCENE).unwrap().reply));
+        assert_eq!(rows.values, [[Value::Integer(1_500_000)]]);
+        assert!(draft.commit().unwrap().unwrap().is_some());
+    }
+    assert_eq!(pool.bytes_reserved(), 0);
+}
