@@ -61,6 +61,7 @@ fn whole(front: &Front, status: &Status) -> Value {
         "store": store(status),
         "sqlrep": own(status, options.tls.as_ref()),
     });
+    whole["sqlrep"]["auto_backup"] = json!(front.api.admin.auto_backup_status());
     if let Some(origin) = &front.api.options.allow_origin {
         whole["http"]["allow_origin"] = json!(origin);
     }

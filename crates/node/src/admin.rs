@@ -16,9 +16,9 @@ use sqlrep_env::{LatencyCounts, Moment, UnixMillis};
 use sqlrep_raft_log::RaftLog;
 use sqlrep_replica::Replica;
 use sqlrep_service::{
-    Admin, AdminError, Backup, BackupOptions, FileError, Health, Histogram, LoadOptions, Loaded,
-    LogStatus, NodeStatus, NodeTls, Pieces, RENAMED_METRICS, Role as ShownRole, SqliteStatus,
-    Status,
+    Admin, AdminError, AutoBackupStatus, Backup, BackupOptions, FileError, Health, Histogram,
+    LoadOptions, Loaded, LogStatus, NodeStatus, NodeTls, Pieces, RENAMED_METRICS,
+    Role as ShownRole, SqliteStatus, Status,
 };
 use sqlrep_store::Store;
 use sqlrep_transport_tcp::TcpTransport;
@@ -54,6 +54,8 @@ pub(crate) struct Facts {
     pub(crate) mirror: Option<Arc<Shown>>,
     /// None without a continuous backup.
     pub(crate) backup: Option<Arc<Shared>>,
+    /// `None` without scheduled uploads.
+    pub(crate) auto_backup: tokio::sync::watch::Sender<Option<AutoBackupStatus>>,
     pub(crate) started: Moment,
     pub(crate) started_wall: UnixMillis,
 }
@@ -259,6 +261,10 @@ impl Front {
         metrics.extend(mirror.map(|(name, value)| (name.to_owned(), number(value))));
         let backup = self.facts.backup.iter();
         metrics.extend(backup.flat_map(|shared| shared.metrics(self.env.clock.wall().0)));
+        if let Some(uploads) = self.auto_backup_status() {
+            let failing = flag(uploads.failing.is_some());
+            metrics.insert("auto_backup_failing".to_owned(), failing);
+        }
         for (old, new) in RENAMED_METRICS {
             metrics.insert(old.to_owned(), metrics[new]);
         }
@@ -522,6 +528,10 @@ impl Admin for Front {
 
     async fn backup(&self, options: BackupOptions) -> Result<Backup, FileError> {
         self.backed_up(options).await
+    }
+
+    fn auto_backup_status(&self) -> Option<AutoBackupStatus> {
+        self.facts.auto_backup.borrow().clone()
     }
 
     fn backed_up_index(&self) -> Option<LogIndex> {

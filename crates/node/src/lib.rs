@@ -54,7 +54,7 @@ mod settings;
 mod start;
 mod writes;
 
-pub use backup::ContinuousBackup;
+pub use backup::{ContinuousBackup, Lineage};
 pub use builder::NodeBuilder;
 pub use error::{Failure, NodeError};
 pub use front::{QUERY_RUN_MAX, QUERY_WAIT_MAX, WRITE_WAIT_MAX};

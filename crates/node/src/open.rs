@@ -191,7 +191,7 @@ fn drawn(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError> {
         directory: DirectoryId(drawn()),
         mode,
         cluster: ClusterId(0),
-        proposed: ClusterId(drawn()),
+        proposed: crate::Lineage::new_cluster(drawn()),
         settings,
     })
 }

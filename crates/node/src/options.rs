@@ -199,6 +199,8 @@ pub struct NodeOptions {
     pub mirror: Option<PathBuf>,
     /// The cluster's copy outside of it, which whoever leads keeps up to date. None, the default: there is none.
     pub backup: Option<ContinuousBackup>,
+    /// Owners whose backup this cluster may replace at the destination of `backup`. Default: none.
+    pub backup_takeover: Vec<sqlrep_backup::Owner>,
     /// Takes the place of this machine's clock, where there are no `surroundings`. Default none.
     pub clock: Option<Arc<dyn Clock>>,
     /// None: this machine.
@@ -251,6 +253,7 @@ impl NodeOptions {
             door: None,
             mirror: None,
             backup: None,
+            backup_takeover: Vec::new(),
             clock: None,
             surroundings: None,
         }

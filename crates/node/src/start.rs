@@ -261,6 +261,7 @@ fn facts(options: &NodeOptions, opened: &Opened, network: &Network) -> Facts {
             .backup
             .as_ref()
             .map(|backup| Arc::new(Shared::new(backup.store.name()))),
+        auto_backup: watch::Sender::new(None),
         started: opened.env.clock.now(),
         started_wall: opened.env.clock.wall(),
     }
@@ -310,6 +311,7 @@ fn run(
             Running::start(backup::Keeper {
                 member: member.clone(),
                 backup,
+                takeover: options.backup_takeover.clone(),
                 tracker: Arc::new(tracker),
                 shared,
                 env: env.clone(),

@@ -1,6 +1,8 @@
 //! Asking how a node is, and changing who belongs to the cluster.
 
-use crate::{Backup, BackupOptions, BackupStatus, FileError, LoadOptions, Loaded, Pieces};
+use crate::{
+    AutoBackupStatus, Backup, BackupOptions, BackupStatus, FileError, LoadOptions, Loaded, Pieces,
+};
 use async_trait::async_trait;
 use serde::Serialize;
 use sqlrep_core::{ClusterId, Comparison, DirectoryId, EntryId, LogIndex, NodeId, Retry, Term};
@@ -312,6 +314,11 @@ pub trait Admin: Send + Sync {
     /// [`AdminError`].
     async fn checkpoint(&self) -> Result<bool, AdminError> {
         Err(AdminError::Refused("no checkpoints here".to_owned()))
+    }
+
+    /// Returns the state of scheduled uploads, or `None` if there are none.
+    fn auto_backup_status(&self) -> Option<AutoBackupStatus> {
+        None
     }
 
     /// The last log entry that the continuous backup has, as far as this node knows; none without one.

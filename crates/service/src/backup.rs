@@ -22,3 +22,15 @@ pub struct BackupStatus {
     /// Why nothing is stored now; none while all is well.
     pub failing: Option<String>,
 }
+
+/// The state of this node's scheduled uploads of the whole database.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct AutoBackupStatus {
+    /// The location of the upload, without secrets.
+    pub destination: String,
+    /// The time of this node's last successful upload, in milliseconds since 1970.
+    pub stored_unix_ms: Option<u64>,
+    /// The error of the last attempt. `None` after a success, and on a node that isn't the leader.
+    pub failing: Option<String>,
+}

@@ -22,7 +22,7 @@ pub use admin::{
     Admin, AdminError, Health, Histogram, LogStatus, NO_BACKUP, NodeStatus, NodeTls, Role,
     SqliteStatus, Status, TWO_VOTERS,
 };
-pub use backup::BackupStatus;
+pub use backup::{AutoBackupStatus, BackupStatus};
 pub use database::{Answer, Database, Executed, QueryOptions, WriteOptions};
 pub use files::{Backup, BackupFormat, BackupOptions, FileError, LoadOptions, Loaded, Pieces};
 pub use metrics::{METRICS, Measured, Metric, RENAMED_METRICS, metric_help};

@@ -34,7 +34,7 @@ pub enum Measured {
 
 /// Series by name, without the prefix `sqlrep_`.
 #[rustfmt::skip]
-pub const METRICS: [(&str, &str); 75] = [
+pub const METRICS: [(&str, &str); 76] = [
     ("raft_state", "1 for this node's role, 0 for the others"),
     ("raft_term", "Raft term"),
     ("raft_voter", "1 if this node votes"),
@@ -108,6 +108,7 @@ pub const METRICS: [(&str, &str); 75] = [
     ("backup_behind_seconds", "For how long the backup has lacked something that this node has applied; 0 if it has everything"),
     ("backup_proof_age_seconds", "Time since the backup was last read back and proved right"),
     ("backup_failing", "1 while nothing can be stored in the backup; the log has why"),
+    ("auto_backup_failing", "1 on the leader while uploads of --auto-backup fail or are refused; /status has the cause"),
     ("queue_waiting_requests", "Requests with `queue` that this node has taken and not written yet"),
     ("queue_failures_total", "Statements and requests with `queue` that failed; the log names their errors"),
 ];

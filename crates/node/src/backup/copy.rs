@@ -3,11 +3,12 @@
 //! Invariant: a file says which pages the log changed in a range of its entries, and how they are behind the last one. That is the same on
 //! every node, so a deposed leader's late file fits those of its successor, whichever is there first.
 //!
-//! A cluster that goes on where another one ended, restored from its backup or as its only survivor, stores its whole database behind the
-//! last transaction that is there, and counts on from it.
+//! A history that isn't provably this cluster's is never extended. Instead a snapshot is stored with
+//! a TXID above every existing one. The TXID of that snapshot has no file in level 0, so neither a
+//! restore nor compaction can combine files from both sides of the snapshot.
 
-use super::tracker::{Pages, Tracker, index};
-use sqlrep_backup::{BackupError, PageSize, Stamp, Store, Txid, Writer};
+use super::tracker::{Ancestry, Pages, Tracker, index};
+use sqlrep_backup::{BackupError, Owner, PageSize, Provenance, Stamp, Txid, Writer};
 use sqlrep_core::{ClusterId, LogIndex};
 use sqlrep_store::Pin;
 use std::sync::Arc;
@@ -24,38 +25,78 @@ pub(super) struct Copy {
 }
 
 impl Copy {
-    /// Goes on with what is there. `log_end` is the last entry of this cluster's log.
-    pub(super) async fn open(
-        store: Arc<dyn Store>,
+    /// Continues at a destination. The caller has confirmed its leadership since it inspected the
+    /// destination.
+    pub(super) fn resume(
+        writer: Writer,
         cluster: ClusterId,
-        log_end: u64,
-    ) -> Result<Self, BackupError> {
-        let writer = Writer::open(store).await?;
-        let last = writer.last().map(|last| (last.max.0, Stamp::of(last)));
-        let (offset, index) = match last {
-            None => (0, None),
-            // One that is ahead of its own log is from before a machine was set back.
-            Some((max, Some(stamp))) if stamp.cluster == cluster.0 && stamp.index <= log_end => {
-                (max.saturating_sub(stamp.index), Some(stamp.index))
+        provenance: &Provenance,
+        tracker: &Tracker,
+    ) -> Self {
+        let newest = writer.newest().0;
+        let (offset, index) = match (provenance.owner, provenance.stamp) {
+            (_, Some((txid, stamp))) if stamp.cluster == cluster.0 => {
+                let offset = txid.0.saturating_sub(stamp.index);
+                let is_intact = txid.0 == newest && writer.damage().is_none();
+                match tracker.ancestry(stamp) {
+                    Ancestry::Equal(index) => (offset, is_intact.then_some(index)),
+                    Ancestry::Unknown => (offset, None),
+                    Ancestry::Diverged => {
+                        tracing::warn!(
+                            index = stamp.index,
+                            "the backup contains a state that this cluster's log doesn't, as after \
+                             a rollback of the data directory; storing a new snapshot"
+                        );
+                        (newest, None)
+                    }
+                }
             }
-            Some((max, _)) => (max, None),
+            (Some(Owner::Cluster(id)), None) if id == cluster.0 => (0, None),
+            _ => (newest, None),
         };
-        Ok(Self {
+        Self {
             writer,
             cluster,
             offset,
             index,
-        })
+        }
     }
 
+    /// Returns `None` until the destination has a state of this cluster that can be extended.
     pub(super) fn index(&self) -> Option<LogIndex> {
         self.index.map(LogIndex)
     }
 
-    /// The last transaction that has a file, with its state.
-    pub(super) fn last(&self) -> Option<(Txid, Stamp)> {
-        let last = self.writer.last()?;
-        Some((last.max, Stamp::of(last)?))
+    /// Returns the highest TXID that is stored.
+    pub(super) fn newest(&self) -> Txid {
+        self.writer.newest()
+    }
+
+    /// Makes the next upload a snapshot.
+    pub(super) fn require_snapshot(&mut self) {
+        self.index = None;
+    }
+
+    /// Returns whether a snapshot is required but the TXID of the current state is already in use.
+    pub(super) fn lacks_snapshot_txid(&self, tracker: &Tracker) -> bool {
+        self.index.is_none() && self.txid(index(&tracker.since(None).0)) <= self.newest()
+    }
+
+    /// Returns whether a file that ends at `txid` with this stamp can belong to this history.
+    pub(super) fn contains(&self, txid: Txid, stamp: Stamp, tracker: &Tracker) -> bool {
+        stamp.cluster == self.cluster.0
+            && txid == self.txid(stamp.index)
+            && tracker.ancestry(stamp) != Ancestry::Diverged
+    }
+
+    /// Returns `false` if another history has superseded this one at the destination. Missing files
+    /// are left to the monitor.
+    pub(super) fn matches(&self, provenance: &Provenance, tracker: &Tracker) -> bool {
+        match provenance.stamp {
+            Some((txid, stamp)) if txid < self.newest() => stamp.cluster == self.cluster.0,
+            Some((txid, stamp)) => self.contains(txid, stamp, tracker),
+            None => provenance.owner != Some(Owner::External),
+        }
     }
 
     /// Stores what has changed since the last time. Answers whether there was anything.
@@ -70,12 +111,16 @@ impl Copy {
             return Ok(false);
         }
         let Some(changed) = changed else {
-            self.put_whole(state, unix_ms).await?;
+            if self.txid(now) <= self.newest() {
+                self.offset = self.newest().0;
+            }
+            self.put_whole(tracker, state, unix_ms).await?;
             return Ok(true);
         };
         let any = !changed.is_empty();
         if any {
             let (size, stamp) = (size(&state)?, self.stamp(&state));
+            tracker.remember(&state);
             let pages = Pages::some(state, size, changed);
             let max = self.txid(now);
             self.writer
@@ -89,10 +134,12 @@ impl Copy {
     /// Stores the whole database.
     pub(super) async fn put_whole(
         &mut self,
+        tracker: &Tracker,
         state: Arc<Pin>,
         unix_ms: i64,
     ) -> Result<(), BackupError> {
         let (now, size, stamp) = (index(&state), size(&state)?, self.stamp(&state));
+        tracker.remember(&state);
         let pages = Pages::all(state, size);
         let max = self.txid(now);
         self.writer

@@ -1,29 +1,34 @@
 //! Proves that the backup restores: its newest state is read back from the place and compared with what the cluster had.
 //!
-//! What is damaged or missing is named, and mended by a new copy of the whole database.
+//! A damaged or missing file is reported to the upload loop, which stores a new snapshot.
 
+use super::Keeper;
 use super::copy::Copy;
 use super::shared::Shared;
 use super::tracker::Tracker;
 use serde::{Deserialize, Serialize};
-use sqlrep_backup::{BackupError, FileId, Goal, Plan, Stamp, Store, Txid, Unproven, read_back};
+use sqlrep_backup::{BackupError, Goal, Plan, Store, Unproven, read_back, stamp_at};
 use sqlrep_core::LogIndex;
-use sqlrep_env::{Clock, Retry};
+use sqlrep_env::{Clock, Moment, Retry};
 use sqlrep_store::{PageNumber, page_hash};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 /// Beside the levels: whoever leads next knows when the last proof was.
 const NOTE: &str = "sqlrep-proof.json";
 
+/// A proof that fails is tried again after this time, or earlier if proofs are made more often.
+const PROVE_AGAIN: Duration = Duration::from_secs(600);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Proven {
-    pub(super) index: u64,
-    pub(super) unix_ms: u64,
+struct Proven {
+    index: u64,
+    unix_ms: u64,
 }
 
 /// The last proof; none if there was none, or somebody else's note is there.
-pub(super) async fn last(store: &dyn Store) -> Result<Option<Proven>, BackupError> {
+async fn last(store: &dyn Store) -> Result<Option<Proven>, BackupError> {
     let note = store.note(NOTE).await?;
     Ok(note.and_then(|text| serde_json::from_slice(&text).ok()))
 }
@@ -38,30 +43,40 @@ pub(super) struct Prover {
 }
 
 impl Prover {
-    /// Proves, or mends.
-    pub(super) async fn run(mut self) {
-        let Some(last) = self.copy.last() else {
-            return;
-        };
-        let mut proof = self.prove(last).await;
+    /// Verifies the backup, and reports damage to the upload loop, which repairs it.
+    pub(super) async fn run(self) {
+        let mut proof = self.prove().await;
         if proof.as_ref().is_err_and(is_damage) {
             // Not everything that is read wrong was stored wrong.
-            proof = self.prove(last).await;
+            proof = self.prove().await;
         }
         match proof {
-            Ok(()) => self.note(last.1.index).await,
-            Err(why) if is_damage(&why) => {
-                tracing::error!(error = %why, "the backup doesn't restore; the whole database is stored again");
-                if let Err(error) = self.mend(why.file).await {
-                    tracing::warn!(%error, "the backup isn't mended yet");
-                }
-            }
-            Err(why) => tracing::warn!(error = %why, "the backup can't be read now"),
+            Ok(index) => self.note(index).await,
+            Err(why) if is_damage(&why) => self.shared.report_damage(&why, why.file),
+            Err(error) => tracing::warn!(%error, "failed to read the backup for verification"),
         }
     }
 
-    async fn prove(&self, (txid, stamp): (Txid, Stamp)) -> Result<(), Unproven> {
-        let plan = Plan::find(&self.store, Goal::Txid(txid)).await?;
+    /// Reads the files that a plain restore would pick, and returns the log index of their state.
+    async fn prove(&self) -> Result<u64, Unproven> {
+        let mismatch = |problem: String| {
+            let what = format!("{}: {problem}", self.store.name());
+            Unproven::from(BackupError::Unknown { what })
+        };
+        // The upload loop keeps adding files, so the plan and its stamp are found by TXID.
+        let plan = Plan::find(&self.store, Goal::Newest).await?;
+        let txid = plan.txid;
+        if txid < self.copy.newest() {
+            let newest = self.copy.newest();
+            return Err(mismatch(format!("transaction {newest} is missing")));
+        }
+        let stamp = stamp_at(&*self.store, txid).await?;
+        let Some(stamp) = stamp.filter(|stamp| self.copy.contains(txid, *stamp, &self.tracker))
+        else {
+            return Err(mismatch(format!(
+                "the newest transaction, {txid}, isn't part of this cluster's history"
+            )));
+        };
         let checksum = Arc::new(AtomicU64::new(0));
         let sum = checksum.clone();
         let visit = move |page: u32, image: &[u8]| {
@@ -70,14 +85,13 @@ impl Prover {
             }
         };
         read_back(self.store.clone(), plan, self.clock.clone(), visit).await?;
-        if checksum.load(Ordering::Relaxed) == stamp.checksum {
-            return Ok(());
+        let index = stamp.index;
+        if checksum.load(Ordering::Relaxed) != stamp.checksum {
+            return Err(mismatch(format!(
+                "the restored database differs from the cluster's at log entry {index}"
+            )));
         }
-        let (place, index) = (self.store.name(), stamp.index);
-        Err(BackupError::Unknown {
-            what: format!("{place} has another database than the cluster had at log entry {index}"),
-        }
-        .into())
+        Ok(index)
     }
 
     async fn note(&self, index: u64) {
@@ -89,16 +103,6 @@ impl Prover {
             tracing::warn!(%error, "the next leader won't know of the backup's proof");
         }
     }
-
-    async fn mend(&mut self, damaged: Option<FileId>) -> Result<(), BackupError> {
-        // It leads nowhere, and its name may be needed.
-        if let Some(file) = damaged {
-            self.store.delete(file).await?;
-        }
-        let unix_ms = i64::try_from(self.clock.wall().0).unwrap_or(i64::MAX);
-        let (state, _) = self.tracker.since(None);
-        self.copy.put_whole(state, unix_ms).await
-    }
 }
 
 /// Another look won't help.
@@ -107,9 +111,48 @@ fn is_damage(why: &Unproven) -> bool {
 }
 
 /// Tells everybody who asks.
-pub(super) fn told(shared: &Shared, proven: Proven) {
+fn told(shared: &Shared, proven: Proven) {
     shared.change(|status| {
         status.proven_index = Some(LogIndex(proven.index));
         status.proven_unix_ms = Some(proven.unix_ms);
     });
+}
+
+/// When the next proof is due.
+pub(super) struct Proofs {
+    tried: Option<Moment>,
+    /// Whether the last job was a proof: then it is the levels' turn.
+    had_its_turn: bool,
+}
+
+impl Proofs {
+    pub(super) async fn open(keeper: &Keeper) -> Result<Self, BackupError> {
+        if let Some(last) = last(&*keeper.backup.store).await? {
+            told(&keeper.shared, last);
+        }
+        Ok(Self {
+            tried: None,
+            had_its_turn: false,
+        })
+    }
+
+    pub(super) fn is_next(&mut self, keeper: &Keeper) -> bool {
+        self.had_its_turn = !self.had_its_turn && self.is_due(keeper);
+        self.had_its_turn
+    }
+
+    fn is_due(&mut self, keeper: &Keeper) -> bool {
+        let Some(every) = keeper.backup.prove else {
+            return false;
+        };
+        let (now, wall_ms) = (keeper.env.clock.now(), keeper.env.clock.wall().0);
+        let is_old = |proven: u64| u128::from(wall_ms.saturating_sub(proven)) >= every.as_millis();
+        let proven = keeper.shared.proven_unix_ms();
+        let was_tried = |tried: Moment| now.since(tried) < every.min(PROVE_AGAIN);
+        let is_due = proven.is_none_or(is_old) && !self.tried.is_some_and(was_tried);
+        if is_due {
+            self.tried = Some(now);
+        }
+        is_due
+    }
 }

@@ -1,7 +1,10 @@
 //! How far the backup is, as this node knows it, and the wish to have it further.
 
+use sqlrep_backup::FileId;
 use sqlrep_core::LogIndex;
 use sqlrep_service::BackupStatus;
+use std::fmt::Display;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -15,11 +18,22 @@ struct Applied {
     missing_unix_ms: u64,
 }
 
+/// Damage at the destination that no snapshot has repaired yet.
+#[derive(Clone)]
+pub(super) struct PendingRepair {
+    pub(super) message: String,
+    /// A file to delete after the repair.
+    pub(super) file: Option<FileId>,
+}
+
 /// Between the task that uploads and everybody who asks.
 pub(crate) struct Shared {
     status: watch::Sender<BackupStatus>,
     applied: Mutex<Applied>,
     urgent: Notify,
+    damage: Mutex<Option<PendingRepair>>,
+    /// Whether this node has maintained the destination since it started.
+    has_owned: AtomicBool,
 }
 
 impl Shared {
@@ -32,6 +46,8 @@ impl Shared {
             status: watch::Sender::new(status),
             applied: Mutex::default(),
             urgent: Notify::new(),
+            damage: Mutex::default(),
+            has_owned: AtomicBool::new(false),
         }
     }
 
@@ -100,6 +116,53 @@ impl Shared {
 
     pub(super) fn is_failing(&self) -> bool {
         self.status.borrow().failing.is_some()
+    }
+
+    pub(super) fn has_owned(&self) -> bool {
+        self.has_owned.load(Ordering::Relaxed)
+    }
+
+    fn lock_damage(&self) -> MutexGuard<'_, Option<PendingRepair>> {
+        // The value is only ever replaced as a whole.
+        self.damage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn damage(&self) -> Option<PendingRepair> {
+        self.lock_damage().clone()
+    }
+
+    pub(super) fn take_damage(&self) -> Option<PendingRepair> {
+        self.lock_damage().take()
+    }
+
+    /// Records that the backup can't be restored, and wakes the upload loop. No log entry counts as
+    /// backed up until the damage has been repaired.
+    pub(super) fn report_damage(&self, error: &dyn Display, file: Option<FileId>) {
+        let mut damage = self.lock_damage();
+        if damage.is_some() {
+            return;
+        }
+        tracing::error!(%error, "the backup can't be restored; storing a new snapshot");
+        let message = format!("the backup can't be restored: {error}");
+        self.change(|status| (status.index, status.failing) = (None, Some(message.clone())));
+        *damage = Some(PendingRepair { message, file });
+        self.urgent.notify_one();
+    }
+
+    /// Publishes the index that the destination has, unless the destination is known to be damaged.
+    pub(super) fn report_progress(&self, index: Option<LogIndex>, stored_unix_ms: Option<u64>) {
+        self.has_owned.fetch_or(index.is_some(), Ordering::Relaxed);
+        let damage = self.lock_damage();
+        if damage.is_some() {
+            return;
+        }
+        self.change(|status| {
+            if status.failing.take().is_some() {
+                tracing::warn!("the backup is up to date again");
+            }
+            status.index = index;
+            status.stored_unix_ms = stored_unix_ms.or(status.stored_unix_ms);
+        });
     }
 
     /// Changes what is known, and wakes those who wait if that makes a difference.

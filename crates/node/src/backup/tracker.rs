@@ -2,14 +2,46 @@
 
 use super::changes::Changes;
 use roaring::RoaringBitmap;
-use sqlrep_backup::{PageSize, PageSource};
+use sqlrep_backup::{PageSize, PageSource, Stamp};
 use sqlrep_store::{PageNumber, Pin, PinKind, Store};
+use std::collections::VecDeque;
 use std::error::Error;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Maximum number of milestones.
+const MILESTONES_MAX: usize = 64;
+
+/// The store keeps the checksums of this many recent entries.
+const STORE_CHECKSUMS: u64 = 4096;
 
 struct Seen {
     changes: Changes,
     state: Arc<Pin>,
+    /// Log index and checksum of states that a destination is likely to hold, oldest first. They
+    /// outlast the store's own checksums, which a long outage would otherwise displace.
+    milestones: VecDeque<(u64, u64)>,
+}
+
+impl Seen {
+    fn remember(&mut self, index: u64, checksum: u64) {
+        self.milestones
+            .retain(|milestone| *milestone != (index, checksum));
+        if self.milestones.len() == MILESTONES_MAX {
+            self.milestones.pop_front();
+        }
+        self.milestones.push_back((index, checksum));
+    }
+}
+
+/// The relation between a stored state and this node's history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ancestry {
+    /// This node had the same database at this log index, which isn't below the stamp's.
+    Equal(u64),
+    /// This node had another database at the stamp's index, or hasn't reached that index.
+    Diverged,
+    /// This node no longer knows its checksum at the stamp's index.
+    Unknown,
 }
 
 /// Shared by the task that follows and the one that uploads.
@@ -28,14 +60,67 @@ impl Tracker {
     pub(crate) fn new(store: Arc<Store>) -> Self {
         let state = Arc::new(store.pin(PinKind::Backup));
         let changes = Changes::behind(index(&state));
-        let seen = Mutex::new(Seen { changes, state });
+        let milestones = VecDeque::from([(index(&state), state.end().checksum.0)]);
+        let seen = Mutex::new(Seen {
+            changes,
+            state,
+            milestones,
+        });
         Self { store, seen }
+    }
+
+    fn seen(&self) -> MutexGuard<'_, Seen> {
+        // Nothing under this lock can panic in between.
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Remembers the checksum of a state that is about to be uploaded.
+    pub(super) fn remember(&self, state: &Pin) {
+        self.seen().remember(index(state), state.end().checksum.0);
+    }
+
+    /// Remembers the checksum at a log index that the leader has uploaded.
+    pub(super) fn remember_index(&self, index: u64) {
+        if let Some(checksum) = self.store.checksum_at(index) {
+            self.seen().remember(index, checksum.0);
+        }
+    }
+
+    /// Compares a stored state with this node's history, by checksum.
+    pub(super) fn ancestry(&self, stamp: Stamp) -> Ancestry {
+        let (state, _) = self.since(None);
+        if stamp.index > index(&state) {
+            return Ancestry::Diverged;
+        }
+        let at_stamp = self.store.checksum_at(stamp.index);
+        let at_stamp = at_stamp.map(|checksum| (stamp.index, checksum.0));
+        let current = (index(&state), state.end().checksum.0);
+        let seen = self.seen();
+        let known = seen.milestones.iter().copied().chain(at_stamp);
+        let (mut equal, mut differs) = (None, false);
+        for (index, checksum) in known.chain([current]) {
+            if index >= stamp.index && checksum == stamp.checksum {
+                equal = equal.max(Some(index));
+            }
+            differs |= index == stamp.index && checksum != stamp.checksum;
+        }
+        match equal {
+            _ if differs => Ancestry::Diverged,
+            Some(index) => Ancestry::Equal(index),
+            None => Ancestry::Unknown,
+        }
+    }
+
+    /// Returns whether the database has this checksum now, or had it at a milestone such as a load.
+    pub(super) fn had_checksum(&self, checksum: u64) -> bool {
+        let (state, _) = self.since(None);
+        let is_equal = |(_, known): &(u64, u64)| *known == checksum;
+        state.end().checksum.0 == checksum || self.seen().milestones.iter().any(is_equal)
     }
 
     /// The newest state, and the pages of it that changed behind the log entry `from`; none if that isn't known.
     pub(super) fn since(&self, from: Option<u64>) -> (Arc<Pin>, Option<RoaringBitmap>) {
-        // Nothing under this lock can panic in between.
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen();
         let newest = Arc::new(self.store.pin(PinKind::Backup));
         match newest.changed_since(&seen.state) {
             Some(pages) => {
@@ -43,7 +128,16 @@ impl Tracker {
                 seen.changes.add(index(&newest), pages);
             }
             // Another database has taken its place, or a reader of the last state held too much.
-            None => seen.changes = Changes::behind(index(&newest)),
+            None => {
+                let now = index(&newest);
+                seen.changes = Changes::behind(now);
+                // After a load, the oldest checksum in the store is that of the loaded database.
+                let oldest = (now.saturating_sub(STORE_CHECKSUMS)..=now)
+                    .find_map(|index| Some((index, self.store.checksum_at(index)?)));
+                if let Some((index, checksum)) = oldest {
+                    seen.remember(index, checksum.0);
+                }
+            }
         }
         seen.state = newest.clone();
         let changed = from.and_then(|from| seen.changes.since(from));

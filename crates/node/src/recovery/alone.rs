@@ -8,7 +8,7 @@
 use super::{Stopped, open_log, wait};
 use crate::identity::Identity;
 use crate::machine::last_stamp;
-use crate::{Mode, NodeError};
+use crate::{Lineage, Mode, NodeError};
 use serde::Deserialize;
 use sqlrep_core::{
     ClusterId, Entry, EntryId, LogIndex, LogStore, NodeId, Peer, alone, place_at, place_in,
@@ -112,7 +112,7 @@ fn survived(
     let log = open_log(disk, identity, env)?;
     let state = log.state();
     let Held { written, peer } = held(&log, identity, disk)?;
-    let cluster = ClusterId(env.entropy.next() | 1);
+    let cluster = Lineage(identity.cluster).new_survivor(env.entropy.next());
     let (vote, entries) = alone(node, peer, cluster, &state);
     wait(|done| log.save_vote(vote, done))?;
     wait(|done| log.append(entries, done))?;

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod moody;
+mod ownership;
 mod steps;
 
 use cluster::{Cluster, JUMP_MAX_MS};

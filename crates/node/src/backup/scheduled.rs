@@ -1,0 +1,26 @@
+//! Support for scheduled uploads of the whole database, which the application drives.
+
+use super::authority::confirm_leadership;
+use crate::Node;
+use futures_util::future::BoxFuture;
+use sqlrep_backup::BackupError;
+use sqlrep_core::{ReadLevel, Term};
+use sqlrep_service::AutoBackupStatus;
+
+impl Node {
+    /// Confirms with a majority that this node is the leader, and returns its term. On success the
+    /// node has applied every write that was acknowledged before the call.
+    ///
+    /// # Errors
+    ///
+    /// This node isn't the leader, or no majority responds within ten seconds.
+    pub fn confirm_leadership(&self) -> BoxFuture<'_, Result<Term, BackupError>> {
+        let member = &self.front.member;
+        Box::pin(confirm_leadership(member, ReadLevel::Linearizable))
+    }
+
+    /// Publishes the state of scheduled uploads in this node's status and metrics.
+    pub fn report_auto_backup(&self, status: AutoBackupStatus) {
+        self.front.facts.auto_backup.send_replace(Some(status));
+    }
+}

@@ -1,0 +1,220 @@
+//! The leader's upload loop. Any error restarts the loop, which then inspects the destination again.
+
+use super::authority::{check_quorum, cluster_id, confirm_leadership};
+use super::copy::Copy;
+use super::proof::{Proofs, Prover};
+use super::{AGAIN_MAX, AGAIN_MIN, Keeper};
+use sqlrep_backup::{BackupError, Grant, Lease, Provenance, Upkeep, Writer};
+use sqlrep_core::{ClusterId, ReadLevel};
+use sqlrep_env::Moment;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// Minimum time between two polls for changes.
+const POLL_MIN: Duration = Duration::from_millis(5);
+
+/// Maximum time between two iterations of the loop, which also drives compaction and monitoring.
+const TICK: Duration = Duration::from_secs(5);
+
+/// Time between two checks that the newest file at the destination belongs to this history.
+const AUDIT: Duration = Duration::from_secs(20);
+
+impl Keeper {
+    /// Keeps the backup up to date, and retries after any error.
+    pub(super) async fn lead(&self) -> Infallible {
+        let mut backoff = AGAIN_MIN;
+        loop {
+            let Err(error) = Box::pin(self.acquire_and_upload(&mut backoff)).await;
+            self.shared.change(|status| {
+                let failing = Some(error.to_string());
+                if status.failing != failing {
+                    tracing::warn!(%error, "backup failed; retrying");
+                    status.failing = failing;
+                }
+            });
+            sleep(backoff).await;
+            backoff = (backoff * 2).min(AGAIN_MAX);
+        }
+    }
+
+    async fn acquire_and_upload(&self, backoff: &mut Duration) -> Result<Infallible, BackupError> {
+        let (store, clock) = (&self.backup.store, &self.env.clock);
+        // A survivor's new id is in the log, so the id is final only once the log is applied.
+        confirm_leadership(&self.member, ReadLevel::Linearizable).await?;
+        let cluster = cluster_id(&self.member).await;
+        // Even the lease is a write to the destination.
+        self.authorize(cluster, &Provenance::read(store).await?)
+            .await?;
+        let lease = Lease::take(store.clone(), clock.clone(), format!("cluster {cluster}")).await?;
+        let mut lease = lease.keep_alive();
+        tokio::select! {
+            biased;
+            error = lease.lost() => Err(error),
+            result = self.upload(cluster, backoff) => result,
+        }
+    }
+
+    /// Inspects the destination and decides how to continue there.
+    async fn open(&self, cluster: ClusterId) -> Result<(Copy, Option<Grant>), BackupError> {
+        let store = &self.backup.store;
+        let writer = Writer::resume(store.clone()).await?;
+        let provenance = Provenance::read(store).await?;
+        let grant = self.authorize(cluster, &provenance).await?;
+        // The order matters: after this confirmation, a file that was listed before it and is ahead
+        // of this node's state can't come from a newer leader.
+        confirm_leadership(&self.member, ReadLevel::Linearizable).await?;
+        if let Some(damage) = writer.damage().filter(|_| grant.is_none()) {
+            self.shared.report_damage(damage, None);
+        }
+        let mut copy = Copy::resume(writer, cluster, &provenance, &self.tracker);
+        if self.shared.damage().is_some() {
+            copy.require_snapshot();
+        }
+        self.shared.change(|status| status.index = copy.index());
+        if copy.lacks_snapshot_txid(&self.tracker) {
+            // A barrier entry provides an unused TXID without changing the offset.
+            confirm_leadership(&self.member, ReadLevel::Strong).await?;
+        }
+        Ok((copy, grant))
+    }
+
+    async fn upload(
+        &self,
+        cluster: ClusterId,
+        backoff: &mut Duration,
+    ) -> Result<Infallible, BackupError> {
+        let (store, clock) = (&self.backup.store, &self.env.clock);
+        let mut applied = self.member.applied();
+        let mut proofs = Proofs::open(self).await?;
+        let (mut copy, mut grant) = self.open(cluster).await?;
+        let mut upkeep = Upkeep::new(store.clone(), self.backup.levels.clone());
+        let (mut audited, mut stored) = (clock.now(), Moment::default());
+        loop {
+            applied.borrow_and_update();
+            let was_current = copy.index().is_some();
+            if let Some(damage) = self.shared.damage().filter(|_| was_current) {
+                return Err(BackupError::Unknown {
+                    what: damage.message,
+                });
+            }
+            if self.is_trusted() {
+                let has_stored = copy.bring_up(&self.tracker, self.now_ms()).await?;
+                if has_stored {
+                    stored = clock.now();
+                }
+                if has_stored && !was_current {
+                    self.finish_new_chain(grant.take()).await;
+                }
+                self.shared
+                    .report_progress(copy.index(), has_stored.then(|| clock.wall().0));
+                *backoff = AGAIN_MIN;
+            }
+            if clock.now().since(audited) >= AUDIT {
+                audited = clock.now();
+                self.audit(&copy).await?;
+            }
+            self.monitor(&mut upkeep, &copy);
+            // Retention must not touch a backup that this cluster hasn't continued.
+            if copy.index().is_some() {
+                self.maintain(&mut upkeep, &copy, &mut proofs).await;
+            }
+            let interval = self.backup.interval;
+            let remaining = interval.saturating_sub(clock.now().since(stored));
+            let wait = async {
+                self.idle(&mut upkeep, &copy, remaining).await;
+                timeout(TICK, applied.changed()).await.ok();
+            };
+            tokio::select! {
+                biased;
+                () = self.shared.hurried() => {}
+                () = wait => {}
+            }
+        }
+    }
+
+    /// Waits for the rest of the upload interval, and keeps monitoring the destination meanwhile.
+    async fn idle(&self, upkeep: &mut Upkeep, copy: &Copy, mut remaining: Duration) {
+        while remaining > TICK {
+            sleep(TICK).await;
+            remaining -= TICK;
+            self.monitor(upkeep, copy);
+        }
+        sleep(remaining.max(POLL_MIN)).await;
+    }
+
+    /// Reports a broken chain, which wakes the upload loop.
+    fn monitor(&self, upkeep: &mut Upkeep, copy: &Copy) {
+        if copy.index().is_some()
+            && let Some(damage) = upkeep.poll_damage(copy.newest(), self.now_ms())
+        {
+            self.shared.report_damage(&damage, None);
+        }
+    }
+
+    /// Cleans up after a snapshot that has started a new chain.
+    async fn finish_new_chain(&self, grant: Option<Grant>) {
+        let store = &*self.backup.store;
+        if let Some(file) = self.shared.take_damage().and_then(|damage| damage.file)
+            && let Err(error) = store.delete(file).await
+        {
+            tracing::warn!(%error, %file, "failed to delete a damaged backup file");
+        }
+        if let Some(grant) = grant {
+            let previous = grant.predecessor.describe();
+            tracing::warn!(destination = store.name(), %previous, "took over the backup destination");
+            if let Err(error) = grant.remove(store).await {
+                tracing::warn!(%error, "failed to delete the used takeover permission");
+            }
+        }
+    }
+
+    /// Fails if this node has lost its majority, or if another writer has stored newer files.
+    async fn audit(&self, copy: &Copy) -> Result<(), BackupError> {
+        check_quorum(&self.member).await?;
+        let store = &self.backup.store;
+        if copy.index().is_none() || copy.matches(&Provenance::read(store).await?, &self.tracker) {
+            return Ok(());
+        }
+        self.shared.change(|status| status.index = None);
+        Err(BackupError::Taken {
+            place: store.name(),
+            what: "the newest file isn't part of this node's history".to_owned(),
+        })
+    }
+
+    fn is_trusted(&self) -> bool {
+        let status = self.member.status();
+        status.out_of_service.is_none() && status.in_doubt.is_none()
+    }
+
+    /// Runs one job at a time: a verification, a snapshot, or compaction and retention.
+    async fn maintain(&self, upkeep: &mut Upkeep, copy: &Copy, proofs: &mut Proofs) {
+        let now_ms = self.now_ms();
+        if upkeep.is_busy() || !self.is_trusted() || self.shared.damage().is_some() {
+            return;
+        }
+        if proofs.is_next(self) {
+            let prover = Prover {
+                store: self.backup.store.clone(),
+                clock: self.env.clock.clone(),
+                tracker: self.tracker.clone(),
+                shared: self.shared.clone(),
+                copy: copy.clone(),
+            };
+            upkeep.begin(prover.run());
+        } else if upkeep.is_time_for_snapshot(copy.newest(), now_ms).await {
+            let (mut copy, tracker) = (copy.clone(), self.tracker.clone());
+            let (state, _) = tracker.since(None);
+            upkeep.begin(async move {
+                if let Err(error) = copy.put_whole(&tracker, state, now_ms).await {
+                    tracing::warn!(%error, "failed to store a snapshot");
+                }
+            });
+        }
+    }
+
+    fn now_ms(&self) -> i64 {
+        i64::try_from(self.env.clock.wall().0).unwrap_or(i64::MAX)
+    }
+}
