@@ -235,6 +235,16 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_BACKUP_PROOF_INTERVAL", value_name = "TIME")]
     pub(crate) backup_proof_interval: Option<Period>,
 
+    /// Allow this cluster to replace the backup of another owner at the destination of --backup or --auto-backup. OWNER is
+    /// the cluster id, `external` or `unknown`, as shown in the error. Default: none
+    #[arg(
+        long,
+        env = "SQLREP_BACKUP_TAKEOVER",
+        value_name = "OWNER,…",
+        value_delimiter = ','
+    )]
+    pub(crate) backup_takeover: Vec<String>,
+
     /// Backup that a new cluster begins with; nothing once anything was written. Default: none
     #[arg(
         long,
@@ -507,7 +517,9 @@ impl std::str::FromStr for Setting {
 impl NodeArguments {
     /// These, and from `file` what isn't set here.
     pub(crate) fn over(self, file: Self) -> Self {
-        let list = |own: Vec<Meeting>, other| if own.is_empty() { other } else { own };
+        fn list<T>(own: Vec<T>, other: Vec<T>) -> Vec<T> {
+            if own.is_empty() { other } else { own }
+        }
         Self {
             config: self.config,
             mode: self.mode.or(file.mode),
@@ -565,6 +577,7 @@ impl NodeArguments {
             backup_retention: self.backup_retention.or(file.backup_retention),
             backup_proof_interval: self.backup_proof_interval.or(file.backup_proof_interval),
             restore_from: self.restore_from.or(file.restore_from),
+            backup_takeover: list(self.backup_takeover, file.backup_takeover),
             auto_backup: self.auto_backup.or(file.auto_backup),
             auto_restore: self.auto_restore.or(file.auto_restore),
             mirror: self.mirror.or(file.mirror),

@@ -2,14 +2,14 @@
 //!
 //! The leader uploads, and only if something has changed since its last upload.
 
+mod overlap;
+mod upload;
+
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use sqlrep_access::read_text;
-use sqlrep_backup::{BackupError, Content, Place, Single};
-use sqlrep_env::{Clock, Env};
+use sqlrep_backup::{BackupError, Owner, Place, Single};
 use sqlrep_http_api::duration;
-use sqlrep_node::Node;
-use sqlrep_service::{BackupFormat, BackupOptions, Pieces, Role};
 use std::path::Path;
 use std::time::Duration;
 use tempfile::NamedTempFile;
@@ -19,9 +19,6 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// How long a restore may take, if its file doesn't say.
 const RESTORE_MAX: Duration = Duration::from_secs(30);
-
-/// How long a backup waits for the newest state.
-const WAIT_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -59,6 +56,8 @@ pub(crate) struct AutoBackup {
     timestamp: bool,
     vacuum: bool,
     to: Single,
+    /// Owners whose upload the operator allows this cluster to replace.
+    takeover: Vec<Owner>,
 }
 
 /// What a new cluster begins with.
@@ -164,61 +163,25 @@ impl AutoBackup {
             timestamp: file.timestamp,
             vacuum: file.vacuum,
             to: single(file.version, &file.kind, file.sub).map_err(of_file)?,
+            takeover: Vec::new(),
         })
     }
 
-    /// Uploads while this node leads. It never returns.
-    pub(super) async fn run(&self, node: &Node) {
-        let (admin, env) = (node.admin(), Env::real());
-        let mut stored = None;
-        loop {
-            tokio::time::sleep(self.every).await;
-            let checksum = node.status().sqlite.checksum;
-            if admin.role() != Role::Leader || stored == Some(checksum) {
-                continue;
-            }
-            match self.upload(node, &*env.clock).await {
-                Ok(()) => {
-                    stored = Some(checksum);
-                    tracing::info!("the database was uploaded");
-                }
-                Err(error) => tracing::warn!(%error, "the database isn't uploaded"),
-            }
-        }
+    /// Allows this cluster to replace the uploads of these owners.
+    pub(super) fn with_takeover(self, takeover: Vec<Owner>) -> Self {
+        Self { takeover, ..self }
     }
 
-    async fn upload(&self, node: &Node, clock: &dyn Clock) -> Result<(), String> {
-        let options = BackupOptions {
-            format: BackupFormat::Sqlite,
-            tables: Vec::new(),
-            vacuum: self.vacuum,
-            compress: self.compress,
-            local: true,
-            wait_max: WAIT_MAX,
-        };
-        let backup = node.admin().backup(options).await;
-        let pieces = backup.map_err(|error| error.to_string())?.pieces;
-        let now = i64::try_from(clock.wall().0).unwrap_or(i64::MAX);
-        let before = match jiff::Timestamp::from_millisecond(now) {
-            Ok(now) if self.timestamp => now.strftime("%Y%m%d%H%M%S_").to_string(),
-            _ => String::new(),
-        };
-        let (to, content) = Content::pipe();
-        let (read, stored) = tokio::join!(passed(pieces, to), self.to.put(&before, content));
-        stored.map_err(|error| error.to_string()).and(read)
+    /// Returns whether uploads replace the file that `restore` reads.
+    pub(super) fn replaces(&self, restore: &AutoRestore) -> Result<bool, BackupError> {
+        Ok(!self.timestamp && self.to.location()? == restore.from.location()?)
     }
-}
 
-/// What breaks off has no end, and isn't stored.
-async fn passed(
-    mut pieces: Box<dyn Pieces>,
-    to: sqlrep_backup::ContentWriter,
-) -> Result<(), String> {
-    while let Some(piece) = pieces.next().await? {
-        to.pass(piece).await.map_err(|error| error.to_string())?;
+    /// Returns the cluster that the marker at the destination names.
+    pub(super) async fn owner(&self) -> Result<Option<Owner>, BackupError> {
+        let marker = self.to.marker().await?;
+        Ok(marker.map(|marker| Owner::Cluster(marker.cluster)))
     }
-    to.end().await;
-    Ok(())
 }
 
 impl AutoRestore {

@@ -1,8 +1,9 @@
 //! `--backup`, the copy that a cluster keeps of itself, and `--restore-from`, a new cluster that begins with one.
 
 use super::arguments::NodeArguments;
+use super::inherit::Source;
 use crate::replicas::variable;
-use sqlrep_backup::{BackupError, Goal, Levels, Place, Plan, Restored, restore};
+use sqlrep_backup::{BackupError, Goal, Levels, Owner, Place, Plan, Restored, restore};
 use sqlrep_node::ContinuousBackup;
 use std::path::Path;
 use std::time::Duration;
@@ -41,6 +42,17 @@ pub(super) fn backup(arguments: &NodeArguments) -> Result<Option<ContinuousBacku
     }))
 }
 
+/// Parses `--backup-takeover`.
+pub(super) fn takeover(arguments: &NodeArguments) -> Result<Vec<Owner>, String> {
+    let owners = &arguments.backup_takeover;
+    if !owners.is_empty() && arguments.backup.is_none() && arguments.auto_backup.is_none() {
+        return Err("--backup-takeover requires --backup or --auto-backup".to_owned());
+    }
+    let owners = owners.iter().map(|owner| owner.parse());
+    let owners = owners.collect::<Result<_, BackupError>>();
+    owners.map_err(|error| format!("--backup-takeover: {error}"))
+}
+
 /// Where a new cluster's database is.
 #[derive(Clone, Debug)]
 pub(crate) struct Origin {
@@ -67,7 +79,7 @@ pub(super) fn origin(arguments: &NodeArguments) -> Result<Option<Origin>, String
 pub(super) async fn restored(
     origin: &Origin,
     folder: &Path,
-) -> Result<Option<Restored>, BackupError> {
+) -> Result<Option<(Restored, Source)>, BackupError> {
     let store = origin.place.open()?;
     let plan = match Plan::find(&store, Goal::Newest).await {
         Err(BackupError::Empty { place }) if origin.may_be_empty => {
@@ -76,7 +88,7 @@ pub(super) async fn restored(
         }
         plan => plan?,
     };
-    restore(store, plan, folder.join("restored.db"))
-        .await
-        .map(Some)
+    let source = Source::read(store.clone()).await?;
+    let restored = restore(store, plan, folder.join("restored.db")).await?;
+    Ok(Some((restored, source)))
 }

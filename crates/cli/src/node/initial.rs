@@ -4,6 +4,7 @@
 
 use super::automatic::AutoRestore;
 use super::continuous::{self, Origin};
+use super::inherit::{self, Source};
 use super::run::RunError;
 use super::settings::NodeSettings;
 use crate::files;
@@ -65,7 +66,7 @@ enum First<'a> {
 /// Its file; one that was fetched goes with this.
 enum Fetched<'a> {
     File(&'a Path),
-    Backup(Restored),
+    Backup(Restored, Source),
     Upload(NamedTempFile),
 }
 
@@ -73,9 +74,19 @@ impl Fetched<'_> {
     fn path(&self) -> &Path {
         match self {
             Self::File(path) => path,
-            Self::Backup(restored) => restored.path(),
+            Self::Backup(restored, _) => restored.path(),
             Self::Upload(file) => file.path(),
         }
+    }
+
+    /// Entitles the cluster, which has loaded this file, to continue at the file's origin.
+    async fn inherit_destination(&self, node: &Node, settings: &NodeSettings) {
+        let source = match self {
+            Self::File(_) => return,
+            Self::Backup(_, source) => Some(source),
+            Self::Upload(_) => None,
+        };
+        inherit::record(node.status().cluster, settings, source).await;
     }
 }
 
@@ -104,7 +115,7 @@ impl<'a> First<'a> {
             Self::Backup(origin, folder) => {
                 let restored = continuous::restored(origin, folder).await;
                 let restored = restored.map_err(|error| self.refused(error))?;
-                Ok(restored.map(Fetched::Backup))
+                Ok(restored.map(|(file, source)| Fetched::Backup(file, source)))
             }
             Self::Upload(from) => {
                 let file = from.fetch().await.map_err(|what| self.refused(what))?;
@@ -119,13 +130,17 @@ pub(super) async fn load(node: &Node, settings: &NodeSettings) -> Result<(), Run
     let Some(first) = First::of(settings) else {
         return Ok(());
     };
-    let mut fetched = None;
+    let mut fetched: Option<Fetched<'_>> = None;
+    let mut may_have_loaded = false;
     loop {
         node.entered().await?;
         if node.ready(READY_MAX).await.is_err() {
             continue;
         }
         if node.status().sqlite.pages > 0 {
+            if let Some(file) = fetched.as_ref().filter(|_| may_have_loaded) {
+                file.inherit_destination(node, settings).await;
+            }
             return Ok(());
         }
         if fetched.is_none() {
@@ -149,11 +164,15 @@ pub(super) async fn load(node: &Node, settings: &NodeSettings) -> Result<(), Run
         {
             Ok(loaded) => {
                 tracing::info!(file = %file.path().display(), index = %loaded.index, "the cluster begins with this database");
+                file.inherit_destination(node, settings).await;
                 return Ok(());
             }
             Err(error) if error.retry() == Retry::Useless => return Err(first.refused(error)),
             // Another node may have been faster.
-            Err(error) => tracing::info!(%error, "the first database isn't loaded yet"),
+            Err(error) => {
+                may_have_loaded |= error.retry() == Retry::Ambiguous;
+                tracing::info!(%error, "the first database isn't loaded yet");
+            }
         }
         tokio::time::sleep(LOOK_AGAIN).await;
     }

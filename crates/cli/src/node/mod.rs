@@ -17,6 +17,7 @@ mod discovery;
 mod door;
 mod dqlite;
 mod file;
+mod inherit;
 mod initial;
 #[cfg(test)]
 mod limits;

@@ -339,6 +339,9 @@ pub(super) fn options(settings: &NodeSettings) -> NodeOptions {
     options.sync_floor = settings.sync_floor;
     options.mirror.clone_from(&settings.mirror);
     options.backup.clone_from(&settings.backup);
+    options
+        .backup_takeover
+        .clone_from(&settings.backup_takeover);
     if let Some(wait_max) = settings.enter_wait_max {
         options.enter_wait_max = wait_max;
     }

@@ -54,6 +54,7 @@ pub(crate) struct NodeSettings {
     /// What a new cluster begins with; none: nothing.
     pub(crate) init_from: Option<PathBuf>,
     pub(crate) backup: Option<ContinuousBackup>,
+    pub(crate) backup_takeover: Vec<sqlrep_backup::Owner>,
     pub(crate) restore_from: Option<Origin>,
     pub(crate) auto_backup: Option<AutoBackup>,
     pub(crate) auto_restore: Option<AutoRestore>,
@@ -128,6 +129,7 @@ impl NodeSettings {
         let security = Security::of(&arguments)?;
         let dqlite = dqlite::Port::of(&arguments)?;
         let backup = continuous::backup(&arguments)?;
+        let backup_takeover = continuous::takeover(&arguments)?;
         let restore_from = continuous::origin(&arguments)?;
         let telemetry = Telemetry::of(&arguments)?;
         let directory = arguments.data_dir.ok_or(
@@ -159,7 +161,9 @@ impl NodeSettings {
             init_from: arguments.init_from,
             backup,
             restore_from,
-            auto_backup: read(arguments.auto_backup, AutoBackup::read)?,
+            auto_backup: read(arguments.auto_backup, AutoBackup::read)?
+                .map(|uploads| uploads.with_takeover(backup_takeover.clone())),
+            backup_takeover,
             auto_restore: read(arguments.auto_restore, AutoRestore::read)?,
             mirror: arguments.mirror,
             profile: arguments.profile.unwrap_or_default(),

@@ -1,0 +1,174 @@
+//! Measures how much of an existing upload the cluster's database contains.
+//!
+//! The comparison is by rows, because `VACUUM`, a load and rqlite all change the bytes of a file.
+
+use flate2::read::MultiGzDecoder;
+use rusqlite::{Connection, OpenFlags};
+use std::error::Error;
+use std::io::{self, BufRead, BufReader};
+use std::path::Path;
+use tempfile::NamedTempFile;
+
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+
+/// The comparison of one table of the upload.
+#[derive(Clone, Copy, Debug)]
+struct Table {
+    /// Whether the cluster has the table with all of its columns.
+    exists: bool,
+    upload_rows: i64,
+    cluster_rows: i64,
+    /// Rows of the upload that the cluster has unchanged.
+    shared_rows: i64,
+}
+
+/// The comparison of an upload with the cluster's database.
+#[derive(Debug)]
+pub(super) struct Overlap(Vec<Table>);
+
+impl Overlap {
+    /// Compares an upload, which may be compressed, with a copy of the cluster's database. Blocks.
+    pub(super) fn measure(
+        upload: &Path,
+        cluster: &Path,
+    ) -> Result<Self, Box<dyn Error + Send + Sync>> {
+        let decompressed = decompress(upload)?;
+        let upload = decompressed.as_ref().map_or(upload, NamedTempFile::path);
+        let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
+        let sqlite = Connection::open_with_flags(immutable_uri(cluster), flags)?;
+        sqlite.execute("ATTACH ? AS upload", [immutable_uri(upload)])?;
+        // Virtual tables have no root page; their rows are in ordinary shadow tables.
+        let mut names = sqlite.prepare(
+            "SELECT name FROM upload.sqlite_schema \
+             WHERE type = 'table' AND rootpage > 0 AND name NOT GLOB 'sqlite_*'",
+        )?;
+        let names = names.query_map([], |row| row.get::<_, String>(0))?;
+        let tables = names.map(|name| compare_table(&sqlite, &name?));
+        Ok(Self(tables.collect::<Result<_, _>>()?))
+    }
+
+    /// Returns whether the cluster has every table and row, so that overwriting loses nothing.
+    pub(super) fn is_complete(&self) -> bool {
+        let is_kept = |table: &Table| table.exists && table.shared_rows == table.upload_rows;
+        self.0.iter().all(is_kept)
+    }
+
+    /// Returns whether the cluster has most of the rows unchanged. No table may have shrunk by more
+    /// than half, so that rows seeded by an application's migrations don't outweigh a lost table.
+    pub(super) fn is_majority(&self) -> bool {
+        let sum = |rows: fn(&Table) -> i64| self.0.iter().map(rows).sum::<i64>();
+        let has_shrunk = |table: &Table| table.cluster_rows * 2 < table.upload_rows;
+        sum(|table| table.shared_rows) * 2 > sum(|table| table.upload_rows)
+            && !self.0.iter().any(has_shrunk)
+    }
+
+    /// Returns whether the cluster has any of the tables.
+    pub(super) fn shares_a_table(&self) -> bool {
+        self.0.iter().any(|table| table.exists)
+    }
+}
+
+/// Returns `None` if the file isn't compressed.
+fn decompress(path: &Path) -> io::Result<Option<NamedTempFile>> {
+    let mut file = BufReader::new(std::fs::File::open(path)?);
+    if !file.fill_buf()?.starts_with(&GZIP_MAGIC) {
+        return Ok(None);
+    }
+    let mut plain = NamedTempFile::new()?;
+    io::copy(&mut MultiGzDecoder::new(file), &mut plain)?;
+    Ok(Some(plain))
+}
+
+/// With `immutable`, SQLite creates no files next to a database that is in WAL mode.
+fn immutable_uri(path: &Path) -> String {
+    let path = path.display().to_string().replace('%', "%25");
+    let path = path.replace('?', "%3f").replace('#', "%23");
+    format!("file:{path}?immutable=1")
+}
+
+fn quote(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+fn compare_table(sqlite: &Connection, name: &str) -> rusqlite::Result<Table> {
+    let columns = |schema: &str| -> rusqlite::Result<Vec<String>> {
+        let mut names = sqlite.prepare_cached("SELECT name FROM pragma_table_info(?, ?)")?;
+        names.query_map([name, schema], |row| row.get(0))?.collect()
+    };
+    let count = |sql: String| sqlite.query_row(&sql, [], |row| row.get::<_, i64>(0));
+    let (uploaded, current, table) = (columns("upload")?, columns("main")?, quote(name));
+    let upload_rows = count(format!("SELECT count(*) FROM upload.{table}"))?;
+    if !uploaded.iter().all(|column| current.contains(column)) {
+        return Ok(Table {
+            exists: false,
+            upload_rows,
+            cluster_rows: 0,
+            shared_rows: 0,
+        });
+    }
+    let numbered = uploaded.iter().enumerate();
+    let (values, keys): (Vec<String>, Vec<String>) = numbered
+        .map(|(at, column)| {
+            let value = format!("{} COLLATE BINARY AS c{at}", quote(column));
+            (value, format!("c{at}"))
+        })
+        .unzip();
+    let (values, keys) = (values.join(", "), keys.join(", "));
+    // INTERSECT would count identical rows only once.
+    let shared_rows = count(format!(
+        "SELECT coalesce(sum(shared), 0) FROM (
+           SELECT min(sum(uploaded), sum(1 - uploaded)) AS shared FROM (
+             SELECT 1 AS uploaded, {values} FROM upload.{table}
+             UNION ALL SELECT 0, {values} FROM main.{table})
+           GROUP BY {keys})"
+    ))?;
+    Ok(Table {
+        exists: true,
+        upload_rows,
+        cluster_rows: count(format!("SELECT count(*) FROM main.{table}"))?,
+        shared_rows,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SCHEMA: &str = r#"CREATE TABLE "a ""b"(id INTEGER PRIMARY KEY, v); CREATE TABLE same(v);
+        CREATE TABLE seed(v); INSERT INTO seed VALUES (1), (2), (3), (4), (5), (6), (7), (8);"#;
+    const ROWS: &str = r#"INSERT INTO "a ""b"(v) VALUES ('w'), ('x'), (NULL), (x'00');
+        INSERT INTO same VALUES (1), (1), (1);"#;
+
+    fn database(sql: &str) -> NamedTempFile {
+        let file = NamedTempFile::new().unwrap();
+        let sqlite = Connection::open(file.path()).unwrap();
+        sqlite.execute_batch(sql).unwrap();
+        file
+    }
+
+    #[test]
+    fn descendants_are_distinguished_from_unrelated_databases() {
+        let upload = database(&format!("PRAGMA journal_mode = WAL; {SCHEMA}{ROWS}"));
+        let grown = r#"ALTER TABLE same ADD w; INSERT INTO "a ""b"(v) VALUES (5)"#;
+        let updated = r#"UPDATE "a ""b" SET v = 0 WHERE id = 1"#;
+        for (cluster, expected) in [
+            (format!("{SCHEMA}{ROWS}"), [true, true, true]),
+            (format!("{SCHEMA}{ROWS}{grown}"), [true, true, true]),
+            (format!("{SCHEMA}{ROWS}{updated}"), [false, true, true]),
+            (
+                format!("{SCHEMA}{ROWS}DELETE FROM same WHERE rowid > 1"),
+                [false, false, true],
+            ),
+            (SCHEMA.to_owned(), [false, false, true]),
+            ("CREATE TABLE other(v)".to_owned(), [false, false, false]),
+        ] {
+            let overlap = Overlap::measure(upload.path(), database(&cluster).path()).unwrap();
+            let found = [
+                overlap.is_complete(),
+                overlap.is_majority(),
+                overlap.shares_a_table(),
+            ];
+            assert_eq!(found, expected, "{cluster}");
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Entitles a cluster that has just been restored from a backup to continue at that destination.
+
+use super::automatic::AutoBackup;
+use super::settings::NodeSettings;
+use sqlrep_backup::{BackupError, Grant, Level, Owner, Provenance, Store};
+use sqlrep_core::ClusterId;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const ATTEMPTS: u32 = 10;
+const RETRY: Duration = Duration::from_secs(2);
+
+/// Records the right at each destination that the cluster was restored from. `source` is the origin
+/// of `--restore-from` with its owner at the time of the restore, or `None` for `--auto-restore`.
+pub(super) async fn record(cluster: ClusterId, settings: &NodeSettings, source: Option<&Source>) {
+    for attempt in 1..=ATTEMPTS {
+        let recorded = match source {
+            Some(source) => source.grant_destinations(cluster, settings).await,
+            None => inherit_upload(cluster, settings).await,
+        };
+        let Err(error) = recorded else { return };
+        tracing::warn!(%error, attempt, "failed to record the restore at the backup destination");
+        sleep(RETRY).await;
+    }
+}
+
+async fn inherit_upload(cluster: ClusterId, settings: &NodeSettings) -> Result<(), BackupError> {
+    if let (Some(backup), Some(restore)) = (&settings.auto_backup, &settings.auto_restore)
+        && backup.replaces(restore)?
+    {
+        backup.take_ownership(cluster).await?;
+    }
+    Ok(())
+}
+
+/// The continuous backup that a cluster was restored from.
+pub(super) struct Source {
+    store: Arc<dyn Store>,
+    provenance: Provenance,
+}
+
+impl Source {
+    pub(super) async fn read(store: Arc<dyn Store>) -> Result<Self, BackupError> {
+        let provenance = Provenance::read(&store).await?;
+        Ok(Self { store, provenance })
+    }
+
+    async fn grant_destinations(
+        &self,
+        cluster: ClusterId,
+        settings: &NodeSettings,
+    ) -> Result<(), BackupError> {
+        let Some(predecessor) = self.provenance.owner else {
+            return Ok(());
+        };
+        if let Some(backup) = &settings.backup
+            && self.is_same_backup(&backup.store).await?
+        {
+            let grant = Grant {
+                successor: cluster.0,
+                predecessor,
+            };
+            grant.store(&*backup.store).await?;
+        }
+        if let Some(uploads) = &settings.auto_backup {
+            inherit_if_owned(uploads, predecessor, cluster).await?;
+        }
+        Ok(())
+    }
+
+    /// One destination can have several names, for example through a symbolic link.
+    async fn is_same_backup(&self, other: &Arc<dyn Store>) -> Result<bool, BackupError> {
+        if self.store.name() == other.name() {
+            return Ok(true);
+        }
+        let newest_snapshot = async |store: &dyn Store| {
+            let files = store.list(Level::SNAPSHOTS).await?;
+            Ok::<_, BackupError>(files.last().copied())
+        };
+        let newest = newest_snapshot(&*self.store).await?;
+        Ok(newest.is_some() && newest == newest_snapshot(&**other).await?)
+    }
+}
+
+/// The predecessor's uploads are no newer than its continuous backup.
+async fn inherit_if_owned(
+    uploads: &AutoBackup,
+    predecessor: Owner,
+    cluster: ClusterId,
+) -> Result<(), BackupError> {
+    if uploads.owner().await? == Some(predecessor) {
+        uploads.take_ownership(cluster).await?;
+    }
+    Ok(())
+}
