@@ -29,8 +29,16 @@ pub(super) struct Repeatable<'a> {
     digest: OnceLock<Option<u128>>,
     /// The position of the current statement.
     position: u32,
-    /// The name for the COMMIT of the open transaction, if it began in this request.
-    commit: Option<CommitName>,
+    commit: Commit,
+}
+
+/// How the COMMIT of the newest transaction is identified.
+enum Commit {
+    /// By its session: the transaction began in an earlier request.
+    BySession,
+    /// The transaction began at this position, and has not written yet.
+    Unnamed(u32),
+    Named(FoundCommit),
 }
 
 impl<'a> Repeatable<'a> {
@@ -41,7 +49,7 @@ impl<'a> Repeatable<'a> {
             has_texts,
             digest: OnceLock::new(),
             position: 0,
-            commit: None,
+            commit: Commit::BySession,
         }
     }
 
@@ -86,10 +94,21 @@ impl Stream<'_> {
         })
     }
 
-    /// Names the COMMIT of the transaction that the current statement begins. Returns the index of
-    /// the COMMIT if an earlier attempt of this request has committed the transaction.
+    /// Notes that the current statement begins a transaction.
+    pub(super) fn note_begin(&mut self) {
+        if let Some(request) = &mut self.repeatable {
+            request.commit = Commit::Unnamed(request.position);
+        }
+    }
+
+    /// Names the COMMIT of the open transaction before its first write, so that a transaction that
+    /// only reads needs no leader. Returns the index of the COMMIT if an earlier attempt of this
+    /// request has committed the transaction.
     pub(super) async fn name_commit(&mut self) -> Result<Option<LogIndex>, HranaError> {
         let Some(request) = &mut self.repeatable else {
+            return Ok(None);
+        };
+        let Commit::Unnamed(position) = request.commit else {
             return Ok(None);
         };
         let Some(digest) = request.digest() else {
@@ -97,23 +116,29 @@ impl Stream<'_> {
         };
         // With the digest, a different request under the same baton isn't mistaken for a repetition.
         let ((first, second), turn) = (self.rest.name, self.rest.turn);
-        let name = format!(
-            "{first:x}.{second:x}.{turn:x}.{:x}.{digest:x}",
-            request.position
-        );
-        match self
+        let name = format!("{first:x}.{second:x}.{turn:x}.{position:x}.{digest:x}");
+        let found = self
             .hrana
             .database
             .find_commit(xxh3_128(name.as_bytes()))
-            .await?
-        {
-            FoundCommit::Committed(at) => return Ok(Some(at)),
-            FoundCommit::Absent(name) => request.commit = Some(name),
-        }
-        Ok(None)
+            .await?;
+        request.commit = Commit::Named(found);
+        Ok(match found {
+            FoundCommit::Committed(at) => Some(at),
+            FoundCommit::Absent(_) => None,
+        })
     }
 
     pub(super) fn commit_name(&self) -> Option<CommitName> {
-        self.repeatable.as_ref()?.commit
+        match self.repeatable.as_ref()?.commit {
+            Commit::Named(FoundCommit::Absent(name)) => Some(name),
+            _ => None,
+        }
+    }
+
+    /// Whether this request repeats a transaction that its earlier attempt has committed.
+    pub(super) fn repeats_commit(&self) -> bool {
+        let commit = self.repeatable.as_ref().map(|request| &request.commit);
+        matches!(commit, Some(Commit::Named(FoundCommit::Committed(_))))
     }
 }

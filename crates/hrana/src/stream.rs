@@ -197,7 +197,7 @@ impl<'a> Stream<'a> {
                 Ok(_) => {}
                 // An earlier attempt ran the statement, and a sequence needs no results.
                 Err(HranaError::Session(SessionError::Ended(End::Committed(_))))
-                    if self.committed_earlier().is_some() => {}
+                    if self.repeats_commit() => {}
                 Err(error) => {
                     self.advance(statements.count());
                     return Err(error);

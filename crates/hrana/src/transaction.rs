@@ -75,15 +75,7 @@ impl Stream<'_> {
             Begin::Immediate => database.open(options).await?,
             Begin::Deferred | Begin::Read => database.open_private(options).await?,
         };
-        // After the wait for the writer, which an earlier attempt of this request may have held.
-        let committed = match begin {
-            Begin::Read => Ok(None),
-            Begin::Deferred | Begin::Immediate => self.name_commit().await,
-        };
-        if !matches!(committed, Ok(None)) {
-            let ended = self.hrana.database.rollback(session).await;
-            tracing::debug!(%session, ?ended, "closed an unused session");
-        }
+        self.note_begin();
         self.rest.transaction = Some(Transaction {
             session,
             savepoints: Vec::new(),
@@ -91,13 +83,13 @@ impl Stream<'_> {
             fresh: begin != Begin::Read,
             temporary: false,
             wrote: false,
-            committed: committed?,
+            committed: None,
         });
         Ok(())
     }
 
     /// Where an earlier attempt of the same request has committed the open transaction.
-    pub(super) fn committed_earlier(&self) -> Option<LogIndex> {
+    fn committed_earlier(&self) -> Option<LogIndex> {
         self.rest.transaction.as_ref()?.committed
     }
 
@@ -214,6 +206,15 @@ impl Stream<'_> {
         let Some(session) = self.session() else {
             return Err(HranaError::sqlite(ERROR, "no transaction is active"));
         };
+        if self.rights.write
+            && may_write(kind)
+            && let Some(at) = self.name_commit().await?
+            && let Some(transaction) = &mut self.rest.transaction
+        {
+            transaction.committed = Some(at);
+            let ended = self.hrana.database.rollback(session).await;
+            tracing::debug!(%session, ?ended, "closed the session of a repeated transaction");
+        }
         if let Some(at) = self.committed_earlier() {
             return match self.follow(kind) {
                 true => self.commit().await,

@@ -466,3 +466,22 @@ async fn a_describe_does_not_take_the_call_number_of_the_next_statement() {
     assert_eq!(client.run("COMMIT").await, "");
     assert_eq!(client.count().await, "1");
 }
+
+#[tokio::test]
+async fn a_new_sequence_in_a_transaction_that_was_committed_earlier_fails() {
+    let mut client = client().await;
+    let batch = json!({"type": "batch", "batch": {"steps": [
+        {"stmt": {"sql": "BEGIN"}},
+        {"stmt": {"sql": "INSERT INTO t VALUES (1)"}},
+        {"stmt": {"sql": "COMMIT"}, "condition": {"type": "ok", "step": 1}},
+    ]}});
+    error_codes(&client, std::slice::from_ref(&batch)).await;
+    client.send(batch).await;
+    let sequence = json!({"type": "sequence", "sql": "INSERT INTO t VALUES (2)"});
+    assert_eq!(
+        client.send(sequence).await["error"]["code"],
+        "TRANSACTION_COMMITTED"
+    );
+    assert_eq!(client.run("ROLLBACK").await, "TRANSACTION_COMMITTED");
+    assert_eq!(client.count().await, "1");
+}
