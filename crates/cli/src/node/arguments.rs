@@ -329,7 +329,7 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_WRITE_QUEUE_TIMEOUT", value_name = "TIME")]
     pub(crate) write_queue_timeout: Option<Span>,
 
-    /// Make each batch one transaction: all of it or nothing. Default: false
+    /// Run each queued request as a transaction, as if it had the `transaction` parameter. Default: false
     #[arg(long, env = "SQLREP_WRITE_QUEUE_TX", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) write_queue_tx: Option<bool>,
 
