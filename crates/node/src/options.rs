@@ -205,6 +205,9 @@ pub struct NodeOptions {
     pub clock: Option<Arc<dyn Clock>>,
     /// None: this machine.
     pub surroundings: Option<Surroundings>,
+    /// With `surroundings`: the host directory under which their disk stores `tmp/scratch-*`. Loads
+    /// of files or long texts fail without it, because SQLite opens these files by path.
+    pub scratch_directory: Option<PathBuf>,
 }
 
 impl NodeOptions {
@@ -256,6 +259,7 @@ impl NodeOptions {
             backup_takeover: Vec::new(),
             clock: None,
             surroundings: None,
+            scratch_directory: None,
         }
     }
 

@@ -231,10 +231,10 @@ fn facts(options: &NodeOptions, opened: &Opened, network: &Network) -> Facts {
         directory_path: options.directory.display().to_string(),
         scratch: ScratchRoom {
             store: opened.store.clone(),
-            directory: options
-                .surroundings
-                .is_none()
-                .then(|| options.directory.clone()),
+            directory: match options.surroundings {
+                None => Some(options.directory.clone()),
+                Some(_) => options.scratch_directory.clone(),
+            },
         },
         mode: identity.mode,
         description: Description {

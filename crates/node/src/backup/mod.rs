@@ -91,6 +91,17 @@ impl Running {
     pub(crate) fn start(keeper: Keeper) -> Self {
         let (stop, stopped) = oneshot::channel();
         let (end, ended) = oneshot::channel();
+        if keeper.backup.store.is_inline() {
+            tokio::spawn(async move {
+                tokio::select! {
+                    _ = stopped => {}
+                    _ = keeper.run() => {}
+                }
+                // The receiver is gone if the node was dropped.
+                end.send(()).ok();
+            });
+            return Self { stop, ended };
+        }
         let worker = Actor::start(&*keeper.env.executor.clone(), "backup", 1, ());
         let queued = worker.send(move |()| {
             match Builder::new_current_thread().enable_all().build() {
