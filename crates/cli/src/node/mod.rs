@@ -28,6 +28,7 @@ mod run;
 mod security;
 mod settings;
 mod telemetry;
+mod watchdog;
 
 pub(crate) use arguments::{Mode, NodeArguments};
 pub(crate) use rqlite_data::is_initialized;

@@ -12,7 +12,7 @@ use super::arguments::{Mode, Profile};
 use super::automatic::AutoBackup;
 use super::settings::NodeSettings;
 use super::telemetry::Telemetry;
-use super::{dqlite, initial, ready};
+use super::{dqlite, initial, ready, watchdog};
 use crate::address::Address;
 use crate::exit::Exit;
 use crate::signals::Signals;
@@ -107,18 +107,18 @@ fn refused(error: &NodeError) -> Exit {
 /// follow each other on it without waking another one, and no client's request holds up a heartbeat.
 struct Runtimes {
     members: Runtime,
-    /// A thread for each processor.
+    /// A thread for each processor, and a spare one.
     clients: Runtime,
 }
 
 impl Runtimes {
     fn start() -> io::Result<Self> {
-        let (mut members, mut clients) = (Builder::new_multi_thread(), Builder::new_multi_thread());
+        let mut members = Builder::new_multi_thread();
         members.worker_threads(1).thread_name("raft");
-        clients.thread_name("http");
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
         Ok(Self {
             members: members.enable_all().build()?,
-            clients: clients.enable_all().build()?,
+            clients: watchdog::start_client_runtime(processors)?,
         })
     }
 }
