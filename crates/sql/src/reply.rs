@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// The error of a request that was not started because its log entry had reached its limits.
 pub(crate) const NOT_STARTED: &str = "earlier requests in the same log entry used up the entry's limits (steps_max, \
-     transaction_pages_max); this request was not started, send it again";
+     transaction_pages_max, reply_bytes_max); nothing of this request was done, send it again";
 
 /// The same error before [`Rules::V5`](crate::Rules::V5), which could also occur between two
 /// statements of a request. Idempotency records store it, so its text is replicated state.
@@ -28,7 +28,7 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// Whether nothing of `request` ran because other requests used up the limits of its log
+    /// Whether `request` had no effect because other requests used up the limits of its log
     /// entry. The request can succeed in a later entry.
     #[must_use]
     pub fn is_not_started(&self, request: &Request) -> bool {
@@ -63,6 +63,16 @@ impl Reply {
     pub fn all_failed(&self) -> bool {
         let failed = |outcome| matches!(outcome, &Outcome::Failed(_));
         !self.outcomes.is_empty() && self.outcomes.iter().all(failed)
+    }
+
+    pub(crate) fn not_started() -> Self {
+        let error = SqlError {
+            code: rusqlite::ffi::SQLITE_INTERRUPT,
+            message: NOT_STARTED.to_owned(),
+        };
+        Self {
+            outcomes: vec![Outcome::Failed(error)],
+        }
     }
 
     pub(crate) fn mark_partly_applied(&mut self) {

@@ -4,7 +4,8 @@
 //! of them were committed, or the FAIL conflict resolution keeps the changes made before the error.
 
 use super::{Call, Counters, Run, Scene, Writer};
-use crate::{Reply, Request, Rules, SqlFailure, tokens};
+use crate::{Outcome, Reply, Request, Rules, SqlFailure, tokens};
+use rusqlite::ffi;
 use sqlrep_vfs::Connection;
 
 /// What the running request has left in the database, in ascending order.
@@ -21,6 +22,9 @@ impl Writer {
     /// Like [`run`](Self::run), but marks a reply whose outcomes are all errors if the request
     /// changed the database. [`Reply::take_partly_applied`] reads and removes the mark.
     ///
+    /// A request that fails without effect because other requests used up the entry's limit on
+    /// result rows is reported as [not started](Reply::is_not_started).
+    ///
     /// # Errors
     ///
     /// As [`run`](Self::run).
@@ -31,8 +35,16 @@ impl Writer {
         counters: &mut Counters,
     ) -> Result<Reply, SqlFailure> {
         let mut reply = self.run(request, scene, counters)?;
-        // Idempotency records store replies, so all members must mark the same replies.
-        if self.run.rules < Rules::V5 || !reply.all_failed() {
+        // Idempotency records store replies, so all members must compute the same replies.
+        if self.run.rules < Rules::V5 {
+            return Ok(reply);
+        }
+        if self.failed_on_shared_reply_limit(&reply) {
+            // Later requests of the entry must not overtake the retry.
+            self.run.entry_steps = 0;
+            return Ok(Reply::not_started());
+        }
+        if !reply.all_failed() {
             return Ok(reply);
         }
         let changed = match self.run.effect {
@@ -44,6 +56,19 @@ impl Writer {
             reply.mark_partly_applied();
         }
         Ok(reply)
+    }
+
+    /// Whether the request changed nothing, and its rows exceeded a limit that earlier requests of
+    /// the entry had reduced.
+    fn failed_on_shared_reply_limit(&self, reply: &Reply) -> bool {
+        let too_big = |outcome: &Outcome| {
+            matches!(outcome, Outcome::Failed(error)
+                if error.code == ffi::SQLITE_TOOBIG && error.message.starts_with("the request answers"))
+        };
+        self.run.effect == Effect::None
+            && self.run.room_given < self.run.reply_limit().0
+            && self.unforeseen.is_none()
+            && reply.outcomes.iter().any(too_big)
     }
 }
 

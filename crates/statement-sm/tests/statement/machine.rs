@@ -354,7 +354,7 @@ fn the_replies_of_one_entry_are_bounded_together() {
     let bodies = [
         sealed(&mut epoch, &[create]),
         sealed(&mut epoch, &vec![insert.clone(); 20]),
-        sealed(&mut epoch, &[insert]),
+        sealed(&mut epoch, std::slice::from_ref(&insert)),
     ];
     let replies = beds.each_ref().map(|bed| {
         let replies = (1..)
@@ -365,6 +365,8 @@ fn the_replies_of_one_entry_are_bounded_together() {
     assert_eq!(replies[0], replies[1]);
     let done = |reply: &&Reply| matches!(reply.outcomes[..], [Outcome::Rows(_)]);
     assert_eq!(replies[0][1..21].iter().filter(done).count(), 5);
+    let can_be_retried = |reply: &Reply| reply.is_not_started(&insert);
+    assert!(replies[0][6..21].iter().all(can_be_retried));
     good(&replies[0][21]);
     assert_eq!(
         beds[0].value("SELECT count(*) FROM t"),
