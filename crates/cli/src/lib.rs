@@ -49,6 +49,7 @@ mod recover;
 mod remote;
 mod replicas;
 mod rqlited;
+mod secrets;
 mod settings;
 mod shell;
 mod signals;
@@ -60,7 +61,7 @@ mod text;
 pub use exit::Exit;
 
 use arguments::{Command, Program};
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
@@ -78,7 +79,7 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         let words: Vec<String> = words.map(|word| word.to_string_lossy().into()).collect();
         return rqlited::run(&words);
     }
-    let program = match Program::try_parse_from(replicas::with_dashes(args)) {
+    let program = match parse(replicas::with_dashes(args)) {
         Ok(program) => program,
         Err(error) => return told(&error),
     };
@@ -103,8 +104,21 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
     }
 }
 
+/// Parses a command line, the program's name first.
+fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Program, clap::Error> {
+    let mut command = secrets::hide_environment(Program::command());
+    let mut matches = command.try_get_matches_from_mut(words)?;
+    Program::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
+}
+
 /// Prints what clap has to say: help and version are results, the rest is wrong usage.
 fn told(error: &clap::Error) -> Exit {
+    let message = error.to_string();
+    let redacted = secrets::redact(&message);
+    if error.use_stderr() && redacted != message {
+        terminal::note(&redacted);
+        return Exit::Usage;
+    }
     let printed = error.print();
     match (error.use_stderr(), printed) {
         (true, _) => Exit::Usage,

@@ -3,10 +3,8 @@
 //! Each of its flags becomes one of `sqlrep node`, is taken without effect because sqlrep does that by itself, or is refused by name with
 //! the reason. Flags have one or two dashes, and their value behind `=` or as the next word; the data directory is the last word.
 
-use crate::arguments::Program;
 use crate::exit::Exit;
 use crate::{node, terminal};
-use clap::Parser;
 use sqlrep_http_api::duration;
 use std::path::Path;
 use std::time::Duration;
@@ -143,7 +141,7 @@ pub(crate) fn run(words: &[String]) -> Exit {
         }
     };
     let line = ["sqlrep", "node"].into_iter().map(str::to_owned);
-    match Program::try_parse_from(line.chain(flags)) {
+    match crate::parse(line.chain(flags).map(Into::into)) {
         Ok(program) => match program.command {
             crate::arguments::Command::Node(arguments) => node::run(*arguments),
             _ => Exit::Usage,
@@ -237,6 +235,8 @@ fn nearest(time: Duration) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::arguments::Program;
+    use clap::Parser;
 
     fn line(line: &str) -> Result<String, String> {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();

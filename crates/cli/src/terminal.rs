@@ -3,6 +3,7 @@
 //! A reader that went away (`sqlrep shell … | head`) is no failure: what it doesn't want is dropped.
 
 use crate::exit::Exit;
+use crate::secrets;
 use std::io::{self, ErrorKind, Write};
 
 pub(crate) fn out(text: &str) -> io::Result<()> {
@@ -27,9 +28,9 @@ pub(crate) fn note(text: &str) {
     write(&mut io::stderr().lock(), text).ok();
 }
 
-/// An error message in the form that clap's have.
+/// An error message in the form that clap's have, without the secrets of the command line.
 pub(crate) fn error(text: impl std::fmt::Display) {
-    note(&format!("error: {text}\n"));
+    note(&secrets::redact(&format!("error: {text}\n")));
 }
 
 fn write(to: &mut impl Write, text: &str) -> io::Result<()> {

@@ -95,3 +95,26 @@ fn nobody_listening_is_a_failure_with_the_address() {
         assert_eq!(ended.out, "");
     }
 }
+
+#[test]
+fn a_password_in_the_environment_is_in_neither_help_nor_errors() {
+    for (name, words, code) in [
+        ("SQLREP_BACKUP", ["node", "--help"], 0),
+        ("SQLREP_ADDR", ["nodes", "--help"], 0),
+        ("SQLREP_ADDR", ["status", "--json"], 2),
+        (
+            "SQLREP_OTLP_ENDPOINT",
+            ["node", "--data-dir=/nonexistent"],
+            2,
+        ),
+    ] {
+        let mut command = program();
+        command
+            .args(words)
+            .env(name, "sftp://ann:hush@127.0.0.1:1/app");
+        let ended = run(command, "");
+        let printed = ended.out + &ended.err;
+        assert_eq!(ended.code, Some(code), "{printed}");
+        assert!(!printed.contains("hush"), "{printed}");
+    }
+}

@@ -2,6 +2,7 @@
 //! misspelt setting is never silently its default.
 
 use super::arguments::NodeArguments;
+use crate::secrets;
 use sqlrep_access::read_text;
 use std::path::Path;
 
@@ -20,8 +21,32 @@ pub(super) fn read(path: &Path) -> Result<NodeArguments, String> {
     parse(&text).map_err(|error| format!("the configuration file {name} can't be used: {error}"))
 }
 
-fn parse(text: &str) -> Result<NodeArguments, toml::de::Error> {
-    toml::from_str(text)
+/// The parser's own message prints the line of the file, which may have a password.
+fn parse(text: &str) -> Result<NodeArguments, String> {
+    toml::from_str(text).map_err(|error| {
+        let message = secrets::redact_values(error.message(), strings(text).into_iter());
+        let Some(before) = error.span().and_then(|span| text.get(..span.start)) else {
+            return message;
+        };
+        let line = before.matches('\n').count() + 1;
+        let start = before.rsplit('\n').next().unwrap_or_default();
+        match start.split_once('=') {
+            Some((key, _)) => format!("line {line}, {}: {message}", key.trim()),
+            None => format!("line {line}: {message}"),
+        }
+    })
+}
+
+/// Returns the string values of a file; none if it isn't TOML, and then no error quotes a value.
+fn strings(text: &str) -> Vec<String> {
+    let table: toml::Table = text.parse().unwrap_or_default();
+    let values = table.values().flat_map(|value| {
+        let items = value.as_array().map(Vec::as_slice);
+        items.unwrap_or(std::slice::from_ref(value))
+    });
+    values
+        .filter_map(|value| value.as_str().map(str::to_owned))
+        .collect()
 }
 
 #[cfg(test)]
@@ -41,8 +66,23 @@ mod tests {
             ("config = \"other\"", "unknown field `config`"),
             ("mode = ", "line 1"),
         ] {
-            let error = parse(text).unwrap_err().to_string();
+            let error = parse(text).unwrap_err();
             assert!(error.contains(says), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn an_error_names_the_line_and_no_password() {
+        for (line, says) in [
+            ("bakup = 'URL'", "line 2: unknown field `bakup`"),
+            ("backup = 'URL", "line 2, backup: "),
+            ("backup = URL", "line 2, backup: "),
+            ("page-size = 'URL'", "line 2, page-size: "),
+            ("join = ['a:1', 'URL']", "line 2, join: "),
+        ] {
+            let line = line.replace("URL", "sftp://ann:hush@host/app");
+            let error = parse(&format!("mode = 'page'\n{line}\n")).unwrap_err();
+            assert!(error.contains(says) && !error.contains("hush"), "{error}");
         }
     }
 
