@@ -6,7 +6,8 @@ use crate::front::Front;
 use crate::mirror::Shown;
 use crate::open::Replay;
 use crate::peer::{self, Ask, Description};
-use crate::{ClusterSettings, Mode, NodeError};
+use crate::stored_settings::StoredSettings;
+use crate::{Mode, NodeError};
 use async_trait::async_trait;
 use futures_util::future::join_all;
 use sqlrep_core::{
@@ -511,7 +512,7 @@ impl Admin for Front {
         self.all_take("settings").map_err(AdminError::Refused)?;
         let from = self.member.status().settings;
         let wrong = |error: NodeError| AdminError::Refused(error.to_string());
-        let current = ClusterSettings::decode(&from).map_err(wrong)?;
+        let current = StoredSettings::decode(&from).map_err(wrong)?;
         let changed = current.with(&values).map_err(wrong)?;
         let differences = changed.differences(&current);
         if let Some(fixed) = differences.iter().find(|differs| differs.is_fixed()) {

@@ -1,25 +1,25 @@
 //! The cluster settings that this node runs with, as its parts share them: limits change while it runs.
 
-use crate::ClusterSettings;
+use crate::stored_settings::StoredSettings;
 use std::sync::{Arc, PoisonError, RwLock};
 
 /// Clones share one value.
 #[derive(Clone)]
-pub(crate) struct Agreed(Arc<RwLock<Arc<ClusterSettings>>>);
+pub(crate) struct Agreed(Arc<RwLock<Arc<StoredSettings>>>);
 
 impl Agreed {
-    pub(crate) fn new(settings: ClusterSettings) -> Self {
+    pub(crate) fn new(settings: StoredSettings) -> Self {
         Self(Arc::new(RwLock::new(Arc::new(settings))))
     }
 
-    pub(crate) fn get(&self) -> Arc<ClusterSettings> {
+    pub(crate) fn get(&self) -> Arc<StoredSettings> {
         self.0
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
     }
 
-    pub(crate) fn set(&self, settings: ClusterSettings) {
+    pub(crate) fn set(&self, settings: StoredSettings) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(settings);
     }
 }

@@ -1,9 +1,10 @@
 //! Entering a cluster, and following who belongs to it.
 
+use crate::Failure;
 use crate::identity::Keeper;
 use crate::machine::Member;
 use crate::node::Entering;
-use crate::{ClusterSettings, Failure};
+use crate::stored_settings::StoredSettings;
 use sqlrep_core::{BootstrapPlan, Cluster, ClusterId, ClusterMember, MemberError, NodeId};
 use sqlrep_service::TWO_VOTERS;
 use sqlrep_transport_tcp::TcpTransport;
@@ -22,7 +23,7 @@ pub(crate) struct Follower {
     /// The cluster's name as it stands in the data directory; zero: none yet.
     pub(crate) noted: ClusterId,
     /// What stands in the data directory.
-    pub(crate) settings: ClusterSettings,
+    pub(crate) settings: StoredSettings,
     /// Whether the cluster has two voters.
     pub(crate) is_pair: bool,
     /// Why the process has to end, if so.
@@ -70,7 +71,7 @@ impl Follower {
         self.is_pair = is_pair;
     }
 
-    async fn note(&mut self, cluster: ClusterId, settings: ClusterSettings) {
+    async fn note(&mut self, cluster: ClusterId, settings: StoredSettings) {
         while self.noted != cluster || self.settings != settings {
             if self.keeper.note(cluster, settings.clone()).await {
                 (self.noted, self.settings) = (cluster, settings.clone());
@@ -82,8 +83,8 @@ impl Follower {
 
     /// The cluster's settings. None, and the node ends, if it can't run with them: it would differ from the others (safety rule 36:
     /// replies and failures).
-    fn compare(&self, cluster: &Cluster) -> Option<ClusterSettings> {
-        let theirs = ClusterSettings::decode(&cluster.settings);
+    fn compare(&self, cluster: &Cluster) -> Option<StoredSettings> {
+        let theirs = StoredSettings::decode(&cluster.settings);
         if let Ok(theirs) = theirs
             && self.settings.allows(&theirs)
         {
@@ -99,7 +100,7 @@ impl Follower {
 pub(crate) async fn enter(
     member: Member,
     plan: BootstrapPlan,
-    settings: ClusterSettings,
+    settings: StoredSettings,
     state: watch::Sender<Entering>,
 ) {
     let entered = Box::pin(member.enter(plan)).await;
@@ -113,7 +114,7 @@ pub(crate) async fn enter(
 }
 
 /// Why this node isn't let in; `core` can't read settings, so a difference in them is named here.
-fn by_name(settings: &ClusterSettings, error: &MemberError) -> String {
+fn by_name(settings: &StoredSettings, error: &MemberError) -> String {
     let named = match error {
         MemberError::Disagrees {
             with,

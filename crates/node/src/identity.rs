@@ -20,7 +20,8 @@
 //! Invariant 2: node, directory and mode never change once the file is there, and of the settings only limits do.
 
 use crate::replace::replace;
-use crate::{ClusterSettings, Mode, NodeError};
+use crate::stored_settings::StoredSettings;
+use crate::{Mode, NodeError};
 use sqlrep_core::{ClusterId, DirectoryId, NodeId};
 use sqlrep_disk::{Disk, DiskError, OpenMode};
 use sqlrep_env::{Actor, Executor};
@@ -43,7 +44,7 @@ pub(crate) struct Identity {
     pub(crate) mode: Mode,
     pub(crate) cluster: ClusterId,
     pub(crate) proposed: ClusterId,
-    pub(crate) settings: ClusterSettings,
+    pub(crate) settings: StoredSettings,
 }
 
 impl Identity {
@@ -111,7 +112,7 @@ impl Identity {
             mode: field(text, "mode")?.parse()?,
             cluster: ClusterId(number("cluster")?),
             proposed: ClusterId(number("proposed")?),
-            settings: ClusterSettings::decode(field(text, "settings")?.as_bytes())?,
+            settings: StoredSettings::decode(field(text, "settings")?.as_bytes())?,
         })
     }
 }
@@ -133,7 +134,7 @@ impl Keeper {
     }
 
     /// Notes the cluster's name and settings; false if it couldn't be, the file is as it was then.
-    pub(crate) async fn note(&self, cluster: ClusterId, settings: ClusterSettings) -> bool {
+    pub(crate) async fn note(&self, cluster: ClusterId, settings: StoredSettings) -> bool {
         let (sender, receiver) = oneshot::channel();
         let queued = self.0.send(move |(disk, identity)| {
             let named = Identity {
@@ -196,7 +197,7 @@ mod tests {
             mode: Mode::Statement,
             cluster: ClusterId(0),
             proposed: ClusterId(9),
-            settings: ClusterSettings::default(),
+            settings: StoredSettings::default(),
         }
     }
 
@@ -300,7 +301,7 @@ mod tests {
             ("statements_max", 1024),
         ];
         let limits = limits.map(|(name, value)| (name.to_owned(), value.to_string()));
-        let settings = ClusterSettings::default().with(&limits.into()).unwrap();
+        let settings = StoredSettings::default().with(&limits.into()).unwrap();
         let identity = Identity {
             settings,
             ..identity()

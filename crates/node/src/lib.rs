@@ -51,7 +51,9 @@ mod replace;
 mod rules;
 mod session;
 mod settings;
+mod sql_memory;
 mod start;
+mod stored_settings;
 mod writes;
 
 pub use backup::{ContinuousBackup, Lineage};

@@ -1,7 +1,8 @@
 //! The mode's state machine, chosen when the data directory is opened: everything above asks this one.
 
 use crate::agreed::Agreed;
-use crate::{ClusterSettings, Mode, NodeError};
+use crate::stored_settings::StoredSettings;
+use crate::{Mode, NodeError};
 use sqlrep_core::{
     Applied, Committed, EntryEnd, Epoch, EpochEnd, EpochId, Interactive, Interrupt, MachineError,
     Mismatch, Retry, Sealed, StateMachine, Step,
@@ -62,6 +63,9 @@ impl Machine {
         agreed: Agreed,
     ) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
         let settings = agreed.get().sql.clone();
+        replica
+            .sql_memory()
+            .configure(agreed.get().write_memory_bytes_max);
         let kind = match mode {
             Mode::Statement => Kind::Statement(StatementMachine::open(replica, settings)?),
             Mode::Page => Kind::Page(PageMachine::open(replica, settings)?),
@@ -141,14 +145,16 @@ impl sqlrep_replica::Mode for Machine {
     }
 
     fn takes(&self, settings: &[u8]) -> bool {
-        let theirs = ClusterSettings::decode(settings);
+        let theirs = StoredSettings::decode(settings);
         theirs.is_ok_and(|theirs| self.agreed.get().allows(&theirs))
     }
 
     fn configure(&self, settings: &[u8]) -> Result<(), MachineError> {
-        let settings = ClusterSettings::decode(settings)
+        let settings = StoredSettings::decode(settings)
             .map_err(|error: NodeError| MachineError::new(error, Retry::Useless))?;
         either!(kind of self, it => it.set_settings(&settings.sql));
+        let memory = sqlrep_replica::Mode::replica(self).sql_memory();
+        memory.configure(settings.write_memory_bytes_max);
         // What can't change is judged where the node belongs (`belong`).
         if self.agreed.get().allows(&settings) {
             self.agreed.set(settings);

@@ -7,7 +7,8 @@ use crate::agreed::Agreed;
 use crate::identity::Identity;
 use crate::machine::Machine;
 use crate::options::{Net, Surroundings};
-use crate::{ClusterSettings, Difference, Failure, NodeError, NodeOptions, leave, recovery};
+use crate::stored_settings::StoredSettings;
+use crate::{Difference, Failure, NodeError, NodeOptions, leave, recovery};
 use sqlrep_core::{ClusterId, DirectoryId, EntryId, LogStore, NodeId, StateMachine};
 use sqlrep_disk::{Disk, DiskError, RealDisk, SyncFloor, SyncFloorDisk};
 use sqlrep_env::Env;
@@ -76,6 +77,7 @@ fn opened(options: &NodeOptions) -> Result<Opened, NodeError> {
     let store = store(options, &disk, &identity)?;
     let (log, failed) = log(options, &disk, &env, &identity)?;
     let replica = Replica::new(store.clone(), env.clone(), options.checkpoint);
+    let replica = replica.with_sql_memory(options.sql_memory_bytes_max);
     let replica = Arc::new(replica.with_functions(options.functions.clone()));
     let agreed = Agreed::new(identity.settings.clone());
     let machine = Machine::open(identity.mode, replica.clone(), agreed.clone());
@@ -174,7 +176,7 @@ fn drawn(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError> {
     let mode = options.mode.ok_or_else(|| {
         NodeError::refused("a new data directory needs --mode=statement or --mode=page")
     })?;
-    let settings = ClusterSettings::default().with(&options.cluster_settings)?;
+    let settings = StoredSettings::default().with(&options.cluster_settings)?;
     // Above zero, since zero means none; names are drawn short enough to be typed.
     let drawn = || env.entropy.next() | 1;
     let name = NodeId::new(drawn() % NAMES_DRAWN).expect("far below 2^63");

@@ -152,6 +152,10 @@ pub struct NodeOptions {
     pub client_bytes_max: usize,
     /// Bytes of rows that all queries gather at the same time. Default 64 MiB, what one may answer.
     pub read_bytes_max: u64,
+    /// Bytes that SQLite may allocate for all queries and sessions together. A write may use as
+    /// much again, unless another member has less or the cluster setting `write_memory_bytes_max`
+    /// is set. Default 1 GiB.
+    pub sql_memory_bytes_max: u64,
     /// Bytes of page images in the spill file. Default 4 GiB.
     pub spill_bytes_max: u64,
     /// Reader connections. Default 4.
@@ -236,6 +240,7 @@ impl NodeOptions {
             queue_bytes_max: settings.queue_bytes_max,
             client_bytes_max: settings.client_bytes_max,
             read_bytes_max: sqlrep_sql::READ_BYTES_MAX,
+            sql_memory_bytes_max: sqlrep_replica::SQL_MEMORY_BYTES_DEFAULT,
             spill_bytes_max: 4 << 30,
             readers: 4,
             read_queue_max: 4096,

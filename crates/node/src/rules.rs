@@ -17,8 +17,9 @@ const MARK: &str = "+rules.";
 const LOADS: &str = "+loads";
 
 /// What this node tells the others of its release.
-pub(crate) fn told(newest: Rules) -> String {
-    format!("{RELEASE}{LOADS}{MARK}{}", newest.number())
+pub(crate) fn told(newest: Rules, sql_memory_bytes: u64) -> String {
+    let memory = crate::sql_memory::announce(sql_memory_bytes);
+    format!("{RELEASE}{LOADS}{memory}{MARK}{}", newest.number())
 }
 
 /// The newest rules of a node that told this release, none for the first one; a later one's numbers include ours.
@@ -105,7 +106,7 @@ mod tests {
         ] {
             assert_eq!(of(release), rules, "{release}");
         }
-        assert_eq!(of(&told(Rules::V2)), Some(Rules::V2));
-        assert!(loads(&told(Rules::V1)) && !loads("v0.1.0+rules.2"));
+        assert_eq!(of(&told(Rules::V2, 1)), Some(Rules::V2));
+        assert!(loads(&told(Rules::V1, 1)) && !loads("v0.1.0+rules.2"));
     }
 }

@@ -138,7 +138,7 @@ impl ClusterSettings {
             .map_err(|error| NodeError::refused(format!("cluster settings: {error}")))
     }
 
-    fn check(&self) -> Result<(), NodeError> {
+    pub(crate) fn check(&self) -> Result<(), NodeError> {
         if sqlrep_store::PageSize::new(self.page_bytes).is_none() {
             let what = format!(
                 "page_bytes can't be {}: it is a power of two, 512 to 65536",
@@ -195,48 +195,33 @@ impl ClusterSettings {
         !self.differences(others).iter().any(Difference::is_fixed)
     }
 
-    /// What an operator is told where `theirs`, of `whom`, aren't this node's; none if they are.
-    pub(crate) fn disagreement(&self, whom: &str, theirs: &[u8]) -> Option<String> {
-        match Self::decode(theirs) {
-            Ok(stands) => self.first_difference(&stands).map(|first| {
-                format!(
-                    "the cluster setting {} of {whom} is {}, this node runs with {}: settings are fixed when a \
-                     cluster is formed, start this node with the same",
-                    first.name, first.stands, first.asked
-                )
-            }),
-            Err(error) => Some(format!(
-                "the settings of {whom} can't be read, is it of a newer release? {error}"
-            )),
-        }
-    }
-
-    /// One that can't be changed, if there is one.
-    fn first_difference(&self, stands: &Self) -> Option<Difference> {
-        let mut all = self.differences(stands);
-        let first = all.iter().position(Difference::is_fixed).unwrap_or(0);
-        (!all.is_empty()).then(|| all.swap_remove(first))
-    }
-
     /// What differs where `stands` is what the cluster has.
     #[must_use]
     pub fn differences(&self, stands: &Self) -> Vec<Difference> {
-        let theirs = stands.describe();
-        let differs = |(name, asked): (String, String)| {
-            let stands = theirs.get(&name).cloned().unwrap_or_default();
-            (asked != stands).then_some(Difference {
-                name,
-                asked,
-                stands,
-            })
-        };
-        self.describe().into_iter().filter_map(differs).collect()
+        differences(self.describe(), &stands.describe())
     }
+}
+
+/// Compares two sets of settings by name.
+pub(crate) fn differences(
+    asked: BTreeMap<String, String>,
+    current: &BTreeMap<String, String>,
+) -> Vec<Difference> {
+    let differs = |(name, asked): (String, String)| {
+        let stands = current.get(&name).cloned().unwrap_or_default();
+        (asked != stands).then_some(Difference {
+            name,
+            asked,
+            stands,
+        })
+    };
+    asked.into_iter().filter_map(differs).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::stored_settings::StoredSettings;
     use proptest::prelude::*;
 
     fn values(name: &str, value: &str) -> BTreeMap<String, String> {
@@ -271,7 +256,8 @@ mod tests {
         let zone = "CET-1CEST,M3.5.0,M10.5.0/3";
         let changed = standard.with(&values("local_time", zone)).unwrap();
         assert_eq!(ClusterSettings::decode(&changed.encode()).unwrap(), changed);
-        let told = changed.disagreement("the cluster", &standard.encode());
+        let stored = StoredSettings::decode(&changed.encode()).unwrap();
+        let told = stored.disagreement("the cluster", &standard.encode());
         let told = told.unwrap();
         assert!(told.contains("local_time of the cluster is UTC"), "{told}");
         assert!(told.contains(zone), "{told}");
@@ -279,7 +265,7 @@ mod tests {
 
     #[test]
     fn a_disagreement_names_the_setting_and_both_values() {
-        let own = ClusterSettings::default();
+        let own = StoredSettings::default();
         let told = |theirs: &[u8]| own.disagreement("the node at a:1", theirs);
         assert_eq!(told(&own.encode()), None);
         let theirs = own.with(&values("page_bytes", "8192")).unwrap();

@@ -145,6 +145,7 @@ async fn started(options: NodeOptions) -> Result<Node, NodeError> {
         &member,
         network.tcp.as_ref(),
     );
+    crate::sql_memory::follow(&opened.replica, &member, network.tcp.as_ref());
     let front = Arc::new(front(&options, &opened, &network, member)?);
     desk.front
         .set(Arc::downgrade(&front))
@@ -395,7 +396,7 @@ async fn listen(
         mode: opened.identity.mode.to_string(),
         engine: opened.engine.source_id.clone(),
         engine_digest: opened.engine.fingerprint,
-        release: rules::told(options.rules_max),
+        release: rules::told(options.rules_max, options.sql_memory_bytes_max),
     };
     let (address, limits) = (
         &options.raft_address,

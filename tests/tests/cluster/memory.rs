@@ -1,6 +1,7 @@
 //! A cluster whose nodes have 256 MiB each does its work, with room to spare.
 
 use crate::cluster::Cluster;
+use crate::command::sqlrep;
 use crate::load::Load;
 use serde_json::json;
 use sqlrep_env::memory::most_resident_of;
@@ -51,4 +52,43 @@ fn a_node_does_its_work_within_the_memory_it_is_given() {
         assert!(bytes < 256 * MIB, "{} MiB", bytes / MIB);
     }
     assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[30_003]]));
+}
+
+/// Rule 45: the member with the least memory sets the write limit, until the cluster has its own.
+#[test]
+fn a_large_statement_fails_within_the_memory_of_the_smallest_member() {
+    let mut cluster = Cluster::start(1);
+    let mut small = cluster.newcomer(2);
+    let flags = ["--memory=256MiB".to_owned()];
+    small.spawn(&[&cluster.joining()[..], &flags].concat());
+    cluster.nodes.push(small);
+    cluster.ready();
+    let [large, small] = &cluster.nodes[..] else {
+        panic!("there are two nodes");
+    };
+    large.must("CREATE TABLE t (n)");
+    let select = "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c LIMIT 400) \
+                  SELECT length(json_group_array(printf('%.*c', 100000, 'x'))) FROM c";
+    let query = json!([select]).to_string();
+    let insert = json!([format!("INSERT INTO t {select}")]).to_string();
+    let error = |node: usize, path: &str, body: &str| {
+        let response = cluster.nodes[node].send(path, body).unwrap();
+        let response: serde_json::Value = serde_json::from_str(&response.text).unwrap();
+        response["results"][0]["error"].as_str().map(str::to_owned)
+    };
+    assert_eq!(error(0, "/db/query?level=none", &query), None);
+    let message = error(1, "/db/query?level=none", &query).unwrap();
+    assert!(message.contains("--memory"), "{message}");
+    let message = error(0, "/db/execute", &insert).unwrap();
+    assert!(message.contains("write_memory_bytes_max"), "{message}");
+    assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[0]]));
+    let process = small.pid().as_raw_nonzero().get().unsigned_abs();
+    assert!(most_resident_of(process).unwrap() < 256 * MIB);
+
+    let raised = "write_memory_bytes_max=268435456";
+    let address = format!("http://{}", small.http);
+    let run = sqlrep(&["settings", "--addr", &address, raised], "");
+    assert!(run.out.contains(raised), "{run:?}");
+    assert_eq!(error(0, "/db/execute", &insert), None);
+    assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[1]]));
 }

@@ -276,11 +276,11 @@ pub(crate) struct NodeArguments {
     pub(crate) profile: Option<Profile>,
 
     /// Memory that this node may take, such as 256MiB: all its bounds follow from it, that of the largest request too. At least 128MiB.
-    /// Default: bounds that add up to 488 MiB, with requests of up to 192 MiB
+    /// Default: bounds that add up to 488 MiB, with requests of up to 192 MiB; SQLite may use 1 GiB for queries and 1 GiB for a write
     #[arg(long, env = "SQLREP_MEMORY", value_name = "SIZE")]
     pub(crate) memory: Option<Memory>,
 
-    /// Bytes of changed pages held in memory between checkpoints. Default: 134217728 (128 MiB), or a quarter of what --memory leaves, a few seconds of
+    /// Bytes of changed pages held in memory between checkpoints. Default: 134217728 (128 MiB), or 5/32 of what --memory leaves, a few seconds of
     /// heavy writing
     #[arg(long, env = "SQLREP_VERSION_MEMORY", value_name = "BYTES")]
     pub(crate) version_memory: Option<u64>,

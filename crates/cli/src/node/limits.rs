@@ -22,7 +22,7 @@ fn limits() -> BTreeMap<&'static str, (String, &'static str)> {
     let (http, member) = (Options::default(), Settings::default());
     let links = sqlrep_transport_tcp::Options::default();
     let (cluster, node) = (ClusterSettings::default(), NodeOptions::new("x"));
-    let limits: [(&str, &dyn ToString, &str); 44] = [
+    let limits: [(&str, &dyn ToString, &str); 46] = [
         ("connections of clients", &http.connections_max, "--connections"),
         ("bytes of a request's head", &HEAD_BYTES_MAX, ""),
         ("idle, or slow with a head", &seconds(http.header_timeout), ""),
@@ -53,6 +53,8 @@ fn limits() -> BTreeMap<&'static str, (String, &'static str)> {
         ("rows of a query", &READ_ROWS_MAX, ""),
         ("bytes of a query's rows", &READ_BYTES_MAX, ""),
         ("bytes of the rows that all queries gather", &node.read_bytes_max, "--memory"),
+        ("bytes of SQLite's memory for all queries and sessions", &node.sql_memory_bytes_max, "--memory"),
+        ("bytes of SQLite's memory for a write", &node.sql_memory_bytes_max, "--memory"),
         ("reads waiting for one round of confirmation", &member.reads_waiting_max, ""),
         ("sessions open on a node", &SESSIONS_MAX, ""),
         ("time a session idles, unless it has an `idle_ms` (at most an hour)", &seconds(SESSION_IDLE), ""),

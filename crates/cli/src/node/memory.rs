@@ -1,15 +1,17 @@
 //! One number for a node's memory, and what each part of it gets.
 //!
-//! The program itself, its threads and SQLite's caches take [`OWN_BYTES`]; of the rest:
+//! The program itself, its threads and SQLite's caches take [`OWN_BYTES`]. The rest is divided:
 //!
-//! | part | share |
+//! | part | 32nds |
 //! | --- | --- |
-//! | pages that are newer than the database file | 1/4 |
-//! | requests and large answers under way | 3/8 |
-//! | rows that queries gather | 1/8 |
-//! | one transaction; the log's newest entries; writes that wait; calls between nodes | 1/16 each |
+//! | requests and large responses in flight | 10 |
+//! | pages that are newer than the database file | 5 |
+//! | result rows of queries | 4 |
+//! | SQLite's memory for queries and sessions; for the running write | 3 each, plus [`SQL_BYTES`] |
+//! | one transaction; queued writes; calls between nodes | 2 each |
+//! | the log's newest entries | 1 |
 //!
-//! A request goes through several hands, each of which may hold it: so the largest one is half a sixteenth where the number is given.
+//! A request is copied several times on its way, so the largest request is one 32nd.
 
 use crate::text::from_text;
 use serde::Deserialize;
@@ -19,6 +21,10 @@ use std::str::FromStr;
 
 /// What a node takes that does nothing, with some room for what nobody counts.
 const OWN_BYTES: u64 = 96 << 20;
+
+/// The part of [`OWN_BYTES`] that is added to each of SQLite's two shares, so that sorts and
+/// temporary tables fit even at the minimum.
+const SQL_BYTES: u64 = 16 << 20;
 
 /// Bytes of memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -61,35 +67,36 @@ impl FromStr for Memory {
 from_text!(Memory);
 
 impl Memory {
-    fn share(self, sixteenths: u64) -> u64 {
-        (self.0 - OWN_BYTES) / 16 * sixteenths
+    fn share(self, parts: u64) -> u64 {
+        (self.0 - OWN_BYTES) / 32 * parts
     }
 
-    fn size(self, sixteenths: u64) -> usize {
-        usize::try_from(self.share(sixteenths)).unwrap_or(usize::MAX)
+    fn size(self, parts: u64) -> usize {
+        usize::try_from(self.share(parts)).unwrap_or(usize::MAX)
     }
 
     /// What the node itself may hold.
     pub(super) fn bound_node(self, options: &mut NodeOptions) {
-        options.version_bytes_max = self.share(4);
-        options.read_bytes_max = self.share(2);
-        options.transaction_bytes_max = self.share(1);
+        options.version_bytes_max = self.share(5);
+        options.read_bytes_max = self.share(4);
+        options.sql_memory_bytes_max = SQL_BYTES + self.share(3);
+        options.transaction_bytes_max = self.share(2);
         options.log_cache_bytes_max = self.size(1);
-        options.queue_bytes_max = self.size(1);
-        options.client_bytes_max = self.size(1);
+        options.queue_bytes_max = self.size(2);
+        options.client_bytes_max = self.size(2);
     }
 
     /// Of that, what dqlite's clients may, where they are served.
     pub(super) fn for_dqlite(self) -> usize {
-        self.size(2)
+        self.size(4)
     }
 
     /// What its clients may.
     pub(super) fn bound_clients(self, options: &mut Options) {
-        options.traffic_bytes_max = self.size(6);
-        options.bodies_bytes_max = self.size(6);
-        options.answers_bytes_max = self.size(6);
-        options.body_bytes_max = self.size(1) / 2;
+        options.traffic_bytes_max = self.size(10);
+        options.bodies_bytes_max = self.size(10);
+        options.answers_bytes_max = self.size(10);
+        options.body_bytes_max = self.size(1);
     }
 }
 
@@ -97,7 +104,7 @@ impl Memory {
 mod tests {
     use super::*;
 
-    /// Everything that is bounded by bytes, once.
+    /// Everything that is bounded by bytes, once, except SQLite's memory.
     fn sum(node: &NodeOptions, clients: &Options) -> u64 {
         let sizes = [
             node.log_cache_bytes_max,
@@ -117,8 +124,9 @@ mod tests {
             let memory: Memory = text.parse().unwrap();
             memory.bound_node(&mut node);
             memory.bound_clients(&mut clients);
-            let unused = memory.0 - OWN_BYTES - sum(&node, &clients);
-            assert!(unused < 16, "{text}: {unused} bytes unused");
+            let sql = 2 * (node.sql_memory_bytes_max - SQL_BYTES);
+            let unused = memory.0 - OWN_BYTES - sum(&node, &clients) - sql;
+            assert!(unused < 32, "{text}: {unused} bytes unused");
             assert!(clients.body_bytes_max as u64 <= memory.0 / 16);
         }
     }

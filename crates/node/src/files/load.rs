@@ -20,6 +20,7 @@ use sqlrep_env::{Actor, Executor};
 use sqlrep_replica::{DatabaseChunks, Replica};
 use sqlrep_service::{Answer, Database, FileError, LoadOptions, Loaded, Pieces, WriteOptions};
 use sqlrep_sql::{Outcome, SqlSettings};
+use sqlrep_vfs::Meter;
 use std::io::{self, BufReader, Read, Write};
 use tokio::sync::oneshot;
 
@@ -173,6 +174,21 @@ fn committed_at(result: Result<Answer, WriteError>) -> Result<Option<EntryId>, F
     }
 }
 
+/// Runs SQL text on a copy under the memory limit of a write.
+fn within_memory<T>(
+    limit: u64,
+    run: impl FnOnce() -> Result<T, FileError>,
+) -> Result<T, FileError> {
+    let meter = Meter::default();
+    meter.set_request_limit(limit);
+    let (result, None) = meter.enforce(run) else {
+        return Err(FileError::Input(format!(
+            "a statement needs more than {limit} bytes of memory (write_memory_bytes_max)"
+        )));
+    };
+    result
+}
+
 /// Writes this node's current database to an empty file and returns its checksum.
 fn copy_database(replica: &Replica, file: &Scratch) -> Result<u64, FileError> {
     let (mut image, mut to) = (replica.image(), file.cursor());
@@ -239,7 +255,8 @@ impl Upload {
         };
         let mut sqlite = fit::open(&copy, replica.functions())?;
         fit::fix_format(&sqlite, &self.scratch)?;
-        let statements = fit::run(&mut sqlite, &self.file, settings)?;
+        let limit = replica.sql_memory().write_limit();
+        let statements = within_memory(limit, || fit::run(&mut sqlite, &self.file, settings))?;
         fit::check_rowids(&sqlite, mode)?;
         drop(sqlite);
         Ready::of(copy, &self.scratch, Some(base), Some(statements))

@@ -370,3 +370,15 @@ async fn scratch_copies_are_private() {
         [0o600; 2]
     );
 }
+
+/// The request fails at the limit, and the text is then run on a copy.
+#[tokio::test]
+async fn loaded_text_is_subject_to_the_memory_limit() {
+    let settings = [("write_memory_bytes_max", "8388608")];
+    let fixture = Fixture::start(Mode::Statement, &settings).await;
+    let text = |bytes| format!("CREATE TABLE t AS SELECT length(hex(zeroblob({bytes}))) AS n;");
+    let error = fixture.load(text(30_000_000)).await.unwrap_err();
+    let is_named = matches!(&error, FileError::Input(why) if why.contains("write_memory"));
+    assert!(is_named, "{error}");
+    fixture.load(text(1000)).await.unwrap();
+}

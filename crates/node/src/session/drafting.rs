@@ -128,6 +128,8 @@ async fn open(ground: &Ground, options: &SessionOptions) -> Result<Box<Open>, Se
     };
     let begun = ground.on_worker(begin).await?;
     let draft = begun.map_err(|failure| ground.failed(&version, failure))?;
+    let memory = ground.replica.sql_memory();
+    let draft = draft.with_memory(memory.write_limit(), memory.pool());
     Ok(Box::new(Open {
         draft,
         scenes,

@@ -34,8 +34,11 @@ impl Reading {
         let (store, env) = (ground.replica.store().clone(), ground.env.clone());
         let (settings, pin) = (ground.agreed.get().sql.clone(), version.pin.clone());
         let functions = ground.replica.functions().clone();
-        let open =
-            move || Reader::open_at(&store, &env, &settings, pin)?.with_functions(&functions);
+        let pool = ground.replica.sql_memory().pool().clone();
+        let open = move || {
+            let reader = Reader::open_at(&store, &env, &settings, pin)?;
+            reader.with_memory_pool(&pool).with_functions(&functions)
+        };
         let opened = ground.on_worker(open).await?;
         let reader = opened.map_err(|failure| ground.failed(&version, failure))?;
         Ok(Self {
