@@ -63,6 +63,8 @@ pub struct Monitor {
     store: Arc<dyn Store>,
     /// The verified files of the latest plan, with the size and time that they had then.
     verified: BTreeMap<FileId, Stored>,
+    /// The highest transaction in the latest listing.
+    pub(crate) newest: Txid,
 }
 
 impl Monitor {
@@ -72,6 +74,7 @@ impl Monitor {
         Self {
             store,
             verified: BTreeMap::new(),
+            newest: Txid(0),
         }
     }
 
@@ -111,6 +114,7 @@ impl Monitor {
     ) -> Result<Option<Damage>, BackupError> {
         let newest = files.iter().map(|file| file.id.max).max();
         let newest = newest.unwrap_or_default();
+        self.newest = newest;
         if newest < stored {
             let error = BackupError::Missing {
                 place: self.store.name(),

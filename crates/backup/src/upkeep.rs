@@ -75,7 +75,6 @@ impl Upkeep {
                 Ok((monitor, result)) => {
                     self.monitor = Some(monitor);
                     match result {
-                        Ok(None) => {}
                         Ok(damage) => return damage,
                         Err(error) => tracing::warn!(%error, "failed to check the backup"),
                     }
@@ -108,6 +107,13 @@ impl Upkeep {
         }
         let monitor = self.take_monitor();
         self.monitor.insert(monitor).check(stored).await
+    }
+
+    /// The highest transaction that the latest check listed; 0 while a check is in progress.
+    pub(crate) fn listed_newest(&self) -> Txid {
+        self.monitor
+            .as_ref()
+            .map_or(Txid(0), |monitor| monitor.newest)
     }
 
     fn take_monitor(&mut self) -> Monitor {

@@ -20,7 +20,7 @@ use super::wal::{HEAD_BYTES, Position, read_at};
 use crate::error::{BackupError, local};
 use crate::writer::{Origin, PageSource};
 use rusqlite::config::DbConfig;
-use rusqlite::{Connection, OpenFlags};
+use rusqlite::{Connection, ErrorCode, OpenFlags};
 use sqlrep_ltx::{Header, PageSize, Wal};
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -67,6 +67,8 @@ pub(super) struct Capture {
     is_catching_up: bool,
     diverged: Diverged,
     files: Files,
+    /// Whether the application has committed to the log since the log was removed.
+    pub(super) is_removed_log_in_use: bool,
     /// The database file when its contents were last known to be right; `None` if they are in
     /// doubt.
     audited: Option<Version>,
@@ -76,7 +78,7 @@ impl Drop for Capture {
     fn drop(&mut self) {
         // The last connection to close copies its log into the database file and removes the log,
         // and by now either file may belong to another database.
-        if self.files.are_replaced() || self.diverged.is_set() {
+        if self.files.are_replaced() || self.diverged.is_set() || self.is_log_discarded() {
             for connection in [&self.reader, &self.spare] {
                 if let Err(error) = keep_log_on_close(connection) {
                     tracing::warn!(%error, "failed to disable the checkpoint on close");
@@ -89,6 +91,20 @@ impl Drop for Capture {
 fn keep_log_on_close(connection: &Connection) -> rusqlite::Result<()> {
     let disabled = connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true);
     disabled.map(drop)
+}
+
+/// Whether another connection has the WAL database at `path` open. No capture of it may be open.
+pub(super) fn is_open_elsewhere(path: &Path) -> bool {
+    // In this locking mode SQLite takes the exclusive lock before it opens or creates the log.
+    let probe = || {
+        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+        let connection = Connection::open_with_flags(path, flags)?;
+        connection.busy_timeout(BUSY_MAX)?;
+        connection.pragma_update(None, "locking_mode", "exclusive")?;
+        pin(&connection)
+    };
+    // Any other error occurs again, and is reported, when the database is opened.
+    probe().is_err_and(|error| error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy))
 }
 
 /// Reads all of `whole` on a thread that may block.
@@ -149,6 +165,7 @@ impl Capture {
         Ok(Self {
             audited: Version::of(&path),
             files,
+            is_removed_log_in_use: false,
             hashes: PageHashes::default(),
             is_catching_up: false,
             diverged: Diverged::default(),
@@ -231,6 +248,12 @@ impl Capture {
 
     pub(super) const fn files(&self) -> &Files {
         &self.files
+    }
+
+    /// Whether the log was removed, and may have been removed on purpose: its commits must then not
+    /// be checkpointed into the database file.
+    pub(super) fn is_log_discarded(&self) -> bool {
+        !self.is_removed_log_in_use && self.files.is_log_removed()
     }
 
     /// The flag that is set when the files don't hold what has been taken from them.

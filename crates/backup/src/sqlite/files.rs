@@ -52,6 +52,7 @@ impl Version {
 }
 
 /// The files that SQLite opened for one database.
+#[derive(Clone)]
 pub(super) struct Files {
     database: (PathBuf, Identity),
     wal: (PathBuf, Identity),
@@ -80,12 +81,22 @@ impl Files {
         &self.wal.0
     }
 
-    /// Whether a program that opens the database now gets other files than the recorded ones.
+    /// Whether the database is gone, or any of the paths leads to another file.
     pub(super) fn are_replaced(&self) -> bool {
-        let files = [&self.database, &self.wal, &self.shm];
-        files
-            .iter()
-            .any(|(path, identity)| identify_path(path) != *identity)
+        let is_other = |(path, identity): &(PathBuf, Identity)| {
+            identify_path(path).is_some_and(|now| Some(now) != *identity)
+        };
+        identify_path(&self.database.0) != self.database.1
+            || is_other(&self.wal)
+            || is_other(&self.shm)
+    }
+
+    /// Whether the WAL or its index was removed and not created again. An application that has the
+    /// database open continues to use the removed files.
+    pub(super) fn is_log_removed(&self) -> bool {
+        let is_removed =
+            |(path, identity): &(PathBuf, Identity)| identity.is_some() && !path.exists();
+        is_removed(&self.wal) || is_removed(&self.shm)
     }
 
     /// Whether no other database can have written to the recorded WAL.

@@ -23,7 +23,7 @@ use crate::lease::Lease;
 use crate::levels::Levels;
 use crate::store::Store;
 use crate::writer::Writer;
-use capture::{Capture, failed};
+use capture::{Capture, failed, is_open_elsewhere};
 use files::Version;
 use replicator::{Interrupt, Replicator};
 use sqlrep_env::{Env, Retry};
@@ -176,7 +176,10 @@ impl Run {
         let mut reopens_left = REOPENS_MAX;
         loop {
             let replicator = Replicator::new(self, &mut capture, writer, tenure);
-            let reason = match replicator.run().await {
+            let ended = replicator.run().await;
+            let is_complete = matches!(ended, Err(Interrupt::StoppedWithoutLog));
+            let reason = match ended {
+                Err(Interrupt::StoppedWithoutLog) => "the WAL was removed",
                 Ok(()) => return Ok(()),
                 Err(Interrupt::Failed(error)) => return Err(error),
                 Err(Interrupt::Reopen(reason)) => reason,
@@ -184,12 +187,28 @@ impl Run {
             if self.is_stopping() || self.settings.once {
                 reopens_left = reopens_left.checked_sub(1).ok_or_else(|| failed(reason))?;
             }
-            tracing::warn!(path = %self.path.display(), "{reason}; reopening the database");
+            let files = capture.files().clone();
+            let is_same_database = !files.are_replaced();
             let handle = capture.close();
             // A snapshot or an audit may still be reading.
             while handle.strong_count() > 0 {
                 sleep(AGAIN_MIN).await;
             }
+            // A new connection wouldn't see the commits of an application that uses a removed log.
+            // The log is checked again because an application may have started during the probe.
+            if is_same_database
+                && files.is_log_removed()
+                && is_open_elsewhere(&self.path)
+                && files.is_log_removed()
+            {
+                let what = "another process uses a WAL that was removed; restart that process";
+                return if is_complete {
+                    Ok(())
+                } else {
+                    Err(failed(what))
+                };
+            }
+            tracing::warn!(path = %self.path.display(), "{reason}; reopening the database");
             // The database stays closed until the destination is back, so that its log can restart.
             (tenure, writer) = self.resume_writer().await?;
             capture = match self.reopen().await? {

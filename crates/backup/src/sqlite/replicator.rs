@@ -42,6 +42,9 @@ const COPIES_MAX: u32 = 8;
 pub(super) enum Interrupt {
     /// The database has to be closed and opened again, for this reason.
     Reopen(&'static str),
+    /// Everything is stored, but from a log that was removed. Unless an application still uses that
+    /// log, the database is what its file holds.
+    StoppedWithoutLog,
     Failed(BackupError),
 }
 
@@ -60,6 +63,8 @@ pub(super) struct Replicator<'a> {
     writer: Writer,
     /// The tenure of the lease in which no other writer's file was found.
     confirmed: Option<u64>,
+    /// Whether the log was found removed, and the commits from before that have been stored.
+    is_log_removed: bool,
     stored: Moment,
     shortened: Moment,
     upkeep: Upkeep,
@@ -79,6 +84,7 @@ impl<'a> Replicator<'a> {
             capture,
             writer,
             confirmed: tenure,
+            is_log_removed: false,
             stored: Moment::default(),
             shortened: Moment::default(),
             upkeep: Upkeep::new(run.store.clone(), run.settings.levels.clone()),
@@ -99,7 +105,9 @@ impl<'a> Replicator<'a> {
 
     fn is_source_in_doubt(&self) -> bool {
         let capture = &self.capture;
-        capture.diverged().is_set() || capture.files().are_replaced() || capture.needs_audit()
+        let files = capture.files();
+        let is_moved = files.are_replaced() || files.is_log_removed();
+        is_moved || capture.diverged().is_set() || capture.needs_audit()
     }
 
     async fn follow(&mut self) -> Result<(), Interrupt> {
@@ -125,6 +133,7 @@ impl<'a> Replicator<'a> {
                 self.start_repair(damage);
                 continue;
             }
+            self.check_newest()?;
             self.look_after_levels().await?;
             let since_stored = self.run.env.clock.now().since(self.stored);
             let early = self.run.settings.interval.saturating_sub(since_stored);
@@ -164,10 +173,27 @@ impl<'a> Replicator<'a> {
             self.start_repair(damage);
             self.sync().await?;
         }
+        self.check_newest()?;
         if self.capture.files().are_replaced() {
             return Err(REPLACED);
         }
+        if self.capture.is_log_discarded() {
+            return Err(Interrupt::StoppedWithoutLog);
+        }
         Ok(())
+    }
+
+    /// Fails if the latest check listed a transaction that this replicator didn't store. A restore
+    /// would yield that transaction and ignore ours.
+    fn check_newest(&self) -> Result<(), BackupError> {
+        let listed = self.upkeep.listed_newest();
+        if listed <= self.writer.newest() {
+            return Ok(());
+        }
+        Err(BackupError::Taken {
+            place: self.run.store.name(),
+            what: format!("this process didn't store its transaction {listed}"),
+        })
     }
 
     /// Ends the replicator if the files are no longer those whose history the replica holds.
@@ -178,6 +204,11 @@ impl<'a> Replicator<'a> {
                 self.sync().await?;
             }
             return Err(REPLACED);
+        }
+        if !self.is_log_removed && self.capture.files().is_log_removed() {
+            tracing::warn!("the database's WAL was removed; restart the application that uses it");
+            self.sync().await?;
+            self.is_log_removed = true;
         }
         self.wait_for_audit(Duration::ZERO).await?;
         if self.auditor.is_rested() {
@@ -245,6 +276,7 @@ impl<'a> Replicator<'a> {
         let source = || changes.source(diverged.clone());
         self.put(Level::CHANGES, source, from).await?;
         self.capture.taken(changes);
+        self.capture.is_removed_log_in_use |= self.is_log_removed;
         Ok(())
     }
 
@@ -340,8 +372,11 @@ impl<'a> Replicator<'a> {
     /// Lets a long log restart.
     async fn shorten(&mut self) -> Result<(), Interrupt> {
         let now = self.run.env.clock.now();
+        // Commits in a removed log are lost to the next application unless they are checkpointed.
+        let is_needed = self.capture.is_long() || self.capture.is_removed_log_in_use;
         // A snapshot or an audit in progress needs the log as it is.
-        if !self.capture.is_long()
+        if !is_needed
+            || self.capture.is_log_discarded()
             || self.upkeep.is_busy()
             || self.auditor.is_running()
             || now.since(self.shortened) < SHORTEN_AGAIN
@@ -357,6 +392,9 @@ impl<'a> Replicator<'a> {
                 return Err(REPLACED);
             }
             self.capture.moved()?;
+            if self.capture.is_log_discarded() {
+                return Ok(());
+            }
             if self.capture.copy()? {
                 break;
             }

@@ -55,7 +55,10 @@ impl Scene {
     }
 
     /// Calls `change` while the database is replicated, and stops at once.
-    async fn replicate_during(&mut self, change: impl FnOnce(&mut Self)) {
+    async fn replicate_during(
+        &mut self,
+        change: impl AsyncFnOnce(&mut Self),
+    ) -> Result<(), BackupError> {
         let (stop, stops) = watch::channel(false);
         let settings = Replicating {
             interval: Duration::from_millis(1),
@@ -66,11 +69,11 @@ impl Scene {
         let (path, store) = (self.database(), self.store.clone());
         let changing = async {
             self.until_stored(Level::CHANGES, 1).await;
-            change(self);
+            change(self).await;
             stop.send_replace(true);
         };
         let replicating = replicate(&path, store, settings, Env::real(), stops);
-        tokio::join!(replicating, changing).0.unwrap();
+        tokio::join!(replicating, changing).0
     }
 }
 
@@ -226,7 +229,7 @@ async fn a_log_that_restarts_before_the_replicator_has_caught_up_is_not_read() {
 async fn a_database_that_is_recreated_just_before_the_end_is_stored() {
     for page_size in [4096, 1024] {
         let mut scene = Scene::without_checkpoints();
-        let recreate = |scene: &mut Scene| {
+        let recreate = async |scene: &mut Scene| {
             scene.disconnect();
             for name in FILES {
                 fs::remove_file(scene.path(name)).unwrap();
@@ -237,7 +240,7 @@ async fn a_database_that_is_recreated_just_before_the_end_is_stored() {
             scene.connect();
             scene.insert("t", 2);
         };
-        scene.replicate_during(recreate).await;
+        scene.replicate_during(recreate).await.unwrap();
         scene.assert_restores().await;
     }
 }
@@ -253,14 +256,14 @@ async fn a_database_that_is_overwritten_in_place_is_stored_and_left_intact() {
         if !removes_log {
             scene.whole();
         }
-        let overwrite = |scene: &mut Scene| {
+        let overwrite = async |scene: &mut Scene| {
             scene.disconnect();
             for name in FILES[1..].iter().filter(|_| removes_log) {
                 fs::remove_file(scene.path(name)).unwrap();
             }
             fs::write(scene.database(), &older).unwrap();
         };
-        scene.replicate_during(overwrite).await;
+        scene.replicate_during(overwrite).await.unwrap();
         scene.connect();
         same(&scene.whole(), &older, 4096);
         scene.assert_restores().await;
@@ -270,11 +273,11 @@ async fn a_database_that_is_overwritten_in_place_is_stored_and_left_intact() {
 #[tokio::test]
 async fn a_replica_that_is_emptied_just_before_the_end_gets_a_snapshot() {
     let mut scene = Scene::without_checkpoints();
-    let empty = |scene: &mut Scene| {
+    let empty = async |scene: &mut Scene| {
         fs::remove_dir_all(scene.path("replica/ltx")).unwrap();
         scene.insert("t", 1);
     };
-    scene.replicate_during(empty).await;
+    scene.replicate_during(empty).await.unwrap();
     scene.assert_restores().await;
 }
 
@@ -301,4 +304,41 @@ async fn a_damaged_base_is_repaired_while_the_database_is_idle() {
     };
     tokio::join!(scene.replicate(false, stops), waiting);
     scene.assert_restores().await;
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn an_application_that_still_uses_a_removed_log_is_followed() {
+    for later_commits in [0, 2] {
+        let mut scene = Scene::without_checkpoints();
+        scene.insert("t", 5);
+        let remove = async |scene: &mut Scene| {
+            fs::remove_file(scene.path(FILES[1])).unwrap();
+            for commit in 0..later_commits {
+                scene.insert("t", 1);
+                scene.until_stored(Level::CHANGES, commit + 2).await;
+            }
+        };
+        scene.replicate_during(remove).await.unwrap();
+        scene.assert_restores().await;
+    }
+}
+
+#[tokio::test]
+async fn a_newer_transaction_of_another_writer_is_an_error() {
+    let mut scene = Scene::without_checkpoints();
+    let write = async |scene: &mut Scene| {
+        let other = Scene::without_checkpoints();
+        for _ in 0..3 {
+            other.insert("t", 1);
+            other.replicate_once().await;
+        }
+        let newest = format!("replica/ltx/0/{}", other.newest().await.name());
+        let before = format!("replica/ltx/0/{0}-{0}.ltx", Txid(3));
+        for name in [before, newest] {
+            fs::hard_link(other.path(&name), scene.path(&name)).unwrap();
+        }
+    };
+    let error = scene.replicate_during(write).await.unwrap_err();
+    assert!(matches!(error, BackupError::Taken { .. }), "{error}");
 }
