@@ -198,14 +198,15 @@ async fn old_changes(
 ) -> Result<Vec<FileId>, BackupError> {
     let mut merged = store.list(Level(1)).await?;
     merged.sort_unstable_by_key(|file| file.id.max);
-    let oldest = snapshots.first().map(|file| file.id.max);
-    let is_expired = |file: &Stored| is_older(file.unix_ms, levels.keep, now_ms);
+    // No restore inside the retention window needs a file from before this snapshot.
+    let base = snapshots.first();
+    let base = base.filter(|base| is_older(base.unix_ms, levels.keep, now_ms));
     let is_replaced = |file: &&Stored| {
         let max = file.id.max;
         let next = merged.partition_point(|merged| merged.id.max < max);
         merged.get(next).is_some_and(|next| next.id.min <= max)
             || !merged.is_empty() && snapshots.iter().any(|snapshot| snapshot.id.max == max)
-            || oldest.is_some_and(|oldest| max < oldest) && is_expired(file)
+            || base.is_some_and(|base| max < base.id.max)
     };
     let changes = store.list(Level::CHANGES).await?;
     let kept = changes.len().saturating_sub(1);

@@ -270,3 +270,20 @@ fn a_log_index_is_found_before_and_after_the_numbering_changes() {
         }
     });
 }
+
+#[test]
+fn changes_that_were_never_compacted_stay_until_the_window_has_another_base() {
+    run(async {
+        let replica = replica_of(20).await;
+        replica.snapshot().await;
+        let levels = Levels {
+            keep: Duration::from_secs(600),
+            ..Levels::default()
+        };
+        let expired = expire(&*replica.store, &levels, 20 * MINUTE_MS).await;
+        assert_eq!(expired.unwrap(), 0);
+        assert_eq!(replica.restored(just_after(12)).await.unwrap().0, Txid(12));
+        let expired = expire(&*replica.store, &levels, 31 * MINUTE_MS).await;
+        assert_eq!(expired.unwrap(), 19);
+    });
+}
