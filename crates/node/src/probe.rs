@@ -17,7 +17,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 /// Maximum time that a health check waits for a current result.
-const WAIT_MAX: Duration = Duration::from_millis(25);
+const WAIT_MAX: Duration = Duration::from_millis(15);
 
 /// A probe query that takes this long makes the node unready: the disk doesn't respond.
 const QUERY_MAX: Duration = Duration::from_secs(10);
