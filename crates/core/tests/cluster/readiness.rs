@@ -69,8 +69,10 @@ async fn no_node_is_ready_after_a_restart_of_all_before_it_has_replayed_its_log(
     cluster.leader().await.push("a").await.unwrap();
     cluster.agreed(1).await;
     cluster.board.set_latency(Duration::from_millis(20));
-    for old in std::mem::take(&mut cluster.nodes) {
+    for old in &cluster.nodes {
         old.member.stop().await;
+    }
+    for old in std::mem::take(&mut cluster.nodes) {
         // The commit index is only a hint, and a crash may lose it.
         sqlrep_core::LogStore::save_committed(&old.log, None);
         let machine = Arc::new(List::on(Style::Late, old.machine.durable_state()));

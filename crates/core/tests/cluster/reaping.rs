@@ -2,10 +2,10 @@
 
 use super::*;
 
-async fn reaping_cluster(size: u64) -> Cluster {
+async fn reaping_cluster() -> Cluster {
     let mut settings = Settings::default();
     settings.reap_voter_ms = 3000;
-    let cluster = Cluster::form_with(size, Style::Late, settings, 1).await;
+    let cluster = Cluster::form_with(3, Style::Late, settings, 1).await;
     cluster.leader().await.push("a").await.unwrap();
     cluster.board.set_latency(Duration::from_millis(2));
     tokio::time::sleep(5 * SECOND).await;
@@ -19,7 +19,7 @@ async fn members(cluster: &Cluster) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn a_pause_of_all_nodes_removes_nobody_and_a_lost_voter_is_removed() {
-    let cluster = reaping_cluster(3).await;
+    let cluster = reaping_cluster().await;
     for _ in 0..5 {
         // No task runs while the clock jumps.
         tokio::time::advance(10 * SECOND).await;
@@ -32,9 +32,12 @@ async fn a_pause_of_all_nodes_removes_nobody_and_a_lost_voter_is_removed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_had_no_majority_removes_nobody() {
-    let cluster = reaping_cluster(2).await;
-    cluster.board.isolate(cluster.leader().await.id);
-    tokio::time::sleep(10 * SECOND).await;
+    let cluster = reaping_cluster().await;
+    for node in &cluster.nodes {
+        cluster.board.isolate(node.id);
+    }
+    // Longer than the timeout, and too short for the leader to make way for another one.
+    tokio::time::sleep(Duration::from_millis(4200)).await;
     cluster.board.heal();
-    assert_eq!(members(&cluster).await, 2);
+    assert_eq!(members(&cluster).await, 3);
 }
