@@ -30,6 +30,7 @@
 
 mod admin;
 mod agreed;
+mod authorize;
 mod backup;
 mod belong;
 mod builder;

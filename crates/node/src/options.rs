@@ -104,6 +104,20 @@ pub trait Door: fmt::Debug + Send + Sync {
 
     /// Whether a node that shows this may join, as a voter or a read replica. The error is told to it.
     async fn admits(&self, pass: &[u8], voter: bool) -> Result<(), String>;
+
+    /// A proof for the node `to` that this node authorizes its clients by the same rules. A read
+    /// replica may forward writes and changes of the cluster only with such a proof, or with a pass
+    /// that admits a voter. The proof must be useless at any other node. Default: none.
+    fn prove(&self, to: NodeId) -> Vec<u8> {
+        let _ = to;
+        Vec::new()
+    }
+
+    /// Whether `proof` is a valid [proof](Self::prove) for this node, whose id is `own`.
+    fn verify(&self, own: NodeId, proof: &[u8]) -> bool {
+        let _ = (own, proof);
+        false
+    }
 }
 
 /// Everything a node is started with. The same options start and restart it.

@@ -16,10 +16,16 @@ const MARK: &str = "+rules.";
 /// Told by releases that know a database and settings which come through the log.
 const LOADS: &str = "+loads";
 
+/// Announced by releases that accept a voucher on the client lane.
+const VOUCHERS: &str = "+vouchers";
+
 /// What this node tells the others of its release.
 pub(crate) fn told(newest: Rules, sql_memory_bytes: u64) -> String {
     let memory = crate::sql_memory::announce(sql_memory_bytes);
-    format!("{RELEASE}{LOADS}{memory}{MARK}{}", newest.number())
+    format!(
+        "{RELEASE}{LOADS}{VOUCHERS}{memory}{MARK}{}",
+        newest.number()
+    )
 }
 
 /// The newest rules of a node that told this release, none for the first one; a later one's numbers include ours.
@@ -32,6 +38,11 @@ fn of(release: &str) -> Option<Rules> {
 /// Whether a node of this release stays in service behind such an entry.
 fn loads(release: &str) -> bool {
     release.contains(LOADS)
+}
+
+/// Whether a node of this release accepts a voucher. An earlier one would close the connection.
+pub(crate) fn reads_vouchers(release: &str) -> bool {
+    release.contains(VOUCHERS)
 }
 
 impl Front {
@@ -107,6 +118,7 @@ mod tests {
             assert_eq!(of(release), rules, "{release}");
         }
         assert_eq!(of(&told(Rules::V2, 1)), Some(Rules::V2));
+        assert!(reads_vouchers(&told(Rules::V1, 1)) && !reads_vouchers("v0.1.0+loads+rules.4"));
         assert!(loads(&told(Rules::V1, 1)) && !loads("v0.1.0+rules.2"));
     }
 }

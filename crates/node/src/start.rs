@@ -1,6 +1,7 @@
 //! From an opened data directory to a running node: member, readers, front, and the tasks beside them.
 
 use crate::admin::Facts;
+use crate::authorize::Authorizer;
 use crate::backup::{self, Running, Shared, Tracker};
 use crate::belong::{Follower, enter};
 use crate::files::{Loading, ScratchRoom};
@@ -14,7 +15,7 @@ use crate::options::Net;
 use crate::peer::{self, Ask, Description};
 use crate::probe::Probes;
 use crate::session::{Ground, Manner, Registry, Told};
-use crate::{Door, NodeError, NodeOptions, leave, rules};
+use crate::{NodeError, NodeOptions, leave, rules};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -35,29 +36,62 @@ use tokio::task::JoinSet;
 #[derive(Default)]
 struct Desk {
     front: OnceLock<Weak<Front>>,
-    door: Option<Arc<dyn Door>>,
+    /// `None` without a door: every node may do everything.
+    authorizer: Option<Authorizer>,
+}
+
+impl Desk {
+    /// Responds to `ask`. `voucher` is `Some` if `from` isn't a voter.
+    async fn respond(&self, from: NodeId, voucher: Option<Bytes>, ask: Bytes) -> peer::Answer {
+        let Some(front) = self.front.get().and_then(Weak::upgrade) else {
+            return peer::Answer::Refused(peer::NOT_SERVING.to_owned());
+        };
+        let ask = match peer::decode(&ask) {
+            Ok(ask) => ask,
+            Err(what) => return peer::Answer::Refused(what),
+        };
+        if let (Some(authorizer), Some(voucher)) = (&self.authorizer, voucher)
+            && let Some(rejection) = authorizer.rejection(from, &voucher, &ask).await
+        {
+            return rejection;
+        }
+        answer(&front, ask).await
+    }
 }
 
 #[async_trait]
 impl PeerService for Desk {
-    async fn call(&self, _from: NodeId, ask: Bytes) -> Bytes {
-        let front = self.front.get().and_then(Weak::upgrade);
-        let answer = match (front, peer::decode(&ask)) {
-            (None, _) => peer::Answer::Refused(peer::NOT_SERVING.to_owned()),
-            (_, Err(what)) => peer::Answer::Refused(what),
-            (Some(front), Ok(ask)) => answer(&front, ask).await,
-        };
-        peer::encode(&answer)
+    async fn call(&self, from: NodeId, ask: Bytes) -> Bytes {
+        peer::encode(&self.respond(from, None, ask).await)
+    }
+
+    async fn call_from_non_voter(&self, from: NodeId, voucher: Bytes, ask: Bytes) -> Bytes {
+        peer::encode(&self.respond(from, Some(voucher), ask).await)
     }
 
     fn pass(&self) -> Bytes {
-        let door = self.door.as_ref();
-        door.map(|door| door.pass().into()).unwrap_or_default()
+        let pass = self.authorizer.as_ref().map(|own| own.door.pass());
+        pass.unwrap_or_default().into()
     }
 
     async fn admits(&self, pass: Bytes, voter: bool) -> Result<(), String> {
-        match &self.door {
-            Some(door) => door.admits(&pass, voter).await,
+        match &self.authorizer {
+            Some(authorizer) => authorizer.door.admits(&pass, voter).await,
+            None => Ok(()),
+        }
+    }
+
+    fn voucher(&self, to: NodeId, with_pass: bool) -> Bytes {
+        let voucher = self
+            .authorizer
+            .as_ref()
+            .map(|own| own.voucher(to, with_pass));
+        voucher.unwrap_or_default()
+    }
+
+    async fn authorize(&self, from: NodeId, voucher: Bytes) -> Result<(), String> {
+        match &self.authorizer {
+            Some(authorizer) => authorizer.authorize(from, &voucher).await,
             None => Ok(()),
         }
     }
@@ -134,7 +168,11 @@ async fn started(options: NodeOptions) -> Result<Node, NodeError> {
         .then(|| Tracker::new(opened.store.clone()));
     let desk = Arc::new(Desk {
         front: OnceLock::new(),
-        door: options.door.clone(),
+        authorizer: options.door.clone().map(|door| Authorizer {
+            node: opened.identity.node,
+            door,
+            tcp: network.tcp.clone(),
+        }),
     });
     let parts = parts(&options, &opened, &network, desk.clone());
     let member = Box::pin(Member::start(parts)).await;

@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use sqlrep_access::{Credentials, Users};
+use sqlrep_core::NodeId;
 use sqlrep_node::Door;
 use std::sync::Arc;
 
@@ -33,5 +34,13 @@ impl Door for UsersAtTheDoor {
             "whoever joins needs the permission {permission}: start the node with --auth and --join-as, and a user that has it in the \
              files of all nodes"
         ))
+    }
+
+    fn prove(&self, to: NodeId) -> Vec<u8> {
+        self.users.prove(&to.get().to_le_bytes())
+    }
+
+    fn verify(&self, own: NodeId, proof: &[u8]) -> bool {
+        self.users.verify(&own.get().to_le_bytes(), proof)
     }
 }

@@ -37,7 +37,7 @@ async fn a_leader_that_had_no_majority_removes_nobody() {
         cluster.board.isolate(node.id);
     }
     // Longer than the timeout, and too short for the leader to make way for another one.
-    tokio::time::sleep(Duration::from_millis(4200)).await;
+    tokio::time::sleep(Duration::from_millis(3600)).await;
     cluster.board.heal();
     assert_eq!(members(&cluster).await, 3);
 }

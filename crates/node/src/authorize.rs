@@ -1,0 +1,173 @@
+//! Authorization of read replicas: which of them may write or change the cluster.
+//!
+//! A node checks its own clients and then forwards their requests under its own id. Voters are
+//! trusted to do so. Any other node has to present a *voucher* with one of:
+//!
+//! - a proof that it checks its clients by the same rules as the receiver ([`Door::verify`]);
+//! - a pass that would admit it as a voter ([`Door::admits`]).
+//!
+//! The voucher is checked for each request and nothing is remembered, so a new leader, a restart or
+//! a changed users file needs no special handling.
+
+use crate::peer::{self, Answer, Ask};
+use crate::{Door, rules};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use sqlrep_core::{NodeId, WriteError};
+use sqlrep_transport_tcp::TcpTransport;
+use std::sync::Arc;
+
+#[derive(Default, Serialize, Deserialize)]
+struct Voucher {
+    proof: Vec<u8>,
+    /// Empty unless a read replica calls a voter.
+    pass: Vec<u8>,
+}
+
+/// Issues this node's vouchers and checks those of other nodes.
+pub(crate) struct Authorizer {
+    pub(crate) node: NodeId,
+    pub(crate) door: Arc<dyn Door>,
+    /// `None` without handshakes; all members are then assumed to run this release.
+    pub(crate) tcp: Option<Arc<TcpTransport>>,
+}
+
+impl Authorizer {
+    /// See [`sqlrep_core::PeerService::voucher`].
+    pub(crate) fn voucher(&self, to: NodeId, with_pass: bool) -> Bytes {
+        let is_understood = self.tcp.as_ref().is_none_or(|tcp| {
+            let release = tcp.release_of(to);
+            release.is_some_and(|release| rules::reads_vouchers(&release))
+        });
+        if !is_understood {
+            return Bytes::new();
+        }
+        peer::encode(&Voucher {
+            proof: self.door.prove(to),
+            pass: if with_pass {
+                self.door.pass()
+            } else {
+                Vec::new()
+            },
+        })
+    }
+
+    /// See [`sqlrep_core::PeerService::authorize`].
+    pub(crate) async fn authorize(&self, from: NodeId, voucher: &[u8]) -> Result<(), String> {
+        // A missing or malformed voucher proves nothing, but the door may be open to everybody.
+        let Voucher { proof, pass } = peer::decode(voucher).unwrap_or_default();
+        if self.door.verify(self.node, &proof) || self.door.admits(&pass, true).await.is_ok() {
+            return Ok(());
+        }
+        Err(format!(
+            "node {from} is not a voter and may not write or change the cluster: send the request \
+             to a voter, or run node {from} with the same release and --auth file as node {}, or \
+             with a --join-as user that has the permission join",
+            self.node
+        ))
+    }
+
+    /// The response that rejects `ask`, if it needs an authorization that `from` doesn't have.
+    pub(crate) async fn rejection(
+        &self,
+        from: NodeId,
+        voucher: &[u8],
+        ask: &Ask,
+    ) -> Option<Answer> {
+        let reject: fn(WriteError) -> Answer = match ask {
+            Ask::Open { .. } | Ask::Session { .. } => |error| Answer::Session(Err(error.into())),
+            Ask::Load(_) => |error| Answer::Loaded(Err(error)),
+            Ask::Query { .. } | Ask::Describe | Ask::BackedUp { .. } | Ask::Dqlite => return None,
+        };
+        let what = self.authorize(from, voucher).await.err()?;
+        Some(reject(WriteError::Unsupported { what }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::files::LoadStep;
+    use crate::session::SessionCall;
+    use async_trait::async_trait;
+    use sqlrep_service::{SessionId, SessionOptions};
+    use sqlrep_sql::Begin;
+
+    #[derive(Debug)]
+    struct TestDoor {
+        users: &'static str,
+        pass: &'static str,
+    }
+
+    #[async_trait]
+    impl Door for TestDoor {
+        fn pass(&self) -> Vec<u8> {
+            self.pass.into()
+        }
+
+        async fn admits(&self, pass: &[u8], voter: bool) -> Result<(), String> {
+            (pass == b"join" || !voter)
+                .then_some(())
+                .ok_or_else(String::new)
+        }
+
+        fn prove(&self, to: NodeId) -> Vec<u8> {
+            format!("{} for {to}", self.users).into()
+        }
+
+        fn verify(&self, own: NodeId, proof: &[u8]) -> bool {
+            self.prove(own) == proof
+        }
+    }
+
+    fn node(id: u64) -> NodeId {
+        NodeId::new(id).unwrap()
+    }
+
+    fn authorizer(id: u64, users: &'static str, pass: &'static str) -> Authorizer {
+        Authorizer {
+            node: node(id),
+            door: Arc::new(TestDoor { users, pass }),
+            tcp: None,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_read_replica_needs_the_same_users_or_the_pass_of_a_voter() {
+        let leader = authorizer(1, "strict", "");
+        for (users, pass, to, with_pass, is_authorized) in [
+            ("strict", "read-only", 1, true, true),
+            ("lax", "join", 1, true, true),
+            ("lax", "read-only", 1, true, false),
+            ("lax", "join", 1, false, false),
+            ("strict", "read-only", 2, true, false),
+        ] {
+            let voucher = authorizer(7, users, pass).voucher(node(to), with_pass);
+            let outcome = leader.authorize(node(7), &voucher).await;
+            assert_eq!(outcome.is_ok(), is_authorized, "{users} {pass} {to}");
+        }
+    }
+
+    #[tokio::test]
+    async fn sessions_and_loads_need_authorization_and_probes_do_not() {
+        let leader = authorizer(1, "strict", "");
+        let options = SessionOptions::new(Begin::Immediate);
+        let (session, call) = (SessionId::new(node(1), 3), SessionCall::Commit);
+        for (ask, is_rejected) in [
+            (Ask::Open { options }, true),
+            (Ask::Session { session, call }, true),
+            (Ask::Load(LoadStep::End { load: 1, parts: 1 }), true),
+            (Ask::Describe, false),
+        ] {
+            let rejection = leader.rejection(node(7), b"", &ask).await;
+            assert_eq!(rejection.is_some(), is_rejected, "{ask:?}");
+        }
+    }
+
+    /// The bytes of `docs/formats.md`, "Vouchers".
+    #[test]
+    fn the_bytes_stay_what_they_are() {
+        let voucher = authorizer(7, "u", "p").voucher(node(1), true);
+        assert_eq!(voucher[..], *b"\x01\x07u for 1\x01p");
+    }
+}
