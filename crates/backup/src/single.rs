@@ -5,7 +5,7 @@ use crate::owner::Owner;
 use crate::place::Place;
 use crate::store::{Content, Whole};
 use serde_json::{Value, json};
-use std::io::{self, ErrorKind, Write};
+use std::io::Write;
 use std::sync::Arc;
 use tempfile::NamedTempFile;
 
@@ -68,16 +68,13 @@ impl Single {
         Ok(file)
     }
 
-    /// Like [`fetch`](Self::fetch), but returns `None` if the file doesn't exist.
+    /// Returns the size of the file, or `None` if it doesn't exist.
     ///
     /// # Errors
     ///
-    /// A request to the destination fails.
-    pub async fn fetch_if_exists(&self) -> Result<Option<NamedTempFile>, BackupError> {
-        match self.fetch().await {
-            Err(error) if is_not_found(&error) => Ok(None),
-            fetched => fetched.map(Some),
-        }
+    /// The request fails.
+    pub async fn size(&self) -> Result<Option<u64>, BackupError> {
+        self.store()?.size(&self.name).await
     }
 
     /// Returns the location of the file, without secrets.
@@ -126,16 +123,4 @@ impl Single {
     fn store(&self) -> Result<Arc<dyn Whole>, BackupError> {
         self.place.whole()
     }
-}
-
-fn is_not_found(error: &BackupError) -> bool {
-    let BackupError::Store { source, .. } = error else {
-        return false;
-    };
-    let of_directory = source.downcast_ref::<io::Error>();
-    of_directory.is_some_and(|error| error.kind() == ErrorKind::NotFound)
-        || matches!(
-            source.downcast_ref(),
-            Some(object_store::Error::NotFound { .. })
-        )
 }

@@ -196,6 +196,16 @@ impl Whole for Folder {
         .await
     }
 
+    async fn size(&self, name: &str) -> Result<Option<u64>, BackupError> {
+        let path = self.folder.join(name);
+        self.blocking(move |_| match fs::metadata(&path) {
+            Ok(metadata) => Ok(Some(metadata.len())),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(away(&path)(error)),
+        })
+        .await
+    }
+
     async fn whole(&self, name: &str) -> Result<Content, BackupError> {
         let path = self.folder.join(name);
         let file = File::open(&path).map_err(away(&path))?;

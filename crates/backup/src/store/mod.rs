@@ -175,6 +175,9 @@ pub(crate) trait Whole: Send + Sync {
     /// Puts a file in the place of what has its name, once it is whole.
     async fn put_whole(&self, name: &str, content: Content) -> Result<(), BackupError>;
 
+    /// Returns the size of a file, or `None` if it doesn't exist.
+    async fn size(&self, name: &str) -> Result<Option<u64>, BackupError>;
+
     /// Begins to read one.
     async fn whole(&self, name: &str) -> Result<Content, BackupError>;
 }

@@ -331,6 +331,15 @@ impl Whole for Objects {
         }
     }
 
+    async fn size(&self, name: &str) -> Result<Option<u64>, BackupError> {
+        let path = self.path(&format!("{}/{name}", self.path))?;
+        match self.store.head(&path).await {
+            Ok(metadata) => Ok(Some(metadata.size)),
+            Err(Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.failed(error)),
+        }
+    }
+
     async fn whole(&self, name: &str) -> Result<Content, BackupError> {
         let path = self.path(&format!("{}/{name}", self.path))?;
         let found = self.store.get(&path).await;

@@ -49,6 +49,8 @@ struct Uploaded {
     term: Term,
     checksum: u64,
     marker: Option<Marker>,
+    /// The size of the file at the destination.
+    bytes: Option<u64>,
 }
 
 impl AutoBackup {
@@ -116,17 +118,19 @@ impl AutoBackup {
     ) -> Result<Option<Uploaded>, UploadError> {
         let term = node.confirm_leadership().await?;
         // A name with a timestamp never replaces another file.
-        let marker = match self.timestamp {
-            true => None,
-            false => self.claim(node).await?,
+        let (marker, bytes) = match self.timestamp {
+            true => (None, None),
+            false => (self.claim(node).await?, self.to.size().await?),
         };
         let status = node.status();
         let mut current = Uploaded {
             term,
             checksum: status.sqlite.checksum,
             marker,
+            bytes,
         };
-        // The marker has changed if the upload of a former leader arrived after this node's.
+        // The marker has changed if the upload of a former leader arrived after this node's, and
+        // the size has changed if the file was deleted or truncated.
         if status.sqlite.pages == 0 || last == Some(current) {
             return Ok(None);
         }
@@ -135,6 +139,7 @@ impl AutoBackup {
             let cluster = status.cluster.0;
             current.marker = Some(Marker { cluster, index });
             self.to.set_marker(Marker { cluster, index }).await?;
+            current.bytes = self.to.size().await?;
         }
         Ok(Some(current))
     }
@@ -153,15 +158,16 @@ impl AutoBackup {
         let is_survivor =
             marker.is_some_and(|marker| Lineage(cluster).is_survivor_of(ClusterId(marker.cluster)));
         if !is_survivor && !self.takeover.contains(&owner) {
-            match self.fetch_existing().await? {
-                None if has_data => {}
-                None => return Ok(None),
-                Some(upload) => {
-                    if !has_data || !descends_from(node, upload, owner).await? {
-                        let location = self.to.location()?;
-                        return Err(UploadError::Foreign { location, owner });
-                    }
-                }
+            // Earlier releases uploaded an empty database as a file of zero bytes.
+            let is_unused = self.to.size().await?.is_none_or(|bytes| bytes == 0);
+            if is_unused && !has_data {
+                return Ok(None);
+            }
+            let is_entitled = is_unused
+                || (has_data && descends_from(node, self.to.fetch().await?, owner).await?);
+            if !is_entitled {
+                let location = self.to.location()?;
+                return Err(UploadError::Foreign { location, owner });
             }
         }
         Ok(Some(self.take_ownership(cluster).await?))
@@ -178,15 +184,6 @@ impl AutoBackup {
         };
         self.to.set_marker(marker).await?;
         Ok(marker)
-    }
-
-    /// Returns `None` if the file is missing or has no bytes.
-    async fn fetch_existing(&self) -> Result<Option<NamedTempFile>, UploadError> {
-        let Some(upload) = self.to.fetch_if_exists().await? else {
-            return Ok(None);
-        };
-        let bytes = upload.as_file().metadata().map_err(copy_failed)?.len();
-        Ok((bytes > 0).then_some(upload))
     }
 
     /// Uploads the current state, and returns its log index.
@@ -325,6 +322,13 @@ mod tests {
         assert!(uploaded.is_some());
         let unchanged = backup.upload_if_changed(&first, uploaded).await.unwrap();
         assert!(unchanged.is_none());
+        let intact = std::fs::read(&file).unwrap();
+        std::fs::write(&file, &intact[..10]).unwrap();
+        let repaired = backup.upload_if_changed(&first, uploaded).await.unwrap();
+        std::fs::remove_file(&file).unwrap();
+        backup.upload_if_changed(&first, repaired).await.unwrap();
+        assert!(repaired.is_some());
+        assert_eq!(std::fs::read(&file).unwrap(), intact);
 
         let owner = Owner::Cluster(first.status().cluster.0);
         let second = start(&directory.path().join("second")).await;
