@@ -84,9 +84,19 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_DQLITE_ADV_ADDR", value_name = "HOST:PORT")]
     pub(crate) dqlite_adv_addr: Option<Address>,
 
-    /// Origin whose pages may call this node from a browser, * for all. Default: none, no CORS header is sent
+    /// Origin whose pages may call this node from a browser, * for all. Default: none, other origins get 403
     #[arg(long, env = "SQLREP_HTTP_ALLOW_ORIGIN", value_name = "ORIGIN")]
     pub(crate) http_allow_origin: Option<String>,
+
+    /// Further host names under which browsers may call a node on a loopback address without --auth,
+    /// separated by commas; * for all. Default: none, only localhost, IP addresses and the node's own names
+    #[arg(
+        long,
+        env = "SQLREP_HTTP_ALLOW_HOST",
+        value_name = "NAME,…",
+        value_delimiter = ','
+    )]
+    pub(crate) http_allow_host: Vec<String>,
 
     /// Certificate for clients, in PEM, with what signs it behind it: turns HTTPS on. Read again when it changes. Default: none, HTTP
     #[arg(long, env = "SQLREP_HTTP_CERT", value_name = "FILE")]
@@ -530,6 +540,7 @@ impl NodeArguments {
             dqlite_addr: self.dqlite_addr.or(file.dqlite_addr),
             dqlite_adv_addr: self.dqlite_adv_addr.or(file.dqlite_adv_addr),
             http_allow_origin: self.http_allow_origin.or(file.http_allow_origin),
+            http_allow_host: list(self.http_allow_host, file.http_allow_host),
             http_cert: self.http_cert.or(file.http_cert),
             http_key: self.http_key.or(file.http_key),
             http_ca_cert: self.http_ca_cert.or(file.http_ca_cert),

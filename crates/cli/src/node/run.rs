@@ -194,7 +194,8 @@ async fn serve(settings: &NodeSettings, clients: &Handle) -> Result<(), RunError
         let _on_their_threads = clients.enter();
         let tls = api.options.tls.clone();
         let for_dqlite = for_dqlite.map(|port| dqlite::serve(port, &node, settings, tls));
-        (Server::start(listener, api), for_dqlite)
+        let hosts = settings.browser_hosts();
+        (Server::start_with_hosts(listener, api, &hosts), for_dqlite)
     };
     tracing::info!(node = %node.id(), http = %settings.http_address, raft = node.raft_address(), "serving");
     tokio::select! {

@@ -78,6 +78,7 @@ pub(crate) struct NodeSettings {
     /// None: the HTTP server's default.
     pub(crate) connections: Option<usize>,
     pub(crate) allow_origin: Option<String>,
+    allow_hosts: Vec<String>,
     pub(crate) write_queue: WriteQueue,
     /// What one client address may take.
     pub(crate) caller: CallerLimits,
@@ -176,6 +177,7 @@ impl NodeSettings {
             queue: arguments.queue,
             connections: arguments.connections,
             allow_origin: arguments.http_allow_origin,
+            allow_hosts: arguments.http_allow_host,
             caller: CallerLimits {
                 connections_max: arguments.client_connections,
                 requests_per_second: arguments.client_requests,
@@ -238,6 +240,7 @@ impl NodeSettings {
         }
         logging::filter(&self.log_level)?;
         self.origin()?;
+        self.check_hosts()?;
         self.retention()?;
         self.addresses()?;
         let options = super::run::options(self);
@@ -259,6 +262,25 @@ impl NodeSettings {
         Err(format!(
             "--http-allow-origin is {origin:?}; write * or an origin such as https://example.com, without a path"
         ))
+    }
+
+    fn check_hosts(&self) -> Result<(), String> {
+        let is_name = |host: &str| {
+            let allowed = |letter: char| letter.is_ascii_alphanumeric() || "-_.:".contains(letter);
+            host == "*" || (!host.is_empty() && host.chars().all(allowed))
+        };
+        match self.allow_hosts.iter().find(|host| !is_name(host)) {
+            None => Ok(()),
+            Some(host) => Err(format!(
+                "invalid --http-allow-host {host:?}: expected * or a host name such as db.example.com"
+            )),
+        }
+    }
+
+    /// The host names under which browsers may call this node, besides `localhost`.
+    pub(crate) fn browser_hosts(&self) -> Vec<String> {
+        let own = [&self.http_address, &self.http_advertised].map(ToString::to_string);
+        self.allow_hosts.iter().cloned().chain(own).collect()
     }
 
     fn retention(&self) -> Result<(), String> {

@@ -42,6 +42,13 @@ fn the_allowed_origin_reaches_the_front() {
 }
 
 #[test]
+fn browsers_may_use_the_allowed_and_the_nodes_own_host_names() {
+    let flags = ["--http-allow-host=a.test,b.test", "--http-adv-addr=db:80"];
+    let hosts = settings(&flags).unwrap().browser_hosts();
+    assert_eq!(hosts, ["a.test", "b.test", "127.0.0.1:4001", "db:80"]);
+}
+
+#[test]
 fn contradictions_say_what_to_do() {
     for (flags, says) in [
         (&["--bootstrap-expect=3"][..], "needs --join"),
@@ -62,6 +69,7 @@ fn contradictions_say_what_to_do() {
         (&["--queue=0"], "--queue is 0"),
         (&["--read-queue=0"], "--read-queue is 0"),
         (&["--connections=0"], "--connections is 0"),
+        (&["--http-allow-host=http://a"], "or a host name"),
         (&["--http-allow-origin=example.com"], "without a path"),
         (&["--http-allow-origin=https://a/"], "without a path"),
         (&["--http-allow-origin=https://a\n"], "without a path"),
