@@ -63,7 +63,7 @@ const USAGE: &str =
        cargo xtask console [PICTURE]
        cargo xtask full | tuned | valgrind
        cargo xtask peers [--program PATH] [--rounds N] [--slice-ms N]
-       cargo xtask upgrade [PROGRAM]
+       cargo xtask upgrade [PROGRAM...]
        cargo xtask planted [WORD]
        cargo xtask sim --seeds N [--first S] | --seed S [--trace | --twice]
        cargo xtask differential --seeds N [--first S] | --seed S";
@@ -103,8 +103,7 @@ fn run(words: &[&str]) -> ExitCode {
         ["valgrind"] => valgrind::run(&Tree::read()),
         ["pods"] => pods::run(&Tree::read()),
         ["install"] => install::run(&Tree::read()),
-        ["upgrade"] => upgrade::run(&Tree::read(), None),
-        ["upgrade", program] => upgrade::run(&Tree::read(), Some(program)),
+        ["upgrade", ref programs @ ..] => upgrade::run(&Tree::read(), programs),
         ["rules"] => rules::print(&Tree::read()),
         ["licences"] => licences::write(&Tree::read()),
         ["settings"] => settings::write(&Tree::read()),

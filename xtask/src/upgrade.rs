@@ -10,34 +10,39 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-/// The release before this one, by its commit.
-const RELEASE: &str = "4d6e96b";
+/// The earlier releases, by their commits.
+const RELEASES: [&str; 2] = ["4d6e96b", "a834171"];
 
-pub(crate) fn run(tree: &Tree, program: Option<&str>) -> ExitCode {
-    let program = match program {
-        Some(program) => fs::canonicalize(program).map_err(|error| format!("{program}: {error}")),
-        None => built(&tree.root),
-    };
-    let upgraded = program.and_then(|program| {
-        let mut tests = cargo(&tree.root);
-        tests
-            .args(["test", "--locked", "-p", "sqlrep-cli"])
-            .args(["--test", "cluster", "--test", "page"])
-            .args(["--", "upgrade", "--ignored"])
-            .env("SQLREP_TEST_RELEASED", program);
-        done("the tests of upgrades", &mut tests)?;
-        let mut programs = cargo(&tree.root);
-        programs
-            .args(["test", "--locked", "-p", "sqlrep-released"])
-            .args(["--", "--ignored"]);
-        done("the slow programs written for it", &mut programs)
-    });
-    ended("upgrade", upgraded)
+/// `programs` are the binaries of the first releases, in their order; the rest are built.
+pub(crate) fn run(tree: &Tree, programs: &[&str]) -> ExitCode {
+    ended("upgrade", test_upgrades(&tree.root, programs))
 }
 
-/// The program of [`RELEASE`].
-fn built(root: &Path) -> Outcome<PathBuf> {
-    let folder = target(root)?.join("released").join(RELEASE);
+fn test_upgrades(root: &Path, programs: &[&str]) -> Outcome<()> {
+    let mut tests = cargo(root);
+    tests
+        .args(["test", "--locked", "-p", "sqlrep-cli"])
+        .args(["--test", "cluster", "--test", "page"])
+        .args(["--", "upgrade", "--ignored"]);
+    for (at, release) in RELEASES.into_iter().enumerate() {
+        let program = match programs.get(at) {
+            Some(path) => fs::canonicalize(path).map_err(|error| format!("{path}: {error}"))?,
+            None => built(root, release)?,
+        };
+        let name = format!("SQLREP_TEST_RELEASED_{}", release.to_uppercase());
+        tests.env(name, program);
+    }
+    done("the tests of upgrades", &mut tests)?;
+    let mut programs = cargo(root);
+    programs
+        .args(["test", "--locked", "-p", "sqlrep-released"])
+        .args(["--", "--ignored"]);
+    done("the slow programs written for it", &mut programs)
+}
+
+/// Builds the binary of `release`, unless it exists already.
+fn built(root: &Path, release: &str) -> Outcome<PathBuf> {
+    let folder = target(root)?.join("released").join(release);
     let program = folder.join("target/debug/sqlrep");
     if program.exists() {
         return Ok(program);
@@ -48,7 +53,7 @@ fn built(root: &Path) -> Outcome<PathBuf> {
     git.current_dir(root)
         .args(["archive", "--output"])
         .arg(&archive)
-        .arg(RELEASE);
+        .arg(release);
     done("git archive", &mut git)?;
     let mut tar = Command::new("tar");
     tar.arg("-xf").arg(&archive).arg("-C").arg(&folder);

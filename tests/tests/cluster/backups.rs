@@ -23,14 +23,14 @@ fn backup(node: &NodeProcess) -> Value {
 }
 
 /// A write that is in the backup when it is answered.
-fn safe(node: &NodeProcess, sql: &str) -> u64 {
+pub(crate) fn safe(node: &NodeProcess, sql: &str) -> u64 {
     let path = "/db/execute?durable=backup&raft_index";
     let (status, answer) = node.client.post(path, &json!([sql])).unwrap();
     assert_eq!((status, &answer["error"]), (200, &Value::Null), "{answer}");
     answer["raft_index"].as_u64().unwrap()
 }
 
-fn restored(place: &Path, how: &[&str]) -> (TempDir, PathBuf) {
+pub(crate) fn restored(place: &Path, how: &[&str]) -> (TempDir, PathBuf) {
     let folder = tempfile::tempdir().unwrap();
     let to = folder.path().join("restored.db");
     let from = [to.to_str().unwrap(), place.to_str().unwrap()];

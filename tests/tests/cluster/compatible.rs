@@ -6,13 +6,16 @@ use crate::cluster::Cluster;
 use crate::command::sqlrep;
 use serde_json::Value;
 
-const FLAGS: &str = include_str!("../../released/4d6e96b/flags.txt");
-const ANSWERS: &str = include_str!("../../released/4d6e96b/answers.json");
+/// Each release lists the flags that it added.
+const FLAGS: [&str; 2] = [
+    include_str!("../../released/4d6e96b/flags.txt"),
+    include_str!("../../released/a834171/flags.txt"),
+];
 
 /// A line is `COMMAND --flag=VALUE`, with the values that it takes if they are words.
 #[test]
 fn the_flags_of_an_earlier_release_are_taken() {
-    for line in FLAGS.lines() {
+    for line in FLAGS.into_iter().flat_map(str::lines) {
         let (command, flag) = line.split_once(" --").unwrap();
         let (flag, values) = flag.split_once('=').unwrap_or((flag, ""));
         let flag = flag.split(' ').next().unwrap();
@@ -61,14 +64,23 @@ fn holds(then: &Value, now: &Value) -> bool {
     }
 }
 
-/// On a node on its own, in the order in which they were asked then.
 #[test]
-fn the_routes_of_an_earlier_release_answer_as_they_did() {
+fn the_routes_of_4d6e96b_respond_as_they_did() {
+    replay(include_str!("../../released/4d6e96b/answers.json"), 37);
+}
+
+#[test]
+fn the_routes_of_a834171_respond_as_they_did() {
+    replay(include_str!("../../released/a834171/answers.json"), 24);
+}
+
+/// Sends the recorded requests to a single node, in their order.
+fn replay(recorded: &str, requests: usize) {
     let mut cluster = Cluster::of(1);
     cluster.nodes[0].spawn(&[]);
     cluster.ready();
-    let asked: Vec<Value> = serde_json::from_str(ANSWERS).unwrap();
-    assert!(asked.len() > 30);
+    let asked: Vec<Value> = serde_json::from_str(recorded).unwrap();
+    assert_eq!(asked.len(), requests);
     let mut session = String::new();
     for asked in &asked {
         let answer = call(&cluster.nodes[0], asked, &session);

@@ -1,55 +1,99 @@
 //! What an earlier release wrote opens whole: `tests/released` has the data directories of a cluster of each, and what it answered.
 
 use crate::MODE;
+use crate::backups::{restored, safe};
 use crate::cluster::Cluster;
 use liblzma::read::XzDecoder;
+use rusqlite::Connection;
 use serde_json::{Value, json};
-use std::fs::{File, rename};
+use std::fs::{File, read, read_to_string, rename};
 use std::path::Path;
 use tar::Archive;
+use tempfile::TempDir;
 
-/// By the commit that they were built from.
-const RELEASES: [&str; 1] = ["4d6e96b"];
-
-/// Unpacks the directories n1, n2 and n3 to those of `cluster`. Answers queries, and the rows of each.
-fn unpack(release: &str, cluster: &Cluster) -> (Vec<Value>, Vec<Value>) {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released");
-    let packed = File::open(folder.join(format!("{release}-{MODE}.tar.xz"))).unwrap();
-    let unpacked = tempfile::tempdir_in(cluster.nodes[0].directory.parent().unwrap()).unwrap();
-    Archive::new(XzDecoder::new(packed))
-        .unpack(unpacked.path())
-        .unwrap();
-    for node in &cluster.nodes {
-        rename(
-            unpacked.path().join(format!("n{}", node.id)),
-            &node.directory,
-        )
-        .unwrap();
-    }
-    let look = std::fs::read(unpacked.path().join("look.json")).unwrap();
-    let look: Value = serde_json::from_slice(&look).unwrap();
-    let list = |name: &str| look[name].as_array().unwrap().clone();
-    (list("look"), list("rows"))
+/// The unpacked archive of one release, which is named by its commit.
+struct Stored {
+    directory: TempDir,
+    /// Queries, each with the rows that the release returned.
+    results: Vec<(String, Value)>,
 }
 
-#[test]
-fn what_an_earlier_release_wrote_opens_whole() {
-    for release in RELEASES {
-        let mut cluster = Cluster::of(3);
-        let (queries, rows) = unpack(release, &cluster);
-        cluster.start_all();
-        for (sql, rows) in queries.iter().zip(&rows) {
-            let sql = sql.as_str().unwrap();
-            for node in &cluster.nodes {
-                let found = node.rows(sql, "linearizable").unwrap();
-                assert_eq!(&found, rows, "{release}: {sql} at node {}", node.id);
-            }
+impl Stored {
+    fn unpack(release: &str) -> Self {
+        let archives = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released");
+        let archive = File::open(archives.join(format!("{release}-{MODE}.tar.xz"))).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let mut archive = Archive::new(XzDecoder::new(archive));
+        archive.unpack(directory.path()).unwrap();
+        let look = read(directory.path().join("look.json")).unwrap();
+        let look: Value = serde_json::from_slice(&look).unwrap();
+        let list = |name: &str| look[name].as_array().unwrap().clone().into_iter();
+        let queries = list("look").map(|sql| sql.as_str().unwrap().to_owned());
+        let results = queries.zip(list("rows")).collect();
+        Self { directory, results }
+    }
+
+    /// Starts a cluster on the directories n1, n2 and n3, and checks all that they held.
+    fn start(&self, flags: &[&str]) -> Cluster {
+        let mut cluster = Cluster::with(3, flags);
+        for node in &mut cluster.nodes {
+            let stored = self.directory.path().join(format!("n{}", node.id));
+            rename(stored, &node.directory).unwrap();
+            let identity = read_to_string(node.directory.join("identity")).unwrap();
+            let id = identity.lines().find_map(|line| line.strip_prefix("node "));
+            node.id = id.unwrap().parse().unwrap();
         }
+        cluster.start_all();
+        self.check(&cluster);
         // A write was done under this key: another one isn't.
         let other = json!(["CREATE TABLE once (a)"]).to_string();
         let answer = cluster.nodes[1].once("once-77", &other).unwrap();
         assert_eq!(answer.status, 422, "{}", answer.text);
         cluster.nodes[2].must("CREATE TABLE more (a)");
         cluster.agree_on_bytes();
+        cluster
     }
+
+    fn check(&self, cluster: &Cluster) {
+        for (sql, rows) in &self.results {
+            for node in &cluster.nodes {
+                let found = node.rows(sql, "linearizable").unwrap();
+                assert_eq!(&found, rows, "{sql} at node {}", node.id);
+            }
+        }
+    }
+
+    /// Restores `backup` and compares it with the recorded results, without `more_tables`.
+    fn check_backup(&self, backup: &Path, more_tables: &[&str]) {
+        let (_directory, file) = restored(backup, &[]);
+        let database = Connection::open(&file).unwrap();
+        for table in more_tables {
+            let drop = format!("DROP TABLE {table}");
+            database.execute_batch(&drop).unwrap();
+        }
+        database.close().unwrap();
+        // The results were recorded in the HTTP API's encoding.
+        let mut cluster = Cluster::of(1);
+        cluster.nodes[0].spawn(&[format!("--init-from={}", file.display())]);
+        cluster.ready();
+        self.check(&cluster);
+    }
+}
+
+#[test]
+fn data_directories_of_4d6e96b_open_whole() {
+    Stored::unpack("4d6e96b").start(&[]);
+}
+
+#[test]
+fn data_directories_of_a834171_open_whole_and_their_backup_continues() {
+    let stored = Stored::unpack("a834171");
+    let backup = stored.directory.path().join("backup");
+    stored.check_backup(&backup, &[]);
+
+    let cluster = stored.start(&[&format!("--backup={}", backup.display())]);
+    let settings = &cluster.nodes[0].get("/settings").unwrap().1;
+    assert!(settings.contains("54321"), "{settings}");
+    safe(&cluster.nodes[0], "CREATE TABLE durable (a)");
+    stored.check_backup(&backup, &["more", "durable"]);
 }

@@ -1,5 +1,6 @@
 //! A cluster of an earlier release is upgraded node by node while it serves, and may go back until the last one runs the new release.
 
+use crate::backups::{restored, safe};
 use crate::client::Outcome;
 use crate::cluster::Cluster;
 use crate::waiting::until;
@@ -7,12 +8,13 @@ use serde_json::json;
 use sqlrep_core::NodeId;
 use std::process::Command;
 
-/// Where the earlier release's program is; `cargo xtask upgrade` builds and names it.
-const PROGRAM: &str = "SQLREP_TEST_RELEASED";
+/// Environment variables with the path of each release's binary; `cargo xtask upgrade` sets them.
+const FIRST: &str = "SQLREP_TEST_RELEASED_4D6E96B";
+const SECOND: &str = "SQLREP_TEST_RELEASED_A834171";
 
 /// Starts nodes with the earlier release's program.
-fn spawn_released(cluster: &mut Cluster, nodes: std::ops::Range<usize>) {
-    let program = std::env::var_os(PROGRAM).expect("cargo xtask upgrade names it");
+fn spawn_released(release: &str, cluster: &mut Cluster, nodes: std::ops::Range<usize>) {
+    let program = std::env::var_os(release).expect("cargo xtask upgrade names it");
     let founding = cluster.founding();
     for node in &mut cluster.nodes[nodes] {
         let mut command = Command::new(&program);
@@ -55,7 +57,7 @@ fn compare(cluster: &Cluster, rows: u64) {
 #[ignore = "needs the program of an earlier release: cargo xtask upgrade"]
 fn a_cluster_serves_while_it_is_upgraded_node_by_node() {
     let mut cluster = Cluster::of(3);
-    spawn_released(&mut cluster, 0..3);
+    spawn_released(FIRST, &mut cluster, 0..3);
     let mut rows = 0;
     cluster.nodes[0].must("CREATE TABLE t(id INTEGER PRIMARY KEY, x)");
     write(&mut cluster, &mut rows);
@@ -71,7 +73,7 @@ fn a_cluster_serves_while_it_is_upgraded_node_by_node() {
             let early = early.unwrap();
             assert!(early.text.contains("an earlier release"), "{early:?}");
             cluster.nodes[at].stop();
-            spawn_released(&mut cluster, at..at + 1);
+            spawn_released(FIRST, &mut cluster, at..at + 1);
             write(&mut cluster, &mut rows);
             compare(&cluster, rows);
             cluster.nodes[at].stop();
@@ -102,7 +104,7 @@ fn nodes_get_their_names_beside_an_earlier_release_that_knows_none() {
     for (node, number) in cluster.nodes.iter_mut().zip(numbers) {
         node.id = number;
     }
-    spawn_released(&mut cluster, 0..3);
+    spawn_released(FIRST, &mut cluster, 0..3);
     let mut rows = 0;
     cluster.nodes[0].must("CREATE TABLE t(id INTEGER PRIMARY KEY, x)");
     let with_name = |cluster: &mut Cluster, at: usize| {
@@ -134,7 +136,7 @@ fn nodes_get_their_names_beside_an_earlier_release_that_knows_none() {
     // What it has stored of them it reads again, and so does one that goes back.
     for at in [2, 1] {
         cluster.nodes[at].stop();
-        spawn_released(&mut cluster, at..at + 1);
+        spawn_released(FIRST, &mut cluster, at..at + 1);
         write(&mut cluster, &mut rows);
         show(&cluster, at, as_numbers());
     }
@@ -146,4 +148,58 @@ fn nodes_get_their_names_beside_an_earlier_release_that_knows_none() {
         show(&cluster, at, names.map(str::to_owned).to_vec());
     }
     compare(&cluster, rows);
+}
+
+/// Makes each node the leader in turn, and writes through every node in each way.
+fn write_under_each_leader(cluster: &mut Cluster, rows: &mut u64) {
+    const INSERT: &str = "INSERT INTO t(x) VALUES (random())";
+    for leader in 0..cluster.nodes.len() {
+        let target = json!({"id": cluster.nodes[leader].id.to_string()}).to_string();
+        until("leadership is transferred", || {
+            cluster.nodes[leader].send("/leader?wait", &target).ok()?;
+            (cluster.leader() == leader).then_some(())
+        });
+        write(cluster, rows);
+        for node in &cluster.nodes {
+            let queued = node.send("/db/execute?queue&wait", &json!([INSERT]).to_string());
+            assert_eq!(queued.unwrap().status, 200);
+            let statements = json!({"requests": [{"type": "sequence",
+                "sql": format!("BEGIN; {INSERT}; COMMIT")}]});
+            let (_, response) = node.post("/v2/pipeline", &statements).unwrap();
+            assert_eq!(response["results"][0]["type"], "ok", "{response}");
+            safe(node, INSERT);
+            *rows += 3;
+        }
+    }
+    compare(cluster, *rows);
+}
+
+#[test]
+#[ignore = "needs the program of an earlier release: cargo xtask upgrade"]
+fn a_cluster_of_a834171_keeps_its_backup_while_it_is_upgraded() {
+    let backup = tempfile::tempdir().unwrap();
+    let destination = format!("--backup={}", backup.path().display());
+    let mut cluster = Cluster::with(3, &[&destination, "--backup-interval=20ms"]);
+    spawn_released(SECOND, &mut cluster, 0..3);
+    let mut rows = 0;
+    cluster.nodes[0].must("CREATE TABLE t(id INTEGER PRIMARY KEY, x)");
+    write(&mut cluster, &mut rows);
+    for at in 0..3 {
+        cluster.nodes[at].stop();
+        write(&mut cluster, &mut rows);
+        spawn(&mut cluster, at);
+        write_under_each_leader(&mut cluster, &mut rows);
+        let (_directory, file) = restored(backup.path(), &[]);
+        let database = rusqlite::Connection::open(file).unwrap();
+        let count = database.query_row("SELECT count(*) FROM t", [], |row| row.get::<_, u32>(0));
+        assert_eq!(u64::from(count.unwrap()), rows);
+        if at < 2 {
+            cluster.nodes[at].stop();
+            spawn_released(SECOND, &mut cluster, at..at + 1);
+            write(&mut cluster, &mut rows);
+            compare(&cluster, rows);
+            cluster.nodes[at].stop();
+            spawn(&mut cluster, at);
+        }
+    }
 }
