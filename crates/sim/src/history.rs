@@ -4,7 +4,8 @@
 //! say nothing about which came first: a call is before another only if it ended in an earlier tick.
 
 use sqlrep_core::ReadLevel;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 /// How a transfer is made.
@@ -25,6 +26,38 @@ pub(crate) enum Ending {
     RollBack,
     /// Nobody cares any more.
     Abandon,
+}
+
+/// How rows reach the journal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// A write with `durable=backup`.
+    Durable,
+    /// A write with `queue`.
+    Queue,
+    /// A load of SQL text.
+    Text,
+}
+
+/// An operation on the journal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum JournalOp {
+    Append {
+        ids: Vec<u64>,
+        route: Route,
+    },
+    /// An append in a transaction whose last statement fails.
+    Invalid {
+        ids: Vec<u64>,
+    },
+    /// Replaces the database with a file whose journal holds only `id`.
+    LoadFile {
+        id: u64,
+    },
+    /// A linearizable read.
+    Read,
+    /// Reads the journal of the newest backup.
+    Restore,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -71,11 +104,14 @@ pub(crate) enum Ask {
     },
     /// Read the counter, strictly, in a session that only reads.
     Counter,
+    Journal(JournalOp),
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Told {
     Done,
+    /// Done, and acknowledged with `durable=backup`.
+    BackedUp,
     /// Done; the register or the counter holds this.
     Value(u64),
     Ids(Vec<u64>),
@@ -125,11 +161,15 @@ impl Call {
 
 /// All calls, in the order in which they began.
 #[derive(Clone, Default)]
-pub(crate) struct History(Arc<Mutex<Vec<Call>>>);
+pub(crate) struct History {
+    calls: Arc<Mutex<Vec<Call>>>,
+    /// The calls whose effects a set-back discarded. A simulation has at most one set-back.
+    abandoned: Arc<OnceLock<Range<usize>>>,
+}
 
 impl History {
     fn calls(&self) -> MutexGuard<'_, Vec<Call>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Notes that a call begins; answers its number.
@@ -152,5 +192,54 @@ impl History {
     /// A copy.
     pub(crate) fn read(&self) -> Vec<Call> {
         self.calls().clone()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.calls().len()
+    }
+
+    /// Records that the cluster was set back to when the history had `length` calls. No call may be
+    /// in flight at either time.
+    pub(crate) fn set_back(&self, length: usize) {
+        let set = self.abandoned.set(length..self.len());
+        set.expect("a simulation has at most one set-back");
+    }
+
+    pub(crate) fn has_durable_write_since_set_back(&self) -> bool {
+        self.abandoned.get().is_some_and(|abandoned| {
+            let is_durable = |call: &Call| call.told() == Some(&Told::BackedUp);
+            self.calls()[abandoned.end..].iter().any(is_durable)
+        })
+    }
+
+    /// Returns the histories that must each be consistent. A set-back makes two of them, which
+    /// share the calls from before the copy was taken.
+    pub(crate) fn timelines(&self) -> Vec<Vec<Call>> {
+        let mut calls = self.read();
+        let Some(abandoned) = self.abandoned.get() else {
+            return vec![calls];
+        };
+        let first = calls[..abandoned.end].to_vec();
+        calls.drain(abandoned.clone());
+        vec![first, calls]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_set_back_forks_the_history_at_the_copy() {
+        let history = History::default();
+        let call = |client| history.begin(client, Ask::Counter, Duration::ZERO);
+        call("shared ");
+        let copy = history.len();
+        call("abandoned");
+        history.set_back(copy);
+        call("current");
+        let clients = |calls: Vec<Call>| calls.into_iter().map(|call| call.client).collect();
+        let timelines: Vec<String> = history.timelines().into_iter().map(clients).collect();
+        assert_eq!(timelines, ["shared abandoned", "shared current"]);
     }
 }

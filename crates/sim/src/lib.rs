@@ -19,6 +19,7 @@
 //! | --- | --- |
 //! | nodes: HTTP's service below its front, Raft, log, page store, SQLite, handshake and frames of the links | sockets and the network (turmoil) |
 //! | | disks that lose power, tear, fail, fill up; what a sync costs |
+//! | the continuous backup and restores; the HTTP API without sockets, with its write queue and loads | the object store, and its faults |
 //! | | clocks, randomness, threads: each turn of a worker is an event of simulated time |
 //!
 //! Each seed draws its own small limits ([`run`]'s cluster has tiny log segments, checkpoints after a few entries, small
@@ -33,9 +34,15 @@
 //! simulated time; every call is answered within its limit; a node ends by itself only if its disk failed; the files it
 //! leaves are sound for the store and for plain SQLite.
 //!
+//! Queued writes and loads happen at most once, in order and as reported. Every restore of the backup
+//! is a state that the cluster committed, and contains every write that was acknowledged with
+//! `durable=backup`.
+//!
 //! It doesn't do: threads (their interleavings are for the real clusters in `tests/`), changes of the members.
 #![forbid(unsafe_code)]
 
+mod applied;
+mod bucket;
 mod check;
 mod client;
 mod differential;
@@ -44,6 +51,7 @@ mod faults;
 mod history;
 mod life;
 mod machine;
+mod scratch;
 mod sockets;
 mod time;
 mod world;
@@ -62,3 +70,13 @@ pub const PROVOKED: &str = "SQLite found it";
 
 /// How interactive transactions end, by the names under which [`Report::counts`] has them.
 pub const SESSIONS: &[&str] = &client::HOW_SESSIONS_END;
+
+/// Counters of [`Report::counts`] for backups, queued writes and loads: their faults, what clients
+/// achieved, and what the checks saw. A run of many seeds must increment every one.
+pub const FEATURES: &[&[&str]] = &[
+    &faults::features::KINDS,
+    &bucket::EFFECTS,
+    &client::journal::COUNTERS,
+    &check::restores::COUNTERS,
+    &[check::journal::DURABLE_RESTORES],
+];

@@ -4,10 +4,13 @@
 //!   boot ─► faults and clients ─► heal ─► every node serves ─► quiet: replicas equal ─► stop in order ─► checks
 //! ```
 
+use crate::bucket::Bucket;
 use crate::check;
+use crate::check::restores::Restores;
 use crate::draw::Draw;
 use crate::faults::Faults;
 use crate::machine::{Asked, Machine, NODES, Phase, Shape, name};
+use crate::scratch::host_directory;
 use crate::world::{Act, World};
 use sqlrep_disk::Loss;
 use std::collections::BTreeMap;
@@ -22,6 +25,10 @@ const CALM: Duration = Duration::from_secs(1);
 
 /// Then nobody writes, and within this everything is read, and all replicas are at one index.
 const QUIET_MAX: Duration = Duration::from_secs(10);
+
+/// Then the backup holds the last state within this. The repair of a damaged backup may take a
+/// minute.
+const BACKUP_MAX: Duration = Duration::from_secs(60);
 
 /// And all have stopped in order within this.
 const STOP_MAX: Duration = Duration::from_secs(20);
@@ -47,8 +54,9 @@ pub struct Report {
 pub fn run(seed: u64) -> Report {
     let world = World::new(seed);
     let shape = Shape::draw(seed);
+    let (bucket, host) = (Bucket::new(&world), host_directory());
     let machines: Vec<Machine> = (1..=NODES)
-        .map(|number| Machine::new(number, &world, &shape))
+        .map(|number| Machine::new(number, &world, &shape, &bucket, host.path()))
         .collect();
     let mut sim = network(seed);
     for machine in &machines {
@@ -63,7 +71,9 @@ pub fn run(seed: u64) -> Report {
         });
     }
     let mut life = Life {
-        faults: Faults::new(&world, &machines),
+        faults: Faults::new(&world, &machines, &bucket),
+        restores: Restores::new(&world, &bucket, host.path()),
+        shape,
         world,
         machines,
         sim,
@@ -87,7 +97,9 @@ fn network(seed: u64) -> Sim<'static> {
 struct Life {
     world: World,
     machines: Vec<Machine>,
+    shape: Shape,
     faults: Faults,
+    restores: Restores,
     sim: Sim<'static>,
 }
 
@@ -100,21 +112,31 @@ impl Life {
         }
         self.faults.heal(&mut self.sim);
         self.world.begin(Act::Healed);
-        let served = |life: &Self| life.machines.iter().all(Machine::served);
+        let served =
+            |life: &Self| life.shape.file_loads || life.machines.iter().all(Machine::served);
         if !self.until(HEALED_MAX, served) {
             return self.not_served();
         }
         let calm = self.world.now() + CALM;
         self.until(HEALED_MAX, |life| life.world.now() >= calm);
         self.world.begin(Act::Quiet);
-        let read = |life: &Self| life.machines.iter().all(Machine::read);
+        let read = |life: &Self| life.shape.file_loads || life.machines.iter().all(Machine::read);
         if !self.until(QUIET_MAX, read) {
             self.world.problem("not every node serves the last reads");
+        }
+        let journal_read = |life: &Self| life.machines.iter().all(Machine::journal_read);
+        if !self.until(HEALED_MAX, journal_read) {
+            self.world
+                .problem("not every node serves queued writes, durable writes and reads");
         }
         if !self.until(QUIET_MAX, Self::settled) {
             self.world.problem("the replicas don't reach one index");
         }
+        if self.shape.backup.is_some() {
+            self.await_backup();
+        }
         self.stop();
+        self.restores.check();
         check::all(&self.world, &self.machines);
     }
 
@@ -124,6 +146,22 @@ impl Life {
         if let Err(error) = stepped {
             self.world
                 .problem(format_args!("the simulation failed: {error}"));
+        }
+        self.restores.step();
+    }
+
+    /// Waits until a restore gives the cluster's last state.
+    fn await_backup(&mut self) {
+        let is_complete = |life: &Self| {
+            let status = life.machines[0].status();
+            status.is_some_and(|status| life.restores.has_restored(status.sqlite.checksum))
+        };
+        if self.until(BACKUP_MAX, is_complete) {
+            self.restores.count_repair();
+        } else {
+            self.world.problem(format_args!(
+                "the backup doesn't restore the last state within {BACKUP_MAX:?}"
+            ));
         }
     }
 

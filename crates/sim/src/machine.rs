@@ -3,20 +3,27 @@
 //! The process is a whole node on the host's runtime, with clients beside it that die with it. A process that has to end
 //! only says so ([`Phase`]) and waits: whoever drives the simulation ends it, and so nothing of it runs on.
 
+use crate::applied::{Sampler, SamplingExecutor};
+use crate::bucket::Bucket;
 use crate::client;
+use crate::client::journal::{self, JournalClient};
 use crate::draw::Draw;
+use crate::scratch::ScratchDisk;
 use crate::sockets::Simulated;
 use crate::time::NodeClock;
 use crate::world::World;
+use sqlrep_backup::Levels;
 use sqlrep_core::NodeId;
 use sqlrep_core::memory::RuntimeTimer;
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
 use sqlrep_env::{Env, SimulatedEntropy, SimulatedExecutor};
 use sqlrep_node::{
-    CheckpointPolicy, Mode, Net, Node, NodeError, NodeOptions, Profile, Surroundings,
+    CheckpointPolicy, ContinuousBackup, Mode, Net, Node, NodeError, NodeOptions, Profile,
+    Surroundings,
 };
 use sqlrep_service::{Role, Status};
 use sqlrep_sql::Rules;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -31,6 +38,9 @@ const CLIENTS: u64 = 2;
 
 /// A node shows its status this often.
 const LOOK: Duration = Duration::from_millis(50);
+
+/// How long a node that stops may take to drain its write queue.
+const DRAIN_MAX: Duration = Duration::from_secs(1);
 
 /// Where nodes listen.
 const PORT: u16 = 4002;
@@ -60,6 +70,39 @@ struct State {
     out_of_service: u64,
     served: bool,
     read: bool,
+    journal_read: bool,
+}
+
+/// A copy of a data directory.
+pub(crate) struct DiskCopy {
+    disk: SimulatedDisk,
+    rotten: Option<u64>,
+}
+
+/// The settings of the continuous backup.
+#[derive(Clone)]
+pub(crate) struct BackupShape {
+    interval: Duration,
+    levels: Levels,
+    verify: Option<Duration>,
+}
+
+impl BackupShape {
+    /// Chooses intervals so short that files are merged and expire within a simulation.
+    fn generate(draw: &Draw) -> Self {
+        let seconds = |choices| Duration::from_secs(*draw.pick(choices));
+        Self {
+            interval: draw.millis(50, 1_000),
+            levels: Levels {
+                merge: vec![seconds(&[1, 2]), seconds(&[4, 300])],
+                snapshot: seconds(&[3, 8, 86_400]),
+                keep: seconds(&[2, 86_400]),
+                keep_changes: seconds(&[1, 300]),
+                ..Levels::default()
+            },
+            verify: draw.chance(50).then(|| seconds(&[2, 3_600])),
+        }
+    }
 }
 
 /// What differs from seed to seed and stays for a whole simulation.
@@ -80,6 +123,12 @@ pub(crate) struct Shape {
     pub(crate) ballast_bytes: usize,
     /// The oldest ones have statements that fail inside.
     pub(crate) rules_max: Rules,
+    /// The `statements_max` setting, if it is low enough for a batch of queued writes to exceed it.
+    pub(crate) statements_max: Option<u32>,
+    pub(crate) backup: Option<BackupShape>,
+    /// Whether loads replace the whole database. Only the journal's clients run then, because the
+    /// checks of the other clients assume that their tables persist.
+    pub(crate) file_loads: bool,
 }
 
 impl Shape {
@@ -107,7 +156,11 @@ impl Shape {
             sync_us: *draw.pick(&[500, 2_000, 8_000]),
             full_disks,
             ballast_bytes: if full_disks { 16 << 10 } else { 0 },
-            rules_max: *draw.pick(&[Rules::V1, Rules::V2, Rules::V3, Rules::V4]),
+            rules_max: *draw.pick(&[Rules::V1, Rules::V2, Rules::V3, Rules::V4, Rules::V5]),
+            statements_max: draw.chance(25).then_some(20),
+            backup: draw.chance(75).then(|| BackupShape::generate(&draw)),
+            // Two consecutive seeds in ten: one in each mode.
+            file_loads: seed % 10 >= 8,
         }
     }
 }
@@ -122,6 +175,9 @@ pub(crate) struct Machine {
     pub(crate) slow_us: Arc<AtomicU64>,
     /// How wrong its wall clock is.
     pub(crate) clock_error_ms: Arc<AtomicI64>,
+    bucket: Bucket,
+    /// The host directory for the scratch files of loads.
+    scratch: PathBuf,
     asked: watch::Sender<Asked>,
     state: Arc<Mutex<State>>,
 }
@@ -145,7 +201,13 @@ fn address(number: u64) -> String {
 }
 
 impl Machine {
-    pub(crate) fn new(number: u64, world: &World, shape: &Shape) -> Self {
+    pub(crate) fn new(
+        number: u64,
+        world: &World,
+        shape: &Shape,
+        bucket: &Bucket,
+        host: &Path,
+    ) -> Self {
         let disk = SimulatedDisk::new(world.seed * 10 + number);
         Self {
             number,
@@ -153,6 +215,8 @@ impl Machine {
             shape: shape.clone(),
             slow_us: Arc::default(),
             clock_error_ms: Arc::default(),
+            bucket: bucket.clone(),
+            scratch: host.join(name(number)),
             asked: watch::channel(Asked::Nothing).0,
             state: Arc::new(Mutex::new(State {
                 disk,
@@ -164,6 +228,7 @@ impl Machine {
                 out_of_service: 0,
                 served: false,
                 read: false,
+                journal_read: false,
             })),
         }
     }
@@ -201,6 +266,21 @@ impl Machine {
         self.state().disk = SimulatedDisk::new(!seed);
     }
 
+    /// Copies the data directory of a machine that is off.
+    pub(crate) fn copy_disk(&self) -> DiskCopy {
+        let mut state = self.state();
+        let disk = state.disk.crash(Loss::Nothing);
+        state.disk = state.disk.crash(Loss::Nothing);
+        let rotten = state.rotten;
+        DiskCopy { disk, rotten }
+    }
+
+    /// Replaces the data directory of a machine that is off.
+    pub(crate) fn set_back(&self, copy: DiskCopy) {
+        let mut state = self.state();
+        (state.disk, state.rotten) = (copy.disk, copy.rotten);
+    }
+
     pub(crate) fn ask(&self, what: Asked) {
         self.asked.send_replace(what);
     }
@@ -227,7 +307,16 @@ impl Machine {
         self.state().read = true;
     }
 
-    fn env(&self, boot: u64) -> Env {
+    /// Whether the journal's client has finished its last writes and its last read.
+    pub(crate) fn journal_read(&self) -> bool {
+        self.state().journal_read
+    }
+
+    pub(crate) fn set_journal_read(&self) {
+        self.state().journal_read = true;
+    }
+
+    fn env(&self, boot: u64, sampler: Arc<Sampler>) -> Env {
         let timer = RuntimeTimer::begin();
         let (slow, sync_us) = (self.slow_us.clone(), self.shape.sync_us);
         let cost = move |worker| match worker {
@@ -242,11 +331,14 @@ impl Machine {
                 self.clock_error_ms.clone(),
             )),
             entropy: Arc::new(SimulatedEntropy::new(seed)),
-            executor: Arc::new(SimulatedExecutor::new(timer, cost)),
+            executor: Arc::new(SamplingExecutor {
+                inner: SimulatedExecutor::new(timer, cost),
+                sampler,
+            }),
         }
     }
 
-    fn options(&self, boot: u64, disk: SimulatedDisk) -> NodeOptions {
+    fn options(&self, boot: u64, disk: SimulatedDisk, sampler: Arc<Sampler>) -> NodeOptions {
         let mut options = NodeOptions::new(name(self.number));
         options.mode = Some(self.shape.mode);
         options.node_id = NodeId::new(self.number);
@@ -261,10 +353,23 @@ impl Machine {
         options.log_retention_entries = self.shape.log_retention_entries;
         let page_bytes = self.shape.page_bytes.to_string();
         options.cluster_settings = [("page_bytes".to_owned(), page_bytes)].into();
+        if let Some(limit) = self.shape.statements_max {
+            let settings = &mut options.cluster_settings;
+            settings.insert("statements_max".to_owned(), limit.to_string());
+        }
+        options.backup = self.shape.backup.clone().map(|backup| ContinuousBackup {
+            store: self.bucket.connect(self.number),
+            interval: backup.interval,
+            levels: backup.levels,
+            prove: backup.verify,
+        });
+        let scratch = self.scratch.join(boot.to_string());
+        let disk = ScratchDisk::new(disk, &scratch);
+        options.scratch_directory = Some(scratch);
         options.surroundings = Some(Surroundings {
             disk: Arc::new(disk) as Arc<dyn Disk>,
             network: Net::Sockets(Arc::new(Simulated)),
-            env: self.env(boot),
+            env: self.env(boot, sampler),
         });
         options
     }
@@ -278,8 +383,12 @@ impl Machine {
             (state.boots, state.disk.clone())
         };
         self.note(format_args!("boots, {boot}"));
-        match Box::pin(Node::start(self.options(boot, disk))).await {
-            Ok(node) => self.live(node, boot).await,
+        let sampler = Sampler::new(&self.world, self.number);
+        match Box::pin(Node::start(self.options(boot, disk, sampler.clone()))).await {
+            Ok(node) => {
+                sampler.attach(&node.admin());
+                self.live(node, boot).await;
+            }
             Err(error) => self.cannot_start(&error),
         }
         std::future::pending::<()>().await;
@@ -359,10 +468,13 @@ impl Machine {
 
     async fn live(&self, node: Node, boot: u64) {
         let mut tasks = JoinSet::new();
-        for number in 0..CLIENTS {
+        let clients = if self.shape.file_loads { 0 } else { CLIENTS };
+        for number in 0..clients {
             let client = client::Client::new(&self.world, self, &node, boot, number);
             tasks.spawn(client.run());
         }
+        let api = journal::api(&self.world, self, &node, boot);
+        tasks.spawn(JournalClient::new(&self.world, self, &node, api.clone(), boot).run());
         let mut asked = self.asked.subscribe();
         loop {
             tokio::select! {
@@ -387,6 +499,7 @@ impl Machine {
         }
         self.look(&node.status());
         tasks.shutdown().await;
+        api.end_queue(DRAIN_MAX).await;
         node.stop().await;
         self.note("stopped");
         self.set_phase(Phase::Stopped);

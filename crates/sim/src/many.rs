@@ -2,7 +2,7 @@
 
 use crate::seeds;
 use sqlrep_env::{Clock, SystemClock};
-use sqlrep_sim::{FAULTS, OF_CLIENTS, SESSIONS};
+use sqlrep_sim::{FAULTS, FEATURES, OF_CLIENTS, SESSIONS};
 use std::collections::BTreeMap;
 use std::io;
 use std::process::{Command, ExitCode, Output, Stdio};
@@ -89,6 +89,7 @@ fn finished(seed: u64, output: io::Result<Output>, sum: &Mutex<Sum>) {
 
 fn judge(count: u64, sum: &Sum) -> ExitCode {
     let kinds = FAULTS.iter().chain(SESSIONS).chain(OF_CLIENTS);
+    let kinds = kinds.chain(FEATURES.iter().copied().flatten());
     let missing: Vec<&&str> = kinds
         .filter(|kind| !sum.counts.contains_key(**kind))
         .collect();

@@ -2,7 +2,7 @@
 
 use crate::client::Lent;
 use crate::history::History;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,8 +15,23 @@ pub(crate) enum Act {
     Faults,
     /// Everything is healed, clients still work; each node has to serve again.
     Healed,
-    /// Nobody writes any more; everything is read once more on each node.
+    /// Clients finish their last writes; everything is read once more on each node.
     Quiet,
+}
+
+/// The timeline in which the cluster committed a state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lineage {
+    Current,
+    /// A set-back has discarded the state.
+    Abandoned,
+}
+
+/// What was known about the cluster when its data directories were copied.
+pub(crate) struct SavedWorld {
+    calls: usize,
+    leaders: BTreeMap<u64, u64>,
+    checksums: BTreeMap<u64, (u64, u64)>,
 }
 
 struct State {
@@ -33,6 +48,9 @@ struct State {
     checksums: BTreeMap<u64, (u64, u64)>,
     /// Sessions that wait for a client to go on with them.
     lent: VecDeque<Lent>,
+    /// Checksums of the states from before a set-back.
+    abandoned: BTreeSet<u64>,
+    load_began: bool,
 }
 
 /// One simulation. Clones share it.
@@ -59,6 +77,8 @@ impl World {
                 leaders: BTreeMap::new(),
                 checksums: BTreeMap::new(),
                 lent: VecDeque::new(),
+                abandoned: BTreeSet::new(),
+                load_began: false,
             })),
             values: Arc::default(),
         }
@@ -153,6 +173,44 @@ impl World {
                 "at index {index} node {node} has checksum {checksum:016x}, node {other} {theirs:016x}"
             ));
         }
+    }
+
+    /// Returns `None` if no node ever applied a state with this checksum.
+    pub(crate) fn lineage(&self, checksum: u64) -> Option<Lineage> {
+        let state = self.state();
+        if state.checksums.values().any(|known| known.0 == checksum) {
+            return Some(Lineage::Current);
+        }
+        let is_abandoned = state.abandoned.contains(&checksum);
+        is_abandoned.then_some(Lineage::Abandoned)
+    }
+
+    pub(crate) fn save(&self) -> SavedWorld {
+        let state = self.state();
+        SavedWorld {
+            calls: self.history.len(),
+            leaders: state.leaders.clone(),
+            checksums: state.checksums.clone(),
+        }
+    }
+
+    /// Forgets the terms and log indexes since `saved`, because the cluster will use them again.
+    pub(crate) fn set_back(&self, saved: SavedWorld) {
+        self.history.set_back(saved.calls);
+        let mut state = self.state();
+        state.leaders = saved.leaders;
+        let abandoned = std::mem::replace(&mut state.checksums, saved.checksums);
+        state.abandoned = abandoned.into_values().map(|known| known.0).collect();
+    }
+
+    /// Lets a fault aim at the load that is about to begin.
+    pub(crate) fn announce_load(&self) {
+        self.state().load_began = true;
+    }
+
+    /// Returns whether a load was announced since the last call.
+    pub(crate) fn take_load_announcement(&self) -> bool {
+        std::mem::take(&mut self.state().load_began)
     }
 
     pub(crate) fn problems(&self) -> Vec<String> {

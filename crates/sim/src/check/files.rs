@@ -26,8 +26,8 @@ pub(crate) fn check(world: &World, machines: &[Machine]) {
         world.note(format_args!(
             "{} leaves {} bytes of generation {}, {}, {:016x}",
             name(*node),
-            base.generation,
             base.bytes.len(),
+            base.generation,
             base.position,
             xxhash_rust::xxh3::xxh3_64(&base.bytes)
         ));
@@ -72,7 +72,7 @@ fn of_store(disk: &SimulatedDisk, store: &Store) -> Result<Base, String> {
     }
     let position = format!("{:?}", store.durable().position);
     let bytes = main_file(disk, store.generation())?;
-    sound(&bytes).map_err(|error| error.to_string())?;
+    open_sound(&bytes).map_err(|error| error.to_string())?;
     Ok(Base {
         generation: store.generation(),
         position,
@@ -90,13 +90,13 @@ fn main_file(disk: &SimulatedDisk, generation: u64) -> Result<Vec<u8>, String> {
         .ok_or_else(|| format!("there is no {suffix} among {:?}", disk.list_all()))
 }
 
-/// What SQLite itself says.
-fn sound(bytes: &[u8]) -> rusqlite::Result<()> {
+/// Opens a database in memory and runs SQLite's integrity check.
+pub(super) fn open_sound(bytes: &[u8]) -> rusqlite::Result<Connection> {
     let mut sqlite = Connection::open_in_memory()?;
     sqlite.deserialize_read_exact("main", bytes, bytes.len(), false)?;
     let said: String = sqlite.query_row("PRAGMA integrity_check", [], |row| row.get(0))?;
     if said == "ok" {
-        Ok(())
+        Ok(sqlite)
     } else {
         Err(rusqlite::Error::ToSqlConversionFailure(said.into()))
     }

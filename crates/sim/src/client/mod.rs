@@ -3,6 +3,7 @@
 //! Each value, id and transfer is used once in a simulation, so that whoever reads one knows which call it is from.
 //! A client dies with its node; what it waited for then stays open in the history.
 
+pub(crate) mod journal;
 mod session;
 
 use crate::draw::Draw;
@@ -290,6 +291,7 @@ impl Client {
             }
             Ask::Counter => self.counter().await,
             Ask::Count { .. } => unreachable!("it takes a session"),
+            Ask::Journal(_) => unreachable!("the journal has its own client"),
         }
     }
 

@@ -3,6 +3,9 @@
 //! Each seed has a few kinds of faults, not all, so that each kind also meets a cluster that is well otherwise. Every fault
 //! ends by itself, and [`Faults::heal`] ends them all.
 
+pub(crate) mod features;
+
+use crate::bucket::Bucket;
 use crate::draw::Draw;
 use crate::machine::{Asked, Machine, NODES, Phase, name};
 use crate::world::World;
@@ -40,6 +43,7 @@ enum Later {
     SpeedUp(u64),
     Room(u64),
     Kill(u64, Loss),
+    IsolateLeader(u64),
 }
 
 /// The source of all evil of one simulation.
@@ -59,10 +63,12 @@ pub(crate) struct Faults {
     /// The machine whose database rots, and whose disk may be lost.
     rots: u64,
     disk_lost: bool,
+    bucket: Bucket,
+    features: features::Schedule,
 }
 
 impl Faults {
-    pub(crate) fn new(world: &World, machines: &[Machine]) -> Self {
+    pub(crate) fn new(world: &World, machines: &[Machine], bucket: &Bucket) -> Self {
         let draw = Draw::new(world.seed, "faults");
         let share = *draw.pick(&[15, 30, 60, 100]);
         let full_disks = machines.iter().all(|machine| machine.shape.full_disks);
@@ -89,6 +95,8 @@ impl Faults {
             pause_ms,
             rots,
             disk_lost: false,
+            bucket: bucket.clone(),
+            features: features::Schedule::new(world, &machines[0].shape),
         }
     }
 
@@ -126,15 +134,18 @@ impl Faults {
     pub(crate) fn step(&mut self, sim: &mut Sim<'_>) {
         self.bury(sim);
         self.settle(sim);
-        if self.world.now() >= self.next && (self.early || self.world.formed()) {
+        let next = self.next.max(self.features.exclusive_until);
+        if self.world.now() >= next && (self.early || self.world.formed()) {
             let kind = *self.draw.pick(&self.kinds);
             self.strike(sim, kind);
             self.next = self.world.now() + self.draw.millis(50, self.pause_ms);
         }
+        self.step_features(sim);
     }
 
     /// Does what is due.
     pub(crate) fn settle(&mut self, sim: &mut Sim<'_>) {
+        self.bucket.deliver(self.world.now());
         while let Some(first) = self.later.first_entry() {
             if first.key().0 > self.world.now() {
                 return;
@@ -152,6 +163,7 @@ impl Faults {
                     self.machine(node).set_phase(Phase::On);
                 }
             }
+            Later::IsolateLeader(node) => self.isolate_leader(sim, node),
             Later::Repair => self.repair(sim),
             Later::Swift => {
                 sim.set_max_message_latency(Duration::from_millis(3));
@@ -372,6 +384,7 @@ impl Faults {
     /// Ends all faults and boots who is down.
     pub(crate) fn heal(&mut self, sim: &mut Sim<'_>) {
         self.later.clear();
+        self.bucket.heal();
         self.repair(sim);
         sim.set_max_message_latency(Duration::from_millis(3));
         for node in 1..=NODES {

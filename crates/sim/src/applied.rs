@@ -1,0 +1,73 @@
+//! Records every state that a node applies, so that a restore can be compared with them.
+//!
+//! Only the apply worker changes the committed state, and nothing else runs during its turn. A
+//! sample after each turn therefore covers every state that a backup can read.
+
+use crate::world::World;
+use sqlrep_env::{Executor, Turn, Wake, Worker};
+use sqlrep_service::Admin;
+use std::sync::{Arc, OnceLock, Weak};
+
+/// Samples the state of one process.
+pub(crate) struct Sampler {
+    world: World,
+    node: u64,
+    admin: OnceLock<Weak<dyn Admin>>,
+}
+
+impl Sampler {
+    pub(crate) fn new(world: &World, node: u64) -> Arc<Self> {
+        Arc::new(Self {
+            world: world.clone(),
+            node,
+            admin: OnceLock::new(),
+        })
+    }
+
+    /// Starts sampling the node, with the state that it has recovered.
+    pub(crate) fn attach(&self, admin: &Arc<dyn Admin>) {
+        self.admin.get_or_init(|| Arc::downgrade(admin));
+        self.sample();
+    }
+
+    fn sample(&self) {
+        let Some(admin) = self.admin.get().and_then(Weak::upgrade) else {
+            return;
+        };
+        let status = admin.status();
+        if let Some(applied) = status.log.applied {
+            self.world
+                .checksum(self.node, applied.index.0, status.sqlite.checksum);
+        }
+    }
+}
+
+/// An executor that takes a sample after each turn of the apply worker.
+pub(crate) struct SamplingExecutor<E> {
+    pub(crate) inner: E,
+    pub(crate) sampler: Arc<Sampler>,
+}
+
+impl<E: Executor> Executor for SamplingExecutor<E> {
+    fn start(&self, name: &'static str, worker: Box<dyn Worker>) -> Arc<dyn Wake> {
+        if name != "apply" {
+            return self.inner.start(name, worker);
+        }
+        let sampler = self.sampler.clone();
+        self.inner
+            .start(name, Box::new(Sampled { worker, sampler }))
+    }
+}
+
+struct Sampled {
+    worker: Box<dyn Worker>,
+    sampler: Arc<Sampler>,
+}
+
+impl Worker for Sampled {
+    fn turn(&mut self) -> Turn {
+        let turn = self.worker.turn();
+        self.sampler.sample();
+        turn
+    }
+}

@@ -1,0 +1,348 @@
+//! A simulated object store for the cluster's backup, with faults of its own.
+//!
+//! The store is not on the nodes' network, so a node that is partitioned from its peers still
+//! reaches it. Like S3, it creates a file atomically and never replaces one.
+
+use crate::draw::Draw;
+use crate::machine::name;
+use crate::world::World;
+use async_trait::async_trait;
+use bytes::Bytes;
+use sqlrep_backup::{BackupError, Content, FileId, Level, Store, Stored};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+const FAILED_REQUEST: &str = "store requests that failed";
+const LOST_RESPONSE: &str = "store responses that were lost";
+const LATE_UPLOAD: &str = "uploads that arrived late";
+
+/// Counters of faults that really hit a request.
+pub(crate) const EFFECTS: [&str; 3] = [FAILED_REQUEST, LOST_RESPONSE, LATE_UPLOAD];
+
+/// Maximum one-way latency of a healthy store.
+const LATENCY_MS: u64 = 5;
+
+#[derive(Clone, Debug)]
+struct Object {
+    bytes: Bytes,
+    unix_ms: i64,
+}
+
+/// The contents of the store. As a [`Store`], a read-only view without faults.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Contents {
+    files: BTreeMap<FileId, Object>,
+    notes: BTreeMap<String, Bytes>,
+}
+
+#[derive(Default)]
+struct State {
+    contents: Contents,
+    /// Incremented whenever a file is added, changed or removed.
+    version: u64,
+    /// The end of each node's outage.
+    outages: BTreeMap<u64, Duration>,
+    unreliable_until: Duration,
+    slow_until: Duration,
+    /// Uploads whose sender has given up, with the time at which they arrive.
+    late: Vec<(Duration, FileId, Object)>,
+    damaged: bool,
+}
+
+/// The store. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Bucket {
+    world: World,
+    draw: Arc<Draw>,
+    state: Arc<Mutex<State>>,
+}
+
+impl Bucket {
+    pub(crate) fn new(world: &World) -> Self {
+        Self {
+            world: world.clone(),
+            draw: Arc::new(Draw::new(world.seed, "bucket")),
+            state: Arc::default(),
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the store as `node` sees it.
+    pub(crate) fn connect(&self, node: u64) -> Arc<dyn Store> {
+        let bucket = self.clone();
+        Arc::new(Connection { bucket, node })
+    }
+
+    pub(crate) fn contents(&self) -> Contents {
+        self.state().contents.clone()
+    }
+
+    pub(crate) fn version(&self) -> u64 {
+        self.state().version
+    }
+
+    /// Whether [`damage`](Self::damage) has destroyed data.
+    pub(crate) fn was_damaged(&self) -> bool {
+        self.state().damaged
+    }
+
+    /// Fails every request of `node` for `duration`.
+    pub(crate) fn start_outage(&self, node: u64, duration: Duration) {
+        let until = self.world.now() + duration;
+        self.state().outages.insert(node, until);
+    }
+
+    /// Fails some requests, loses some responses and delays some uploads for `duration`.
+    pub(crate) fn make_unreliable(&self, duration: Duration) {
+        let until = self.world.now() + duration;
+        self.state().unreliable_until = until;
+    }
+
+    pub(crate) fn slow_down(&self, duration: Duration) {
+        let until = self.world.now() + duration;
+        self.state().slow_until = until;
+    }
+
+    /// Truncates the newest file, or deletes all snapshots or all files. Returns what it did, or
+    /// `None` if the store is empty.
+    pub(crate) fn damage(&self) -> Option<String> {
+        let mut state = self.state();
+        let files = &mut state.contents.files;
+        let (id, newest) = files.iter_mut().max_by_key(|(id, _)| id.max)?;
+        let what = match self.draw.below(3) {
+            0 => {
+                let length = *self.draw.pick(&[0, newest.bytes.len() / 2]);
+                newest.bytes.truncate(length);
+                format!("{id} is truncated to {length} bytes")
+            }
+            1 => {
+                files.retain(|id, _| id.level != Level::SNAPSHOTS);
+                "all snapshots are deleted".to_owned()
+            }
+            _ => {
+                files.clear();
+                "all files are deleted".to_owned()
+            }
+        };
+        state.version += 1;
+        state.damaged = true;
+        Some(what)
+    }
+
+    /// Ends all faults. Damage stays until the cluster repairs it.
+    pub(crate) fn heal(&self) {
+        let mut state = self.state();
+        state.outages.clear();
+        state.unreliable_until = Duration::ZERO;
+        state.slow_until = Duration::ZERO;
+    }
+
+    /// Stores the late uploads that arrive by `time`.
+    pub(crate) fn deliver(&self, time: Duration) {
+        let mut state = self.state();
+        let due = state.late.extract_if(.., |(arrival, ..)| *arrival <= time);
+        let due: Vec<_> = due.collect();
+        drop(state);
+        for (_, id, object) in due {
+            self.world.count(LATE_UPLOAD);
+            self.create("a late upload", id, object);
+        }
+    }
+
+    /// Returns false if the file already exists.
+    fn create(&self, sender: &str, id: FileId, object: Object) -> bool {
+        let mut state = self.state();
+        let is_new = !state.contents.files.contains_key(&id);
+        if is_new {
+            let length = object.bytes.len();
+            state.contents.files.insert(id, object);
+            state.version += 1;
+            self.world
+                .note(format_args!("{sender} stores {id}, {length} bytes"));
+        }
+        is_new
+    }
+
+    /// Decides whether an unreliable store misbehaves in this step of a request.
+    fn misbehaves(&self) -> bool {
+        self.world.now() < self.state().unreliable_until && self.draw.chance(12)
+    }
+
+    async fn travel(&self) {
+        let is_slow = self.world.now() < self.state().slow_until;
+        let latency = self.draw.millis(1, if is_slow { 400 } else { LATENCY_MS });
+        tokio::time::sleep(latency).await;
+    }
+}
+
+const NAME: &str = "the simulated store";
+
+fn error(what: impl ToString) -> BackupError {
+    BackupError::Store {
+        place: NAME.to_owned(),
+        source: what.to_string().into(),
+    }
+}
+
+impl Contents {
+    fn files_of(&self, level: Level) -> Vec<Stored> {
+        let files = self.files.iter().filter(|(id, _)| id.level == level);
+        let stored = |(id, object): (&FileId, &Object)| Stored {
+            id: *id,
+            bytes: object.bytes.len() as u64,
+            unix_ms: object.unix_ms,
+        };
+        files.map(stored).collect()
+    }
+
+    fn slice(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
+        let object = self.files.get(&file);
+        let bytes = &object
+            .ok_or_else(|| error(format_args!("{file} not found")))?
+            .bytes;
+        let clamp = |at| usize::try_from(at).map_or(bytes.len(), |at| at.min(bytes.len()));
+        Ok(bytes.slice(clamp(range.start)..clamp(range.end)))
+    }
+}
+
+#[async_trait]
+impl Store for Contents {
+    fn name(&self) -> String {
+        NAME.to_owned()
+    }
+
+    async fn list(&self, level: Level) -> Result<Vec<Stored>, BackupError> {
+        Ok(self.files_of(level))
+    }
+
+    async fn read(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
+        self.slice(file, range)
+    }
+
+    async fn put(&self, _: FileId, _: i64, _: Content) -> Result<bool, BackupError> {
+        Err(error("read-only"))
+    }
+
+    async fn delete(&self, _: FileId) -> Result<(), BackupError> {
+        Err(error("read-only"))
+    }
+
+    async fn note(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
+        Ok(self.notes.get(name).cloned())
+    }
+
+    async fn set_note(&self, _: &str, _: Option<Bytes>) -> Result<(), BackupError> {
+        Err(error("read-only"))
+    }
+}
+
+/// One node's client of the store.
+struct Connection {
+    bucket: Bucket,
+    node: u64,
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Connection").field(&self.node).finish()
+    }
+}
+
+impl Connection {
+    /// Fails during an outage or by chance, and counts that as `effect`.
+    fn try_pass(&self, effect: &'static str) -> Result<(), BackupError> {
+        let bucket = &self.bucket;
+        let outage = bucket.state().outages.get(&self.node).copied();
+        if outage.is_some_and(|until| bucket.world.now() < until) || bucket.misbehaves() {
+            bucket.world.count(effect);
+            return Err(error("connection reset"));
+        }
+        Ok(())
+    }
+
+    /// Runs `operation` between two delays. Either the request or the response may be lost.
+    async fn request<T>(&self, operation: impl FnOnce(&Bucket) -> T) -> Result<T, BackupError> {
+        self.bucket.travel().await;
+        self.try_pass(FAILED_REQUEST)?;
+        let result = operation(&self.bucket);
+        self.bucket.travel().await;
+        self.try_pass(LOST_RESPONSE)?;
+        Ok(result)
+    }
+}
+
+#[async_trait]
+impl Store for Connection {
+    fn name(&self) -> String {
+        NAME.to_owned()
+    }
+
+    fn is_inline(&self) -> bool {
+        true
+    }
+
+    async fn list(&self, level: Level) -> Result<Vec<Stored>, BackupError> {
+        self.request(|bucket| bucket.state().contents.files_of(level))
+            .await
+    }
+
+    async fn read(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
+        self.try_pass(FAILED_REQUEST)?;
+        self.bucket.state().contents.slice(file, range)
+    }
+
+    async fn put(
+        &self,
+        file: FileId,
+        unix_ms: i64,
+        mut content: Content,
+    ) -> Result<bool, BackupError> {
+        let mut bytes = Vec::new();
+        while let Some(chunk) = content.next().await.map_err(error)? {
+            bytes.extend_from_slice(&chunk);
+        }
+        let bytes = bytes.into();
+        let (bucket, object) = (&self.bucket, Object { bytes, unix_ms });
+        if bucket.misbehaves() {
+            let arrival = bucket.world.now() + bucket.draw.millis(50, 3_000);
+            bucket.state().late.push((arrival, file, object));
+            return Err(error("request timed out"));
+        }
+        self.request(|bucket| bucket.create(&name(self.node), file, object))
+            .await
+    }
+
+    async fn delete(&self, file: FileId) -> Result<(), BackupError> {
+        self.request(|bucket| {
+            let mut state = bucket.state();
+            if state.contents.files.remove(&file).is_some() {
+                state.version += 1;
+                let node = name(self.node);
+                bucket.world.note(format_args!("{node} deletes {file}"));
+            }
+        })
+        .await
+    }
+
+    async fn note(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
+        self.request(|bucket| bucket.state().contents.notes.get(name).cloned())
+            .await
+    }
+
+    async fn set_note(&self, name: &str, text: Option<Bytes>) -> Result<(), BackupError> {
+        self.request(|bucket| {
+            let notes = &mut bucket.state().contents.notes;
+            match text {
+                Some(text) => notes.insert(name.to_owned(), text),
+                None => notes.remove(name),
+            };
+        })
+        .await
+    }
+}

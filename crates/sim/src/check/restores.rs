@@ -1,0 +1,318 @@
+//! Restores the backup while the simulation runs, with the code of `sqlrep restore`.
+//!
+//! Every restored file must be intact and have the checksum of a state that the cluster committed.
+//! Its journal goes into the history, where [`journal`](super::journal) checks it for writes that
+//! were acknowledged with `durable=backup`.
+
+use crate::bucket::Bucket;
+use crate::client::journal::SELECT;
+use crate::draw::Draw;
+use crate::history::{Ask, JournalOp, Told};
+use crate::world::{Lineage, World};
+use sqlrep_backup::{BackupError, Goal, Plan, Store, Txid, restore};
+use sqlrep_disk::{Disk, DiskError, OpenMode, RealDisk};
+use sqlrep_store::{PageNumber, page_hash};
+use sqlrep_vfs::rusqlite::{self, Connection};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::{Builder, Runtime};
+
+const RESTORE: &str = "restores";
+const MERGED: &str = "restores from merged files";
+const OLDER: &str = "restores of an older state";
+const AFTER_SET_BACK: &str = "restores after a set-back";
+const REPAIRED: &str = "damaged backups that were repaired";
+
+/// Counters of what was restored.
+pub(crate) const COUNTERS: [&str; 5] = [RESTORE, MERGED, OLDER, AFTER_SET_BACK, REPAIRED];
+
+/// Maximum time between two restores while the backup changes, in milliseconds.
+const INTERVAL_MS: u64 = 800;
+
+const FILE: &str = "restored.db";
+
+/// A restored database that passed SQLite's integrity check.
+#[derive(Debug)]
+struct Database {
+    checksum: u64,
+    journal: Vec<u64>,
+}
+
+/// Restores and checks one backup.
+pub(crate) struct Restores {
+    world: World,
+    bucket: Bucket,
+    draw: Draw,
+    directory: PathBuf,
+    /// Restores take no simulated time, so they have a runtime of their own.
+    runtime: Runtime,
+    next: Duration,
+    /// The version of the bucket that was restored last.
+    version: u64,
+    /// The checksum of that restore.
+    newest: Option<u64>,
+    failed: bool,
+}
+
+impl Restores {
+    /// Restores into `directory` on the host.
+    pub(crate) fn new(world: &World, bucket: &Bucket, directory: &Path) -> Self {
+        let runtime = Builder::new_current_thread().enable_time().build();
+        Self {
+            world: world.clone(),
+            bucket: bucket.clone(),
+            draw: Draw::new(world.seed, "restores"),
+            directory: directory.to_owned(),
+            runtime: runtime.expect("failed to start a runtime"),
+            next: Duration::ZERO,
+            version: 0,
+            newest: None,
+            failed: false,
+        }
+    }
+
+    /// Checks the backup if it has changed and a check is due.
+    pub(crate) fn step(&mut self) {
+        if self.world.now() >= self.next && self.bucket.version() != self.version {
+            self.check();
+        }
+    }
+
+    /// Whether the last restore gave the state with `checksum`, and the backup is unchanged.
+    pub(crate) fn has_restored(&self, checksum: u64) -> bool {
+        self.newest == Some(checksum) && self.bucket.version() == self.version
+    }
+
+    /// Counts that the backup is complete at the end of the simulation.
+    pub(crate) fn count_repair(&self) {
+        if self.bucket.was_damaged() {
+            self.world.count(REPAIRED);
+        }
+    }
+
+    /// Restores the newest state and sometimes an older one.
+    pub(crate) fn check(&mut self) {
+        self.next = self.world.now() + self.draw.millis(1, INTERVAL_MS);
+        self.version = self.bucket.version();
+        self.newest = None;
+        // A broken backup would fail every later check too.
+        if let Err(problem) = self.check_newest()
+            && !std::mem::replace(&mut self.failed, true)
+        {
+            self.world.problem(problem);
+        }
+    }
+
+    fn check_newest(&mut self) -> Result<(), String> {
+        let was_damaged = self.bucket.was_damaged();
+        let (plan, bytes) = match self.restore(Goal::Newest) {
+            Ok(restored) => restored,
+            // Until the repair, it is enough that the restore reports the damage.
+            Err(_) if was_damaged => return Ok(()),
+            Err(BackupError::Empty { .. }) => {
+                self.record(Vec::new());
+                return Ok(());
+            }
+            Err(error) => return Err(format!("the restore failed: {error}")),
+        };
+        let txid = plan.txid;
+        let (database, lineage) = verify(&self.world, txid, &bytes)?;
+        self.world.note(format_args!(
+            "restored {txid} from {} files: {:016x}, {lineage:?}",
+            plan.files.len(),
+            database.checksum
+        ));
+        self.world.count(RESTORE);
+        self.newest = Some(database.checksum);
+        if plan.files[1..].iter().any(|file| file.id.level.0 > 0) {
+            self.world.count(MERGED);
+        }
+        let durable_since_set_back = self.world.history.has_durable_write_since_set_back();
+        if durable_since_set_back {
+            self.world.count(AFTER_SET_BACK);
+        }
+        match lineage {
+            // Deleted files take acknowledged writes with them.
+            _ if was_damaged => {}
+            Lineage::Current => self.record(database.journal),
+            Lineage::Abandoned if durable_since_set_back => {
+                return Err(format!(
+                    "the restore of {txid} is from before the set-back and lacks a durable write"
+                ));
+            }
+            Lineage::Abandoned => {}
+        }
+        if self.draw.chance(25) {
+            self.check_older(Txid(1 + self.draw.below(txid.0)))?;
+        }
+        Ok(())
+    }
+
+    /// An older state may have expired, but a restore that succeeds must be right.
+    fn check_older(&self, txid: Txid) -> Result<(), String> {
+        if let Ok((plan, bytes)) = self.restore(Goal::Until(txid)) {
+            verify(&self.world, plan.txid, &bytes)?;
+            self.world.count(OLDER);
+        }
+        Ok(())
+    }
+
+    fn record(&self, journal: Vec<u64>) {
+        let (history, now) = (&self.world.history, self.world.now());
+        let call = history.begin("a restore", Ask::Journal(JournalOp::Restore), now);
+        history.end(call, now, Told::Ids(journal));
+    }
+
+    fn restore(&self, goal: Goal) -> Result<(Plan, Vec<u8>), BackupError> {
+        let store: Arc<dyn Store> = Arc::new(self.bucket.contents());
+        let plan = self.runtime.block_on(async {
+            let plan = Plan::find(&store, goal).await?;
+            let restored = restore(store, plan.clone(), self.directory.join(FILE)).await?;
+            restored.place(true)?;
+            Ok::<_, BackupError>(plan)
+        })?;
+        let bytes = read_file(&self.directory).expect("failed to read the restored file");
+        Ok((plan, bytes))
+    }
+}
+
+fn read_file(directory: &Path) -> Result<Vec<u8>, DiskError> {
+    let file = RealDisk::read_only(directory)?.open(FILE, OpenMode::Existing)?;
+    let mut bytes = vec![0; usize::try_from(file.size()?).expect("a small file")];
+    file.read_exact_at(0, &mut bytes)?;
+    Ok(bytes)
+}
+
+/// Verifies that `bytes` are an intact database that the cluster committed.
+fn verify(world: &World, txid: Txid, bytes: &[u8]) -> Result<(Database, Lineage), String> {
+    let database =
+        inspect(bytes).map_err(|error| format!("the restore of {txid} is corrupt: {error}"))?;
+    let lineage = world.lineage(database.checksum);
+    let lineage = lineage.ok_or_else(|| format!("the restore of {txid} was never committed"))?;
+    Ok((database, lineage))
+}
+
+fn inspect(bytes: &[u8]) -> rusqlite::Result<Database> {
+    let sqlite: Connection = super::files::open_sound(bytes)?;
+    let page_bytes: u32 = sqlite.pragma_query_value(None, "page_size", |row| row.get(0))?;
+    let pages = (1..).map_while(PageNumber::new);
+    let pages = pages.zip(bytes.chunks(page_bytes as usize));
+    let checksum = pages.fold(0, |sum, (number, page)| sum ^ page_hash(number, page));
+    let mut journal = Vec::new();
+    if sqlite.table_exists(None, "journal")? {
+        let mut select = sqlite.prepare(SELECT)?;
+        for id in select.query_map([], |row| row.get::<_, i64>(0))? {
+            journal.push(id?.cast_unsigned());
+        }
+    }
+    Ok(Database { checksum, journal })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::journal::database_file;
+    use crate::history::Route;
+    use crate::scratch::host_directory;
+    use sqlrep_backup::{Origin, PageSize, PageSource, Writer};
+    use std::error::Error;
+
+    const PAGE_BYTES: u32 = 1024;
+
+    /// All pages of a file, and the number of pages read so far.
+    struct Pages(Vec<u8>, u32);
+
+    impl PageSource for Pages {
+        fn page_size(&self) -> PageSize {
+            PageSize::new(PAGE_BYTES).unwrap()
+        }
+
+        fn pages(&self) -> u32 {
+            u32::try_from(self.0.len()).unwrap() / PAGE_BYTES
+        }
+
+        fn next(&mut self, page: &mut [u8]) -> Result<Option<u32>, Box<dyn Error + Send + Sync>> {
+            let Some(next) = self.0.chunks(page.len()).nth(self.1 as usize) else {
+                return Ok(None);
+            };
+            page.copy_from_slice(next);
+            self.1 += 1;
+            Ok(Some(self.1))
+        }
+    }
+
+    fn file(id: u64) -> Vec<u8> {
+        database_file(id, PAGE_BYTES, &[]).unwrap()
+    }
+
+    fn commit(world: &World, index: u64, file: &[u8]) {
+        world.checksum(1, index, inspect(file).unwrap().checksum);
+    }
+
+    /// Stores `file` as a snapshot, or as changes without a base, and checks the backup.
+    fn problems(world: &World, file: Vec<u8>, keep_base: bool) -> Vec<String> {
+        let (bucket, directory) = (Bucket::new(world), host_directory());
+        let mut restores = Restores::new(world, &bucket, directory.path());
+        let runtime = Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .build();
+        runtime.unwrap().block_on(async {
+            let store = bucket.connect(1);
+            let mut writer = Writer::open(store.clone()).await.unwrap();
+            let pages = || Box::new(Pages(file.clone(), 0));
+            let origin = Origin::default();
+            writer.put_whole(Txid(1), pages(), 0, origin).await.unwrap();
+            writer.put(pages(), 0, origin).await.unwrap();
+            if !keep_base {
+                let base = store.list(sqlrep_backup::Level::SNAPSHOTS).await.unwrap();
+                store.delete(base[0].id).await.unwrap();
+            }
+        });
+        restores.step();
+        world.problems()
+    }
+
+    #[track_caller]
+    fn assert_found(what: &str, found: &[String]) {
+        assert!(found.len() == 1 && found[0].contains(what), "{found:?}");
+    }
+
+    #[test]
+    fn a_committed_state_passes_and_its_journal_is_recorded() {
+        let world = World::new(1);
+        commit(&world, 1, &file(7));
+        assert_eq!(problems(&world, file(7), true), [""; 0]);
+        assert_eq!(world.history.read()[0].told(), Some(&Told::Ids(vec![7])));
+    }
+
+    #[test]
+    fn uncommitted_corrupt_and_failing_restores_are_found() {
+        let mut corrupt = file(7);
+        corrupt[PAGE_BYTES as usize] ^= 0xff;
+        for (what, stored, keep_base) in [
+            ("never committed", file(8), true),
+            ("corrupt", corrupt, true),
+            ("restore failed", file(7), false),
+        ] {
+            let world = World::new(1);
+            commit(&world, 1, &file(7));
+            assert_found(what, &problems(&world, stored, keep_base));
+        }
+    }
+
+    #[test]
+    fn an_abandoned_state_passes_only_until_the_next_durable_write() {
+        let world = World::new(1);
+        let copy = world.save();
+        commit(&world, 1, &file(7));
+        world.set_back(copy);
+        assert_eq!(problems(&world, file(7), true), [""; 0]);
+        let (ids, route, now) = (vec![8], Route::Durable, Duration::ZERO);
+        let write = Ask::Journal(JournalOp::Append { ids, route });
+        let call = world.history.begin("", write, now);
+        world.history.end(call, now, Told::BackedUp);
+        assert_found("before the set-back", &problems(&world, file(7), true));
+    }
+}

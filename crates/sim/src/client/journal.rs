@@ -1,0 +1,349 @@
+//! A client of the HTTP API: durable writes, queued writes and loads.
+//!
+//! Every write appends unique ids to one table, the journal. A file load replaces the database with
+//! a journal that holds only the load's own id. A read of the journal thus shows which writes
+//! happened, how often, and in which order.
+
+use crate::draw::Draw;
+use crate::history::{Ask, JournalOp, Route, Told};
+use crate::machine::{Machine, name};
+use crate::world::{Act, World};
+use sqlrep_core::{ReadBound, ReadLevel};
+use sqlrep_http_api::{Api, InProcess, Options};
+use sqlrep_node::Node;
+use sqlrep_service::{Database, QueryOptions};
+use sqlrep_sql::{Request, Shape, Statement};
+use sqlrep_vfs::rusqlite::{self, Connection, MAIN_DB};
+use std::sync::Arc;
+use std::time::Duration;
+
+const CREATE: &str =
+    "CREATE TABLE IF NOT EXISTS journal (position INTEGER PRIMARY KEY, id INT NOT NULL)";
+
+/// Reads the journal in the order in which it was written.
+pub(crate) const SELECT: &str = "SELECT id FROM journal ORDER BY position";
+
+const DURABLE: &str = "writes acknowledged with durable=backup";
+const QUEUED: &str = "queued writes acknowledged";
+const RESENT: &str = "queued writes sent twice under one key";
+const SHORT_TEXT: &str = "short texts loaded";
+const LONG_TEXT: &str = "long texts loaded";
+const FILE: &str = "files loaded";
+const FAILED_LOAD: &str = "loads that were rejected";
+
+/// Counters of what this client achieved.
+pub(crate) const COUNTERS: [&str; 7] = [
+    DURABLE,
+    QUEUED,
+    RESENT,
+    SHORT_TEXT,
+    LONG_TEXT,
+    FILE,
+    FAILED_LOAD,
+];
+
+/// The client doesn't stop before this many of its calls were acknowledged.
+const ACKNOWLEDGED_MIN: u64 = 8;
+
+/// Number of filler statements that make the reply too large to be kept for a retry.
+const LARGE_REPLY: usize = 400;
+
+/// Number of filler statements that make a text run on a copy of the database.
+const LONG: usize = 1_100;
+
+/// Size of a file that is replicated in more than one part.
+const LARGE_FILE_BYTES: usize = 5 << 19;
+
+/// Creates the HTTP API of one process.
+pub(crate) fn api(world: &World, machine: &Machine, node: &Node, boot: u64) -> Arc<InProcess> {
+    let draw = Draw::new(world.seed, &format!("api {} {boot}", machine.number));
+    let mut options = Options::default();
+    options.queue.batch_requests_max = *draw.pick(&[2, 128]);
+    options.queue.requests_max = *draw.pick(&[4, 1024]);
+    let api = Api {
+        database: node.database(),
+        admin: node.admin(),
+        options,
+    };
+    Arc::new(InProcess::new(api, draw.any()))
+}
+
+pub(crate) struct JournalClient {
+    world: World,
+    machine: Machine,
+    api: Arc<InProcess>,
+    database: Arc<dyn Database>,
+    draw: Draw,
+    name: String,
+    /// Queued calls without a known outcome. A later acknowledged `wait` vouches for them.
+    accepted: Vec<usize>,
+    acknowledged: u64,
+}
+
+impl JournalClient {
+    pub(crate) fn new(
+        world: &World,
+        machine: &Machine,
+        node: &Node,
+        api: Arc<InProcess>,
+        boot: u64,
+    ) -> Self {
+        let name = format!("{}.{boot}.http", name(machine.number));
+        Self {
+            world: world.clone(),
+            machine: machine.clone(),
+            api,
+            database: node.database(),
+            draw: Draw::new(world.seed, &format!("client {name}")),
+            name,
+            accepted: Vec::new(),
+            acknowledged: 0,
+        }
+    }
+
+    /// Works until the faults are over, then verifies that every route works again.
+    pub(crate) async fn run(mut self) {
+        let create = json(&[CREATE.to_owned()]);
+        while self.post(&self.execute(""), None, create.clone()).await != Told::Done {
+            self.pause().await;
+        }
+        if self.machine.shape.file_loads {
+            self.world.set_formed();
+        }
+        while self.world.act() != Act::Quiet || self.acknowledged < ACKNOWLEDGED_MIN {
+            self.work().await;
+            self.pause().await;
+        }
+        while self.enqueue(true).await != Told::Done {
+            self.pause().await;
+        }
+        while self.machine.shape.backup.is_some() && self.write_durably().await != Told::BackedUp {
+            self.pause().await;
+        }
+        while !matches!(self.read().await, Told::Ids(_)) {
+            self.pause().await;
+        }
+        self.machine.set_journal_read();
+    }
+
+    async fn pause(&self) {
+        tokio::time::sleep(self.draw.millis(0, 250)).await;
+    }
+
+    async fn work(&mut self) {
+        let shape = &self.machine.shape;
+        let (has_backup, file_loads) = (shape.backup.is_some(), shape.file_loads);
+        match self.draw.below(if file_loads { 120 } else { 100 }) {
+            0..35 if has_backup => self.write_durably().await,
+            0..60 => {
+                for _ in 0..self.draw.below(6) {
+                    self.enqueue(false).await;
+                }
+                self.enqueue(true).await
+            }
+            60..88 => self.read().await,
+            88..98 => self.load_text(*self.draw.pick(&[0, LARGE_REPLY])).await,
+            98..108 => self.load_text(LONG).await,
+            _ => self.load_file().await,
+        };
+    }
+
+    fn new_ids(&self, max: u64) -> Vec<u64> {
+        let count = 1 + self.draw.below(max);
+        (0..count).map(|_| self.world.unique()).collect()
+    }
+
+    /// Returns the target of a write with the additional `parameters`.
+    fn execute(&self, parameters: &str) -> String {
+        let timeout = self.draw.millis(300, 4_000).as_millis();
+        format!("/db/execute?timeout={timeout}ms{parameters}")
+    }
+
+    fn begin(&self, op: &JournalOp) -> usize {
+        let ask = Ask::Journal(op.clone());
+        self.world.history.begin(&self.name, ask, self.world.now())
+    }
+
+    fn end(&mut self, call: usize, op: &JournalOp, told: Told) -> Told {
+        self.world.history.end(call, self.world.now(), told.clone());
+        self.world
+            .note(format_args!("{} {op:?} {told:?}", self.name));
+        if !matches!(told, Told::Refused(_) | Told::Unknown(_)) {
+            self.acknowledged += 1;
+        }
+        told
+    }
+
+    /// Sends a request and classifies its response as `docs/http-api.md` describes.
+    async fn post(&self, target: &str, key: Option<&str>, body: Vec<u8>) -> Told {
+        let headers: Vec<_> = key.iter().map(|key| ("idempotency-key", *key)).collect();
+        let response = self.api.post(target, &headers, body.into()).await;
+        let response = response.expect("the request is valid");
+        let body = String::from_utf8_lossy(response.body());
+        let is_success = response.status().is_success() && !body.contains("\"error\"");
+        let outcome = response.headers().get("x-sqlrep-outcome");
+        let describe = || format!("{} {}", response.status().as_u16(), body.trim());
+        match outcome.map(|outcome| outcome.as_bytes()) {
+            Some(b"refused" | b"failed") => Told::Refused(describe()),
+            Some(b"committed") if is_success && target.contains("durable") => Told::BackedUp,
+            Some(b"committed") => Told::Done,
+            _ if is_success && target.contains("queue") => Told::Done,
+            _ => Told::Unknown(describe()),
+        }
+    }
+
+    async fn write_durably(&mut self) -> Told {
+        let ids = self.new_ids(3);
+        let body = json(&inserts(&ids));
+        let route = Route::Durable;
+        let op = JournalOp::Append { ids, route };
+        let call = self.begin(&op);
+        let target = self.execute("&transaction&durable=backup");
+        let told = self.post(&target, None, body).await;
+        if told == Told::BackedUp {
+            self.world.count(DURABLE);
+        }
+        self.end(call, &op, told)
+    }
+
+    /// Queues one request. Some requests fail in their last statement, and some are sent twice.
+    async fn enqueue(&mut self, wait: bool) -> Told {
+        let ids = self.new_ids(6);
+        let mut sql = inserts(&ids);
+        let must_fail = !wait && self.draw.chance(10);
+        let key = self.draw.chance(15).then(|| format!("queued-{}", ids[0]));
+        let op = if must_fail {
+            sql.push(INVALID.to_owned());
+            JournalOp::Invalid { ids }
+        } else {
+            let route = Route::Queue;
+            JournalOp::Append { ids, route }
+        };
+        let mut parameters = "&queue".to_owned();
+        if must_fail || self.draw.chance(50) {
+            parameters += "&transaction";
+        }
+        let call = self.begin(&op);
+        let mut was_accepted = false;
+        if key.is_some() {
+            let target = self.execute(&parameters);
+            was_accepted = self.post(&target, key.as_deref(), json(&sql)).await == Told::Done;
+        }
+        if wait {
+            parameters += "&wait";
+        }
+        let target = self.execute(&parameters);
+        let told = self.post(&target, key.as_deref(), json(&sql)).await;
+        if was_accepted && told == Told::Done {
+            self.world.count(RESENT);
+        }
+        if wait && told == Told::Done {
+            self.world.count(QUEUED);
+            for earlier in self.accepted.drain(..) {
+                self.world
+                    .history
+                    .end(earlier, self.world.now(), Told::Done);
+            }
+        } else if was_accepted || told == Told::Done {
+            if !must_fail {
+                self.accepted.push(call);
+            }
+            return self.end(call, &op, Told::Unknown("accepted".to_owned()));
+        }
+        self.end(call, &op, told)
+    }
+
+    /// Loads SQL text with `filler` additional statements that change nothing.
+    async fn load_text(&mut self, filler: usize) -> Told {
+        let ids = self.new_ids(3);
+        let mut sql = inserts(&ids);
+        sql.extend(vec!["DELETE FROM journal WHERE 0".to_owned(); filler]);
+        let op = if self.draw.chance(15) {
+            sql.push(INVALID.to_owned());
+            JournalOp::Invalid { ids }
+        } else {
+            let route = Route::Text;
+            JournalOp::Append { ids, route }
+        };
+        let counter = if filler == LONG {
+            LONG_TEXT
+        } else {
+            SHORT_TEXT
+        };
+        self.load(op, (sql.join(";\n") + ";\n").into(), counter)
+            .await
+    }
+
+    async fn load_file(&mut self) -> Told {
+        let id = self.world.unique();
+        // A part must fit into half a log segment for a full disk to be noticed in time.
+        let is_large = !self.machine.shape.full_disks && self.draw.chance(3);
+        let words = if is_large { LARGE_FILE_BYTES / 8 } else { 8 };
+        let ballast = (0..words).flat_map(|_| self.draw.any().to_le_bytes());
+        let ballast: Vec<u8> = ballast.collect();
+        let file = database_file(id, *self.draw.pick(&[1024, 4096]), &ballast);
+        let file = file.expect("failed to create a database in memory");
+        self.load(JournalOp::LoadFile { id }, file, FILE).await
+    }
+
+    async fn load(&mut self, op: JournalOp, body: Vec<u8>, counter: &'static str) -> Told {
+        let call = self.begin(&op);
+        self.world.announce_load();
+        let told = self.post("/db/load", None, body).await;
+        match told {
+            Told::Done => self.world.count(counter),
+            Told::Refused(_) => self.world.count(FAILED_LOAD),
+            _ => {}
+        }
+        self.end(call, &op, told)
+    }
+
+    async fn read(&mut self) -> Told {
+        let call = self.begin(&JournalOp::Read);
+        let options = QueryOptions {
+            level: ReadLevel::Linearizable,
+            bound: ReadBound {
+                wait_max: Some(self.draw.millis(300, 4_000)),
+                ..ReadBound::default()
+            },
+            run_max: Some(Duration::from_secs(1)),
+        };
+        let request = Request {
+            statements: vec![Statement::text(SELECT)],
+            shape: Shape::Query,
+            ..Request::default()
+        };
+        let told = match self.database.query(request, options).await {
+            Ok(answer) => match super::failed(&answer.reply) {
+                Some(message) => Told::Refused(message),
+                None => Told::Ids(super::numbers(&answer.reply.outcomes[0])),
+            },
+            Err(error) => Told::Refused(error.to_string()),
+        };
+        self.end(call, &JournalOp::Read, told)
+    }
+}
+
+/// Violates the NOT NULL constraint.
+const INVALID: &str = "INSERT INTO journal (id) VALUES (NULL)";
+
+fn inserts(ids: &[u64]) -> Vec<String> {
+    let insert = |id| format!("INSERT INTO journal (id) VALUES ({id})");
+    ids.iter().map(insert).collect()
+}
+
+/// Encodes statements that contain nothing to escape.
+fn json(sql: &[String]) -> Vec<u8> {
+    format!("[\"{}\"]", sql.join("\",\"")).into()
+}
+
+/// Returns a SQLite file whose journal holds `id`.
+pub(crate) fn database_file(id: u64, page_bytes: u32, ballast: &[u8]) -> rusqlite::Result<Vec<u8>> {
+    let mut sqlite = Connection::open_in_memory()?;
+    sqlite.pragma_update(None, "page_size", page_bytes)?;
+    sqlite.execute_batch(&format!(
+        "{CREATE}; INSERT INTO journal (id) VALUES ({id}); CREATE TABLE ballast (bytes BLOB)"
+    ))?;
+    sqlite.execute("INSERT INTO ballast VALUES (?)", [ballast])?;
+    Ok(sqlite.serialize(MAIN_DB)?.to_vec())
+}

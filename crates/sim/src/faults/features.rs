@@ -1,0 +1,237 @@
+//! Faults aimed at backups and loads. They have their own schedule, alongside the other faults.
+//!
+//! A set-back replaces the data directories of all nodes with copies that were taken together,
+//! while all nodes were down. Setting back a single node would revoke its votes and
+//! acknowledgements, which Raft doesn't tolerate.
+//!
+//! A set-back or a partitioned leader endangers a backup only if the cluster makes progress
+//! meanwhile. So the other faults usually pause for a set-back and for the first such partition.
+
+use super::{Faults, Later};
+use crate::draw::Draw;
+use crate::machine::{DiskCopy, NODES, Phase, Shape, name};
+use crate::world::{SavedWorld, World};
+use sqlrep_disk::Loss;
+use sqlrep_service::Role;
+use std::time::Duration;
+use turmoil::Sim;
+
+const OUTAGE: &str = "store outage";
+const UNRELIABLE: &str = "unreliable store";
+const SLOW: &str = "slow store";
+const DEPOSED: &str = "partitioned leader that reaches the store";
+const DAMAGE: &str = "damaged backup";
+const SET_BACK: &str = "set-back";
+const FAILOVER: &str = "failover during a load";
+
+/// The kinds of faults, by their names in the report.
+pub(crate) const KINDS: [&str; 7] = [
+    OUTAGE, UNRELIABLE, SLOW, DEPOSED, DAMAGE, SET_BACK, FAILOVER,
+];
+
+/// Minimum time between two failovers during loads, so that the cluster still makes progress.
+const FAILOVER_PAUSE: Duration = Duration::from_secs(2);
+
+enum SetBack {
+    /// The directories are copied at this time, or as soon as the cluster has formed.
+    CopyAt(Duration),
+    RestoreAt(Duration, Vec<DiskCopy>, SavedWorld),
+}
+
+pub(super) struct Schedule {
+    draw: Draw,
+    /// The kinds that strike repeatedly.
+    kinds: Vec<&'static str>,
+    next: Duration,
+    set_back: Option<SetBack>,
+    damage_at: Option<Duration>,
+    /// The earliest time for a failover during a load.
+    failover_at: Option<Duration>,
+    /// No other fault strikes before this time.
+    pub(super) exclusive_until: Duration,
+    has_deposed: bool,
+}
+
+impl Schedule {
+    pub(super) fn new(world: &World, shape: &Shape) -> Self {
+        let draw = Draw::new(world.seed, "feature faults");
+        let has_backup = shape.backup.is_some();
+        let mut kinds = vec![OUTAGE, UNRELIABLE, SLOW, DEPOSED];
+        kinds.retain(|_| has_backup && draw.chance(50));
+        world.note(format_args!("store faults: {kinds:?}"));
+        let when = |percent| draw.chance(percent).then(|| draw.millis(1_000, 6_000));
+        Self {
+            kinds,
+            next: draw.millis(0, 3_000),
+            set_back: when(if has_backup { 35 } else { 0 }).map(SetBack::CopyAt),
+            damage_at: when(if has_backup { 20 } else { 0 }),
+            failover_at: when(if shape.file_loads { 80 } else { 25 }),
+            exclusive_until: Duration::ZERO,
+            has_deposed: false,
+            draw,
+        }
+    }
+}
+
+impl Faults {
+    /// Injects the faults of this module that are due.
+    pub(super) fn step_features(&mut self, sim: &mut Sim<'_>) {
+        let load_began = self.world.take_load_announcement();
+        if !self.world.formed() {
+            return;
+        }
+        let now = self.world.now();
+        let is_due = |time: Option<Duration>| time.is_some_and(|time| now >= time);
+        let is_exclusive = now < self.features.exclusive_until;
+        self.features.set_back = match self.features.set_back.take() {
+            Some(SetBack::CopyAt(time)) if now >= time && !is_exclusive => {
+                Some(self.copy_directories(sim))
+            }
+            Some(SetBack::RestoreAt(time, disks, world)) if now >= time => {
+                self.set_back(sim, disks, world);
+                None
+            }
+            waiting => waiting,
+        };
+        if now < self.features.exclusive_until {
+            return;
+        }
+        if now >= self.features.next && !self.features.kinds.is_empty() {
+            let kind = *self.features.draw.pick(&self.features.kinds);
+            let duration = self.strike_store(sim, kind);
+            self.features.next = now + duration + self.features.draw.millis(200, 3_000);
+        }
+        if is_due(self.features.damage_at)
+            && let Some(what) = self.bucket.damage()
+        {
+            self.features.damage_at = None;
+            self.report(DAMAGE, &what);
+        }
+        if load_began && is_due(self.features.failover_at) {
+            self.fail_over_during_load();
+        }
+    }
+
+    /// Usually ends the other faults and keeps new ones away for `duration`.
+    fn pause_other_faults(&mut self, sim: &mut Sim<'_>, duration: Duration) {
+        if self.features.draw.chance(80) {
+            self.heal(sim);
+            self.features.exclusive_until = self.world.now() + duration;
+        }
+    }
+
+    fn report(&self, kind: &'static str, detail: &str) {
+        self.world.note(format_args!("{kind}: {detail}"));
+        self.world.count(kind);
+    }
+
+    /// Returns the running node that last reported leading the highest term.
+    fn leader(&self) -> Option<u64> {
+        let leaders = self.machines.iter().filter_map(|machine| {
+            let status = machine.status()?;
+            (status.role == Role::Leader).then_some((status.term.0, machine.number))
+        });
+        leaders.max().map(|(_, node)| node)
+    }
+
+    /// Returns how long the fault lasts.
+    fn strike_store(&mut self, sim: &mut Sim<'_>, kind: &'static str) -> Duration {
+        let draw = &self.features.draw;
+        let duration = draw.millis(200, 3_000);
+        match kind {
+            OUTAGE => {
+                let (one, all) = (1 + draw.below(NODES), draw.chance(50));
+                for node in (1..=NODES).filter(|node| all || *node == one) {
+                    self.bucket.start_outage(node, duration);
+                }
+            }
+            UNRELIABLE => self.bucket.make_unreliable(duration),
+            SLOW => self.bucket.slow_down(duration),
+            _ => return self.depose_leader(sim),
+        }
+        self.report(kind, &format!("{duration:?}"));
+        duration
+    }
+
+    /// Isolates the leader from its peers. Usually it also loses the store for a while, so that it
+    /// reopens the backup after its successor has written to it.
+    fn depose_leader(&mut self, sim: &mut Sim<'_>) -> Duration {
+        let Some(leader) = self.leader() else {
+            return Duration::ZERO;
+        };
+        let draw = &self.features.draw;
+        // The outage begins first, so that the leader has an upload to retry.
+        let (delay, outage) = (draw.millis(0, 500), draw.millis(1_500, 3_000));
+        let duration = outage + draw.millis(2_000, 3_500);
+        if !std::mem::replace(&mut self.features.has_deposed, true) {
+            self.pause_other_faults(sim, duration);
+        }
+        if self.features.draw.chance(80) {
+            self.bucket.start_outage(leader, outage);
+        }
+        self.order(delay, Later::IsolateLeader(leader));
+        self.order(duration, Later::Repair);
+        duration
+    }
+
+    /// Partitions `node` from its peers, if it still leads.
+    pub(super) fn isolate_leader(&self, sim: &mut Sim<'_>, node: u64) {
+        if self.leader() == Some(node) {
+            for other in (1..=NODES).filter(|other| *other != node) {
+                sim.partition(name(node), name(other));
+            }
+            self.report(DEPOSED, &name(node));
+        }
+    }
+
+    /// Kills the leader at about the time when the load that has just begun commits.
+    fn fail_over_during_load(&mut self) {
+        let all_run = self.machines.iter().all(|one| one.phase() == Phase::On);
+        let Some(leader) = self.leader().filter(|_| all_run) else {
+            return;
+        };
+        let delay = self.features.draw.millis(2, 40);
+        self.features.failover_at = Some(self.world.now() + FAILOVER_PAUSE);
+        self.report(FAILOVER, &format!("{} in {delay:?}", name(leader)));
+        self.order(delay, Later::Kill(leader, Loss::Nothing));
+        self.order(delay + Duration::from_millis(500), Later::Boot(leader));
+    }
+
+    /// Kills all nodes and boots them again shortly afterwards.
+    fn reboot_all(&mut self, sim: &mut Sim<'_>) {
+        for node in 1..=NODES {
+            let loss = self.loss();
+            self.kill(sim, node, loss);
+            self.order(self.features.draw.millis(10, 100), Later::Boot(node));
+        }
+    }
+
+    fn copy_directories(&mut self, sim: &mut Sim<'_>) -> SetBack {
+        let duration = self.features.draw.millis(1_000, 3_000);
+        self.pause_other_faults(sim, duration);
+        self.reboot_all(sim);
+        self.world.note("all data directories are copied");
+        let disks = self.machines.iter().map(|one| one.copy_disk()).collect();
+        SetBack::RestoreAt(self.world.now() + duration, disks, self.world.save())
+    }
+
+    fn set_back(&mut self, sim: &mut Sim<'_>, disks: Vec<DiskCopy>, world: SavedWorld) {
+        let outage = self.features.draw.millis(2_000, 5_000);
+        self.pause_other_faults(sim, outage);
+        self.reboot_all(sim);
+        for (machine, disk) in self.machines.iter().zip(disks) {
+            machine.set_back(disk);
+        }
+        self.world.set_back(world);
+        // An operator takes longer than any request that is still in flight.
+        self.bucket.deliver(Duration::MAX);
+        self.report(
+            SET_BACK,
+            "all data directories are replaced by their copies",
+        );
+        // During an outage, the log may grow past the index that the backup has reached.
+        if self.features.draw.chance(70) {
+            (1..=NODES).for_each(|node| self.bucket.start_outage(node, outage));
+        }
+    }
+}
