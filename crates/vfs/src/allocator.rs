@@ -5,6 +5,9 @@
 //! that the C library really reserved is never used, because it differs between nodes. Threads
 //! without an active meter, such as an embedding application's, are neither counted nor limited.
 //!
+//! `malloc` keeps freed memory in per-thread arenas, so large statements on different threads would
+//! add up although they never run together. The pages of their blocks are therefore discarded.
+//!
 //! SQLite accepts an allocator only before it is initialized, and an application may open its own
 //! connection before it starts a node. The allocator is therefore installed when the program is
 //! loaded.
@@ -18,6 +21,9 @@ use std::sync::Once;
 
 /// The size of a block's header. It also preserves the alignment that SQLite requires.
 const HEADER_BYTES: usize = 8;
+
+/// Smaller blocks contain too few whole pages to be worth a system call.
+const DISCARD_BYTES_MIN: c_int = 32 << 10;
 
 thread_local! {
     /// The active meter, or null. It is non-null only during [`with_meter`].
@@ -102,12 +108,37 @@ fn cost(size: c_int) -> i64 {
     i64::from(size) + HEADER_BYTES as i64
 }
 
+fn length(size: c_int) -> usize {
+    usize::try_from(size).unwrap_or(0)
+}
+
 fn header_of(block: *mut c_void) -> *mut c_void {
     block.wrapping_byte_sub(HEADER_BYTES)
 }
 
-/// Resizes the allocation at `header`, which costs `old_cost`, and returns the new block. Returns
-/// null and leaves the allocation unchanged on failure.
+fn should_discard(size: c_int) -> bool {
+    size >= DISCARD_BYTES_MIN && active_meter(|meter| meter.is_some_and(Meter::is_large))
+}
+
+/// Returns the whole pages within `bytes` bytes at `start` to the operating system.
+///
+/// # Safety
+///
+/// The caller owns the range and no longer needs its contents.
+unsafe fn discard(start: *mut c_void, bytes: usize) {
+    // SAFETY: `sysconf` has no preconditions.
+    let Ok(page @ 1..) = usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }) else {
+        return;
+    };
+    let skipped = start.addr().next_multiple_of(page) - start.addr();
+    let length = bytes.saturating_sub(skipped) / page * page;
+    let first = start.wrapping_byte_add(skipped);
+    // SAFETY: the pages lie within the caller's range. If the call fails they stay resident.
+    unsafe { libc::madvise(first, length, libc::MADV_DONTNEED) };
+}
+
+/// Resizes the allocation at `header`, charges the difference to `old_cost`, and returns the new
+/// block. Returns null and leaves the allocation unchanged on failure.
 ///
 /// # Safety
 ///
@@ -147,8 +178,21 @@ extern "C" fn x_malloc(size: c_int) -> *mut c_void {
 unsafe extern "C" fn x_realloc(block: *mut c_void, size: c_int) -> *mut c_void {
     // SAFETY: the caller guarantees that the block is live.
     let old_size = unsafe { x_size(block) };
-    // SAFETY: as above.
-    unsafe { resize(header_of(block), cost(old_size), size) }
+    // `realloc` may free the old block without discarding it. Small steps are left to it anyway,
+    // because copying each time would take quadratic time.
+    if size - old_size < old_size / 4 || !should_discard(old_size) {
+        // SAFETY: as above.
+        return unsafe { resize(header_of(block), cost(old_size), size) };
+    }
+    // SAFETY: null requests a new allocation. Only the growth is charged, as with `realloc`.
+    let moved = unsafe { resize(ptr::null_mut(), cost(old_size), size) };
+    if !moved.is_null() {
+        // SAFETY: the blocks are distinct, and the new block is larger than the old block.
+        unsafe { ptr::copy_nonoverlapping(block.cast::<u8>(), moved.cast(), length(old_size)) };
+        // SAFETY: the old block is live, and SQLite no longer uses it.
+        unsafe { release(block, old_size) };
+    }
+    moved
 }
 
 /// # Safety
@@ -156,7 +200,22 @@ unsafe extern "C" fn x_realloc(block: *mut c_void, size: c_int) -> *mut c_void {
 /// `block` is a live block of this allocator. SQLite never passes null.
 unsafe extern "C" fn x_free(block: *mut c_void) {
     // SAFETY: the caller guarantees that the block is live.
-    refund(cost(unsafe { x_size(block) }));
+    let size = unsafe { x_size(block) };
+    // SAFETY: as above.
+    unsafe { release(block, size) };
+    refund(cost(size));
+}
+
+/// Frees a block without refunding it.
+///
+/// # Safety
+///
+/// `block` is a live block of `size` bytes, and isn't used afterwards.
+unsafe fn release(block: *mut c_void, size: c_int) {
+    if should_discard(size) {
+        // SAFETY: the caller gives up the block.
+        unsafe { discard(block, length(size)) };
+    }
     // SAFETY: the header is the address that the C library returned.
     unsafe { libc::free(header_of(block)) };
 }
@@ -187,6 +246,30 @@ mod tests {
     fn the_allocator_is_installed_before_the_application_uses_sqlite() {
         drop(rusqlite::Connection::open_in_memory().unwrap());
         assert!(is_installed());
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn discarding_touches_only_whole_pages_within_the_range() {
+        let mut bytes = vec![1_u8; 1 << 20];
+        let range = &mut bytes[100..(1 << 20) - 100];
+        // SAFETY: the range is borrowed exclusively, and any contents are valid bytes.
+        unsafe { discard(range.as_mut_ptr().cast(), range.len()) };
+        assert_eq!(bytes[1 << 19], 0);
+        assert_eq!(bytes[..100], [1; 100]);
+        assert_eq!(bytes[(1 << 20) - 100..], [1; 100]);
+    }
+
+    #[test]
+    fn a_block_of_a_large_request_keeps_its_contents_when_it_grows() {
+        let sqlite = rusqlite::Connection::open_in_memory().unwrap();
+        let sql = "WITH RECURSIVE c(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM c LIMIT 100000) \
+                   SELECT group_concat(i, '') FROM c";
+        let meter = Meter::default();
+        meter.set_request_limit(0);
+        let text: String = meter.count(|| sqlite.query_row(sql, [], |row| row.get(0)).unwrap());
+        assert!(text == String::from_iter((0..100_000).map(|i| i.to_string())));
+        assert!(meter.held() < 100_000, "{}", meter.held());
     }
 
     #[test]

@@ -28,6 +28,9 @@ const RESERVE_AHEAD_BYTES: i64 = 64 << 10;
 /// Growth at which the statement cache should be flushed. It exceeds a full page cache.
 const CACHE_GROWTH_BYTES: i64 = 4 << 20;
 
+/// A request is large once it has grown by its limit, or the pool's size, divided by this.
+const LARGE_DIVISOR: u64 = 8;
+
 /// Why an allocation was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -59,6 +62,8 @@ pub struct Meter {
     held: AtomicI64,
     /// A copy of [`Limits::ceiling`].
     ceiling: AtomicI64,
+    /// A copy of [`Limits::large_above`].
+    large_above: AtomicI64,
     /// The lowest `held` between two statements since the statement cache was last flushed.
     lowest_since_flush: AtomicI64,
     enforced: AtomicBool,
@@ -91,6 +96,7 @@ impl Default for Meter {
         Self {
             held: AtomicI64::new(0),
             ceiling: AtomicI64::new(i64::MAX),
+            large_above: AtomicI64::new(i64::MAX),
             lowest_since_flush: AtomicI64::new(0),
             enforced: AtomicBool::new(false),
             exceeded: AtomicBool::new(false),
@@ -195,6 +201,11 @@ impl Meter {
         self.held.load(Relaxed)
     }
 
+    /// Whether the request holds so much that freed blocks should go back to the operating system.
+    pub(crate) fn is_large(&self) -> bool {
+        self.held() > self.large_above.load(Relaxed)
+    }
+
     /// Whether an allocation was rejected during the current call of `enforce`.
     pub(crate) fn is_exceeded(&self) -> bool {
         self.exceeded.load(Relaxed)
@@ -249,6 +260,7 @@ impl Meter {
         let mut limits = self.limits();
         let result = change(&mut limits);
         self.ceiling.store(limits.ceiling(), Relaxed);
+        self.large_above.store(limits.large_above(), Relaxed);
         result
     }
 
@@ -263,6 +275,14 @@ impl Limits {
     fn ceiling(&self) -> i64 {
         let reserved = self.reservation.as_ref().map_or(0, |own| own.bytes);
         self.request_ceiling().min(self.unreserved() + reserved)
+    }
+
+    /// The `held` above which the request is large.
+    fn large_above(&self) -> i64 {
+        let pool_bytes = self.reservation.as_ref().map(|own| own.pool.bytes_max());
+        let limit = self.request_bytes_max.min(pool_bytes.unwrap_or(u64::MAX));
+        self.held_before
+            .saturating_add_unsigned(limit / LARGE_DIVISOR)
     }
 
     fn request_ceiling(&self) -> i64 {
