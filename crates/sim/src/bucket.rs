@@ -170,8 +170,8 @@ impl Bucket {
     }
 
     /// Decides whether an unreliable store misbehaves in this step of a request.
-    fn misbehaves(&self) -> bool {
-        self.world.now() < self.state().unreliable_until && self.draw.chance(12)
+    fn misbehaves(&self, percent: u64) -> bool {
+        self.world.now() < self.state().unreliable_until && self.draw.chance(percent)
     }
 
     async fn travel(&self) {
@@ -259,7 +259,7 @@ impl Connection {
     fn try_pass(&self, effect: &'static str) -> Result<(), BackupError> {
         let bucket = &self.bucket;
         let outage = bucket.state().outages.get(&self.node).copied();
-        if outage.is_some_and(|until| bucket.world.now() < until) || bucket.misbehaves() {
+        if outage.is_some_and(|until| bucket.world.now() < until) || bucket.misbehaves(12) {
             bucket.world.count(effect);
             return Err(error("connection reset"));
         }
@@ -309,7 +309,8 @@ impl Store for Connection {
         }
         let bytes = bytes.into();
         let (bucket, object) = (&self.bucket, Object { bytes, unix_ms });
-        if bucket.misbehaves() {
+        // Uploads are a small part of all requests, so they need a higher chance.
+        if bucket.misbehaves(40) {
             let arrival = bucket.world.now() + bucket.draw.millis(50, 3_000);
             bucket.state().late.push((arrival, file, object));
             return Err(error("request timed out"));
