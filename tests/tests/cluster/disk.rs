@@ -35,8 +35,10 @@ fn command(node: &NodeProcess, before: &Before) -> Command {
     let meant = node.command(&[]);
     let mut command = Command::new("sh");
     for (name, value) in program().get_envs() {
-        assert_eq!(value, None);
-        command.env_remove(name);
+        match value {
+            Some(value) => command.env(name, value),
+            None => command.env_remove(name),
+        };
     }
     command.args(["-c", &script, "sh"]);
     command.arg(meant.get_program()).args(meant.get_args());
