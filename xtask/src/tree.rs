@@ -15,7 +15,7 @@ pub(crate) struct SourceFile {
 pub(crate) struct Tree {
     /// The project's folder.
     pub(crate) root: PathBuf,
-    /// Every `.rs`, `.toml` and `.md` file outside `target*`, `third-party` and hidden folders, by path.
+    /// Every `.rs`, `.toml` and `.md` file outside `target*` and hidden folders, by path.
     pub(crate) files: Vec<SourceFile>,
 }
 
@@ -73,7 +73,7 @@ fn read_folder(root: &Path, folder: &Path, files: &mut Vec<SourceFile>) {
             .to_string_lossy()
             .into_owned();
         if path.is_dir() {
-            let is_ours = name != "third-party" && !name.starts_with("target");
+            let is_ours = !name.starts_with("target");
             if is_ours && !name.starts_with('.') {
                 read_folder(root, &path, files);
             }
