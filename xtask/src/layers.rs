@@ -3,9 +3,11 @@
 use crate::tree::Tree;
 
 /// Level of each crate. `vfs` uses `store`, `store` uses `disk`, `disk` uses `env`: level 0 is a chain of its own.
-const LEVELS: [(&str, u32); 26] = [
+const LEVELS: [(&str, u32); 29] = [
     ("env", 0),
-    ("script", 0),
+    ("lexer", 0),
+    ("script", 1),
+    ("launcher", 1),
     ("disk", 1),
     ("ltx", 1),
     ("store", 2),
@@ -26,6 +28,7 @@ const LEVELS: [(&str, u32); 26] = [
     ("http-api", 40),
     ("otlp", 40),
     ("node", 50),
+    ("server", 55),
     ("bench", 60),
     ("cli", 70),
     ("sim", 70),
@@ -35,8 +38,11 @@ const LEVELS: [(&str, u32); 26] = [
 /// Crates that may name a package of the outside world, where not all may.
 const ONLY: [(&str, &[&str]); 4] = [
     ("openraft", &["core"]),
-    ("hyper", &["http-api", "backup", "bench", "cli"]),
-    ("rustix", &["disk", "bench", "cli"]),
+    ("hyper", &["http-api", "backup", "server", "bench", "cli"]),
+    (
+        "rustix",
+        &["env", "disk", "launcher", "server", "bench", "cli"],
+    ),
     ("getrandom", &["env"]),
 ];
 

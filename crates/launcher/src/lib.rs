@@ -1,0 +1,2 @@
+//! Starts and stops sqlrep clusters on the local machine.
+#![forbid(unsafe_code)]

@@ -1,0 +1,2 @@
+//! Splits SQLite SQL text into statements and classifies them.
+#![forbid(unsafe_code)]
