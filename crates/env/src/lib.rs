@@ -34,6 +34,8 @@ mod real;
 mod retry;
 mod room;
 mod simulated;
+mod units;
+mod variables;
 
 pub use actor::{Actor, Closed, QueueFull};
 pub use inline::InlineExecutor;
@@ -43,6 +45,8 @@ pub use real::{OsEntropy, SystemClock, ThreadExecutor};
 pub use retry::Retry;
 pub use room::{Room, Share};
 pub use simulated::{SimulatedClock, SimulatedEntropy, SimulatedExecutor, Timer};
+pub use units::{ParseUnitError, parse_duration, parse_size};
+pub use variables::expand_variables;
 
 use std::fmt;
 use std::pin::Pin;

@@ -1,83 +1,18 @@
-//! Durations in the text that Go's standard library reads and prints, which is what rqlite's clients send and expect.
+//! Durations in the format of Go's standard library, which rqlite's clients send and expect.
 
 use std::time::Duration;
 
-const UNITS: [(&str, u64); 8] = [
-    ("ns", 1),
-    ("us", 1_000),
-    ("\u{b5}s", 1_000),
-    ("\u{3bc}s", 1_000),
-    ("ms", 1_000_000),
-    ("s", 1_000_000_000),
-    ("m", 60_000_000_000),
-    ("h", 3_600_000_000_000),
-];
-
-/// Reads `1h2m3.5s`: a sign, then decimals with units; or a bare `0`. Negative ones read as zero, since everything
-/// measured with them has passed. None if it is no duration or above 2^63-1 ns.
+/// Parses a Go duration such as `1h2m3.5s`, with an optional sign.
+///
+/// A negative duration is returned as zero, because a deadline that is measured with it has already
+/// passed. Returns `None` if the syntax is invalid or the value exceeds Go's limit of 2^63-1 ns.
 #[must_use]
 pub fn parse(text: &str) -> Option<Duration> {
     let negative = text.starts_with('-');
-    let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
-    if rest == "0" {
-        return Some(Duration::ZERO);
-    }
-    if rest.is_empty() {
-        return None;
-    }
-    let mut nanos: u64 = 0;
-    while !rest.is_empty() {
-        let (part, behind) = term(rest)?;
-        nanos = nanos.checked_add(part)?;
-        rest = behind;
-    }
-    let limit = i64::MAX.cast_unsigned() + u64::from(negative);
-    match negative {
-        _ if nanos > limit => None,
-        true => Some(Duration::ZERO),
-        false => Some(Duration::from_nanos(nanos)),
-    }
-}
-
-/// One decimal with its unit, in nanoseconds, and the text behind it.
-fn term(text: &str) -> Option<(u64, &str)> {
-    let (whole, rest) = digits(text);
-    let (fraction, rest) = rest.strip_prefix('.').map_or(("", rest), digits);
-    if whole.is_empty() && fraction.is_empty() {
-        return None;
-    }
-    let end = rest
-        .find(|c: char| c == '.' || c.is_ascii_digit())
-        .unwrap_or(rest.len());
-    let (unit, rest) = rest.split_at(end);
-    let (_, nanos) = UNITS.iter().find(|(name, _)| *name == unit)?;
-    let whole: u64 = if whole.is_empty() {
-        0
-    } else {
-        whole.parse().ok()?
-    };
-    let total = whole
-        .checked_mul(*nanos)?
-        .checked_add(part(fraction, *nanos))?;
-    Some((total, rest))
-}
-
-fn digits(text: &str) -> (&str, &str) {
-    let end = text
-        .find(|c: char| !c.is_ascii_digit())
-        .unwrap_or(text.len());
-    text.split_at(end)
-}
-
-/// `0.fraction` of `unit` nanoseconds, cut off.
-fn part(fraction: &str, unit: u64) -> u64 {
-    let (mut number, mut scale): (u128, u128) = (0, 1);
-    for digit in fraction.bytes().take(18) {
-        number = number * 10 + u128::from(digit - b'0');
-        scale *= 10;
-    }
-    let nanos = number * u128::from(unit) / scale;
-    u64::try_from(nanos).expect("a part of a unit is less than the unit")
+    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let duration = sqlrep_env::parse_duration(unsigned).ok()?;
+    let limit = Duration::from_nanos(i64::MAX.cast_unsigned() + u64::from(negative));
+    (duration <= limit).then_some(if negative { Duration::ZERO } else { duration })
 }
 
 /// `1m30.5s`, `12.345ms`, `0s`.

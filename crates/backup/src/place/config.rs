@@ -9,6 +9,7 @@ use super::{Place, Variables, at_home, url};
 use crate::error::{BackupError, settings};
 use crate::levels::Levels;
 use crate::redact::redact_url;
+use sqlrep_env::{expand_variables, parse_duration};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -208,8 +209,8 @@ impl Reading<'_> {
     }
 
     fn duration(&self, name: &str, text: &str) -> Result<Duration, BackupError> {
-        duration(&self.filled(text))
-            .ok_or_else(|| settings(format!("{name} is a time such as 30s, 5m or 24h")))
+        parse_duration(&self.filled(text))
+            .map_err(|_| settings(format!("{name} is a time such as 30s, 5m or 24h")))
     }
 
     /// Notes what replicating would have to do and can't.
@@ -261,9 +262,9 @@ impl Reading<'_> {
         };
         let mut replica = self.replica(replica)?;
         let sync_interval = match replica.take("sync-interval") {
-            Some(text) => {
-                Some(duration(&text).ok_or_else(|| named("sync-interval is a time such as 1s"))?)
-            }
+            Some(text) => Some(
+                parse_duration(&text).map_err(|_| named("sync-interval is a time such as 1s"))?,
+            ),
             None => None,
         };
         replica.idle(&IDLE_OF_REPLICA);
@@ -304,28 +305,10 @@ impl Reading<'_> {
 
     /// Puts variables in; one that isn't set is empty.
     fn filled(&self, text: &str) -> String {
-        let mut filled = String::new();
-        let mut rest = text;
-        while let Some((before, behind)) = rest.split_once('$') {
-            filled.push_str(before);
-            let braced = behind
-                .strip_prefix('{')
-                .and_then(|behind| behind.split_once('}'));
-            let (name, behind) = braced.unwrap_or_else(|| {
-                let is_of_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-                let end = behind
-                    .find(|letter| !is_of_name(letter))
-                    .unwrap_or(behind.len());
-                behind.split_at(end)
-            });
-            match name {
-                "" => filled.push('$'),
-                "PID" => filled.push_str(&std::process::id().to_string()),
-                name => filled.push_str(&(self.variables)(name).unwrap_or_default()),
-            }
-            rest = behind;
-        }
-        filled + rest
+        expand_variables(text, |name| match name {
+            "PID" => Some(std::process::id().to_string()),
+            name => (self.variables)(name),
+        })
     }
 }
 
@@ -359,30 +342,4 @@ fn map(name: &str, node: Node) -> Result<Vec<(String, Node)>, BackupError> {
         Node::Map(nodes) => Ok(nodes),
         _ => Err(settings(format!("{name} is a list of names with values"))),
     }
-}
-
-/// A length of time as Go writes it: `1h30m`, `1.5s`.
-fn duration(text: &str) -> Option<Duration> {
-    if text == "0" {
-        return Some(Duration::ZERO);
-    }
-    let (mut rest, mut whole) = (text, Duration::ZERO);
-    while !rest.is_empty() {
-        let digits = rest.find(|letter: char| !letter.is_ascii_digit() && letter != '.')?;
-        let (number, behind) = rest.split_at(digits);
-        let end = behind
-            .find(|letter: char| letter.is_ascii_digit() || letter == '.')
-            .unwrap_or(behind.len());
-        let (unit, behind) = behind.split_at(end);
-        let seconds = match unit {
-            "ms" => 0.001,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => return None,
-        };
-        let part = Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()?;
-        (whole, rest) = (whole.checked_add(part)?, behind);
-    }
-    (!text.is_empty()).then_some(whole)
 }
