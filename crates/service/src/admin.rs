@@ -1,4 +1,4 @@
-//! Asking how a node is, and changing who belongs to the cluster.
+//! The administrative interface of a node: status, health, membership, settings and backups.
 
 use crate::{
     AutoBackupStatus, Backup, BackupOptions, BackupStatus, FileError, LoadOptions, Loaded, Pieces,
@@ -9,148 +9,150 @@ use sqlrep_core::{ClusterId, Comparison, DirectoryId, EntryId, LogIndex, NodeId,
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What a node is in Raft.
+/// The Raft role of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum Role {
-    /// Leads.
+    /// The leader of the cluster.
     Leader,
-    /// Follows.
+    /// A voter that follows the leader.
     Follower,
-    /// Stands for election.
+    /// A voter that is running for election.
     Candidate,
-    /// Follows without a vote: a read replica.
+    /// A non-voting member: a read replica.
     Learner,
-    /// Stopped.
+    /// The node has shut down.
     Shutdown,
 }
 
-/// One member as this node sees it.
+/// The status of a cluster member, as seen by this node.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct NodeStatus {
-    /// The node.
+    /// The member's node ID.
     pub id: NodeId,
-    /// `host:port` for the other members.
+    /// The `host:port` at which other members reach the member.
     pub raft_address: String,
-    /// `host:port` for clients; none if it couldn't be asked.
+    /// The `host:port` at which clients reach the member, or `None` if it could not be queried.
     pub http_address: Option<String>,
-    /// Its release; none if it couldn't be asked.
+    /// The member's release, or `None` if it could not be queried.
     pub version: Option<String>,
-    /// Whether it votes.
+    /// Whether the member is a voter.
     pub voter: bool,
-    /// Whether it answered.
+    /// Whether the member responded.
     pub reachable: bool,
-    /// Whether it leads.
+    /// Whether the member is the leader.
     pub leader: bool,
-    /// The last entry that the leader knows it to have; told by the leader's own status alone.
+    /// The last log index known to be replicated to the member. Only the leader reports this.
     pub matched: Option<LogIndex>,
-    /// How long its answer took.
+    /// The member's response time.
     pub took: Option<Duration>,
-    /// Why it didn't answer.
+    /// The error, if the member did not respond.
     pub error: Option<String>,
 }
 
-/// The log as `/status` shows it.
+/// The state of the Raft log, as shown by `/status`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct LogStatus {
-    /// Last entry.
+    /// The last entry in the log.
     pub last: Option<EntryId>,
-    /// Last committed index that this node knows.
+    /// The highest index that this node knows to be committed.
     pub committed: Option<LogIndex>,
-    /// Last entry that this node's database contains.
+    /// The last entry applied to this node's database.
     pub applied: Option<EntryId>,
-    /// Entry that a restart begins from.
+    /// The last checkpointed entry. A restart replays the log after this entry.
     pub durable: Option<EntryId>,
-    /// Last deleted entry.
+    /// The last entry that was purged from the log.
     pub purged: Option<EntryId>,
-    /// Entries that are committed and that Raft hasn't handed to the database yet.
+    /// Number of committed entries that Raft has not yet passed to the state machine.
     pub unapplied: u64,
-    /// Bytes of the log's files.
+    /// Total size of the log files in bytes.
     pub bytes: u64,
 }
 
-/// SQLite and its database.
+/// The state of SQLite and the database.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct SqliteStatus {
     /// SQLite's version.
     pub version: String,
-    /// How it was built.
+    /// The options that SQLite was compiled with.
     pub compile_options: Vec<String>,
-    /// Bytes of a page.
+    /// Page size in bytes.
     pub page_bytes: u32,
-    /// Pages of the database.
+    /// Number of pages in the database.
     pub pages: u32,
-    /// The database file, as the last checkpoint left it.
+    /// Path of the database file, which holds the state of the last checkpoint.
     pub path: String,
-    /// Bytes of that file.
+    /// Size of the database file in bytes.
     pub file_bytes: u64,
-    /// Bytes of the log behind it: what a restart applies again.
+    /// Size in bytes of the log entries after the last checkpoint, which a restart must replay.
     pub log_bytes_behind: u64,
-    /// Connections that read, and how many of them are at work.
+    /// Total number of reader connections, and number of busy reader connections.
     pub readers: (usize, usize),
-    /// What connections that read answer to pragmas, by name.
+    /// Pragma values of the reader connections, by name.
     pub reading_pragmas: BTreeMap<String, String>,
-    /// Pragmas of the connection that writes.
+    /// Pragma values of the writer connection, by name.
     pub writing_pragmas: BTreeMap<String, String>,
-    /// Bytes of page versions held in memory.
+    /// Size in bytes of the page versions held in memory.
     pub version_bytes: u64,
     /// Whole-database checksum at `LogStatus::applied`.
     pub checksum: u64,
 }
 
-/// How long something took, as Prometheus counts it.
+/// A latency histogram with cumulative buckets, as in Prometheus.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Histogram {
     /// Upper bounds in seconds, ascending.
     pub bounds_seconds: Vec<f64>,
-    /// Observations at or below each bound; one more: all of them.
+    /// Number of observations at or below each bound, followed by the total number.
     pub counts: Vec<u64>,
-    /// All observations together, in seconds.
+    /// Sum of all observations in seconds.
     pub sum_seconds: f64,
 }
 
-/// How nodes encrypt what they tell each other.
+/// The TLS configuration for connections between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct NodeTls {
-    /// Nodes without TLS are served and called too.
+    /// Whether this node also accepts and opens unencrypted connections to nodes without TLS.
     pub plain_too: bool,
 }
 
-/// Everything a node tells about itself.
+/// The complete status of a node.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Status {
-    /// The node.
+    /// The node ID.
     pub node: NodeId,
-    /// Its data directory.
+    /// The ID of the node's data directory.
     pub directory: DirectoryId,
-    /// Its cluster; zero before one is formed.
+    /// The cluster ID, or zero if no cluster has been formed yet.
     pub cluster: ClusterId,
-    /// `statement` or `page`.
+    /// The replication mode: `statement` or `page`.
     pub mode: String,
-    /// `host:port` for the other members.
+    /// The `host:port` at which other members reach this node.
     pub raft_address: String,
-    /// `host:port` for clients.
+    /// The `host:port` at which clients reach this node.
     pub http_address: String,
-    /// TLS towards the other members; none: it travels in the clear.
+    /// The TLS configuration between nodes, or `None` if their traffic is unencrypted.
     pub node_tls: Option<NodeTls>,
     /// The node's role in Raft.
     pub role: Role,
-    /// Whether it votes.
+    /// Whether this node is a voter.
     pub voter: bool,
-    /// Raft's term.
+    /// The current Raft term.
     pub term: Term,
-    /// Who leads, as far as this node knows.
+    /// The leader, if this node knows it.
     pub leader: Option<NodeStatus>,
-    /// Time since the leader was last heard of; zero on the leader, none if never.
+    /// Time since the last contact with the leader: zero on the leader, and `None` if there has
+    /// been no contact.
     pub last_contact: Option<Duration>,
-    /// Members, by id.
+    /// The cluster members, ordered by ID.
     pub members: Vec<NodeStatus>,
-    /// Why this node's state isn't trusted, so that it serves nothing until it is repaired; none if it is.
+    /// The reason why this node is quarantined, or `None` if it is not. A quarantined node serves
+    /// no requests until it is repaired.
     pub out_of_service: Option<String>,
-    /// Why this node's state may be wrong, while that is being judged.
+    /// The reason why this node is suspected of divergence, while that suspicion is being checked.
     pub in_doubt: Option<String>,
-    /// The log.
+    /// The state of the Raft log.
     pub log: LogStatus,
-    /// The database.
+    /// The state of the database.
     pub sqlite: SqliteStatus,
     /// Replicated cluster settings by name.
     pub settings: BTreeMap<String, String>,
@@ -158,61 +160,62 @@ pub struct Status {
     pub metrics: BTreeMap<String, f64>,
     /// Latencies by name, as `/metrics` shows them.
     pub histograms: BTreeMap<String, Histogram>,
-    /// Milliseconds since the Unix epoch at which the node started.
+    /// The node's start time in milliseconds since the Unix epoch.
     pub started_unix_ms: u64,
-    /// Time since then.
+    /// Time since the node started.
     pub uptime: Duration,
     /// The data directory's path.
     pub directory_path: String,
-    /// The cluster's continuous backup; none without one.
+    /// The status of the cluster's continuous backup, or `None` if none is configured.
     pub backup: Option<BackupStatus>,
 }
 
-/// Whether a node can serve, each point by itself.
+/// The results of the individual readiness checks of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Health {
-    /// A leader is known.
+    /// Whether a leader is known.
     pub leader: bool,
-    /// The leader answers; else why not.
+    /// The result of contacting the leader.
     pub leader_contact: Result<(), String>,
-    /// What was committed before the start is applied.
+    /// Whether the node has applied all entries that were committed before it started.
     pub store: bool,
-    /// With `sync`: what the leader had committed is applied here; else why not.
+    /// The result of waiting for this node to apply the leader's commit index. `None` unless `sync`
+    /// was requested.
     pub sync: Option<Result<(), String>>,
-    /// A local `SELECT 1`; else why not.
+    /// The result of running `SELECT 1` locally.
     pub database: Result<(), String>,
 }
 
-/// What the operator of a cluster with two voters is told.
-pub const TWO_VOTERS: &str = "there are two voters: if either is lost, writes stop; add a third node, or make one of the two a read replica with \
-     sqlrep nodes demote";
+/// The warning shown to the operator of a cluster with exactly two voters.
+pub const TWO_VOTERS: &str = "the cluster has only two voters: if either is lost, writes stop; add a third node, or make \
+     one of the two a read replica with sqlrep nodes demote";
 
-/// What is told where a continuous backup is asked for and isn't there.
+/// The error message for a request that needs a continuous backup when none is configured.
 pub const NO_BACKUP: &str = "the cluster has no continuous backup: start its nodes with --backup";
 
-/// Why an administrative call failed.
+/// An error from an administrative operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdminError {
-    /// Nobody leads.
+    /// The cluster has no leader.
     #[error("leader not found")]
     NoLeader,
-    /// No such member.
+    /// The node is not a member of the cluster.
     #[error("node {0} not found in cluster")]
     UnknownNode(String),
-    /// The node named leads already.
+    /// The target of a leadership transfer is already the leader.
     #[error("cannot step down to the current Leader")]
     AlreadyLeader,
-    /// It isn't known whether it was done.
+    /// The operation timed out. It may or may not have taken effect.
     #[error("timeout after {0:?}")]
     Timeout(Duration),
-    /// It can't be done, for this reason.
+    /// The operation was rejected for the given reason.
     #[error("{0}")]
     Refused(String),
 }
 
 impl AdminError {
-    /// Whether the same call may be made again.
+    /// Returns whether the operation can be retried.
     #[must_use]
     pub const fn retry(&self) -> Retry {
         match self {
@@ -223,32 +226,37 @@ impl AdminError {
     }
 }
 
-/// One node's administration.
+/// Administrative operations on a node.
 #[async_trait]
 pub trait Admin: Send + Sync {
-    /// How this node is. Never waits for the network.
+    /// Returns the status of this node. Never waits for the network.
     fn status(&self) -> Status;
 
-    /// What this node is. Cheap enough for each request.
+    /// Returns the Raft role of this node. Cheap enough to call for every request.
     fn role(&self) -> Role;
 
-    /// Its cluster; zero before one is formed. As cheap.
+    /// Returns the cluster ID, or zero if no cluster has been formed yet. Cheap enough to call for
+    /// every request.
     fn cluster(&self) -> ClusterId;
 
-    /// All members, each asked for its addresses and answering within `wait_max`.
+    /// Queries every member for its addresses, waiting up to `wait_max`, and returns their status.
     async fn nodes(&self, wait_max: Duration) -> Vec<NodeStatus>;
 
-    /// Whether this node can serve. `sync` also waits until the leader's commit index is applied.
+    /// Checks whether this node is ready to serve requests. With `sync`, also waits until the node
+    /// has applied the leader's commit index.
     async fn health(&self, sync: bool, wait_max: Duration) -> Health;
 
-    /// Who leads, with its client address, if it can be learnt.
+    /// Returns the leader and its client address, if they can be determined.
     async fn leader(&self, wait_max: Duration) -> Option<NodeStatus>;
 
-    /// Where a member serves dqlite's clients; none if it doesn't.
+    /// Returns the `host:port` at which `node` serves clients of `protocol`, or `None` if `node`
+    /// does not serve that protocol.
+    ///
+    /// Protocol names are chosen by the crates that implement the protocols.
     ///
     /// # Errors
     ///
-    /// It can't be asked.
+    /// Fails if `node` is not a member or does not respond within `wait_max`.
     async fn dqlite_address(
         &self,
         node: NodeId,
@@ -258,22 +266,23 @@ pub trait Admin: Send + Sync {
         Ok(None)
     }
 
-    /// Every member's checksum at one entry, asked for a few times within `wait_max`. A member that differs judges itself
-    /// from then on.
+    /// Compares the database checksums of all members at the same log entry, making several
+    /// attempts within `wait_max`. A member whose checksum differs then checks itself for
+    /// divergence.
     async fn compare(&self, wait_max: Duration) -> Comparison;
 
-    /// Removes a member; no error if it is none.
+    /// Removes a member from the cluster. Succeeds if `node` is not a member.
     ///
     /// # Errors
     ///
-    /// [`AdminError`].
+    /// See [`AdminError`].
     async fn remove(&self, node: NodeId, wait_max: Duration) -> Result<(), AdminError>;
 
-    /// Gives a member a vote, or makes a read replica of it.
+    /// Promotes a member to a voter, or demotes it to a read replica.
     ///
     /// # Errors
     ///
-    /// [`AdminError`].
+    /// See [`AdminError`].
     async fn set_vote(
         &self,
         node: NodeId,
@@ -282,38 +291,40 @@ pub trait Admin: Send + Sync {
     ) -> Result<(), AdminError> {
         let _ = (node, votes, wait_max);
         Err(AdminError::Refused(
-            "votes can't be changed here".to_owned(),
+            "this node does not support promoting or demoting members".to_owned(),
         ))
     }
 
-    /// Hands leadership to `to`, or to the most caught-up voter.
+    /// Transfers leadership to `to`, or to the most up-to-date voter if `to` is `None`.
     ///
     /// # Errors
     ///
-    /// [`AdminError`].
+    /// See [`AdminError`].
     async fn step_down(&self, to: Option<NodeId>, wait_max: Duration) -> Result<(), AdminError>;
 
-    /// Gives limits of the cluster other values, by name, and answers all of its settings.
+    /// Changes the named cluster limits and returns all cluster settings.
     ///
     /// # Errors
     ///
-    /// [`AdminError`]: a name that is none, a setting that a cluster keeps for life, a value that can't be.
+    /// Fails if a name is unknown, a setting cannot be changed after the cluster is created, or a
+    /// value is invalid. See [`AdminError`] for other failures.
     async fn change_settings(
         &self,
         values: BTreeMap<String, String>,
         wait_max: Duration,
     ) -> Result<BTreeMap<String, String>, AdminError> {
         let _ = (values, wait_max);
-        Err(AdminError::Refused("no settings here".to_owned()))
+        Err(AdminError::Refused("this node does not support changing settings".to_owned()))
     }
 
-    /// Writes this node's state into its database file now. Whether there was anything to write.
+    /// Checkpoints this node's state into its database file immediately. Returns whether there was
+    /// anything to write.
     ///
     /// # Errors
     ///
-    /// [`AdminError`].
+    /// See [`AdminError`].
     async fn checkpoint(&self) -> Result<bool, AdminError> {
-        Err(AdminError::Refused("no checkpoints here".to_owned()))
+        Err(AdminError::Refused("this node does not support checkpoints".to_owned()))
     }
 
     /// Returns the state of scheduled uploads, or `None` if there are none.
@@ -321,39 +332,41 @@ pub trait Admin: Send + Sync {
         None
     }
 
-    /// The last log entry that the continuous backup has, as far as this node knows; none without one.
+    /// Returns the last log index that this node knows to be in the continuous backup, or `None` if
+    /// there is no continuous backup.
     fn backed_up_index(&self) -> Option<LogIndex> {
         None
     }
 
-    /// Waits until the continuous backup has a log entry.
+    /// Waits until the continuous backup contains the log entry at `index`.
     ///
     /// # Errors
     ///
-    /// There is no such backup, or it hasn't the entry within `wait_max`.
+    /// Fails if there is no continuous backup, or if the entry is not backed up within `wait_max`.
     async fn backed_up(&self, index: LogIndex, wait_max: Duration) -> Result<(), AdminError> {
         let _ = (index, wait_max);
         Err(AdminError::Refused(NO_BACKUP.to_owned()))
     }
 
-    /// One committed state of the database as a file.
+    /// Returns a consistent copy of the committed database as a file.
     ///
     /// # Errors
     ///
-    /// [`FileError`]; what breaks later is told by the pieces.
+    /// See [`FileError`]. Errors that occur after streaming has begun are reported by the stream.
     async fn backup(&self, options: BackupOptions) -> Result<Backup, FileError> {
         let _ = options;
-        Err(FileError::Failed("no backups here".to_owned()))
+        Err(FileError::Failed("this node does not support backups".to_owned()))
     }
 
-    /// Loads a SQLite file, which replaces the database, or SQL text, which is added to it; packed or not. All of it is there at once, on
-    /// all nodes, or nothing.
+    /// Loads a SQLite file, which replaces the database, or SQL text, which is executed against it.
+    /// The input may be compressed. The load is atomic on all nodes.
     ///
     /// # Errors
     ///
-    /// [`FileError`]; but for [`FileError::Unknown`] nothing has changed.
+    /// See [`FileError`]. The database is unchanged after any error other than
+    /// [`FileError::Unknown`].
     async fn load(&self, file: Box<dyn Pieces>, options: LoadOptions) -> Result<Loaded, FileError> {
         let _ = (file, options);
-        Err(FileError::Failed("nothing can be loaded here".to_owned()))
+        Err(FileError::Failed("this node does not support loading a database".to_owned()))
     }
 }
