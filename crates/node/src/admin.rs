@@ -1,5 +1,6 @@
 //! `service::Admin`: how this node is, and who belongs to the cluster.
 
+use crate::advertised::{self, AdvertisedAddresses};
 use crate::backup::Shared;
 use crate::files::ScratchRoom;
 use crate::front::Front;
@@ -38,8 +39,7 @@ pub(crate) struct Facts {
     pub(crate) scratch: ScratchRoom,
     pub(crate) mode: Mode,
     pub(crate) description: Description,
-    /// Where dqlite's clients reach this node; none: it doesn't serve them.
-    pub(crate) dqlite_address: Option<String>,
+    pub(crate) advertised: AdvertisedAddresses,
     pub(crate) raft_address: String,
     pub(crate) node_tls: Option<NodeTls>,
     pub(crate) engine: Engine,
@@ -443,15 +443,25 @@ impl Admin for Front {
         node: NodeId,
         wait_max: Duration,
     ) -> Result<Option<String>, AdminError> {
+        self.advertised_address(node, advertised::LEGACY_PROTOCOL, wait_max)
+            .await
+    }
+
+    async fn advertised_address(
+        &self,
+        node: NodeId,
+        protocol: &str,
+        wait_max: Duration,
+    ) -> Result<Option<String>, AdminError> {
         if node.name() == self.facts.node.name() {
-            return Ok(self.facts.dqlite_address.clone());
+            return Ok(self.facts.advertised.get(protocol));
         }
         let unknown = || AdminError::UnknownNode(node.to_string());
         let node = called(&self.member.status().members, node).ok_or_else(unknown)?;
-        let answer = peer::ask(&self.member, node, &Ask::Dqlite, wait_max).await;
+        let answer = peer::ask(&self.member, node, &advertised::request(protocol), wait_max).await;
         match answer.map_err(|error| AdminError::Refused(error.to_string()))? {
-            peer::Answer::Dqlite(address) => Ok(address),
-            // It is of a release that doesn't know dqlite's clients.
+            peer::Answer::Address(address) => Ok(address),
+            // An older release rejects the request, and does not serve the protocol either.
             _ => Ok(None),
         }
     }

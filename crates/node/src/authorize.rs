@@ -77,7 +77,11 @@ impl Authorizer {
         let reject: fn(WriteError) -> Answer = match ask {
             Ask::Open { .. } | Ask::Session { .. } => |error| Answer::Session(Err(error.into())),
             Ask::Load(_) => |error| Answer::Loaded(Err(error)),
-            Ask::Query { .. } | Ask::Describe | Ask::BackedUp { .. } | Ask::Dqlite => return None,
+            Ask::Query { .. }
+            | Ask::Describe
+            | Ask::BackedUp { .. }
+            | Ask::LegacyAddress
+            | Ask::Address { .. } => return None,
         };
         let what = self.authorize(from, voucher).await.err()?;
         Some(reject(WriteError::Unsupported { what }))

@@ -29,6 +29,7 @@
 #![forbid(unsafe_code)]
 
 mod admin;
+mod advertised;
 mod agreed;
 mod authorize;
 mod backup;

@@ -137,7 +137,12 @@ pub struct NodeOptions {
     pub raft_advertised: Option<String>,
     /// `host:port` under which clients reach this node: what `/nodes` and redirects show.
     pub http_advertised: String,
-    /// `host:port` under which dqlite's clients reach this node; none: it doesn't serve them.
+    /// The `host:port` at which this node serves each additional client protocol, by protocol
+    /// name. Any member can look these up with [`sqlrep_service::Admin::advertised_address`].
+    pub advertised: BTreeMap<String, String>,
+    /// The `host:port` at which this node serves dqlite clients. An entry for `"dqlite"` in
+    /// `advertised` takes precedence.
+    #[deprecated(note = "add an entry for \"dqlite\" to `advertised`")]
     pub dqlite_advertised: Option<String>,
     /// Raft addresses of members to join, the own one may be among them.
     pub join: Vec<String>,
@@ -240,6 +245,8 @@ impl NodeOptions {
             raft_address: "127.0.0.1:0".to_owned(),
             raft_advertised: None,
             http_advertised: String::new(),
+            advertised: BTreeMap::new(),
+            #[allow(deprecated, reason = "the deprecated name must keep working")]
             dqlite_advertised: None,
             join: Vec::new(),
             bootstrap_expect: None,

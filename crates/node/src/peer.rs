@@ -42,8 +42,13 @@ pub(crate) enum Ask {
         in_a_hurry: bool,
         wait_max: Duration,
     },
-    /// Where do you serve dqlite's clients?
-    Dqlite,
+    /// Requests the address of the one protocol that older releases advertise. See
+    /// [`crate::advertised`].
+    LegacyAddress,
+    /// Requests the address at which the node serves clients of `protocol`.
+    Address {
+        protocol: String,
+    },
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -55,7 +60,8 @@ pub(crate) enum Answer {
     Session(Result<Told, SessionError>),
     Loaded(Stepped),
     BackedUp(BackupStatus),
-    Dqlite(Option<String>),
+    /// The response to both [`Ask::LegacyAddress`] and [`Ask::Address`].
+    Address(Option<String>),
 }
 
 /// A node as clients see it.
@@ -164,8 +170,10 @@ mod tests {
         });
         let expected = [1, 5, 1, b'x', 1, 5, 0, 0, 0, 0, 0];
         assert_eq!(encode(&answer)[..], expected);
-        assert_eq!(encode(&Ask::Dqlite)[..], [1, 6]);
-        let answer = Answer::Dqlite(Some("a:1".to_owned()));
+        assert_eq!(encode(&Ask::LegacyAddress)[..], [1, 6]);
+        let protocol = "pg".to_owned();
+        assert_eq!(encode(&Ask::Address { protocol })[..], *b"\x01\x07\x02pg");
+        let answer = Answer::Address(Some("a:1".to_owned()));
         assert_eq!(encode(&answer)[..], *b"\x01\x06\x01\x03a:1");
         let session = SessionId::new(NodeId::new(2).unwrap(), 3);
         for (call, expected) in [

@@ -1,6 +1,7 @@
 //! From an opened data directory to a running node: member, readers, front, and the tasks beside them.
 
 use crate::admin::Facts;
+use crate::advertised::AdvertisedAddresses;
 use crate::authorize::Authorizer;
 use crate::backup::{self, Running, Shared, Tracker};
 use crate::belong::{Follower, enter};
@@ -120,7 +121,8 @@ async fn answer(front: &Front, ask: Ask) -> peer::Answer {
                 .await;
             peer::Answer::Session(opened.map(Told::Opened))
         }
-        Ask::Dqlite => peer::Answer::Dqlite(front.facts.dqlite_address.clone()),
+        Ask::LegacyAddress => front.facts.advertised.respond_legacy(),
+        Ask::Address { protocol } => front.facts.advertised.respond(&protocol),
         Ask::Load(step) => peer::Answer::Loaded(front.load_here(step).await),
         Ask::BackedUp {
             index,
@@ -280,7 +282,7 @@ fn facts(options: &NodeOptions, opened: &Opened, network: &Network) -> Facts {
             http_address: peer.http_address().to_owned(),
             release: crate::RELEASE.to_owned(),
         },
-        dqlite_address: options.dqlite_advertised.clone(),
+        advertised: AdvertisedAddresses::new(options),
         raft_address: peer.raft.clone(),
         node_tls: options.tls.as_ref().map(|tls| sqlrep_service::NodeTls {
             plain_too: tls.plain_too,

@@ -257,6 +257,26 @@ pub trait Admin: Send + Sync {
     /// # Errors
     ///
     /// Fails if `node` is not a member or does not respond within `wait_max`.
+    async fn advertised_address(
+        &self,
+        node: NodeId,
+        protocol: &str,
+        wait_max: Duration,
+    ) -> Result<Option<String>, AdminError> {
+        // Supports implementations that override only the deprecated method.
+        #[allow(deprecated, reason = "the deprecated name must keep working")]
+        match protocol {
+            "dqlite" => self.dqlite_address(node, wait_max).await,
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns the address at which `node` serves dqlite clients, or `None` if it does not.
+    ///
+    /// # Errors
+    ///
+    /// See [`Admin::advertised_address`].
+    #[deprecated(note = "use `advertised_address` with the protocol \"dqlite\"")]
     async fn dqlite_address(
         &self,
         node: NodeId,
@@ -314,7 +334,9 @@ pub trait Admin: Send + Sync {
         wait_max: Duration,
     ) -> Result<BTreeMap<String, String>, AdminError> {
         let _ = (values, wait_max);
-        Err(AdminError::Refused("this node does not support changing settings".to_owned()))
+        Err(AdminError::Refused(
+            "this node does not support changing settings".to_owned(),
+        ))
     }
 
     /// Checkpoints this node's state into its database file immediately. Returns whether there was
@@ -324,7 +346,9 @@ pub trait Admin: Send + Sync {
     ///
     /// See [`AdminError`].
     async fn checkpoint(&self) -> Result<bool, AdminError> {
-        Err(AdminError::Refused("this node does not support checkpoints".to_owned()))
+        Err(AdminError::Refused(
+            "this node does not support checkpoints".to_owned(),
+        ))
     }
 
     /// Returns the state of scheduled uploads, or `None` if there are none.
@@ -355,7 +379,9 @@ pub trait Admin: Send + Sync {
     /// See [`FileError`]. Errors that occur after streaming has begun are reported by the stream.
     async fn backup(&self, options: BackupOptions) -> Result<Backup, FileError> {
         let _ = options;
-        Err(FileError::Failed("this node does not support backups".to_owned()))
+        Err(FileError::Failed(
+            "this node does not support backups".to_owned(),
+        ))
     }
 
     /// Loads a SQLite file, which replaces the database, or SQL text, which is executed against it.
@@ -367,6 +393,8 @@ pub trait Admin: Send + Sync {
     /// [`FileError::Unknown`].
     async fn load(&self, file: Box<dyn Pieces>, options: LoadOptions) -> Result<Loaded, FileError> {
         let _ = (file, options);
-        Err(FileError::Failed("this node does not support loading a database".to_owned()))
+        Err(FileError::Failed(
+            "this node does not support loading a database".to_owned(),
+        ))
     }
 }

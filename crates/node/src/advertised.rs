@@ -1,0 +1,105 @@
+//! The addresses at which a node serves additional client protocols, keyed by protocol name.
+//!
+//! The node treats protocol names as opaque, with one exception. Older releases have a dedicated
+//! peer request for the dqlite address and do not understand the general request. The dedicated
+//! request is therefore always used for that protocol, so that mixed clusters work.
+
+use crate::NodeOptions;
+use crate::peer::{Answer, Ask};
+use std::collections::BTreeMap;
+
+/// The protocol whose address is requested with [`Ask::LegacyAddress`].
+pub(crate) const LEGACY_PROTOCOL: &str = "dqlite";
+
+/// The addresses that this node advertises, by protocol name.
+pub(crate) struct AdvertisedAddresses(BTreeMap<String, String>);
+
+impl AdvertisedAddresses {
+    pub(crate) fn new(options: &NodeOptions) -> Self {
+        let mut addresses = options.advertised.clone();
+        #[allow(deprecated, reason = "the deprecated name must keep working")]
+        if let Some(address) = options.dqlite_advertised.clone() {
+            addresses
+                .entry(LEGACY_PROTOCOL.to_owned())
+                .or_insert(address);
+        }
+        Self(addresses)
+    }
+
+    pub(crate) fn get(&self, protocol: &str) -> Option<String> {
+        self.0.get(protocol).cloned()
+    }
+
+    /// Returns the response to [`Ask::Address`].
+    pub(crate) fn respond(&self, protocol: &str) -> Answer {
+        Answer::Address(self.get(protocol))
+    }
+
+    /// Returns the response to [`Ask::LegacyAddress`].
+    pub(crate) fn respond_legacy(&self) -> Answer {
+        self.respond(LEGACY_PROTOCOL)
+    }
+}
+
+/// Returns the peer request for the address of `protocol`.
+pub(crate) fn request(protocol: &str) -> Ask {
+    match protocol {
+        LEGACY_PROTOCOL => Ask::LegacyAddress,
+        _ => Ask::Address {
+            protocol: protocol.to_owned(),
+        },
+    }
+}
+
+#[cfg(test)]
+#[allow(deprecated, reason = "the deprecated name must keep working")]
+mod tests {
+    use super::*;
+    use crate::peer::{decode, encode};
+    use crate::{Mode, Node};
+    use std::time::Duration;
+
+    /// The request and the response as releases without the general request encode them.
+    #[test]
+    fn dqlite_address_is_exchanged_in_the_format_of_older_releases() {
+        assert_eq!(encode(&request("dqlite"))[..], [1, 6]);
+        assert_eq!(decode(&[1, 6]), Ok(Ask::LegacyAddress));
+
+        let mut options = NodeOptions::new("unused");
+        let response = |options: &_| encode(&AdvertisedAddresses::new(options).respond_legacy());
+        assert_eq!(response(&options)[..], [1, 6, 0]);
+        options.dqlite_advertised = Some("a:1".to_owned());
+        assert_eq!(response(&options)[..], *b"\x01\x06\x01\x03a:1");
+        options
+            .advertised
+            .insert("dqlite".to_owned(), "b:2".to_owned());
+        assert_eq!(response(&options)[..], *b"\x01\x06\x01\x03b:2");
+    }
+
+    #[tokio::test]
+    async fn members_look_up_the_address_of_any_protocol() {
+        let data = tempfile::tempdir().unwrap();
+        let mut options = NodeOptions::new(data.path().join("1"));
+        options.mode = Some(Mode::Statement);
+        options.advertised.insert("pg".to_owned(), "a:1".to_owned());
+        options.dqlite_advertised = Some("a:2".to_owned());
+        let first = Node::start(options).await.unwrap();
+        let second = Node::builder(data.path().join("2")).mode(Mode::Statement);
+        let second = second.join([first.raft_address()]).start().await.unwrap();
+        second.entered().await.unwrap();
+
+        let (id, timeout) = (first.admin().status().node, Duration::from_secs(10));
+        for admin in [first.admin(), second.admin()] {
+            for (protocol, expected) in [("pg", Some("a:1")), ("dqlite", Some("a:2")), ("x", None)]
+            {
+                let address = admin.advertised_address(id, protocol, timeout).await;
+                assert_eq!(address.unwrap().as_deref(), expected, "{protocol}");
+            }
+            let address = admin.dqlite_address(id, timeout).await;
+            assert_eq!(address.unwrap().as_deref(), Some("a:2"));
+        }
+        for node in [second, first] {
+            Box::pin(node.stop()).await;
+        }
+    }
+}
