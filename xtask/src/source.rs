@@ -28,7 +28,11 @@ const BANNED: [(&str, &[&str], &str); 5] = [
         &["crates/env/src/real.rs"],
         "time comes from sqlrep_env::Clock",
     ),
-    ("thread::sleep(", &[], "nothing waits by sleeping a thread"),
+    (
+        "thread::sleep(",
+        &["crates/launcher/"],
+        "nothing waits by sleeping a thread",
+    ),
     (
         "tokio::net::",
         &[

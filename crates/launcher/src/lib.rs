@@ -1,2 +1,25 @@
 //! Starts and stops sqlrep clusters on the local machine.
+//!
+//! `sqlrep cluster`, the benchmarks, `cargo xtask` and the end-to-end tests all run nodes as child
+//! processes in the same way:
+//!
+//! 1. [`free_addresses`] allocates loopback addresses.
+//! 2. [`NodeCommand`] builds the command line of each node.
+//! 3. [`Process`] spawns a node, waits until it is ready, signals it and stops it.
+//!
+//! The crate depends on no other sqlrep crate and knows a node only by its command line and its
+//! HTTP API, so it can also launch the binaries of earlier releases. All calls are blocking; async
+//! callers should run those that wait on a blocking thread.
 #![forbid(unsafe_code)]
+
+mod command;
+mod ports;
+mod process;
+mod readiness;
+
+pub use command::{NodeCommand, clean_command};
+pub use ports::{PortLock, free_addresses, is_port_free};
+pub use process::{Process, Shutdown};
+pub use readiness::is_ready;
+#[cfg(unix)]
+pub use rustix::process::Signal;
