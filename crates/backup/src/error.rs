@@ -1,88 +1,88 @@
-//! Why a replica can't be read or written.
+//! Errors from reading or writing a backup.
 
 use sqlrep_env::Retry;
 use sqlrep_ltx::{LtxError, Txid};
 use std::error::Error;
 use std::io;
 
-/// What went wrong, and with which file or place.
+/// An error from a backup operation, including the affected file or destination.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
-    /// A URL, a setting or a configuration file says what can't be done.
+    /// A URL, setting or configuration file is invalid or unsupported.
     #[error("{what}")]
     Settings {
-        /// Which, and why.
+        /// The complete error message.
         what: String,
     },
-    /// The place doesn't answer, or refuses.
+    /// The destination is unreachable or rejected a request.
     #[error("{place}: {source}")]
     Store {
-        /// The place, or a file there.
+        /// Name of the destination, or of a file at the destination.
         place: String,
-        /// What it said.
+        /// The underlying error.
         source: Box<dyn Error + Send + Sync>,
     },
-    /// A file isn't what was written.
+    /// A backup file is corrupt.
     #[error("{file} is damaged: {source}")]
     Damaged {
-        /// Its name at the place.
+        /// Name of the file at the destination.
         file: String,
-        /// What is wrong with it.
+        /// The decoding or checksum error.
         source: LtxError,
     },
-    /// Files that would lead on are gone.
-    #[error("{place} lacks a file: transactions {from} to {to} are missing")]
+    /// Files that a restore needs are missing.
+    #[error("the backup at {place} is incomplete: transactions {from} to {to} are missing")]
     Missing {
-        /// The place.
+        /// Name of the destination.
         place: String,
-        /// The first transaction that no file has.
+        /// First missing transaction.
         from: Txid,
-        /// The last one.
+        /// Last missing transaction.
         to: Txid,
     },
-    /// There is nothing to restore.
+    /// The destination contains no backup.
     #[error("{place} has no backup")]
     Empty {
-        /// The place.
+        /// Name of the destination.
         place: String,
     },
-    /// What was asked for was never there, or is no longer.
+    /// The requested state was never backed up, or has expired.
     #[error("{what}")]
     Unknown {
-        /// What, and what there is.
+        /// The error message, which describes the request and the available states.
         what: String,
     },
-    /// Somebody else writes to the same place.
+    /// Another writer is using the same destination.
     #[error("{place} belongs to another writer: {what}")]
     Taken {
-        /// The place.
+        /// Name of the destination.
         place: String,
-        /// How that shows.
+        /// The evidence that another writer is active.
         what: String,
     },
-    /// A file of this machine.
+    /// An operation on a local file failed.
     #[error("{path}: {source}")]
     Local {
-        /// Its path.
+        /// Path of the file.
         path: String,
-        /// What the machine said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The database that is copied can't be read.
-    #[error("the database can't be read: {source}")]
+    /// The source database can't be read.
+    #[error("failed to read the database: {source}")]
     Source {
-        /// Why.
+        /// The underlying error.
         source: Box<dyn Error + Send + Sync>,
     },
 }
 
 impl BackupError {
-    /// Whether the same may be tried again.
+    /// Returns whether the failed operation can be retried.
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {
-            // A file that is put again is recognized, so nothing is done twice.
+            // A repeated upload of the same file is detected, so a retry has no duplicate effect.
             Self::Store { .. } => Retry::Safe,
             Self::Damaged { source, .. } => source.retry(),
             _ => Retry::Useless,
@@ -90,12 +90,12 @@ impl BackupError {
     }
 }
 
-/// Settings that can't work.
+/// Creates an error for invalid settings.
 pub(crate) fn settings(what: impl Into<String>) -> BackupError {
     BackupError::Settings { what: what.into() }
 }
 
-/// For `map_err` on calls about a file of this machine.
+/// Returns a `map_err` adapter for I/O errors on the local file at `path`.
 pub(crate) fn local(path: &std::path::Path) -> impl Fn(io::Error) -> BackupError + use<> {
     let path = path.display().to_string();
     move |source| BackupError::Local {

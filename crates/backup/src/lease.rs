@@ -1,7 +1,8 @@
-//! The right to write to a replica, as a note beside its levels.
+//! The write lease of a backup, stored as a small JSON file next to the levels.
 //!
-//! It keeps people from running two writers. That two never mix is what `Writer` sees to: a note can be lost or come late, a file's name
-//! can't be used twice.
+//! The lease guards against an operator starting two writers by mistake. It is only advisory,
+//! because the lease file can be lost or written late. `Writer` is what prevents two histories from
+//! mixing: it never reuses a file name.
 
 use crate::error::BackupError;
 use crate::store::Store;
@@ -14,16 +15,16 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-/// Litestream's library calls it so.
+/// Name of the lease file. Litestream's library uses the same name.
 const NOTE: &str = "lock.json";
 
-/// How long a lease holds unless it is renewed.
+/// Time after which a lease expires unless it is renewed.
 const HOLDS: Duration = Duration::from_secs(30);
 
 /// Delay before a failed renewal is retried.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// A lease that is held.
+/// An acquired write lease.
 pub struct Lease {
     store: Arc<dyn Store>,
     clock: Arc<dyn Clock>,
@@ -48,7 +49,7 @@ impl fmt::Debug for Lease {
     }
 }
 
-/// What the note says.
+/// The contents of the lease file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Held {
     owner: String,
@@ -57,7 +58,7 @@ struct Held {
 }
 
 impl Held {
-    /// None if it is no note of a lease.
+    /// Parses the lease file. Returns `None` if it is malformed.
     fn parse(text: &[u8]) -> Option<Self> {
         let note: Value = serde_json::from_slice(text).ok()?;
         let until: Timestamp = note.get("expires_at")?.as_str()?.parse().ok()?;
@@ -73,15 +74,19 @@ impl Held {
 }
 
 impl Lease {
-    /// How often it is to be renewed.
+    /// Interval at which the lease must be renewed.
     pub const RENEW: Duration = Duration::from_secs(10);
 
-    /// Takes the right to write for `owner`. If another one has it, this waits until it would end: a writer that lives renews it meanwhile.
-    /// Those that may write side by side, as the nodes of a cluster, are one owner.
+    /// Acquires the lease for `owner`.
+    ///
+    /// If another owner holds the lease, this waits until the lease would expire; an active writer
+    /// renews it during that time. Writers that may run concurrently, such as the nodes of a
+    /// cluster, use the same `owner`.
     ///
     /// # Errors
     ///
-    /// [`BackupError::Taken`] by a writer that lives, or the place doesn't answer.
+    /// Returns [`BackupError::Taken`] if another writer is active, or an error if a request to the
+    /// destination fails.
     pub async fn take(
         store: Arc<dyn Store>,
         clock: Arc<dyn Clock>,
@@ -101,7 +106,7 @@ impl Lease {
                 return Ok(lease);
             }
             let left = u64::try_from(held.until_ms - lease.now_ms()).unwrap_or_default();
-            // Clocks of two machines differ; longer than it may hold nobody waits.
+            // The other host's clock may differ from ours, so never wait longer than a full lease.
             tokio::time::sleep(Duration::from_millis(left).min(HOLDS)).await;
             if lease.held().await?.is_some_and(|now| now != held) {
                 return Err(lease.taken(&held));
@@ -111,11 +116,12 @@ impl Lease {
         Ok(lease)
     }
 
-    /// Holds it for longer.
+    /// Extends the lease.
     ///
     /// # Errors
     ///
-    /// [`BackupError::Taken`] if somebody else has it by now, or the place doesn't answer.
+    /// Returns [`BackupError::Taken`] if another writer has acquired the lease, or an error if a
+    /// request to the destination fails.
     pub async fn renew(&mut self) -> Result<(), BackupError> {
         match self.held().await? {
             Some(held) if held.owner != self.owner => Err(self.taken(&held)),
@@ -123,14 +129,15 @@ impl Lease {
         }
     }
 
-    /// Renews the lease in a task of its own, however long the caller sleeps or uploads.
+    /// Renews the lease in a background task, so that it stays valid while the caller sleeps or
+    /// uploads.
     #[must_use]
     pub fn keep_alive(mut self) -> LeaseGuard {
         let (stop, mut stopped) = oneshot::channel();
         let (tenure, clock) = (self.tenure.subscribe(), self.clock.clone());
         let task = tokio::spawn(async move {
             let mut delay = Self::RENEW;
-            // A renewal is never cancelled: its note could land after the lease was released.
+            // A renewal is never cancelled: its write could arrive after the lease was released.
             while tokio::time::timeout(delay, &mut stopped).await.is_err() {
                 delay = match self.renew().await {
                     Ok(()) => Self::RENEW,
@@ -173,11 +180,11 @@ impl Lease {
         Ok(())
     }
 
-    /// Gives it back.
+    /// Releases the lease.
     ///
     /// # Errors
     ///
-    /// The place doesn't answer; then it ends by itself.
+    /// Fails if a request to the destination fails. The lease then expires by itself.
     pub async fn end(self) -> Result<(), BackupError> {
         match self.held().await? {
             Some(held) if held.owner == self.owner => self.store.set_note(NOTE, None).await,
@@ -193,7 +200,7 @@ impl Lease {
     fn taken(&self, held: &Held) -> BackupError {
         BackupError::Taken {
             place: self.store.name(),
-            what: format!("{} writes to it", held.owner),
+            what: format!("{} holds the lease", held.owner),
         }
     }
 

@@ -1,4 +1,5 @@
-//! Merges files into higher levels, and removes what no restore within the time kept needs.
+//! Compaction and retention: merges files into higher levels, and deletes the files that no restore
+//! inside the retention window needs.
 
 use crate::error::BackupError;
 use crate::monitor::verify;
@@ -10,21 +11,21 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Files that are merged at once; each has a few pieces in memory.
+/// Maximum number of files in one merge. Each input buffers a few chunks in memory.
 const FILES_MAX: usize = 64;
 
-/// When files are merged, and how long they are kept.
+/// The compaction schedule and retention policy of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Levels {
-    /// How often level 1, 2, … is made of the one below.
+    /// Compaction interval of each level, starting with level 1.
     pub merge: Vec<Duration>,
-    /// How often the whole database is stored.
+    /// Interval between two snapshots of the whole database.
     pub snapshot: Duration,
     /// The retention window: how far back a state can be restored.
     pub keep: Duration,
-    /// How long single transactions are kept once they are merged.
+    /// Retention period of level 0 files that have been compacted.
     pub keep_changes: Duration,
-    /// Whether anything is removed at all.
+    /// Whether expired files are deleted.
     pub delete: bool,
 }
 
@@ -41,24 +42,27 @@ impl Default for Levels {
     }
 }
 
-/// Whether a multiple of `every` since 1970 lies between two times in milliseconds: all writers keep the same beat.
+/// Returns whether a multiple of `every` lies after `last_ms` and at or before `now_ms`. Times are
+/// in milliseconds since 1970, so all writers follow the same schedule.
 #[must_use]
 pub fn is_due(every: Duration, last_ms: i64, now_ms: i64) -> bool {
     let every = i64::try_from(every.as_millis()).unwrap_or(i64::MAX).max(1);
     now_ms.div_euclid(every) > last_ms.div_euclid(every)
 }
 
-/// Merges what `level`'s lower neighbour has beyond it; how many files that were.
+/// Merges the files of the level below `level` that are newer than the last file of `level`.
+/// Returns the number of files merged.
 ///
 /// # Errors
 ///
-/// A file is damaged or missing, or the place doesn't answer.
+/// Fails if a file is damaged or missing, or if a request to the destination fails.
 pub async fn compact(store: &Arc<dyn Store>, level: Level) -> Result<usize, BackupError> {
     let own = store.list(level).await?;
     let last = own.iter().map(|file| file.id.max).max().unwrap_or_default();
     let mut files = store.list(Level(level.0 - 1)).await?;
     files.retain(|file| file.id.max > last);
-    // The whole database is there already: it isn't carried from level to level.
+    // Skip an initial copy of the whole database if a snapshot already contains it, so that it
+    // isn't copied into every level.
     files.sort_unstable_by_key(|file| file.id.max);
     if let Some(first) = files.first().filter(|first| first.id.min == Txid(1)) {
         let snapshots = store.list(Level::SNAPSHOTS).await?;
@@ -102,8 +106,9 @@ async fn find_superseded_damage(
     Ok(None)
 }
 
-/// Those whose transactions no other one has all of: they ascend by their first transaction as by their last. Two nodes of a cluster may
-/// have stored parts that overlap.
+/// Removes each file whose transaction range is contained in that of another file. The result is
+/// sorted by both first and last transaction. Ranges can overlap when two nodes of a cluster have
+/// uploaded files.
 fn uncovered(mut files: Vec<Stored>) -> Vec<Stored> {
     files.sort_unstable_by_key(|file| (file.id.max, Reverse(file.id.min)));
     let mut first = Txid(u64::MAX);
@@ -133,7 +138,7 @@ async fn merge(
     let unix_ms = listed_header(&**store, newest).await?.unix_ms;
     let from = store.clone();
     let merge = move |to| writer::merge(to, &from, &files);
-    // One that is there already holds the same transactions.
+    // If the file already exists, it contains the same transactions.
     writer::put(&**store, id, unix_ms, merge).await.map(drop)
 }
 
@@ -141,7 +146,7 @@ async fn merge(
 ///
 /// # Errors
 ///
-/// The place doesn't answer.
+/// Fails if a request to the destination fails.
 pub async fn expire(store: &dyn Store, levels: &Levels, now_ms: i64) -> Result<usize, BackupError> {
     if !levels.delete {
         return Ok(0);
@@ -176,7 +181,7 @@ async fn expired_snapshots<'a>(
         if !is_older(base.unix_ms, keep, now_ms) {
             continue;
         }
-        // Restores go by the time in the header, which may differ from the listed time.
+        // Restores use the time in the header, which may differ from the listed time.
         match listed_header(store, base).await {
             Ok(header) if is_older(header.unix_ms, keep, now_ms) => {
                 return Ok(&snapshots[..position]);

@@ -1,20 +1,24 @@
-//! Continuous copies of a SQLite database outside of its machine, in Litestream's layout: either program restores what the other wrote.
+//! Continuous off-host backups of a SQLite database. The layout is Litestream's, so each tool can
+//! restore the backups of the other.
 //!
 //! ```text
-//!   URL, environment, litestream.yml ─► Place ─► Store: a folder, S3, GCS, Azure, SFTP
+//!   URL, environment, litestream.yml ─► Destination ─► Store: a directory, S3, GCS, Azure, SFTP
 //!
-//!   changed pages ─► Writer ─► level 0 ─► merged ─► levels 1, 2, 3 …      whole database ─► level 9
-//!                                 └───────────┬───────────┴───────────────────────┘
-//!                                  Plan: the fewest bytes that lead to a transaction ─► restore ─► a file, or nothing
+//!   changed pages ─► Writer ─► level 0 ─► compaction ─► levels 1, 2, 3 …    snapshots ─► level 9
+//!                                 └────────────┬────────────┴──────────────────────────────┘
+//!                      Plan: the cheapest files for a transaction ─► restore ─► database file
 //! ```
 //!
-//! A *replica* is one database's copies at one place: LTX files in numbered levels, each with the changes of a range of transactions. A
-//! file's name never gets other content, and two writers never mix: the second is refused.
+//! A *backup* (a "replica" in Litestream's terms) is the history of one database at one
+//! destination. It consists of LTX files in numbered levels, each of which contains the changes of
+//! a range of transactions. A file name is never reused for different contents. The histories of
+//! two writers never mix, because the second writer is rejected.
 //!
-//! Promise: a file that is restored is whole, checked against every checksum on its way, or isn't there. Secrets stand in no error, no log
-//! line and no `Debug`.
+//! A restore either produces a complete file, verified against every checksum involved, or produces
+//! no file. Secrets never appear in errors, log lines or `Debug` output.
 //!
-//! It doesn't know: Raft, a node, or flags. What a cluster notes of its log in its files (`Stamp`) is only carried here.
+//! This crate is independent of Raft, nodes and command-line flags. It stores the log position that
+//! a cluster records in its files ([`Stamp`]) on the cluster's behalf.
 #![forbid(unsafe_code)]
 
 mod blocking;

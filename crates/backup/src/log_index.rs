@@ -10,23 +10,23 @@ use crate::store::{Level, Store};
 use sqlrep_ltx::Txid;
 
 impl Goal {
-    /// The goal for the newest state at or before entry `index` of the log of the cluster that
-    /// wrote the newest file.
+    /// Returns the goal for the newest state at or before Raft log index `index`. The index refers
+    /// to the log of the cluster that wrote the newest file.
     ///
     /// # Errors
     ///
-    /// No cluster wrote the backup, it doesn't reach `index`, or it can't be read.
+    /// Fails if the backup wasn't written by a cluster, doesn't reach `index`, or can't be read.
     pub async fn at_log_index(store: &dyn Store, index: u64) -> Result<Self, BackupError> {
         let unknown = |why: &str| BackupError::Unknown {
             what: format!("{}: {why}", store.name()),
         };
         let Some((newest, last)) = stamped(store).await? else {
             return Err(unknown(
-                "no cluster wrote this backup, so give --txid instead",
+                "this backup was not written by a cluster; use --txid instead",
             ));
         };
         if index == 0 {
-            return Err(unknown("a log begins with entry 1"));
+            return Err(unknown("invalid log index 0: the first log entry is 1"));
         }
         if index > last.index {
             return Err(unknown(&format!("the newest log entry is {}", last.index)));

@@ -1,8 +1,8 @@
-//! Checks that a plain restore of a replica would succeed, cheaply enough to repeat the check
+//! Checks that a restore of the newest transaction would succeed. The check is cheap enough to run
 //! several times a minute.
 //!
-//! A check lists the replica, plans a restore of the newest transaction, and verifies the files of
-//! that plan which are new or have changed since the previous check.
+//! A check lists the backup, plans the restore, and verifies the files of that plan that are new or
+//! have changed since the previous check.
 
 use crate::error::BackupError;
 use crate::plan::{Plan, header, known};
@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// Largest file that is read in full when it is first seen. Of a larger file only the header and
-/// the end are checked, unless it changes later.
+/// Maximum size of a file that is read in full when it is first seen. For a larger file, only the
+/// header and the end are checked, unless the file changes later.
 const FULL_READ_BYTES_MAX: u64 = 64 << 20;
 
-/// Bytes after which a check leaves the remaining new files to the next check.
+/// Number of bytes that a check reads before it defers the remaining new files to the next check.
 const CHECK_BYTES_MAX: u64 = 128 << 20;
 
 /// Up to this size, the newest file is read in every check even if it seems unchanged.
@@ -28,13 +28,14 @@ const REREAD_BYTES_MAX: u64 = 1 << 20;
 /// are compacted and deleted, so a single listing can show a gap that never existed.
 const ATTEMPTS: usize = 3;
 
-/// The reason why a replica can't be restored to its newest transaction. A new snapshot repairs it.
+/// The reason why a backup can't be restored to its newest transaction. A new snapshot repairs the
+/// damage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Damage {
     /// The damaged file, or `None` if files are missing.
     pub file: Option<FileId>,
-    /// The highest transaction in the name of any file of the replica; 0 if there are no files.
+    /// The highest transaction in the name of any file of the backup; 0 if there are no files.
     pub newest: Txid,
     reason: String,
 }
@@ -57,7 +58,7 @@ impl fmt::Display for Damage {
     }
 }
 
-/// Checks one replica repeatedly, and remembers which files it has verified.
+/// Checks one backup repeatedly, and remembers which files it has verified.
 #[derive(Debug)]
 pub struct Monitor {
     store: Arc<dyn Store>,
@@ -78,12 +79,13 @@ impl Monitor {
         }
     }
 
-    /// Checks that the replica can be restored, and that it reaches at least `stored`, the last
+    /// Checks that the backup can be restored, and that it reaches at least `stored`, the last
     /// transaction that the caller knows to be stored (0 if it knows of none).
     ///
     /// # Errors
     ///
-    /// The destination can't be read. That says nothing about the state of the replica.
+    /// Fails if the destination can't be read. Such an error doesn't mean that the backup is
+    /// damaged.
     pub async fn check(&mut self, stored: Txid) -> Result<Option<Damage>, BackupError> {
         Ok(self.inspect(stored, usize::MAX).await?.1)
     }

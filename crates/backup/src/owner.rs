@@ -39,7 +39,7 @@ impl Owner {
     }
 }
 
-/// The form that [`FromStr`] accepts.
+/// Formats the owner in the form that [`FromStr`] accepts.
 impl fmt::Display for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -71,7 +71,7 @@ impl FromStr for Owner {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Provenance {
-    /// `None` if the destination holds no backup.
+    /// The writer of the backup, or `None` if the destination holds no backup.
     pub owner: Option<Owner>,
     /// The last transaction and the stamp of the newest readable file, if a cluster wrote that file.
     pub stamp: Option<(Txid, Stamp)>,
@@ -84,7 +84,7 @@ impl Provenance {
     ///
     /// A request to the destination fails.
     pub async fn read(store: &Arc<dyn Store>) -> Result<Self, BackupError> {
-        // Compaction drops stamps, so the other levels say nothing about their writer.
+        // Compaction drops stamps, so files in the other levels don't identify their writer.
         let (changes, snapshots) =
             tokio::try_join!(store.list(Level::CHANGES), store.list(Level::SNAPSHOTS))?;
         let mut files = [changes, snapshots].concat();
@@ -117,7 +117,7 @@ async fn last_lease_holder(store: &dyn Store) -> Result<Owner, BackupError> {
     Ok(cluster.unwrap_or(Owner::Unknown))
 }
 
-/// Returns a text field of a JSON note, or `None` if the note is missing or malformed.
+/// Returns a string field of a JSON metadata file, or `None` if the file is missing or malformed.
 async fn read_field(
     store: &dyn Store,
     note: &str,
@@ -128,10 +128,10 @@ async fn read_field(
     Ok(note.and_then(|note| Some(note.get(field)?.as_str()?.to_owned())))
 }
 
-/// Permission for one cluster to continue at the destination of one particular owner.
+/// Permission for one cluster to take over a destination from one particular owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// The id of the cluster that may continue.
+    /// The id of the cluster that may take over.
     pub successor: u64,
     /// The owner that the cluster may replace.
     pub predecessor: Owner,

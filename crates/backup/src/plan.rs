@@ -1,11 +1,12 @@
-//! Which files lead to a transaction, read at the least cost.
+//! Restore planning: selects the cheapest sequence of files that reaches a transaction.
 //!
-//! A file leads from any transaction behind which it goes on to its last one, and costs its length. The cheapest way from the empty
-//! database is found in one pass over the files, ordered by their last transaction.
+//! This is a shortest-path problem. A file is an edge to its last transaction from every state that
+//! it can be applied to, and its cost is its size. One pass over the files, sorted by last
+//! transaction, finds the cheapest path from the empty database.
 //!
 //! A plan never uses a file that ends at or before the newest snapshot up to its goal, so a new
 //! snapshot repairs any earlier damage. A plan that stops short of its goal is valid only if the
-//! next file continues from it; otherwise a lost file might have come closer.
+//! next file continues from it; otherwise a lost file might have come closer to the goal.
 
 use crate::error::BackupError;
 use crate::restore::check_name;
@@ -14,43 +15,44 @@ use crate::store::{FileId, Level, Store, Stored};
 use sqlrep_ltx::{HEADER_BYTES, Header, Txid};
 use std::sync::Arc;
 
-/// What another file costs beside its bytes: about as much as these, for its request.
+/// Fixed cost of the request for one file, expressed as an equivalent number of bytes.
 const FILE_BYTES: u64 = 64 << 10;
 
-/// What to restore.
+/// The state of the database to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal {
     /// The newest transaction.
     Newest,
-    /// This one.
+    /// Exactly this transaction.
     Txid(Txid),
-    /// This one, or the last before it that a file ends with.
+    /// This transaction, or the newest earlier transaction at which a file ends.
     Until(Txid),
-    /// The newest from before a time, in milliseconds since 1970.
+    /// The newest transaction before this time, in milliseconds since 1970.
     Before(i64),
 }
 
-/// Files to be read, in this order.
+/// The files that a restore reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// None is missing between them.
+    /// The files in the order in which they are applied. The sequence has no gaps.
     pub files: Vec<Stored>,
-    /// The transaction that they lead to.
+    /// The transaction that the restored database ends with.
     pub txid: Txid,
 }
 
-/// Everything that a replica has, by level.
+/// Lists all files of a backup, ordered by level.
 ///
 /// # Errors
 ///
-/// The place doesn't answer.
+/// Fails if a request to the destination fails.
 pub async fn known(store: &dyn Store) -> Result<Vec<Stored>, BackupError> {
     let lists = Level::all().map(|level| store.list(level));
     let lists = futures_util::future::try_join_all(lists).await?;
     Ok(lists.concat())
 }
 
-/// The file that tells most of the newest transaction, by its header; none if there is no file. One of level 0 tells where it came from.
+/// Returns the file that ends with the newest transaction, or `None` if the backup is empty. The
+/// lowest level is preferred, because the header of a level 0 file records its origin.
 pub(crate) async fn newest(store: &dyn Store) -> Result<Option<FileId>, BackupError> {
     let files = known(store).await?;
     let ids = files.into_iter().map(|file| file.id);
@@ -58,11 +60,11 @@ pub(crate) async fn newest(store: &dyn Store) -> Result<Option<FileId>, BackupEr
 }
 
 impl Plan {
-    /// Finds the way to `goal`.
+    /// Plans a restore of `goal`.
     ///
     /// # Errors
     ///
-    /// There is none, or the place doesn't answer.
+    /// Fails if the backup can't reach `goal`, or if a request to the destination fails.
     pub async fn find(store: &Arc<dyn Store>, goal: Goal) -> Result<Self, BackupError> {
         let store = &**store;
         let files = known(store).await?;
@@ -79,7 +81,7 @@ impl Plan {
         let (usable, limit) = match goal {
             Goal::Newest => return Self::newest(store, &files),
             Goal::Txid(txid) if txid > newest => {
-                let what = format!("it has no transaction {txid}; the newest is {newest}");
+                let what = format!("the backup has no transaction {txid}; the newest is {newest}");
                 return Err(unknown(store, what));
             }
             Goal::Txid(txid) | Goal::Until(txid) => (up_to(txid).copied().collect(), Some(txid)),
@@ -89,16 +91,17 @@ impl Plan {
         if plan.txid > Txid(0) && Some(plan.txid) == limit {
             return Ok(plan);
         }
-        // With nothing usable, the goal is older than the replica, unless its base is lost.
+        // If no file is usable, either the goal predates the backup or the base snapshot is lost.
         let has_base = files.iter().any(|file| file.id.min == Txid(1));
         if !usable.is_empty() || !has_base {
             check_continued(store, &files, plan.txid).await?;
         }
         let what = match limit {
-            None if plan.files.is_empty() => "it has nothing from before that time".to_owned(),
-            Some(txid) if plan.files.is_empty() => format!("it has nothing from before {txid}"),
+            None if plan.files.is_empty() => "the backup contains nothing from before that time".to_owned(),
+            Some(txid) if plan.files.is_empty() => format!("the backup contains nothing from before transaction {txid}"),
             Some(txid) if goal == Goal::Txid(txid) => format!(
-                "transaction {txid} is kept only together with others; the one before is {}",
+                "transaction {txid} was merged with later transactions and can't be restored by \
+                 itself; the closest earlier transaction is {}",
                 plan.txid
             ),
             _ => return Ok(plan),
@@ -116,7 +119,8 @@ impl Plan {
         }
     }
 
-    /// The plan for the highest transaction that `files` lead to; empty if they have no base.
+    /// Returns the plan for the highest transaction that `files` can reach. The plan is empty if no
+    /// file starts at transaction 1.
     fn longest(files: &[Stored]) -> Self {
         let snapshots = files.iter().filter(|file| is_snapshot(file.id));
         let base = snapshots.map(|file| file.id).max();
@@ -139,7 +143,7 @@ fn unknown(store: &dyn Store, what: String) -> BackupError {
     }
 }
 
-/// The error for a gap between the transactions `last` and `next`.
+/// Returns the error for a gap between the transactions `last` and `next`.
 fn missing(store: &dyn Store, last: Txid, next: Txid) -> BackupError {
     BackupError::Missing {
         place: store.name(),
@@ -229,7 +233,7 @@ pub(crate) async fn listed_header(store: &dyn Store, file: &Stored) -> Result<He
     header(store, file.id).await
 }
 
-/// Reads what a file says of itself.
+/// Reads and validates the header of a file.
 pub(crate) async fn header(store: &dyn Store, file: FileId) -> Result<Header, BackupError> {
     decode_header(
         store,
@@ -250,17 +254,17 @@ fn decode_header(store: &dyn Store, file: FileId, bytes: &[u8]) -> Result<Header
     })
 }
 
-/// The cheapest way to one transaction.
+/// The last step of the cheapest path to one transaction.
 #[derive(Clone, Copy)]
 struct Step {
     txid: Txid,
     cost: u64,
     file: Stored,
-    /// The step before among all steps; none at the beginning.
+    /// Index of the previous step, or `None` for the first step of a path.
     from: Option<usize>,
 }
 
-/// The cheapest ways to all transactions at which files end, ascending.
+/// The cheapest paths to all transactions at which a file ends, sorted by transaction.
 struct Ways(Vec<Step>);
 
 impl Ways {
@@ -268,7 +272,8 @@ impl Ways {
         let mut files = files.to_vec();
         files.sort_unstable_by_key(|file| (file.id.max, file.id));
         let mut steps: Vec<Step> = Vec::new();
-        // Steps that no later one undercuts: both transactions and costs ascend, so that the first one far enough is the cheapest.
+        // Steps for which no later step is cheaper. Both their transactions and their costs ascend,
+        // so the first step that a file can be applied to is also the cheapest.
         let mut best: Vec<usize> = Vec::new();
         for same in files.chunk_by(|one, other| one.id.max == other.id.max) {
             let ways = same.iter().filter_map(|file| {
@@ -352,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn the_base_is_read_once() {
+    fn base_snapshot_is_read_only_once() {
         let files = [
             file(9, 1, 4, 1 << 30),
             file(2, 1, 6, 1 << 30),
@@ -366,9 +371,10 @@ mod tests {
     }
 
     proptest! {
-        /// The model tries every file behind every transaction.
+        /// Compares the planner with a brute-force model that tries every file after every
+        /// transaction.
         #[test]
-        fn no_way_is_cheaper(sizes in prop::collection::vec((0..9u8, 1..12u64, 0..6u64, 0..1_000_000u64), 0..30)) {
+        fn planner_finds_the_cheapest_path(sizes in prop::collection::vec((0..9u8, 1..12u64, 0..6u64, 0..1_000_000u64), 0..30)) {
             let files: Vec<Stored> =
                 sizes.iter().map(|(level, min, more, bytes)| file(*level, *min, min + more, *bytes)).collect();
             let mut costs = BTreeMap::from([(0, 0)]);
@@ -376,7 +382,7 @@ mod tests {
                 let ending = files.iter().filter(|file| file.id.max.0 == txid);
                 let ways = ending.filter_map(|file| {
                     let before = costs.range(file.id.min.0 - 1..txid).map(|(_, cost)| *cost).min()?;
-                    // Whoever begins with the first transaction needs nothing before it.
+                    // A file that starts at transaction 1 needs no predecessor.
                     let before = if file.id.min.0 == 1 { 0 } else { before };
                     Some(before + file.bytes + FILE_BYTES)
                 });

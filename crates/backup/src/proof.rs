@@ -1,7 +1,9 @@
-//! Reads a replica back as a restore does, file by file and checksum by checksum, without a database to write.
+//! Verifies a backup by reading every file and checksum that a restore would, without writing a
+//! database.
 //!
-//! From the newest file to the oldest, so that each page is met first as it is in the end: what has to be remembered is which ones were
-//! there. It works for a quarter of the time at most.
+//! Files are read from newest to oldest, so the first image of each page is its final one, and only
+//! the set of page numbers seen must be kept in memory. Verification is throttled to at most a
+//! quarter of the elapsed time.
 
 use crate::error::BackupError;
 use crate::plan::Plan;
@@ -13,19 +15,19 @@ use sqlrep_ltx::{Decoder, Header, LtxError, is_lock_page};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-/// After so many pages it rests.
+/// Number of pages to read between two pauses.
 const PAGES: u32 = 256;
 
-/// How much longer it rests than it worked.
+/// Length of a pause, as a multiple of the preceding working time.
 const REST: u32 = 3;
 
-/// Why a replica doesn't lead to its newest transaction.
+/// The reason why a backup failed verification.
 #[derive(Debug, thiserror::Error)]
 #[error("{error}")]
 pub struct Unproven {
-    /// The file that is to blame, if it is one.
+    /// The file that caused the failure, if a single file did.
     pub file: Option<FileId>,
-    /// What is wrong.
+    /// The underlying error.
     #[source]
     pub error: BackupError,
 }
@@ -36,11 +38,12 @@ impl From<BackupError> for Unproven {
     }
 }
 
-/// Reads what `plan` leads to, and shows `visit` each page of that database once. Answers how the last transaction is described.
+/// Reads the files of `plan`, and calls `visit` once for each page of the resulting database.
+/// Returns the header of the last file.
 ///
 /// # Errors
 ///
-/// A file is damaged, missing or lacks a page, or the place doesn't answer.
+/// Fails if a file is damaged or missing, a page is missing, or a request to the destination fails.
 pub async fn read_back(
     store: Arc<dyn Store>,
     plan: Plan,
@@ -70,7 +73,7 @@ pub async fn read_back(
         match (1..=last.pages).find(is_missing) {
             None => Ok(last),
             Some(page) => Err(BackupError::Unknown {
-                what: format!("no file of {} has page {page}", store.name()),
+                what: format!("page {page} is missing from the backup at {}", store.name()),
             }
             .into()),
         }

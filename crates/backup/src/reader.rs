@@ -1,4 +1,4 @@
-//! Files of a replica as streams of bytes for a thread that may block, fetched ahead of it.
+//! A blocking reader for backup files, with asynchronous read-ahead.
 
 use crate::error::BackupError;
 use crate::store::{Store, Stored};
@@ -10,42 +10,42 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
 
-/// How a file is fetched: the length of a request, and how many are on their way at once.
+/// Read-ahead settings: the size of a request and the number of requests in flight.
 #[derive(Clone, Copy)]
 pub(crate) struct Pace {
     piece_bytes: u64,
     requests: usize,
 }
 
-/// For one file after the other.
+/// Read-ahead for files that are read one after another.
 pub(crate) const FAST: Pace = Pace {
     piece_bytes: 1 << 20,
     requests: 4,
 };
 
-/// For many files side by side.
+/// Read-ahead with low memory use, for many files that are read concurrently.
 pub(crate) const LEAN: Pace = Pace {
     piece_bytes: 256 << 10,
     requests: 1,
 };
 
-/// Pieces that wait to be read.
+/// Maximum number of downloaded chunks queued for the reader.
 const WAITING: usize = 2;
 
-/// A file that is being fetched. Dropping it ends that.
+/// A download in progress. Dropping the reader cancels the download.
 pub(crate) struct Reader {
     pieces: mpsc::Receiver<Result<Bytes, BackupError>>,
     piece: Bytes,
 }
 
 impl Reader {
-    /// Begins to fetch `file`.
+    /// Starts downloading `file`.
     pub(crate) fn start(store: Arc<dyn Store>, file: Stored, pace: Pace) -> Self {
         let (to, pieces) = mpsc::channel(WAITING);
         if store.is_inline() {
             let whole = store.read(file.id, 0..file.bytes).now_or_never();
             let whole = whole.expect("an inline store reads without waiting");
-            to.try_send(whole).expect("the channel is new");
+            to.try_send(whole).expect("a new channel has free capacity");
             let piece = Bytes::new();
             return Self { pieces, piece };
         }
@@ -58,7 +58,7 @@ impl Reader {
             };
             let mut pieces = stream::iter(starts).map(read).buffered(pace.requests);
             while let Some(piece) = pieces.next().await {
-                // Nobody reads on.
+                // Sending fails if the reader was dropped.
                 if to.send(piece).await.is_err() {
                     break;
                 }
@@ -90,7 +90,8 @@ impl Read for Reader {
     }
 }
 
-/// An error met while `file` was read: the place's own if it comes from there, else damage.
+/// Classifies an error from reading `file`. An error from the destination is returned unchanged;
+/// any other error means that the file is damaged.
 pub(crate) fn blamed(file: &dyn std::fmt::Display, source: LtxError) -> BackupError {
     match source {
         LtxError::Io(error) => match error.downcast::<BackupError>() {

@@ -3,7 +3,7 @@
 //! This works on the text and doesn't parse it as a URL: a mistyped URL is the one most likely to
 //! end up in an error message, and a password may contain an unescaped `/`, `?`, `#` or `@`.
 
-/// Replaces each secret.
+/// The text that replaces each secret.
 const REDACTED: &str = "***";
 
 /// Query parameters whose values are shown, in lower case and without dashes. The value of any
@@ -62,7 +62,8 @@ pub fn redact_url(url: &str) -> String {
     }
 }
 
-/// Whether the colon at `colon` is in the authority and is followed by something other than a port.
+/// Returns whether the colon at offset `colon` is in the authority and is followed by something
+/// other than a port.
 fn is_password(rest: &str, colon: usize) -> bool {
     let port = rest[colon + 1..].split(['/', '?']).next();
     let is_port = port.is_some_and(|port| port.parse::<u16>().is_ok());
@@ -93,7 +94,7 @@ fn redact_parameter(parameter: &str) -> String {
             }
             format!("{name}={REDACTED}")
         }
-        // The rest of a secret that contains an unescaped `&`.
+        // This may be the rest of a secret that contains an unescaped `&`.
         _ => REDACTED.to_owned(),
     }
 }

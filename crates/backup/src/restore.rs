@@ -1,7 +1,8 @@
-//! Makes a database file of a replica's files.
+//! Restores a database file from a backup.
 //!
-//! Each file's pages are written over those of the files before it, into a file without a name of its own; the next ones are fetched
-//! meanwhile. Only once every checksum has proved right does the file get its name.
+//! The pages of each file are written in order to a temporary file, overwriting older images, while
+//! the next files are prefetched. The temporary file gets its final name only after every checksum
+//! has been verified.
 
 use crate::error::{BackupError, local};
 use crate::plan::Plan;
@@ -15,40 +16,41 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tempfile::NamedTempFile;
 
-/// Files that are fetched at once.
+/// Maximum number of files that are downloaded concurrently.
 const AHEAD: usize = 8;
 
-/// Pages that follow each other are written together, up to so many bytes.
+/// Maximum number of bytes of consecutive pages that are combined into one write.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// What SQLite may have left beside a database.
+/// Suffixes of the auxiliary files that SQLite may leave next to a database.
 const BESIDE: [&str; 3] = ["-wal", "-shm", "-journal"];
 
-/// A whole database that has no name yet; dropping it leaves nothing.
+/// A completely restored database in a temporary file. Dropping this value deletes the file.
 #[derive(Debug)]
 pub struct Restored {
     file: NamedTempFile,
     to: PathBuf,
-    /// The last transaction in it.
+    /// The last transaction in the database.
     pub txid: Txid,
-    /// When that was made, in milliseconds since 1970.
+    /// Time of that transaction, in milliseconds since 1970.
     pub unix_ms: i64,
-    /// The database's length.
+    /// Size of the database in bytes.
     pub bytes: u64,
 }
 
 impl Restored {
-    /// Where it is for now, to be looked at.
+    /// Returns the path of the temporary file, so that the caller can inspect the database.
     #[must_use]
     pub fn path(&self) -> &Path {
         self.file.path()
     }
 
-    /// Gives the database its name. `replace` puts it in the place of one that is there, which no program may have open.
+    /// Moves the database to its final path. With `replace`, an existing database is overwritten;
+    /// no process may have that database open.
     ///
     /// # Errors
     ///
-    /// There is one already, or the machine refuses.
+    /// Fails if the database already exists and `replace` is false, or on an I/O error.
     pub fn place(self, replace: bool) -> Result<(), BackupError> {
         let Self { file, to, .. } = self;
         if replace {
@@ -83,7 +85,8 @@ fn beside_of(file: &Path, ending: &str) -> PathBuf {
     name.into()
 }
 
-/// A log of an earlier database would be played into the restored one.
+/// Fails if the database or one of its auxiliary files exists. SQLite would apply a leftover WAL or
+/// journal to the restored database.
 fn check_free(to: &Path) -> Result<(), BackupError> {
     let beside = BESIDE.iter().map(|ending| beside_of(to, ending));
     match [to.to_owned()]
@@ -96,11 +99,12 @@ fn check_free(to: &Path) -> Result<(), BackupError> {
     }
 }
 
-/// Restores what `plan` leads to, beside `to`.
+/// Restores `plan` into a temporary file in the directory of `to`.
 ///
 /// # Errors
 ///
-/// A file is damaged or missing, or this machine or the place fails. Nothing is left then.
+/// Fails if a file is damaged or missing, on a local I/O error, or if a request to the destination
+/// fails. The temporary file is then deleted.
 pub async fn restore(
     store: Arc<dyn Store>,
     plan: Plan,
@@ -157,7 +161,8 @@ pub async fn restore(
     }
 }
 
-/// Writes one file's pages over those of `before`; its header.
+/// Applies the pages of one file on top of the state described by `before`, and returns the file's
+/// header.
 fn apply(
     store: &dyn Store,
     file: Stored,
@@ -185,11 +190,11 @@ fn invalid(what: String) -> LtxError {
     LtxError::Invalid { what }
 }
 
-/// Verifies that a file holds the transactions that its name says.
+/// Verifies that the transaction range in a file's header matches the file's name.
 pub(crate) fn check_name(file: FileId, header: &Header) -> Result<(), LtxError> {
     if (header.min, header.max) != (file.min, file.max) {
         let (min, max) = (header.min, header.max);
-        return Err(invalid(format!("it holds transactions {min} to {max}")));
+        return Err(invalid(format!("the header covers transactions {min} to {max}, which doesn't match the file name")));
     }
     Ok(())
 }
@@ -203,13 +208,14 @@ fn check(file: &Stored, header: &Header, before: Option<&Header>) -> Result<(), 
     if header.page_size != before.page_size {
         let (old, new) = (before.page_size.bytes(), header.page_size.bytes());
         return Err(invalid(format!(
-            "its pages have {new} bytes, those before it {old}"
+            "the page size is {new} bytes, but the previous file's is {old}"
         )));
     }
     Ok(())
 }
 
-/// Pages by which a database grows stand in the file that lets it grow, or they would be holes.
+/// Verifies that a file that grows the database contains every new page. A missing page would leave
+/// a hole.
 pub(crate) struct Growth {
     next: u32,
     pages: u32,
@@ -217,7 +223,7 @@ pub(crate) struct Growth {
 }
 
 impl Growth {
-    /// From a database of `before` pages to that of `header`.
+    /// Creates a check for growth from `before` pages to the page count in `header`.
     pub(crate) fn new(before: u32, header: &Header) -> Self {
         let mut growth = Self {
             next: before,
@@ -254,13 +260,13 @@ impl Growth {
 
     fn missing(&self) -> LtxError {
         invalid(format!(
-            "page {} is missing, by which the database grew",
+            "page {} is missing although the database grew to include it",
             self.next
         ))
     }
 }
 
-/// The database while it is written: neighbours together.
+/// The output file of a restore. Writes of consecutive pages are combined.
 struct Image {
     file: File,
     at: u64,
@@ -293,7 +299,8 @@ impl Image {
         Ok(())
     }
 
-    /// Cuts what a later transaction cut off, and makes all of it durable.
+    /// Truncates the file to its final size, since a transaction may have shrunk the database, and
+    /// syncs it.
     fn end(mut self, bytes: u64) -> io::Result<()> {
         self.write()?;
         self.file.set_len(bytes)?;

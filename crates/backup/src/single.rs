@@ -1,4 +1,5 @@
-//! One file with a whole database, under a name of the user's own, as often as there is a newer one: what rqlite's automatic backups are.
+//! Single-file backups, equivalent to rqlite's automatic backups: the whole database is stored
+//! under a user-chosen name and replaced by each new upload.
 
 use crate::error::{BackupError, local, settings};
 use crate::owner::Owner;
@@ -9,7 +10,7 @@ use std::io::Write;
 use std::sync::Arc;
 use tempfile::NamedTempFile;
 
-/// A file at a place that is known, and not asked yet.
+/// The location of a single-file backup. Creating one doesn't contact the destination.
 #[derive(Clone, Debug)]
 pub struct Single {
     place: Place,
@@ -26,14 +27,14 @@ pub struct Marker {
 }
 
 impl Single {
-    /// `name` is the file's name at the place.
+    /// Refers to the file `name` at the given destination.
     ///
     /// # Errors
     ///
-    /// It is none.
+    /// Fails if `name` is not a plain file name.
     pub fn new(place: Place, name: &str) -> Result<Self, BackupError> {
         if name.is_empty() || name.contains(['/', '\\']) || name == ".." {
-            return Err(settings(format!("{name:?} is no file's name")));
+            return Err(settings(format!("invalid file name {name:?}")));
         }
         Ok(Self {
             place,
@@ -41,21 +42,23 @@ impl Single {
         })
     }
 
-    /// Puts the file in the place of what has its name, once it is whole. `before` stands before the name.
+    /// Uploads `content`, and replaces any existing file once the upload is complete. `before` is
+    /// prepended to the file name.
     ///
     /// # Errors
     ///
-    /// The place fails, or `content` breaks off: what was there is still there.
+    /// Fails if a request to the destination fails or `content` ends prematurely. The existing file
+    /// is then unchanged.
     pub async fn put(&self, before: &str, content: Content) -> Result<(), BackupError> {
         let name = format!("{before}{}", self.name);
         self.store()?.put_whole(&name, content).await
     }
 
-    /// Reads the file into one of this machine's, which goes with what is given back.
+    /// Downloads the file to a local temporary file, which is deleted when the result is dropped.
     ///
     /// # Errors
     ///
-    /// There is none, or the place fails.
+    /// Fails if the file doesn't exist or the download fails.
     pub async fn fetch(&self) -> Result<NamedTempFile, BackupError> {
         let mut pieces = self.store()?.whole(&self.name).await?;
         let mut file = NamedTempFile::new().map_err(local(&std::env::temp_dir()))?;

@@ -1,4 +1,5 @@
-//! What a cluster notes in its files: which state of which log they hold. Other programs leave the note alone, and drop it when they merge.
+//! The stamp that a cluster writes into its backup files to record their Raft log position. Other
+//! tools ignore the stamp, and drop it when they compact files.
 
 use crate::error::BackupError;
 use crate::plan::{header, newest};
@@ -6,22 +7,22 @@ use crate::store::{Level, Store};
 use crate::writer::Origin;
 use sqlrep_ltx::{Header, Txid};
 
-/// Our name, and the version of the note.
+/// Identifies a stamp, and its version, in the reserved bytes of a header.
 const MARK: [u8; 4] = *b"sqr1";
 
-/// Which state a file leads to.
+/// Identifies the cluster state that a backup file produces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
-    /// The cluster's name.
+    /// The id of the cluster.
     pub cluster: u64,
-    /// The last entry of its log.
+    /// Index of the last applied log entry.
     pub index: u64,
-    /// The database's checksum behind it.
+    /// Checksum of the database after that entry.
     pub checksum: u64,
 }
 
 impl Stamp {
-    /// The note as a file carries it.
+    /// Encodes the stamp as header fields.
     #[must_use]
     pub fn origin(self) -> Origin {
         let mut reserved = [0; 20];
@@ -35,7 +36,7 @@ impl Stamp {
         }
     }
 
-    /// Reads it; none if no cluster wrote the file.
+    /// Decodes the stamp in `header`. Returns `None` if the file wasn't written by a cluster.
     #[must_use]
     pub fn of(header: &Header) -> Option<Self> {
         let [mark @ .., _, _, _, _, _, _, _, _, _, _, _, _, _, _, _, _] = header.reserved;
@@ -54,11 +55,12 @@ impl Stamp {
     }
 }
 
-/// The newest transaction, with the state that it is; none if the replica is empty or no cluster's.
+/// Returns the newest transaction and its stamp, or `None` if the backup is empty or wasn't written
+/// by a cluster.
 ///
 /// # Errors
 ///
-/// The place doesn't answer, or its newest file is damaged.
+/// Fails if a request to the destination fails or the newest file is damaged.
 pub async fn stamped(store: &dyn Store) -> Result<Option<(Txid, Stamp)>, BackupError> {
     let Some(file) = newest(store).await? else {
         return Ok(None);
@@ -87,9 +89,9 @@ mod tests {
     use super::*;
     use sqlrep_ltx::PageSize;
 
-    /// The bytes of `docs/formats.md`.
+    /// Checks the byte layout documented in `docs/formats.md`.
     #[test]
-    fn a_stamp_comes_back_from_a_header() {
+    fn stamp_round_trips_through_a_header() {
         let stamp = Stamp {
             cluster: 3,
             index: 0x0102,

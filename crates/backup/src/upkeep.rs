@@ -1,4 +1,5 @@
-//! What a replica needs beside its newest transactions: merging, snapshots, and that old files go. One job at a time, beside the writer.
+//! Schedules the maintenance of a backup: compaction, snapshots, retention and checks for damage.
+//! One job runs at a time, concurrently with the writer.
 
 use crate::error::BackupError;
 use crate::levels::{Levels, compact, expire, is_due};
@@ -10,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// The beat of everything here.
+/// Interval at which the schedule is evaluated.
 const BEAT: Duration = Duration::from_secs(1);
 
-/// How often files that are too old are looked for.
+/// Interval between two searches for expired files.
 const EXPIRE: Duration = Duration::from_secs(15);
 
 /// Time between two checks for damage, in milliseconds.
@@ -22,12 +23,13 @@ const CHECK_INTERVAL_MS: u64 = 15_000;
 /// A check for damage, which returns its monitor for the next check.
 type Check = JoinHandle<(Monitor, Result<Option<Damage>, BackupError>)>;
 
-/// Looks after a replica. Dropping it ends the job that is under way, which leaves no part of a file.
+/// Runs the background maintenance of a backup. Dropping it cancels the job in progress, which
+/// leaves no partial file.
 #[derive(Debug)]
 pub struct Upkeep {
     store: Arc<dyn Store>,
     levels: Levels,
-    /// When it last looked, in milliseconds since 1970.
+    /// Time at which the schedule was last evaluated, in milliseconds since 1970.
     beat_ms: i64,
     job: Option<JoinHandle<()>>,
     /// `None` before the first check and during a check.
@@ -50,7 +52,7 @@ impl Drop for Upkeep {
 }
 
 impl Upkeep {
-    /// For a replica with these levels.
+    /// Creates a compactor that maintains `store` according to `levels`.
     #[must_use]
     pub const fn new(store: Arc<dyn Store>, levels: Levels) -> Self {
         Self {
@@ -109,7 +111,8 @@ impl Upkeep {
         self.monitor.insert(monitor).check(stored).await
     }
 
-    /// The highest transaction that the latest check listed; 0 while a check is in progress.
+    /// Returns the highest transaction that the latest check listed, or 0 while a check is in
+    /// progress.
     pub(crate) fn listed_newest(&self) -> Txid {
         self.monitor
             .as_ref()
@@ -121,21 +124,23 @@ impl Upkeep {
         monitor.unwrap_or_else(|| Monitor::new(self.store.clone()))
     }
 
-    /// Whether a job is under way.
+    /// Returns whether a job is in progress.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         self.job.as_ref().is_some_and(|job| !job.is_finished())
     }
 
-    /// Begins a job, unless one is under way.
+    /// Starts `job` in the background, unless another job is in progress.
     pub fn begin(&mut self, job: impl Future<Output = ()> + Send + 'static) {
         if !self.is_busy() {
             self.job = Some(tokio::spawn(job));
         }
     }
 
-    /// Merges and removes what is due behind `newest`, the last transaction that is stored. True if it is time for a snapshot: the caller has
-    /// the database, and [begins](Self::begin) that job.
+    /// Starts compaction and retention if they are due. `newest` is the last stored transaction.
+    ///
+    /// Returns true if a snapshot is due instead. Only the caller can read the database, so it must
+    /// [start](Self::begin) that job.
     pub async fn is_time_for_snapshot(&mut self, newest: Txid, now_ms: i64) -> bool {
         let last = self.beat_ms;
         if self.is_busy() || !is_due(BEAT, last, now_ms) {
@@ -159,10 +164,11 @@ impl Upkeep {
         false
     }
 
-    /// Whether there is none of the newest transaction. At the start one is enough, whatever its age.
+    /// Returns whether the newest snapshot is older than transaction `newest`. On the first call, a
+    /// snapshot from the current snapshot interval is sufficient.
     async fn needs_snapshot(&mut self, newest: Txid, last_ms: i64, now_ms: i64) -> bool {
         let Ok(snapshots) = self.store.list(Level::SNAPSHOTS).await else {
-            // Asked again at the next beat.
+            // Retry on the next tick.
             self.beat_ms = last_ms;
             return false;
         };

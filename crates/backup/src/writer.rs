@@ -1,7 +1,10 @@
-//! Writes a replica: one file for each transaction, and the whole database from time to time.
+//! Writes a backup: one file per transaction, and periodic snapshots of the whole database.
 //!
-//! Invariant: transactions are numbered without a gap, and the newest has a file in level 0, or is the whole database. Invariant: nobody
-//! else's file is written over, or followed unseen: whoever finds one under the name that it wants to use stops.
+//! Invariant: transactions are numbered without gaps, and the newest transaction has either a level
+//! 0 file or a snapshot.
+//!
+//! Invariant: a writer never overwrites or unknowingly continues another writer's file. It stops if
+//! a different file already has the name that it wants to use.
 
 use crate::error::BackupError;
 use crate::monitor::{Damage, Monitor};
@@ -15,36 +18,40 @@ use std::error::Error;
 use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
 
-/// Where pages come from.
+/// A sequence of database pages to upload.
 pub trait PageSource: Send {
-    /// Length of each page.
+    /// Returns the size of each page.
     fn page_size(&self) -> PageSize;
 
-    /// Pages that the database has.
+    /// Returns the number of pages in the database.
     fn pages(&self) -> u32;
 
-    /// Puts the next page into `page`; its number. They ascend, without SQLite's lock page, and have every page by which the database
-    /// grew. None behind the last one.
+    /// Reads the next page into `page` and returns its number, or `None` after the last page.
+    ///
+    /// Page numbers must ascend, skip SQLite's lock page, and include every page by which the
+    /// database grew.
     ///
     /// # Errors
     ///
-    /// It can't be read.
+    /// Fails if the page can't be read.
     fn next(&mut self, page: &mut [u8]) -> Result<Option<u32>, Box<dyn Error + Send + Sync>>;
 }
 
-/// What a file of level 0 says of its source, for whoever goes on from there.
+/// Header fields that describe the source of a level 0 file, so that a later writer can resume from
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// The part of a write-ahead log.
+    /// The WAL range from which the pages were read.
     pub wal: Wal,
-    /// Who writes.
+    /// The id of the writer.
     pub node: u64,
-    /// Bytes of the source alone.
+    /// Bytes whose meaning is defined by the source.
     pub reserved: [u8; 20],
 }
 
 impl Default for Origin {
-    /// No log: Litestream takes one that would begin behind its head for one that was begun anew, and goes on with the whole database.
+    /// Returns an origin without a WAL. Litestream interprets an empty range directly after the WAL
+    /// header as a restarted WAL, and continues with a full copy of the database.
     fn default() -> Self {
         let wal = Wal {
             offset: 32,
@@ -59,7 +66,7 @@ impl Default for Origin {
     }
 }
 
-/// Writes one replica.
+/// Appends transactions and snapshots to one backup.
 #[derive(Clone, Debug)]
 pub struct Writer {
     store: Arc<dyn Store>,
@@ -68,11 +75,11 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Goes on behind the newest transaction that is there.
+    /// Opens a backup in order to append after its newest transaction.
     ///
     /// # Errors
     ///
-    /// The place doesn't answer, or its newest file is damaged.
+    /// Fails if a request to the destination fails or the newest file is damaged.
     pub async fn open(store: Arc<dyn Store>) -> Result<Self, BackupError> {
         let last = match newest(&*store).await? {
             Some(file) => Some(header(&*store, file).await?),
@@ -85,13 +92,13 @@ impl Writer {
         })
     }
 
-    /// Like [`open`](Self::open), but also checks that the replica has a base and no gap, and
-    /// verifies its newest file. What it finds is reported by [`damage`](Self::damage) and is not
-    /// an error. [`last`](Self::last) is then the newest header that is readable, if any.
+    /// Like [`open`](Self::open), but also checks that the backup has a base and no gap, and
+    /// verifies its newest file. Problems are reported by [`damage`](Self::damage) rather than as
+    /// errors. [`last`](Self::last) is then the newest readable header, if any.
     ///
     /// # Errors
     ///
-    /// The destination can't be read.
+    /// Fails if the destination can't be read.
     pub async fn resume(store: Arc<dyn Store>) -> Result<Self, BackupError> {
         let (mut files, mut damage) = Monitor::new(store.clone()).inspect(Txid(0), 1).await?;
         files.sort_unstable_by_key(|file| (Reverse(file.id.max), file.id.level));
@@ -121,7 +128,8 @@ impl Writer {
         })
     }
 
-    /// The damage that [`put_whole`](Self::put_whole) must repair before changes can be appended.
+    /// Returns the damage that [`put_whole`](Self::put_whole) must repair before changes can be
+    /// appended.
     #[must_use]
     pub fn damage(&self) -> Option<&Damage> {
         self.damage.as_ref()
@@ -133,8 +141,8 @@ impl Writer {
         self.damage = Some(damage);
     }
 
-    /// The highest transaction number in use, even if its file is damaged or lost; 0 if the replica
-    /// is new.
+    /// Returns the highest transaction number in use, even if its file is damaged or lost, or 0 if
+    /// the backup is empty.
     #[must_use]
     pub fn newest(&self) -> Txid {
         let damaged = self.damage.as_ref().map(|damage| damage.newest);
@@ -142,17 +150,19 @@ impl Writer {
         damaged.max(last).unwrap_or_default()
     }
 
-    /// The newest transaction's header; none if the replica is empty.
+    /// Returns the header of the newest transaction, or `None` if the backup is empty.
     #[must_use]
     pub fn last(&self) -> Option<&Header> {
         self.last.as_ref()
     }
 
-    /// Stores the next transaction; the first one has to have every page. The same may be put again after an error.
+    /// Stores the next transaction. The first transaction must contain every page. After an error,
+    /// the call can be retried with the same pages.
     ///
     /// # Errors
     ///
-    /// [`BackupError::Taken`] if another writer was here; else the source or the place fails, and nothing is stored for certain.
+    /// Returns [`BackupError::Taken`] if another writer has stored this transaction. Also fails if
+    /// the source or the destination fails; the file may or may not have been stored then.
     pub async fn put(
         &mut self,
         changed: Box<dyn PageSource>,
@@ -164,12 +174,14 @@ impl Writer {
         Ok(txid)
     }
 
-    /// Stores all transactions from the next one to `max` together. Where numbers say what a file holds, as a log's indexes do, the files
-    /// of several writers fit each other, whoever comes first.
+    /// Stores all transactions from the next one through `max` in one file.
+    ///
+    /// If transaction numbers determine the contents, as Raft log indexes do, the files of several
+    /// writers are compatible regardless of which writer uploads first.
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put).
+    /// Fails for the same reasons as [`put`](Self::put).
     pub async fn put_to(
         &mut self,
         max: Txid,
@@ -188,7 +200,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Stores the whole database as it is behind `max`, with which the next change goes on.
+    /// Stores a snapshot of the database as of transaction `max`. Later changes continue from it.
     ///
     /// This repairs [`damage`](Self::damage), for which `max` must be at least
     /// [`newest`](Self::newest). If `max` is higher, no restore combines the snapshot or later
@@ -196,7 +208,7 @@ impl Writer {
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put).
+    /// Fails for the same reasons as [`put`](Self::put).
     pub async fn put_whole(
         &mut self,
         max: Txid,
@@ -222,11 +234,11 @@ impl Writer {
         Ok(())
     }
 
-    /// Stores the whole database as it is behind the newest transaction.
+    /// Stores a snapshot of the database as of the newest transaction.
     ///
     /// # Errors
     ///
-    /// The source or the place fails.
+    /// Fails if the source or the destination fails.
     pub async fn snapshot(&self, whole: Box<dyn PageSource>) -> Result<(), BackupError> {
         let Some(last) = self.last else {
             return Err(BackupError::Empty {
@@ -252,7 +264,8 @@ impl Writer {
         unix_ms: i64,
         origin: Origin,
     ) -> Header {
-        // A clock that was set back doesn't lead restores astray.
+        // Keep timestamps monotonic even if the clock is set back, because point-in-time recovery
+        // depends on their order.
         let unix_ms = self.last.map_or(unix_ms, |last| last.unix_ms.max(unix_ms));
         Header {
             wal: origin.wal,
@@ -268,7 +281,8 @@ impl Writer {
                 let (old, new) = (last.page_size.bytes(), next.page_size.bytes());
                 let place = self.store.name();
                 Err(crate::error::settings(format!(
-                    "{place} has pages of {old} bytes and the database has {new}: give it another place"
+                    "the backup at {place} has a page size of {old} bytes, but the database has \
+                     {new}; use a different destination"
                 )))
             }
             _ => Ok(()),
@@ -294,17 +308,19 @@ impl Writer {
         }
         Err(BackupError::Taken {
             place: self.store.name(),
-            what: format!("it has stored another {id}"),
+            what: format!("{id} already exists with different contents"),
         })
     }
 
-    /// Whether a file that is there is the one that was to be stored: an earlier attempt had come through.
+    /// Returns whether the existing file is identical to the one being uploaded, which means that
+    /// an earlier attempt succeeded.
     async fn is_ours(&self, id: FileId, end: Option<End>) -> Result<bool, BackupError> {
         let Some(End { bytes, trailer }) = end else {
             return Ok(false);
         };
         let range = bytes - trailer.len() as u64..bytes;
-        // Some places refuse a range that a shorter file doesn't have.
+        // Some stores reject a range beyond the end of a shorter file, so an error counts as a
+        // mismatch.
         let stored = self.store.read(id, range).await;
         Ok(stored.is_ok_and(|stored| stored[..] == trailer))
     }
@@ -319,13 +335,13 @@ fn needs_snapshot(damage: &Damage) -> BackupError {
     }
 }
 
-/// How a file ended.
+/// The size and trailer of an encoded file.
 pub(crate) struct End {
     bytes: u64,
     trailer: [u8; TRAILER_BYTES],
 }
 
-/// Notes how a file ends.
+/// A writer that records the size and trailer of the file that passes through it.
 pub(crate) struct Ending<W> {
     to: W,
     end: End,
@@ -347,7 +363,8 @@ impl<W: Write> Write for Ending<W> {
     }
 }
 
-/// Stores what `make` writes. False if there is a file of that name, and how the new one ended if it was made to its end.
+/// Uploads the bytes that `make` writes. Returns whether the file is new, and its size and trailer
+/// if `make` ran to completion.
 pub(crate) async fn put(
     store: &dyn Store,
     id: FileId,
@@ -378,7 +395,7 @@ pub(crate) async fn put(
     });
     match (made, stored) {
         (Ok(end), stored) => Ok((stored?, Some(end))),
-        // Whoever stores it stopped first, and says why.
+        // The store closed the pipe first, so its result explains the failure.
         (Err(error), stored) if is_unwritten(&error) => Ok((stored?, None)),
         (Err(error), _) => Err(error),
     }
@@ -398,7 +415,7 @@ fn is_unwritten(error: &BackupError) -> bool {
     error.is_some_and(|error| error.kind() == ErrorKind::BrokenPipe)
 }
 
-/// An error while a file was made.
+/// Converts an error from encoding a file.
 pub(crate) fn unmade(error: LtxError) -> BackupError {
     match error {
         LtxError::Io(error) => unwritten(error),

@@ -1,4 +1,5 @@
-//! A replica in a folder against a model: the pages of a database behind each transaction.
+//! Tests a backup in a directory against a model that records the database's pages after each
+//! transaction.
 #![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
 #[path = "replica/damage.rs"]
@@ -21,7 +22,7 @@ use tokio::runtime::Runtime;
 
 const BYTES: usize = 512;
 
-/// A minute for each transaction.
+/// Time between two transactions.
 const MINUTE_MS: i64 = 60_000;
 
 type Pages = BTreeMap<u32, Vec<u8>>;
@@ -33,7 +34,7 @@ struct Changed {
 
 impl PageSource for Changed {
     fn page_size(&self) -> PageSize {
-        PageSize::new(512).expect("SQLite has them")
+        PageSize::new(512).expect("512 is a valid page size")
     }
 
     fn pages(&self) -> u32 {
@@ -50,12 +51,12 @@ impl PageSource for Changed {
 
 fn source(pages: usize, changes: &Pages) -> Box<dyn PageSource> {
     Box::new(Changed {
-        pages: u32::try_from(pages).expect("it is small"),
+        pages: u32::try_from(pages).expect("the page count fits in a u32"),
         changes: changes.clone().into_iter(),
     })
 }
 
-/// A replica and what its database was behind each transaction.
+/// A backup, and the expected database contents after each transaction.
 struct Replica {
     folder: TempDir,
     store: Arc<dyn Store>,
@@ -77,7 +78,8 @@ impl Replica {
         }
     }
 
-    /// Changes some pages; those by which the database grows have zeros unless they are changed too.
+    /// Stores a transaction that changes the pages in `seeds`. Other new pages are filled with
+    /// zeros.
     async fn change(&mut self, length: u32, seeds: &[(u32, u8)]) {
         let mut changes: Pages = seeds
             .iter()
@@ -156,7 +158,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn every_transaction_comes_back(steps in prop::collection::vec(step(), 1..24)) {
+    fn every_transaction_can_be_restored(steps in prop::collection::vec(step(), 1..24)) {
         run(async {
             let mut replica = Replica::new().await;
             replica.change(2, &[(1, 1)]).await;
@@ -179,17 +181,18 @@ proptest! {
     }
 }
 
-/// A log: which pages each entry changes. The database has eight.
+/// The pages that each log entry changes. The database has eight pages.
 type Log = Vec<Vec<u32>>;
 
-/// What several nodes do with the same log, each knowing what it has stored itself.
+/// An action of one of several nodes that back up the same log. Each node tracks only its own
+/// uploads.
 #[derive(Clone, Debug)]
 enum Act {
-    /// A node stores so many further entries.
+    /// A node uploads the given number of further entries.
     Store(usize, usize),
-    /// It looks what is there, as one that comes to lead.
+    /// A node reopens the backup, as a new leader does.
     Look(usize),
-    /// It stores everything.
+    /// A node uploads a snapshot.
     Whole(usize),
     Merge(u8),
 }
@@ -203,11 +206,12 @@ fn act() -> impl Strategy<Value = Act> {
     ]
 }
 
-/// The pages that changed between two entries, as they are behind the second one: each tells its last entry.
+/// Returns the pages changed after entry `from`, as of entry `to`. Each page is filled with the
+/// index of the last entry that changed it.
 fn changed(log: &Log, from: usize, to: usize) -> Pages {
     let mut pages = Pages::new();
     for entry in from + 1..=to {
-        let image = vec![u8::try_from(entry).expect("a short log"); BYTES];
+        let image = vec![u8::try_from(entry).expect("the log has fewer than 256 entries"); BYTES];
         pages.extend(log[entry - 1].iter().map(|page| (*page, image.clone())));
     }
     pages
@@ -219,7 +223,8 @@ fn whole(log: &Log, to: usize) -> Pages {
     pages
 }
 
-/// Whoever stores what, however late: a file whose numbers are those of a log fits the others.
+/// Checks that files numbered by log index are compatible, whichever node uploads them and however
+/// late.
 async fn shared(log: Log, acts: Vec<Act>) {
     let folder = TempDir::new().unwrap();
     let store = opened(folder.path());
@@ -254,7 +259,7 @@ async fn shared(log: Log, acts: Vec<Act>) {
             }
             Act::Merge(level) => compact(&store, Level(level)).await.map(drop),
         };
-        // Somebody else was there first, with what is as right.
+        // `Taken` means that another node has already uploaded an equivalent file.
         assert!(
             matches!(done, Ok(()) | Err(BackupError::Taken { .. })),
             "{done:?}"
@@ -274,7 +279,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn files_of_several_nodes_fit_each_other(
+    fn files_from_several_nodes_are_compatible(
         log in prop::collection::vec(prop::collection::vec(1..=8u32, 1..3), 40),
         acts in prop::collection::vec(act(), 1..40),
     ) {
@@ -283,7 +288,7 @@ proptest! {
 }
 
 #[test]
-fn what_was_never_there_is_refused_by_name() {
+fn unavailable_goals_fail_with_a_specific_error() {
     run(async {
         let mut replica = Replica::new().await;
         let says = |error: BackupError, text: &str| {
@@ -307,7 +312,7 @@ fn what_was_never_there_is_refused_by_name() {
             replica.restored(Goal::Before(MINUTE_MS)).await.unwrap_err(),
             "nothing from before",
         );
-        // A database that was idle since is still there.
+        // A time after the last transaction restores the newest state.
         assert_eq!(
             replica.restored(Goal::Before(i64::MAX)).await.unwrap().0,
             Txid(2)
@@ -315,9 +320,9 @@ fn what_was_never_there_is_refused_by_name() {
     });
 }
 
-/// Every file in turn: a flipped bit, a cut, and its loss.
+/// Corrupts, truncates and deletes each file in turn.
 #[test]
-fn damage_is_found_and_named_and_leaves_no_file() {
+fn restore_names_the_damaged_file_and_leaves_no_output() {
     run(async {
         let mut replica = Replica::new().await;
         for seed in 1..5 {
@@ -349,7 +354,7 @@ fn damage_is_found_and_named_and_leaves_no_file() {
                 "{found}"
             );
             let left = fs::read_dir(replica.folder.path()).unwrap();
-            assert_eq!(left.count(), 1, "only the replica is there");
+            assert_eq!(left.count(), 1, "a failed restore must leave no file");
             fs::write(&path, whole).unwrap();
         }
         replica.restored(Goal::Newest).await.unwrap();
@@ -357,7 +362,7 @@ fn damage_is_found_and_named_and_leaves_no_file() {
 }
 
 #[test]
-fn old_files_go_and_what_restores_need_stays() {
+fn retention_deletes_only_files_that_no_restore_needs() {
     run(async {
         let mut replica = Replica::new().await;
         let levels = Levels {
@@ -385,7 +390,7 @@ fn old_files_go_and_what_restores_need_stays() {
             );
         }
         assert!(replica.restored(Goal::Txid(Txid(3))).await.is_err());
-        // Years later the newest transaction is still one of level 0, behind which a writer goes on.
+        // However old it is, the newest level 0 file is kept so that a writer can continue from it.
         expire(&*replica.store, &levels, i64::MAX).await.unwrap();
         let newest = replica.store.list(Level::CHANGES).await.unwrap();
         assert_eq!(newest.last().map(|file| file.id.max), Some(Txid(30)));
@@ -394,7 +399,7 @@ fn old_files_go_and_what_restores_need_stays() {
 }
 
 #[test]
-fn two_writers_never_mix() {
+fn conflicting_upload_from_a_second_writer_is_rejected() {
     run(async {
         let mut replica = Replica::new().await;
         replica.change(2, &[]).await;
@@ -409,7 +414,7 @@ fn two_writers_never_mix() {
             .put(source(2, &Pages::new()), 0, Origin::default())
             .await;
         assert!(matches!(put, Err(BackupError::Taken { .. })), "{put:?}");
-        // The very same again is an attempt whose answer was lost.
+        // An identical upload is treated as a retry after a lost response.
         let mut late = Writer::open(replica.store.clone()).await.unwrap();
         let mut again = Writer::open(replica.store.clone()).await.unwrap();
         for writer in [&mut late, &mut again] {
@@ -425,7 +430,7 @@ fn two_writers_never_mix() {
 }
 
 #[test]
-fn a_change_without_the_pages_it_grew_by_is_refused() {
+fn change_without_its_new_pages_is_rejected() {
     run(async {
         let mut replica = Replica::new().await;
         replica.change(2, &[]).await;
@@ -439,9 +444,9 @@ fn a_change_without_the_pages_it_grew_by_is_refused() {
     });
 }
 
-/// Time is that of the test: nothing waits.
+/// Runs on a paused clock, so the waits take no real time.
 #[test]
-fn a_second_writer_is_refused_while_the_first_lives() {
+fn lease_is_not_granted_while_its_holder_renews_it() {
     let paused = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
@@ -462,13 +467,13 @@ fn a_second_writer_is_refused_while_the_first_lives() {
             second
                 .unwrap_err()
                 .to_string()
-                .contains("first writes to it")
+                .contains("first holds the lease")
         );
         first.end().await.unwrap();
         let third = Lease::take(store.clone(), clock.clone(), "third".to_owned());
         let third = third.await.unwrap();
         assert!(first_is_gone(folder.path()), "{third:?}");
-        // Another one of the same owner doesn't wait for it, and nobody refuses anybody.
+        // The same owner can acquire the lease again immediately.
         let began = tokio::time::Instant::now();
         Lease::take(store, clock, "third".to_owned()).await.unwrap();
         assert_eq!(began.elapsed(), Duration::ZERO);

@@ -1,4 +1,4 @@
-//! A database that a program writes through SQLite while it is replicated.
+//! Tests the replication of a database while an application writes to it through SQLite.
 #![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
 #[path = "sqlite/history.rs"]
@@ -35,7 +35,7 @@ impl Scene {
         let program = Connection::open(folder.path().join("app.db")).unwrap();
         program.pragma_update(None, "page_size", page_size).unwrap();
         program.pragma_update(None, "journal_mode", "wal").unwrap();
-        // It copies its log into the file as often as it can.
+        // Make the application checkpoint very frequently.
         program
             .pragma_update(None, "wal_autocheckpoint", 5)
             .unwrap();
@@ -90,7 +90,7 @@ impl Scene {
         fs::read(to).unwrap()
     }
 
-    /// The database's file with everything in it.
+    /// Checkpoints the WAL and returns the contents of the database file.
     fn whole(&self) -> Vec<u8> {
         let checkpoint = "PRAGMA wal_checkpoint(TRUNCATE)";
         let busy: i64 = self
@@ -102,7 +102,7 @@ impl Scene {
     }
 }
 
-/// Rows come, change and go; now and then the database shrinks.
+/// Randomly inserts, replaces or deletes rows, and occasionally shrinks the database.
 fn write(program: &Connection, entropy: &SimulatedEntropy) {
     let below = |limit: u64| i64::try_from(entropy.next() % limit).unwrap();
     let (kind, id, length) = (below(40), below(500), below(3000));
@@ -131,7 +131,7 @@ fn same(one: &[u8], other: &[u8], page_size: usize) {
 }
 
 #[test]
-fn what_a_program_commits_meanwhile_comes_back() {
+fn concurrent_commits_are_restored() {
     for (seed, page_size) in [(1, 512), (2, 4096), (3, 65_536)] {
         let scene = Scene::new(page_size);
         Runtime::new().unwrap().block_on(async {
@@ -153,16 +153,16 @@ fn what_a_program_commits_meanwhile_comes_back() {
     }
 }
 
-/// What a log begins with; the salts are those of one round.
+/// Returns the start of the WAL header, whose salts change at each WAL restart.
 fn head(log: &Path) -> [u8; 24] {
     let mut head = [0; 24];
     fs::File::open(log).unwrap().read_exact(&mut head).unwrap();
     head
 }
 
-/// Else it would grow for as long as the program runs.
+/// Otherwise the WAL would grow for as long as the application runs.
 #[test]
-fn a_long_log_begins_anew() {
+fn long_wal_is_restarted() {
     let scene = Scene::new(4096);
     let log = scene.folder.path().join("app.db-wal");
     Runtime::new().unwrap().block_on(async {
@@ -190,9 +190,9 @@ fn a_long_log_begins_anew() {
     });
 }
 
-/// The program's disk doesn't fill up because the place is away.
+/// An unavailable destination must not fill the application's disk.
 #[test]
-fn a_log_that_waits_for_the_place_stays_within_its_limit() {
+fn wal_stays_within_its_limit_while_the_destination_is_unavailable() {
     let scene = Scene::new(4096);
     let [log, place, away] =
         ["app.db-wal", "replica", "away"].map(|name| scene.folder.path().join(name));
@@ -205,7 +205,7 @@ fn a_log_that_waits_for_the_place_stays_within_its_limit() {
                 sleep(Duration::from_millis(1)).await;
             }
             fs::rename(&place, &away).unwrap();
-            fs::write(&place, "this is no folder").unwrap();
+            fs::write(&place, "not a directory").unwrap();
             for _ in 0..400 {
                 scene.program.execute(insert, []).unwrap();
                 sleep(Duration::from_millis(5)).await;
@@ -225,9 +225,9 @@ fn a_log_that_waits_for_the_place_stays_within_its_limit() {
     });
 }
 
-/// Programs make their database when they are started, which `-exec` does.
+/// An application started by `-exec` creates its database after replication has begun.
 #[test]
-fn a_database_that_comes_later_is_waited_for() {
+fn replication_waits_for_the_database_to_be_created() {
     let scene = Scene::new(4096);
     let late = scene.folder.path().join("late.db");
     Runtime::new().unwrap().block_on(async {
@@ -256,9 +256,9 @@ fn a_database_that_comes_later_is_waited_for() {
     });
 }
 
-/// A fresh replica has the whole database once, whatever is merged since.
+/// A new backup contains only one full copy of the database, even after compaction.
 #[test]
-fn a_new_replica_is_as_large_as_its_database() {
+fn new_backup_is_about_as_large_as_the_database() {
     let scene = Scene::new(4096);
     scene
         .program
@@ -292,11 +292,12 @@ fn a_new_replica_is_as_large_as_its_database() {
 }
 
 #[test]
-fn a_new_run_goes_on_where_the_last_one_stopped() {
+fn replication_resumes_where_the_previous_run_stopped() {
     let scene = Scene::new(4096);
     Runtime::new().unwrap().block_on(async {
         let entropy = SimulatedEntropy::new(7);
-        // Only what the program's own checkpoints leave in the log can be gone on from.
+        // Resuming requires the frames to remain in the WAL, so disable the application's
+        // checkpoints.
         scene
             .program
             .pragma_update(None, "wal_autocheckpoint", 0)
@@ -310,7 +311,7 @@ fn a_new_run_goes_on_where_the_last_one_stopped() {
         let changes = scene.store.list(Level::CHANGES).await.unwrap();
         assert_eq!(changes.last().map(|file| file.id.max), Some(Txid(6)));
         same(&scene.restored().await, &scene.whole(), 4096);
-        // The log has been emptied behind our back.
+        // Truncate the WAL while replication isn't running.
         write(&scene.program, &entropy);
         scene.whole();
         write(&scene.program, &entropy);
@@ -320,7 +321,7 @@ fn a_new_run_goes_on_where_the_last_one_stopped() {
 }
 
 #[test]
-fn a_file_that_is_no_database_is_refused_by_name() {
+fn error_for_a_missing_database_names_the_file() {
     let folder = TempDir::new().unwrap();
     let path: &Path = &folder.path().join("none.db");
     let place = Place::parse(folder.path().to_str().unwrap(), &|_| None).unwrap();

@@ -1,4 +1,5 @@
-//! Buckets of Amazon, of whoever speaks like it, of Google and of Azure.
+//! Settings and clients for Amazon S3, S3-compatible stores, Google Cloud Storage and Azure Blob
+//! Storage.
 
 use super::settings::Settings;
 use super::url::endpoint;
@@ -13,11 +14,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A bucket with all that it takes to ask it.
+/// A bucket, with the credentials and settings needed to access it.
 #[derive(Clone)]
 pub(super) struct Cloud {
     bucket: String,
-    /// As Litestream reads it from the same settings; see [`Cloud::key_prefix`].
+    /// The path as Litestream derives it from the same settings; see [`Cloud::key_prefix`].
     path: String,
     provider: Provider,
 }
@@ -29,7 +30,7 @@ enum Provider {
         key: Secret,
         token: Option<Secret>,
         region: String,
-        /// Another provider's, or a server's.
+        /// Endpoint of an S3-compatible service, or `None` for Amazon S3.
         endpoint: Option<String>,
         in_path: Option<bool>,
         signs: bool,
@@ -37,7 +38,7 @@ enum Provider {
     Google {
         credentials: PathBuf,
     },
-    /// A server that speaks as Google's, and asks for no key.
+    /// A Google Cloud Storage emulator, which requires no credentials.
     GoogleEmulator {
         endpoint: String,
     },
@@ -60,7 +61,8 @@ fn bucket(given: &mut Settings, kind: &str) -> Result<(String, String), BackupEr
 }
 
 pub(super) fn s3(given: &mut Settings, variables: Variables<'_>) -> Result<Cloud, BackupError> {
-    // Parts have one size, and files are removed one by one, which needs no MD5.
+    // These settings have no effect: multipart uploads use a fixed part size, and files are deleted
+    // one at a time, which requires no MD5 header.
     given.idle(&["part-size", "concurrency", "require-content-md5"]);
     let (bucket, path) = bucket(given, "s3")?;
     let mut token = None;
@@ -79,7 +81,8 @@ pub(super) fn s3(given: &mut Settings, variables: Variables<'_>) -> Result<Cloud
     );
     let (Some(key_id), Some(key)) = keys else {
         return Err(settings(
-            "there is no key for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; a machine's own role isn't asked for one",
+            "missing S3 credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (instance \
+             roles are not supported)",
         ));
     };
     let region = given.take("region").or_else(|| variables("AWS_REGION"));
@@ -104,7 +107,7 @@ pub(super) fn s3(given: &mut Settings, variables: Variables<'_>) -> Result<Cloud
 
 pub(super) fn google(given: &mut Settings, variables: Variables<'_>) -> Result<Cloud, BackupError> {
     let (bucket, path) = bucket(given, "gs")?;
-    // Google's own libraries know it, and so does Litestream.
+    // Google's client libraries and Litestream honor the same variable.
     if let Some(server) = variables("STORAGE_EMULATOR_HOST") {
         let provider = Provider::GoogleEmulator {
             endpoint: endpoint(&server)?,
@@ -116,7 +119,8 @@ pub(super) fn google(given: &mut Settings, variables: Variables<'_>) -> Result<C
         });
     }
     let credentials = variables("GOOGLE_APPLICATION_CREDENTIALS").ok_or_else(|| {
-        settings("there is no key for Google's storage: GOOGLE_APPLICATION_CREDENTIALS names its file; a machine's own account isn't asked for one")
+        settings("missing Google Cloud Storage credentials: set GOOGLE_APPLICATION_CREDENTIALS to the \
+             path of a key file (attached service accounts are not supported)")
     })?;
     if credentials.trim_start().starts_with('{') {
         return Err(settings(
@@ -148,12 +152,13 @@ pub(super) fn azure(given: &mut Settings, variables: Variables<'_>) -> Result<Cl
         (None, Some(key)) => Access::Key(Secret::new(key)),
         (None, None) => {
             return Err(settings(
-                "there is no key for Azure: set LITESTREAM_AZURE_ACCOUNT_KEY or LITESTREAM_AZURE_SAS_TOKEN; a machine's own identity isn't asked for one",
+                "missing Azure credentials: set LITESTREAM_AZURE_ACCOUNT_KEY or \
+                 LITESTREAM_AZURE_SAS_TOKEN (managed identities are not supported)",
             ));
         }
     };
     let provider = Provider::Azure {
-        account: account.ok_or_else(|| settings("the replica at abs has no account-name"))?,
+        account: account.ok_or_else(|| settings("missing setting account-name for a destination of type abs"))?,
         access,
         endpoint: given
             .take("endpoint")
@@ -167,7 +172,8 @@ pub(super) fn azure(given: &mut Settings, variables: Variables<'_>) -> Result<Cl
     })
 }
 
-/// A place that fails is asked again for so long; whoever writes goes on trying after that.
+/// Returns the retry policy for one object store request. The backup writer has its own retry loop
+/// on top of this.
 fn retries() -> RetryConfig {
     RetryConfig {
         backoff: BackoffConfig::default(),
@@ -177,7 +183,8 @@ fn retries() -> RetryConfig {
 }
 
 impl Cloud {
-    /// The path with which our keys begin: without a slash at either end, and empty for the root.
+    /// Returns the prefix of sqlrep's object keys. It has no slash at either end, and is empty for
+    /// the root of the bucket.
     fn key_prefix(&self) -> &str {
         match self.path.trim_matches('/') {
             "." => "",
@@ -208,7 +215,7 @@ impl Cloud {
     }
 
     pub(super) fn open(&self) -> Result<Objects, BackupError> {
-        let https = Https::new().map_err(|error| settings(format!("TLS: {error}")))?;
+        let https = Https::new().map_err(|error| settings(format!("failed to set up TLS: {error}")))?;
         let failed = |error: object_store::Error| {
             let error = Secret::scrub(&self.secrets(), Box::new(error));
             settings(format!("{}: {error}", self.name()))
@@ -218,7 +225,7 @@ impl Cloud {
             Provider::Google { .. } | Provider::GoogleEmulator { .. } => {
                 (Names::Decimal, "litestream-timestamp")
             }
-            // Its names of metadata have no dash.
+            // Azure doesn't allow dashes in metadata names.
             Provider::Azure { .. } => (Names::Decimal, "litestreamtimestamp"),
         };
         Ok(Objects {
@@ -282,7 +289,8 @@ impl Cloud {
             .with_retry(retries())
     }
 
-    /// Amazon wants the bucket in the host's name; others take it in the path.
+    /// Configures the S3 client. By default, Amazon S3 gets the bucket in the host name, and other
+    /// endpoints get it in the path.
     fn amazon(&self) -> AmazonS3Builder {
         let builder = AmazonS3Builder::new()
             .with_bucket_name(&self.bucket)

@@ -1,14 +1,17 @@
-//! Where a replica is: Litestream's URLs, settings and variables, checked before anything is asked.
+//! Backup destinations. Parses Litestream's URLs, settings and environment variables, and validates
+//! them before any request is sent.
 //!
-//! | place | URL | keys, unless settings have them |
+//! | type | URL | default source of credentials |
 //! | --- | --- | --- |
-//! | folder | `/path`, `file:///path` | |
-//! | S3 | `s3://BUCKET/PATH?endpoint=…&region=…` | `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, or `LITESTREAM_…` |
-//! | Google | `gs://BUCKET/PATH` | `GOOGLE_APPLICATION_CREDENTIALS`, a file |
-//! | Azure | `abs://ACCOUNT@CONTAINER/PATH` | `LITESTREAM_AZURE_ACCOUNT_KEY`, `LITESTREAM_AZURE_SAS_TOKEN` |
-//! | SFTP | `sftp://USER@HOST:PORT/PATH?key-path=…&host-key=…` | the user's `.ssh` |
+//! | directory | `/path`, `file:///path` | |
+//! | S3 | `s3://BUCKET/PATH?endpoint=…&region=…` | `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` |
+//! | Google | `gs://BUCKET/PATH` | the file named by `GOOGLE_APPLICATION_CREDENTIALS` |
+//! | Azure | `abs://ACCOUNT@CONTAINER/PATH` | `LITESTREAM_AZURE_ACCOUNT_KEY` or `…_SAS_TOKEN` |
+//! | SFTP | `sftp://USER@HOST:PORT/PATH?key-path=…&host-key=…` | the user's `.ssh` directory |
 //!
-//! A setting that has no meaning here is refused by its name. Keys of the machine itself, which clouds give out, are never asked for.
+//! The S3 variables may also have the prefix `LITESTREAM_` instead of `AWS_`. An unsupported
+//! setting is rejected with an error that names it. Credentials are never requested from a cloud's
+//! instance metadata service.
 
 mod cloud;
 mod config;
@@ -27,10 +30,10 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The value of an environment variable.
+/// A function that looks up an environment variable.
 pub(crate) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// A place that is known, and not asked yet.
+/// A validated backup destination. Creating one doesn't contact the destination.
 #[derive(Clone)]
 pub struct Place(Kind);
 
@@ -47,7 +50,7 @@ impl fmt::Debug for Place {
     }
 }
 
-/// As people name it, without keys and passwords.
+/// Formats the destination for display, without keys or passwords.
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
@@ -63,7 +66,7 @@ impl fmt::Display for Place {
 }
 
 impl Place {
-    /// Whether `text` is a URL, not the path of a file.
+    /// Returns whether `text` is a URL rather than a file system path.
     #[must_use]
     pub fn is_url(text: &str) -> bool {
         text.split_once("://").is_some_and(|(scheme, _)| {
@@ -74,20 +77,21 @@ impl Place {
         })
     }
 
-    /// Reads a URL or the path of a folder. `variables` tells environment variables.
+    /// Parses a URL or a directory path. `variables` looks up environment variables.
     ///
     /// # Errors
     ///
-    /// It is neither, a key is missing, or a setting isn't supported.
+    /// Fails if `text` is malformed, credentials are missing, or a setting isn't supported.
     pub fn parse(text: &str, variables: Variables<'_>) -> Result<Self, BackupError> {
         Self::of(url::settings_of(text)?, variables)
     }
 
-    /// The same by the names of a configuration file.
+    /// Creates a destination from name-value pairs, using the setting names of a configuration
+    /// file.
     ///
     /// # Errors
     ///
-    /// As for a URL.
+    /// Fails for the same reasons as [`parse`](Self::parse).
     pub fn named(named: &[(&str, String)], variables: Variables<'_>) -> Result<Self, BackupError> {
         let mut settings = Settings::default();
         for (name, value) in named {
@@ -96,7 +100,7 @@ impl Place {
         Self::of(settings, variables)
     }
 
-    /// Reads settings as a configuration file has them.
+    /// Validates `settings` and builds the destination that they describe.
     fn of(mut settings: Settings, variables: Variables<'_>) -> Result<Self, BackupError> {
         settings.check_public()?;
         let kind = settings.take("type").unwrap_or_else(|| "file".to_owned());
@@ -108,7 +112,7 @@ impl Place {
             "sftp" => sftp(&mut settings, variables)?,
             other => {
                 return Err(crate::error::settings(format!(
-                    "replicas at {other} aren't supported"
+                    "unsupported destination type {other}"
                 )));
             }
         };
@@ -116,11 +120,11 @@ impl Place {
         Ok(Self(place))
     }
 
-    /// Gets ready to ask it.
+    /// Creates the [`Store`] for this destination, without sending a request.
     ///
     /// # Errors
     ///
-    /// A key or a setting can't be right.
+    /// Fails if a credential or a setting is invalid.
     pub fn open(&self) -> Result<Arc<dyn Store>, BackupError> {
         Ok(match &self.0 {
             Kind::Folder(path) => Arc::new(Folder::new(path.clone())),
@@ -129,12 +133,12 @@ impl Place {
         })
     }
 
-    /// Gets ready to ask it for files of other names.
+    /// Creates a client for files with user-chosen names at this destination.
     pub(crate) fn whole(&self) -> Result<Arc<dyn Whole>, BackupError> {
         match &self.0 {
             Kind::Folder(path) => Ok(Arc::new(Folder::new(path.clone()))),
             Kind::Cloud(cloud) => Ok(Arc::new(cloud.open()?)),
-            Kind::Sftp(..) => Err(settings("a single file isn't stored over SFTP")),
+            Kind::Sftp(..) => Err(settings("single-file backups are not supported over SFTP")),
         }
     }
 }
@@ -144,7 +148,7 @@ fn folder(settings: &mut Settings, variables: Variables<'_>) -> Result<PathBuf, 
     Ok(at_home(&path, variables))
 }
 
-/// A path that may begin with `~/`.
+/// Expands a leading `~/` to the user's home directory.
 fn at_home(path: &str, variables: Variables<'_>) -> PathBuf {
     match (path.strip_prefix("~/"), variables("HOME")) {
         (Some(rest), Some(home)) => PathBuf::from(home).join(rest),
@@ -160,7 +164,7 @@ fn sftp(given: &mut Settings, variables: Variables<'_>) -> Result<Kind, BackupEr
             let port = port.parse();
             (
                 name.to_owned(),
-                port.map_err(|_| settings("the port of an SFTP server is a number up to 65535"))?,
+                port.map_err(|_| settings("invalid SFTP port: expected a number up to 65535"))?,
             )
         }
         _ => (host, 22),
@@ -169,7 +173,7 @@ fn sftp(given: &mut Settings, variables: Variables<'_>) -> Result<Kind, BackupEr
         Some(key) => {
             let key = russh::keys::PublicKey::from_openssh(&key);
             Some(key.map_err(|error| {
-                settings(format!("host-key isn't like `ssh-ed25519 AAAA…`: {error}"))
+                settings(format!("invalid host-key: expected a key such as `ssh-ed25519 AAAA…`: {error}"))
             })?)
         }
         None => None,
@@ -190,7 +194,7 @@ fn sftp(given: &mut Settings, variables: Variables<'_>) -> Result<Kind, BackupEr
         home: variables("HOME").map(PathBuf::from),
     };
     let path = given.take("path").unwrap_or_default();
-    // One rule for URLs and files: a path begins at the server's root.
+    // Paths are relative to the server's root, both in URLs and in configuration files.
     let path = format!("/{}", path.trim_matches('/'));
     Ok(Kind::Sftp(login, path))
 }

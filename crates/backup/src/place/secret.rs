@@ -1,4 +1,4 @@
-//! A key or a password, which nothing prints.
+//! A wrapper that keeps keys and passwords out of logs and error messages.
 
 use percent_encoding::percent_decode_str;
 use std::error::Error;
@@ -6,15 +6,16 @@ use std::fmt;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// Shortest text that is searched for in errors. A shorter one would match ordinary words.
+/// Minimum length of a secret that is removed from errors. A shorter secret would match ordinary
+/// words.
 const SCRUBBED_BYTES_MIN: usize = 6;
 
-/// Text that is only handed to the place that asks for it.
+/// A credential that is sent to the destination and never printed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
 impl Secret {
-    /// Takes it.
+    /// Wraps `text` as a secret.
     #[must_use]
     pub fn new(text: String) -> Self {
         Self(text)
@@ -24,7 +25,8 @@ impl Secret {
         &self.0
     }
 
-    /// Returns `error`, or just its message with `***` for each of `secrets` if it quotes one.
+    /// Returns `error` unchanged unless its message contains one of `secrets`. In that case,
+    /// returns only the message, with each secret replaced by `***`.
     pub(crate) fn scrub(secrets: &[Self], error: Failure) -> Failure {
         let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let mut message = decode(&error.to_string());

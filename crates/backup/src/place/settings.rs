@@ -1,33 +1,34 @@
-//! Settings of one replica by name, as a URL and a configuration file give them. What nobody asks for is refused at the end.
+//! The named settings of one destination, from a URL or a configuration file. Any setting that
+//! remains unused after parsing is rejected.
 
 use crate::error::{BackupError, settings};
 use crate::redact::redact_url;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Known to Litestream, and not done here, with the reason.
+/// Litestream settings that sqlrep doesn't support, each with a hint for the error message.
 const REFUSED: [(&str, &str); 9] = [
-    ("age", "files aren't encrypted"),
+    ("age", "backup files are not encrypted"),
     (
         "skip-verify",
-        "put the server's certificate where SSL_CERT_FILE says",
+        "add the server's certificate to the file named by SSL_CERT_FILE",
     ),
-    ("storage-class", "set it for the bucket"),
+    ("storage-class", "configure the storage class on the bucket"),
     (
         "sse-customer-algorithm",
-        "set the encryption for the bucket",
+        "configure encryption on the bucket",
     ),
-    ("sse-customer-key", "set the encryption for the bucket"),
-    ("sse-customer-key-md5", "set the encryption for the bucket"),
-    ("sse-customer-key-path", "set the encryption for the bucket"),
-    ("sse-kms-key-id", "set the encryption for the bucket"),
+    ("sse-customer-key", "configure encryption on the bucket"),
+    ("sse-customer-key-md5", "configure encryption on the bucket"),
+    ("sse-customer-key-path", "configure encryption on the bucket"),
+    ("sse-kms-key-id", "configure encryption on the bucket"),
     (
         "auto-recover",
-        "a replica that doesn't fit gets the whole database again by itself",
+        "a full copy is uploaded automatically if the backup doesn't match the database",
     ),
 ];
 
-/// What a configuration file may say for all replicas, whatever their kind.
+/// Settings that a configuration file may specify globally, for destinations of every type.
 const COMMON: [&str; 21] = [
     "access-key-id",
     "secret-access-key",
@@ -52,16 +53,16 @@ const COMMON: [&str; 21] = [
     "validation-interval",
 ];
 
-/// Values may be secrets, so it has no `Debug`.
+/// Settings by name. The type doesn't implement `Debug`, because values may be secrets.
 #[derive(Clone, Default)]
 pub(crate) struct Settings {
     own: BTreeMap<String, String>,
-    /// For names that aren't among its own; nobody has to ask for them.
+    /// Global defaults for names that are missing from `own`. Unused defaults are not an error.
     common: BTreeMap<String, String>,
 }
 
 impl Settings {
-    /// Names are written `like-this`, or in URLs `likeThis`.
+    /// Adds a setting. The name may be written `like-this` or, as in URLs, `likeThis`.
     pub(crate) fn put(&mut self, name: &str, value: String) {
         let mut plain = String::new();
         for letter in printable_name(name).chars() {
@@ -73,28 +74,29 @@ impl Settings {
         self.own.insert(plain, value);
     }
 
-    /// Takes over what isn't set here.
+    /// Copies the settings of `other` that are not already set.
     pub(crate) fn fill(&mut self, other: Self) {
         for (name, value) in other.own {
             self.own.entry(name).or_insert(value);
         }
     }
 
-    /// Adds a setting for replicas of every kind.
+    /// Adds a global default for destinations of every type.
     pub(crate) fn put_common(&mut self, name: &str, value: String) -> Result<(), BackupError> {
         if !COMMON.contains(&name) {
-            return Err(refusal(name, "configuration files"));
+            return Err(refusal(name, "the configuration file"));
         }
         self.common.insert(name.to_owned(), value);
         Ok(())
     }
 
-    /// Takes over settings for replicas of every kind.
+    /// Replaces the global defaults with those of `other`.
     pub(crate) fn share(&mut self, other: &Self) {
         self.common.clone_from(&other.common);
     }
 
-    /// An empty value is none.
+    /// Consumes a setting and returns its value or its global default. An empty value counts as
+    /// unset.
     pub(crate) fn take(&mut self, name: &str) -> Option<String> {
         let own = self.own.remove(name).filter(|value| !value.is_empty());
         own.or_else(|| self.common.get(name).cloned())
@@ -103,7 +105,7 @@ impl Settings {
 
     pub(crate) fn need(&mut self, kind: &str, name: &str) -> Result<String, BackupError> {
         let value = self.take(name);
-        value.ok_or_else(|| settings(format!("the replica at {kind} has no {name}")))
+        value.ok_or_else(|| settings(format!("missing setting {name} for a destination of type {kind}")))
     }
 
     pub(crate) fn flag(&mut self, name: &str) -> Result<Option<bool>, BackupError> {
@@ -111,18 +113,18 @@ impl Settings {
             None => Ok(None),
             Some("true" | "1" | "t" | "yes") => Ok(Some(true)),
             Some("false" | "0" | "f" | "no") => Ok(Some(false)),
-            Some(_) => Err(settings(format!("{name} is true or false"))),
+            Some(_) => Err(settings(format!("invalid value for {name}: expected true or false"))),
         }
     }
 
-    /// Settings that change nothing here.
+    /// Discards settings that are accepted for compatibility but have no effect.
     pub(crate) fn idle(&mut self, names: &[&str]) {
         for name in names {
             self.own.remove(*name);
         }
     }
 
-    /// Rejects credentials in a setting that is part of the destination's name, which is shown.
+    /// Rejects credentials in any setting that becomes part of the destination's displayed name.
     pub(crate) fn check_public(&self) -> Result<(), BackupError> {
         for name in ["type", "path", "bucket", "host", "user", "account-name"] {
             let value = self.own.get(name).or_else(|| self.common.get(name));
@@ -132,24 +134,25 @@ impl Settings {
                 && shown != *value
             {
                 return Err(settings(format!(
-                    "invalid replica {name} {shown:?}: it looks like a malformed or misplaced URL"
+                    "invalid destination {name} {shown:?}: it looks like a malformed or \
+                     misplaced URL"
                 )));
             }
         }
         Ok(())
     }
 
-    /// Refuses what is left.
+    /// Fails if any setting has not been consumed.
     pub(crate) fn end(self, kind: &str) -> Result<(), BackupError> {
         match self.own.first_key_value() {
-            Some((name, _)) => Err(refusal(name, &format!("replicas at {kind}"))),
+            Some((name, _)) => Err(refusal(name, &format!("a destination of type {kind}"))),
             None => Ok(()),
         }
     }
 }
 
-/// Cuts a setting's name at the first character that no name has. Errors quote unknown names, and
-/// after a typo such as `password:secret` the value is part of the name.
+/// Truncates a setting's name at the first character that is invalid in a name. Errors quote
+/// unknown names, and after a typo such as `password:secret` the value is part of the name.
 pub(super) fn printable_name(name: &str) -> String {
     let is_foreign = |letter: char| !letter.is_ascii_alphanumeric() && !"-_".contains(letter);
     match name.find(is_foreign) {
@@ -162,6 +165,6 @@ fn refusal(name: &str, of: &str) -> BackupError {
     let refused = REFUSED.iter().find(|(refused, _)| *refused == name);
     settings(match refused {
         Some((name, why)) => format!("{name} isn't supported: {why}"),
-        None => format!("{of} have no setting {name}"),
+        None => format!("unknown setting {name} for {of}"),
     })
 }

@@ -1,4 +1,4 @@
-//! What URLs and configuration files mean, and that neither tells a secret.
+//! Tests that URLs and configuration files are parsed correctly and never leak a secret.
 
 use super::*;
 use proptest::prelude::*;
@@ -22,7 +22,7 @@ fn place(text: &str) -> Result<Place, String> {
 }
 
 #[test]
-fn urls_of_litestream_lead_to_their_places() {
+fn litestream_urls_are_parsed() {
     for (url, name) in [
         ("/srv/backup", "/srv/backup"),
         ("file:///srv/backup", "/srv/backup"),
@@ -57,9 +57,9 @@ fn urls_of_litestream_lead_to_their_places() {
 }
 
 #[test]
-fn what_isnt_supported_is_refused_by_its_name() {
+fn unsupported_urls_are_rejected_with_a_specific_error() {
     for (url, says) in [
-        ("webdav://host/path", "replicas at webdav aren't supported"),
+        ("webdav://host/path", "unsupported destination type webdav"),
         ("nats://host/bucket", "nats"),
         (
             "s3://arn:aws:s3:eu-west-1:1:accesspoint/name/path",
@@ -73,9 +73,9 @@ fn what_isnt_supported_is_refused_by_its_name() {
             "s3://bucket/app?sseKmsKeyId=1",
             "sse-kms-key-id isn't supported",
         ),
-        ("s3://bucket/app?colour=blue", "no setting colour"),
+        ("s3://bucket/app?colour=blue", "unknown setting colour"),
         ("s3://bucket/app?endpoint=ftp://x", "http://"),
-        ("sftp://host/srv", "no user"),
+        ("sftp://host/srv", "missing setting user"),
         ("sftp://ann@host/srv?host-key=none", "ssh-ed25519"),
     ] {
         let error = place(url).unwrap_err();
@@ -88,7 +88,7 @@ fn what_isnt_supported_is_refused_by_its_name() {
 }
 
 #[test]
-fn endpoints_are_encrypted_unless_they_are_near() {
+fn endpoints_default_to_https_unless_they_are_private() {
     for (given, meant) in [
         ("localhost:9000", "http://localhost:9000"),
         ("10.1.2.3:9000", "http://10.1.2.3:9000"),
@@ -101,7 +101,7 @@ fn endpoints_are_encrypted_unless_they_are_near() {
 }
 
 #[test]
-fn an_open_place_shows_no_keys() {
+fn debug_output_of_a_store_contains_no_credentials() {
     for url in [
         "s3://bucket/app",
         "abs://account@container/app",
@@ -128,7 +128,7 @@ dbs:
 ";
 
 #[test]
-fn a_configuration_names_databases_and_their_replicas() {
+fn configuration_maps_databases_to_destinations() {
     let config = Config::parse(FILE, &variables).unwrap();
     let app = config.database("/home/ann/app.db".as_ref()).unwrap();
     assert_eq!(app.place.to_string(), "s3://backups/app");
@@ -150,7 +150,7 @@ fn a_configuration_names_databases_and_their_replicas() {
 }
 
 #[test]
-fn a_configuration_that_cant_be_kept_is_refused_by_name() {
+fn invalid_configuration_is_rejected_with_a_specific_error() {
     for (text, says) in [
         ("dbs: [{path: a}]", "no replica"),
         (
@@ -180,7 +180,7 @@ fn a_configuration_that_cant_be_kept_is_refused_by_name() {
             "{text}: {error}"
         );
     }
-    // Restoring needs no metrics.
+    // An unsupported metrics address must not prevent a restore, so only `check` rejects it.
     let config = Config::parse(
         "addr: ':9090'\ndbs: [{path: a, replica: {path: b}}]",
         &variables,
@@ -197,7 +197,7 @@ fn a_configuration_that_cant_be_kept_is_refused_by_name() {
 }
 
 #[test]
-fn settings_that_keep_files_in_litestream_keep_them() {
+fn zero_or_disabled_retention_keeps_files_as_in_litestream() {
     let levels = |top: &str| {
         let text = format!("{top}\ndbs: [{{path: a, replica: {{path: b}}}}]");
         Config::parse(&text, &variables).map(|config| config.databases[0].levels.clone())
@@ -248,7 +248,7 @@ fn a_mistyped_url_or_configuration_shows_no_secret() {
     assert!(!error.to_string().contains("hush"), "{error}");
     let contents = |name: &str| name.starts_with("GOOGLE").then(|| "{hush}".to_owned());
     assert!(Place::parse("gs://bucket/app", &contents).is_err());
-    // An `@` is fine where no password can have been cut short.
+    // An `@` is accepted where it can't be the remainder of a truncated password.
     place("sftp://ann@host:22/srv/a@b").unwrap();
     place("sftp://ann:p@ss@host/srv/a%40b").unwrap();
 }
@@ -263,7 +263,7 @@ fn secrets_that_a_server_quotes_are_removed_from_its_error() {
 
 proptest! {
     #[test]
-    fn any_text_is_read_without_a_panic(text in "\\PC{0,60}|(s3|sftp|abs|gs)://[ -~]{0,40}|([a-z{}:,\\[\\]$\n -]{0,60})") {
+    fn parsing_arbitrary_text_never_panics(text in "\\PC{0,60}|(s3|sftp|abs|gs)://[ -~]{0,40}|([a-z{}:,\\[\\]$\n -]{0,60})") {
         place(&text).ok();
         Config::parse(&text, &variables).ok();
     }

@@ -1,4 +1,5 @@
-//! Litestream's URLs as settings. No error repeats the URL: it may hold a password.
+//! Converts Litestream's URLs to settings. Errors never quote the URL, because it may contain a
+//! password.
 
 use super::Place;
 use super::settings::Settings;
@@ -9,17 +10,17 @@ use std::net::IpAddr;
 use url::{ParseError, Url};
 
 fn no_url(error: ParseError) -> BackupError {
-    settings(format!("the replica's URL isn't one: {error}"))
+    settings(format!("invalid destination URL: {error}"))
 }
 
 fn plain(text: &str) -> Result<String, BackupError> {
     let decoded = percent_decode_str(text).decode_utf8();
     decoded
         .map(String::from)
-        .map_err(|_| settings("the replica's URL isn't UTF-8"))
+        .map_err(|_| settings("invalid destination URL: a percent-encoded part is not valid UTF-8"))
 }
 
-/// The settings that a URL stands for; any other text is the path of a folder.
+/// Returns the settings that a URL specifies. Text that isn't a URL is treated as a directory path.
 pub(super) fn settings_of(text: &str) -> Result<Settings, BackupError> {
     let mut found = Settings::default();
     let file = text.strip_prefix("file://");
@@ -30,7 +31,7 @@ pub(super) fn settings_of(text: &str) -> Result<Settings, BackupError> {
     }
     if text.to_lowercase().starts_with("s3://arn:") {
         return Err(settings(
-            "access points of S3 aren't supported: name the bucket",
+            "S3 access points are not supported: specify the bucket name",
         ));
     }
     let url = Url::parse(text).map_err(no_url)?;
@@ -64,8 +65,8 @@ pub(super) fn settings_of(text: &str) -> Result<Settings, BackupError> {
     Ok(found)
 }
 
-/// Rejects a URL in which an unescaped character may have cut a secret short. The rest of the secret
-/// would be taken for a host, a path or a setting's name, and be shown in errors.
+/// Rejects a URL in which an unescaped character may have truncated a secret. The rest of the
+/// secret would be parsed as a host, a path or a setting's name, and would appear in errors.
 fn check_unambiguous(url: &Url) -> Result<(), BackupError> {
     let query = url.query().unwrap_or_default().split('&');
     let names = query.clone().filter_map(|pair| pair.split('=').next());
@@ -74,8 +75,8 @@ fn check_unambiguous(url: &Url) -> Result<(), BackupError> {
     let may_have_password = url.password().is_some() || !has_user && url.port().is_some();
     if may_have_password && after_host.any(|part| part.contains('@')) {
         return Err(settings(
-            "ambiguous replica URL: percent-encode `/`, `?` and `#` in a password, and write `@` \
-             after the host as %40",
+            "ambiguous destination URL: percent-encode `/`, `?` and `#` in a password, and write \
+             `@` after the host as %40",
         ));
     }
     let is_secret =
@@ -83,13 +84,14 @@ fn check_unambiguous(url: &Url) -> Result<(), BackupError> {
     let mut from_secret = query.skip_while(|pair| !is_secret(pair));
     if from_secret.any(|pair| !pair.is_empty() && !pair.contains('=')) {
         return Err(settings(
-            "the replica URL has a parameter without a value: write `&` in a value as %26",
+            "the destination URL has a parameter without a value: write `&` in a value as %26",
         ));
     }
     Ok(())
 }
 
-/// `BUCKET`, `BUCKET.s3.REGION.amazonaws.com`, the same with another provider's name, or `BUCKET.HOST:PORT`.
+/// Parses the host of an S3 URL: `BUCKET`, `BUCKET.s3.REGION.amazonaws.com`, the same form with
+/// another provider's domain, or `BUCKET.HOST:PORT`.
 fn s3_host(host: &str, port: Option<u16>, found: &mut Settings) {
     let mut put = |bucket: &str, endpoint: Option<String>, region: Option<&str>| {
         found.put("bucket", bucket.to_owned());
@@ -113,22 +115,25 @@ fn s3_host(host: &str, port: Option<u16>, found: &mut Settings) {
     }
 }
 
-/// An endpoint with its scheme: unencrypted only for this machine and private networks.
+/// Validates an endpoint and adds a scheme if it has none. The default is HTTPS, except for the
+/// local host and private networks.
 pub(super) fn endpoint(text: &str) -> Result<String, BackupError> {
     let url = match text.split_once("://") {
         Some(("http" | "https", _)) => text.to_owned(),
-        Some(_) => return Err(settings("an endpoint begins with http:// or https://")),
+        Some(_) => return Err(settings("invalid endpoint: the scheme must be http:// or https://")),
         None => format!("http://{text}"),
     };
     let parsed = Url::parse(&url).map_err(no_url)?;
     if !parsed.username().is_empty() || parsed.password().is_some() {
         return Err(settings(
-            "an endpoint has no user: keys have settings of their own",
+            "invalid endpoint: it must not contain a user name or password; use the credential \
+             settings instead",
         ));
     }
     if parsed.query().is_some() {
         return Err(settings(
-            "an endpoint can't have a query: give a shared access signature as sas-token",
+            "invalid endpoint: it must not contain a query; pass a shared access signature as \
+             sas-token",
         ));
     }
     let host = parsed.host_str().unwrap_or_default();

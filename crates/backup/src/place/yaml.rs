@@ -1,34 +1,35 @@
-//! YAML as configuration files need it: maps, lists and text.
+//! A parser for the subset of YAML that configuration files use: maps, lists and strings.
 //!
-//! Values stay the text that they are, so that a key made of digits isn't taken for a number. An error tells the place, never the value.
+//! All scalars are kept as strings, so that an access key made of digits isn't converted to a
+//! number. Errors report the line number and never the value.
 
 use super::settings::printable_name;
 use crate::error::{BackupError, settings};
 use saphyr_parser::{Event, Parser};
 
-/// Deeper than any configuration is.
+/// Maximum nesting depth, well above that of any valid configuration.
 const DEPTH_MAX: usize = 16;
 
-/// A part of a file.
+/// A YAML value.
 pub(super) enum Node {
     Text(String),
     List(Vec<Node>),
-    /// In the file's order.
+    /// Map entries, in the order of the file.
     Map(Vec<(String, Node)>),
 }
 
-/// A list or map that isn't closed yet.
+/// A list or map whose end hasn't been parsed yet.
 enum Open {
     List(Vec<Node>),
     Map(Vec<(String, Node)>, Option<String>),
 }
 
-/// Reads a file with one document; none if it is empty.
+/// Parses a file that contains one document. Returns `None` if the file is empty.
 pub(super) fn parse(text: &str) -> Result<Option<Node>, BackupError> {
     let mut open: Vec<Open> = Vec::new();
     let mut done = None;
     for event in Parser::new_from_str(text) {
-        let (event, span) = event.map_err(|error| at(error.marker().line(), "it isn't YAML"))?;
+        let (event, span) = event.map_err(|error| at(error.marker().line(), "invalid YAML"))?;
         let line = span.start.line();
         let node = match event {
             Event::SequenceStart(..) => {
@@ -45,14 +46,14 @@ pub(super) fn parse(text: &str) -> Result<Option<Node>, BackupError> {
             _ => None,
         };
         if open.len() > DEPTH_MAX {
-            return Err(at(line, "it is nested too deeply"));
+            return Err(at(line, "the YAML is nested too deeply"));
         }
         let Some(node) = node else {
             continue;
         };
         match open.last_mut() {
             Some(outer) => outer.add(node, line)?,
-            None if done.is_some() => return Err(at(line, "only one document is read")),
+            None if done.is_some() => return Err(at(line, "only one YAML document is allowed")),
             None => done = Some(node),
         }
     }
@@ -73,10 +74,10 @@ impl Open {
             (Self::Map(nodes, _), Node::Text(name))
                 if nodes.iter().any(|(known, _)| *known == name) =>
             {
-                return Err(at(line, "a name stands there twice"));
+                return Err(at(line, "duplicate key"));
             }
             (Self::Map(_, key), Node::Text(name)) => *key = Some(printable_name(&name)),
-            _ => return Err(at(line, "a name is text")),
+            _ => return Err(at(line, "a key must be a string")),
         }
         Ok(())
     }

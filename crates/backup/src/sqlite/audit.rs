@@ -1,9 +1,9 @@
-//! Compares the database with the checksum of what was replicated, after something other than our
+//! Compares the database with the checksum of the replicated state, after something other than our
 //! own checkpoint has written to the database file.
 //!
-//! Such a write is either the application's checkpoint or a copy over the file, and only the
-//! contents tell which. An audit reads the whole database, so it runs in the background and takes a
-//! bounded share of the time.
+//! Such a write is either a checkpoint by the application or an overwrite of the file, and only the
+//! contents can distinguish the two. An audit reads the whole database, so it runs in the
+//! background and is limited to a fixed fraction of the time.
 
 use crate::error::BackupError;
 use crate::writer::PageSource;
@@ -23,7 +23,7 @@ type Outcome = (Result<(), Box<dyn Error + Send + Sync>>, Duration);
 pub(super) struct Auditor {
     clock: Arc<dyn Clock>,
     running: Option<JoinHandle<Outcome>>,
-    /// End and duration of the latest audit.
+    /// End time and duration of the latest audit.
     latest: Option<(Moment, Duration)>,
 }
 
@@ -40,13 +40,13 @@ impl Auditor {
         self.running.is_some()
     }
 
-    /// Whether the pause after the latest audit is over.
+    /// Returns whether the pause after the latest audit is over.
     pub(super) fn is_rested(&self) -> bool {
         let is_over = |(end, duration)| self.clock.now().since(end) >= duration * PAUSE_FACTOR;
         !self.is_running() && self.latest.is_none_or(is_over)
     }
 
-    /// Starts to read `source`, which verifies itself.
+    /// Starts reading `source`, which verifies its own checksum.
     pub(super) fn start(&mut self, mut source: Box<dyn PageSource>) {
         let clock = self.clock.clone();
         self.running = Some(tokio::task::spawn_blocking(move || {

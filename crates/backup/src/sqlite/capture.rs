@@ -1,17 +1,21 @@
-//! Follows a database that another program writes, and keeps its log until what is in it has been taken.
+//! Captures the commits that another application makes to a database, and keeps SQLite from
+//! overwriting WAL frames before they are captured.
 //!
-//! A reader of our own is open at all times. While it is, SQLite writes over no frame that came behind it: either it doesn't begin the log
-//! anew, or it copies nothing of the next round into the database. A new reader begins before the old one ends, and everything up to the
-//! new one is taken in between. So nothing is lost, without a table or a write of ours in the database.
+//! The capture always holds a read transaction. While that transaction is open, SQLite doesn't
+//! overwrite any frame committed after it began: either SQLite doesn't restart the WAL, or it
+//! checkpoints nothing from the next WAL cycle. (A *cycle* is the contents of the WAL between two
+//! restarts.) To advance, the capture opens a new read transaction, captures everything up to it,
+//! and only then closes the old one. No commit is lost, and the capture needs no table or write of
+//! its own in the database.
 //!
-//! **Invariant:** everything that the open reader sees has been taken. The exception is the time
-//! between resuming and catching up: if the log restarts then, the capture has diverged.
+//! **Invariant:** everything that the open reader sees has been captured. The exception is the time
+//! between resuming and catching up: if the WAL restarts then, the capture has diverged.
 //!
-//! Only a program that ignores SQLite's locks can break the invariant otherwise, by removing or
-//! overwriting files. The capture keeps the checksum of what has been taken to detect that.
+//! Otherwise, only a process that ignores SQLite's locks can break the invariant, by removing or
+//! overwriting files. The capture keeps a checksum of the captured state to detect that.
 //!
-//! The log can begin anew only while our reader sees no part of it. For that, once it is long, writers wait for as long as it takes to copy
-//! the last few pages ([`Capture::shorten`]).
+//! The WAL can restart only while our reader uses none of its frames. To allow that once the WAL is
+//! long, [`Capture::shorten`] blocks writers while it checkpoints the last few pages.
 
 use super::checksum::{self, Diverged, PageHashes, Verified};
 use super::files::{Files, Version};
@@ -30,13 +34,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// How long we wait for the program's locks.
+/// Timeout for acquiring a lock that the application holds.
 const BUSY_MAX: Duration = Duration::from_secs(1);
 
-/// A log of so many bytes is to begin anew.
+/// WAL size above which the capture lets the WAL restart.
 const LONG_BYTES: u64 = 4 << 20;
 
-/// Writers wait for about so much to be copied.
+/// Approximate amount of WAL that is checkpointed while writers are blocked.
 const LITTLE_BYTES: u64 = 1 << 20;
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -47,37 +51,38 @@ pub(super) fn failed(source: impl Into<Failure>) -> BackupError {
     }
 }
 
-/// The database, and how far it has been taken.
+/// An open database and the position up to which it has been captured.
 pub(super) struct Capture {
-    // Connections first: closing our handle of the file would drop the locks that SQLite has on it.
+    // The connections are declared first so that they are dropped first: closing our own file
+    // handle would release SQLite's locks on the file.
     reader: Connection,
     spare: Connection,
     database: Arc<File>,
     wal: Option<Arc<File>>,
     path: PathBuf,
-    /// Whether anything has been taken: else the whole database is next.
+    /// Whether anything has been captured. If not, the next upload is the whole database.
     begun: bool,
-    /// Behind what has been taken; none if that was before the log's first round.
+    /// WAL position after the last captured commit, or `None` if the WAL was empty at that time.
     position: Option<Position>,
-    /// Pages that the database had there.
+    /// Number of pages in the captured state.
     pages: u32,
-    /// The pages' hashes there.
+    /// Page hashes of the captured state.
     hashes: PageHashes,
-    /// Whether the reader may see commits that have not been taken, after a resume.
+    /// Whether the reader may see commits that have not been captured, after a resume.
     is_catching_up: bool,
     diverged: Diverged,
     files: Files,
-    /// Whether the application has committed to the log since the log was removed.
+    /// Whether the application has committed to the WAL since the WAL file was removed.
     pub(super) is_removed_log_in_use: bool,
-    /// The database file when its contents were last known to be right; `None` if they are in
-    /// doubt.
+    /// Size and times of the database file when its contents were last verified, or `None` if an
+    /// audit is required.
     audited: Option<Version>,
 }
 
 impl Drop for Capture {
     fn drop(&mut self) {
-        // The last connection to close copies its log into the database file and removes the log,
-        // and by now either file may belong to another database.
+        // The last connection to close checkpoints its WAL into the database file and removes the
+        // WAL, and by now either file may belong to another database.
         if self.files.are_replaced() || self.diverged.is_set() || self.is_log_discarded() {
             for connection in [&self.reader, &self.spare] {
                 if let Err(error) = keep_log_on_close(connection) {
@@ -93,9 +98,10 @@ fn keep_log_on_close(connection: &Connection) -> rusqlite::Result<()> {
     disabled.map(drop)
 }
 
-/// Whether another connection has the WAL database at `path` open. No capture of it may be open.
+/// Returns whether another connection has the WAL-mode database at `path` open. The caller must not
+/// have a capture of that database open.
 pub(super) fn is_open_elsewhere(path: &Path) -> bool {
-    // In this locking mode SQLite takes the exclusive lock before it opens or creates the log.
+    // In this locking mode, SQLite takes the exclusive lock before it opens or creates the WAL.
     let probe = || {
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let connection = Connection::open_with_flags(path, flags)?;
@@ -107,7 +113,7 @@ pub(super) fn is_open_elsewhere(path: &Path) -> bool {
     probe().is_err_and(|error| error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy))
 }
 
-/// Reads all of `whole` on a thread that may block.
+/// Hashes every page of `whole` on the blocking thread pool.
 pub(super) async fn hash(mut whole: Whole) -> Result<PageHashes, BackupError> {
     let read = tokio::task::spawn_blocking(move || PageHashes::read(&mut whole));
     read.await.map_err(failed)?.map_err(failed)
@@ -121,7 +127,7 @@ fn connect(path: &Path) -> rusqlite::Result<Connection> {
     Ok(connection)
 }
 
-/// Begins to see the newest state.
+/// Starts a read transaction on the newest state.
 fn pin(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch("BEGIN")?;
     connection.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))
@@ -131,13 +137,13 @@ fn unpin(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch("ROLLBACK")
 }
 
-/// Copies what it can without waiting for anybody.
+/// Checkpoints as many frames as possible without waiting for other connections.
 fn checkpoint(connection: &Connection) -> rusqlite::Result<()> {
     connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()))
 }
 
 impl Capture {
-    /// Opens the database, which is in WAL mode from then on.
+    /// Opens the database and switches it to WAL mode.
     pub(super) fn open(given: &Path) -> Result<Self, BackupError> {
         let path = fs::canonicalize(given).map_err(local(given))?;
         let database = Arc::new(File::open(&path).map_err(local(&path))?);
@@ -147,7 +153,8 @@ impl Capture {
                 reader.query_row("PRAGMA journal_mode = wal", [], |row| row.get(0))?;
             if mode != "wal" {
                 return Err(format!(
-                    "it stays in journal mode {mode}, and only WAL can be followed"
+                    "failed to switch from journal mode {mode} to WAL mode, which replication \
+                     requires"
                 )
                 .into());
             }
@@ -156,7 +163,8 @@ impl Capture {
         };
         let (reader, spare) = opened().map_err(failed)?;
         let files = Files::new(given, &path, &database.metadata().map_err(local(&path))?);
-        // Opened now, so that it is the log that the reader has locked.
+        // Open the WAL immediately, so that the handle refers to the file that the reader has
+        // locked.
         let wal = match File::open(files.wal_path()) {
             Ok(wal) => Some(Arc::new(wal)),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
@@ -180,13 +188,14 @@ impl Capture {
         })
     }
 
-    /// Continues after `last`, the newest file of a replica, if the database file and a prefix of
-    /// the log have the checksum that `last` records. Otherwise the whole database is next.
+    /// Resumes after `last`, the newest file of a backup, if the database file and a prefix of the
+    /// WAL have the checksum that `last` records. Otherwise the next upload is the whole database.
     pub(super) async fn resume(&mut self, last: &Header) -> Result<(), BackupError> {
         let Some(expected) = checksum::decode(last) else {
             return Ok(());
         };
-        // Salts and offset only suggest which prefix to try. If they don't fit, it is the empty one.
+        // The salts and offset only suggest which prefix to try. If they don't match the WAL, try
+        // the empty prefix.
         self.position = match self.round().map_err(failed)? {
             Some((wal, first)) if first.salts == last.wal.salts => {
                 let later = first.later(&wal, last.wal.end()).map_err(failed)?;
@@ -205,12 +214,12 @@ impl Capture {
                 return Ok(());
             }
         }
-        tracing::info!("the database doesn't continue the backup; uploading the whole database");
+        tracing::info!("the database doesn't match the end of the backup; uploading the whole database");
         self.restart();
         Ok(())
     }
 
-    /// Forgets what has been taken: the whole database is next.
+    /// Discards the captured position, so that the next upload is the whole database.
     pub(super) fn restart(&mut self) {
         (self.begun, self.position, self.is_catching_up) = (false, None, false);
         (self.hashes, self.diverged) = Default::default();
@@ -222,7 +231,7 @@ impl Capture {
         Arc::downgrade(&self.database)
     }
 
-    /// The log and its present round, once there is one.
+    /// Returns the WAL file and the start of its current cycle, or `None` if there is no valid WAL.
     fn round(&mut self) -> io::Result<Option<(Arc<File>, Position)>> {
         if self.wal.is_none() {
             match File::open(self.files.wal_path()) {
@@ -238,7 +247,7 @@ impl Capture {
         Ok(first.map(|first| (wal.clone(), first)))
     }
 
-    /// Length of the log's file.
+    /// Returns the size of the WAL file.
     pub(super) fn log_bytes(&self) -> Result<u64, BackupError> {
         let Some(wal) = &self.wal else {
             return Ok(0);
@@ -250,28 +259,28 @@ impl Capture {
         &self.files
     }
 
-    /// Whether the log was removed, and may have been removed on purpose: its commits must then not
-    /// be checkpointed into the database file.
+    /// Returns whether the WAL was removed, possibly on purpose. Its commits must then not be
+    /// checkpointed into the database file.
     pub(super) fn is_log_discarded(&self) -> bool {
         !self.is_removed_log_in_use && self.files.is_log_removed()
     }
 
-    /// The flag that is set when the files don't hold what has been taken from them.
+    /// Returns the flag that is set when the files no longer match the captured state.
     pub(super) const fn diverged(&self) -> &Diverged {
         &self.diverged
     }
 
-    /// Whether the files may have been overwritten since they were last verified.
+    /// Returns whether the files may have been overwritten since they were last verified.
     pub(super) fn needs_audit(&self) -> bool {
         self.begun && (self.audited.is_none() || Version::of(&self.path) != self.audited)
     }
 
-    /// The whole database after what has been taken, for an audit or a snapshot. Reading it fails
-    /// and sets [`diverged`](Self::diverged) unless it has the checksum of what has been taken.
+    /// Returns the whole database in the captured state, for an audit or a snapshot. Reading it
+    /// fails and sets [`diverged`](Self::diverged) if its checksum differs from the captured one.
     /// `reader` is as for [`whole`](Self::whole).
     pub(super) fn verified(&mut self, reader: Option<Connection>) -> Option<Box<dyn PageSource>> {
         let Ok(Some((whole, _))) = self.whole(reader) else {
-            // The files were readable and not empty when they were taken.
+            // The files were readable and not empty when they were captured.
             self.diverged.set();
             return None;
         };
@@ -279,7 +288,7 @@ impl Capture {
         Some(Box::new(Verified::new(whole, checksum, diverged)))
     }
 
-    /// Notes that an audit starts now.
+    /// Records that an audit is starting.
     pub(super) fn start_audit(&mut self) {
         self.audited = Version::of(&self.path);
     }
@@ -294,12 +303,12 @@ impl Capture {
         done
     }
 
-    /// Whether the whole database is to be taken next.
+    /// Returns whether the next upload must be the whole database.
     pub(super) fn is_new(&self) -> bool {
         !self.begun
     }
 
-    /// What has been committed since; none if there is nothing.
+    /// Returns the changes committed after the captured position, or `None` if there are none.
     pub(super) fn changes(&mut self) -> Result<Option<Changes>, BackupError> {
         let found = self.found().map_err(failed)?;
         Ok(found)
@@ -317,8 +326,9 @@ impl Capture {
                 self.diverged.set();
                 return Ok(None);
             }
-            // A round ends only once all of it was taken. SQLite then increments the first salt;
-            // any other log was truncated or overwritten, maybe not by SQLite.
+            // A WAL cycle ends only after all of it was captured, and SQLite then increments the
+            // first salt. Any other salt means that the WAL was truncated or overwritten, possibly
+            // not by SQLite.
             if salts.is_none_or(|salts| salts.0 != taken.salts.0.wrapping_add(1)) {
                 self.audited = None;
             }
@@ -329,7 +339,7 @@ impl Capture {
         };
         let from = same.unwrap_or(first);
         let scan = from.scan(&wal)?;
-        // A restart during the scan may have hidden frames from it.
+        // A WAL restart during the scan may have hidden frames from the scan.
         let has_restarted = || Ok::<_, io::Error>(Position::first(&wal)? != Some(first));
         if self.is_catching_up && has_restarted()? {
             self.diverged.set();
@@ -345,21 +355,24 @@ impl Capture {
         Ok(None)
     }
 
-    /// The header fields of the file that holds `changes`.
+    /// Returns the header fields for the file that will contain `changes`.
     pub(super) fn origin(&self, changes: &Changes) -> Origin {
         let checksum = self.hashes.checksum_after(changes.pages, changes.hashes());
         origin(Some(changes.from.at), Some(changes.end), checksum)
     }
 
-    /// Notes that `changes` are stored.
+    /// Advances the captured position after `changes` have been uploaded.
     pub(super) fn taken(&mut self, changes: &Changes) {
         (self.position, self.pages) = (Some(changes.end), changes.pages);
         self.hashes.apply(changes.pages, changes.hashes());
         self.is_catching_up &= changes.is_cut;
     }
 
-    /// The whole database: as it is behind what has been taken, or if nothing has been, behind the last commit. `reader` has to have begun
-    /// before the last changes were taken; without one, ours has to stay. None if the database is empty.
+    /// Returns the whole database in the captured state, or as of the last commit if nothing has
+    /// been captured yet. Returns `None` if the database is empty.
+    ///
+    /// The transaction of `reader` must have started before the last changes were captured. Without
+    /// a `reader`, the capture's own read transaction must stay open while the pages are read.
     pub(super) fn whole(
         &mut self,
         reader: Option<Connection>,
@@ -377,7 +390,7 @@ impl Capture {
         let until = match (self.position, end) {
             _ if !self.begun => u64::MAX,
             (Some(taken), Some(first)) if taken.salts == first.salts => taken.at,
-            // The round is younger than what has been taken.
+            // The current WAL cycle started after the captured position.
             _ => HEAD_BYTES,
         };
         while let (Some((wal, _)), Some(from)) = (&round, end)
@@ -389,8 +402,8 @@ impl Capture {
         if let Some((wal, first)) = &round
             && Position::first(wal)? != Some(*first)
         {
-            // The log restarted, so the scan may have stopped in the middle of the old round. Our
-            // reader allows only one restart.
+            // The WAL restarted, so the scan may have stopped in the middle of the old cycle. Our
+            // reader allows only one restart, which bounds the recursion.
             return self.assembled(reader);
         }
         let (page_size, stored) = self.size()?;
@@ -416,7 +429,7 @@ impl Capture {
         Ok(Some((whole, end)))
     }
 
-    /// Length and number of pages as the file's header has them.
+    /// Returns the page size and page count from the header of the database file.
     fn size(&self) -> Result<(Option<PageSize>, u32), Failure> {
         let mut head = [0; 100];
         if read_at(&self.database, 0, &mut head)? < head.len() {
@@ -428,7 +441,8 @@ impl Capture {
         };
         let size = PageSize::new(bytes)?;
         let pages = u32::from_be_bytes([head[28], head[29], head[30], head[31]]);
-        // Old versions of SQLite left the number as it was.
+        // Old versions of SQLite don't update the page count, so it is valid only if the two change
+        // counters match.
         if pages > 0 && head[24..28] == head[92..96] {
             return Ok((Some(size), pages));
         }
@@ -436,48 +450,53 @@ impl Capture {
         Ok((Some(size), u32::try_from(pages)?))
     }
 
-    /// Notes that the whole database is stored.
+    /// Sets the captured position after the whole database has been uploaded.
     pub(super) fn taken_whole(&mut self, end: Option<Position>, pages: u32, hashes: PageHashes) {
         (self.begun, self.position, self.pages) = (true, end, pages);
         self.hashes = hashes;
     }
 
-    /// Whether the log is long enough to begin anew.
+    /// Returns whether the WAL is long enough that it should be restarted.
     pub(super) fn is_long(&self) -> bool {
         self.position
             .is_some_and(|position| position.at > LONG_BYTES)
     }
 
-    /// Another reader of the newest state, for a copy that takes its time.
+    /// Opens an additional read transaction on the newest state, for a long-running copy.
     pub(super) fn another_reader(&self) -> Result<Connection, BackupError> {
         let reader = connect(&self.path).map_err(failed)?;
-        // It may outlive the capture, and the files may be replaced by then.
+        // The reader may outlive the capture, and the files may have been replaced by then.
         keep_log_on_close(&reader).map_err(failed)?;
         pin(&reader).map_err(failed)?;
         Ok(reader)
     }
 
-    /// Begins to see the newest state. Once everything up to there is taken, [`moved`](Self::moved) ends the old reader.
+    /// Starts a read transaction on the newest state. Once everything up to that state is captured,
+    /// call [`moved`](Self::moved) to end the old transaction.
     pub(super) fn moving(&mut self) -> Result<(), BackupError> {
         pin(&self.spare).map_err(failed)
     }
 
-    /// Ends the old reader.
+    /// Ends the old read transaction and keeps the new one.
     pub(super) fn moved(&mut self) -> Result<(), BackupError> {
         unpin(&self.reader).map_err(failed)?;
         std::mem::swap(&mut self.reader, &mut self.spare);
         Ok(())
     }
 
-    /// Copies what has been taken from the log into the database, while everybody writes on. Whether little has been committed since then.
+    /// Checkpoints the captured frames without blocking writers. Returns whether the remaining
+    /// frames are few enough to checkpoint while writers are blocked.
     pub(super) fn copy(&mut self) -> Result<bool, BackupError> {
         self.checkpoint(|this| &this.spare).map_err(failed)?;
         let left = self.found().map_err(failed)?;
         Ok(left.is_none_or(|left| left.end.at - left.from.at < LITTLE_BYTES))
     }
 
-    /// Lets the log begin anew, after a move. Writers wait meanwhile. What they had written until then comes back in memory and has to be
-    /// stored next. None if there was nothing, or the program was busy.
+    /// Lets the WAL restart, blocking writers in the meantime. Call this after advancing the
+    /// reader.
+    ///
+    /// Returns the uncaptured commits, copied into memory; the caller must upload them next.
+    /// Returns `None` if there were none or the application was busy.
     pub(super) fn shorten(&mut self) -> Result<Option<Changes>, BackupError> {
         if self.spare.execute_batch("BEGIN IMMEDIATE").is_err() {
             return Ok(None);
@@ -488,12 +507,13 @@ impl Capture {
         ended.map(|()| last)
     }
 
-    /// Copies the rest of the log into the database while nobody writes, and begins a reader that sees no part of the log.
+    /// Checkpoints the rest of the WAL while writers are blocked, and starts a read transaction
+    /// that uses no WAL frames.
     fn last_before_round(&mut self) -> Result<Option<Changes>, Failure> {
         let mut last = self.found()?;
         if let Some(last) = &mut last {
             if last.is_cut {
-                // Too much for now: it is taken on the usual way.
+                // Too much to hold in memory; leave these changes to the regular upload.
                 return Ok(None);
             }
             last.hold()?;
@@ -505,7 +525,7 @@ impl Capture {
     }
 }
 
-/// What a replica's file tells of where it came from.
+/// Builds the header fields that record a file's WAL range and database checksum.
 pub(super) fn origin(from: Option<u64>, end: Option<Position>, checksum: u64) -> Origin {
     let mut origin = Origin {
         reserved: checksum::encode(checksum),

@@ -1,9 +1,9 @@
-//! The checksum of the replicated database, which proves that a replica's history is this
-//! database's history.
+//! The checksum of the replicated database, which proves that a backup's history is this database's
+//! history.
 //!
-//! Every uploaded file records the checksum of the state that it leads to. WAL salts and offsets
+//! Every uploaded file records the checksum of the state that it produces. WAL salts and offsets
 //! prove nothing: they repeat after a power loss or when files are replaced by older copies, and
-//! they say nothing about the database file.
+//! they are independent of the database file's contents.
 
 use crate::writer::PageSource;
 use sqlrep_ltx::{Header, PageSize, page_checksum};
@@ -41,7 +41,7 @@ pub(super) fn decode(header: &Header) -> Option<u64> {
 /// The hash of every page of one state of the database: 8 bytes of memory per page.
 #[derive(Default)]
 pub(super) struct PageHashes {
-    /// By page number minus one; 0 for SQLite's lock page.
+    /// Hashes indexed by page number minus one; 0 for SQLite's lock page.
     hashes: Vec<u64>,
     checksum: u64,
 }
@@ -59,12 +59,13 @@ impl PageHashes {
         Ok(Self { hashes, checksum })
     }
 
-    /// The XOR of all hashes.
+    /// Returns the XOR of all page hashes.
     pub(super) const fn checksum(&self) -> u64 {
         self.checksum
     }
 
-    /// The checksum after the database is resized to `pages` and `changed` pages get new hashes.
+    /// Returns the checksum after the database is resized to `pages` and the `changed` pages get
+    /// new hashes.
     pub(super) fn checksum_after(
         &self,
         pages: u32,
@@ -87,7 +88,7 @@ impl PageHashes {
     }
 }
 
-/// Set when the database's files turn out not to hold what was captured from them.
+/// A flag that is set when the database's files no longer match the captured state.
 #[derive(Clone, Default)]
 pub(super) struct Diverged(Arc<AtomicBool>);
 
@@ -101,11 +102,11 @@ impl Diverged {
     }
 }
 
-/// A source that fails at its end unless its pages have the expected checksum, so that a file with
-/// other pages is never completed.
+/// A page source that fails after its last page unless the pages have the expected checksum, so
+/// that a file with wrong pages is never completed.
 pub(super) struct Verified<S> {
     source: S,
-    /// The expected checksum XOR the hashes so far.
+    /// XOR of the expected checksum and the hashes of the pages read so far.
     remainder: u64,
     diverged: Diverged,
 }
@@ -136,7 +137,7 @@ impl<S: PageSource> PageSource for Verified<S> {
             None if self.remainder == 0 => {}
             None => {
                 self.diverged.set();
-                return Err("its files were overwritten while they were being replicated".into());
+                return Err("the database files were overwritten during replication".into());
             }
         }
         Ok(number)
@@ -148,7 +149,7 @@ mod tests {
     use super::*;
     use sqlrep_ltx::Txid;
 
-    /// The bytes of `docs/formats.md`.
+    /// Checks the byte layout documented in `docs/formats.md`.
     #[test]
     fn a_checksum_round_trips_through_a_header() {
         let mut header = Header::new(PageSize::new(512).unwrap(), 1, Txid(1), Txid(1), 0);

@@ -13,7 +13,7 @@ fn identify(data: &Metadata) -> (u64, u64) {
     (data.dev(), data.ino())
 }
 
-/// Other systems don't let anybody replace a file that SQLite has open.
+/// On other platforms, a file that SQLite has open can't be replaced.
 #[cfg(not(unix))]
 fn identify(_: &Metadata) -> (u64, u64) {
     (0, 0)
@@ -81,7 +81,7 @@ impl Files {
         &self.wal.0
     }
 
-    /// Whether the database is gone, or any of the paths leads to another file.
+    /// Returns whether the database was removed, or any of the paths refers to a different file.
     pub(super) fn are_replaced(&self) -> bool {
         let is_other = |(path, identity): &(PathBuf, Identity)| {
             identify_path(path).is_some_and(|now| Some(now) != *identity)
@@ -91,15 +91,16 @@ impl Files {
             || is_other(&self.shm)
     }
 
-    /// Whether the WAL or its index was removed and not created again. An application that has the
-    /// database open continues to use the removed files.
+    /// Returns whether the WAL or its index was removed and not created again. An application that
+    /// has the database open continues to use the removed files.
     pub(super) fn is_log_removed(&self) -> bool {
         let is_removed =
             |(path, identity): &(PathBuf, Identity)| identity.is_some() && !path.exists();
         is_removed(&self.wal) || is_removed(&self.shm)
     }
 
-    /// Whether no other database can have written to the recorded WAL.
+    /// Returns whether the recorded WAL is detached from its path or database, so that no other
+    /// database can have written to it.
     pub(super) fn is_wal_orphaned(&self) -> bool {
         identify_path(&self.wal.0) != self.wal.1 || !self.database.0.exists()
     }

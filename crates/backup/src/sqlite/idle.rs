@@ -1,4 +1,4 @@
-//! Waits while nobody writes: the system tells when a file in the database's folder changes.
+//! Waits for writes to an idle database, using file system notifications for its directory.
 
 use notify::{Event, EventKind, RecommendedWatcher, RecursiveMode, Watcher};
 use std::path::Path;
@@ -7,26 +7,26 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-/// The next look if nothing is told: leases and levels have their times, too.
+/// Maximum wait without a notification, so that periodic maintenance still runs on time.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
-/// The next look where the system tells nothing.
+/// Polling interval when file system notifications are unavailable.
 const BLIND: Duration = Duration::from_millis(20);
 
-/// Hears of changes.
+/// Watches the directory of a database for changes.
 pub(super) struct Idle {
     changed: Arc<Notify>,
-    /// None if there is none for this folder.
+    /// `None` if the directory can't be watched.
     watcher: Option<RecommendedWatcher>,
 }
 
 impl Idle {
-    /// For the database at `path`.
+    /// Starts watching the directory that contains the database at `path`.
     pub(super) fn beside(path: &Path) -> Self {
         let changed = Arc::new(Notify::new());
         let heard = changed.clone();
         let told = move |event: notify::Result<Event>| {
-            // Reading isn't a change, and an error is a reason to look.
+            // Ignore reads. After a watcher error, wake the caller in case a change was missed.
             if !matches!(
                 event,
                 Ok(Event {
@@ -46,7 +46,7 @@ impl Idle {
             Ok(watcher)
         });
         if let Err(error) = &watcher {
-            tracing::warn!(%error, "the database is looked at all the time: the system doesn't tell of changes");
+            tracing::warn!(%error, "failed to watch the database directory for changes; polling instead");
         }
         Self {
             changed,
@@ -54,7 +54,8 @@ impl Idle {
         }
     }
 
-    /// Returns once something may have changed since the last time, or it is time for another look; whether it was the former.
+    /// Waits for a notification or a timeout. Returns whether the database may have changed since
+    /// the previous call.
     pub(super) async fn over(&self) -> bool {
         let wait_max = if self.watcher.is_some() {
             IDLE_MAX

@@ -1,13 +1,14 @@
-//! Replicates a database that another program writes, as Litestream does: no table in it, no change of its contents.
+//! Replicates a database that another application writes, as Litestream does. Replication adds no
+//! table to the database and doesn't change its contents.
 //!
 //! ```text
-//!   the program ─► app.db-wal ─► Capture ─► Writer ─► level 0 of the replica
-//!                a look once it was written     └─ beside it: merging, snapshots, what is too old
+//!   application ─► app.db-wal ─► Capture ─► Writer ─► level 0 of the backup
+//!                  (polled after a write)     └─ in the background: compaction, snapshots, retention
 //! ```
 //!
-//! Changes are appended only to a history whose checksum the database has (`checksum`). When the
-//! database's files are replaced or overwritten (`files`, `audit`), the database is closed and
-//! opened again, and has to prove that once more; otherwise all of it is uploaded.
+//! Changes are appended only to a history whose checksum matches the database (`checksum`). When
+//! the database's files are replaced or overwritten (`files`, `audit`), the database is reopened
+//! and its checksum is compared again. If the checksum differs, the whole database is uploaded.
 
 mod audit;
 mod capture;
@@ -33,38 +34,39 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// Between two attempts at a place that fails.
+/// Initial and maximum delay between retries of a failed request to the destination.
 const AGAIN_MIN: Duration = Duration::from_millis(100);
 const AGAIN_MAX: Duration = Duration::from_secs(10);
 
-/// How long a place that fails is waited for once we are to stop.
+/// Maximum time spent retrying a failing destination after shutdown was requested.
 const STOP_MAX: Duration = Duration::from_secs(30);
 
-/// A database that was replaced is opened once it has been unchanged for one poll, or after the
-/// maximum number of polls: it may be in the middle of being copied.
+/// A replaced database may still be in the middle of being copied. It is reopened once it has been
+/// unchanged for one polling interval, or after the maximum number of polls.
 const SETTLE_POLL: Duration = Duration::from_millis(100);
 const SETTLE_POLLS_MAX: u32 = 20;
 
-/// Attempts to open a database that was replaced, and to store it after the request to stop.
+/// Maximum number of attempts to open a replaced database, and to upload it during shutdown.
 const REOPENS_MAX: u32 = 10;
 
-/// How a database is replicated.
+/// Options for [`replicate`].
 #[derive(Clone, Debug)]
 pub struct Replicating {
-    /// The shortest time between two files of level 0.
+    /// Minimum interval between two level 0 files.
     pub interval: Duration,
-    /// When files are merged and removed.
+    /// The compaction schedule and retention policy.
     pub levels: Levels,
-    /// Stop as soon as everything is stored.
+    /// Whether to stop as soon as everything has been uploaded.
     pub once: bool,
-    /// How long the database's log may get while the place is away. Past that it is let go, and the whole database is stored later.
+    /// Maximum size of the WAL while the destination is unavailable. Beyond this size the WAL is
+    /// released, and the whole database is uploaded later.
     pub log_bytes_max: u64,
 }
 
-/// With a place that fails.
+/// Exponential backoff for a failing destination.
 struct Patience {
     pause: Duration,
-    /// Once we are to stop.
+    /// Remaining retry time, which counts down only during shutdown.
     left: Duration,
 }
 
@@ -78,7 +80,8 @@ impl Default for Patience {
 }
 
 impl Patience {
-    /// Returns when it is time to try again, or with the error if that is in vain.
+    /// Sleeps until the next retry. Returns `error` if it is permanent or the retry time is used
+    /// up.
     async fn wait(&mut self, error: BackupError, is_stopping: bool) -> Result<(), BackupError> {
         if error.retry() == Retry::Useless || self.left.is_zero() {
             return Err(error);
@@ -93,7 +96,7 @@ impl Patience {
     }
 }
 
-/// The parts of one call of [`replicate`] that outlast reopening the database.
+/// The state of one call of [`replicate`] that is kept when the database is reopened.
 struct Run {
     path: PathBuf,
     env: Env,
@@ -104,11 +107,13 @@ struct Run {
     tenure: Box<dyn Fn() -> Option<u64> + Send + Sync>,
 }
 
-/// Replicates the database at `path`, once it is there, until `stop` is true, and what was committed until then is stored.
+/// Replicates the database at `path`, waiting for it to be created if necessary. Returns once
+/// `stop` is true and all earlier commits have been uploaded.
 ///
 /// # Errors
 ///
-/// [`BackupError::Taken`] if another writer is there; else the database can't be followed, or the place fails in a way that won't pass.
+/// Returns [`BackupError::Taken`] if another writer uses the destination. Also fails if the
+/// database can't be read or the destination fails permanently.
 pub async fn replicate(
     path: &Path,
     store: Arc<dyn Store>,
@@ -140,12 +145,12 @@ pub async fn replicate(
     done.and(ended)
 }
 
-/// Waits for a program that makes its database once it is started; false if we are to stop before.
+/// Waits for the application to create its database. Returns false if shutdown is requested first.
 async fn has_come(path: &Path, mut stop: watch::Receiver<bool>) -> bool {
     if path.exists() {
         return true;
     }
-    tracing::warn!(path = %path.display(), "there is no database yet: it is waited for");
+    tracing::warn!(path = %path.display(), "the database doesn't exist yet; waiting for it to be created");
     let come = async {
         while !path.exists() {
             sleep(AGAIN_MIN).await;
@@ -157,10 +162,10 @@ async fn has_come(path: &Path, mut stop: watch::Receiver<bool>) -> bool {
     }
 }
 
-/// Returns once we are to stop.
+/// Completes when shutdown is requested.
 async fn stopped(stop: &mut watch::Receiver<bool>) {
     if stop.wait_for(|stop| *stop).await.is_err() {
-        // Nobody is left who could say so.
+        // The sender was dropped, so shutdown can no longer be requested.
         std::future::pending::<()>().await;
     }
 }
@@ -194,8 +199,8 @@ impl Run {
             while handle.strong_count() > 0 {
                 sleep(AGAIN_MIN).await;
             }
-            // A new connection wouldn't see the commits of an application that uses a removed log.
-            // The log is checked again because an application may have started during the probe.
+            // A new connection wouldn't see the commits of an application that uses a removed WAL.
+            // The WAL is checked again because an application may have started during the probe.
             if is_same_database
                 && files.is_log_removed()
                 && is_open_elsewhere(&self.path)
@@ -209,7 +214,8 @@ impl Run {
                 };
             }
             tracing::warn!(path = %self.path.display(), "{reason}; reopening the database");
-            // The database stays closed until the destination is back, so that its log can restart.
+            // The database stays closed until the destination is reachable, so that its WAL can
+            // restart.
             (tenure, writer) = self.resume_writer().await?;
             capture = match self.reopen().await? {
                 Some(capture) => capture,
@@ -218,7 +224,7 @@ impl Run {
         }
     }
 
-    /// Returns a writer, and the tenure of the lease before the writer read the replica.
+    /// Returns a writer, and the tenure of the lease before the writer read the backup.
     async fn resume_writer(&self) -> Result<(Option<u64>, Writer), BackupError> {
         let mut patience = Patience::default();
         loop {
@@ -230,8 +236,8 @@ impl Run {
         }
     }
 
-    /// Opens the database that is at the path now. Returns `None` if there is none when it is time
-    /// to stop.
+    /// Opens the database that is currently at the path. Returns `None` if shutdown is requested
+    /// before a database exists.
     async fn reopen(&self) -> Result<Option<Capture>, BackupError> {
         let mut attempts = 0;
         loop {

@@ -1,4 +1,4 @@
-//! Pages of a database that another program writes, out of its file and its log.
+//! Page sources that read from the file and the WAL of a database that another application writes.
 
 use super::checksum::{Diverged, Verified, hash_page};
 use super::wal::{Frame, Position, Scan, read_at};
@@ -12,18 +12,18 @@ use std::sync::Arc;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// Where the image of a page is.
+/// The location of a page image.
 #[derive(Clone)]
 enum Image {
-    /// In the log, from here on.
+    /// In the WAL, at this offset.
     At(u64),
-    /// In memory, since the log may begin anew.
+    /// In memory, because the WAL may restart.
     Held(Vec<u8>),
-    /// Nowhere: SQLite grew the database by it and never wrote it.
+    /// A page of zeros: SQLite extended the database to include the page but never wrote it.
     Empty,
 }
 
-/// Changed pages, which can be read as often as it takes.
+/// A set of changed pages that can be read repeatedly.
 #[derive(Clone)]
 pub(super) struct Changes {
     wal: Arc<File>,
@@ -31,12 +31,13 @@ pub(super) struct Changes {
     pub(super) end: Position,
     pub(super) pages: u32,
     pub(super) is_cut: bool,
-    /// Each page's image, and its hash when the log was scanned.
+    /// Each page's image, and its hash when the WAL was scanned.
     images: Arc<BTreeMap<u32, (Image, u64)>>,
 }
 
 impl Changes {
-    /// What `scan` has found behind `from`, where the database had `before` pages.
+    /// Collects the changes that `scan` found after `from`. The database had `before` pages at
+    /// `from`.
     pub(super) fn new(wal: Arc<File>, from: Position, before: u32, scan: Scan) -> Self {
         let Scan {
             end,
@@ -65,7 +66,7 @@ impl Changes {
         }
     }
 
-    /// Takes all images into memory.
+    /// Copies all page images into memory.
     pub(super) fn hold(&mut self) -> Result<(), Failure> {
         let mut images = BTreeMap::new();
         let mut bytes = vec![0; self.end.page_size.length()];
@@ -77,12 +78,13 @@ impl Changes {
         Ok(())
     }
 
-    /// The number and hash of each changed page.
+    /// Returns the number and hash of each changed page.
     pub(super) fn hashes(&self) -> impl Iterator<Item = (u32, u64)> + Clone {
         self.images.iter().map(|(page, (_, hash))| (*page, *hash))
     }
 
-    /// The pages. Reading them fails and sets `diverged` if the log was overwritten since the scan.
+    /// Returns a source of the changed pages. Reading it fails and sets `diverged` if the WAL was
+    /// overwritten since the scan.
     pub(super) fn source(&self, diverged: Diverged) -> Box<dyn PageSource> {
         let changed = Changed {
             wal: self.wal.clone(),
@@ -100,7 +102,7 @@ fn read(wal: &File, image: &Image, page: &mut [u8]) -> Result<(), Failure> {
         Image::Held(bytes) => page.copy_from_slice(bytes),
         Image::Empty => page.fill(0),
         Image::At(at) => {
-            // If the log was truncated, the page doesn't match its hash.
+            // If the WAL was truncated, the page won't match its hash.
             let read = read_at(wal, *at, page)?;
             page[read..].fill(0);
         }
@@ -133,25 +135,28 @@ impl PageSource for Changed {
     }
 }
 
-/// The whole database behind one commit. Its reader keeps SQLite from changing what it is made of.
+/// The whole database as of one commit. A read transaction keeps SQLite from changing the
+/// underlying pages.
 ///
-/// SQLite writes the log's pages into the database's file only up to what the oldest reader sees, and those are in `frames`. It begins
-/// the log anew only if a reader sees no part of it: then all of it is in the file, which stays as it is for that reader.
+/// SQLite checkpoints only the frames that the oldest reader sees, and those pages are read through
+/// `frames`. SQLite restarts the WAL only if the reader uses none of its frames. In that case all
+/// pages are in the database file, which stays unchanged for that reader.
 pub(super) struct Whole {
     /// Held until the last page is read. Declared first so that it is closed before `database`.
     pub(super) _reader: Option<Connection>,
     pub(super) database: Arc<File>,
-    /// The log and the round that it was in; none if there is no log.
+    /// The WAL and the start of the cycle that `frames` refers to, or `None` if there is no WAL.
     pub(super) wal: Option<(Arc<File>, Position)>,
     pub(super) frames: BTreeMap<u32, Frame>,
     pub(super) page_size: PageSize,
     pub(super) pages: u32,
-    /// The page before.
+    /// Number of the last page that was read.
     pub(super) last: u32,
 }
 
 impl Whole {
-    /// The same from its first page on, for another attempt; it needs a reader that is held elsewhere.
+    /// Returns a copy that starts again at the first page, for a retry. The caller must keep a read
+    /// transaction open for the copy.
     pub(super) fn again(&self) -> Self {
         Self {
             database: self.database.clone(),
@@ -163,13 +168,15 @@ impl Whole {
         }
     }
 
-    /// Reads a page from the log; false if it isn't there, or no longer.
+    /// Reads a page from the WAL. Returns false if the WAL doesn't contain the page, or has
+    /// restarted.
     fn logged(&self, number: u32, page: &mut [u8]) -> Result<bool, Failure> {
         let (Some((wal, round)), Some(frame)) = (&self.wal, self.frames.get(&number)) else {
             return Ok(false);
         };
         let read = read_at(wal, frame.at, page)?;
-        // A round begins with its header, so what was read before that had changed is right.
+        // A restart rewrites the header first, so the page is valid if the header is still
+        // unchanged.
         let now = Position::first(wal)?;
         Ok(read == page.len() && now.is_some_and(|now| now.salts == round.salts))
     }
@@ -195,19 +202,19 @@ impl PageSource for Whole {
         if !self.logged(self.last, page)? {
             let at = u64::from(self.last - 1) * u64::from(self.page_size.bytes());
             let read = read_at(&self.database, at, page)?;
-            // Pages at the end that SQLite never wrote.
+            // SQLite may not have written the last pages of the file; they read as zeros.
             page[read..].fill(0);
         }
         Ok(Some(self.last))
     }
 }
 
-/// The first page of a database, as if it alone had changed.
+/// A page source that contains only the first page of a database.
 #[derive(Clone)]
 pub(super) struct FirstPage {
     page_size: PageSize,
     pages: u32,
-    /// `None` once it has been read.
+    /// The page, or `None` once it has been read.
     image: Option<Vec<u8>>,
 }
 

@@ -20,30 +20,33 @@ use sqlrep_ltx::Txid;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Time between two polls of the log: from the first after a change to the last before the database
-/// counts as quiet. The file system reports a change before it is committed.
+/// Minimum and maximum interval between two polls of the WAL. The interval grows after each change
+/// until the database counts as idle. Polling is needed because the file system reports a write
+/// before it is committed.
 const LOOK_MIN: Duration = Duration::from_millis(2);
 const LOOK_MAX: Duration = Duration::from_millis(20);
 
-/// Longest sleep for the sync interval. The replica is checked and maintained in between.
+/// Maximum time to sleep during the sync interval. The backup is checked and maintained between
+/// sleeps.
 const SLEEP_MAX: Duration = Duration::from_secs(5);
 
-/// How long uploads wait for an audit. A longer audit continues in the background.
+/// Maximum time that uploads wait for an audit. A longer audit continues in the background.
 const AUDIT_WAIT: Duration = Duration::from_millis(500);
 
-/// Time between two attempts to restart a long log. The shorter, the fewer pages writers wait for.
+/// Interval between two attempts to restart a long WAL. A shorter interval leaves fewer pages to
+/// checkpoint while writers are blocked.
 const SHORTEN_AGAIN: Duration = Duration::from_millis(500);
 
-/// Attempts to catch up with an application that writes faster than its log is checkpointed, before
-/// the application has to wait.
+/// Maximum number of non-blocking checkpoints before the application is blocked. This limits the
+/// attempts to catch up with an application that writes faster than its WAL is checkpointed.
 const COPIES_MAX: u32 = 8;
 
-/// Why a replicator ends before it is asked to.
+/// The reason why a replicator ended without completing normally.
 pub(super) enum Interrupt {
     /// The database has to be closed and opened again, for this reason.
     Reopen(&'static str),
-    /// Everything is stored, but from a log that was removed. Unless an application still uses that
-    /// log, the database is what its file holds.
+    /// Everything was uploaded, but from a WAL that was removed. Unless an application still uses
+    /// that WAL, the database consists only of its main file.
     StoppedWithoutLog,
     Failed(BackupError),
 }
@@ -63,7 +66,7 @@ pub(super) struct Replicator<'a> {
     writer: Writer,
     /// The tenure of the lease in which no other writer's file was found.
     confirmed: Option<u64>,
-    /// Whether the log was found removed, and the commits from before that have been stored.
+    /// Whether the removal of the WAL was detected and the earlier commits have been uploaded.
     is_log_removed: bool,
     stored: Moment,
     shortened: Moment,
@@ -72,7 +75,7 @@ pub(super) struct Replicator<'a> {
 }
 
 impl<'a> Replicator<'a> {
-    /// `tenure` is that of the lease before `writer` was opened.
+    /// Creates a replicator. `tenure` is the lease's tenure from before `writer` was opened.
     pub(super) fn new(
         run: &'a Run,
         capture: &'a mut Capture,
@@ -92,7 +95,7 @@ impl<'a> Replicator<'a> {
         }
     }
 
-    /// Replicates until it is asked to stop and everything is stored.
+    /// Replicates until shutdown is requested and everything has been uploaded.
     pub(super) async fn run(mut self) -> Result<(), Interrupt> {
         match self.follow().await {
             // Files that are being replaced cause all kinds of errors.
@@ -196,11 +199,11 @@ impl<'a> Replicator<'a> {
         })
     }
 
-    /// Ends the replicator if the files are no longer those whose history the replica holds.
+    /// Ends the replicator if the database files no longer match the history in the backup.
     async fn check_source(&mut self) -> Result<(), Interrupt> {
         if self.capture.files().are_replaced() {
             if self.capture.files().is_wal_orphaned() && !self.capture.is_new() {
-                // The last commits of the previous database.
+                // Upload the last commits of the previous database.
                 self.sync().await?;
             }
             return Err(REPLACED);
@@ -230,7 +233,8 @@ impl<'a> Replicator<'a> {
             return Ok(());
         }
         self.capture.start_audit();
-        // The capture's own reader stays in place, because the log isn't shortened meanwhile.
+        // The capture's own read transaction stays open, because the WAL isn't restarted during an
+        // audit.
         let source = self.capture.verified(None).ok_or(OVERWRITTEN)?;
         self.auditor.start(source);
         self.wait_for_audit(wait_max).await
@@ -238,7 +242,7 @@ impl<'a> Replicator<'a> {
 
     async fn wait_for_audit(&mut self, wait_max: Duration) -> Result<(), Interrupt> {
         self.auditor.wait(wait_max).await.map_err(|error| {
-            tracing::info!(%error, "the database failed its audit");
+            tracing::info!(%error, "failed to verify the database against the replicated checksum");
             self.capture.diverged().set();
             OVERWRITTEN
         })
@@ -296,8 +300,8 @@ impl<'a> Replicator<'a> {
             .last()
             .filter(|_| self.writer.damage().is_none());
         if last.is_some_and(|last| last.page_size == whole.page_size) {
-            // This keeps level 0 free of gaps, which Litestream needs in order to follow or
-            // compact the replica.
+            // This keeps level 0 free of gaps, which Litestream needs in order to follow or compact
+            // the backup.
             self.put(Level::CHANGES, all, from).await?;
         } else {
             let first = FirstPage::read(whole.again()).map_err(failed)?;
@@ -310,8 +314,8 @@ impl<'a> Replicator<'a> {
         Ok(true)
     }
 
-    /// Stores the next transaction as a change or a snapshot, and retries with the same pages until
-    /// that succeeds or the log gets too long.
+    /// Uploads the next transaction as a change or a snapshot, and retries with the same pages
+    /// until that succeeds or the WAL gets too long.
     async fn put(
         &mut self,
         level: Level,
@@ -321,7 +325,7 @@ impl<'a> Replicator<'a> {
         let (unix_ms, max) = (self.now_ms(), self.writer.newest().next());
         let is_snapshot = level == Level::SNAPSHOTS;
         let min = if is_snapshot { Txid(1) } else { max };
-        // A log that has restarted keeps the length of its file.
+        // A WAL file doesn't shrink when it restarts, so only further growth counts.
         let log_bytes_max = self.capture.log_bytes()?;
         let log_bytes_max = log_bytes_max.max(self.run.settings.log_bytes_max);
         let mut patience = Patience::default();
@@ -347,8 +351,9 @@ impl<'a> Replicator<'a> {
         }
     }
 
-    /// After the lease has lapsed, verifies that no other writer has extended the replica. The name
-    /// of the `next` file doesn't show that: the other writer's file may have expired already.
+    /// After the lease has lapsed, verifies that no other writer has extended the backup. A free
+    /// name for the `next` file doesn't prove that, because the other writer's file may have
+    /// expired already.
     async fn confirm_sole_writer(&mut self, next: FileId) -> Result<(), BackupError> {
         let tenure = (self.run.tenure)();
         if tenure.is_some() && tenure == self.confirmed {
@@ -362,19 +367,19 @@ impl<'a> Replicator<'a> {
         if let Some(file) = files.find(|file| file.max >= next.max && !may_be_ours(file)) {
             return Err(BackupError::Taken {
                 place: self.run.store.name(),
-                what: format!("it stored {file} while the lease had expired"),
+                what: format!("that writer stored {file} while this process's lease was expired"),
             });
         }
         self.confirmed = tenure;
         Ok(())
     }
 
-    /// Lets a long log restart.
+    /// Lets a long WAL restart.
     async fn shorten(&mut self) -> Result<(), Interrupt> {
         let now = self.run.env.clock.now();
-        // Commits in a removed log are lost to the next application unless they are checkpointed.
+        // Commits in a removed WAL are lost to the next application unless they are checkpointed.
         let is_needed = self.capture.is_long() || self.capture.is_removed_log_in_use;
-        // A snapshot or an audit in progress needs the log as it is.
+        // A snapshot or an audit in progress needs the WAL to stay unchanged.
         if !is_needed
             || self.capture.is_log_discarded()
             || self.upkeep.is_busy()
@@ -387,7 +392,8 @@ impl<'a> Replicator<'a> {
         for _ in 0..COPIES_MAX {
             self.capture.moving()?;
             self.sync().await?;
-            // An upload takes time, and a checkpoint must not write to another database.
+            // The files may have been replaced during the upload, and a checkpoint must not write
+            // to another database.
             if self.capture.files().are_replaced() {
                 return Err(REPLACED);
             }
@@ -406,7 +412,7 @@ impl<'a> Replicator<'a> {
         Ok(())
     }
 
-    /// Compacts, deletes and takes snapshots in the background when that is due.
+    /// Starts compaction, retention or a snapshot in the background if one is due.
     async fn look_after_levels(&mut self) -> Result<(), Interrupt> {
         let now_ms = self.now_ms();
         match self.writer.last().map(|last| last.max) {

@@ -1,7 +1,9 @@
-//! SQLite's write-ahead log as a file: which pages have been committed since a position.
+//! Parses SQLite's write-ahead log to find the pages committed after a given position.
 //!
-//! The format is the one of SQLite's page "Database File Format": a header of 32 bytes with two salts, then for each page 24 bytes and the
-//! page. Each frame's checksum covers all before it, so that frames of an earlier round are told from those of this one.
+//! SQLite documents the format in "Database File Format": a 32-byte header with two salts, followed
+//! by frames that each consist of a 24-byte header and a page. Each frame's checksum covers all
+//! earlier frames, which distinguishes current frames from those written before the last WAL
+//! restart.
 
 use super::checksum::hash_page;
 use sqlrep_ltx::PageSize;
@@ -9,49 +11,50 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 
-/// Where the first frame begins.
+/// Size of the WAL header, and thus the offset of the first frame.
 pub(super) const HEAD_BYTES: u64 = 32;
 
-/// What stands before a page.
+/// Size of the header that precedes the page in each frame.
 const FRAME_HEAD_BYTES: usize = 24;
 
-/// Pages of one file of a replica; the next transaction begins another one.
+/// Number of bytes of changed pages after which a scan stops at the next commit. This limits the
+/// size of one backup file.
 const SCAN_BYTES: usize = 64 << 20;
 
-/// A place between two frames of one round of the log.
+/// A frame boundary in one WAL cycle (the contents of the WAL between two restarts).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Position {
     pub(super) salts: (u32, u32),
     pub(super) at: u64,
     pub(super) page_size: PageSize,
-    /// The checksum of everything before.
+    /// Cumulative checksum up to this position.
     sums: (u32, u32),
-    /// How numbers are read for it.
+    /// Whether the checksum reads words as big-endian.
     is_big: bool,
 }
 
-/// The image of a page in the log.
+/// The location and hash of a page image in the WAL.
 #[derive(Clone, Copy)]
 pub(super) struct Frame {
     /// Offset of the image.
     pub(super) at: u64,
-    /// Hash of the image when the log was scanned.
+    /// Hash of the image when the WAL was scanned.
     pub(super) hash: u64,
 }
 
-/// What has been committed behind a position.
+/// The transactions committed after a position.
 pub(super) struct Scan {
-    /// Behind the last commit.
+    /// Position after the last commit.
     pub(super) end: Position,
-    /// Pages that the database has there.
+    /// Number of pages in the database after the last commit.
     pub(super) pages: u32,
     /// The newest image of each changed page.
     pub(super) frames: BTreeMap<u32, Frame>,
-    /// Whether there may be more, since this is as much as one file takes.
+    /// Whether the scan stopped at the size limit, so that more commits may follow.
     pub(super) is_cut: bool,
 }
 
-/// Reads as much as there is.
+/// Reads until `into` is full or the file ends, and returns the number of bytes read.
 pub(super) fn read_at(file: &File, at: u64, into: &mut [u8]) -> io::Result<usize> {
     let mut read = 0;
     while read < into.len() {
@@ -76,7 +79,8 @@ fn number(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes(number)
 }
 
-/// SQLite's checksum of pairs of numbers, whose order of bytes the log chooses.
+/// Computes SQLite's WAL checksum over pairs of 32-bit words, in the byte order that the WAL header
+/// specifies.
 fn sum(mut sums: (u32, u32), is_big: bool, bytes: &[u8]) -> (u32, u32) {
     let (pairs, _) = bytes.as_chunks::<8>();
     for &[a, b, c, d, e, f, g, h] in pairs {
@@ -93,7 +97,8 @@ fn sum(mut sums: (u32, u32), is_big: bool, bytes: &[u8]) -> (u32, u32) {
 }
 
 impl Position {
-    /// The beginning of the round that the log is in; none while it is empty or its header is being written.
+    /// Returns the start of the current WAL cycle, or `None` if the WAL is empty or its header is
+    /// being written.
     pub(super) fn first(wal: &File) -> io::Result<Option<Self>> {
         let mut head = [0; 32];
         if read_at(wal, 0, &mut head)? < head.len() {
@@ -122,7 +127,8 @@ impl Position {
         FRAME_HEAD_BYTES + self.page_size.length()
     }
 
-    /// The place at `at` in the same round, where an earlier run had stopped; none if there is no frame before it.
+    /// Returns the position at offset `at` in the same cycle, where an earlier run stopped. Returns
+    /// `None` if no frame of this cycle ends there.
     pub(super) fn later(self, wal: &File, at: u64) -> io::Result<Option<Self>> {
         let frames = at
             .checked_sub(HEAD_BYTES)
@@ -137,7 +143,8 @@ impl Position {
         Ok(is_there.then_some(Self { at, sums, ..self }))
     }
 
-    /// Whether the log still is as it was here. A transaction that failed while it was synced is written over.
+    /// Returns whether the WAL is unchanged up to this position. SQLite overwrites a transaction
+    /// whose sync failed.
     pub(super) fn holds(&self, wal: &File) -> io::Result<bool> {
         let first = Self {
             at: HEAD_BYTES,
@@ -146,12 +153,13 @@ impl Position {
         Ok(self.at == HEAD_BYTES || first.later(wal, self.at)?.is_some_and(|now| now == *self))
     }
 
-    /// Finds what has been committed since; none if there is nothing.
+    /// Finds the commits after this position. Returns `None` if there are none.
     pub(super) fn scan(self, wal: &File) -> io::Result<Option<Scan>> {
         self.scan_until(wal, u64::MAX)
     }
 
-    /// The same up to a place where a transaction ended.
+    /// Like [`scan`](Self::scan), but stops at offset `until`, which must be the end of a
+    /// transaction.
     pub(super) fn scan_until(self, wal: &File, until: u64) -> io::Result<Option<Scan>> {
         let mut found = Scan {
             end: self,

@@ -1,13 +1,15 @@
-//! A file's bytes on their way from a thread that makes them to a place that stores them, a few pieces at a time.
+//! A bounded pipe that streams a file's bytes from the thread that produces them to the store that
+//! uploads them.
 //!
-//! Invariant: what ends without [`ContentWriter::finish`] isn't a whole file, and is never taken for one.
+//! Invariant: a stream that ends without [`ContentWriter::finish`] is reported as an error and is
+//! never mistaken for a complete file.
 
 use bytes::Bytes;
 use std::io::{self, ErrorKind, Write};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 
-/// Bytes that travel at once, and how many such pieces wait.
+/// Size of a chunk, and the maximum number of queued chunks.
 const PIECE_BYTES: usize = 1 << 20;
 const PIECES: usize = 4;
 
@@ -19,13 +21,13 @@ enum Piece {
     End,
 }
 
-/// The receiving end.
+/// The receiving end of a pipe that streams a file.
 pub struct Content {
     pieces: mpsc::Receiver<Piece>,
 }
 
 impl Content {
-    /// Both ends.
+    /// Creates a pipe and returns both ends.
     #[must_use]
     pub fn pipe() -> (ContentWriter, Self) {
         Self::with_capacity(PIECES)
@@ -45,20 +47,20 @@ impl Content {
         (writer, Self { pieces })
     }
 
-    /// The next piece; none behind the last one.
+    /// Returns the next chunk, or `None` at the end of the file.
     ///
     /// # Errors
     ///
-    /// The writer gave up.
+    /// Fails if the writer was dropped before it finished.
     pub async fn next(&mut self) -> io::Result<Option<Bytes>> {
         read(self.pieces.recv().await)
     }
 
-    /// The same on a thread that may block.
+    /// Blocking version of [`next`](Self::next).
     ///
     /// # Errors
     ///
-    /// The writer gave up.
+    /// Fails if the writer was dropped before it finished.
     pub fn blocking_next(&mut self) -> io::Result<Option<Bytes>> {
         read(self.pieces.blocking_recv())
     }
@@ -70,39 +72,39 @@ fn read(piece: Option<Piece>) -> io::Result<Option<Bytes>> {
         Some(Piece::End) => Ok(None),
         None => Err(io::Error::new(
             ErrorKind::UnexpectedEof,
-            "what was to be stored broke off",
+            "the data stream ended before the file was complete",
         )),
     }
 }
 
-/// The sending end, for a thread that may block.
+/// The sending end of a pipe that streams a file. Its [`Write`] implementation may block.
 pub struct ContentWriter {
     to: mpsc::Sender<Piece>,
     piece: Vec<u8>,
 }
 
 impl ContentWriter {
-    /// Says that everything is written.
+    /// Sends the buffered bytes and marks the file as complete.
     ///
     /// # Errors
     ///
-    /// Nobody stores it any more.
+    /// Fails if the receiver was dropped.
     pub fn finish(mut self) -> io::Result<()> {
         self.send()?;
         self.push(Piece::End)
     }
 
-    /// Sends a piece from where nothing may block.
+    /// Sends a chunk from asynchronous code.
     ///
     /// # Errors
     ///
-    /// Nobody stores it any more.
+    /// Fails if the receiver was dropped.
     pub async fn pass(&self, piece: Bytes) -> io::Result<()> {
         let sent = self.to.send(Piece::Bytes(piece)).await;
         sent.map_err(|_| gone())
     }
 
-    /// Says that everything was passed. Nobody has to be there to hear it.
+    /// Marks the file as complete from asynchronous code. A dropped receiver is not an error.
     pub async fn end(self) {
         self.to.send(Piece::End).await.ok();
     }
@@ -125,7 +127,7 @@ impl ContentWriter {
 }
 
 fn gone() -> io::Error {
-    io::Error::new(ErrorKind::BrokenPipe, "nobody stores it any more")
+    io::Error::new(ErrorKind::BrokenPipe, "the receiver of the data stream was closed")
 }
 
 impl Write for ContentWriter {
@@ -137,7 +139,7 @@ impl Write for ContentWriter {
         Ok(bytes.len())
     }
 
-    /// Pieces leave when they are long enough.
+    /// Does nothing: a chunk is sent once it is full.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! A folder of this machine, or one that is mounted.
+//! A backup store in a local or mounted directory.
 
 use super::foreign::{GENERATIONS, VERSION_0_3, is_generation};
 use super::unfinished::{sync_folder, unfinished};
@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Files at `<folder>/ltx/<level>/`.
+/// A store that keeps its files in `<directory>/ltx/<level>/`.
 #[derive(Clone, Debug)]
 pub(crate) struct Folder {
     folder: PathBuf,
@@ -31,7 +31,7 @@ impl Folder {
         self.level(file.level).join(file.name())
     }
 
-    /// Runs what waits for a disk where it holds up nobody.
+    /// Runs file I/O on the blocking thread pool.
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(Self) -> Result<T, BackupError> + Send + 'static,
@@ -66,7 +66,7 @@ impl Store for Folder {
                     continue;
                 };
                 match entry.metadata() {
-                    // Somebody has just removed it.
+                    // The file was deleted after the directory was read.
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
                     data => {
                         let data = data.map_err(away(&entry.path()))?;
@@ -215,15 +215,17 @@ impl Whole for Folder {
     }
 }
 
-/// Whoever reads is told of a failure by an end that is none.
+/// Streams a file into a pipe. After a failure the pipe is left unfinished, which the receiver
+/// reports as an error.
 fn copy(mut from: File, mut to: ContentWriter) {
     let copied = io::copy(&mut from, &mut to).and_then(|_| to.finish());
     if let Err(error) = copied {
-        tracing::warn!(%error, "a file isn't read to its end");
+        tracing::warn!(%error, "failed to read the backup file");
     }
 }
 
-/// A full disk, or a folder that isn't mounted: as with any place, that may pass.
+/// Returns a `map_err` adapter that reports an I/O error as a retryable store error. A full disk or
+/// a missing mount may be temporary.
 fn away(path: &Path) -> impl Fn(io::Error) -> BackupError + use<> {
     let place = path.display().to_string();
     move |source| BackupError::Store {

@@ -1,17 +1,18 @@
-//! Finds backups that Litestream restores from a destination and sqlrep can't.
+//! Detects backups that Litestream can restore from a destination but sqlrep can't.
 //!
-//! Such a destination must not count as empty: a start script would begin with an empty database.
+//! Such a destination must not count as empty, because a startup script would then begin with an
+//! empty database.
 
 use super::Names;
 
 /// The directory in which Litestream 0.3 keeps its files.
 pub(super) const GENERATIONS: &str = "generations";
 
-/// Describes a replica of Litestream 0.3.
+/// Description of a Litestream 0.3 backup, for error messages.
 pub(super) const VERSION_0_3: &str =
     "a Litestream 0.3 backup, which sqlrep can't read; restore it with `litestream restore`";
 
-/// Whether `name` is that of a directory below [`GENERATIONS`].
+/// Returns whether `name` is a valid name for a directory below [`GENERATIONS`].
 pub(super) fn is_generation(name: &str) -> bool {
     name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
@@ -50,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefixes_are_those_that_litestream_writes() {
+    fn prefixes_match_those_that_litestream_writes() {
         for (path, spelling, prefix) in [
             ("db/app", "/db/app", "/db/app/000"),
             ("db", "db/", "db//000"),

@@ -1,7 +1,9 @@
-//! HTTP for object stores: the machine's certificates, time limits, and no way to a cloud's metadata service.
+//! The HTTP client for object stores. It uses the system's root certificates, applies timeouts, and
+//! blocks access to cloud metadata services.
 //!
-//! Whoever asks such a service gets the machine's own keys. sqlrep uses keys that somebody has given to it, so link-local addresses, where
-//! those services are, are never connected to.
+//! A metadata service hands out the host's own credentials, and sqlrep must use only credentials
+//! that were configured explicitly. The client therefore never connects to link-local addresses,
+//! where those services run.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -32,27 +34,28 @@ use tokio_rustls::TlsConnector;
 
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 
-/// Until an answer begins, the upload of a part included.
+/// Timeout for receiving the response headers, including the time to upload the request body.
 const ANSWER_MAX: Duration = Duration::from_secs(120);
 
-/// Between two pieces of an answer.
+/// Timeout between two chunks of a response body.
 const STALL_MAX: Duration = Duration::from_secs(30);
 
-/// Makes clients for [`object_store`].
+/// Creates HTTP clients for [`object_store`].
 #[derive(Clone, Debug)]
 pub(crate) struct Https {
     tls: Arc<ClientConfig>,
 }
 
 impl Https {
-    /// Trusts what this machine trusts.
+    /// Creates a connector that trusts the system's root certificates.
     #[expect(
         deprecated,
         reason = "ring builds in seconds, and is what the rest of sqlrep uses"
     )]
     pub(crate) fn new() -> Result<Self, rustls::Error> {
         let mut roots = RootCertStore::empty();
-        // Single certificates of a system that can't be read don't matter: another one signs the store's, or the handshake tells.
+        // Unreadable system certificates are skipped. If the server's certificate depends on one,
+        // the handshake reports the failure.
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config =
@@ -87,10 +90,10 @@ impl HttpService for Service {
     }
 }
 
-/// An answer that fails once nothing comes any more.
+/// A response body that fails if the server stops sending.
 struct Answer {
     body: Incoming,
-    /// Whether the reader waits for the answer, not the answer for its reader.
+    /// Whether the reader is waiting for data. The stall timer runs only then.
     waits: bool,
     stall: Pin<Box<Sleep>>,
 }
@@ -112,7 +115,7 @@ impl Body for Answer {
             self.waits = true;
             self.stall.as_mut().reset(Instant::now() + STALL_MAX);
         }
-        let late = || io::Error::new(ErrorKind::TimedOut, "it stopped in the middle of an answer");
+        let late = || io::Error::new(ErrorKind::TimedOut, "timed out while reading the response");
         let failed = |()| Some(Err(HttpError::new(HttpErrorKind::Timeout, late())));
         self.stall.as_mut().poll(context).map(failed)
     }
@@ -141,7 +144,7 @@ impl tower_service::Service<Uri> for Https {
         Box::pin(async move {
             let connected = timeout(CONNECT_MAX, connect(to, tls)).await;
             connected
-                .unwrap_or_else(|_| Err(io::Error::new(ErrorKind::TimedOut, "it doesn't answer")))
+                .unwrap_or_else(|_| Err(io::Error::new(ErrorKind::TimedOut, "connection timed out")))
         })
     }
 }
@@ -159,7 +162,8 @@ async fn connect(to: Uri, tls: Arc<ClientConfig>) -> io::Result<Line> {
         .collect();
     if addresses.iter().any(|address| is_link_local(address.ip())) {
         let why =
-            format!("{host} is a link-local address, as metadata services have; it isn't asked");
+            format!("connecting to {host} is not allowed: link-local addresses are blocked because \
+                 cloud metadata services use them");
         return Err(io::Error::new(ErrorKind::PermissionDenied, why));
     }
     let stream = TcpStream::connect(&addresses[..]).await?;
@@ -175,7 +179,7 @@ async fn connect(to: Uri, tls: Arc<ClientConfig>) -> io::Result<Line> {
 fn is_link_local(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => address.is_link_local(),
-        // The second is Amazon's service over IPv6.
+        // `fd00:ec2::/32` contains the IPv6 address of Amazon's metadata service.
         IpAddr::V6(address) => {
             let mapped = address
                 .to_ipv4_mapped()
@@ -189,7 +193,7 @@ trait Stream: AsyncRead + AsyncWrite + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Send> Stream for T {}
 
-/// A connection, encrypted or not.
+/// A TCP or TLS connection.
 pub(crate) struct Line(TokioIo<Pin<Box<dyn Stream>>>);
 
 impl Connection for Line {
@@ -231,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_of_metadata_services_are_known() {
+    fn metadata_service_addresses_are_recognized() {
         for address in [
             "169.254.169.254",
             "169.254.170.2",

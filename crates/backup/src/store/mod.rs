@@ -1,4 +1,4 @@
-//! Where a replica's files are, and what can be done with them there.
+//! The [`Store`] trait, which abstracts the storage of a backup's files, and its implementations.
 
 mod content;
 #[cfg(feature = "places")]
@@ -33,42 +33,43 @@ use sqlrep_ltx::Txid;
 use std::fmt;
 use std::ops::Range;
 
-/// A level of a replica: 0 has each transaction, those above it ranges, and 9 the whole database.
+/// A compaction level. Level 0 contains individual transactions, higher levels contain merged
+/// ranges, and level 9 contains snapshots of the whole database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Level(pub u8);
 
 impl Level {
-    /// Each transaction by itself.
+    /// The level of individual transactions.
     pub const CHANGES: Self = Self(0);
 
-    /// The whole database.
+    /// The level of snapshots.
     pub const SNAPSHOTS: Self = Self(9);
 
-    /// All that a replica may have.
+    /// Returns all possible levels in ascending order.
     pub fn all() -> impl DoubleEndedIterator<Item = Self> {
         (0..=Self::SNAPSHOTS.0).map(Self)
     }
 }
 
-/// Which file: its name is never used for other content.
+/// Identifies a backup file. An id is never reused for different contents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FileId {
-    /// Its level.
+    /// The level of the file.
     pub level: Level,
-    /// The first transaction in it.
+    /// The first transaction in the file.
     pub min: Txid,
-    /// The last one.
+    /// The last transaction in the file.
     pub max: Txid,
 }
 
 impl FileId {
-    /// The file's name inside its level.
+    /// Returns the file's name within its level.
     #[must_use]
     pub fn name(&self) -> String {
         format!("{}-{}.ltx", self.min, self.max)
     }
 
-    /// Reads a file's name; none if it isn't one of a replica.
+    /// Parses a file name. Returns `None` if it isn't the name of a backup file.
     #[must_use]
     pub fn parse(level: Level, name: &str) -> Option<Self> {
         let (min, max) = name.strip_suffix(".ltx")?.split_once('-')?;
@@ -88,73 +89,82 @@ impl fmt::Display for FileId {
     }
 }
 
-/// A file that is there.
+/// A file in the listing of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stored {
-    /// Which.
+    /// The id of the file.
     pub id: FileId,
-    /// Its length.
+    /// Size of the file in bytes.
     pub bytes: u64,
-    /// Its time as the place tells it, in milliseconds since 1970. The header's is the true one: copies and uploads may have changed this.
+    /// Modification time reported by the destination, in milliseconds since 1970. Copies and
+    /// uploads can change this time, so the time in the file's header is authoritative.
     pub unix_ms: i64,
 }
 
-/// A place for the files of one replica.
+/// Storage for the files of one backup.
 ///
-/// Duties: 1. [`put`](Self::put) makes a file durable and whole, or leaves none under its name. 2. It never replaces one. 3. A list is in
-/// ascending order and has nothing but files of a replica. 4. An error names the place or the file, and no secret.
+/// An implementation must guarantee the following:
+///
+/// 1. [`put`](Self::put) either stores a complete, durable file or leaves no file under that name.
+/// 2. `put` never replaces an existing file.
+/// 3. A listing is in ascending order and contains only backup files.
+/// 4. Errors name the destination or the file, and contain no secret.
 #[async_trait]
 pub trait Store: fmt::Debug + Send + Sync {
-    /// The place, for people.
+    /// Returns the name of the destination for display.
     fn name(&self) -> String;
 
-    /// Whether backups to this store run entirely on the caller's runtime, without threads of their
-    /// own. Deterministic simulations need this. Files are then buffered in memory, and
+    /// Returns whether backups to this store run entirely on the caller's runtime, without threads
+    /// of their own. Deterministic simulations need this. Files are then buffered in memory, and
     /// [`read`](Self::read) must complete without waiting. A wrapper must forward this method.
     fn is_inline(&self) -> bool {
         false
     }
 
-    /// The files of a level, by transaction.
+    /// Lists the files of a level, sorted by transaction. A level that doesn't exist is empty.
     ///
     /// # Errors
     ///
-    /// The place doesn't answer. A level that isn't there is empty.
+    /// Fails if a request to the destination fails.
     async fn list(&self, level: Level) -> Result<Vec<Stored>, BackupError>;
 
-    /// Reads a part of a file; it is shorter only at the file's end.
+    /// Reads a byte range of a file. The result is shorter than the range only at the end of the
+    /// file.
     ///
     /// # Errors
     ///
-    /// The place doesn't answer, or has no such file.
+    /// Fails if the file doesn't exist or a request to the destination fails.
     async fn read(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError>;
 
-    /// Stores a file with the time of its last transaction. False if there is one of this name, which stays as it is.
+    /// Stores a file, with `unix_ms` as the time of its last transaction. Returns false, and
+    /// changes nothing, if the file already exists.
     ///
     /// # Errors
     ///
-    /// The place doesn't answer, or `content` breaks off.
+    /// Fails if a request to the destination fails or `content` ends prematurely.
     async fn put(&self, file: FileId, unix_ms: i64, content: Content) -> Result<bool, BackupError>;
 
-    /// Removes a file; no error if there is none.
+    /// Deletes a file. Succeeds if the file doesn't exist.
     ///
     /// # Errors
     ///
-    /// The place doesn't answer.
+    /// Fails if a request to the destination fails.
     async fn delete(&self, file: FileId) -> Result<(), BackupError>;
 
-    /// Reads a small file beside the levels; none if it isn't there.
+    /// Reads a small metadata file that is stored next to the levels. Returns `None` if it doesn't
+    /// exist.
     ///
     /// # Errors
     ///
-    /// The place doesn't answer.
+    /// Fails if a request to the destination fails.
     async fn note(&self, name: &str) -> Result<Option<Bytes>, BackupError>;
 
-    /// Writes, replaces or removes a small file beside the levels.
+    /// Creates or replaces a small metadata file next to the levels, or deletes it if `text` is
+    /// `None`.
     ///
     /// # Errors
     ///
-    /// The place doesn't answer.
+    /// Fails if a request to the destination fails.
     async fn set_note(&self, name: &str, text: Option<Bytes>) -> Result<(), BackupError>;
 
     /// Describes a backup that Litestream restores from this destination although
@@ -169,16 +179,16 @@ pub trait Store: fmt::Debug + Send + Sync {
 }
 
 #[cfg(feature = "places")]
-/// A place for whole files under names of the user's own.
+/// Storage for files with user-chosen names.
 #[async_trait]
 pub(crate) trait Whole: Send + Sync {
-    /// Puts a file in the place of what has its name, once it is whole.
+    /// Uploads a file, and replaces any existing file of that name once the upload is complete.
     async fn put_whole(&self, name: &str, content: Content) -> Result<(), BackupError>;
 
     /// Returns the size of a file, or `None` if it doesn't exist.
     async fn size(&self, name: &str) -> Result<Option<u64>, BackupError>;
 
-    /// Begins to read one.
+    /// Starts downloading a file.
     async fn whole(&self, name: &str) -> Result<Content, BackupError>;
 }
 
@@ -188,7 +198,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn only_names_of_litestream_are_files() {
+    fn only_litestream_file_names_are_parsed() {
         let id = FileId {
             level: Level(3),
             min: Txid(1),
@@ -209,7 +219,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_name_is_read_without_a_panic(name in "\\PC{0,40}|[0-9a-f+]{14,18}-[0-9a-f]{14,18}.ltx") {
+        fn parsing_arbitrary_names_never_panics(name in "\\PC{0,40}|[0-9a-f+]{14,18}-[0-9a-f]{14,18}.ltx") {
             prop_assert!(FileId::parse(Level(0), &name).is_none_or(|id| id.name() == name));
         }
     }

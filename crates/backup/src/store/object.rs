@@ -1,7 +1,8 @@
-//! Object stores: S3 and what speaks like it, Google's and Azure's.
+//! A backup store on S3, S3-compatible services, Google Cloud Storage or Azure Blob Storage.
 //!
-//! A short file is one request that fails if there is one of its name. A long one goes up in parts, which no store ties to that condition;
-//! there the name is looked for before.
+//! A small file is uploaded with one conditional request that fails if the name exists. A large
+//! file needs a multipart upload, which can't be made conditional, so its name is checked
+//! beforehand.
 
 use super::foreign::{VERSION_0_3, generation_prefixes, is_generation, level_prefixes};
 use super::{Content, FileId, Level, Store, Stored, Whole};
@@ -21,18 +22,19 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Length of a part. Stores take 10,000 of them, so a file has up to 160 GB.
+/// Size of one part of a multipart upload. Object stores allow 10,000 parts, which limits a file to
+/// 160 GB.
 const PART_BYTES: usize = 16 << 20;
 
-/// Parts on their way at once.
+/// Maximum number of parts in flight.
 const PARTS: usize = 3;
 
-/// How files are called.
+/// The naming scheme of object keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Names {
-    /// `0000/<file>`: S3.
+    /// `0000/<file>`, used on S3.
     Hexadecimal,
-    /// `ltx/0/<file>`: all others.
+    /// `ltx/0/<file>`, used on all other object stores.
     Decimal,
 }
 
@@ -41,22 +43,22 @@ pub(crate) trait Bucket: ObjectStore + PaginatedListStore {}
 
 impl<T: ObjectStore + PaginatedListStore> Bucket for T {}
 
-/// Files below a path of a bucket.
+/// A store that keeps its files below a path in a bucket.
 pub(crate) struct Objects {
     pub(crate) store: Arc<dyn Bucket>,
-    /// For people.
+    /// Name of the destination for display.
     pub(crate) name: String,
     pub(crate) path: String,
     /// The path as Litestream reads it from the same settings.
     pub(crate) spelling: String,
-    /// Removed from errors: a server may quote the request that it rejects.
+    /// Secrets to remove from errors, because a server may quote the request that it rejects.
     pub(crate) secrets: Vec<Secret>,
     pub(crate) names: Names,
-    /// The key of the time among a file's metadata.
+    /// Name of the object metadata field that holds the file's timestamp.
     pub(crate) time: &'static str,
 }
 
-/// The store's own would be free to show keys.
+/// Prints only the name, because the client's own `Debug` output might contain credentials.
 impl fmt::Debug for Objects {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name)
@@ -74,7 +76,7 @@ impl Objects {
     fn path(&self, path: &str) -> Result<Path, BackupError> {
         Path::parse(path.trim_start_matches('/')).map_err(|error| {
             settings(format!(
-                "{}: its path can't be one of an object: {error}",
+                "{}: invalid object path: {error}",
                 self.name
             ))
         })
@@ -149,7 +151,8 @@ impl Objects {
         Ok(true)
     }
 
-    /// The first bytes of a file; whether that is all of it.
+    /// Reads up to about one part from `content`. Also returns whether the end of the file was
+    /// reached.
     async fn first(&self, content: &mut Content) -> Result<(Bytes, bool), BackupError> {
         let mut first = BytesMut::new();
         while first.len() < PART_BYTES {
@@ -189,7 +192,8 @@ impl Objects {
                 Ok(Some(piece)) => upload.put(piece),
                 Ok(None) => break,
                 Err(error) => {
-                    // What stays behind are parts without a name, which stores expire.
+                    // If the abort fails, the uploaded parts remain invisible until the object
+                    // store expires them.
                     if let Err(error) = upload.abort().await {
                         let error = self.failed(error);
                         tracing::warn!(%error, "failed to abort a multipart upload");
@@ -355,7 +359,7 @@ impl Whole for Objects {
                     }
                     Ok(None) => return to.end().await,
                     Err(error) => {
-                        tracing::warn!(%error, "a file isn't read to its end");
+                        tracing::warn!(%error, "failed to download the backup file");
                         return;
                     }
                 }

@@ -1,6 +1,8 @@
-//! Reading a range of a file over SFTP: several requests at once, and none beyond the range.
+//! Reads a byte range of a file over SFTP, with several requests in flight and none beyond the
+//! range.
 //!
-//! A file of the library reads ahead without knowing where its reader stops, and what it asked for arrives all the same.
+//! The SFTP library's file type reads ahead without knowing where the caller will stop, which would
+//! transfer unneeded data.
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -10,13 +12,13 @@ use russh_sftp::protocol::{FileAttributes, OpenFlags, StatusCode};
 use std::ops::Range;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// What OpenSSH's server answers with at most. Others may answer with less.
+/// Maximum size of a read response from OpenSSH's server. Other servers may return less.
 const REQUEST_BYTES: usize = 255 << 10;
 
-/// Requests of one range on their way at once.
+/// Maximum number of requests in flight for one range.
 const REQUESTS: usize = 8;
 
-/// A session that only reads.
+/// An SFTP session that is used only for range reads.
 pub(crate) struct Ranges(RawSftpSession);
 
 impl Ranges {
@@ -28,7 +30,7 @@ impl Ranges {
         Ok(Self(session))
     }
 
-    /// The bytes of `range`; fewer where the file ends in it.
+    /// Reads `range`. The result is shorter if the file ends inside the range.
     pub(crate) async fn read(&self, path: &str, range: Range<u64>) -> Result<Bytes, SftpError> {
         let file = self
             .0
@@ -55,7 +57,8 @@ impl Ranges {
         Ok(whole.freeze())
     }
 
-    /// A server may answer with less than was asked for.
+    /// Reads one part of a range, repeating the request if the server returns fewer bytes than
+    /// requested.
     async fn part(&self, handle: &str, range: Range<u64>) -> Result<Vec<u8>, SftpError> {
         let mut part = Vec::new();
         loop {

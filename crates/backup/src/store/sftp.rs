@@ -1,7 +1,8 @@
-//! SFTP, as OpenSSH's server speaks it.
+//! A backup store on an SFTP server, such as OpenSSH's.
 //!
-//! A file is written under a temporary name, synced where the server can, given its time, and renamed; version 3 of the protocol never
-//! renames over a file that is there. A broken connection is opened again by the next call.
+//! A file is written under a temporary name, synced if the server supports that, given its
+//! modification time, and renamed. In version 3 of the protocol, a rename never replaces an
+//! existing file. After a connection fails, the next call reconnects.
 
 use super::foreign::{GENERATIONS, VERSION_0_3, is_generation};
 use super::ranges::Ranges;
@@ -31,16 +32,16 @@ use tokio::time::timeout;
 
 const CONNECT_MAX: Duration = Duration::from_secs(20);
 
-/// A server that says nothing for three of these is gone.
+/// Keepalive interval. The connection is closed after three intervals without a response.
 const ALIVE: Duration = Duration::from_secs(10);
 
-/// The first of them that the server has too. Processors know AES, and nothing of the other one.
+/// Ciphers in order of preference. AES comes first because CPUs accelerate it.
 const CIPHERS: [cipher::Name; 2] = [cipher::AES_256_GCM, cipher::CHACHA20_POLY1305];
 
-/// Keys that are tried if none is named, in the user's `.ssh`.
+/// Key files in the user's `.ssh` directory that are tried if no key is configured.
 const KEYS: [&str; 3] = ["id_ed25519", "id_ecdsa", "id_rsa"];
 
-/// How to get in.
+/// The address of an SFTP server and the credentials for it.
 #[derive(Clone, Debug)]
 pub(crate) struct Login {
     pub(crate) host: String,
@@ -48,13 +49,13 @@ pub(crate) struct Login {
     pub(crate) user: String,
     pub(crate) password: Option<Secret>,
     pub(crate) key: Option<PathBuf>,
-    /// The server's key as `known_hosts` writes it; otherwise that file of the user has to have it.
+    /// The expected host key. If `None`, the key must be in the user's `known_hosts` file.
     pub(crate) host_key: Option<PublicKey>,
-    /// The user's home, for the files above.
+    /// The user's home directory, which contains the default keys and `known_hosts`.
     pub(crate) home: Option<PathBuf>,
 }
 
-/// Files below a folder of a server.
+/// A store that keeps its files below a directory on an SFTP server.
 pub(crate) struct Sftp {
     login: Login,
     folder: String,
@@ -65,7 +66,7 @@ pub(crate) struct Sftp {
 struct Session {
     sftp: Arc<SftpSession>,
     ranges: Arc<Ranges>,
-    /// The connection lives as long as its handle.
+    /// Keeps the SSH connection open.
     _connection: Arc<Handle<HostKey>>,
 }
 
@@ -77,7 +78,7 @@ impl std::fmt::Debug for Sftp {
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// Accepts one server.
+/// Verifies the server's host key.
 struct HostKey(Login);
 
 impl client::Handler for HostKey {
@@ -85,7 +86,7 @@ impl client::Handler for HostKey {
 
     async fn check_server_key(&mut self, key: &PublicKeyOrCertificate) -> Result<bool, Failure> {
         let PublicKeyOrCertificate::PublicKey { key, .. } = key else {
-            return Err("it shows a certificate; only plain host keys are supported".into());
+            return Err("the server presented a certificate; only plain host keys are supported".into());
         };
         let Login {
             host,
@@ -99,10 +100,10 @@ impl client::Handler for HostKey {
             if expected.key_data() == key.key_data() {
                 return Ok(true);
             }
-            return Err(format!("its key {print} isn't the one of host-key").into());
+            return Err(format!("the server's host key {print} doesn't match the host-key setting").into());
         }
         let Some(home) = home else {
-            return Err(format!("its key {print} isn't known: say host-key").into());
+            return Err(format!("unknown host key {print}: set host-key").into());
         };
         let file = home.join(".ssh/known_hosts");
         if file.exists() && known_hosts::check_known_hosts_path(host, *port, key, &file)? {
@@ -110,7 +111,8 @@ impl client::Handler for HostKey {
         }
         let file = file.display();
         Err(
-            format!("its key {print} isn't in {file}: add it by ssh-keyscan, or say host-key")
+            format!("the server's host key {print} isn't in {file}: add it with ssh-keyscan, or set \
+                 host-key")
                 .into(),
         )
     }
@@ -139,7 +141,7 @@ impl Sftp {
             return Ok(session.clone());
         }
         let connected = timeout(CONNECT_MAX, connect(&self.login)).await;
-        let session = connected.unwrap_or_else(|_| Err("it doesn't answer".into()));
+        let session = connected.unwrap_or_else(|_| Err("connection timed out".into()));
         let session = session.map_err(|source| self.failed("", source))?;
         *held = Some(session.clone());
         Ok(session)
@@ -157,7 +159,8 @@ impl Sftp {
         BackupError::Store { place, source }
     }
 
-    /// What the server refused leaves the connection as it is; everything else ends it.
+    /// Converts an SFTP error, and drops the connection unless the error is a status response from
+    /// the server.
     async fn broken(&self, path: &str, error: SftpError) -> BackupError {
         if !matches!(error, SftpError::Status(_)) {
             *self.session.lock().await = None;
@@ -165,7 +168,8 @@ impl Sftp {
         self.failed(path, error)
     }
 
-    /// Whether the directory `path` is readable and has an entry whose name is `wanted`.
+    /// Returns whether the directory `path` is readable and has an entry whose name satisfies
+    /// `wanted`.
     async fn has_entry(&self, path: &str, wanted: fn(&str) -> bool) -> Result<bool, BackupError> {
         match self.session().await?.sftp.read_dir(path).await {
             Ok(mut entries) => Ok(entries.any(|entry| wanted(&entry.file_name()))),
@@ -187,7 +191,7 @@ impl Sftp {
             file.write_all(&piece).await?;
         }
         file.flush().await?;
-        // The protocol has no sync; servers other than OpenSSH's may lack this extension.
+        // Sync is a protocol extension, which servers other than OpenSSH's may not support.
         match file.sync_all().await {
             Err(SftpError::Status(status)) if status.status_code == StatusCode::OpUnsupported => {}
             synced => synced?,
@@ -196,7 +200,7 @@ impl Sftp {
         let Some(unix_ms) = unix_ms else {
             return Ok(());
         };
-        // Whole seconds, that is all there is.
+        // SFTP timestamps have a resolution of one second.
         let seconds = u32::try_from(unix_ms / 1000).unwrap_or(0);
         let times = FileAttributes {
             atime: Some(seconds),
@@ -218,7 +222,7 @@ impl Sftp {
             let part = &folder[..end];
             if !sftp.try_exists(part).await? {
                 match sftp.create_dir(part).await {
-                    // Somebody else was faster.
+                    // Another client created the directory concurrently.
                     Err(_) if sftp.try_exists(part).await? => {}
                     made => made?,
                 }
@@ -298,9 +302,9 @@ async fn authenticate(connection: &mut Handle<HostKey>, login: &Login) -> Result
         tried.push("the password".to_owned());
     }
     if tried.is_empty() {
-        return Err("there is no key for it: say key-path or a password".into());
+        return Err("missing SFTP credentials: set key-path or password".into());
     }
-    Err(format!("it lets nobody in by {}", tried.join(", ")).into())
+    Err(format!("SFTP authentication failed (tried {})", tried.join(", ")).into())
 }
 
 fn is_missing(error: &SftpError) -> bool {
@@ -359,7 +363,7 @@ impl Store for Sftp {
                 .write(&sftp, &unfinished, Some(unix_ms), &mut content)
                 .await
             {
-                // What is left is no file of the replica.
+                // Cleanup is best effort: listings ignore a leftover temporary file.
                 sftp.remove_file(unfinished.as_str()).await.ok();
                 return Err(error);
             }
@@ -368,7 +372,8 @@ impl Store for Sftp {
                 return Ok(true);
             };
             sftp.remove_file(unfinished.as_str()).await.ok();
-            // The protocol has one code for all failures.
+            // The protocol has no specific status for an existing target, so check for that
+            // separately.
             if sftp.try_exists(path.as_str()).await? {
                 return Ok(false);
             }
@@ -435,7 +440,8 @@ impl Store for Sftp {
             let path = format!("{relative}/ltx/{}", level.0);
             if self.has_entry(&path, is_ltx).await? {
                 return Ok(Some(format!(
-                    "no backup, but {relative} in the login directory does; give its absolute path"
+                    "no backup, but {relative} in the login directory contains one; use its \
+                     absolute path"
                 )));
             }
         }

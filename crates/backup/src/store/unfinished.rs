@@ -1,11 +1,11 @@
-//! Files of this machine that get their name only once they are whole.
+//! Local temporary files that get their final name only once they are complete.
 
 use std::fs::File;
 use std::io;
 use std::path::Path;
 use tempfile::NamedTempFile;
 
-/// What unfinished files end in.
+/// Suffix of temporary files.
 const UNFINISHED: &str = ".tmp";
 
 /// Permissions of every file that holds pages of a database.
@@ -22,7 +22,7 @@ pub(crate) fn unfinished(folder: &Path, name: &str) -> io::Result<NamedTempFile>
     builder.tempfile_in(folder)
 }
 
-/// Makes names in a folder durable.
+/// Syncs a directory, which makes its entries durable.
 pub(crate) fn sync_folder(folder: &Path) -> io::Result<()> {
     if cfg!(unix) {
         File::open(folder)?.sync_all()?;

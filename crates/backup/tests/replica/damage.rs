@@ -8,7 +8,7 @@ fn id(level: u8, min: u64, max: u64) -> FileId {
     FileId { level, min, max }
 }
 
-/// A replica with one transaction a minute, in level 0.
+/// Creates a backup with one level 0 transaction per minute.
 async fn replica_of(transactions: u8) -> Replica {
     let mut replica = Replica::new().await;
     for seed in 1..=transactions {
@@ -21,7 +21,7 @@ fn just_after(txid: i64) -> Goal {
     Goal::Before(txid * MINUTE_MS + 1)
 }
 
-/// Removes, empties, truncates or corrupts a file.
+/// Functions that remove, empty, truncate or corrupt a file.
 const DAMAGES: [fn(&Path); 4] = [
     |path| fs::remove_file(path).unwrap(),
     |path| fs::write(path, []).unwrap(),
@@ -49,7 +49,7 @@ fn damage_to_any_file_is_detected_and_repaired_by_a_snapshot() {
                 assert_eq!(monitor.check(Txid(4)).await.unwrap(), None);
                 damage(&replica.path(file));
                 let found = monitor.check(Txid(4)).await.unwrap();
-                replica.writer.set_damage(found.expect("it is detected"));
+                replica.writer.set_damage(found.expect("the monitor detects the damage"));
                 let (writer, origin) = (&mut replica.writer, Origin::default());
                 let append = writer.put(source(4, &Pages::new()), 0, origin).await;
                 assert!(append.unwrap_err().to_string().contains("new snapshot"));
@@ -89,7 +89,7 @@ fn a_writer_resumes_on_a_damaged_snapshot_and_replaces_it() {
 }
 
 #[test]
-fn upkeep_reports_an_emptied_replica() {
+fn compactor_reports_an_emptied_backup() {
     run(async {
         let replica = replica_of(2).await;
         let mut upkeep = Upkeep::new(replica.store.clone(), Levels::default());
@@ -109,7 +109,7 @@ fn a_gap_is_an_error_for_every_goal() {
     run(async {
         let replica = replica_of(6).await;
         replica.store.delete(id(0, 3, 3)).await.unwrap();
-        // A later snapshot doesn't bring back the states before it.
+        // A later snapshot doesn't make the states before it restorable.
         for has_snapshot in [false, true] {
             if has_snapshot {
                 replica.snapshot().await;
@@ -149,7 +149,7 @@ fn an_unreadable_newest_file_is_an_error_only_for_times_that_may_need_it() {
 }
 
 #[test]
-fn expired_changes_are_no_gap_but_lost_ones_are() {
+fn lost_changes_are_a_gap_but_expired_changes_are_not() {
     run(async {
         let mut replica = replica_of(2).await;
         compact(&replica.store, Level(1)).await.unwrap();
@@ -197,17 +197,17 @@ fn every_moment_of_the_retention_window_is_restorable() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_is_renewed_while_its_owner_does_nothing() {
+async fn lease_is_renewed_while_its_owner_is_idle() {
     let folder = TempDir::new().unwrap();
     let (store, clock) = (opened(folder.path()), Env::real().clock);
     let take = |owner: &str| Lease::take(store.clone(), clock.clone(), owner.to_owned());
     let mut first = take("first").await.unwrap().keep_alive();
     let error = take("second").await.unwrap_err();
-    assert!(error.to_string().contains("first writes to it"), "{error}");
+    assert!(error.to_string().contains("first holds the lease"), "{error}");
     // The owner learns of a takeover without writing anything.
     store.set_note("lock.json", None).await.unwrap();
     let third = take("third").await.unwrap().keep_alive();
-    assert!(first.lost().await.to_string().contains("third writes"));
+    assert!(first.lost().await.to_string().contains("third holds the lease"));
     first.end().await.unwrap();
     third.end().await.unwrap();
     assert_eq!(store.note("lock.json").await.unwrap(), None);
@@ -215,7 +215,7 @@ async fn a_lease_is_renewed_while_its_owner_does_nothing() {
 
 #[cfg(unix)]
 #[test]
-fn only_the_owner_can_read_a_replica_and_a_restored_file() {
+fn only_the_owner_can_read_a_backup_and_a_restored_file() {
     use std::os::unix::fs::PermissionsExt;
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     run(async {
@@ -230,7 +230,7 @@ fn only_the_owner_can_read_a_replica_and_a_restored_file() {
 }
 
 #[test]
-fn a_replica_of_litestream_0_3_is_not_reported_as_empty() {
+fn litestream_0_3_backup_is_not_reported_as_empty() {
     run(async {
         let replica = Replica::new().await;
         let generations = replica.folder.path().join("generations");
@@ -272,7 +272,7 @@ fn a_log_index_is_found_before_and_after_the_numbering_changes() {
 }
 
 #[test]
-fn changes_that_were_never_compacted_stay_until_the_window_has_another_base() {
+fn uncompacted_changes_are_kept_until_a_snapshot_predates_the_window() {
     run(async {
         let replica = replica_of(20).await;
         replica.snapshot().await;

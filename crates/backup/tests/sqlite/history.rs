@@ -1,5 +1,5 @@
-//! The database or the replica is changed behind the replicator's back. A restore must still yield
-//! the database.
+//! Tests that a restore still yields the database after the database or the backup is changed
+//! without the replicator's knowledge.
 
 use super::*;
 use async_trait::async_trait;
@@ -11,7 +11,7 @@ use std::sync::Mutex;
 const FILES: [&str; 3] = ["app.db", "app.db-wal", "app.db-shm"];
 
 impl Scene {
-    /// A database whose log is never checkpointed by the application.
+    /// Creates a database whose WAL is never checkpointed by the application.
     fn without_checkpoints() -> Self {
         let mut scene = Self::new(4096);
         scene.connect();
@@ -54,7 +54,7 @@ impl Scene {
         }
     }
 
-    /// Calls `change` while the database is replicated, and stops at once.
+    /// Calls `change` while the database is replicated, and then stops replication immediately.
     async fn replicate_during(
         &mut self,
         change: impl AsyncFnOnce(&mut Self),
@@ -85,7 +85,7 @@ fn insert(program: &Connection, table: &str, rows: usize) {
 }
 
 #[tokio::test]
-async fn commits_that_a_power_loss_removed_from_the_log_are_not_built_upon() {
+async fn backup_is_correct_after_a_power_loss_drops_replicated_commits() {
     let mut scene = Scene::without_checkpoints();
     scene.insert("t", 20);
     let on_disk = [FILES[0], FILES[1]].map(|name| (name, fs::read(scene.path(name)).unwrap()));
@@ -95,7 +95,7 @@ async fn commits_that_a_power_loss_removed_from_the_log_are_not_built_upon() {
     for (name, bytes) in on_disk {
         fs::write(scene.path(name), bytes).unwrap();
     }
-    // The log has the same salts and grows past the replicated offset.
+    // The WAL has the same salts and grows past the replicated offset.
     scene.connect();
     scene.insert("u", 40);
     scene.replicate_once().await;
@@ -103,7 +103,7 @@ async fn commits_that_a_power_loss_removed_from_the_log_are_not_built_upon() {
 }
 
 #[tokio::test]
-async fn an_older_database_file_under_the_same_log_is_not_built_upon() {
+async fn backup_is_correct_after_an_older_database_file_is_put_under_the_same_wal() {
     let mut scene = Scene::without_checkpoints();
     scene.insert("u", 1);
     let older = scene.whole();
@@ -160,7 +160,7 @@ async fn a_history_without_a_checksum_gets_the_whole_database() {
     scene.assert_restores().await;
 }
 
-/// Before the first upload, lets the application overwrite its log.
+/// A store that lets the application overwrite its WAL before the first upload.
 #[derive(Debug)]
 struct Overwriting {
     store: Arc<dyn Store>,
@@ -207,11 +207,11 @@ impl Store for Overwriting {
 }
 
 #[tokio::test]
-async fn a_log_that_restarts_before_the_replicator_has_caught_up_is_not_read() {
+async fn wal_that_restarts_before_the_replicator_has_caught_up_is_not_read() {
     let mut scene = Scene::without_checkpoints();
     scene.insert("t", 1);
     scene.replicate_once().await;
-    // These commits change only pages that are in the replicated part of the log too, so the
+    // These commits change only pages that are also in the replicated part of the WAL, so the
     // checksum still matches after the checkpoint.
     scene.insert("t", 2);
     let checkpoint = "PRAGMA wal_checkpoint(PASSIVE)";
@@ -271,7 +271,7 @@ async fn a_database_that_is_overwritten_in_place_is_stored_and_left_intact() {
 }
 
 #[tokio::test]
-async fn a_replica_that_is_emptied_just_before_the_end_gets_a_snapshot() {
+async fn backup_that_is_emptied_just_before_shutdown_gets_a_snapshot() {
     let mut scene = Scene::without_checkpoints();
     let empty = async |scene: &mut Scene| {
         fs::remove_dir_all(scene.path("replica/ltx")).unwrap();
@@ -308,7 +308,7 @@ async fn a_damaged_base_is_repaired_while_the_database_is_idle() {
 
 #[cfg(unix)]
 #[tokio::test]
-async fn an_application_that_still_uses_a_removed_log_is_followed() {
+async fn replication_continues_while_an_application_uses_a_removed_wal() {
     for later_commits in [0, 2] {
         let mut scene = Scene::without_checkpoints();
         scene.insert("t", 5);
