@@ -1,11 +1,12 @@
-//! CRC-64/GO-ISO, with the top bit always set in what is stored: a checksum is never zero.
+//! LTX checksums: CRC-64/GO-ISO with the top bit always set, so that a stored checksum is never
+//! zero.
 
 use crc_fast::{CrcAlgorithm, Digest};
 
-/// Set in every checksum.
+/// The bit that is set in every checksum.
 pub(crate) const FLAG: u64 = 1 << 63;
 
-/// The checksum of a file, while it is written or read.
+/// Computes the checksum of a file incrementally while the file is written or read.
 pub(crate) struct Hasher(Digest);
 
 impl Hasher {
@@ -22,7 +23,7 @@ impl Hasher {
     }
 }
 
-/// The checksum of one page.
+/// Returns the checksum of one page, which covers its number and its contents.
 #[must_use]
 pub fn page_checksum(page: u32, bytes: &[u8]) -> u64 {
     let mut hasher = Hasher::new();
@@ -31,13 +32,13 @@ pub fn page_checksum(page: u32, bytes: &[u8]) -> u64 {
     hasher.sum()
 }
 
-/// The checksum of a database without pages.
+/// Returns the checksum of a database without pages.
 #[must_use]
 pub const fn empty_database() -> u64 {
     FLAG
 }
 
-/// The checksum of a database that a page comes to, or is taken from.
+/// Adds a page checksum to a database checksum, or removes it if it was already included.
 #[must_use]
 pub const fn with_page(database: u64, page: u64) -> u64 {
     FLAG | (database ^ page)
@@ -48,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_algorithm_is_the_one_of_the_catalogue() {
+    fn crc_matches_the_published_check_value() {
         let mut hasher = Hasher::new();
         hasher.add(b"12345");
         hasher.add(b"6789");
@@ -56,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_comes_and_goes_leaves_no_trace() {
+    fn adding_a_page_twice_restores_the_checksum() {
         let page = page_checksum(7, &[3; 512]);
         let with = with_page(empty_database(), page);
         assert_eq!(with, page);

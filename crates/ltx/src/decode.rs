@@ -1,4 +1,4 @@
-//! Reads a file, page by page, and checks it.
+//! Decodes and validates an LTX file, one page at a time.
 
 use crate::checksum::{FLAG, Hasher, empty_database, page_checksum, with_page};
 use crate::encode::{check_end, check_page};
@@ -9,26 +9,26 @@ use crate::{BLOCK, FRAME_HEAD_BYTES, HEADER_BYTES, TRAILER_BYTES};
 use lz4_flex::frame::{Error as FrameError, FrameDecoder};
 use std::io::{ErrorKind, Read};
 
-/// A file that is being read. It asks `R` for a few bytes at a time, so `R` should have a buffer.
+/// A streaming decoder for an LTX file. It makes many small reads, so `R` should be buffered.
 pub struct Decoder<R> {
     from: R,
     header: Header,
     hasher: Hasher,
-    /// The page before.
+    /// Number of the last page that was decoded.
     last: u32,
-    /// The checksum of the pages, for files that have one of the whole database.
+    /// Running checksum of the pages, for files that record a database checksum.
     database: u64,
     ended: bool,
-    /// Reused for each page.
+    /// Buffer for the compressed page, reused for each page.
     block: Vec<u8>,
 }
 
 impl<R: Read> Decoder<R> {
-    /// Reads the header.
+    /// Reads and validates the header.
     ///
     /// # Errors
     ///
-    /// It is none, or reading fails.
+    /// Fails if the header is invalid or can't be read.
     pub fn new(mut from: R) -> Result<Self, LtxError> {
         let mut bytes = [0; HEADER_BYTES];
         fill(&mut from, &mut bytes, "header")?;
@@ -45,23 +45,25 @@ impl<R: Read> Decoder<R> {
         })
     }
 
-    /// What the file says of itself.
+    /// Returns the header of the file.
     pub fn header(&self) -> &Header {
         &self.header
     }
 
-    /// Reads the next page into `page`, which has the length of one; its number. None at the end, once the whole file has proved right.
+    /// Reads the next page into `page`, which must be one page long, and returns the page's number.
+    /// Returns `None` at the end of the file, after the whole file has been verified.
     ///
     /// # Errors
     ///
-    /// The file is damaged or breaks a rule, or reading fails. Pages that it gave before may be wrong then.
+    /// Fails if the file is damaged, violates the format, or can't be read. Pages that were
+    /// returned earlier may then be wrong too.
     pub fn page(&mut self, page: &mut [u8]) -> Result<Option<u32>, LtxError> {
         if self.ended {
             return Ok(None);
         }
         if page.len() != self.header.page_size.length() {
             return Err(invalid(format!(
-                "its pages don't have {} bytes",
+                "the file's page size doesn't match the buffer of {} bytes",
                 page.len()
             )));
         }
@@ -80,7 +82,7 @@ impl<R: Read> Decoder<R> {
             0 => self.read_frame(number, page)?,
             _ => {
                 return Err(invalid(format!(
-                    "the flags {flags:#x} of page {number} aren't known"
+                    "unknown flags {flags:#x} on page {number}"
                 )));
             }
         }
@@ -96,16 +98,16 @@ impl<R: Read> Decoder<R> {
         let mut length = [0; 4];
         self.take(&mut length, "pages")?;
         let length = u32::from_be_bytes(length) as usize;
-        // Another packer may have done worse than ours, but not twice as badly.
+        // Another compressor may be less efficient than ours, but never doubles the size.
         if length > 2 * page.len() {
-            return Err(invalid(format!("page {number} takes {length} bytes")));
+            return Err(invalid(format!("invalid compressed size of page {number}: {length} bytes")));
         }
         self.block.resize(length, 0);
         fill(&mut self.from, &mut self.block, "pages")?;
         unpack(number, &self.block, page)
     }
 
-    /// The older form: an LZ4 frame tells its own end.
+    /// Reads a page in the older format: an LZ4 frame, which has an end mark instead of a length.
     fn read_frame(&mut self, number: u32, page: &mut [u8]) -> Result<(), LtxError> {
         let mut frame = FrameDecoder::new(&mut self.from);
         let read = frame.read_exact(page).and_then(|()| frame.read(&mut [0]));
@@ -113,7 +115,7 @@ impl<R: Read> Decoder<R> {
             Ok(0) => Ok(()),
             Ok(_) => Err(LtxError::Packed {
                 page: number,
-                why: "it is longer than a page".to_owned(),
+                why: "the decompressed data is longer than a page".to_owned(),
             }),
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
                 Err(LtxError::Short { part: "pages" })
@@ -132,7 +134,7 @@ impl<R: Read> Decoder<R> {
         }
     }
 
-    /// Everything behind the pages.
+    /// Reads and verifies everything after the pages: the page index and the trailer.
     fn end(&mut self) -> Result<(), LtxError> {
         check_end(&self.header, self.last)?;
         self.pass_index()?;
@@ -145,12 +147,12 @@ impl<R: Read> Decoder<R> {
         }
         self.check_database(u64::from_be_bytes(array(&trailer)))?;
         if self.from.read(&mut [0])? != 0 {
-            return Err(invalid("it goes on behind its end"));
+            return Err(invalid("unexpected data after the end of the file"));
         }
         Ok(())
     }
 
-    /// Pages have been read in order, so the index is only checked for its form.
+    /// Skips the page index, checking only its structure. Sequential decoding doesn't use it.
     fn pass_index(&mut self) -> Result<(), LtxError> {
         let mut bytes = 0u64;
         let mut failed = None;
@@ -179,31 +181,31 @@ impl<R: Read> Decoder<R> {
         let mut length = [0; 8];
         self.take(&mut length, "page index")?;
         if u64::from_be_bytes(length) != bytes {
-            return Err(invalid("its page index isn't as long as it says"));
+            return Err(invalid("the page index doesn't match its recorded length"));
         }
         Ok(())
     }
 
-    /// The rules for the checksum behind the last transaction.
+    /// Validates `sum`, the trailer's checksum of the database after the last transaction.
     fn check_database(&self, sum: u64) -> Result<(), LtxError> {
         let header = &self.header;
         if !header.tracked {
             return match sum {
                 0 => Ok(()),
-                _ => Err(invalid("it has a checksum of the database, and may not")),
+                _ => Err(invalid("the trailer has a database checksum, but the header's flags don't allow one")),
             };
         }
         if sum & FLAG == 0 {
-            return Err(invalid("the checksum of the database is missing"));
+            return Err(invalid("the trailer is missing the database checksum"));
         }
         let known = header.is_whole() || header.pages == 0;
         if known && sum != self.database {
-            return Err(invalid("its pages don't have the database's checksum"));
+            return Err(invalid("the pages don't match the database checksum"));
         }
         Ok(())
     }
 
-    /// Reads bytes that the checksum covers as they are.
+    /// Reads bytes and adds them to the file checksum unchanged.
     fn take(&mut self, into: &mut [u8], part: &'static str) -> Result<(), LtxError> {
         fill(&mut self.from, into, part)?;
         self.hasher.add(into);

@@ -1,4 +1,4 @@
-//! Writes a file, page by page.
+//! Encodes an LTX file, one page at a time.
 
 use crate::checksum::Hasher;
 use crate::error::{LtxError, invalid};
@@ -8,20 +8,21 @@ use crate::{BLOCK, FRAME_HEAD_BYTES, HEADER_BYTES, is_lock_page};
 use std::io::{Read, Seek, SeekFrom, Write};
 use tempfile::SpooledTempFile;
 
-/// Bytes of the page index that stay in memory; a longer one waits in an unnamed temporary file. It is that of about half a million pages.
+/// Maximum size of the page index in memory, enough for about half a million pages. A larger index
+/// spills to an anonymous temporary file.
 const INDEX_MEMORY_BYTES: usize = 4 << 20;
 
-/// A file that is being written. Only [`finish`](Self::finish) makes it one.
+/// A streaming encoder for an LTX file. The file is valid only after [`finish`](Self::finish).
 pub struct Encoder<W> {
     to: W,
     header: Header,
     hasher: Hasher,
     offset: u64,
-    /// The page before.
+    /// Number of the last page that was encoded.
     last: u32,
     index: SpooledTempFile,
     index_bytes: u64,
-    /// Reused for each page.
+    /// Buffer for the encoded frame, reused for each page.
     frame: Vec<u8>,
     entry: Vec<u8>,
 }
@@ -31,11 +32,11 @@ impl<W: Write> Encoder<W> {
     ///
     /// # Errors
     ///
-    /// The header breaks a rule, or writing fails.
+    /// Fails if the header is invalid or can't be written.
     pub fn new(to: W, header: &Header) -> Result<Self, LtxError> {
         if header.tracked {
             return Err(invalid(
-                "files with a checksum of the whole database are only read",
+                "writing files with a database checksum is not supported",
             ));
         }
         header.check()?;
@@ -55,15 +56,16 @@ impl<W: Write> Encoder<W> {
         Ok(encoder)
     }
 
-    /// Appends a page. They come in ascending order, without the [lock page](is_lock_page).
+    /// Appends a page. Pages must be in ascending order and must not include the [lock
+    /// page](is_lock_page).
     ///
     /// # Errors
     ///
-    /// The page has no place here, or writing fails.
+    /// Fails if the page's number or size is invalid, or if writing fails.
     pub fn page(&mut self, page: u32, bytes: &[u8]) -> Result<(), LtxError> {
         check_page(&self.header, self.last, page)?;
         if bytes.len() != self.header.page_size.length() {
-            return Err(invalid(format!("page {page} has {} bytes", bytes.len())));
+            return Err(invalid(format!("invalid size of page {page}: {} bytes", bytes.len())));
         }
         let (head, block) = self.frame.split_at_mut(FRAME_HEAD_BYTES + 4);
         let packed =
@@ -71,7 +73,7 @@ impl<W: Write> Encoder<W> {
                 page,
                 why: error.to_string(),
             })?;
-        let length = u32::try_from(packed).map_err(|_| invalid("a page is too long"))?;
+        let length = u32::try_from(packed).map_err(|_| invalid("the compressed page is too large"))?;
         head[..4].copy_from_slice(&page.to_be_bytes());
         head[4..6].copy_from_slice(&BLOCK.to_be_bytes());
         head[6..].copy_from_slice(&length.to_be_bytes());
@@ -86,7 +88,7 @@ impl<W: Write> Encoder<W> {
         Ok(())
     }
 
-    /// Puts a page into the index.
+    /// Adds an entry for a page to the page index.
     fn note(&mut self, page: u32, frame_bytes: u64) -> Result<(), LtxError> {
         self.entry.clear();
         for number in [u64::from(page), self.offset, frame_bytes] {
@@ -97,11 +99,13 @@ impl<W: Write> Encoder<W> {
         Ok(())
     }
 
-    /// Writes what stands behind the pages, and gives back where it was written. Making it durable is the caller's part.
+    /// Writes the page index and the trailer, and returns the underlying writer. The caller is
+    /// responsible for syncing the file.
     ///
     /// # Errors
     ///
-    /// Pages are missing in a file that begins with transaction 1, or writing fails.
+    /// Fails if the file starts at transaction 1 but doesn't contain every page, or if writing
+    /// fails.
     pub fn finish(mut self) -> Result<W, LtxError> {
         check_end(&self.header, self.last)?;
         self.put(&[0; FRAME_HEAD_BYTES])?;
@@ -115,7 +119,7 @@ impl<W: Write> Encoder<W> {
         }
         self.put(&[0])?;
         self.put(&(self.index_bytes + 1).to_be_bytes())?;
-        // The checksum of the whole database: none.
+        // Zero means that the file has no database checksum.
         self.put(&0u64.to_be_bytes())?;
         self.to.write_all(&self.hasher.sum().to_be_bytes())?;
         self.to.flush()?;
@@ -132,20 +136,20 @@ impl<W: Write> Encoder<W> {
 
 const _: () = assert!(HEADER_BYTES == 100);
 
-/// Whether `page` may follow `last`.
+/// Verifies that `page` may follow page `last` in a file.
 pub(crate) fn check_page(header: &Header, last: u32, page: u32) -> Result<(), LtxError> {
     if page <= last {
-        return Err(invalid(format!("page {page} stands behind page {last}")));
+        return Err(invalid(format!("pages are out of order: page {page} follows page {last}")));
     }
     if page > header.pages {
         let pages = header.pages;
         return Err(invalid(format!(
-            "page {page} is beyond the database's {pages}"
+            "page {page} is beyond the end of the database, which has {pages} pages"
         )));
     }
     if is_lock_page(page, header.page_size) {
         return Err(invalid(format!(
-            "page {page} is the one that SQLite never writes"
+            "page {page} is the lock page, which SQLite never writes"
         )));
     }
     if header.is_whole() && page != following(header, last) {
@@ -157,7 +161,7 @@ pub(crate) fn check_page(header: &Header, last: u32, page: u32) -> Result<(), Lt
     Ok(())
 }
 
-/// Whether a file may end behind `last`.
+/// Verifies that a file may end after page `last`.
 pub(crate) fn check_end(header: &Header, last: u32) -> Result<(), LtxError> {
     let next = following(header, last);
     if header.is_whole() && next <= header.pages {
@@ -166,7 +170,7 @@ pub(crate) fn check_end(header: &Header, last: u32) -> Result<(), LtxError> {
     Ok(())
 }
 
-/// The page behind `page` that a database has.
+/// Returns the page number after `page`, skipping the lock page.
 fn following(header: &Header, page: u32) -> u32 {
     let next = page.saturating_add(1);
     if is_lock_page(next, header.page_size) {

@@ -1,69 +1,69 @@
-//! Why a file isn't one, or can't be read or written.
+//! Errors from encoding, decoding or merging LTX files.
 
 use crate::Txid;
 use sqlrep_env::Retry;
 use std::io;
 
-/// What went wrong with an LTX file. Each rule of the format has a message of its own.
+/// An error in an LTX file or in the I/O on it. Each format violation has a distinct message.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LtxError {
     /// Reading or writing failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The file ends too early.
-    #[error("it is cut off in its {part}")]
+    /// The file is truncated.
+    #[error("the file is truncated in its {part}")]
     Short {
-        /// Where.
+        /// The section in which the file ends.
         part: &'static str,
     },
-    /// It begins otherwise.
-    #[error("it doesn't begin with LTX1")]
+    /// The file doesn't start with the LTX magic number.
+    #[error("not an LTX file: expected the magic number LTX1")]
     Magic,
-    /// A rule of the format is broken.
+    /// The file violates the format.
     #[error("{what}")]
     Invalid {
-        /// Which, with the values.
+        /// A description of the violation, including the offending values.
         what: String,
     },
-    /// A page doesn't unpack.
-    #[error("page {page} doesn't unpack: {why}")]
+    /// A page can't be compressed or decompressed.
+    #[error("invalid compressed data for page {page}: {why}")]
     Packed {
         /// The page's number.
         page: u32,
-        /// What the unpacker says.
+        /// The error message of the LZ4 codec.
         why: String,
     },
-    /// The file isn't what was written.
-    #[error("its checksum is {found:016x} and should be {expected:016x}")]
+    /// The file's contents don't match its checksum.
+    #[error("checksum mismatch: computed {found:016x}, expected {expected:016x}")]
     Checksum {
-        /// Of the bytes that are there.
+        /// The checksum computed from the contents.
         found: u64,
-        /// In its trailer.
+        /// The checksum stored in the trailer.
         expected: u64,
     },
-    /// Files that are merged don't follow each other.
-    #[error("transactions up to {before} aren't followed by {min} to {max}")]
+    /// The files to merge are not consecutive.
+    #[error("the files are not consecutive: transaction {before} is followed by {min} to {max}")]
     Gap {
-        /// The last one of the file before.
+        /// Last transaction of the earlier file.
         before: Txid,
-        /// The first one of the next file.
+        /// First transaction of the next file.
         min: Txid,
-        /// Its last one.
+        /// Last transaction of the next file.
         max: Txid,
     },
-    /// One of the files that are merged.
-    #[error("file {position} of those merged: {source}")]
+    /// An input file of a merge is invalid or unreadable.
+    #[error("merge input {position}: {source}")]
     Input {
-        /// Its place, from 0.
+        /// Zero-based index of the input.
         position: usize,
-        /// What is wrong.
+        /// The underlying error.
         source: Box<LtxError>,
     },
 }
 
 impl LtxError {
-    /// Whether the same may be tried again: a file stays what it is, only reading and writing may go better.
+    /// Returns whether the operation can be retried. Only I/O errors can be transient.
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {
@@ -74,7 +74,7 @@ impl LtxError {
     }
 }
 
-/// A broken rule.
+/// Creates an error for a format violation.
 pub(crate) fn invalid(what: impl Into<String>) -> LtxError {
     LtxError::Invalid { what: what.into() }
 }

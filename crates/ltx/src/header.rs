@@ -1,4 +1,4 @@
-//! The first 100 bytes of a file, and the rules for them.
+//! The 100-byte header of an LTX file, and its validation.
 
 use crate::HEADER_BYTES;
 use crate::checksum::FLAG;
@@ -7,15 +7,15 @@ use std::fmt;
 
 const MAGIC: &[u8; 4] = b"LTX1";
 
-/// Flag of a file: it has no checksum of the whole database.
+/// Header flag that marks a file without a database checksum.
 const UNTRACKED: u32 = 2;
 
-/// A transaction's number, from 1. People see it as 16 hexadecimal digits.
+/// A transaction number, starting at 1. It is displayed as 16 hexadecimal digits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Txid(pub u64);
 
 impl Txid {
-    /// The one behind it.
+    /// Returns the next transaction number.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -28,83 +28,86 @@ impl fmt::Display for Txid {
     }
 }
 
-/// Length of a page: a power of two from 512 to 65536.
+/// A database page size: a power of two from 512 to 65536.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageSize(u32);
 
 impl PageSize {
-    /// Checks the length.
+    /// Validates a page size.
     ///
     /// # Errors
     ///
-    /// SQLite has no such pages.
+    /// Fails if SQLite doesn't support this page size.
     pub fn new(bytes: u32) -> Result<Self, LtxError> {
         if (512..=65_536).contains(&bytes) && bytes.is_power_of_two() {
             Ok(Self(bytes))
         } else {
-            Err(invalid(format!("pages of {bytes} bytes don't exist")))
+            Err(invalid(format!("invalid page size {bytes}: expected a power of two from 512 to 65536")))
         }
     }
 
-    /// The length in bytes.
+    /// Returns the size in bytes.
     #[must_use]
     pub const fn bytes(self) -> u32 {
         self.0
     }
 
-    /// The same, for a slice.
+    /// Returns the size in bytes as a `usize`.
     #[must_use]
     pub const fn length(self) -> usize {
         self.0 as usize
     }
 }
 
-/// The part of a write-ahead log that a file was made from; all zero if there was none.
+/// The range of a write-ahead log from which a file was created. All fields are zero if there was
+/// no WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Wal {
-    /// Where the part begins, in bytes.
+    /// Byte offset at which the range starts.
     pub offset: u64,
-    /// How long it is.
+    /// Length of the range in bytes.
     pub bytes: u64,
-    /// The salts of its frames.
+    /// The salts of the WAL frames in the range.
     pub salts: (u32, u32),
 }
 
 impl Wal {
-    /// Where the part ends.
+    /// Returns the byte offset at which the range ends.
     #[must_use]
     pub const fn end(self) -> u64 {
         self.offset.saturating_add(self.bytes)
     }
 }
 
-/// What a file says of itself.
+/// The header of an LTX file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Length of each page.
+    /// The page size of the database.
     pub page_size: PageSize,
-    /// Pages that the database has behind the last transaction.
+    /// Number of pages in the database after the last transaction.
     pub pages: u32,
-    /// The first transaction.
+    /// The first transaction in the file.
     pub min: Txid,
-    /// The last one.
+    /// The last transaction in the file.
     pub max: Txid,
-    /// When the last one was made, in milliseconds since 1970.
+    /// Time of the last transaction, in milliseconds since 1970.
     pub unix_ms: i64,
-    /// The database's checksum before the first one; zero if it has none.
+    /// Checksum of the database before the first transaction, or zero if none is recorded.
     pub checksum_before: u64,
-    /// Where it comes from.
+    /// The WAL range from which the pages were read.
     pub wal: Wal,
-    /// Who wrote it; zero for nobody in particular.
+    /// The id of the writer, or zero if unspecified.
     pub node: u64,
-    /// Of the writer alone: others carry no meaning in it, and drop it when they merge.
+    /// Bytes for the writer's own use. Other tools ignore them, and drop them when they merge
+    /// files.
     pub reserved: [u8; 20],
-    /// Whether the file has a checksum of the whole database. None that is written here has: Litestream refuses those.
+    /// Whether the file records a database checksum. This crate never writes such files, because
+    /// Litestream rejects them.
     pub tracked: bool,
 }
 
 impl Header {
-    /// One with nothing but what every file has.
+    /// Creates a header with the required fields. All optional fields are zero.
     #[must_use]
     pub const fn new(page_size: PageSize, pages: u32, min: Txid, max: Txid, unix_ms: i64) -> Self {
         Self {
@@ -125,17 +128,18 @@ impl Header {
         }
     }
 
-    /// Whether the file has to have every page of the database.
+    /// Returns whether the file starts at transaction 1, and so must contain every page of the
+    /// database.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.min == Txid(1)
     }
 
-    /// Reads the first bytes of a file.
+    /// Decodes the first bytes of a file.
     ///
     /// # Errors
     ///
-    /// They are no header, or break one of its rules.
+    /// Fails if the bytes are not a valid header.
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, LtxError> {
         let u32_at = |at: usize| u32::from_be_bytes(array(&bytes[at..]));
         let u64_at = |at: usize| u64::from_be_bytes(array(&bytes[at..]));
@@ -144,7 +148,7 @@ impl Header {
         }
         let flags = u32_at(4);
         if flags & !UNTRACKED != 0 {
-            return Err(invalid(format!("its flags {flags:#x} aren't known")));
+            return Err(invalid(format!("unknown header flags {flags:#x}")));
         }
         let header = Self {
             page_size: PageSize::new(u32_at(8))?,
@@ -193,19 +197,19 @@ impl Header {
         bytes
     }
 
-    /// The rules for a header.
+    /// Validates the header's fields.
     pub(crate) fn check(&self) -> Result<(), LtxError> {
         if self.min.0 == 0 {
-            return Err(invalid("its first transaction is 0"));
+            return Err(invalid("invalid header: the first transaction is 0"));
         }
         if self.max < self.min {
             let (min, max) = (self.min, self.max);
             return Err(invalid(format!(
-                "it ends with {max}, before its first {min}"
+                "invalid header: the last transaction {max} precedes the first transaction {min}"
             )));
         }
         if !self.tracked && self.pages == 0 {
-            return Err(invalid("its database has no pages"));
+            return Err(invalid("invalid header: the database has no pages"));
         }
         self.check_checksum()?;
         self.check_wal()
@@ -214,13 +218,14 @@ impl Header {
     fn check_checksum(&self) -> Result<(), LtxError> {
         let needed = self.tracked && !self.is_whole();
         match self.checksum_before {
-            0 if needed => Err(invalid("the checksum of the database before it is missing")),
+            0 if needed => Err(invalid("invalid header: the checksum of the previous database state is missing")),
             0 => Ok(()),
             _ if !needed => Err(invalid(
-                "it has a checksum of the database before it, and may not",
+                "invalid header: this file must not have a checksum of the previous database \
+                 state",
             )),
             sum if sum & FLAG == 0 => {
-                Err(invalid("the checksum of the database before it is none"))
+                Err(invalid("invalid header: the checksum of the previous database state is malformed"))
             }
             _ => Ok(()),
         }
@@ -233,16 +238,16 @@ impl Header {
             salts,
         } = self.wal;
         if offset > i64::MAX.cast_unsigned() || bytes > i64::MAX.cast_unsigned() {
-            return Err(invalid("its part of the write-ahead log lies below 0"));
+            return Err(invalid("invalid header: the WAL offset or size is negative"));
         }
         if offset == 0 && (bytes != 0 || salts != (0, 0)) {
-            return Err(invalid("its part of the write-ahead log has no beginning"));
+            return Err(invalid("invalid header: the WAL size or salts are set, but the WAL offset is not"));
         }
         Ok(())
     }
 }
 
-/// The first bytes of a slice that is long enough.
+/// Copies the first `N` bytes of `bytes`, which must be at least that long.
 pub(crate) fn array<const N: usize>(bytes: &[u8]) -> [u8; N] {
     let mut array = [0; N];
     array.copy_from_slice(&bytes[..N]);

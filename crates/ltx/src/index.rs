@@ -1,40 +1,41 @@
-//! The page index: where each page stands in the file, so that one can be read alone.
+//! The page index, which records the offset of each page so that a single page can be read.
 //!
-//! For each page three LEB128 numbers: page, offset of its frame, length of its frame. Then a zero, then the length of all that in 8
-//! bytes. It is found from the end of the file.
+//! Each entry consists of three LEB128 numbers: the page number, the offset of its frame and the
+//! length of its frame. The entries are followed by a zero and by the total length of the index in
+//! 8 bytes. Readers locate the index from the end of the file.
 
 use crate::error::{LtxError, invalid};
 use crate::header::array;
 use crate::{BLOCK, FRAME_HEAD_BYTES, PageSize, TRAILER_BYTES};
 
-/// Bytes behind the index's entries: its length and the trailer.
+/// Number of bytes after the index: its length field and the trailer.
 const BEHIND: usize = 8 + TRAILER_BYTES;
 
-/// Where a page stands.
+/// The location of a page in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// Its number.
+    /// The page number.
     pub page: u32,
     /// Offset in the file.
     pub offset: u64,
-    /// Length of the frame, its head included.
+    /// Length of the frame, including its header.
     pub bytes: u64,
 }
 
-/// What the end of a file tells.
+/// The result of parsing the end of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IndexTail {
     /// The whole index.
     Frames(Vec<Frame>),
-    /// The index is longer: this many of the file's last bytes are needed.
+    /// More data is required: the index needs this many bytes from the end of the file.
     Needs(u64),
 }
 
-/// Reads the index from the last bytes of a file.
+/// Parses the page index from the last bytes of a file.
 ///
 /// # Errors
 ///
-/// It is none.
+/// Fails if the index is malformed.
 pub fn page_index(tail: &[u8]) -> Result<IndexTail, LtxError> {
     let Some(end) = tail.len().checked_sub(BEHIND) else {
         return Ok(IndexTail::Needs(BEHIND as u64));
@@ -55,7 +56,7 @@ pub fn page_index(tail: &[u8]) -> Result<IndexTail, LtxError> {
             break;
         }
         let page =
-            u32::try_from(page).map_err(|_| invalid("its page index has a page beyond any"))?;
+            u32::try_from(page).map_err(|_| invalid("invalid page index: a page number is out of range"))?;
         let (offset, bytes) = (number()?, number()?);
         frames.push(Frame {
             page,
@@ -64,16 +65,19 @@ pub fn page_index(tail: &[u8]) -> Result<IndexTail, LtxError> {
         });
     }
     if !rest.is_empty() {
-        return Err(invalid("its page index goes on behind its end"));
+        return Err(invalid("invalid page index: unexpected data after the last entry"));
     }
     Ok(IndexTail::Frames(frames))
 }
 
-/// Unpacks one frame, which [`page_index`] has found, into `page`; the page's number.
+/// Decompresses one frame, as located by [`page_index`], into `page`, and returns the page's
+/// number.
+///
+/// The contents are not verified, because only the file as a whole has a checksum.
 ///
 /// # Errors
 ///
-/// It is no frame with an LZ4 block. Nothing but the whole file's checksum tells whether its bytes are right.
+/// Fails if `frame` is not a frame with a valid LZ4 block.
 pub fn page_of_frame(frame: &[u8], size: PageSize, page: &mut [u8]) -> Result<u32, LtxError> {
     let Some((head, block)) = frame.split_at_checked(FRAME_HEAD_BYTES + 4) else {
         return Err(LtxError::Short { part: "page frame" });
@@ -81,7 +85,7 @@ pub fn page_of_frame(frame: &[u8], size: PageSize, page: &mut [u8]) -> Result<u3
     let number = u32::from_be_bytes(array(head));
     if u16::from_be_bytes(array(&head[4..])) != BLOCK || page.len() != size.length() {
         return Err(invalid(format!(
-            "page {number} is no LZ4 block of {} bytes",
+            "page {number} is not an LZ4 block for a page of {} bytes",
             page.len()
         )));
     }
@@ -89,18 +93,18 @@ pub fn page_of_frame(frame: &[u8], size: PageSize, page: &mut [u8]) -> Result<u3
     Ok(number)
 }
 
-/// Unpacks an LZ4 block that has to fill the page.
+/// Decompresses an LZ4 block, which must fill `page` exactly.
 pub(crate) fn unpack(number: u32, block: &[u8], page: &mut [u8]) -> Result<(), LtxError> {
     let packed = |why: String| LtxError::Packed { page: number, why };
     let bytes =
         lz4_flex::block::decompress_into(block, page).map_err(|error| packed(error.to_string()))?;
     if bytes != page.len() {
-        return Err(packed(format!("{bytes} bytes instead of {}", page.len())));
+        return Err(packed(format!("decompressed to {bytes} bytes instead of {}", page.len())));
     }
     Ok(())
 }
 
-/// Reads a number of at most 64 bits, byte by byte.
+/// Decodes an unsigned LEB128 number of at most 64 bits.
 pub(crate) fn leb128(mut next: impl FnMut() -> Option<u8>) -> Result<u64, LtxError> {
     let mut number = 0u64;
     for shift in (0..64).step_by(7) {
@@ -114,10 +118,10 @@ pub(crate) fn leb128(mut next: impl FnMut() -> Option<u8>) -> Result<u64, LtxErr
             return Ok(number);
         }
     }
-    Err(invalid("its page index has a number of more than 64 bits"))
+    Err(invalid("invalid page index: a number exceeds 64 bits"))
 }
 
-/// Appends a number.
+/// Appends `number` in LEB128 encoding.
 pub(crate) fn put_leb128(mut number: u64, to: &mut Vec<u8>) {
     while number >= 0x80 {
         to.push((number & 0x7f) as u8 | 0x80);

@@ -1,15 +1,18 @@
-//! LTX files: the changed pages of a range of transactions of a SQLite database, as Litestream 0.5 writes them.
+//! The LTX file format of Litestream 0.5. A file contains the pages of a SQLite database that a
+//! range of transactions changed.
 //!
 //! ```text
 //!   header (100) │ frame for each page, ascending │ 6 zero bytes │ page index │ trailer (16)
 //! ```
 //!
-//! All numbers of fixed size are big-endian. A frame is a page's number, two bytes of flags, the packed length and an LZ4 block; releases
-//! before 0.5.16 wrote an LZ4 frame without a length instead, which is read too. The file's checksum is CRC-64/GO-ISO over everything, pages
-//! unpacked.
+//! All fixed-size numbers are big-endian. A frame consists of the page number, two bytes of flags,
+//! the compressed length and an LZ4 block. Litestream releases before 0.5.16 wrote an LZ4 frame
+//! without a length instead; the decoder accepts both forms. The file checksum is a CRC-64/GO-ISO
+//! over the whole file, with the pages in uncompressed form.
 //!
-//! Promise: what [`Decoder::page`] has read to its end without an error is whole, and follows the format's rules. Memory is bounded
-//! for any size of database: pages stream, and a long index waits in a temporary file.
+//! If [`Decoder::page`] reaches the end of a file without an error, the file is complete and valid.
+//! Memory use is bounded for any database size: pages are streamed, and a large index spills to a
+//! temporary file.
 //!
 //! ```
 //! use sqlrep_ltx::{Decoder, Encoder, Header, PageSize, Txid};
@@ -28,7 +31,7 @@
 //! # Ok::<(), sqlrep_ltx::LtxError>(())
 //! ```
 //!
-//! It doesn't know: where files are kept, and under which names.
+//! Naming and storing the files is left to the caller.
 #![forbid(unsafe_code)]
 
 mod checksum;
@@ -53,13 +56,13 @@ pub const HEADER_BYTES: usize = 100;
 /// Length of a file's trailer, in bytes.
 pub const TRAILER_BYTES: usize = 16;
 
-/// A page's number and flags, in bytes.
+/// Length of a frame's page number and flags, in bytes.
 const FRAME_HEAD_BYTES: usize = 6;
 
-/// Flag of a frame: a length and an LZ4 block follow.
+/// Frame flag that indicates a length followed by an LZ4 block.
 const BLOCK: u16 = 1;
 
-/// Whether `page` is the one that SQLite locks and never writes, at 1 GiB.
+/// Returns whether `page` is SQLite's lock page, at offset 1 GiB, which is never written.
 #[must_use]
 pub fn is_lock_page(page: u32, size: PageSize) -> bool {
     page == 0x4000_0000 / size.bytes() + 1

@@ -1,4 +1,4 @@
-//! Makes one file of several that follow each other.
+//! Merges consecutive LTX files into one.
 
 use crate::decode::Decoder;
 use crate::encode::Encoder;
@@ -6,11 +6,11 @@ use crate::error::{LtxError, invalid};
 use crate::header::{Header, Wal};
 use std::io::{Read, Write};
 
-/// A file with its next page.
+/// An input file and its next page.
 struct Input<R> {
     file: Decoder<R>,
     position: usize,
-    /// None behind the last one.
+    /// Number of the page in `page`, or `None` at the end of the file.
     next: Option<u32>,
     page: Vec<u8>,
 }
@@ -27,12 +27,14 @@ impl<R: Read> Input<R> {
     }
 }
 
-/// Merges `files`, oldest first, into one for all their transactions: of each page its newest image. Gives back the header, and where it
-/// was written. Every file is read to its end and checked; one page of each is in memory.
+/// Merges `files`, ordered from oldest to newest, into one file that contains the newest image of
+/// each page. Returns the new header and the underlying writer.
+///
+/// Every input is read to its end and verified. Only one page of each input is held in memory.
 ///
 /// # Errors
 ///
-/// The files don't follow each other, one is damaged, or reading or writing fails.
+/// Fails if the files are not consecutive, a file is damaged, or reading or writing fails.
 pub fn merge<R: Read, W: Write>(files: Vec<Decoder<R>>, to: W) -> Result<(Header, W), LtxError> {
     let header = merged_header(&files)?;
     let page = vec![0; header.page_size.length()];
@@ -52,7 +54,7 @@ pub fn merge<R: Read, W: Write>(files: Vec<Decoder<R>>, to: W) -> Result<(Header
         let having = inputs.iter_mut().filter(|input| input.next == Some(page));
         let mut newest = true;
         for input in having.rev() {
-            // What a later transaction cut off is gone.
+            // Drop pages that a later transaction truncated away.
             if newest && page <= header.pages {
                 encoder.page(page, &input.page)?;
             }
@@ -63,7 +65,7 @@ pub fn merge<R: Read, W: Write>(files: Vec<Decoder<R>>, to: W) -> Result<(Header
     Ok((header, encoder.finish()?))
 }
 
-/// The header of all files together; they have to follow each other.
+/// Verifies that `files` are consecutive, and returns the header of the merged file.
 fn merged_header<R: Read>(files: &[Decoder<R>]) -> Result<Header, LtxError> {
     let headers = files.iter().map(Decoder::header);
     let pairs = headers.clone().zip(headers.skip(1));
@@ -78,12 +80,12 @@ fn merged_header<R: Read>(files: &[Decoder<R>]) -> Result<Header, LtxError> {
         if next.page_size != before.page_size {
             let (old, new) = (before.page_size.bytes(), next.page_size.bytes());
             return Err(invalid(format!(
-                "pages of {old} bytes are followed by pages of {new}"
+                "failed to merge files with different page sizes: {old} and {new} bytes"
             )));
         }
     }
     let (Some(first), Some(last)) = (files.first(), files.last()) else {
-        return Err(invalid("there is nothing to merge"));
+        return Err(invalid("there are no files to merge"));
     };
     Ok(Header {
         min: first.header().min,

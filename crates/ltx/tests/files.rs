@@ -1,4 +1,4 @@
-//! What files may look like, and that nothing else passes for one.
+//! Tests that valid LTX files round-trip and that invalid files are rejected.
 
 use proptest::prelude::*;
 use sqlrep_ltx::{
@@ -12,7 +12,7 @@ type Pages = BTreeMap<u32, Vec<u8>>;
 const BYTES: usize = 512;
 
 fn size() -> PageSize {
-    PageSize::new(512).expect("SQLite has them")
+    PageSize::new(512).expect("512 is a valid page size")
 }
 
 fn written(header: &Header, pages: &Pages) -> Result<Vec<u8>, LtxError> {
@@ -30,11 +30,11 @@ fn read(file: &[u8]) -> Result<(Header, Pages), LtxError> {
     while let Some(number) = decoder.page(&mut page)? {
         pages.insert(number, page.clone());
     }
-    assert!(decoder.page(&mut page)?.is_none(), "the end stays the end");
+    assert!(decoder.page(&mut page)?.is_none(), "the decoder must keep reporting the end");
     Ok((*decoder.header(), pages))
 }
 
-/// A database's pages from their first bytes; half of each page doesn't pack.
+/// Generates pages from seeds. Half of each page is incompressible.
 fn pages(seeds: &[(u32, u8)]) -> Pages {
     let page = |seed: u8| -> Vec<u8> {
         let mut state = u32::from(seed) + 1;
@@ -50,9 +50,9 @@ fn pages(seeds: &[(u32, u8)]) -> Pages {
         .collect()
 }
 
-/// Written by Litestream from the same statements.
+/// Two Litestream releases wrote these files from the same statements.
 #[test]
-fn files_of_litestream_are_read_in_both_forms() {
+fn both_litestream_frame_formats_are_decoded() {
     let blocks = read(include_bytes!("files/litestream-0.5.17.ltx")).unwrap();
     let frames = read(include_bytes!("files/litestream-0.5.15.ltx")).unwrap();
     for (header, pages) in [&blocks, &frames] {
@@ -71,7 +71,7 @@ fn files_of_litestream_are_read_in_both_forms() {
 }
 
 #[test]
-fn files_stay_what_they_are() {
+fn encoding_is_stable() {
     let mut header = Header::new(size(), 3, Txid(2), Txid(5), 1_700_000_000_123);
     header.wal.offset = 32;
     header.reserved = *b"twenty bytes of ours";
@@ -81,14 +81,14 @@ fn files_stay_what_they_are() {
         // Magic, flags, page size, pages, transactions, time.
         "4c54583100000002000002000000000300000000000000020000000000000005",
         "0000018bcfe5687b",
-        // No checksum; the write-ahead log from 32; no node; 20 bytes of the writer.
+        // No checksum, WAL offset 32, no node id, and the 20 reserved bytes.
         "0000000000000000000000000000002000000000000000000000000000000000",
         "0000000000000000",
         "7477656e7479206279746573206f66206f757273",
-        // Page 3, a block of 13 bytes; the end of the pages.
+        // Page 3 as a block of 13 bytes, then the end-of-pages marker.
         "0000000300010000000d1f000100ffe760000000000000",
         "000000000000",
-        // Page 3 at 100 with 23 bytes; the end and the length of the index.
+        // Index entry (page 3, offset 100, 23 bytes), index terminator and index length.
         "03641700",
         "0000000000000004",
         "0000000000000000f41e0471162a4759",
@@ -98,7 +98,7 @@ fn files_stay_what_they_are() {
 }
 
 #[test]
-fn a_page_is_read_alone_by_the_index() {
+fn single_page_is_read_through_the_index() {
     let pages = pages(&[(1, 7), (2, 8), (3, 9)]);
     let file = written(&Header::new(size(), 3, Txid(1), Txid(1), 0), &pages).unwrap();
     assert_eq!(
@@ -106,11 +106,11 @@ fn a_page_is_read_alone_by_the_index() {
         IndexTail::Needs(24)
     );
     let Ok(IndexTail::Needs(needed)) = page_index(&file[file.len() - 24..]) else {
-        panic!("the index isn't in the last 24 bytes");
+        panic!("the index should need more than the last 24 bytes");
     };
     let tail = &file[file.len() - usize::try_from(needed).unwrap()..];
     let Ok(IndexTail::Frames(frames)) = page_index(tail) else {
-        panic!("the index is in {needed} bytes");
+        panic!("the index should fit in {needed} bytes");
     };
     assert!(frames.iter().map(|frame| frame.page).eq([1, 2, 3]));
     for Frame {
@@ -128,13 +128,13 @@ fn a_page_is_read_alone_by_the_index() {
 }
 
 #[test]
-fn every_flipped_bit_and_every_cut_is_found() {
+fn every_bit_flip_and_truncation_is_detected() {
     let pages = pages(&[(1, 1), (2, 2)]);
     let file = written(&Header::new(size(), 2, Txid(1), Txid(3), 77), &pages).unwrap();
     for bit in 0..file.len() * 8 {
         let mut file = file.clone();
         file[bit / 8] ^= 1 << (bit % 8);
-        // The checksum covers unpacked pages: LZ4 may have two forms for one.
+        // The checksum covers uncompressed pages, and two LZ4 blocks can decode to the same page.
         if let Ok(found) = read(&file) {
             assert_eq!(found.1, pages, "bit {bit}");
             assert!(bit / 8 > 100, "bit {bit}");
@@ -151,18 +151,18 @@ fn every_flipped_bit_and_every_cut_is_found() {
         read(&longer)
             .unwrap_err()
             .to_string()
-            .contains("behind its end")
+            .contains("after the end of the file")
     );
 }
 
 #[test]
-fn each_rule_has_its_message() {
+fn each_format_violation_has_a_distinct_message() {
     let whole = |pages| Header::new(size(), pages, Txid(1), Txid(1), 0);
     let later = |pages| Header::new(size(), pages, Txid(2), Txid(2), 0);
     for (header, seeds, says) in [
         (whole(2), &[(1, 0)][..], "page 2 of the database is missing"),
         (whole(2), &[(2, 0)], "page 1 of the database is missing"),
-        (later(2), &[(3, 0)], "page 3 is beyond the database's 2"),
+        (later(2), &[(3, 0)], "page 3 is beyond the end of the database, which has 2 pages"),
         (later(0), &[], "has no pages"),
         (
             Header {
@@ -178,7 +178,7 @@ fn each_rule_has_its_message() {
                 ..later(2)
             },
             &[],
-            "before its first",
+            "precedes the first transaction",
         ),
         (
             Header {
@@ -186,7 +186,7 @@ fn each_rule_has_its_message() {
                 ..later(2)
             },
             &[],
-            "may not",
+            "must not have a checksum",
         ),
         (
             Header {
@@ -194,7 +194,7 @@ fn each_rule_has_its_message() {
                 ..later(2)
             },
             &[],
-            "only read",
+            "writing files with a database checksum is not supported",
         ),
     ] {
         let error = written(&header, &pages(seeds)).unwrap_err().to_string();
@@ -212,7 +212,7 @@ fn each_rule_has_its_message() {
 }
 
 #[test]
-fn files_that_dont_follow_each_other_arent_merged() {
+fn merge_rejects_files_that_are_not_consecutive() {
     let file = |min, max| {
         written(
             &Header::new(size(), 1, Txid(min), Txid(max), 0),
@@ -244,7 +244,7 @@ fn files_that_dont_follow_each_other_arent_merged() {
     ));
 }
 
-/// A change of a database: its size behind it, and pages with their content.
+/// Generates a transaction: the database size after it, and seeds for the changed pages.
 fn change() -> impl Strategy<Value = (u32, Vec<(u32, u8)>)> {
     (
         1..20u32,
@@ -257,7 +257,7 @@ proptest! {
 
     /// The model is a map from page to content.
     #[test]
-    fn merged_files_give_what_each_in_turn_gives(changes in prop::collection::vec(change(), 1..8)) {
+    fn merging_files_equals_applying_them_in_order(changes in prop::collection::vec(change(), 1..8)) {
         let mut database = Pages::new();
         let mut files = Vec::new();
         for (txid, (length, seeds)) in (1..).zip(changes) {
@@ -282,7 +282,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_read_without_a_panic(noise in prop::collection::vec(any::<u8>(), 0..400), at in 0..700usize) {
+    fn decoding_arbitrary_bytes_never_panics(noise in prop::collection::vec(any::<u8>(), 0..400), at in 0..700usize) {
         let mut file = written(&Header::new(size(), 2, Txid(1), Txid(3), 77), &pages(&[(1, 1), (2, 2)])).unwrap();
         for (place, byte) in file.iter_mut().skip(at).zip(&noise) {
             *place = *byte;
