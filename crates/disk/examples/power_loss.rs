@@ -1,10 +1,12 @@
-//! The mistake that the simulated disk is there to find: a file is replaced, but its folder isn't synced.
+//! Shows a typical bug that the simulated disk finds: a file is replaced, but its directory isn't
+//! synced.
 //!
 //! `cargo run -p sqlrep-disk --example power_loss`
 
 use sqlrep_disk::{Disk, DiskError, Loss, OpenMode, SimulatedDisk};
 
-/// Replaces `config` by a synced file; whoever wants to rely on it has to sync the folder too.
+/// Replaces `config` with a synced file. The replacement is durable only after the caller syncs the
+/// directory too.
 fn replace_config(disk: &dyn Disk, bytes: &[u8]) -> Result<(), DiskError> {
     let file = disk.open("config.new", OpenMode::New)?;
     file.write_at(0, bytes)?;
@@ -12,11 +14,11 @@ fn replace_config(disk: &dyn Disk, bytes: &[u8]) -> Result<(), DiskError> {
     disk.rename("config.new", "config")
 }
 
-/// Loses power 20 times after the rename and returns what `config` held each time.
+/// Simulates 20 power losses after the rename, and returns the contents of `config` after each.
 ///
 /// # Errors
 ///
-/// None without faults; a real disk would have some.
+/// Never fails here, because no faults are injected. The same calls can fail on a real disk.
 pub fn power_losses(sync_the_folder: bool) -> Result<Vec<String>, DiskError> {
     let disk = SimulatedDisk::new(1);
     disk.write_file("config", b"old");
@@ -32,9 +34,9 @@ pub fn power_losses(sync_the_folder: bool) -> Result<Vec<String>, DiskError> {
     Ok(found.collect())
 }
 
-#[allow(clippy::print_stdout, reason = "an example shows its result")]
+#[allow(clippy::print_stdout, reason = "an example prints its result")]
 fn main() -> Result<(), DiskError> {
-    println!("without a sync of the folder: {:?}", power_losses(false)?);
-    println!("with one:                     {:?}", power_losses(true)?);
+    println!("without a directory sync: {:?}", power_losses(false)?);
+    println!("with a directory sync:    {:?}", power_losses(true)?);
     Ok(())
 }

@@ -1,10 +1,10 @@
-//! What can go wrong with files, and what the caller does then.
+//! Errors from file operations, classified by how the caller must react.
 
 use sqlrep_env::Retry;
 use std::fmt;
 use std::io;
 
-/// The call that failed.
+/// The file operation that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// [`Disk::open`](crate::Disk::open).
@@ -43,90 +43,92 @@ impl fmt::Display for Operation {
             Self::Write => "write",
             Self::SetLen => "set the length of",
             Self::Sync => "sync",
-            Self::Size => "ask the size of",
+            Self::Size => "get the size of",
             Self::Rename => "rename",
             Self::Remove => "remove",
-            Self::CreateDir => "make the folder",
+            Self::CreateDir => "create the directory",
             Self::List => "list",
-            Self::SyncDir => "sync the folder",
-            Self::FreeBytes => "ask the free space of",
+            Self::SyncDir => "sync the directory",
+            Self::FreeBytes => "get the free space of",
             Self::Lock => "lock",
         })
     }
 }
 
-/// Why a file operation failed.
+/// An error from a file operation.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DiskError {
-    /// There is no such file or folder.
+    /// The file or directory doesn't exist.
     #[error("{path} doesn't exist")]
     NotFound {
-        /// Relative to the data directory.
+        /// The path, relative to the data directory.
         path: String,
     },
-    /// A file that should be new exists.
-    #[error("{path} exists already")]
+    /// A file that was to be created already exists.
+    #[error("{path} already exists")]
     Exists {
-        /// Relative to the data directory.
+        /// The path, relative to the data directory.
         path: String,
     },
-    /// The path would leave the data directory, or has characters that no format of ours uses.
-    #[error("{path:?} is no path inside a data directory")]
+    /// The path would leave the data directory, or contains characters that sqlrep never uses in
+    /// file names.
+    #[error("{path:?} is not a valid path inside a data directory")]
     InvalidPath {
         /// The path as it was given.
         path: String,
     },
     /// No space is left.
-    #[error("the disk is full (to {operation} {path})")]
+    #[error("failed to {operation} {path}: the disk is full")]
     Full {
         /// The operation that failed.
         operation: Operation,
-        /// Relative to the data directory.
+        /// The path, relative to the data directory.
         path: String,
     },
-    /// Another process has the data directory.
+    /// Another process has locked the data directory.
     #[error(
         "another process uses the data directory {directory}; stop it first, or choose another --data-dir"
     )]
     Locked {
-        /// As the operator named it.
+        /// The data directory, as the operator specified it.
         directory: String,
     },
-    /// The file ends before the bytes that were asked for.
-    #[error("only {read} of {wanted} bytes at offset {offset}: the file is cut short")]
+    /// The file ends before the end of the requested range.
+    #[error("the file is truncated: read only {read} of {wanted} bytes at offset {offset}")]
     Short {
-        /// Where reading began.
+        /// Offset at which the read started.
         offset: u64,
-        /// Bytes asked for.
+        /// Number of bytes requested.
         wanted: usize,
-        /// Bytes found.
+        /// Number of bytes read.
         read: usize,
     },
-    /// A disk that only shows another one has kept as much in memory as it may.
+    /// An [`OverlayDisk`](crate::OverlayDisk) has reached its memory limit.
     #[error(
-        "{path}: more than {limit_bytes} bytes would have to be kept in memory; the directory isn't written to"
+        "{path}: the directory is opened read-only, and its pending changes exceed the memory \
+         limit of {limit_bytes} bytes"
     )]
     Overlay {
-        /// Relative to the data directory.
+        /// The path, relative to the data directory.
         path: String,
-        /// What may be kept.
+        /// The memory limit.
         limit_bytes: u64,
     },
-    /// The machine failed. For writes and syncs this is final (fsync rules 5 and 6).
-    #[error("can't {operation} {path}: {source}")]
+    /// Any other I/O error. For writes and syncs, the error is final (fsync rules 5 and 6).
+    #[error("failed to {operation} {path}: {source}")]
     Io {
         /// The operation that failed.
         operation: Operation,
-        /// Relative to the data directory.
+        /// The path, relative to the data directory.
         path: String,
-        /// What the machine said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
 impl DiskError {
-    /// Sorts an error of the machine into the cases that callers treat differently.
+    /// Classifies an operating system error into the cases that callers handle differently.
     #[must_use]
     pub fn from_io(operation: Operation, path: &str, source: io::Error) -> Self {
         let path = path.to_owned();
@@ -147,7 +149,7 @@ impl DiskError {
         }
     }
 
-    /// Whether the same call may be made again.
+    /// Returns whether the failed call can be retried.
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {
@@ -157,7 +159,7 @@ impl DiskError {
             | Self::InvalidPath { .. }
             | Self::Overlay { .. }
             | Self::Short { .. } => Retry::Useless,
-            // What can't be read isn't expected to come back: whoever waited for it would wait for ever.
+            // Read errors are assumed to be permanent; a caller that retried would wait forever.
             Self::Io { operation, .. } => match operation {
                 Operation::Rename | Operation::Remove | Operation::CreateDir => Retry::Ambiguous,
                 _ => Retry::Useless,
@@ -165,7 +167,8 @@ impl DiskError {
         }
     }
 
-    /// Whether nothing written to this file can be trusted any more: the process has to stop (fsync rule 5).
+    /// Returns whether data written to the file may have been lost, so that the process must stop
+    /// (fsync rule 5).
     #[must_use]
     pub fn is_final(&self) -> bool {
         matches!(
@@ -201,7 +204,7 @@ impl From<DiskError> for io::Error {
 mod tests {
     use super::*;
 
-    /// Fsync rules 5 and 6: which errors stop the process.
+    /// Checks which errors stop the process (fsync rules 5 and 6).
     #[test]
     fn only_failed_writes_and_syncs_are_final() {
         let of = |operation, kind: io::ErrorKind| DiskError::from_io(operation, "a", kind.into());
@@ -225,7 +228,7 @@ mod tests {
     #[test]
     fn an_error_names_operation_and_path_and_keeps_its_kind() {
         let error = DiskError::from_io(Operation::Sync, "log/1", io::ErrorKind::Other.into());
-        assert_eq!(error.to_string(), "can't sync log/1: other error");
+        assert_eq!(error.to_string(), "failed to sync log/1: other error");
         let error = DiskError::from_io(Operation::Open, "x", io::ErrorKind::NotFound.into());
         assert_eq!(error.to_string(), "x doesn't exist");
         assert_eq!(io::Error::from(error).kind(), io::ErrorKind::NotFound);

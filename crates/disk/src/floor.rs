@@ -1,8 +1,8 @@
-//! A disk whose syncs take at least so long: shows on a fast disk how the layers above behave on a slow one, and takes
-//! the disk of the day out of a measurement.
+//! A disk wrapper that enforces a minimum sync latency. It shows on a fast disk how the upper
+//! layers behave on a slow one, and makes benchmarks independent of the disk's varying speed.
 //!
-//! Promise: every fsync rule of the disk below; only [`File::sync`] and [`Disk::sync_dir`] take longer.
-//! It doesn't make reads or writes slower, and no sync faster.
+//! The wrapper preserves all fsync rules of the underlying disk. Only [`File::sync`] and
+//! [`Disk::sync_dir`] are slowed down; reads and writes are unaffected, and no sync gets faster.
 
 use crate::{Disk, DiskError, File, OpenMode};
 use sqlrep_env::Clock;
@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The least time that a sync lasts.
+/// A minimum duration for syncs.
 #[derive(Clone)]
 pub struct SyncFloor {
     lasts: Duration,
@@ -18,23 +18,23 @@ pub struct SyncFloor {
 }
 
 impl SyncFloor {
-    /// By `clock`, a real one.
+    /// Creates a floor of duration `lasts`, measured by `clock`, which must be a real clock.
     #[must_use]
     pub fn new(lasts: Duration, clock: Arc<dyn Clock>) -> Self {
         Self { lasts, clock }
     }
 
-    /// Syncs, then waits on this thread until the floor is reached.
+    /// Calls `sync`, then blocks the thread until the minimum duration has elapsed.
     ///
     /// # Errors
     ///
-    /// As `sync`, at once.
+    /// Returns the error of `sync` immediately.
     pub fn hold<T, E>(&self, sync: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
         let until = self.clock.now().after(self.lasts);
         let done = sync()?;
         let mut left = until.since(self.clock.now());
         while !left.is_zero() {
-            // A stray unpark ends it early, so the clock decides.
+            // Parking can end early, so check the clock again.
             std::thread::park_timeout(left);
             left = until.since(self.clock.now());
         }
@@ -42,14 +42,14 @@ impl SyncFloor {
     }
 }
 
-/// A disk with a floor under its syncs.
+/// A disk whose syncs take at least the duration of a [`SyncFloor`].
 pub struct SyncFloorDisk {
     disk: Arc<dyn Disk>,
     floor: SyncFloor,
 }
 
 impl SyncFloorDisk {
-    /// Over `disk`.
+    /// Wraps `disk`.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, floor: SyncFloor) -> Self {
         Self { disk, floor }
@@ -140,7 +140,7 @@ mod tests {
     const LASTS: Duration = Duration::from_millis(5);
 
     #[test]
-    fn syncs_last_and_nothing_else_does() {
+    fn syncs_take_at_least_the_floor() {
         let clock = Arc::new(SystemClock::start());
         let below = Arc::new(SimulatedDisk::new(1));
         let disk = SyncFloorDisk::new(below.clone(), SyncFloor::new(LASTS, clock.clone()));
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_stays_a_failed_sync() {
+    fn sync_errors_are_propagated() {
         let clock = Arc::new(SystemClock::start());
         let below = Arc::new(SimulatedDisk::new(1));
         let disk = SyncFloorDisk::new(below.clone(), SyncFloor::new(LASTS, clock));

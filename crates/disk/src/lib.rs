@@ -1,32 +1,38 @@
-//! Files as storage code sees them: the machine's, and simulated ones that lose power.
+//! The file system abstraction for storage code, with a real implementation and a simulated one
+//! that can lose power.
 //!
-//! Knows no file format. POSIX and Windows calls stay in here; store and raft-log see a [`Disk`] (one data
-//! directory) and its [`File`]s, from their first line on, so that every crash and every failed call can be tried.
+//! This crate is independent of file formats and contains all POSIX and Windows calls. The page
+//! store and the Raft log use only a [`Disk`] (one data directory) and its [`File`]s, so that tests
+//! can inject a crash or a failure into every call.
 //!
 //! # The fsync rules
 //!
-//! Numbered, because storage code cites them.
+//! The rules are numbered because storage code cites them.
 //! 1. Bytes survive power loss only after [`File::sync`] of their file.
-//! 2. A name (a creation, a rename, a removal) survives only after [`Disk::sync_dir`] of its folder; until
-//!    then any subset of the changed names may survive.
-//! 3. [`Disk::rename`] replaces atomically: after power loss there is the old file or the new one, whole if it was synced.
-//! 4. What wasn't synced may survive wholly, partly (512-byte sectors, in any order) or not at all.
-//! 5. An error of a sync is final. The kernel may have dropped the dirty pages and call the next sync a
-//!    success (Rebello et al., ATC 2020): the caller stops the process and never syncs again.
-//! 6. A full disk is [`DiskError::Full`] and leaves the range as it was or partly written; every other
-//!    write error is as final as a failed sync.
+//! 2. A name (a creation, a rename, a removal) survives only after [`Disk::sync_dir`] of its
+//!    directory; until then any subset of the changed names may survive.
+//! 3. [`Disk::rename`] replaces atomically: after power loss there is the old file or the new one,
+//!    complete if it was synced.
+//! 4. Unsynced data may survive completely, partly (512-byte sectors, in any order) or not at all.
+//! 5. An error of a sync is final. The kernel may have dropped the dirty pages and report the next
+//!    sync as a success (Rebello et al., ATC 2020): the caller stops the process and never syncs
+//!    again.
+//! 6. A full disk is [`DiskError::Full`] and leaves the range as it was or partly written; every
+//!    other write error is as final as a failed sync.
 //!
-//! Paths are relative to the directory, with `/` between names and without `..`; [`valid_path`] says so.
+//! Paths are relative to the data directory, use `/` as the separator, and must not contain `..`;
+//! see [`valid_path`].
 //!
 //! # How to write a crash test
 //!
-//! Run the code on a [`SimulatedDisk`] and let it die in each of its calls; each death is tried with several losses.
-//! Code takes `&dyn Disk` or `Arc<dyn Disk>`, so that it runs on a [`RealDisk`] unchanged.
+//! Run the code on a [`SimulatedDisk`], crash it in each of its calls in turn, and test each crash
+//! with several kinds of data loss. The code under test takes `&dyn Disk` or `Arc<dyn Disk>`, so it
+//! runs on a [`RealDisk`] unchanged.
 //!
 //! ```
 //! use sqlrep_disk::{Disk, DiskError, Loss, OpenMode, SimulatedDisk};
 //!
-//! /// What is tested: replaces a file so that power loss leaves the old one or the new one.
+//! /// The code under test: replaces a file so that power loss leaves the old or the new one.
 //! fn replace(disk: &dyn Disk, bytes: &[u8]) -> Result<(), DiskError> {
 //!     let file = disk.open("value.new", OpenMode::Create)?;
 //!     file.set_len(0)?;
@@ -41,27 +47,28 @@
 //!     disk.write_file("value", b"old");
 //!     disk.crash_at(call);
 //!     if replace(&disk, b"new").is_ok() {
-//!         assert_eq!(disk.injected(), 0); // the script is over: every call has been tried
+//!         assert_eq!(disk.injected(), 0); // no crash occurred: every call has been tested
 //!         assert_eq!(call, 7);
 //!         break;
 //!     }
-//!     for loss in (0..50).map(|seed| Loss::Random { seed }).chain([Loss::Nothing, Loss::Everything]) {
-//!         let after = disk.crash(loss); // the disk that the next process finds
+//!     let random = (0..50).map(|seed| Loss::Random { seed });
+//!     for loss in random.chain([Loss::Nothing, Loss::Everything]) {
+//!         let after = disk.crash(loss); // the disk as the next process finds it
 //!         let value = after.read_file("value").unwrap();
 //!         assert!(value == b"old" || value == b"new", "call {call}, {loss:?}: {value:?}");
-//!         replace(&after, b"again").unwrap(); // and it goes on from there
+//!         replace(&after, b"again").unwrap(); // the code still works after the crash
 //!     }
 //! }
 //! ```
 //!
-//! Errors instead of a death come from [`SimulatedDisk::inject`], a disk that fills from
-//! [`SimulatedDisk::set_free_bytes`], rot from [`SimulatedDisk::flip`]. A test asserts that
-//! [`SimulatedDisk::injected`] has grown, or it may have tested nothing.
+//! Use [`SimulatedDisk::inject`] for errors instead of crashes, [`SimulatedDisk::set_free_bytes`]
+//! for a full disk, and [`SimulatedDisk::flip`] for bit rot. A test should assert that
+//! [`SimulatedDisk::injected`] has increased; otherwise its fault may never have been reached.
 //!
-//! An [`OverlayDisk`] shows another disk and keeps what is written in memory: a data directory is checked on it, with
-//! the code that opens one, and stays as it is.
+//! An [`OverlayDisk`] reads from another disk and keeps all writes in memory. It allows a data
+//! directory to be checked with the regular recovery code without being modified.
 //!
-//! It doesn't do: formats, caching, checksums, retries.
+//! File formats, caching, checksums and retries are left to the callers.
 
 #![forbid(unsafe_code)]
 
@@ -80,150 +87,163 @@ pub use simulated::{Fault, Loss, SimulatedDisk};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The smallest unit that a power loss tears, in bytes.
+/// The unit in which a power loss tears a write, in bytes.
 pub const SECTOR_BYTES: u64 = 512;
 
-/// Name of the file whose lock says that a process has the data directory.
+/// Name of the file that a process locks to claim the data directory.
 const LOCK_FILE: &str = "lock";
 
-/// What [`Disk::open`] expects to find.
+/// Specifies whether [`Disk::open`] creates the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
-    /// The file exists.
+    /// The file must exist.
     Existing,
-    /// The file is made if it is missing.
+    /// The file is created if it is missing.
     Create,
-    /// The file is made and mustn't exist.
+    /// The file is created and must not already exist.
     New,
 }
 
 /// One data directory.
 ///
-/// Duties of an implementation: 1. The fsync rules of the crate's front page. 2. A path that fails
-/// [`valid_path`] is an error, never a file elsewhere. 3. Every operation that fails names its path.
+/// An implementation must guarantee the following:
+///
+/// 1. It follows the fsync rules in the crate documentation.
+/// 2. A path that fails [`valid_path`] is an error and never accesses a file elsewhere.
+/// 3. Every error includes the path of the failed operation.
 pub trait Disk: Send + Sync {
     /// Opens a file for reading and writing.
     ///
     /// # Errors
     ///
-    /// [`DiskError::NotFound`] or [`DiskError::Exists`] as `mode` has it; else as the machine says.
+    /// Returns [`DiskError::NotFound`] or [`DiskError::Exists`], depending on `mode`, or an I/O
+    /// error.
     fn open(&self, path: &str, mode: OpenMode) -> Result<Arc<dyn File>, DiskError>;
 
-    /// Renames `from` over `to`, which may exist. Files only.
+    /// Renames the file `from` to `to`, replacing `to` if it exists. Directories can't be renamed.
     ///
     /// # Errors
     ///
-    /// [`DiskError::NotFound`] if there is no `from`.
+    /// Returns [`DiskError::NotFound`] if `from` doesn't exist.
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError>;
 
-    /// Removes a file; no error if there is none.
+    /// Removes a file. Succeeds if the file doesn't exist.
     ///
     /// # Errors
     ///
-    /// As the machine says.
+    /// Fails on an I/O error.
     fn remove(&self, path: &str) -> Result<(), DiskError>;
 
-    /// Makes a folder; no error if it exists. Its parent must exist.
+    /// Creates a directory, whose parent must exist. Succeeds if the directory already exists.
     ///
     /// # Errors
     ///
-    /// As the machine says.
+    /// Fails on an I/O error.
     fn create_dir(&self, path: &str) -> Result<(), DiskError>;
 
-    /// Removes a folder with everything in it; no error if there is none.
+    /// Removes a directory recursively. Succeeds if the directory doesn't exist.
     ///
     /// # Errors
     ///
-    /// As the machine says; some of the content may be gone then.
+    /// Fails on an I/O error. Some of the contents may have been removed by then.
     fn remove_dir(&self, path: &str) -> Result<(), DiskError>;
 
-    /// Names in the folder `dir`, sorted; `""` is the data directory itself. Files and folders alike.
+    /// Returns the sorted names of the files and subdirectories in `dir`. `""` is the data
+    /// directory itself.
     ///
     /// # Errors
     ///
-    /// [`DiskError::NotFound`] if there is no such folder.
+    /// Returns [`DiskError::NotFound`] if the directory doesn't exist.
     fn list(&self, dir: &str) -> Result<Vec<String>, DiskError>;
 
     /// Makes creations, renames and removals in `dir` durable.
     ///
     /// # Errors
     ///
-    /// Final: fsync rule 5.
+    /// Any error is final (fsync rule 5).
     fn sync_dir(&self, dir: &str) -> Result<(), DiskError>;
 
-    /// Bytes that are left for new data.
+    /// Returns the number of bytes available for new data.
     ///
     /// # Errors
     ///
-    /// As the machine says.
+    /// Fails on an I/O error.
     fn free_bytes(&self) -> Result<u64, DiskError>;
 
-    /// Takes the directory for this process, by a lock on the file `lock`, until the value is dropped.
+    /// Claims the directory for this process by locking the file `lock`. Dropping the result
+    /// releases the lock.
     ///
     /// # Errors
     ///
-    /// [`DiskError::Locked`] if another process has it.
+    /// Returns [`DiskError::Locked`] if another process holds the lock.
     fn lock(&self) -> Result<Box<dyn Send + Sync>, DiskError>;
 }
 
-/// One open file. Positions are explicit, so a handle is shared between threads.
+/// An open file. All operations take explicit offsets, so threads can share a handle.
 ///
-/// Duties: 1. `write_at` writes all or errs; after an error the written range is unknown. 2. `read_at` is
-/// short only at the end of the file. 3. `preallocate` really writes zeros: allocated but unwritten blocks
-/// would make the first sync over them as slow as on a growing file. 4. `sync` covers data and length.
+/// An implementation must guarantee the following:
+///
+/// 1. `write_at` writes all bytes or fails. After a failure, the contents of the range are unknown.
+/// 2. `read_at` returns fewer bytes than requested only at the end of the file.
+/// 3. `preallocate` actually writes zeros. Blocks that are allocated but unwritten would make their
+///    first sync as slow as that of a growing file.
+/// 4. `sync` covers both data and length.
 /// 5. A file that was renamed or removed stays readable and writable through its handles.
 pub trait File: Send + Sync {
-    /// Reads at `offset` into `buf` and returns the bytes read.
+    /// Reads at `offset` into `buf`, and returns the number of bytes read.
     ///
     /// # Errors
     ///
-    /// As the machine says.
+    /// Fails on an I/O error.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError>;
 
-    /// Writes all of `bytes` at `offset`; a gap behind the end is filled with zeros.
+    /// Writes all of `bytes` at `offset`. A gap after the current end of the file is filled with
+    /// zeros.
     ///
     /// # Errors
     ///
-    /// [`DiskError::Full`], else final: fsync rule 6.
+    /// Returns [`DiskError::Full`] if the disk is full. Any other error is final (fsync rule 6).
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
 
-    /// Cuts the file, or grows it by zeros.
+    /// Truncates the file, or extends it with zeros.
     ///
     /// # Errors
     ///
-    /// As [`write_at`](Self::write_at).
+    /// Fails for the same reasons as [`write_at`](Self::write_at).
     fn set_len(&self, len: u64) -> Result<(), DiskError>;
 
-    /// Writes zeros from the end up to `len`; nothing if the file is that long already.
+    /// Writes zeros from the end of the file up to `len`. Does nothing if the file is already that
+    /// long.
     ///
     /// # Errors
     ///
-    /// As [`write_at`](Self::write_at).
+    /// Fails for the same reasons as [`write_at`](Self::write_at).
     fn preallocate(&self, len: u64) -> Result<(), DiskError>;
 
-    /// Makes everything written so far durable, data and length.
+    /// Makes all data written so far, and the file's length, durable.
     ///
     /// # Errors
     ///
-    /// Final: fsync rule 5.
+    /// Any error is final (fsync rule 5).
     fn sync(&self) -> Result<(), DiskError>;
 
-    /// Says that these bytes are written for good: the drive may begin with them, so that the next [`sync`](Self::sync) finds less to do.
-    /// It promises nothing, and that sync tells of whatever goes wrong.
+    /// Hints that a range won't change again, so the operating system can start writing it back and
+    /// the next [`sync`](Self::sync) is faster. The hint guarantees nothing; that sync reports any
+    /// error.
     fn write_back(&self, _range: Range<u64>) {}
 
-    /// The file's length in bytes.
+    /// Returns the file's length in bytes.
     ///
     /// # Errors
     ///
-    /// As the machine says.
+    /// Fails on an I/O error.
     fn size(&self) -> Result<u64, DiskError>;
 
     /// Reads exactly `buf.len()` bytes at `offset`.
     ///
     /// # Errors
     ///
-    /// [`DiskError::Short`] if the file ends before; else as [`read_at`](Self::read_at).
+    /// Returns [`DiskError::Short`] if the file ends first, or an I/O error.
     fn read_exact_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         let wanted = buf.len();
         let read = self.read_at(offset, buf)?;
@@ -239,8 +259,10 @@ pub trait File: Send + Sync {
     }
 }
 
-/// Whether `path` stays inside a data directory: names of letters, digits, `.`, `-` and `_` with `/`
-/// between them, no name of dots alone. `""` is the directory itself.
+/// Returns whether `path` is a valid path inside a data directory.
+///
+/// Components are separated by `/`, consist of ASCII letters, digits, `.`, `-` and `_`, and must
+/// not consist only of dots. `""` is the data directory itself.
 #[must_use]
 pub fn valid_path(path: &str) -> bool {
     let name_ok = |name: &str| {
@@ -252,7 +274,7 @@ pub fn valid_path(path: &str) -> bool {
     path.is_empty() || path.split('/').all(name_ok)
 }
 
-/// Refuses what [`valid_path`] refuses.
+/// Fails unless `path` satisfies [`valid_path`].
 fn check_path(path: &str) -> Result<(), DiskError> {
     if valid_path(path) {
         Ok(())
@@ -263,7 +285,7 @@ fn check_path(path: &str) -> Result<(), DiskError> {
     }
 }
 
-/// Like [`check_path`], for calls on something in the data directory, which `""` is not.
+/// Like [`check_path`], but also rejects `""`, the data directory itself.
 fn check_inner_path(path: &str) -> Result<(), DiskError> {
     if path.is_empty() {
         return Err(DiskError::InvalidPath {

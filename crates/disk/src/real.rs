@@ -1,9 +1,11 @@
-//! The machine's own files. The only module of the workspace that knows the operating system.
+//! The [`Disk`] implementation for the real file system.
 //!
-//! Promise: the fsync rules, as far as the kernel and the drive keep them. Files are made with mode 0600 and folders
-//! with 0700, since they hold users' data. What differs between systems stands in the small functions of [`system`].
+//! It follows the fsync rules to the extent that the kernel and the drive do. Files are created
+//! with mode 0600 and directories with 0700, because they contain user data. Platform differences
+//! are confined to the small functions in [`system`].
 //!
-//! It doesn't do: retries after errors (only interrupted calls are made again), caching, direct I/O.
+//! There is no caching and no direct I/O. Interrupted calls are restarted, but errors are not
+//! retried.
 
 use crate::{Disk, DiskError, File, LOCK_FILE, OpenMode, Operation, check_inner_path, check_path};
 use std::fs;
@@ -11,10 +13,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes of one write of [`File::preallocate`].
+/// Size of each write in [`File::preallocate`].
 const PREALLOCATE_SLICE_BYTES: u64 = 1 << 20;
 
-/// A directory of this machine.
+/// A data directory on the local file system.
 #[derive(Debug)]
 pub struct RealDisk {
     directory: PathBuf,
@@ -22,11 +24,11 @@ pub struct RealDisk {
 }
 
 impl RealDisk {
-    /// Takes `directory` as the data directory and makes it, and what is missing above it, if it doesn't exist.
+    /// Opens `directory` as the data directory, creating it and its parents if necessary.
     ///
     /// # Errors
     ///
-    /// As the machine says.
+    /// Fails on an I/O error.
     pub fn open(directory: &Path) -> Result<Self, DiskError> {
         let shown = directory.display().to_string();
         system::folder_builder()
@@ -39,12 +41,14 @@ impl RealDisk {
         })
     }
 
-    /// Takes an existing `directory` to read from: files are opened for reading, and nothing is ever made, changed or
-    /// removed in it. Its lock is taken if its file is there; where there is none, no process has ever had it.
+    /// Opens an existing `directory` read-only: nothing in it is ever created, changed or removed.
+    ///
+    /// Locking succeeds without effect if the lock file doesn't exist, because no process has used
+    /// the directory in that case.
     ///
     /// # Errors
     ///
-    /// [`DiskError::NotFound`] if there is no such directory; else as the machine says.
+    /// Returns [`DiskError::NotFound`] if the directory doesn't exist, or an I/O error.
     pub fn read_only(directory: &Path) -> Result<Self, DiskError> {
         let shown = directory.display().to_string();
         fs::read_dir(directory).map_err(failed(Operation::List, &shown))?;
@@ -54,7 +58,7 @@ impl RealDisk {
         })
     }
 
-    /// Refuses to change a directory that is only read from.
+    /// Fails if the disk is read-only.
     fn check_writable(&self, operation: Operation, path: &str) -> Result<(), DiskError> {
         if self.writable {
             return Ok(());
@@ -66,7 +70,7 @@ impl RealDisk {
     fn open_to_read(&self, path: &str) -> Result<Arc<dyn File>, DiskError> {
         let open = || {
             let file = fs::File::open(self.full(path))?;
-            // Systems let folders be opened for reading.
+            // Opening a directory for reading succeeds, so it must be rejected explicitly.
             if file.metadata()?.is_dir() {
                 return Err(io::ErrorKind::IsADirectory.into());
             }
@@ -77,7 +81,7 @@ impl RealDisk {
         Ok(Arc::new(RealFile { file, path }))
     }
 
-    /// The file of the lock; none if there is none and this disk makes nothing.
+    /// Opens the lock file. Returns `None` if it doesn't exist and the disk is read-only.
     fn lock_file(&self) -> io::Result<Option<fs::File>> {
         let path = self.full(LOCK_FILE);
         if self.writable {
@@ -98,12 +102,12 @@ impl RealDisk {
     }
 }
 
-/// Turns the machine's error into one that names the operation and the path.
+/// Returns a `map_err` adapter that adds the operation and the path to an I/O error.
 fn failed(operation: Operation, path: &str) -> impl FnOnce(io::Error) -> DiskError {
     move |source| DiskError::from_io(operation, path, source)
 }
 
-/// Success also if what should be removed was never there.
+/// Treats the removal of a nonexistent path as a success.
 fn absent_is_fine(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -142,7 +146,7 @@ impl Disk for RealDisk {
             return Err(DiskError::from_io(Operation::Rename, from, error));
         }
         fs::rename(source, self.full(to)).map_err(|error| {
-            // `from` was there just now, so what is missing is the folder around `to`.
+            // `from` was just found, so the missing path must be the parent directory of `to`.
             let missing = error.kind() == io::ErrorKind::NotFound;
             DiskError::from_io(Operation::Rename, if missing { to } else { from }, error)
         })
@@ -194,7 +198,7 @@ impl Disk for RealDisk {
             return Ok(Box::new(()));
         };
         match file.try_lock() {
-            // Closing the file, by drop or by the end of the process, gives the lock back.
+            // The lock is released when the file is closed, on drop or at process exit.
             Ok(()) => Ok(Box::new(file)),
             Err(fs::TryLockError::WouldBlock) => Err(DiskError::Locked {
                 directory: self.directory.display().to_string(),
@@ -208,7 +212,8 @@ impl Disk for RealDisk {
 
 fn name_of(entry: &fs::DirEntry) -> io::Result<String> {
     entry.file_name().into_string().map_err(|name| {
-        let told = format!("the name {name:?} is not UTF-8: it is none of ours, move it away");
+        let told = format!("the file name {name:?} is not valid UTF-8; sqlrep didn't create this file, so move \
+             it out of the data directory");
         io::Error::new(io::ErrorKind::InvalidData, told)
     })
 }
@@ -229,7 +234,7 @@ impl File for RealFile {
         let mut filled = 0;
         while filled < buf.len() {
             let at = offset.saturating_add(filled as u64);
-            // No file reaches to where an offset has no place in the kernel's signed type.
+            // The kernel rejects offsets that overflow its signed type, and no file is that large.
             let room = usize::try_from(OFFSET_MAX.saturating_sub(at)).unwrap_or(usize::MAX);
             let rest = &mut buf[filled..];
             let count = rest.len().min(room);
@@ -258,7 +263,7 @@ impl File for RealFile {
         let mut zeros = Vec::new();
         while end < len {
             let slice = PREALLOCATE_SLICE_BYTES.min(len - end);
-            zeros.resize(usize::try_from(slice).expect("a MiB fits"), 0);
+            zeros.resize(usize::try_from(slice).expect("1 MiB fits in a usize"), 0);
             self.write_at(end, &zeros)?;
             end += slice;
         }
@@ -266,17 +271,19 @@ impl File for RealFile {
     }
 
     fn sync(&self) -> Result<(), DiskError> {
-        // Data only: a changed length is part of what fdatasync makes durable, times of change are not needed.
+        // fdatasync is sufficient: it makes a changed length durable, and timestamps are not
+        // needed.
         self.file.sync_data().map_err(self.failed(Operation::Sync))
     }
 
-    /// Linux begins to write what is dirty in a range that isn't needed, and keeps that in its cache (`mm/fadvise.c`).
+    /// On Linux, `POSIX_FADV_DONTNEED` starts writeback of the dirty pages in the range and leaves
+    /// those pages in the cache (`mm/fadvise.c`).
     #[cfg(target_os = "linux")]
     fn write_back(&self, range: std::ops::Range<u64>) {
         let length = std::num::NonZero::new(range.end.saturating_sub(range.start));
         if length.is_some() {
             let advice = rustix::fs::Advice::DontNeed;
-            // Advice that isn't taken leaves the work to the sync.
+            // If the advice fails, the next sync writes the data.
             rustix::fs::fadvise(&self.file, range.start, length, advice).ok();
         }
     }
@@ -287,10 +294,10 @@ impl File for RealFile {
     }
 }
 
-/// The last offset that kernels take.
+/// Maximum file offset that the kernel accepts.
 const OFFSET_MAX: u64 = i64::MAX as u64;
 
-/// What POSIX calls it.
+/// Platform-specific calls for POSIX systems.
 #[cfg(unix)]
 mod system {
     use std::fs;
@@ -324,12 +331,12 @@ mod system {
 
     pub(super) fn free_bytes(folder: &Path) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(folder)?;
-        // What is kept back for root is not ours.
+        // `f_bavail` excludes the blocks that are reserved for root.
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 }
 
-/// What Windows calls it.
+/// Platform-specific calls for Windows.
 #[cfg(windows)]
 mod system {
     use std::fs;
@@ -364,12 +371,13 @@ mod system {
         Ok(())
     }
 
-    /// NTFS journals names itself and has no call to sync a folder.
+    /// NTFS journals directory changes itself, and has no call to sync a directory.
     pub(super) fn sync_folder(folder: &Path) -> io::Result<()> {
         fs::metadata(folder).map(drop)
     }
 
-    /// The standard library can't tell, so callers learn of a full disk from their writes.
+    /// The standard library can't query free space, so callers detect a full disk when a write
+    /// fails.
     pub(super) fn free_bytes(_folder: &Path) -> io::Result<u64> {
         Err(io::ErrorKind::Unsupported.into())
     }

@@ -1,4 +1,5 @@
-//! One suite for every disk: what storage code may rely on holds on the machine, in the simulation and in an overlay alike.
+//! A conformance suite that checks the guarantees of `Disk` on the real, simulated and overlay
+//! implementations.
 #![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
 use sqlrep_disk::{
@@ -6,7 +7,7 @@ use sqlrep_disk::{
 };
 use std::sync::Arc;
 
-/// Runs each function of the suite on all disks, as a test of its own.
+/// Generates one test per function and disk implementation.
 macro_rules! suite {
     ($($name:ident),* $(,)?) => {
         mod real {
@@ -115,12 +116,12 @@ fn gaps_and_growth_read_as_zeros(disk: &dyn Disk) {
     file.set_len(10_004).unwrap();
     let mut wanted = b"he".to_vec();
     wanted.resize(10_004, 0);
-    assert!(bytes(&*file) == wanted, "what was cut doesn't come back");
+    assert!(bytes(&*file) == wanted, "truncated data must not reappear");
     file.write_at(20_000, b"").unwrap();
     assert_eq!(
         file.size().unwrap(),
         10_004,
-        "nothing written, nothing grown"
+        "an empty write must not extend the file"
     );
 }
 
@@ -130,7 +131,7 @@ fn preallocation_writes_up_to_a_length(disk: &dyn Disk) {
     file.preallocate(len).unwrap();
     assert_eq!(file.size().unwrap(), len);
     file.preallocate(100).unwrap();
-    assert_eq!(file.size().unwrap(), len, "preallocation never cuts");
+    assert_eq!(file.size().unwrap(), len, "preallocation must not truncate");
     let all = bytes(&*file);
     assert!(all.starts_with(b"head") && all[4..].iter().all(|byte| *byte == 0));
 }
@@ -303,7 +304,7 @@ fn syncs_and_free_space(disk: &dyn Disk) {
 
 #[cfg(unix)]
 #[test]
-fn nobody_else_may_read_what_a_real_disk_makes() {
+fn real_disk_creates_files_accessible_only_to_the_owner() {
     use std::os::unix::fs::PermissionsExt;
     let parent = tempfile::tempdir().unwrap();
     let root = parent.path().join("made/data");
@@ -317,7 +318,7 @@ fn nobody_else_may_read_what_a_real_disk_makes() {
 }
 
 #[test]
-fn a_real_disk_opens_a_folder_with_content_and_names_what_it_refuses() {
+fn real_disk_opens_an_existing_directory_and_names_paths_in_errors() {
     let parent = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(parent.path()).unwrap();
     file(&disk, "a", b"kept");

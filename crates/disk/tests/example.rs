@@ -1,15 +1,15 @@
-//! The example does what it tells.
+//! Tests that the `power_loss` example behaves as documented.
 
 #[path = "../examples/power_loss.rs"]
 #[allow(
     dead_code,
     unreachable_pub,
-    reason = "its main is for those who run it"
+    reason = "the test doesn't call the example's main function"
 )]
 mod power_loss;
 
 #[test]
-fn a_rename_without_a_sync_of_the_folder_may_be_lost_but_never_torn() {
+fn rename_without_a_directory_sync_may_be_lost_but_never_torn() {
     let found = power_loss::power_losses(false).unwrap();
     let old = found.iter().filter(|bytes| *bytes == "old").count();
     let new = found.iter().filter(|bytes| *bytes == "new").count();

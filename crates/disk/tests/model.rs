@@ -1,14 +1,15 @@
-//! Random scripts with crashes, against a model that knows only what must and what may survive.
+//! Runs random operations and crashes against a model of what must and what may survive.
 //!
-//! The model has no list of changes: per name it keeps the set of files that may be found there, per byte the set of
-//! values. A sync leaves one of each. So it shares no idea with the simulation that it checks.
+//! The model keeps no list of changes. It tracks the set of possible files for each name and the
+//! set of possible values for each byte, and a sync reduces each set to one element. Its design is
+//! therefore independent of the simulation that it checks.
 #![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
 use proptest::prelude::*;
 use sqlrep_disk::{Disk, Fault, Loss, OpenMode, Operation, SimulatedDisk};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// No script writes behind this; bytes there are zeros.
+/// Upper bound on the offsets that a test writes. Later bytes are zeros.
 const SPAN: usize = 1600;
 
 const PATHS: [&str; 5] = ["a", "b", "c", "d/a", "d/b"];
@@ -50,11 +51,12 @@ fn step() -> impl Strategy<Value = Step> {
 #[derive(Clone)]
 struct ModelFile {
     current: Vec<u8>,
-    /// What is left if everything unsynced is lost; unknown once a sync has failed.
+    /// The contents if all unsynced changes are lost, or `None` (unknown) once a sync has failed.
     durable: Option<Vec<u8>>,
     may_hold: Vec<BTreeSet<u8>>,
     may_be_long: (usize, usize),
-    /// Positions written since a sync failed, which the next sync covers; none if no sync failed.
+    /// Offsets written since a failed sync, which the next sync covers. `None` if no sync has
+    /// failed.
     since_failure: Option<BTreeSet<usize>>,
 }
 
@@ -73,7 +75,8 @@ impl ModelFile {
         }
     }
 
-    /// Books that `changed` positions have new values and perhaps the length.
+    /// Records the new values at the `changed` offsets, and the current length, as possible
+    /// outcomes.
     fn note(&mut self, changed: std::ops::Range<usize>) {
         let (shortest, longest) = self.may_be_long;
         let len = self.current.len();
@@ -124,7 +127,7 @@ impl ModelFile {
     }
 }
 
-/// Files by number; a name stands for a number.
+/// The model of the disk. Names map to indexes into `files`.
 #[derive(Default)]
 struct Model {
     files: Vec<ModelFile>,
@@ -166,7 +169,7 @@ impl Model {
         }
     }
 
-    /// Checks what a crash left and goes on from there.
+    /// Checks the state after a crash, and resets the model to that state.
     fn crash(&mut self, loss: Loss, after: &SimulatedDisk) {
         for path in PATHS {
             let found = after.read_file(path);
@@ -176,7 +179,7 @@ impl Model {
                         .current
                         .get(path)
                         .map(|file| &self.files[*file].current);
-                    assert!(found.as_ref() == file, "{path} after a process died");
+                    assert!(found.as_ref() == file, "{path} changed in a process crash");
                 }
                 Loss::Everything => self.check_least(path, found.as_deref()),
                 Loss::Random { .. } => {}
@@ -187,7 +190,7 @@ impl Model {
                 (Some(file), Some(found)) => self.files[*file].allows(found),
                 (file, found) => file.is_none() && found.is_none(),
             });
-            assert!(allowed, "{path} holds what nobody left there");
+            assert!(allowed, "{path} has contents that the model doesn't allow");
         }
         if loss != Loss::Nothing {
             self.restart(after);
@@ -196,12 +199,12 @@ impl Model {
 
     fn check_least(&self, path: &str, found: Option<&[u8]>) {
         let Some(file) = self.durable.get(path) else {
-            assert!(found.is_none(), "{path} has no synced name");
+            assert!(found.is_none(), "{path} survived although its name was never synced");
             return;
         };
-        let found = found.expect("a synced name survives");
+        let found = found.expect("a synced name must survive");
         if let Some(bytes) = &self.files[*file].durable {
-            assert!(found == bytes, "{path} is not as it was synced");
+            assert!(found == bytes, "{path} differs from its synced contents");
         }
     }
 
@@ -228,7 +231,7 @@ impl Model {
     }
 }
 
-/// Runs one step on both; returns the disk to go on with.
+/// Runs one step on the disk and the model, and returns the disk for the next step.
 fn run(step: &Step, disk: SimulatedDisk, model: &mut Model) -> SimulatedDisk {
     let open = |path: &str| disk.open(path, OpenMode::Create).unwrap();
     match step {
@@ -282,7 +285,7 @@ fn run(step: &Step, disk: SimulatedDisk, model: &mut Model) -> SimulatedDisk {
             .map(|file| &model.files[*file].current);
         assert!(
             disk.read_file(path).as_ref() == file,
-            "{path} as the process sees it"
+            "the visible contents of {path} differ from the model"
         );
     }
     disk
@@ -291,7 +294,7 @@ fn run(step: &Step, disk: SimulatedDisk, model: &mut Model) -> SimulatedDisk {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(256) })]
     #[test]
-    fn what_must_survive_does_and_nothing_else_appears(
+    fn crash_outcomes_match_the_model(
         seed in any::<u64>(),
         steps in prop::collection::vec(step(), 1..60),
     ) {

@@ -1,4 +1,4 @@
-//! An overlay shows what is below and changes nothing of it, whatever is done on it.
+//! Tests that an overlay exposes the underlying disk and never modifies it.
 #![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
 use proptest::prelude::*;
@@ -19,7 +19,7 @@ fn read(disk: &dyn Disk, path: &str) -> Result<Vec<u8>, DiskError> {
     Ok(bytes)
 }
 
-/// Every path below a folder, with its bytes and its time of change.
+/// Returns every path below a directory, with its contents and modification time.
 fn tree(folder: &Path) -> Vec<(std::path::PathBuf, Option<Vec<u8>>, std::time::SystemTime)> {
     let mut all = Vec::new();
     for entry in std::fs::read_dir(folder).unwrap() {
@@ -36,7 +36,7 @@ fn tree(folder: &Path) -> Vec<(std::path::PathBuf, Option<Vec<u8>>, std::time::S
 }
 
 #[test]
-fn the_directory_below_stays_as_it_is() {
+fn underlying_directory_is_never_modified() {
     let parent = tempfile::tempdir().unwrap();
     let real = RealDisk::open(parent.path()).unwrap();
     real.create_dir("d").unwrap();
@@ -64,14 +64,14 @@ fn the_directory_below_stays_as_it_is() {
     assert_eq!(disk.list("d").unwrap(), ["b"]);
     disk.remove_dir("d").unwrap();
     disk.create_dir("d").unwrap();
-    assert!(disk.list("d").unwrap().is_empty(), "nothing comes back");
+    assert!(disk.list("d").unwrap().is_empty(), "removed files must not reappear");
     assert!(disk.open("d/b", OpenMode::Existing).is_err());
     drop(lock);
-    assert_eq!(tree(parent.path()), before, "not even a lock was made");
+    assert_eq!(tree(parent.path()), before, "the directory must be unchanged, without even a lock file");
 }
 
 #[test]
-fn a_directory_to_read_from_is_never_changed_and_its_lock_counts() {
+fn read_only_disk_rejects_changes_and_respects_the_lock() {
     let parent = tempfile::tempdir().unwrap();
     let missing = RealDisk::read_only(&parent.path().join("no")).unwrap_err();
     assert!(missing.to_string().contains("/no"), "{missing}");
@@ -98,7 +98,7 @@ fn a_directory_to_read_from_is_never_changed_and_its_lock_counts() {
 }
 
 #[test]
-fn what_is_kept_in_memory_is_bounded_and_given_back() {
+fn memory_is_bounded_and_released() {
     let disk = OverlayDisk::new(Arc::new(SimulatedDisk::new(1)), ROOM_BYTES);
     let file = disk.open("a", OpenMode::New).unwrap();
     file.preallocate(1 << 40).unwrap();
@@ -118,7 +118,7 @@ fn what_is_kept_in_memory_is_bounded_and_given_back() {
 }
 
 #[test]
-fn an_error_below_is_told() {
+fn corruption_and_errors_of_the_underlying_disk_are_visible() {
     let below = SimulatedDisk::new(1);
     write(&below, "a", 0, b"x").unwrap();
     let disk = OverlayDisk::new(Arc::new(below.clone()), ROOM_BYTES);
@@ -150,7 +150,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 proptest! {
     #[test]
-    fn a_file_over_another_reads_like_a_copy_of_it(old in proptest::collection::vec(1u8.., 0..12_000), steps in steps()) {
+    fn overlay_file_behaves_like_a_copy_of_the_underlying_file(old in proptest::collection::vec(1u8.., 0..12_000), steps in steps()) {
         let (below, copy) = (SimulatedDisk::new(1), SimulatedDisk::new(2));
         write(&below, "a", 0, &old).unwrap();
         write(&copy, "a", 0, &old).unwrap();

@@ -1,6 +1,7 @@
-//! One file of an overlay: blocks that were written, over what the file below shows of itself.
+//! A file of an overlay: modified blocks in memory, on top of the underlying file.
 //!
-//! Invariant: what was cut never comes back: `shown` only sinks. Zeros that a file grows by take no memory.
+//! Invariant: truncated data never reappears, because `shown` only decreases. Extending a file with
+//! zeros uses no memory.
 
 use crate::{DiskError, File, Operation};
 use std::collections::BTreeMap;
@@ -8,13 +9,13 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The unit in which written bytes are kept.
+/// Size of the blocks in which modified data is kept.
 const BLOCK_BYTES: u64 = 4096;
 
-/// The last offset that kernels take: an overlay isn't larger than a file can be.
+/// Maximum file offset that the kernel accepts. Overlay files have the same limit as real files.
 const OFFSET_MAX: u64 = i64::MAX as u64;
 
-/// What all files of an overlay may keep together.
+/// The memory budget that all files of an overlay share.
 pub(super) struct Memory {
     used: AtomicU64,
     bytes_max: u64,
@@ -26,7 +27,7 @@ impl Memory {
         Arc::new(Self { used, bytes_max })
     }
 
-    /// Bytes that can still be kept.
+    /// Returns the number of bytes that remain in the budget.
     pub(super) fn left(&self) -> u64 {
         self.bytes_max
             .saturating_sub(self.used.load(Ordering::Relaxed))
@@ -49,7 +50,7 @@ impl Memory {
     }
 }
 
-/// A file whose changes are in memory.
+/// A file whose changes are kept in memory.
 pub(super) struct OverlayFile {
     path: String,
     below: Option<Arc<dyn File>>,
@@ -59,7 +60,7 @@ pub(super) struct OverlayFile {
 
 struct Content {
     len: u64,
-    /// Bytes of the file below that are seen.
+    /// Length of the prefix of the underlying file that is still visible.
     shown: u64,
     blocks: BTreeMap<u64, Box<[u8]>>,
 }
@@ -102,7 +103,7 @@ impl OverlayFile {
         DiskError::from_io(operation, &self.path, source)
     }
 
-    /// Fills `into` with what the file below shows at `offset`, zeros beyond.
+    /// Reads from the underlying file at `offset`. Bytes beyond its visible prefix read as zeros.
     fn read_below(&self, shown: u64, offset: u64, into: &mut [u8]) -> Result<(), DiskError> {
         let there = usize::try_from(shown.saturating_sub(offset)).unwrap_or(usize::MAX);
         let (here, beyond) = into.split_at_mut(there.min(into.len()));
@@ -113,15 +114,15 @@ impl OverlayFile {
         }
     }
 
-    /// The block with `number`, kept from now on.
+    /// Returns the block `number` for writing, copying it into memory if necessary.
     fn block<'a>(&self, content: &'a mut Content, number: u64) -> Result<&'a mut [u8], DiskError> {
         if !content.blocks.contains_key(&number) {
-            let mut bytes = vec![0; usize::try_from(BLOCK_BYTES).expect("4096 fits")];
+            let mut bytes = vec![0; usize::try_from(BLOCK_BYTES).expect("the block size fits in a usize")];
             self.read_below(content.shown, number * BLOCK_BYTES, &mut bytes)?;
             self.memory.take_block(&self.path)?;
             content.blocks.insert(number, bytes.into());
         }
-        Ok(content.blocks.get_mut(&number).expect("just put there"))
+        Ok(content.blocks.get_mut(&number).expect("the block was just inserted"))
     }
 
     fn cut(&self, content: &mut Content, len: u64) {
@@ -134,9 +135,9 @@ impl OverlayFile {
     }
 }
 
-/// Where an offset stands in its block.
+/// Returns the position of `offset` within its block.
 fn within(offset: u64) -> usize {
-    usize::try_from(offset % BLOCK_BYTES).expect("less than 4096 fits")
+    usize::try_from(offset % BLOCK_BYTES).expect("an offset within a block fits in a usize")
 }
 
 impl File for OverlayFile {

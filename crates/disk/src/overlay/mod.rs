@@ -1,10 +1,16 @@
-//! A disk over another one that is only read: what is written, renamed, made or removed stays in memory.
+//! A copy-on-write disk: it reads from an underlying disk and keeps all writes, renames, creations
+//! and removals in memory.
 //!
-//! Code that recovers as it opens runs on it as on any disk, and the directory below is as it was: that is how one is
-//! checked. Invariant 1: of the disk below only `open` of what exists, `list` and reads are ever called, and `lock`.
-//! Invariant 2: what is kept in memory is bounded by a named limit; beyond it writes fail with [`DiskError::Overlay`].
+//! This allows a data directory to be checked by running the regular recovery code on it without
+//! modifying it.
 //!
-//! It doesn't do: keeping anything. Syncs succeed, and everything is gone with the last handle.
+//! Invariant 1: the only calls on the underlying disk are `open` of existing files, `list`, reads
+//! and `lock`.
+//!
+//! Invariant 2: memory use is bounded by an explicit limit. Beyond it, writes fail with
+//! [`DiskError::Overlay`].
+//!
+//! Nothing is persisted: syncs succeed, and all changes are discarded with the last handle.
 
 mod file;
 
@@ -21,17 +27,18 @@ pub struct OverlayDisk {
     names: Mutex<BTreeMap<String, Named>>,
 }
 
-/// What became of a name. One that isn't in the map is as the disk below has it, unless a folder above it isn't.
+/// The overlay's entry for a path. A path without an entry is looked up on the underlying disk,
+/// unless one of its parent directories was removed or recreated.
 enum Named {
-    /// A file that was opened, here or below.
+    /// A file that was created in the overlay or opened from the underlying disk.
     File(Arc<OverlayFile>),
-    /// A folder that was made here: nothing of the disk below is seen in it.
+    /// A directory created in the overlay. It hides any contents of the underlying disk.
     Made,
-    /// Removed or renamed away.
+    /// A path that was removed or renamed.
     Gone,
 }
 
-/// What a path stands for now.
+/// The result of looking up a path.
 enum Found {
     File(Arc<OverlayFile>),
     Folder,
@@ -39,7 +46,7 @@ enum Found {
 }
 
 impl OverlayDisk {
-    /// A disk that shows `below`, and keeps up to `bytes_max` bytes of what is written in memory.
+    /// Creates an overlay on `below` that keeps up to `bytes_max` bytes of written data in memory.
     #[must_use]
     pub fn new(below: Arc<dyn Disk>, bytes_max: u64) -> Self {
         Self {
@@ -54,7 +61,7 @@ impl OverlayDisk {
     }
 }
 
-/// The folder that `path` stands in.
+/// Returns the parent directory of `path`.
 fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(folder, _)| folder)
 }
@@ -68,7 +75,7 @@ fn missing(path: &str) -> DiskError {
     DiskError::NotFound { path }
 }
 
-/// The names, locked, and what is below them.
+/// A locked view of the overlay's entries merged with the underlying disk.
 struct Seen<'a> {
     disk: &'a OverlayDisk,
     names: MutexGuard<'a, BTreeMap<String, Named>>,
@@ -82,7 +89,7 @@ impl OverlayDisk {
 }
 
 impl Seen<'_> {
-    /// Whether what the disk below has in the folder `path` is seen.
+    /// Returns whether the underlying disk's contents of the directory `path` are visible.
     fn shows(&self, path: &str) -> bool {
         let here = matches!(self.names.get(path), Some(Named::Made | Named::Gone));
         !here && (path.is_empty() || self.shows(parent(path)))
@@ -125,7 +132,7 @@ impl Seen<'_> {
             .insert(path.to_owned(), Named::File(file.clone()));
     }
 
-    /// Refuses a name whose folder isn't there.
+    /// Fails unless the parent directory of `path` exists.
     fn check_folder(&mut self, operation: Operation, path: &str) -> Result<(), DiskError> {
         match self.find(operation, parent(path))? {
             Found::Folder => Ok(()),

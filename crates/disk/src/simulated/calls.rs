@@ -1,4 +1,4 @@
-//! The simulated disk as storage code sees it: [`Disk`], call by call, each judged by the faults first.
+//! The [`Disk`] implementation of the simulated disk. Each call first checks for an injected fault.
 
 use super::file::{FileState, SimulatedFile};
 use super::folder::{Node, Tree, refused};
@@ -7,11 +7,11 @@ use crate::{Disk, DiskError, File, LOCK_FILE, OpenMode, Operation, check_inner_p
 use std::io;
 use std::sync::{Arc, Mutex};
 
-/// What a disk without a limit says it has free.
+/// Free space that a disk without a space limit reports.
 const UNLIMITED_FREE_BYTES: u64 = 1 << 40;
 
 impl SimulatedDisk {
-    /// Runs a call on names, which under a fault happens wholly or not at all.
+    /// Runs a directory operation. Under a fault, it takes effect either completely or not at all.
     fn call<T>(
         &self,
         operation: Operation,
@@ -26,7 +26,7 @@ impl SimulatedDisk {
             None
         };
         verdict.answer()?;
-        result.expect("a call that runs has a result")
+        result.expect("a call without a fault has been executed")
     }
 
     fn handle(&self, path: &str, node: Arc<Mutex<FileState>>) -> Arc<dyn File> {
@@ -38,7 +38,7 @@ impl SimulatedDisk {
     }
 }
 
-/// The file that `open` means, made if that is what it means.
+/// Looks up the file at `path`, or creates it if `mode` allows.
 fn open_node(tree: &Tree, path: &str, mode: OpenMode) -> Result<Arc<Mutex<FileState>>, DiskError> {
     let found = tree.file(Operation::Open, path);
     let taken = found.is_ok() || tree.folder(Operation::Open, path).is_ok();
@@ -91,7 +91,7 @@ impl Disk for SimulatedDisk {
                     let folder = Node::Folder(Arc::default());
                     state.tree.create(Operation::CreateDir, path, folder)
                 }
-                // A file of that name, or one on the way to it.
+                // Report a file with this name as "already exists". Other errors are passed on.
                 Err(_) if state.tree.file(Operation::CreateDir, path).is_ok() => {
                     let kind = io::ErrorKind::AlreadyExists;
                     Err(refused(Operation::CreateDir, path, kind))
@@ -142,12 +142,13 @@ impl Disk for SimulatedDisk {
 
     fn lock(&self) -> Result<Box<dyn Send + Sync>, DiskError> {
         let mut state = self.0.state();
-        // A call that fails takes no lock, or nobody could give it back.
+        // A failed call must not take the lock, because the caller would have no guard to release
+        // it.
         state.faults.judge(Operation::Lock, LOCK_FILE)?.answer()?;
         open_node(&state.tree, LOCK_FILE, OpenMode::Create)?;
         if state.locked {
             return Err(DiskError::Locked {
-                directory: "of the simulation".to_owned(),
+                directory: "(simulated)".to_owned(),
             });
         }
         state.locked = true;
@@ -155,7 +156,7 @@ impl Disk for SimulatedDisk {
     }
 }
 
-/// Gives the directory back when dropped.
+/// Releases the directory lock when dropped.
 struct Lock(Arc<Shared>);
 
 impl Drop for Lock {

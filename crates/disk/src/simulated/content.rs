@@ -1,6 +1,6 @@
-//! The bytes of a simulated file, sparse: chunks of 4 KiB, zeros where there is none.
+//! The sparse contents of a simulated file, stored in 4 KiB chunks. A missing chunk reads as zeros.
 //!
-//! Promise: preallocating costs nothing, a copy costs nothing until one of the two is written to.
+//! Preallocation uses no memory, and clones share their chunks until one of them is written.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,24 +11,24 @@ type Chunk = [u8; CHUNK_BYTES];
 
 static ZEROS: Chunk = [0; CHUNK_BYTES];
 
-/// Bytes and length.
+/// The bytes and the length of a file.
 ///
-/// Invariant 1: bytes at and behind `len` are zeros in their chunk, so that growing needs no cleaning.
+/// Invariant 1: all bytes at or after `len` are zero, so extending the file requires no clearing.
 #[derive(Clone, Default)]
 pub(super) struct Content {
     chunks: Arc<BTreeMap<u64, Arc<Chunk>>>,
     len: u64,
 }
 
-/// A run of bytes inside one chunk.
+/// A byte range inside one chunk.
 struct Piece {
     chunk: u64,
-    /// Within the chunk.
+    /// Offset within the chunk.
     start: usize,
     count: usize,
 }
 
-/// Cuts `count` bytes from `offset` on at the borders of chunks.
+/// Splits the `count` bytes at `offset` at chunk boundaries.
 fn pieces(offset: u64, count: usize) -> impl Iterator<Item = Piece> {
     let mut done = 0;
     std::iter::from_fn(move || {
@@ -45,7 +45,7 @@ fn pieces(offset: u64, count: usize) -> impl Iterator<Item = Piece> {
 }
 
 fn in_chunk(offset: u64) -> usize {
-    usize::try_from(offset % CHUNK_BYTES as u64).expect("less than a chunk")
+    usize::try_from(offset % CHUNK_BYTES as u64).expect("an offset within a chunk fits in a usize")
 }
 
 impl Content {
@@ -53,7 +53,7 @@ impl Content {
         self.len
     }
 
-    /// Reads into `buf`; short only at the end.
+    /// Reads into `buf`. Returns fewer bytes only at the end of the file.
     pub(super) fn read(&self, offset: u64, buf: &mut [u8]) -> usize {
         let left = self.len.saturating_sub(offset);
         let count = usize::try_from(left).map_or(buf.len(), |left| left.min(buf.len()));
@@ -102,7 +102,7 @@ impl Content {
     }
 
     pub(super) fn to_vec(&self) -> Vec<u8> {
-        let mut bytes = vec![0; usize::try_from(self.len).expect("a file that fits into memory")];
+        let mut bytes = vec![0; usize::try_from(self.len).expect("the file fits in memory")];
         self.read(0, &mut bytes);
         bytes
     }
@@ -161,7 +161,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn content_agrees_with_a_vector(steps in prop::collection::vec(step(), 1..12)) {
+        fn content_matches_a_vec_model(steps in prop::collection::vec(step(), 1..12)) {
             let (mut content, mut model) = (Content::default(), Vec::new());
             for step in steps {
                 let before = (content.clone(), model.clone());
@@ -180,7 +180,7 @@ mod tests {
                     }
                 }
                 prop_assert!(content.to_vec() == model, "after {step:?}");
-                prop_assert!(before.0.to_vec() == before.1, "a copy changed with {step:?}");
+                prop_assert!(before.0.to_vec() == before.1, "{step:?} modified a clone");
             }
         }
     }

@@ -1,20 +1,20 @@
-//! Faults that a test orders: a call that fails, a process that dies at a call.
+//! Fault injection: calls that fail, and process crashes during a call.
 //!
-//! Promise: a fault counts as injected only once a call really got it, so that a test can't pass because
-//! its fault was never reached.
+//! A fault counts as injected only once it has affected a call, so a test can verify that its fault
+//! was reached.
 
 use crate::{DiskError, Operation};
 use sqlrep_env::{Entropy, SimulatedEntropy};
 use std::io;
 
-/// An order to fail calls. Calls are counted from the moment it is given to
-/// [`SimulatedDisk::inject`](crate::SimulatedDisk::inject), 1 being the next.
+/// A rule that makes calls fail. Calls are counted from the moment the fault is passed to
+/// [`SimulatedDisk::inject`](crate::SimulatedDisk::inject); 1 is the next call.
 ///
-/// What a failed call leaves behind is open, as with a real machine: of a write a part may have happened, a rename may or
-/// may not have; a failed sync loses data by fsync rule 5.
+/// As on a real system, the effect of a failed call is unspecified. A write may be partly applied,
+/// a rename may or may not have happened, and a failed sync loses data (fsync rule 5).
 #[derive(Clone, Debug)]
 pub struct Fault {
-    /// Matching calls until it strikes.
+    /// Number of matching calls until the fault triggers.
     nth: u64,
     operation: Option<Operation>,
     prefix: String,
@@ -23,21 +23,21 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// The `nth` call fails with an I/O error, once.
+    /// Creates a fault that fails the `nth` call once with an I/O error.
     ///
     /// # Panics
     ///
-    /// If `nth` is 0.
+    /// Panics if `nth` is 0.
     #[must_use]
     pub fn io(nth: u64) -> Self {
         Self::new(nth, io::ErrorKind::Other)
     }
 
-    /// The `nth` call finds the disk full, once.
+    /// Creates a fault that fails the `nth` call once with a full disk.
     ///
     /// # Panics
     ///
-    /// If `nth` is 0.
+    /// Panics if `nth` is 0.
     #[must_use]
     pub fn full(nth: u64) -> Self {
         Self::new(nth, io::ErrorKind::StorageFull)
@@ -54,22 +54,22 @@ impl Fault {
         }
     }
 
-    /// Only calls of `operation` count and fail.
+    /// Restricts the fault to calls of `operation`. Other calls are not counted.
     #[must_use]
     pub fn only(self, operation: Operation) -> Self {
         let operation = Some(operation);
         Self { operation, ..self }
     }
 
-    /// Only calls on paths that begin with `prefix` count and fail. A file has the path it was opened by, a rename that
-    /// of its source.
+    /// Restricts the fault to paths that start with `prefix`. File operations use the path by which
+    /// the file was opened, and a rename uses its source path.
     #[must_use]
     pub fn under(self, prefix: &str) -> Self {
         let prefix = prefix.to_owned();
         Self { prefix, ..self }
     }
 
-    /// All later ones fail too.
+    /// Makes all later matching calls fail too.
     #[must_use]
     pub fn forever(self) -> Self {
         let forever = true;
@@ -81,10 +81,10 @@ impl Fault {
     }
 }
 
-/// How a call goes.
+/// The outcome of a call under fault injection.
 pub(super) enum Verdict {
     Runs,
-    /// It fails, and `luck` says how much of it happened nevertheless.
+    /// The call fails. The random number determines how much of it takes effect anyway.
     Fails {
         error: DiskError,
         luck: u64,
@@ -96,7 +96,7 @@ pub(super) enum Verdict {
 }
 
 impl Verdict {
-    /// How many of `count` bytes, or names, the call gets to.
+    /// Returns how many of `count` bytes or directory entries the call processes.
     pub(super) fn part(&self, count: u64) -> u64 {
         match self {
             Self::Runs => count,
@@ -104,7 +104,7 @@ impl Verdict {
         }
     }
 
-    /// Whether a call that happens wholly or not at all happens.
+    /// Returns whether an atomic call takes effect.
     pub(super) fn happens(&self) -> bool {
         self.part(1) == 1
     }
@@ -117,11 +117,11 @@ impl Verdict {
     }
 }
 
-/// The orders of one disk.
+/// The pending faults and the call counters of one disk.
 pub(super) struct Faults {
     luck: SimulatedEntropy,
     armed: Vec<Fault>,
-    /// Calls until the process dies.
+    /// Number of calls until the process crashes.
     crash_in: Option<u64>,
     dead: bool,
     pub(super) calls: u64,
@@ -162,7 +162,7 @@ impl Faults {
         self.dead
     }
 
-    /// Counts a call and says how it goes.
+    /// Counts a call and determines its outcome.
     pub(super) fn judge(&mut self, operation: Operation, path: &str) -> Result<Verdict, DiskError> {
         if self.dead {
             return Err(died(operation, path));
@@ -176,9 +176,9 @@ impl Faults {
             return Ok(Verdict::Runs);
         };
         self.injected += 1;
-        let source = io::Error::new(kind, "a fault that the test ordered");
+        let source = io::Error::new(kind, "injected fault");
         let error = DiskError::from_io(operation, path, source);
-        // A full disk stops a write in its middle, but no call on names or lengths.
+        // A full disk can interrupt a write partway. Any other call fails without an effect.
         let whole = matches!(error, DiskError::Full { .. }) && operation != Operation::Write;
         let luck = if whole { 0 } else { self.luck.next() };
         Ok(Verdict::Fails { error, luck })
@@ -198,7 +198,8 @@ impl Faults {
         true
     }
 
-    /// Every armed fault counts the call, also when an earlier one strikes.
+    /// Returns the error for this call, if any. Every matching fault counts the call, even if an
+    /// earlier fault triggers.
     fn strikes_now(&mut self, operation: Operation, path: &str) -> Option<io::ErrorKind> {
         let mut struck = None;
         for fault in &mut self.armed {
@@ -215,6 +216,6 @@ impl Faults {
 }
 
 fn died(operation: Operation, path: &str) -> DiskError {
-    let source = io::Error::other("this simulated process is dead");
+    let source = io::Error::other("the simulated process has crashed");
     DiskError::from_io(operation, path, source)
 }

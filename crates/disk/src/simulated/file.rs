@@ -1,4 +1,5 @@
-//! A simulated file: what the process sees, what the drive has, and what lies between.
+//! A simulated file: its visible contents, its durable contents, and the unsynced changes between
+//! them.
 
 use super::content::Content;
 use super::fault::Verdict;
@@ -26,8 +27,8 @@ impl Change {
         }
     }
 
-    /// What is left of a change that power loss tore: of a write any of its sectors, of zeros a beginning.
-    /// The length may have grown whether or not the bytes arrived.
+    /// Applies a torn change: a random subset of the sectors of a write, or a random prefix of a
+    /// range of zeros. The length may grow whether or not the data was written.
     fn apply_torn(&self, to: &mut Content, luck: &SimulatedEntropy) {
         let end = match self {
             Self::Write { offset, bytes } => {
@@ -42,7 +43,7 @@ impl Change {
                 to.write_zeros(*offset, luck.next() % (count + 1));
                 offset + count
             }
-            // A length is one number: there is nothing to tear.
+            // A length change is atomic and can't be torn.
             Self::SetLen(_) => return,
         };
         if end > to.len() && luck.next().is_multiple_of(2) {
@@ -51,11 +52,11 @@ impl Change {
     }
 }
 
-/// Cuts a write where power loss tears it.
+/// Splits a write at sector boundaries, where power loss can tear it.
 fn sectors(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     let (mut at, mut rest) = (offset, bytes);
     std::iter::from_fn(move || {
-        let room = usize::try_from(SECTOR_BYTES - at % SECTOR_BYTES).expect("at most a sector");
+        let room = usize::try_from(SECTOR_BYTES - at % SECTOR_BYTES).expect("a sector size fits in a usize");
         let (head, tail) = rest.split_at(room.min(rest.len()));
         let begin = at;
         at += head.len() as u64;
@@ -64,7 +65,9 @@ fn sectors(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     })
 }
 
-/// Invariant 1: without a failed sync, `durable` with all of `unsynced` applied is `current`.
+/// The state of a simulated file.
+///
+/// Invariant 1: unless a sync has failed, applying all of `unsynced` to `durable` yields `current`.
 #[derive(Clone, Default)]
 pub(super) struct FileState {
     pub(super) current: Content,
@@ -73,7 +76,7 @@ pub(super) struct FileState {
 }
 
 impl FileState {
-    /// A file whose bytes are durable.
+    /// Creates a file whose contents are durable.
     pub(super) fn durable(content: Content) -> Self {
         Self {
             current: content.clone(),
@@ -93,7 +96,7 @@ impl FileState {
         }
     }
 
-    /// The bytes after power loss, and how many changes were not kept whole.
+    /// Returns the contents after power loss, and the number of changes that were lost or torn.
     pub(super) fn after_power_loss(&self, luck: Option<&SimulatedEntropy>) -> (Content, u64) {
         let (mut content, mut lost) = (self.durable.clone(), 0);
         for (change, fate) in self.unsynced.fates(luck) {
@@ -107,7 +110,7 @@ impl FileState {
         (content, lost)
     }
 
-    /// Rot: the byte changes on the drive and in the process's view.
+    /// Simulates bit rot by changing a byte in both the durable and the visible contents.
     pub(super) fn flip(&mut self, offset: u64, xor: u8) {
         for content in [&mut self.current, &mut self.durable] {
             let mut byte = [0];
@@ -125,7 +128,7 @@ pub(super) struct SimulatedFile {
 }
 
 impl SimulatedFile {
-    /// What a real machine says to an offset that has no place in its signed type.
+    /// Rejects an offset that overflows a signed 64-bit integer, as a real kernel does.
     fn check_end(&self, operation: Operation, end: Option<u64>) -> Result<u64, DiskError> {
         end.filter(|end| i64::try_from(*end).is_ok())
             .ok_or_else(|| {
@@ -158,7 +161,7 @@ impl File for SimulatedFile {
         let (len, end) = (file.current.len(), offset + verdict.part(count));
         let fitting = disk.reach(len, end).saturating_sub(offset);
         if fitting > 0 {
-            let written = usize::try_from(fitting).expect("no more than the caller's bytes");
+            let written = usize::try_from(fitting).expect("the written length is at most the buffer's length");
             let bytes = bytes[..written].into();
             file.change(Change::Write { offset, bytes });
             disk.resize(len, len.max(offset + fitting));

@@ -1,4 +1,5 @@
-//! The names of a simulated disk: what the process sees, what is durable, what lies between.
+//! The directory tree of a simulated disk: visible entries, durable entries, and the unsynced
+//! changes between them.
 
 use super::fault::Verdict;
 use super::file::FileState;
@@ -10,7 +11,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 
-/// What a name stands for. A node lives as long as a name, an unsynced change or a handle has it.
+/// A file or directory. It lives as long as an entry, an unsynced change or a handle refers to it.
 #[derive(Clone)]
 pub(super) enum Node {
     File(Arc<Mutex<FileState>>),
@@ -26,7 +27,7 @@ impl Node {
         }
     }
 
-    /// Bytes that files in here take from the free space.
+    /// Returns the total size of the files in this node.
     fn size_bytes(&self) -> u64 {
         match self {
             Self::File(file) => held(file).current.len(),
@@ -37,7 +38,7 @@ impl Node {
 
 pub(super) type Names = BTreeMap<String, Node>;
 
-/// One unsynced change of a folder.
+/// One unsynced change of a directory.
 #[derive(Clone)]
 pub(super) enum NameChange {
     Link {
@@ -66,7 +67,8 @@ impl NameChange {
             }
             Self::Rename { from, to, node } => {
                 names.remove(from);
-                // Of two renames in a row only the second may have survived: the file still has one name.
+                // Only the second of two consecutive renames may have survived. Remove any other
+                // name, so that the file still has exactly one.
                 names.retain(|_, other| !other.is(node));
                 names.insert(to.clone(), node.clone());
             }
@@ -82,7 +84,9 @@ impl NameChange {
     }
 }
 
-/// Invariant 1: without a failed sync, `durable` with all of `unsynced` applied is `current`.
+/// The state of a simulated directory.
+///
+/// Invariant 1: unless a sync has failed, applying all of `unsynced` to `durable` yields `current`.
 #[derive(Default)]
 pub(super) struct Folder {
     pub(super) current: Names,
@@ -109,7 +113,7 @@ impl Folder {
         self.change(NameChange::Link { name, node });
     }
 
-    /// As if the name had always been there; other names stay as unsynced as they are.
+    /// Adds an entry that is durable immediately. Other unsynced changes remain unsynced.
     pub(super) fn link_durably(&mut self, name: &str, node: Node) {
         let name = name.to_owned();
         let change = NameChange::Link { name, node };
@@ -135,11 +139,11 @@ impl Folder {
         verdict.happens()
     }
 
-    /// The names after power loss, and how many changes are gone.
+    /// Returns the entries after power loss, and the number of lost changes.
     pub(super) fn after_power_loss(&self, luck: Option<&SimulatedEntropy>) -> (Names, u64) {
         let (mut names, mut lost) = (self.durable.clone(), 0);
         for (change, fate) in self.unsynced.fates(luck) {
-            // A change of a name can't be torn.
+            // A directory change can't be torn.
             if fate == Fate::Kept {
                 change.apply(&mut names);
             } else {
@@ -149,7 +153,7 @@ impl Folder {
         (names, lost)
     }
 
-    /// Removes up to `names_max` names with everything under them, and returns the bytes that this frees.
+    /// Recursively removes up to `names_max` entries, and returns the number of bytes freed.
     fn clear(&mut self, names_max: usize) -> u64 {
         let names: Vec<String> = self.current.keys().take(names_max).cloned().collect();
         let mut freed = 0;
@@ -165,12 +169,12 @@ impl Folder {
     }
 }
 
-/// The whole tree of names.
+/// The directory tree.
 pub(super) struct Tree {
     pub(super) root: Arc<Mutex<Folder>>,
 }
 
-/// `a/b/c` is `c` in `a/b`.
+/// Splits a path into its parent and its last component: `a/b/c` becomes `a/b` and `c`.
 fn split(path: &str) -> (&str, &str) {
     path.rsplit_once('/').unwrap_or(("", path))
 }
@@ -195,7 +199,7 @@ impl Tree {
         Ok(folder)
     }
 
-    /// The folder around `path`, and the last name.
+    /// Returns the parent directory and the last component of `path`.
     pub(super) fn parent<'p>(
         &self,
         operation: Operation,
@@ -223,7 +227,7 @@ impl Tree {
         }
     }
 
-    /// Makes an empty file, or a folder, under a name that is free.
+    /// Links a new file or directory at `path`, which must not exist.
     pub(super) fn create(
         &self,
         operation: Operation,
@@ -235,7 +239,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Returns the bytes that the replaced file frees.
+    /// Renames a file, and returns the number of bytes freed by replacing `to`.
     pub(super) fn rename(&self, from: &str, to: &str) -> Result<u64, DiskError> {
         let node = Node::File(self.file(Operation::Rename, from)?);
         let (source, from_name) = self.parent(Operation::Rename, from)?;
@@ -252,15 +256,16 @@ impl Tree {
             let (from, to) = (from_name.to_owned(), to_name.to_owned());
             held(&source).change(NameChange::Rename { from, to, node });
         } else {
-            // Two folders, two syncs: each name survives for itself (fsync rule 2), so power loss may leave both or
-            // neither. Journaling file systems are kinder, but no standard makes them.
+            // Each directory is synced separately (fsync rule 2), so power loss may leave both
+            // names or neither. Journaling file systems give stronger guarantees, but no standard
+            // requires that.
             held(&target).link(to_name, node);
             held(&source).unlink(from_name);
         }
         Ok(replaced.map_or(0, |node| node.size_bytes()))
     }
 
-    /// Returns the bytes that the file frees; nothing if there is none.
+    /// Removes a file if it exists, and returns the number of bytes freed.
     pub(super) fn remove(&self, path: &str) -> Result<u64, DiskError> {
         let file = match self.file(Operation::Remove, path) {
             Err(DiskError::NotFound { .. }) => return Ok(0),
@@ -271,7 +276,8 @@ impl Tree {
         Ok(Node::File(file).size_bytes())
     }
 
-    /// Removes as much of the folder `path` as `verdict` lets happen, and returns the bytes that this frees.
+    /// Removes as much of the directory `path` as `verdict` allows, and returns the number of bytes
+    /// freed.
     pub(super) fn remove_dir(&self, path: &str, verdict: &Verdict) -> Result<u64, DiskError> {
         let folder = match self.folder(Operation::Remove, path) {
             Err(DiskError::NotFound { .. }) => return Ok(0),
@@ -279,7 +285,7 @@ impl Tree {
         };
         let mut inner = held(&folder);
         let count = inner.current.len() + 1;
-        let part = usize::try_from(verdict.part(count as u64)).expect("no more than the names");
+        let part = usize::try_from(verdict.part(count as u64)).expect("the part is at most the number of entries");
         let freed = inner.clear(part);
         drop(inner);
         if part == count {
@@ -289,7 +295,7 @@ impl Tree {
         Ok(freed)
     }
 
-    /// Paths of all files, sorted.
+    /// Returns the sorted paths of all files.
     pub(super) fn files(&self) -> Vec<String> {
         let mut paths = Vec::new();
         collect(&held(&self.root), "", &mut paths);
@@ -307,7 +313,7 @@ fn collect(folder: &Folder, prefix: &str, into: &mut Vec<String>) {
     }
 }
 
-/// What a real machine would say.
+/// Creates the error that a real file system would return.
 pub(super) fn refused(operation: Operation, path: &str, kind: io::ErrorKind) -> DiskError {
     DiskError::from_io(operation, path, kind.into())
 }

@@ -1,4 +1,4 @@
-//! What a machine finds after its power came back.
+//! Computes the state of a simulated disk after a crash or power loss.
 
 use super::content::Content;
 use super::file::FileState;
@@ -8,25 +8,28 @@ use sqlrep_env::SimulatedEntropy;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// What a crash takes away.
+/// The data that a crash loses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// Nothing: the process died, the kernel still has what it wrote. It is as unsynced as before.
+    /// Nothing is lost: only the process crashed, and the kernel still has its writes. They remain
+    /// unsynced.
     Nothing,
-    /// Everything that wasn't synced.
+    /// All unsynced data is lost.
     Everything,
-    /// Each unsynced write is kept, lost or torn, and each unsynced name kept or lost (fsync rules 2 and 4).
+    /// Each unsynced write is kept, lost or torn, and each unsynced directory change is kept or
+    /// lost (fsync rules 2 and 4).
     Random {
-        /// One seed, one outcome.
+        /// The seed that determines the outcome.
         seed: u64,
     },
 }
 
-/// Copies a tree of names as `loss` leaves it.
+/// Copies a directory tree while applying a `Loss`.
 ///
-/// If only the process died, copies are remembered by address: what is one node in the current, the durable and the
-/// changed names stays one. After power loss each name gets a file of its own, so that a file has one name
-/// even where a move between folders left both; what is remembered there is the content, which both share.
+/// After a process crash, copies are memoized by address, so a node that is shared by the current,
+/// durable and unsynced entries stays shared. After a power loss, each entry gets its own file,
+/// even if a move between directories left both names. Only the contents are memoized then, so that
+/// both files are identical.
 struct Copy {
     loss: Loss,
     luck: Option<SimulatedEntropy>,
@@ -36,7 +39,7 @@ struct Copy {
     lost: u64,
 }
 
-/// The tree after `loss`, and how many unsynced changes it took or tore.
+/// Returns the tree after `loss`, and the number of unsynced changes that were lost or torn.
 pub(super) fn after(root: &Arc<Mutex<Folder>>, loss: Loss) -> (Arc<Mutex<Folder>>, u64) {
     let luck = match loss {
         Loss::Random { seed } => Some(SimulatedEntropy::new(seed)),

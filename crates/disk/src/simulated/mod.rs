@@ -1,11 +1,14 @@
-//! A disk in memory that loses power, tears writes, fails calls and fills up, all from one seed.
+//! An in-memory disk that simulates power loss, torn writes, failed calls and a full disk,
+//! deterministically from one seed.
 //!
-//! It keeps apart what the process sees and what the drive has: a file is durable bytes plus a list of
-//! unsynced writes, a folder is durable names plus a list of unsynced changes of names.
-//! [`SimulatedDisk::crash`] makes of that what fsync rules 1 to 4 allow, as a new disk. Whatever real disks do,
-//! the outcomes tried here include it, and more: unsynced writes to one sector survive one without the other.
+//! The simulation distinguishes visible state from durable state. A file is its durable bytes plus
+//! a list of unsynced writes, and a directory is its durable entries plus a list of unsynced
+//! changes. [`SimulatedDisk::crash`] derives a new disk in any state that fsync rules 1 to 4 allow.
+//! These states are a superset of what real disks produce: for example, unsynced writes to the same
+//! sector survive independently.
 //!
-//! It doesn't do: time (a slow sync is a cost of the simulated executor), rot by itself (tests flip bytes).
+//! Latency is not modeled here; the simulated executor accounts for slow syncs. Bit rot occurs only
+//! when a test flips a byte.
 
 mod calls;
 mod content;
@@ -30,18 +33,19 @@ use sqlrep_env::{Entropy, SimulatedEntropy};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Locks one part of the disk. Every call holds the lock of the whole disk meanwhile, so none of these is contended.
+/// Locks one part of the disk. The caller holds the lock of the whole disk, so this lock is never
+/// contended.
 fn held<T>(part: &Mutex<T>) -> MutexGuard<'_, T> {
     part.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// One simulated data directory; clones are handles to the same.
+/// A simulated data directory. Clones refer to the same disk.
 #[derive(Clone)]
 pub struct SimulatedDisk(Arc<Shared>);
 
 struct Shared {
     seed: u64,
-    /// Unsynced changes that the crash before this disk's life took or tore.
+    /// Number of unsynced changes that were lost or torn in the crash that created this disk.
     lost: u64,
     state: Mutex<State>,
 }
@@ -55,7 +59,7 @@ impl Shared {
 struct State {
     tree: Tree,
     faults: Faults,
-    /// None is no limit.
+    /// Remaining free space, or `None` for no limit.
     free_bytes: Option<u64>,
     locked: bool,
     syncs: u64,
@@ -64,7 +68,8 @@ struct State {
 }
 
 impl State {
-    /// How far a file of `len` bytes gets that wants to reach `end`.
+    /// Returns `end`, limited to the length to which the free space lets a file of `len` bytes
+    /// grow.
     fn reach(&self, len: u64, end: u64) -> u64 {
         match self.free_bytes {
             Some(free) if end > len => end.min(len.saturating_add(free)),
@@ -72,19 +77,19 @@ impl State {
         }
     }
 
-    /// Books that a file changes its length.
+    /// Updates the free space for a file whose length changes.
     fn resize(&mut self, from: u64, to: u64) {
         if let Some(free) = &mut self.free_bytes {
             *free = free
                 .saturating_add(from)
                 .checked_sub(to)
-                .expect("growth was limited by reach");
+                .expect("the growth was limited to the free space");
         }
     }
 }
 
 impl SimulatedDisk {
-    /// An empty disk. The seed decides how much of a failing call happens nevertheless.
+    /// Creates an empty disk. The seed determines how much of a failing call takes effect.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self::with(seed, Arc::default(), 0)
@@ -107,10 +112,10 @@ impl SimulatedDisk {
         }))
     }
 
-    /// Kills the process that uses this disk and returns the disk that the next one finds: without faults, without a
-    /// limit of its space, unlocked, counters at zero. Calls on the old one fail from now on.
+    /// Simulates a crash and returns the disk as the next process finds it: unlocked, with no
+    /// faults, no space limit and all counters at zero. Further calls on the old disk fail.
     ///
-    /// The old one keeps its state, so one crash can be tried with several losses.
+    /// The old disk keeps its state, so the same crash can be tested with several kinds of loss.
     #[must_use]
     pub fn crash(&self, loss: Loss) -> Self {
         let mut state = self.0.state();
@@ -124,76 +129,84 @@ impl SimulatedDisk {
         Self::with(seed, root, lost)
     }
 
-    /// Orders a fault. Several may be armed; where two strike at once, the older one does.
+    /// Injects a fault. Several faults can be pending; if two trigger on the same call, the older
+    /// one takes effect.
     pub fn inject(&self, fault: Fault) {
         self.0.state().faults.arm(fault);
     }
 
-    /// Takes back all faults and the [`crash_at`](Self::crash_at) that haven't struck, and the limit of the space.
+    /// Cancels all pending faults and a pending [`crash_at`](Self::crash_at), and removes the space
+    /// limit.
     pub fn heal(&self) {
         let mut state = self.0.state();
         state.faults.disarm();
         state.free_bytes = None;
     }
 
-    /// Lets the process die in the `nth` call from now (1 is the next): a part of that call may happen, it and
-    /// all later calls fail. [`crash`](Self::crash) then gives the disk that the next process finds.
+    /// Makes the process crash during the `nth` call from now (1 is the next call). That call may
+    /// partly take effect; it and all later calls fail. Use [`crash`](Self::crash) to get the disk
+    /// as the next process finds it.
     ///
     /// # Panics
     ///
-    /// If `nth` is 0.
+    /// Panics if `nth` is 0.
     pub fn crash_at(&self, nth: u64) {
         self.0.state().faults.crash_in(nth);
     }
 
-    /// Whether the process died, by [`crash_at`](Self::crash_at) or by [`crash`](Self::crash).
+    /// Returns whether the process has crashed, through [`crash_at`](Self::crash_at) or
+    /// [`crash`](Self::crash).
     #[must_use]
     pub fn is_dead(&self) -> bool {
         self.0.state().faults.is_dead()
     }
 
-    /// Calls of [`Disk`](crate::Disk) and [`File`](crate::File) so far. Those that a dead process makes don't count.
+    /// Returns the number of [`Disk`](crate::Disk) and [`File`](crate::File) calls so far,
+    /// excluding calls after a crash.
     #[must_use]
     pub fn calls(&self) -> u64 {
         self.0.state().faults.calls
     }
 
-    /// Faults that calls really got, a death by [`crash_at`](Self::crash_at) included.
+    /// Returns the number of faults that have triggered, including a crash through
+    /// [`crash_at`](Self::crash_at).
     #[must_use]
     pub fn injected(&self) -> u64 {
         self.0.state().faults.injected
     }
 
-    /// Unsynced changes, of bytes and of names, that the crash which made this disk took or tore.
+    /// Returns the number of unsynced file and directory changes that were lost or torn in the
+    /// crash that created this disk.
     #[must_use]
     pub fn lost(&self) -> u64 {
         self.0.lost
     }
 
-    /// Syncs of files that succeeded.
+    /// Returns the number of successful file syncs.
     #[must_use]
     pub fn syncs(&self) -> u64 {
         self.0.state().syncs
     }
 
-    /// Syncs of folders that succeeded.
+    /// Returns the number of successful directory syncs.
     #[must_use]
     pub fn dir_syncs(&self) -> u64 {
         self.0.state().dir_syncs
     }
 
-    /// Bytes written, those of preallocation included.
+    /// Returns the number of bytes written, including preallocation.
     #[must_use]
     pub fn written_bytes(&self) -> u64 {
         self.0.state().written_bytes
     }
 
-    /// Limits the growth of files from now on; what is removed or cut is free again. None lifts the limit.
+    /// Sets the free space, or removes the limit if `free_bytes` is `None`. Removing or truncating
+    /// a file frees space again.
     pub fn set_free_bytes(&self, free_bytes: Option<u64>) {
         self.0.state().free_bytes = free_bytes;
     }
 
-    /// A file's bytes as the process sees them; none if there is no such file.
+    /// Returns the visible contents of a file, or `None` if the file doesn't exist.
     #[must_use]
     pub fn read_file(&self, path: &str) -> Option<Vec<u8>> {
         let state = self.0.state();
@@ -202,11 +215,12 @@ impl SimulatedDisk {
         Some(bytes)
     }
 
-    /// Puts a file there as if it had always been: bytes and name are durable at once. No call, no fault.
+    /// Creates or replaces a file whose name and contents are durable immediately. This doesn't
+    /// count as a call and triggers no fault.
     ///
     /// # Panics
     ///
-    /// If the folder around it doesn't exist, or the path is a folder's.
+    /// Panics if the parent directory doesn't exist or `path` is a directory.
     pub fn write_file(&self, path: &str, bytes: &[u8]) {
         let state = self.0.state();
         let mut content = Content::default();
@@ -214,10 +228,10 @@ impl SimulatedDisk {
         let (folder, name) = state
             .tree
             .parent(Operation::Write, path)
-            .expect("a test writes into a folder that exists");
+            .expect("the parent directory must exist");
         let mut folder = held(&folder);
         let file = match folder.current.get(name) {
-            Some(Node::Folder(_)) => panic!("{path} is a folder"),
+            Some(Node::Folder(_)) => panic!("{path} is a directory"),
             Some(Node::File(file)) => file.clone(),
             None => Arc::default(),
         };
@@ -225,17 +239,18 @@ impl SimulatedDisk {
         folder.link_durably(name, Node::File(file));
     }
 
-    /// Rot: changes the byte at `offset` by `xor`, on the drive and in the process's view.
+    /// Simulates bit rot by XORing the byte at `offset` with `xor`, in both the durable and the
+    /// visible contents.
     ///
     /// # Panics
     ///
-    /// If there is no such byte, or `xor` is 0: the test would test nothing.
+    /// Panics if the byte doesn't exist or `xor` is 0, because the test would then have no effect.
     pub fn flip(&self, path: &str, offset: u64, xor: u8) {
         let state = self.0.state();
         let file = state
             .tree
             .file(Operation::Write, path)
-            .expect("a test rots a file that exists");
+            .expect("the file to corrupt must exist");
         let mut file = held(&file);
         assert!(
             xor != 0 && offset < file.current.len(),
@@ -244,7 +259,7 @@ impl SimulatedDisk {
         file.flip(offset, xor);
     }
 
-    /// Paths of all files, sorted.
+    /// Returns the sorted paths of all files.
     #[must_use]
     pub fn list_all(&self) -> Vec<String> {
         self.0.state().tree.files()

@@ -1,4 +1,4 @@
-//! The fsync rules, one test each, and the faults.
+//! Tests of each fsync rule and of fault injection.
 
 use super::*;
 use crate::{Disk, DiskError, File, OpenMode, Operation, SECTOR_BYTES};
@@ -12,7 +12,7 @@ fn make(disk: &SimulatedDisk, path: &str, bytes: &[u8]) -> Arc<dyn File> {
     file
 }
 
-/// Everything that `count` random losses leave of `path`.
+/// Returns the distinct contents of `path` after a random power loss with each seed.
 fn outcomes(disk: &SimulatedDisk, path: &str) -> BTreeSet<Option<Vec<u8>>> {
     SEEDS
         .map(|seed| disk.crash(Loss::Random { seed }).read_file(path))
@@ -42,13 +42,14 @@ fn rule_1_bytes_survive_after_their_sync() {
     assert_eq!(
         again.read_file("a").unwrap(),
         b"old",
-        "a dead process synced nothing"
+        "a process crash must not sync anything"
     );
 }
 
-/// Fsync rule 2: names survive only after the sync of their folder, any subset of them without.
+/// Fsync rule 2: names are durable only after a sync of their directory. Before that, any subset
+/// may survive.
 #[test]
-fn rule_2_names_survive_after_the_sync_of_their_folder() {
+fn rule_2_names_survive_after_a_directory_sync() {
     let disk = SimulatedDisk::new(1);
     for path in ["a", "b"] {
         make(&disk, path, b"x").sync().unwrap();
@@ -65,15 +66,16 @@ fn rule_2_names_survive_after_the_sync_of_their_folder() {
     assert_eq!(
         left.len(),
         8,
-        "each of three changes survives or not, independently"
+        "each of the three changes must survive or be lost independently"
     );
     disk.crash_at(1);
     assert!(disk.sync_dir("").is_err());
 }
 
-/// Fsync rule 2 for folders: without the name of the folder all in it is gone, synced or not.
+/// Fsync rule 2 for directories: if a directory's own name is lost, so are its contents, even if
+/// they were synced.
 #[test]
-fn rule_2_a_folder_needs_a_sync_of_its_parent() {
+fn rule_2_a_directory_needs_a_sync_of_its_parent() {
     let disk = SimulatedDisk::new(1);
     disk.create_dir("d").unwrap();
     make(&disk, "d/a", b"x").sync().unwrap();
@@ -88,12 +90,12 @@ fn rule_2_a_folder_needs_a_sync_of_its_parent() {
     assert_eq!(disk.crash(Loss::Everything).list_all(), ["d/a"]);
     let halves: BTreeSet<Vec<String>> = SEEDS
         .map(|seed| disk.crash(Loss::Random { seed }))
-        .map(|after| after.list("d").unwrap_or(vec!["no folder".to_owned()]))
+        .map(|after| after.list("d").unwrap_or(vec!["no directory".to_owned()]))
         .collect();
-    assert_eq!(halves.len(), 3, "whole, emptied, or gone: {halves:?}");
+    assert_eq!(halves.len(), 3, "expected a complete, an empty and a missing directory: {halves:?}");
 }
 
-/// Fsync rule 3: after a rename there is the old file or the new one, whole if it was synced.
+/// Fsync rule 3: after a rename there is the old file or the new one, complete if it was synced.
 #[test]
 fn rule_3_rename_is_atomic() {
     let disk = SimulatedDisk::new(1);
@@ -115,9 +117,10 @@ fn rule_3_rename_is_atomic() {
     assert!(old > 20 && new > 20, "{old} {new}");
 }
 
-/// Fsync rule 3: a rename that survives has taken the old name away, whatever happened to earlier changes of names.
+/// Fsync rule 3: a surviving rename removes the old name, even if earlier directory changes were
+/// lost.
 #[test]
-fn rule_3_a_file_never_has_two_names_in_a_folder() {
+fn rule_3_a_file_never_has_two_names_in_a_directory() {
     let disk = SimulatedDisk::new(1);
     for path in ["chain1", "temporary"] {
         make(&disk, path, b"old").sync().unwrap();
@@ -140,11 +143,11 @@ fn rule_3_a_file_never_has_two_names_in_a_folder() {
     assert_eq!(
         left.len(),
         9,
-        "three ends of the chain, three of the replacement: {left:?}"
+        "expected 3 outcomes of the chain times 3 of the replacement: {left:?}"
     );
 }
 
-/// Fsync rule 3, the other side: a name that survived says nothing about unsynced bytes.
+/// Limit of fsync rule 3: a durable name doesn't make the file's unsynced bytes durable.
 #[test]
 fn rule_3_a_renamed_file_that_was_not_synced_may_be_empty() {
     let disk = SimulatedDisk::new(1);
@@ -161,9 +164,9 @@ fn rule_3_a_renamed_file_that_was_not_synced_may_be_empty() {
     assert!(!outcomes(&disk, "current").contains(&Some(b"old".to_vec())));
 }
 
-/// Fsync rules 2 and 3 for a move between folders: two names, of which any subset survives.
+/// Fsync rules 2 and 3 for a move between directories: any subset of the two names may survive.
 #[test]
-fn rule_2_a_move_between_folders_is_two_names() {
+fn rule_2_a_move_between_directories_is_not_atomic() {
     let disk = SimulatedDisk::new(1);
     disk.create_dir("d").unwrap();
     make(&disk, "a", b"moved").sync().unwrap();
@@ -187,7 +190,7 @@ fn rule_2_a_move_between_folders_is_two_names() {
     assert_eq!(left.len(), 4, "{left:?}");
 }
 
-/// Fsync rule 4: what wasn't synced survives wholly, partly by sectors in any order, or not at all.
+/// Fsync rule 4: unsynced data survives completely, as any subset of its sectors, or not at all.
 #[test]
 fn rule_4_writes_tear_at_sectors() {
     let sector = usize::try_from(SECTOR_BYTES).unwrap();
@@ -204,15 +207,15 @@ fn rule_4_writes_tear_at_sectors() {
         let whole = left
             .chunks(sector)
             .all(|sector| sector.iter().all(|byte| *byte == sector[0]));
-        assert!(whole, "no sector is torn in itself");
+        assert!(whole, "a single sector must not be torn");
         patterns.insert(pattern);
     }
-    assert_eq!(patterns.len(), 8, "every subset of three sectors");
+    assert_eq!(patterns.len(), 8, "every subset of the three sectors must occur");
 }
 
-/// Fsync rule 4: sectors are those of the drive, wherever the write began.
+/// Fsync rule 4: sector boundaries are aligned to the file, regardless of where a write starts.
 #[test]
-fn rule_4_writes_tear_at_the_drives_sectors() {
+fn rule_4_unaligned_writes_tear_at_sector_boundaries() {
     let disk = SimulatedDisk::new(1);
     let file = make(&disk, "a", &[1; 1536]);
     file.sync().unwrap();
@@ -245,13 +248,14 @@ fn rule_4_writes_survive_in_any_order() {
     assert!(left.contains(&Some(vec![])));
     assert!(
         left.contains(&Some(vec![0; 5])),
-        "a length without its bytes"
+        "the length must be able to survive without the data"
     );
 }
 
-/// Fsync rule 5: after a failed sync reads still show the bytes, a later sync succeeds, and they are lost all the same.
+/// Fsync rule 5: after a failed sync, reads still return the data and a later sync succeeds, but
+/// the data is lost at power loss.
 #[test]
-fn rule_5_a_failed_sync_loses_data_for_good() {
+fn rule_5_a_failed_sync_loses_data_permanently() {
     let disk = SimulatedDisk::new(1);
     let file = make(&disk, "a", b"....");
     file.sync().unwrap();
@@ -274,7 +278,7 @@ fn rule_5_a_failed_sync_loses_data_for_good() {
     assert_eq!(
         left,
         BTreeSet::from(wanted),
-        "what the second sync covered is there"
+        "the data that the second sync covered must survive"
     );
     let survivor = disk.crash(Loss::Nothing);
     survivor
@@ -283,19 +287,19 @@ fn rule_5_a_failed_sync_loses_data_for_good() {
         .sync()
         .unwrap();
     let lost = survivor.crash(Loss::Everything).read_file("a").unwrap();
-    assert_eq!(lost, b"..34", "the next process can't save it either");
+    assert_eq!(lost, b"..34", "a sync by the next process must not recover the data");
 }
 
-/// Fsync rule 5 for names.
+/// Fsync rule 5 for directory entries.
 #[test]
-fn rule_5_a_failed_sync_of_a_folder_loses_names_for_good() {
+fn rule_5_a_failed_directory_sync_loses_names_permanently() {
     let disk = SimulatedDisk::new(1);
     make(&disk, "a", b"").sync().unwrap();
     disk.inject(Fault::full(1).only(Operation::SyncDir));
     let error = disk.sync_dir("").unwrap_err();
     assert!(
         error.is_final(),
-        "a full disk is no excuse for a sync: {error:?}"
+        "a sync that fails with a full disk must be final: {error:?}"
     );
     make(&disk, "b", b"").sync().unwrap();
     disk.sync_dir("").unwrap();
@@ -303,7 +307,8 @@ fn rule_5_a_failed_sync_of_a_folder_loses_names_for_good() {
     assert_eq!(disk.crash(Loss::Everything).list_all(), ["b"]);
 }
 
-/// Fsync rule 6: a full disk takes a part of a write and goes on when there is space again.
+/// Fsync rule 6: a write to a full disk is partly applied, and writes succeed again once space is
+/// freed.
 #[test]
 fn rule_6_a_full_disk_is_not_final() {
     let disk = SimulatedDisk::new(1);
@@ -334,7 +339,7 @@ fn rule_6_a_full_disk_is_not_final() {
     disk.remove("b").unwrap();
     assert_eq!(disk.free_bytes().unwrap(), 100);
     assert!(matches!(file.preallocate(200), Err(DiskError::Full { .. })));
-    assert_eq!(file.size().unwrap(), 107, "a part was allocated");
+    assert_eq!(file.size().unwrap(), 107, "the remaining free space must have been allocated");
     file.set_len(0).unwrap();
     assert_eq!(disk.free_bytes().unwrap(), 107);
     make(&disk, "c", &[8; 50]);
@@ -342,7 +347,7 @@ fn rule_6_a_full_disk_is_not_final() {
     assert_eq!(
         disk.free_bytes().unwrap(),
         107,
-        "a replaced file frees its bytes"
+        "replacing a file must free its space"
     );
     disk.create_dir("d").unwrap();
     make(&disk, "d/e", &[9; 7]);
@@ -352,7 +357,7 @@ fn rule_6_a_full_disk_is_not_final() {
     file.preallocate(1 << 30).unwrap();
 }
 
-/// Fsync rule 6: every other error of a write is final, and the range is unknown.
+/// Fsync rule 6: every other write error is final, and leaves the contents of the range unknown.
 #[test]
 fn rule_6_a_failed_write_is_final() {
     let mut left = BTreeSet::new();
@@ -370,7 +375,7 @@ fn rule_6_a_failed_write_is_final() {
 }
 
 #[test]
-fn faults_strike_the_calls_they_were_ordered_for() {
+fn faults_affect_only_matching_calls() {
     let disk = SimulatedDisk::new(1);
     disk.create_dir("log").unwrap();
     let log = make(&disk, "log/1", b"x");
@@ -404,7 +409,7 @@ fn faults_strike_the_calls_they_were_ordered_for() {
 type Call = fn(&SimulatedDisk, &dyn File) -> Result<(), DiskError>;
 
 #[test]
-fn every_call_can_fail_and_says_so() {
+fn every_call_can_fail_and_reports_its_operation() {
     let calls: [(Operation, Call); 13] = [
         (Operation::Open, |disk, _| {
             disk.open("new", OpenMode::New).map(drop)
@@ -439,7 +444,7 @@ fn every_call_can_fail_and_says_so() {
                 (1, before + 1),
                 "call {number}"
             );
-            // The fault is spent: now it runs, unless it happened although it failed.
+            // The fault has triggered, so the retry succeeds unless the failed call took effect.
             if let Err(again) = call(&disk, &*file) {
                 let done = matches!(again, DiskError::NotFound { .. } | DiskError::Exists { .. });
                 assert!(done, "call {number}: {again:?}");
@@ -451,11 +456,11 @@ fn every_call_can_fail_and_says_so() {
     assert!(disk.free_bytes().is_err());
     disk.inject(Fault::io(1));
     assert!(disk.lock().is_err());
-    assert!(disk.lock().is_ok(), "a failed call left no lock behind");
+    assert!(disk.lock().is_ok(), "a failed call must not take the lock");
 }
 
 #[test]
-fn a_process_dies_in_its_nth_call_and_stays_dead() {
+fn all_calls_fail_after_a_crash_in_the_nth_call() {
     let mut parts = BTreeSet::new();
     for seed in 0..50 {
         let disk = SimulatedDisk::new(seed);
@@ -476,11 +481,11 @@ fn a_process_dies_in_its_nth_call_and_stays_dead() {
         assert_eq!(after.read_file("a"), disk.read_file("a"));
         assert!(
             file.sync().is_err(),
-            "handles of the dead process stay dead"
+            "handles of the crashed process must keep failing"
         );
         parts.insert(after.read_file("a").unwrap());
     }
-    assert_eq!(parts.len(), 5, "the write got to any of its bytes");
+    assert_eq!(parts.len(), 5, "the write must be able to stop after any byte");
 }
 
 #[test]
@@ -493,7 +498,7 @@ fn a_crash_frees_the_lock_and_leaves_an_independent_disk() {
     drop(lock);
     assert!(
         after.lock().is_err(),
-        "the dead process gives nothing back that it hasn't got"
+        "the crashed process's guard must not release the new lock"
     );
     drop(held);
     make(&after, "a", b"y");
@@ -502,7 +507,7 @@ fn a_crash_frees_the_lock_and_leaves_an_independent_disk() {
 }
 
 #[test]
-fn one_seed_gives_one_outcome() {
+fn same_seed_gives_the_same_outcome() {
     let script = || {
         let disk = SimulatedDisk::new(9);
         for number in 0..20_u8 {
@@ -535,7 +540,7 @@ fn one_seed_gives_one_outcome() {
 }
 
 #[test]
-fn rot_and_files_put_there_survive_power_loss() {
+fn flipped_bytes_and_write_file_survive_power_loss() {
     let disk = SimulatedDisk::new(1);
     disk.write_file("a", b"abc");
     let file = disk.open("a", OpenMode::Existing).unwrap();
@@ -554,7 +559,7 @@ fn rot_and_files_put_there_survive_power_loss() {
     assert_eq!(
         after.read_file("b"),
         None,
-        "only the file that was put there is durable"
+        "only the file from write_file must be durable"
     );
     assert!(
         SEEDS
@@ -564,7 +569,7 @@ fn rot_and_files_put_there_survive_power_loss() {
 }
 
 #[test]
-fn figures_count_what_was_done() {
+fn counters_track_calls_syncs_and_bytes() {
     let disk = SimulatedDisk::new(1);
     let file = make(&disk, "a", &[1; 100]);
     file.preallocate(1000).unwrap();
@@ -581,7 +586,7 @@ fn figures_count_what_was_done() {
 }
 
 #[test]
-fn a_big_preallocated_file_crashes_fast() {
+fn crashing_with_a_large_preallocated_file_is_cheap() {
     let disk = SimulatedDisk::new(1);
     let file = disk.open("segment", OpenMode::New).unwrap();
     file.preallocate(64 << 20).unwrap();

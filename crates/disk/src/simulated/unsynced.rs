@@ -1,11 +1,11 @@
-//! What was changed since the last sync, for a file's bytes and for a folder's names alike.
+//! The list of changes since the last sync, used for both file contents and directory entries.
 //!
-//! A change has one of three standings, and a power loss treats each its own way:
+//! A change is in one of three states, which a power loss treats differently:
 //!
 //! ```text
-//!   pending ── sync ──► durable               (the list is emptied)
-//!      └────── failed sync ──► doomed         (fsync rule 5: the kernel calls it clean, the drive never got it)
-//!   pending behind a doomed one ── sync ──► synced    (durable, but replayed behind the doomed)
+//!   pending ── sync ──► durable           (the list is emptied)
+//!      └────── failed sync ──► doomed     (fsync rule 5: marked clean, but never written)
+//!   pending after a doomed change ── sync ──► synced    (durable; replayed after the doomed one)
 //! ```
 
 use sqlrep_env::{Entropy, SimulatedEntropy};
@@ -17,13 +17,14 @@ enum Standing {
     Doomed,
 }
 
-/// Changes in the order they were made.
+/// Changes in the order in which they were made.
 ///
-/// Invariant 1: behind a `Doomed` one nothing leaves the list, because what was synced later overrides it.
+/// Invariant 1: once the list contains a `Doomed` change, nothing is removed from it, because later
+/// synced changes must be replayed on top of that change.
 #[derive(Clone)]
 pub(super) struct Unsynced<C>(Vec<(C, Standing)>);
 
-/// What power loss did to a change.
+/// The effect of a power loss on a change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fate {
     Kept,
@@ -42,12 +43,12 @@ impl<C> Unsynced<C> {
         self.0.push((change, Standing::Pending));
     }
 
-    /// A change that is durable at once, whatever comes of those before it.
+    /// Adds a change that is durable immediately, regardless of earlier changes.
     pub(super) fn push_synced(&mut self, change: C) {
         self.0.push((change, Standing::Synced));
     }
 
-    /// A sync that succeeds: returns what has to be added to the durable state now.
+    /// Records a successful sync, and returns the changes to apply to the durable state.
     pub(super) fn sync(&mut self) -> Vec<C> {
         let doomed = |(_, standing): &(C, Standing)| *standing == Standing::Doomed;
         if !self.0.iter().any(doomed) {
@@ -69,9 +70,11 @@ impl<C> Unsynced<C> {
         }
     }
 
-    /// What power loss does to each change, in order. Without `luck` everything that isn't durable is lost.
+    /// Returns the effect of a power loss on each change, in order. Without `luck`, every change
+    /// that isn't durable is lost.
     ///
-    /// The odds are drawn once for the whole list, so that nearly all lost and nearly all kept happen as well.
+    /// The survival probability is chosen once for the whole list, so that outcomes in which nearly
+    /// all changes are lost or kept also occur.
     pub(super) fn fates(&self, luck: Option<&SimulatedEntropy>) -> Vec<(&C, Fate)> {
         let kept_of_16 = luck.map_or(0, |luck| 1 + luck.next() % 15);
         let fate = |standing| match luck {
@@ -86,7 +89,7 @@ impl<C> Unsynced<C> {
             .collect()
     }
 
-    /// The same list with each change translated, standings kept.
+    /// Maps each change through `change`, preserving its state.
     pub(super) fn translate<D>(&self, mut change: impl FnMut(&C) -> D) -> Unsynced<D> {
         let translated = self
             .0
