@@ -1,194 +1,160 @@
-//! Child processes that stop when their standard input closes.
+//! The node processes of a local cluster. Each node shuts down when its standard input closes.
 //!
-//! Invariant 1: no child outlives its [`Children`]: it stops in order, or is killed after a bounded wait.
-//! Invariant 2: every child's end is told exactly once, by [`Children::ended`] or [`Children::stop`].
+//! Invariant 1: no child outlives its [`Children`]. A child either shuts down gracefully or is
+//! killed after a timeout.
+//!
+//! Invariant 2: the exit of each child is reported exactly once, by [`Children::next_exit`] or
+//! [`Children::stop`].
 
 use crate::exit::Exit;
+use sqlrep_launcher::{Process, Shutdown};
 use std::fmt;
 use std::io;
-use std::path::Path;
-use std::process::{ExitStatus, Stdio};
+use std::process::Command;
 use std::time::Duration;
-use tokio::process::{Child, ChildStdin, Command};
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// How long a child may take to stop in order: handing over, draining, a checkpoint.
-const STOP_MAX: Duration = Duration::from_secs(20);
+/// Timeout for a graceful shutdown, which transfers leadership, drains requests and writes a
+/// checkpoint.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How a child ended.
+/// Interval between checks for children that have exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The termination of one child.
 #[derive(Debug)]
-pub(super) struct Ended {
+pub(super) struct ChildExit {
     id: u32,
-    status: io::Result<ExitStatus>,
-    /// Whether it was killed, since it didn't stop in time.
-    killed: bool,
+    shutdown: io::Result<Shutdown>,
 }
 
-impl Ended {
-    /// It stopped when it was told to, with code 0.
-    pub(super) fn in_order(&self) -> bool {
-        !self.killed && self.status.as_ref().is_ok_and(ExitStatus::success)
+impl ChildExit {
+    fn code(&self) -> Option<i32> {
+        match &self.shutdown {
+            Ok(Shutdown::Exited(status)) => status.code(),
+            Ok(Shutdown::Killed) | Err(_) => None,
+        }
     }
 
-    /// What it means for the whole: the child's own code where it has one.
+    /// Returns whether the child exited by itself with code 0.
+    pub(super) fn is_graceful(&self) -> bool {
+        self.code() == Some(0)
+    }
+
+    /// Returns the exit code for `sqlrep cluster`: the child's own error code, if it has one.
     pub(super) fn exit(&self) -> Exit {
-        let code = self.status.as_ref().ok().and_then(ExitStatus::code);
-        match code.and_then(Exit::of_code) {
+        match self.code().and_then(Exit::of_code) {
             None | Some(Exit::Ok) => Exit::Failed,
             Some(exit) => exit,
         }
     }
 }
 
-impl fmt::Display for Ended {
+impl fmt::Display for ChildExit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let id = self.id;
-        match &self.status {
-            Err(error) => write!(f, "node {id} can't be waited for: {error}"),
-            Ok(_) if self.killed => write!(
+        match &self.shutdown {
+            Err(error) => write!(f, "failed to wait for node {id}: {error}"),
+            Ok(Shutdown::Killed) => write!(
                 f,
-                "node {id} didn't stop within {STOP_MAX:?} and was killed"
+                "node {id} did not shut down within {STOP_TIMEOUT:?} and was killed"
             ),
-            Ok(status) => match status.code().and_then(Exit::of_code) {
-                Some(exit) => write!(f, "node {id} ended with {status}: {}", exit.meaning()),
-                None => write!(f, "node {id} ended with {status}"),
+            Ok(Shutdown::Exited(status)) => match status.code().and_then(Exit::of_code) {
+                Some(exit) => write!(f, "node {id} exited ({status}): {}", exit.meaning()),
+                None => write!(f, "node {id} exited ({status})"),
             },
         }
     }
 }
 
-pub(super) struct Children {
-    tending: JoinSet<Ended>,
-    stop: watch::Sender<bool>,
-}
-
-impl Default for Children {
-    fn default() -> Self {
-        Self {
-            tending: JoinSet::new(),
-            stop: watch::Sender::new(false),
-        }
-    }
-}
+/// The children whose exit has not been reported yet, with their node IDs.
+#[derive(Default)]
+pub(super) struct Children(Vec<(u32, Process)>);
 
 impl Children {
-    /// Starts a child. Its settings come from `flags` alone, not from this process's environment.
+    /// Starts a child. The standard input of `command` must be a pipe.
     ///
     /// # Errors
     ///
-    /// It can't be started.
-    pub(super) fn start(&mut self, id: u32, program: &Path, flags: &[String]) -> io::Result<()> {
-        let mut command = Command::new(program);
-        command
-            .args(flags)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .kill_on_drop(true);
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("SQLREP_") {
-                command.env_remove(name);
-            }
-        }
-        // Ctrl-C at the terminal reaches this process alone, which then stops its children.
+    /// Fails if the program cannot be started.
+    pub(super) fn start(&mut self, id: u32, mut command: Command) -> io::Result<()> {
+        // With a process group for each child, Ctrl-C in the terminal reaches only this process,
+        // which then stops its children.
         #[cfg(unix)]
-        command.process_group(0);
-        let mut child = command.spawn()?;
-        let leash = child.stdin.take().expect("asked for above");
-        self.tending
-            .spawn(tend(id, child, leash, self.stop.subscribe()));
+        std::os::unix::process::CommandExt::process_group(&mut command, 0);
+        self.0.push((id, Process::spawn(&mut command)?));
         Ok(())
     }
 
-    /// The next child that ends; none once all have.
-    pub(super) async fn ended(&mut self) -> Option<Ended> {
-        let next = self.tending.join_next().await?;
-        Some(next.expect("tending neither panics nor is aborted"))
-    }
-
-    /// Stops all that still run.
-    pub(super) async fn stop(mut self) -> Vec<Ended> {
-        self.stop.send_replace(true);
-        let mut all = Vec::new();
-        while let Some(ended) = self.ended().await {
-            all.push(ended);
-        }
-        all
-    }
-}
-
-async fn tend(
-    id: u32,
-    mut child: Child,
-    leash: ChildStdin,
-    mut stop: watch::Receiver<bool>,
-) -> Ended {
-    tokio::select! {
-        status = child.wait() => return Ended { id, status, killed: false },
-        _ = stop.wait_for(|stop| *stop) => {}
-    }
-    drop(leash);
-    match tokio::time::timeout(STOP_MAX, child.wait()).await {
-        Ok(status) => Ended {
-            id,
-            status,
-            killed: false,
-        },
-        Err(_) => {
-            let killed = child.kill().await;
-            let status = match killed {
-                Ok(()) => child.wait().await,
-                Err(error) => Err(error),
-            };
-            Ended {
-                id,
-                status,
-                killed: true,
+    /// Waits for the next child to exit. Returns `None` if no child is left.
+    pub(super) async fn next_exit(&mut self) -> Option<ChildExit> {
+        while !self.0.is_empty() {
+            for index in 0..self.0.len() {
+                if let Some(status) = self.0[index].1.try_wait().transpose() {
+                    let (id, _process) = self.0.remove(index);
+                    let shutdown = status.map(Shutdown::Exited);
+                    return Some(ChildExit { id, shutdown });
+                }
             }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
+        None
+    }
+
+    /// Shuts down all remaining children concurrently.
+    pub(super) async fn stop(self) -> Vec<ChildExit> {
+        let mut stopping = JoinSet::new();
+        for (id, mut process) in self.0 {
+            stopping.spawn_blocking(move || ChildExit {
+                id,
+                shutdown: process.stop(STOP_TIMEOUT),
+            });
+        }
+        stopping.join_all().await
     }
 }
 
 #[cfg(all(test, unix))]
 mod tests {
     use super::*;
+    use std::process::Stdio;
 
     fn start(children: &mut Children, id: u32, script: &str) {
-        let flags = ["-c".to_owned(), script.to_owned()];
-        let started = children.start(id, Path::new("/bin/sh"), &flags);
-        started.expect("every Unix has a shell");
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", script]).stdin(Stdio::piped());
+        children.start(id, command).unwrap();
     }
 
     #[tokio::test]
-    async fn closing_the_leash_stops_in_order() {
+    async fn closing_stdin_shuts_children_down() {
         let mut children = Children::default();
         start(&mut children, 1, "cat");
         start(&mut children, 2, "cat; exit 5");
-        let mut ended = children.stop().await;
-        ended.sort_by_key(|one| one.id);
-        assert!(ended[0].in_order());
-        assert!(!ended[1].in_order());
-        assert_eq!(ended[1].exit(), Exit::Disk);
-        assert!(ended[1].to_string().contains("write or fsync failed"));
+        let mut exits = children.stop().await;
+        exits.sort_by_key(|exit| exit.id);
+        assert!(exits[0].is_graceful());
+        assert!(!exits[1].is_graceful());
+        assert_eq!(exits[1].exit(), Exit::Disk);
+        assert!(exits[1].to_string().contains(Exit::Disk.meaning()));
     }
 
     #[tokio::test]
-    async fn a_child_that_dies_is_told_once() {
+    async fn exit_of_a_child_is_reported_once() {
         let mut children = Children::default();
         start(&mut children, 1, "exit 4");
         start(&mut children, 2, "cat");
-        let dead = children.ended().await.unwrap();
+        let dead = children.next_exit().await.unwrap();
         assert_eq!((dead.id, dead.exit()), (1, Exit::AddressInUse));
         let rest = children.stop().await;
-        assert_eq!(rest.iter().map(|one| one.id).collect::<Vec<_>>(), [2]);
+        assert_eq!(rest.iter().map(|exit| exit.id).collect::<Vec<_>>(), [2]);
     }
 
     #[tokio::test]
-    async fn a_signal_is_a_failure() {
+    async fn death_by_signal_is_a_failure() {
         let mut children = Children::default();
         start(&mut children, 1, "kill -9 $$");
-        let dead = children.ended().await.unwrap();
-        assert!(!dead.in_order());
+        let dead = children.next_exit().await.unwrap();
+        assert!(!dead.is_graceful());
         assert_eq!(dead.exit(), Exit::Failed);
     }
 }

@@ -1,69 +1,69 @@
-//! `sqlrep cluster`: nodes as child processes of this very executable, on loopback, to try things.
+//! `sqlrep cluster`: runs a trial cluster on loopback, with each node as a child process of the
+//! current executable.
 //!
 //! ```text
-//!   plan (ports, folders) ─► a child per node ─► /readyz of each ─► addresses are printed
-//!   Ctrl-C, SIGTERM ─► standard input of each child closes ─► each stops in order ─► the temporary folder goes
+//!   start: choose ports ─► spawn the nodes ─► poll /readyz ─► print the addresses
+//!   Ctrl-C, SIGTERM: close each node's stdin ─► nodes shut down ─► remove the temporary directory
 //! ```
 //!
-//! A child's standard input is its leash: if this process dies, however it dies, no node is left behind.
-//! It doesn't restart a node that died: it tells of it.
+//! Each node shuts down when its standard input closes, so no node keeps running even if this
+//! process is killed. A node that exits is reported but not restarted.
 
 mod children;
 mod plan;
 
 use crate::arguments::ClusterArguments;
-use crate::client::Client;
 use crate::exit::Exit;
 use crate::signals::Signals;
 use crate::terminal;
-use children::{Children, Ended};
-use plan::{Place, Plan};
+use children::{ChildExit, Children};
+use plan::{NodePorts, Plan};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// How long all nodes together may take to be ready.
-const READY_MAX: Duration = Duration::from_secs(60);
+/// Timeout for all nodes to become ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Between two questions whether a node is ready.
-const READY_PAUSE: Duration = Duration::from_millis(50);
+/// Interval between two readiness probes of a node.
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long one such question may take.
-const READY_ANSWER_MAX: Duration = Duration::from_secs(2);
-
-/// Why there is no cluster.
+/// An error that prevents the cluster from starting or stops it.
 #[derive(Debug, thiserror::Error)]
 enum ClusterError {
     #[error("{0}")]
     Usage(String),
-    #[error("the folder {folder} can't be used: {source}")]
-    Folder { folder: PathBuf, source: io::Error },
+    #[error("failed to use the directory {directory}: {source}")]
+    Directory {
+        directory: PathBuf,
+        source: io::Error,
+    },
     #[error("{0}")]
     Ports(String),
-    #[error("a node can't be started: {0}")]
+    #[error("failed to start the cluster: {0}")]
     Start(io::Error),
     #[error("{0}")]
-    Ended(String, Exit),
-    #[error("not all nodes were ready after 60 s; --log-level info tells more")]
-    Late,
+    NodeExited(ChildExit),
+    #[error("the nodes did not become ready within 60 s; run with --log-level info for details")]
+    ReadyTimeout,
 }
 
 impl ClusterError {
     fn exit(&self) -> Exit {
         match self {
             Self::Usage(_) => Exit::Usage,
-            Self::Folder { .. } => Exit::DirectoryRefused,
+            Self::Directory { .. } => Exit::DirectoryRefused,
             Self::Ports(_) => Exit::AddressInUse,
-            Self::Start(_) | Self::Late => Exit::Failed,
-            Self::Ended(_, exit) => *exit,
+            Self::Start(_) | Self::ReadyTimeout => Exit::Failed,
+            Self::NodeExited(child) => child.exit(),
         }
     }
 }
 
-/// Runs a cluster until it is told to stop.
+/// Runs a cluster until this process receives SIGINT or SIGTERM, or until all nodes have exited.
 pub(crate) fn run(arguments: &ClusterArguments) -> Exit {
-    match cluster(arguments) {
+    match run_cluster(arguments) {
         Ok(()) => Exit::Ok,
         Err(error) => {
             terminal::error(&error);
@@ -72,31 +72,33 @@ pub(crate) fn run(arguments: &ClusterArguments) -> Exit {
     }
 }
 
-fn cluster(arguments: &ClusterArguments) -> Result<(), ClusterError> {
+fn run_cluster(arguments: &ClusterArguments) -> Result<(), ClusterError> {
     let temporary = match &arguments.data_dir {
         Some(_) => None,
-        None => Some(temporary()?),
+        None => Some(create_temporary_directory()?),
     };
-    let kept = arguments.data_dir.as_deref();
-    let folder = temporary.as_ref().map(TempDir::path).or(kept);
-    let folder = folder.expect("one of the two is there");
-    let plan = Plan::of(folder, arguments.nodes, kept.is_some())?;
+    let persistent = arguments.data_dir.as_deref();
+    let directory = temporary.as_ref().map(TempDir::path).or(persistent);
+    let directory = directory.expect("a temporary directory exists unless --data-dir is set");
+    let (plan, _port_locks) = Plan::open(directory, arguments.nodes, persistent.is_some())?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()
         .map_err(ClusterError::Start)?;
-    let done = runtime.block_on(serve(arguments, &plan, folder));
+    let result = runtime.block_on(serve(arguments, &plan, directory));
     if let Some(Err(error)) = temporary.map(TempDir::close) {
-        terminal::note(&format!("warning: the temporary folder stays: {error}\n"));
+        terminal::note(&format!(
+            "warning: failed to remove the temporary directory: {error}\n"
+        ));
     }
-    done
+    result
 }
 
-fn temporary() -> Result<TempDir, ClusterError> {
-    let made = tempfile::Builder::new().prefix("sqlrep-").tempdir();
-    made.map_err(|source| ClusterError::Folder {
-        folder: std::env::temp_dir(),
+fn create_temporary_directory() -> Result<TempDir, ClusterError> {
+    let created = tempfile::Builder::new().prefix("sqlrep-").tempdir();
+    created.map_err(|source| ClusterError::Directory {
+        directory: std::env::temp_dir(),
         source,
     })
 }
@@ -104,97 +106,90 @@ fn temporary() -> Result<TempDir, ClusterError> {
 async fn serve(
     arguments: &ClusterArguments,
     plan: &Plan,
-    folder: &Path,
+    directory: &Path,
 ) -> Result<(), ClusterError> {
     let mut signals = Signals::listen().map_err(ClusterError::Start)?;
     let program = std::env::current_exe().map_err(ClusterError::Start)?;
     let mut children = Children::default();
-    for place in &plan.nodes {
-        let flags = plan.flags(place, folder, arguments);
+    for node in &plan.nodes {
+        let command = plan.command(node, directory, arguments).build(&program);
         children
-            .start(place.id, &program, &flags)
+            .start(node.id, command)
             .map_err(ClusterError::Start)?;
     }
-    let done = tokio::select! {
+    let persistent = arguments.data_dir.is_some();
+    let result = tokio::select! {
         () = signals.stop() => Ok(()),
-        served = watch(plan, folder, arguments.data_dir.is_some(), &mut children) => served,
+        result = supervise(plan, directory, persistent, &mut children) => result,
     };
-    let ended = children.stop().await;
-    done.and_then(|()| stopped(&ended))
+    let exits = children.stop().await;
+    result?;
+    // The first node that failed to shut down gracefully determines the exit code.
+    match exits.into_iter().find(|exit| !exit.is_graceful()) {
+        Some(exit) => Err(ClusterError::NodeExited(exit)),
+        None => Ok(()),
+    }
 }
 
-/// Tells when the nodes are ready and when one dies; returns when all are gone or the start failed.
-async fn watch(
+/// Prints the addresses once the nodes are ready, then reports each node that exits. Returns when
+/// startup fails or no node is left.
+async fn supervise(
     plan: &Plan,
-    folder: &Path,
-    kept: bool,
+    directory: &Path,
+    persistent: bool,
     children: &mut Children,
 ) -> Result<(), ClusterError> {
+    let ready = tokio::time::timeout(READY_TIMEOUT, wait_until_ready(plan));
     tokio::select! {
-        ready = tokio::time::timeout(READY_MAX, ready(plan)) => ready.map_err(|_| ClusterError::Late)?,
-        Some(ended) = children.ended() => return Err(lost(&ended)),
+        ready = ready => ready.map_err(|_| ClusterError::ReadyTimeout)?,
+        Some(exit) = children.next_exit() => return Err(ClusterError::NodeExited(exit)),
     }
-    terminal::out(&welcome(plan, folder, kept)).map_err(ClusterError::Start)?;
+    terminal::out(&banner(plan, directory, persistent)).map_err(ClusterError::Start)?;
     let mut last = None;
-    while let Some(ended) = children.ended().await {
-        terminal::error(format!("{ended}; the others go on"));
-        last = Some(ended);
+    while let Some(exit) = children.next_exit().await {
+        terminal::error(format!("{exit}; any remaining nodes keep running"));
+        last = Some(exit);
     }
     match last {
-        Some(ended) => Err(lost(&ended)),
+        Some(exit) => Err(ClusterError::NodeExited(exit)),
         None => Ok(()),
     }
 }
 
-fn lost(ended: &Ended) -> ClusterError {
-    ClusterError::Ended(ended.to_string(), ended.exit())
-}
-
-/// The first child that didn't stop in order decides.
-fn stopped(ended: &[Ended]) -> Result<(), ClusterError> {
-    match ended.iter().find(|ended| !ended.in_order()) {
-        Some(ended) => Err(lost(ended)),
-        None => Ok(()),
-    }
-}
-
-async fn ready(plan: &Plan) {
-    for place in &plan.nodes {
-        while !is_ready(place).await {
-            tokio::time::sleep(READY_PAUSE).await;
+async fn wait_until_ready(plan: &Plan) {
+    for node in &plan.nodes {
+        while !is_ready(node).await {
+            tokio::time::sleep(READY_POLL_INTERVAL).await;
         }
     }
 }
 
-async fn is_ready(place: &Place) -> bool {
-    let url = place.http().to_string();
-    let asked = tokio::task::spawn_blocking(move || {
-        let target = url.parse().expect("an address is a target");
-        Client::with_limit(target, READY_ANSWER_MAX).is_ready()
-    });
-    asked.await.unwrap_or(false)
+async fn is_ready(node: &NodePorts) -> bool {
+    let http = node.http();
+    let probe = tokio::task::spawn_blocking(move || sqlrep_launcher::is_ready(&http, "/readyz"));
+    probe.await.unwrap_or(false)
 }
 
-fn welcome(plan: &Plan, folder: &Path, kept: bool) -> String {
-    let nodes: String = plan
-        .nodes
-        .iter()
-        .map(|place| {
-            format!(
-                "node {}  http://{}  raft {}\n",
-                place.id,
-                place.http(),
-                place.raft()
-            )
-        })
-        .collect();
-    let first = plan.nodes.first().expect("a cluster has a node").http();
-    let fate = if kept { "kept" } else { "removed at the end" };
+/// Returns the text that is printed when the cluster is ready. Scripts parse the `node` lines and
+/// wait for `Ctrl-C` in the last line.
+fn banner(plan: &Plan, directory: &Path, persistent: bool) -> String {
+    let line = |node: &NodePorts| {
+        let (id, http, raft) = (node.id, node.http(), node.raft());
+        format!("node {id}  http://{http}  raft {raft}\n")
+    };
+    let nodes: String = plan.nodes.iter().map(line).collect();
+    let first = plan.nodes.first().expect("a cluster is never empty").http();
+    let lifetime = if persistent {
+        "kept"
+    } else {
+        "removed on exit"
+    };
     format!(
         "{nodes}\nTry:\n  curl -s http://{first}/db/request -H 'Content-Type: application/json' \
-         -d '[\"CREATE TABLE IF NOT EXISTS t (x)\", \"INSERT INTO t VALUES (1)\", \"SELECT * FROM t\"]'\n  \
-         sqlrep shell --addr http://{first}\n\nData in {} ({fate}). Ctrl-C stops all nodes.\n",
-        folder.display()
+         -d '[\"CREATE TABLE IF NOT EXISTS t (x)\", \"INSERT INTO t VALUES (1)\", \
+         \"SELECT * FROM t\"]'\n  \
+         sqlrep shell --addr http://{first}\n\nData in {} ({lifetime}). Ctrl-C stops all nodes.\n",
+        directory.display()
     )
 }
 
@@ -203,14 +198,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_printed_names_every_node_and_a_request() {
-        let folder = tempfile::tempdir().unwrap();
-        let plan = Plan::of(folder.path(), 3, false).unwrap();
-        let text = welcome(&plan, folder.path(), false);
-        for place in &plan.nodes {
-            assert!(text.contains(&format!("http://{}", place.http())), "{text}");
+    fn banner_lists_every_node_and_a_sample_request() {
+        let directory = tempfile::tempdir().unwrap();
+        let (plan, _port_locks) = Plan::open(directory.path(), 3, false).unwrap();
+        let text = banner(&plan, directory.path(), false);
+        for node in &plan.nodes {
+            assert!(text.contains(&format!("http://{}", node.http())), "{text}");
         }
         assert!(text.contains("curl -s http://127.0.0.1:"), "{text}");
-        assert!(text.contains("removed at the end"), "{text}");
+        assert!(text.contains("removed on exit"), "{text}");
     }
 }

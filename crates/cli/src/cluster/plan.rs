@@ -1,69 +1,85 @@
-//! Who listens where. With a folder that is kept, the plan is kept in it too, since members know each other by address.
+//! The assignment of ports to nodes. With `--data-dir`, the plan is saved in that directory,
+//! because members identify each other by address.
 //!
-//! Invariant: a kept plan is used as it is or not at all; a port of it that is taken is an error, never another port.
+//! Invariant: a saved plan is used unchanged or not at all. If one of its ports is in use, startup
+//! fails instead of choosing another port.
 
 use super::ClusterError;
-use crate::address::Address;
 use crate::arguments::ClusterArguments;
 use serde::{Deserialize, Serialize};
+use sqlrep_launcher::{NodeCommand, PortLock, is_port_free};
 use std::io::{self, ErrorKind};
-use std::net::TcpListener;
 use std::path::Path;
 
-/// Where a plan is kept.
+/// Name of the file that stores the plan.
 const FILE: &str = "cluster.toml";
 
-/// The first pair of ports that is tried, as a lone node's.
+/// First port to try. It is also the default HTTP port of a single node.
 const PORT_FIRST: u16 = 4001;
 
 const PORT_LAST: u16 = 4999;
 
-/// A node's number and ports on loopback.
+/// The ID and the loopback ports of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Place {
+pub(super) struct NodePorts {
     pub(super) id: u32,
     http_port: u16,
     raft_port: u16,
 }
 
-impl Place {
-    pub(super) fn http(&self) -> Address {
-        Address::loopback(self.http_port)
+impl NodePorts {
+    pub(super) fn http(&self) -> String {
+        format!("127.0.0.1:{}", self.http_port)
     }
 
-    pub(super) fn raft(&self) -> Address {
-        Address::loopback(self.raft_port)
+    pub(super) fn raft(&self) -> String {
+        format!("127.0.0.1:{}", self.raft_port)
     }
 }
 
-/// All nodes.
+/// The ports of all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Plan {
-    pub(super) nodes: Vec<Place>,
+    pub(super) nodes: Vec<NodePorts>,
 }
 
 impl Plan {
-    /// The plan that `folder` holds, or a new one, kept there if `kept`.
-    pub(super) fn of(folder: &Path, nodes: u32, kept: bool) -> Result<Self, ClusterError> {
-        let told = |source| ClusterError::Folder {
-            folder: folder.to_owned(),
+    /// Loads the plan from `directory`, or creates a new plan and saves it there if `persistent`.
+    ///
+    /// The returned locks keep clusters that start concurrently from choosing the same ports.
+    pub(super) fn open(
+        directory: &Path,
+        nodes: u32,
+        persistent: bool,
+    ) -> Result<(Self, Vec<PortLock>), ClusterError> {
+        let directory_error = |source| ClusterError::Directory {
+            directory: directory.to_owned(),
             source,
         };
-        if let Some(plan) = Self::load(folder).map_err(told)? {
-            plan.fits(folder, nodes)?;
-            return Ok(plan);
+        let mut locks = Vec::new();
+        if let Some(plan) = Self::load(directory).map_err(directory_error)? {
+            plan.validate(directory, nodes)?;
+            // The ports are fixed, so there is no alternative if one of them is already locked.
+            for node in &plan.nodes {
+                locks.extend(PortLock::try_acquire(node.http_port).map_err(ClusterError::Start)?);
+            }
+            return Ok((plan, locks));
         }
-        let plan = Self::free(nodes, is_free)?;
-        if kept {
-            plan.save(folder).map_err(told)?;
+        let plan = Self::allocate(nodes, |http_port, raft_port| {
+            let lock = PortLock::try_acquire(http_port)?;
+            let lock = lock.filter(|_| is_port_free(http_port) && is_port_free(raft_port));
+            Ok(lock.map(|lock| locks.push(lock)).is_some())
+        })?;
+        if persistent {
+            plan.save(directory).map_err(directory_error)?;
         }
-        Ok(plan)
+        Ok((plan, locks))
     }
 
-    fn load(folder: &Path) -> io::Result<Option<Self>> {
-        let text = match std::fs::read_to_string(folder.join(FILE)) {
+    fn load(directory: &Path) -> io::Result<Option<Self>> {
+        let text = match std::fs::read_to_string(directory.join(FILE)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             text => text?,
         };
@@ -72,85 +88,82 @@ impl Plan {
             .map_err(|error| io::Error::new(ErrorKind::InvalidData, format!("{FILE}: {error}")))
     }
 
-    fn save(&self, folder: &Path) -> io::Result<()> {
+    fn save(&self, directory: &Path) -> io::Result<()> {
         let text = toml::to_string(self).map_err(io::Error::other)?;
-        std::fs::create_dir_all(folder)?;
-        std::fs::write(folder.join(FILE), text)
+        std::fs::create_dir_all(directory)?;
+        std::fs::write(directory.join(FILE), text)
     }
 
-    fn fits(&self, folder: &Path, nodes: u32) -> Result<(), ClusterError> {
-        let held = self.nodes.len();
-        if usize::try_from(nodes) != Ok(held) {
+    /// Checks that a saved plan has the requested size and that its ports are free.
+    fn validate(&self, directory: &Path, nodes: u32) -> Result<(), ClusterError> {
+        let size = self.nodes.len();
+        if usize::try_from(nodes) != Ok(size) {
             return Err(ClusterError::Usage(format!(
-                "{} holds a cluster of {held} nodes; give --nodes {held} or another --data-dir",
-                folder.display()
+                "{} contains a cluster of {size} nodes; pass --nodes {size} or a different \
+                 --data-dir",
+                directory.display()
             )));
         }
-        let ports = self
+        let mut ports = self
             .nodes
             .iter()
-            .flat_map(|one| [one.http_port, one.raft_port]);
-        match ports.into_iter().find(|&port| !is_free(port)) {
+            .flat_map(|node| [node.http_port, node.raft_port]);
+        match ports.find(|&port| !is_port_free(port)) {
             Some(port) => Err(ClusterError::Ports(format!(
-                "port {port} of the cluster in {} is in use; stop what uses it",
-                folder.display()
+                "port {port} of the cluster in {} is in use; stop the process that listens on it",
+                directory.display()
             ))),
             None => Ok(()),
         }
     }
 
-    /// The first pairs of neighbouring ports that are free.
-    fn free(nodes: u32, is_free: impl Fn(u16) -> bool) -> Result<Self, ClusterError> {
-        let pairs = (PORT_FIRST..PORT_LAST).step_by(2);
-        let free = pairs.filter(|&port| is_free(port) && is_free(port + 1));
-        let place = |(id, http_port)| Place {
-            id,
-            http_port,
-            raft_port: http_port + 1,
-        };
-        let places: Vec<Place> = (1..=nodes).zip(free).map(place).collect();
-        if usize::try_from(nodes) != Ok(places.len()) {
-            return Err(ClusterError::Ports(format!(
-                "no {nodes} pairs of ports are free from {PORT_FIRST} to {PORT_LAST}"
-            )));
+    /// Assigns each node the first pair of consecutive ports for which `claim` returns true.
+    fn allocate(
+        count: u32,
+        mut claim: impl FnMut(u16, u16) -> io::Result<bool>,
+    ) -> Result<Self, ClusterError> {
+        let mut candidates = (PORT_FIRST..PORT_LAST).step_by(2);
+        let mut nodes = Vec::new();
+        for id in 1..=count {
+            let http_port = loop {
+                let port = candidates.next().ok_or_else(|| {
+                    ClusterError::Ports(format!(
+                        "failed to find {count} free pairs of ports from {PORT_FIRST} to \
+                         {PORT_LAST}"
+                    ))
+                })?;
+                if claim(port, port + 1).map_err(ClusterError::Start)? {
+                    break port;
+                }
+            };
+            nodes.push(NodePorts {
+                id,
+                http_port,
+                raft_port: http_port + 1,
+            });
         }
-        Ok(Self { nodes: places })
+        Ok(Self { nodes })
     }
 
-    /// The command line of one node.
-    pub(super) fn flags(
+    /// Returns the command line of one node.
+    pub(super) fn command(
         &self,
-        place: &Place,
-        folder: &Path,
-        how: &ClusterArguments,
-    ) -> Vec<String> {
-        let data = folder.join(place.id.to_string());
-        let mut flags = vec![
-            "node".to_owned(),
-            format!("--mode={}", how.mode.of_node()),
-            format!("--node-id={}", place.id),
-            format!("--data-dir={}", data.display()),
-            format!("--http-addr={}", place.http()),
-            format!("--raft-addr={}", place.raft()),
-            format!("--log-level={}", how.log_level),
-            "--stop-with-stdin".to_owned(),
-        ];
-        if self.nodes.len() > 1 {
-            let all: Vec<String> = self
-                .nodes
-                .iter()
-                .map(|one| one.raft().to_string())
-                .collect();
-            flags.push(format!("--join={}", all.join(",")));
-            flags.push(format!("--bootstrap-expect={}", all.len()));
+        node: &NodePorts,
+        directory: &Path,
+        arguments: &ClusterArguments,
+    ) -> NodeCommand {
+        let data_dir = directory.join(node.id.to_string());
+        let command = NodeCommand::new(&data_dir, node.http(), node.raft())
+            .id(node.id)
+            .mode(arguments.mode.of_node())
+            .option("log-level", &arguments.log_level)
+            .stop_with_stdin();
+        let members: Vec<String> = self.nodes.iter().map(NodePorts::raft).collect();
+        match members.len() {
+            1 => command,
+            _ => command.bootstrap(&members),
         }
-        flags
     }
-}
-
-/// Whether somebody could listen there right now.
-fn is_free(port: u16) -> bool {
-    TcpListener::bind(("127.0.0.1", port)).is_ok()
 }
 
 #[cfg(test)]
@@ -159,76 +172,86 @@ mod tests {
     use crate::arguments::{Command, Program};
     use crate::node::Mode;
     use clap::Parser;
+    use sqlrep_launcher::free_addresses;
+    use std::net::TcpListener;
 
     fn ports(plan: &Plan) -> Vec<(u16, u16)> {
-        let pair = |one: &Place| (one.http_port, one.raft_port);
+        let pair = |node: &NodePorts| (node.http_port, node.raft_port);
         plan.nodes.iter().map(pair).collect()
     }
 
+    fn allocate(count: u32, is_free: impl Fn(u16) -> bool) -> Result<Plan, ClusterError> {
+        Plan::allocate(count, |http, raft| Ok(is_free(http) && is_free(raft)))
+    }
+
     #[test]
-    fn a_plan_begins_at_4001_and_passes_over_what_is_taken() {
-        let plan = Plan::free(3, |_| true).unwrap();
+    fn allocation_starts_at_4001_and_skips_ports_in_use() {
+        let plan = allocate(3, |_| true).unwrap();
         assert_eq!(ports(&plan), [(4001, 4002), (4003, 4004), (4005, 4006)]);
-        let plan = Plan::free(2, |port| port != 4001 && port != 4006).unwrap();
+        let plan = allocate(2, |port| port != 4001 && port != 4006).unwrap();
         assert_eq!(ports(&plan), [(4003, 4004), (4007, 4008)]);
-        let none = Plan::free(1, |port| port % 2 == 0).unwrap_err();
-        assert!(none.to_string().contains("from 4001 to 4999"), "{none}");
+        let error = allocate(1, |port| port % 2 == 0).unwrap_err();
+        assert!(error.to_string().contains("from 4001 to 4999"), "{error}");
     }
 
     #[test]
-    fn a_kept_plan_comes_back_and_another_size_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let kept = folder.path().join("new");
-        let ports = [0; 4].map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
-        let [a, b, c, d] = ports.each_ref().map(|one| one.local_addr().unwrap().port());
-        let plan = Plan {
-            nodes: vec![
-                Place {
-                    id: 1,
-                    http_port: a,
-                    raft_port: b,
-                },
-                Place {
-                    id: 2,
-                    http_port: c,
-                    raft_port: d,
-                },
-            ],
+    fn concurrent_clusters_get_different_ports() {
+        let directory = tempfile::tempdir().unwrap();
+        let (first, _first_locks) = Plan::open(directory.path(), 2, false).unwrap();
+        let (second, _second_locks) = Plan::open(directory.path(), 2, false).unwrap();
+        let (first, second) = (ports(&first), ports(&second));
+        assert!(first.iter().all(|pair| !second.contains(pair)));
+    }
+
+    #[test]
+    fn saved_plan_is_reused_and_a_different_size_is_rejected() {
+        let directory = tempfile::tempdir().unwrap();
+        let saved = directory.path().join("new");
+        let addresses = free_addresses(4).unwrap();
+        let listeners = [0, 1, 2, 3].map(|index| TcpListener::bind(&addresses[index]).unwrap());
+        let port = |index: usize| listeners[index].local_addr().unwrap().port();
+        let node = |id, index| NodePorts {
+            id,
+            http_port: port(index),
+            raft_port: port(index + 1),
         };
-        plan.save(&kept).unwrap();
-        let taken = Plan::of(&kept, 2, true).unwrap_err();
-        assert!(taken.to_string().contains("in use"), "{taken}");
-        drop(ports);
-        assert_eq!(Plan::of(&kept, 2, true).unwrap(), plan);
-        let other = Plan::of(&kept, 3, true).unwrap_err();
-        assert!(other.to_string().contains("give --nodes 2"), "{other}");
+        let plan = Plan {
+            nodes: vec![node(1, 0), node(2, 2)],
+        };
+        plan.save(&saved).unwrap();
+        let error = Plan::open(&saved, 2, true).unwrap_err();
+        assert!(error.to_string().contains("in use"), "{error}");
+        drop(listeners);
+        assert_eq!(Plan::open(&saved, 2, true).unwrap().0, plan);
+        let error = Plan::open(&saved, 3, true).unwrap_err();
+        assert!(error.to_string().contains("pass --nodes 2"), "{error}");
     }
 
     #[test]
-    fn a_damaged_plan_is_refused_by_name() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join(FILE), "nodes = 3").unwrap();
-        let error = Plan::of(folder.path(), 3, true).unwrap_err();
+    fn error_for_a_corrupt_plan_names_the_file() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join(FILE), "nodes = 3").unwrap();
+        let error = Plan::open(directory.path(), 3, true).unwrap_err();
         assert!(error.to_string().contains(FILE), "{error}");
     }
 
     #[test]
-    fn the_children_understand_their_flags() {
-        let plan = Plan::free(3, |_| true).unwrap();
-        let how = ClusterArguments {
+    fn node_command_lines_parse() {
+        let plan = allocate(3, |_| true).unwrap();
+        let arguments = ClusterArguments {
             nodes: 3,
             mode: Mode::Page,
             data_dir: None,
             log_level: "error".to_owned(),
         };
-        for place in &plan.nodes {
-            let flags = plan.flags(place, Path::new("data"), &how);
-            let program = Program::try_parse_from(["sqlrep".to_owned()].into_iter().chain(flags));
-            let Command::Node(node) = program.unwrap().command else {
-                panic!("no node");
+        for ports in &plan.nodes {
+            let command = plan.command(ports, Path::new("data"), &arguments);
+            let line = [&["sqlrep".into()], command.arguments()].concat();
+            let Command::Node(node) = Program::try_parse_from(line).unwrap().command else {
+                panic!("expected the node subcommand");
             };
             assert_eq!((node.join.len(), node.bootstrap_expect), (3, Some(3)));
-            assert_eq!(node.http_addr, Some(place.http()));
+            assert_eq!(node.http_addr, Some(ports.http().parse().unwrap()));
             assert_eq!(node.mode, Some(Mode::Page));
         }
     }
