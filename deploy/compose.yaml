@@ -1,5 +1,5 @@
-# Three nodes on one machine: docker compose -f deploy/compose.yaml up
-# Clients reach them at localhost:4001, 4003 and 4005.
+# Runs three nodes on one machine: docker compose -f deploy/compose.yaml up
+# The nodes serve clients at localhost:4001, localhost:4003 and localhost:4005.
 x-node: &node
   image: sqlrep
   build:

@@ -1,5 +1,5 @@
-# Three nodes with a disk each: kubectl apply -f deploy/kubernetes.yaml
-# Clients of the same cluster reach any ready node at http://sqlrep:4001.
+# Runs three nodes, each with its own volume: kubectl apply -f deploy/kubernetes.yaml
+# Clients inside the Kubernetes cluster reach a ready node at http://sqlrep:4001.
 apiVersion: v1
 kind: Service
 metadata:
@@ -10,7 +10,7 @@ spec:
   ports:
     - {name: http, port: 4001}
 ---
-# Leads to every pod, also to those that aren't ready: nodes find each other by it.
+# Headless service for peer discovery. It resolves to all pods, including pods that aren't ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -39,7 +39,7 @@ metadata:
 spec:
   serviceName: sqlrep-nodes
   replicas: 3
-  # A new cluster forms once all three are there.
+  # Start the pods in parallel, because a new cluster forms only when all three are running.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app: sqlrep}
@@ -75,7 +75,7 @@ spec:
           ports:
             - {name: http, containerPort: 4001}
             - {name: raft, containerPort: 4002}
-          # A node that replays its log or waits for others is alive.
+          # `noleader` keeps the probe passing while the node replays its log or waits for a quorum.
           livenessProbe:
             httpGet: {path: "/readyz?noleader", port: http}
             periodSeconds: 10
