@@ -1,155 +1,328 @@
-//! The manual's examples, run as they stand there: each command prints what its page says.
+//! Runs the examples of the documentation and compares their output with the documented output.
 //!
-//! They are the blocks marked `console`: a line that begins with `$` is a `curl` or a `sqlrep`, what follows it its output, in which `…` stands for any
-//! text. The ports 4001, 4003 and 4005 are those of the first three nodes.
+//! An example is a `console` block. A line that starts with `$ ` is a command, and the lines up to
+//! the next command are its expected output, in which `…` matches any text. A command continues on
+//! the next line after a trailing backslash, inside single quotes, and inside a `<<EOF` document.
+//!
+//! All commands of a page run in one Bash process, in order, and each must exit with code 0. The
+//! ports 4001 to 4006 are replaced with free ports. The tests need `bash`, `curl` and `python3`.
 
-use crate::client::{Answer, Client};
 use crate::cluster::Cluster;
-use crate::command::sqlrep;
+use crate::command::program;
+use crate::process::free_addresses;
 use crate::waiting::until;
-use std::fmt::Write;
+use rustix::process::{Pid, Signal, kill_process_group};
+use std::fmt::Write as _;
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use tempfile::TempDir;
 
-const README: &str = include_str!("../../../README.md");
-const API: &str = include_str!("../../../docs/http-api.md");
-const OPERATIONS: &str = include_str!("../../../docs/operations.md");
+/// Reads a file by its path in the repository.
+fn read(path: &str) -> String {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    fs::read_to_string(root.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+}
 
-/// Commands and what they print.
-fn examples(page: &'static str) -> Vec<(&'static str, String)> {
-    let mut examples: Vec<(&str, String)> = Vec::new();
+/// A command and its documented output.
+struct Example {
+    command: String,
+    expected: String,
+}
+
+fn is_complete(command: &str) -> bool {
+    if command.contains("<<EOF") {
+        return command.ends_with("\nEOF");
+    }
+    !command.ends_with('\\') && command.matches('\'').count().is_multiple_of(2)
+}
+
+fn parse_examples(page: &str) -> Vec<Example> {
+    let mut examples: Vec<Example> = Vec::new();
     let blocks = page.split("\n```console\n").skip(1);
     for line in blocks.flat_map(|block| block.split("\n```").next().unwrap().lines()) {
-        match line.strip_prefix("$ ") {
-            Some(command) => examples.push((command, String::new())),
-            None => writeln!(examples.last_mut().unwrap().1, "{line}").unwrap(),
+        match (examples.last_mut(), line.strip_prefix("$ ")) {
+            (Some(last), _) if !is_complete(&last.command) => {
+                write!(last.command, "\n{line}").unwrap();
+            }
+            (_, Some(command)) => examples.push(Example {
+                command: command.to_owned(),
+                expected: String::new(),
+            }),
+            (last, None) => writeln!(last.unwrap().expected, "{line}").unwrap(),
         }
     }
-    assert!(!examples.is_empty());
+    assert!(!examples.is_empty(), "the page has no examples");
     examples
 }
 
-/// The words of a command, as a shell takes them; single quotes alone are known.
-fn words(command: &str) -> Vec<String> {
-    let mut words = vec![String::new()];
-    for (at, part) in command.split('\'').enumerate() {
-        // Every other part is quoted, and one piece.
-        let pieces: Vec<&str> = match at % 2 {
-            0 => part.split(' ').collect(),
-            _ => vec![part],
-        };
-        words.last_mut().unwrap().push_str(pieces[0]);
-        words.extend(pieces[1..].iter().map(|piece| (*piece).to_owned()));
-    }
-    words
-}
-
-/// Does what `curl` does with such a command.
-fn curl(cluster: &Cluster, command: &str) -> String {
-    let words = words(command);
-    let mut words = words.iter().map(String::as_str);
-    assert_eq!(words.next(), Some("curl"), "{command}");
-    let (mut method, mut headers, mut body, mut url, mut heads) = (None, Vec::new(), "", "", false);
-    while let Some(word) = words.next() {
-        match word {
-            "-s" => {}
-            "-si" => heads = true,
-            "-X" => method = words.next(),
-            "-d" | "--data-binary" => body = words.next().unwrap(),
-            "-H" => headers.extend(words.next().unwrap().split_once(": ")),
-            word => url = word,
-        }
-    }
-    if !body.is_empty() && !headers.iter().any(|(name, _)| *name == "Content-Type") {
-        headers.push(("Content-Type", "application/x-www-form-urlencoded"));
-    }
-    let (port, path) = url.strip_prefix("localhost:").unwrap().split_at(4);
-    let node = (port.parse::<usize>().unwrap() - 4001) / 2;
-    let node: &Client = &cluster.nodes[node];
-    let method = method.unwrap_or(if body.is_empty() { "GET" } else { "POST" });
-    let answer = node.request_with(method, path, &headers, body).unwrap();
-    if heads { shown(&answer) } else { answer.text }
-}
-
-/// What the command prints, or `sqlrep` asked of the first node.
-fn output(cluster: &Cluster, command: &str) -> String {
-    let Some(arguments) = command.strip_prefix("sqlrep ") else {
-        return curl(cluster, command);
+/// Returns whether `text` matches `pattern`, in which `…` matches any text.
+fn matches_pattern(pattern: &str, text: &str) -> bool {
+    let (pattern, text) = (pattern.trim_end(), text.trim_end());
+    let Some((first, rest)) = pattern.split_once('…') else {
+        return pattern == text;
     };
-    let address = format!("http://{}", cluster.nodes[0].http);
-    let words = words(arguments);
-    let mut words: Vec<&str> = words.iter().map(String::as_str).collect();
-    words.insert(1, "--addr");
-    words.insert(2, &address);
-    let run = sqlrep(&words, "");
-    assert_eq!(run.code, Some(0), "{command}: {run:?}");
-    run.out
+    let (middle, last) = rest.rsplit_once('…').unwrap_or(("", rest));
+    let inner = text.strip_prefix(first);
+    let inner = inner.and_then(|text| text.strip_suffix(last));
+    inner.is_some_and(|inner| {
+        let mut parts = middle.split('…');
+        let rest = parts.try_fold(inner, |rest, part| Some(rest.split_once(part)?.1));
+        rest.is_some()
+    })
 }
 
-/// An answer with its head.
-fn shown(answer: &Answer) -> String {
-    let reason = ureq::http::StatusCode::from_u16(answer.status).unwrap();
-    let mut shown = format!("HTTP/1.1 {reason}\n");
-    for (name, value) in &answer.headers {
-        writeln!(shown, "{name}: {}", value.to_str().unwrap()).unwrap();
+fn collapse_whitespace(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Removes Bash's notice about a killed background job, which appears in the output of whichever
+/// command runs next. Returns `None` if the notice is the whole line.
+fn without_job_notice(line: &str) -> Option<&str> {
+    match line.split_once("bash: line ") {
+        Some((before, notice)) if notice.contains(" Killed ") => {
+            (!before.is_empty()).then_some(before)
+        }
+        _ => Some(line),
     }
-    shown + "\n" + &answer.text
 }
 
-/// Whether a text is what `printed` says, in which `…` stands for anything.
-fn is_as_printed(printed: &str, text: &str) -> bool {
-    let mut pieces = printed.trim_end().split('…');
-    let Some(mut rest) = text.trim_end().strip_prefix(pieces.next().unwrap()) else {
-        return false;
-    };
-    let mut last = None;
-    for piece in pieces {
-        let Some(at) = rest.find(piece) else {
-            return false;
+/// A Bash process in a temporary directory. Dropping it kills every process that it started.
+struct Terminal {
+    bash: Child,
+    directory: TempDir,
+    /// The addresses that replace the ports 4001, 4002 and so on.
+    addresses: Vec<String>,
+    commands_run: usize,
+}
+
+impl Terminal {
+    /// Opens a terminal for a page whose examples expect a running cluster.
+    fn for_cluster(cluster: &Cluster) -> Self {
+        let nodes = cluster.nodes.iter();
+        let addresses = nodes.flat_map(|node| [node.http.clone(), node.raft.clone()]);
+        Self::open(addresses.collect())
+    }
+
+    fn open(addresses: Vec<String>) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let binaries = Path::new(env!("CARGO_BIN_EXE_sqlrep")).parent().unwrap();
+        let path = format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap());
+        let mut bash = Command::new("bash");
+        for (name, value) in program().get_envs() {
+            match value {
+                Some(value) => bash.env(name, value),
+                None => bash.env_remove(name),
+            };
+        }
+        let bash = bash
+            .env("PATH", path)
+            .env("SQLREP_ADDR", format!("http://{}", addresses[0]))
+            .env("RESULTS", directory.path())
+            .env("no_proxy", "*")
+            .env("LC_ALL", "C")
+            .current_dir(directory.path())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .process_group(0)
+            .spawn()
+            .expect("failed to start bash");
+        let mut terminal = Self {
+            bash,
+            directory,
+            addresses,
+            commands_run: 0,
         };
-        rest = &rest[at + piece.len()..];
-        last = Some(piece);
+        // If the test process dies, Bash reaches the end of its input and kills its process group.
+        terminal.execute("trap 'kill -9 0' EXIT");
+        terminal
     }
-    rest.is_empty()
-        || last.is_some_and(|piece| piece.is_empty() || text.trim_end().ends_with(piece))
+
+    /// Runs a command, and returns whether it succeeded and its combined stdout and stderr.
+    fn execute(&mut self, command: &str) -> (bool, String) {
+        self.commands_run += 1;
+        let id = self.commands_run;
+        let redirections = format!("</dev/null >\"$RESULTS/{id}.out\" 2>&1");
+        let script = format!("{{ {command}\n}} {redirections}\necho $? >\"$RESULTS/{id}.code\"\n");
+        let input = self.bash.stdin.as_mut().unwrap();
+        input.write_all(script.as_bytes()).unwrap();
+
+        let results = self.directory.path();
+        let code = until(&format!("`{command}` finishes"), || {
+            let exited = self.bash.try_wait().unwrap();
+            assert_eq!(exited, None, "bash exited while running `{command}`");
+            let code = fs::read_to_string(results.join(format!("{id}.code"))).ok()?;
+            code.ends_with('\n').then_some(code)
+        });
+        let output = fs::read_to_string(results.join(format!("{id}.out"))).unwrap();
+        let lines: Vec<&str> = output.lines().filter_map(without_job_notice).collect();
+        (code == "0\n", lines.join("\n"))
+    }
+
+    fn replace_addresses(&self, text: &str) -> String {
+        let mut text = text.replace("localhost:400", "127.0.0.1:400");
+        for (port, address) in (4001..).zip(&self.addresses) {
+            text = text.replace(&format!("127.0.0.1:{port}"), address);
+        }
+        text
+    }
+
+    /// Runs all examples of the page at `path`, and panics if any result differs from the page.
+    fn run_page(&mut self, path: &str) {
+        let mut failures = String::new();
+        for example in parse_examples(&read(path)) {
+            let command = self.replace_addresses(&example.command);
+            let expected = self.replace_addresses(&example.expected);
+            let (succeeded, output) = self.execute(&command);
+            let matches = if expected == example.expected {
+                matches_pattern(&expected, &output)
+            } else {
+                // The replacement addresses are longer, which changes the padding of tables.
+                matches_pattern(
+                    &collapse_whitespace(&expected),
+                    &collapse_whitespace(&output),
+                )
+            };
+            if !succeeded {
+                writeln!(failures, "$ {command}\n{output}\nexited with an error\n").unwrap();
+            } else if !matches {
+                writeln!(
+                    failures,
+                    "$ {command}\n{output}\nbut the page says\n{expected}"
+                )
+                .unwrap();
+            }
+        }
+        if !failures.is_empty() {
+            let (_, logs) = self.execute("tail -n 20 *.log 2>/dev/null");
+            panic!("{path}:\n{failures}\n{logs}");
+        }
+    }
 }
 
-/// In the order of the page; `$SESSION` is the session that was opened last.
-fn run(cluster: &Cluster, page: &'static str) {
-    let (mut session, mut wrong) = (String::new(), String::new());
-    for (command, printed) in examples(page) {
-        let text = output(cluster, &command.replace("$SESSION", &session));
-        if !is_as_printed(&printed, &text) {
-            writeln!(wrong, "$ {command}\n{text}\nbut the page says\n{printed}").unwrap();
-        }
-        if let Some(opened) = text.strip_prefix("{\"session\":\"") {
-            opened.trim_end_matches("\"}").clone_into(&mut session);
+impl Drop for Terminal {
+    fn drop(&mut self) {
+        // If Bash has already exited, its trap has killed the process group.
+        if self.bash.try_wait().unwrap().is_none() {
+            kill_process_group(Pid::from_child(&self.bash), Signal::KILL).unwrap();
+            self.bash.wait().unwrap();
         }
     }
-    assert!(wrong.is_empty(), "{wrong}");
+}
+
+/// Runs the examples of a page on a new cluster of three nodes.
+fn run_on_cluster(path: &str, mode: &str) {
+    let mut cluster = Cluster::with(3, &[&format!("--mode={mode}")]);
+    cluster.start_all();
+    Terminal::for_cluster(&cluster).run_page(path);
 }
 
 #[test]
-fn the_examples_give_what_they_show() {
-    for page in [README, API] {
-        run(&Cluster::start(3), page);
+fn patterns_match_only_the_documented_output() {
+    for (pattern, text, expected) in [
+        ("a\n", "a", true),
+        ("a", "ab", false),
+        ("", "a", false),
+        ("…", "", true),
+        ("a…c", "abcbc", true),
+        ("a…c", "abcd", false),
+        ("a…b…c", "a1b2c", true),
+        ("a…b…c", "acbd", false),
+        ("…b…a…", "ab", false),
+        ("ab…bc", "abc", false),
+    ] {
+        assert_eq!(matches_pattern(pattern, text), expected, "{pattern} {text}");
     }
 }
 
-/// "Members".
 #[test]
-fn a_lost_node_is_replaced_as_the_manual_says() {
+fn readme_examples_match() {
+    run_on_cluster("README.md", "page");
+}
+
+#[test]
+fn http_api_examples_match() {
+    for mode in ["page", "statement"] {
+        run_on_cluster("docs/http-api.md", mode);
+    }
+}
+
+#[test]
+fn consistency_examples_match() {
+    run_on_cluster("docs/consistency.md", "page");
+}
+
+#[test]
+fn shell_examples_match() {
+    run_on_cluster("docs/shell.md", "statement");
+}
+
+#[test]
+fn shell_page_lists_every_dot_command() {
+    let cluster = Cluster::start(1);
+    let (succeeded, help) = Terminal::for_cluster(&cluster).execute("sqlrep shell -c .help");
+    assert!(succeeded && help.contains(".quit"), "{help}");
+    let page = read("docs/shell.md");
+    for line in help.lines().filter(|line| line.starts_with('.')) {
+        let name = line.split(' ').next().unwrap();
+        assert!(page.contains(&format!("| `{name}")), "{name} is missing");
+    }
+}
+
+#[test]
+fn tutorial_runs_from_start_to_end() {
+    Terminal::open(free_addresses(6)).run_page("docs/tutorial.md");
+}
+
+#[test]
+fn backup_method_examples_match() {
+    Terminal::open(free_addresses(2)).run_page("docs/backup-methods.md");
+}
+
+/// Removes the indentation and doc comment markers from each line.
+fn bare_lines(code: &str) -> String {
+    let markers = [' ', '/', '!'];
+    let lines = code.lines().map(|line| line.trim_start_matches(markers));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Each Rust block of the page follows a comment that names a source file, and must be an excerpt
+/// of an example or doctest in that file. The tests of the file's own crate compile and run it.
+#[test]
+fn embedding_page_quotes_tested_examples() {
+    let page = read("docs/embedding.md");
+    let parts: Vec<&str> = page.split("\n```rust\n").collect();
+    assert!(parts.len() > 1, "the page has no Rust blocks");
+    for pair in parts.windows(2) {
+        let comment = pair[0].lines().last().unwrap();
+        let path = comment.strip_prefix("<!-- excerpt of ");
+        let path = path.and_then(|rest| rest.strip_suffix(" -->"));
+        let path = path.unwrap_or_else(|| panic!("no source file is named after: {comment}"));
+        let excerpt = pair[1].split("\n```").next().unwrap();
+        let is_quoted = bare_lines(&read(path)).contains(&bare_lines(excerpt));
+        assert!(is_quoted, "{path} doesn't contain:\n{excerpt}");
+    }
+}
+
+/// Follows "Removing a node" and "Adding a node" in `docs/operations.md`.
+#[test]
+fn lost_node_is_replaced_as_documented() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE t (x)");
     let mut lost = cluster.nodes.pop().unwrap();
     lost.kill();
-    std::fs::remove_dir_all(&lost.directory).unwrap();
+    fs::remove_dir_all(&lost.directory).unwrap();
     cluster.nodes[0].must("INSERT INTO t VALUES (1)");
-    run(&cluster, OPERATIONS);
+    Terminal::for_cluster(&cluster).run_page("docs/operations.md");
     let joining = cluster.joining();
     let mut new = cluster.newcomer(4);
     new.spawn(&joining);
     cluster.nodes.push(new);
     cluster.ready();
-    until("three voters", || {
+    until("the cluster has three voters", || {
         let (_, nodes) = cluster.nodes[1].get("/nodes?ver=2")?;
         (nodes.matches("\"voter\":true").count() == 3).then_some(())
     });
