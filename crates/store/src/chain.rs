@@ -1,14 +1,18 @@
-//! The images of one page above the base file, oldest first.
+//! The version chain of one page: its images that are newer than the base file, oldest first.
 //!
-//! **Invariants.** 1. Versions ascend strictly. 2. Whoever looks at version v sees the newest image at or
-//! below v, else the base file. 3. So if any image at or below the base's version is kept, the newest such
-//! one is kept too, and equals the base's: or a younger reader would find an older image. Of a page beyond the
-//! base's size nothing is in the base, so all that is looked at is kept.
+//! **Invariants.**
+//!
+//! 1. Versions ascend strictly.
+//! 2. A reader at version v sees the newest image at or below v, or the base file if there is none.
+//! 3. Therefore, if any image at or below the base file's version is kept, the newest such image,
+//!    which equals the page in the base file, is kept too. Otherwise a newer reader would find an
+//!    outdated image. A page beyond the end of the base file has no copy there, so all of its
+//!    visible images are kept.
 
 use crate::spill::{Spill, SpillOffset};
 use crate::{Image, PageCount, PageNumber, StoreError, Version};
 
-/// An image in memory, or its place in the spill file.
+/// The location of a page image: in memory or in the spill file.
 #[derive(Debug)]
 pub(crate) enum Place {
     Memory(Image),
@@ -18,14 +22,15 @@ pub(crate) enum Place {
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) version: Version,
-    /// A checkpoint is about to overwrite the same image in the base, which can't stand in for it any more.
+    /// Whether a checkpoint is about to overwrite the base file's copy of this image, so that
+    /// readers can't fall back to the base file.
     pub(crate) shield: bool,
     pub(crate) hash: u64,
     pub(crate) place: Place,
 }
 
 impl Link {
-    /// The image, read back if it was spilled.
+    /// Returns the image, reading it from the spill file if necessary.
     pub(crate) fn image(&self, page: PageNumber, spill: &Spill) -> Result<Image, StoreError> {
         match &self.place {
             Place::Memory(image) => Ok(image.clone()),
@@ -41,25 +46,26 @@ impl Link {
     }
 }
 
-/// What may still be looked at, in ascending order; see [`Chain::prune`].
+/// The versions that pruning must preserve; see [`Chain::prune`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Keep {
-    /// Versions above this one are all kept: they aren't committed.
+    /// The committed version. All later versions are uncommitted and are kept.
     pub(crate) committed: Version,
-    /// Committed versions that someone looks at, the committed one among them, ascending.
+    /// The committed versions that are in use, in ascending order. This includes `committed`.
     pub(crate) looked_at: Vec<Version>,
     /// The base file's version.
     pub(crate) base: Version,
-    /// Its size: the base can't stand in for pages beyond it.
+    /// Size of the base file. Readers can't fall back to the base file for pages beyond it.
     pub(crate) base_pages: PageCount,
 }
 
-/// One page's images.
+/// The images of one page.
 #[derive(Debug, Default)]
 pub(crate) struct Chain(Vec<Link>);
 
 impl Chain {
-    /// What version `at` sees, if it isn't in the base file.
+    /// Returns the image that is visible at version `at`, or `None` if that image is in the base
+    /// file.
     pub(crate) fn at(&self, at: Version) -> Option<&Link> {
         self.0.iter().rev().find(|link| link.version <= at)
     }
@@ -80,7 +86,8 @@ impl Chain {
         self.0.iter_mut()
     }
 
-    /// Adds the newest image; answers the one that the same version had before.
+    /// Adds the newest image. Returns the image that it replaces, if the same version already had
+    /// one.
     pub(crate) fn push(&mut self, link: Link) -> Option<Link> {
         let last = self.0.last_mut();
         if let Some(same) = last.filter(|last| last.version == link.version) {
@@ -88,37 +95,38 @@ impl Chain {
         }
         assert!(
             self.newest().is_none_or(|last| last.version < link.version),
-            "versions ascend"
+            "versions must ascend"
         );
         self.0.push(link);
         None
     }
 
-    /// Puts the base's image in front, before the base is overwritten.
+    /// Inserts the base file's image at the front, before a checkpoint overwrites it.
     pub(crate) fn push_base(&mut self, link: Link) {
-        assert!(link.shield, "only a checkpoint puts images in front");
+        assert!(link.shield, "only a checkpoint may insert an image at the front");
         assert!(
             self.oldest()
                 .is_none_or(|first| link.version < first.version),
-            "versions ascend"
+            "versions must ascend"
         );
         self.0.insert(0, link);
     }
 
-    /// The base is about to be overwritten: the image that equals it, if it is here, has to stand by itself.
+    /// Protects the image that equals the base file's copy, if the chain has one, from being
+    /// pruned. Call this before the base file is overwritten.
     pub(crate) fn shield_base(&mut self, base: Version) {
         if let Some(own) = self.0.iter_mut().rev().find(|link| link.version <= base) {
             own.shield = true;
         }
     }
 
-    /// Takes away what lies above `keep`.
+    /// Removes and returns the images of versions above `keep`.
     pub(crate) fn abort(&mut self, keep: Version) -> Vec<Link> {
         let from = self.0.partition_point(|link| link.version <= keep);
         self.0.split_off(from)
     }
 
-    /// Takes away what nobody can look at any more.
+    /// Removes and returns the images that are no longer visible to any reader.
     pub(crate) fn prune(&mut self, page: PageNumber, keep: &Keep) -> Vec<Link> {
         let versions: Vec<Version> = self.0.iter().map(|link| link.version).collect();
         let seen = |at: usize| {
@@ -131,8 +139,8 @@ impl Chain {
         let mut kept: Vec<bool> = (0..versions.len())
             .map(|at| versions[at] > keep.committed || seen(at))
             .collect();
-        // Invariant 3: at or below the base's version, only what a reader older than the base needs is kept,
-        // and then the base's own image with it.
+        // Invariant 3: at or below the base file's version, keep only the images that an older
+        // reader needs. If any is kept, keep the image that equals the base file's too.
         let within = keep.base_pages.contains(page);
         let in_base = if within {
             versions.partition_point(|version| *version <= keep.base)
@@ -192,7 +200,7 @@ mod tests {
         let mut chain = chain(have);
         let looked_at = looked_at.iter().map(|version| Version(*version)).collect();
         let (committed, base, base_pages) = (Version(committed), Version(base), PageCount(9));
-        let page = PageNumber::new(1).expect("not 0");
+        let page = PageNumber::new(1).expect("1 is a valid page number");
         chain.prune(
             page,
             &Keep {
@@ -206,14 +214,14 @@ mod tests {
     }
 
     #[test]
-    fn hot_pages_keep_what_is_looked_at() {
+    fn pruning_keeps_only_visible_and_uncommitted_images() {
         assert_eq!(pruned(&[1, 2, 3, 4], 4, &[4], 0), [4]);
         assert_eq!(pruned(&[1, 2, 3, 4], 3, &[3], 0), [3, 4]);
         assert_eq!(pruned(&[1, 2, 3, 4], 4, &[2, 4], 0), [2, 4]);
     }
 
     #[test]
-    fn what_the_base_holds_is_dropped_unless_an_older_reader_looks() {
+    fn checkpointed_images_are_dropped_unless_an_older_reader_needs_them() {
         assert_eq!(pruned(&[1, 2, 3], 3, &[3], 3), Vec::<u64>::new());
         assert_eq!(pruned(&[1, 3], 3, &[1, 3], 3), [1, 3]);
         assert_eq!(pruned(&[1, 3, 5], 5, &[2, 5], 4), [1, 3, 5]);
@@ -221,9 +229,9 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is pruned, every version that someone may look at sees what it saw before.
+        /// Every version that can still be read sees the same image before and after pruning.
         #[test]
-        fn nobody_sees_a_difference(
+        fn pruning_is_invisible_to_readers(
             have in proptest::collection::btree_set(1u64..30, 0..10),
             mut looks in proptest::collection::btree_set(0u64..30, 0..5),
             committed in 0u64..30,
@@ -233,12 +241,14 @@ mod tests {
             looks.insert(committed);
             let base = base.min(committed);
             let have: Vec<u64> = have.into_iter().collect();
-            // What the base file holds: the newest image at or below its version, or what was there before all of them.
+            // The base file holds the newest image at or below its version, or the original page
+            // (0).
             let in_base = have.iter().rev().find(|version| **version <= base).copied().unwrap_or(0);
             let sees = |chain: &[u64], at: u64| {
                 chain.iter().rev().find(|version| **version <= at).copied().unwrap_or(in_base)
             };
-            // A reader older than the base relies on its chain: the base's image before the oldest is in it, or it isn't older than all.
+            // A reader older than the base file depends on the chain, so exclude readers that
+            // predate the chain's oldest image.
             let oldest = have.first().copied().unwrap_or(0);
             looks.retain(|look| *look >= base || *look >= oldest);
             let looked_at: Vec<u64> = looks.iter().copied().collect();

@@ -1,22 +1,28 @@
-//! Bringing an entry end into the base file.
+//! Checkpoints: writing the state of an entry end into the base file.
 //!
 //! ```text
-//!   room … ─► table … ─► journal … ─► synced: it is the checkpoint ─► base … ─► sums … ─► position ─► journal gone
+//!   allocate … ─► table … ─► journal … ─► journal synced (commit point)
+//!                                           ─► base … ─► sums … ─► position ─► journal removed
 //! ```
 //!
-//! The crash argument. Before the journal is complete and synced, nothing of the old base was touched: a
-//! restart finds a torn journal, drops it and begins at the old position. From then on the journal holds every
-//! page, hash and number of the new position, so a restart writes them again, however far this run came; each
-//! step may be repeated. Once the position says the new one, the journal says nothing new and is dropped.
+//! **Crash safety.** The existing pages of the base file are untouched until the journal is
+//! complete and synced. Before that point, a restart finds a torn journal, discards it and starts
+//! from the old position. After that point, the journal contains everything about the new position,
+//! so a restart replays it no matter how far the checkpoint got; every step is idempotent. Once the
+//! new position is recorded, the journal is redundant and is removed.
 //!
-//! It works in slices of at most [`SLICE_BYTES_MAX`], each synced before its step ends, so that a sync of the log never
-//! finds more than a slice before it on the device, and a caller can let it go first (safety rule 12: paced
-//! checkpoints). No lock is held between two steps: readers, pins and the writer go on, and an install drops what is
-//! under way. A checkpoint may pass a pin: before it overwrites a page that a pin still reads from the base, the old
-//! image goes to the spill file (safety rule 11: pins and spilling), which is scratch and never synced.
+//! A checkpoint writes slices of at most [`SLICE_BYTES_MAX`] and syncs each before its step
+//! returns. A log sync therefore never waits for more than one slice, and the caller can give the
+//! log priority between steps (safety rule 12: paced checkpoints). No lock is held between steps:
+//! readers, pins and the writer continue, and an install abandons the checkpoint in progress.
 //!
-//! A checkpoint that is dropped behind its journal is finished by the next one, never begun anew: until then
-//! the base is between two positions, and only this journal can explain it.
+//! A checkpoint may advance past a pin. Before it overwrites a page that a pin still reads from the
+//! base file, it copies the old image to the spill file (safety rule 11: pins and spilling), which
+//! is temporary and never synced.
+//!
+//! If a checkpoint is dropped after its journal is complete, the next checkpoint resumes it instead
+//! of starting over. Until then the base file is between two positions, and only that journal can
+//! recover it.
 
 use crate::chain::{Link, Place};
 use crate::generation::{Generation, numbers};
@@ -28,31 +34,31 @@ use sqlrep_disk::{Disk, File, OpenMode};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 
-/// Bytes written between two syncs at most.
+/// Maximum number of bytes written between two syncs.
 pub(crate) const SLICE_BYTES_MAX: usize = 1 << 20;
-/// Bytes of a hash in `main.sums`.
+/// Size of a hash in `main.sums`.
 const SUM_BYTES: usize = 8;
 
-/// Where a generation's checkpoint stands.
+/// The checkpoint status of a generation.
 pub(crate) enum CheckpointSeat {
-    /// None is under way.
+    /// No checkpoint is in progress.
     Free,
-    /// Someone works on one.
+    /// A checkpoint is in progress.
     Taken,
-    /// One ended behind its journal and has to be finished first.
+    /// A checkpoint was dropped after completing its journal, and must be finished first.
     Unfinished(Box<Work>),
 }
 
-/// Everything a checkpoint knows.
+/// The state of a checkpoint in progress.
 pub(crate) struct Work {
     end: Arc<EntryEnd>,
     pages: Vec<PageNumber>,
-    /// The file of the new position's table, once it is written.
+    /// The table file of the new position, once it is written.
     table: Option<TableFile>,
     phase: Phase,
-    /// Bytes that counted as dirty when it began.
+    /// Number of dirty bytes when the checkpoint started.
     dirty_bytes: u64,
-    /// Entry ends that stood behind the durable position when it began.
+    /// Number of entry ends after the durable position when the checkpoint started.
     entries: u64,
     slice_bytes: usize,
     written: Written,
@@ -68,7 +74,7 @@ enum Phase {
     Base {
         next: usize,
     },
-    /// Of the pages, by place: whose hash comes next.
+    /// Writing hashes. `next` is the index in `pages` of the next page to process.
     Sums {
         next: usize,
     },
@@ -76,29 +82,29 @@ enum Phase {
     Drop,
 }
 
-/// Outcome of a step.
+/// The result of one checkpoint step.
 #[derive(Clone, Debug)]
 pub enum Progress {
-    /// There is more to do.
+    /// More steps are needed.
     More,
-    /// Done: the durable position is this one.
+    /// The checkpoint is complete, and this entry end is the durable position.
     Done(Arc<EntryEnd>),
 }
 
-/// What a checkpoint has written so far.
+/// The amount of data that a checkpoint has written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Written {
-    /// Pages of the base file.
+    /// Number of pages written to the base file.
     pub pages: u64,
-    /// Bytes of all files: journal, base, sums, position.
+    /// Number of bytes written to the journal, base file, sums and position together.
     pub bytes: u64,
 }
 
-/// A checkpoint under way.
+/// A checkpoint in progress.
 pub struct Checkpoint {
     generation: Arc<Generation>,
     disk: Arc<dyn Disk>,
-    /// None once it is done.
+    /// `None` once the checkpoint is complete.
     work: Option<Box<Work>>,
     written: Written,
 }
@@ -115,7 +121,8 @@ fn seat(generation: &Generation) -> MutexGuard<'_, CheckpointSeat> {
 }
 
 impl Checkpoint {
-    /// Begins to write `end`, or goes on with what was left unfinished; none if another one is under way.
+    /// Starts a checkpoint of `end`, or resumes an unfinished checkpoint. Returns `None` if another
+    /// checkpoint is in progress or there is nothing to do.
     pub(crate) fn begin(
         generation: Arc<Generation>,
         disk: Arc<dyn Disk>,
@@ -145,26 +152,27 @@ impl Checkpoint {
         })
     }
 
-    /// What this value has written so far.
+    /// Returns the amount of data written through this handle so far.
     #[must_use]
     pub fn written(&self) -> Written {
         self.written
     }
 
-    /// Works for a slice: what it wrote is synced when it returns.
+    /// Writes one slice and syncs it.
     ///
     /// # Errors
     ///
-    /// The disk's. The checkpoint can be dropped then; if the disk was full, a later one tries again.
+    /// Fails on a disk error. The caller can then drop the checkpoint; after a full disk, a later
+    /// checkpoint retries.
     pub fn step(&mut self) -> Result<Progress, StoreError> {
         let work = self
             .work
             .as_mut()
-            .expect("a finished checkpoint isn't stepped");
+            .expect("step must not be called on a finished checkpoint");
         let done = work.step(&self.generation, &*self.disk);
         self.written = work.written;
         if done? {
-            let work = self.work.take().expect("just used");
+            let work = self.work.take().expect("the work was present at the start of this step");
             *seat(&self.generation) = CheckpointSeat::Free;
             return Ok(Progress::Done(work.end));
         }
@@ -211,7 +219,7 @@ impl Work {
         }
     }
 
-    /// Does one slice; answers whether that was the last.
+    /// Writes one slice. Returns whether the checkpoint is complete.
     fn step(&mut self, generation: &Generation, disk: &dyn Disk) -> Result<bool, StoreError> {
         match &mut self.phase {
             Phase::Room => self.room(generation, disk)?,
@@ -238,8 +246,8 @@ impl Work {
         Ok(false)
     }
 
-    /// Finds out whether there is room before anything depends on it, and begins the table, if it isn't the one that is on
-    /// disk, or the journal.
+    /// Preallocates the base file and the sums, so that a full disk is detected before the commit
+    /// point. Then starts writing the table if it has changed, or else the journal.
     fn room(&mut self, generation: &Generation, disk: &dyn Disk) -> Result<(), StoreError> {
         let base_bytes = self.end.pages.file_bytes(generation.page_size);
         let sums_bytes = u64::from(self.end.pages.0) * SUM_BYTES as u64;
@@ -267,13 +275,14 @@ impl Work {
             self.table = None;
             return self.begin_journal(generation, disk);
         }
-        let index = self.end.position.expect("an end with a table").index;
+        let index = self.end.position.expect("an entry end with a table has a position").index;
         let writer = TableWriter::begin(disk, &generation.folder, index, new)?;
         self.phase = Phase::Table(Box::new(writer));
         Ok(())
     }
 
-    /// Removing what an earlier one left is durable before a new one may exist (safety rule 2: old journals).
+    /// Durably removes the leftovers of an earlier checkpoint before a new journal is created
+    /// (safety rule 2: old journals).
     fn clear(&self, generation: &Generation, disk: &dyn Disk) -> Result<(), StoreError> {
         disk.remove(&journal_path(&generation.folder))?;
         let file = generation.state().table;
@@ -281,10 +290,11 @@ impl Work {
         Ok(disk.sync_dir(&generation.folder)?)
     }
 
-    /// Writes the table; whole and durable with its name, before the journal may name it.
+    /// Writes a slice of the table file. The file and its name must be durable before the journal
+    /// refers to it.
     fn table(&mut self, generation: &Generation, disk: &dyn Disk) -> Result<(), StoreError> {
         let Phase::Table(writer) = &mut self.phase else {
-            unreachable!("only the table's phase comes here")
+            unreachable!("the checkpoint must be in the table phase")
         };
         let Some(file) = writer.step()? else {
             return Ok(());
@@ -294,7 +304,7 @@ impl Work {
         self.begin_journal(generation, disk)
     }
 
-    /// The journal's head and first pages.
+    /// Writes the journal's header and its first pages.
     fn begin_journal(
         &mut self,
         generation: &Generation,
@@ -314,7 +324,8 @@ impl Work {
         self.journal(generation, disk)
     }
 
-    /// The pages from `from` on of which `page_bytes` each fit into `room_bytes`, at least one if there is one.
+    /// Returns as many pages, starting at index `from`, as fit in the given number of bytes at
+    /// `page_bytes` each. Returns at least one page if any remain.
     fn slice(
         &self,
         generation: &Generation,
@@ -332,7 +343,7 @@ impl Work {
     fn journal(&mut self, generation: &Generation, disk: &dyn Disk) -> Result<(), StoreError> {
         let Phase::Journal { mut writer, next } = std::mem::replace(&mut self.phase, Phase::Room)
         else {
-            unreachable!("only the journal's phase comes here")
+            unreachable!("the checkpoint must be in the journal phase")
         };
         let room_bytes = self.slice_bytes.saturating_sub(writer.unsynced_bytes());
         let page_bytes = journal_page_bytes(generation.page_size);
@@ -352,7 +363,8 @@ impl Work {
 
     fn base(&mut self, generation: &Generation, from: usize) -> Result<(), StoreError> {
         if from == self.pages.len() {
-            // Beyond the new size may be pages that an older pin still reads; they are cut at the next open.
+            // An older pin may still read pages beyond the new size. In that case the file is
+            // truncated the next time it is opened.
             if !self.is_passing_a_pin(generation) {
                 generation
                     .base
@@ -383,14 +395,14 @@ impl Work {
         Ok(())
     }
 
-    /// Whether someone looks at an older version.
+    /// Returns whether any pin is older than the version being checkpointed.
     fn is_passing_a_pin(&self, generation: &Generation) -> bool {
         let oldest = generation.pins.oldest();
         oldest.is_some_and(|oldest| oldest < self.end.version)
     }
 
-    /// Notes the new hashes in memory. Readers of these pages find images above the base until the checkpoint is
-    /// done, so that none compares an old page with a new hash.
+    /// Updates the hashes in memory. Readers of these pages use the version chains until the
+    /// checkpoint is complete, so no reader compares an old page with a new hash.
     fn note_sums(&self, generation: &Generation) {
         let hash = |page| generation.hash_above_base(page, self.end.version);
         let new: Vec<u64> = self.pages.iter().map(|page| hash(*page)).collect();
@@ -409,7 +421,8 @@ impl Work {
         }
     }
 
-    /// Writes hashes from that of the page in place `from` on; what lies between two changed pages stands there already.
+    /// Writes one slice of hashes, starting with the page at index `from`. The hashes between two
+    /// changed pages are rewritten with their existing values.
     fn sums(&mut self, generation: &Generation, from: usize) -> Result<(), StoreError> {
         let most = (self.slice_bytes / SUM_BYTES).max(1);
         let fits = |page: &PageNumber| page.index() < self.pages[from].index() + most;
@@ -457,12 +470,13 @@ impl Work {
             generation
                 .dirty_bytes
                 .fetch_update(Ordering::Relaxed, Ordering::Relaxed, saturating);
-        updated.expect("the closure always answers");
+        updated.expect("the update closure never returns None");
         generation.prune_all();
     }
 }
 
-/// Grows a file by at most a slice towards `length`, durably; answers by how much, 0 if it is as long.
+/// Durably extends a file towards `length` by at most one slice. Returns the number of bytes added,
+/// which is 0 if the file is already long enough.
 fn grow(file: &dyn File, length: u64, slice_bytes: u64) -> Result<u64, StoreError> {
     let size = file.size()?;
     let grown = length.saturating_sub(size).min(slice_bytes);
@@ -473,15 +487,16 @@ fn grow(file: &dyn File, length: u64, slice_bytes: u64) -> Result<u64, StoreErro
     Ok(grown)
 }
 
-/// Keeps what the base file holds of `page` for pins that see it there, before it is overwritten: as an image older
-/// than all others of the page. Ends pins if there is no room to keep it (safety rule 11: pins and spilling).
+/// Preserves the base file's image of `page` for the pins that read it there, before the page is
+/// overwritten. The image becomes the oldest in the page's chain. If the spill file is full, pins
+/// are revoked instead (safety rule 11: pins and spilling).
 fn shield(generation: &Generation, page: PageNumber, target: Version) -> Result<(), StoreError> {
     let base = generation.state().durable.version;
     let mut shard = generation.write_shard(page);
     let chain = shard
         .get_mut(&page)
-        .expect("a page that is checkpointed has an image");
-    let oldest_link = chain.oldest().expect("it isn't empty").version;
+        .expect("a checkpointed page has a version chain");
+    let oldest_link = chain.oldest().expect("a version chain is never empty").version;
     chain.shield_base(base);
     loop {
         let looks = generation
@@ -502,12 +517,12 @@ fn shield(generation: &Generation, page: PageNumber, target: Version) -> Result<
             });
             return Ok(());
         }
-        // Where none is left, the one that was in the way has let go by itself meanwhile.
+        // If there is no pin to revoke, the blocking pin was released concurrently.
         generation.pins.end_one(PinKind::Backup);
     }
 }
 
-/// Pages from 1 to a size without the lock page, for whoever walks over a whole base file.
+/// Returns the page numbers from 1 to `count`, without the lock page.
 pub(crate) fn base_pages(generation: &Generation, count: u32) -> impl Iterator<Item = PageNumber> {
     let lock_page = generation.page_size.lock_page();
     numbers(1, count).filter(move |page| *page != lock_page)

@@ -1,5 +1,7 @@
-//! Which generation is live: the file `db/current`, two slots (module `slots`) whose body is the generation's number, 8
-//! bytes little-endian. Recording it is the one atomic step of an install (safety rule 3: whole installs).
+//! The file `db/current`, which identifies the live generation.
+//!
+//! It is a two-slot file (see `slots`) whose body is the generation number as 8 little-endian
+//! bytes. Updating it is the atomic commit point of an install (safety rule 3: whole installs).
 
 use crate::StoreError;
 use crate::slots::{SlotKind, Slots};
@@ -11,11 +13,11 @@ pub(crate) const SLOTS: SlotKind = SlotKind {
 };
 pub(crate) const PATH: &str = "db/current";
 
-/// The file, open.
+/// The open `db/current` file.
 pub(crate) struct Current(Slots);
 
 impl Current {
-    /// Reads which generation is live; none if none ever was.
+    /// Opens the file and returns the live generation, or `None` if none was ever recorded.
     pub(crate) fn open(disk: &dyn Disk) -> Result<(Self, Option<u64>), StoreError> {
         let file = disk.open(PATH, OpenMode::Create)?;
         disk.sync_dir("db")?;
@@ -25,13 +27,13 @@ impl Current {
             number.map_err(|_| StoreError::Corrupt {
                 file: PATH.to_owned(),
                 offset: 0,
-                what: format!("a generation of {} bytes", body.len()),
+                what: format!("the generation number has {} bytes instead of 8", body.len()),
             })
         });
         Ok((Self(slots), generation.transpose()?))
     }
 
-    /// Makes `generation` the live one, durably.
+    /// Durably makes `generation` the live generation.
     pub(crate) fn switch(&mut self, generation: u64) -> Result<(), StoreError> {
         self.0.record(&generation.to_le_bytes())?;
         Ok(())
@@ -47,9 +49,9 @@ mod tests {
     use super::*;
     use sqlrep_disk::SimulatedDisk;
 
-    /// The bytes of `docs/formats.md`, "`db/current`".
+    /// Checks the byte layout documented in `docs/formats.md`, "`db/current`".
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let disk = SimulatedDisk::new(1);
         disk.create_dir("db").unwrap();
         let (mut current, none) = Current::open(&disk).unwrap();

@@ -1,20 +1,25 @@
-//! A mark on a generation that mustn't be used: its pages are whole, and still not what the other replicas have.
+//! The quarantine marker of a generation whose pages are intact but differ from those of the other
+//! nodes.
 //!
-//! The file `db/<generation>/distrusted` holds the reason as text. Invariant 1: that the file is there counts, not what
-//! it says; so a torn write of it is none. Invariant 2: it belongs to one generation, and the switch to another one
-//! (safety rule 3: whole installs) leaves it behind in the same atomic step.
+//! The file `db/<generation>/distrusted` contains the reason as text.
+//!
+//! Invariant 1: only the existence of the file matters, so a torn write of its contents is
+//! harmless.
+//!
+//! Invariant 2: the marker belongs to one generation, so switching to another generation (safety
+//! rule 3: whole installs) clears it in the same atomic step.
 
 use crate::StoreError;
 use sqlrep_disk::{Disk, DiskError, OpenMode};
 
-/// A longer reason is cut.
+/// Maximum length of the reason. A longer reason is truncated.
 const REASON_BYTES_MAX: usize = 1024;
 
 fn path(folder: &str) -> String {
     format!("{folder}/distrusted")
 }
 
-/// Marks the generation durably.
+/// Durably marks the generation as quarantined.
 pub(crate) fn mark(disk: &dyn Disk, folder: &str, why: &str) -> Result<(), StoreError> {
     let file = disk.open(&path(folder), OpenMode::Create)?;
     let why = &why[..why.floor_char_boundary(REASON_BYTES_MAX)];
@@ -24,7 +29,7 @@ pub(crate) fn mark(disk: &dyn Disk, folder: &str, why: &str) -> Result<(), Store
     Ok(disk.sync_dir(folder)?)
 }
 
-/// Why the generation is marked; none if it isn't.
+/// Returns the reason for the generation's quarantine, or `None` if it has no marker.
 pub(crate) fn marked(disk: &dyn Disk, folder: &str) -> Result<Option<String>, StoreError> {
     let file = match disk.open(&path(folder), OpenMode::Existing) {
         Err(DiskError::NotFound { .. }) => return Ok(None),
@@ -42,7 +47,7 @@ mod tests {
     use sqlrep_disk::{Loss, SimulatedDisk};
 
     #[test]
-    fn a_mark_that_was_made_survives_a_power_loss_and_one_that_was_not_is_none() {
+    fn marker_survives_power_loss_and_is_absent_by_default() {
         for seed in 0..50 {
             let disk = SimulatedDisk::new(seed);
             disk.create_dir("db").unwrap();
@@ -60,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_reason_is_cut_between_letters_and_a_second_one_replaces_it() {
+    fn long_reason_is_truncated_at_a_char_boundary_and_can_be_replaced() {
         let disk = SimulatedDisk::new(1);
         disk.create_dir("db").unwrap();
         mark(&disk, "db", &"ä".repeat(REASON_BYTES_MAX)).unwrap();

@@ -1,30 +1,31 @@
-//! The state of a database right behind one log entry.
+//! Entry ends: the state of a database immediately after one log entry.
 
 use crate::{Checksum, PageCount, Position, Table, Version};
 use bytes::Bytes;
 
-/// Replicated state beside the pages, opaque here: `core`'s part and the mode's, and a table that may be large.
+/// Replicated state other than the pages. It is opaque to the store, and consists of one part each
+/// for `core` and the mode, and a table that may be large.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Side {
-    /// Membership, settings.
+    /// Cluster membership and settings.
     pub core: Bytes,
-    /// Stamp, tail, last rowid.
+    /// The mode's own state, such as the timestamp, the last page set and the last rowid.
     pub mode: Bytes,
-    /// Keys; a file of its own.
+    /// The idempotency keys, which are stored in a separate file.
     pub table: Table,
 }
 
 impl Side {
-    /// The parts that stand in the position record.
+    /// Returns the size of the parts that are stored in the position record.
     pub(crate) fn bytes(&self) -> usize {
         self.core.len() + self.mode.len()
     }
 }
 
-/// The state right behind one log entry, and all that must be known of it.
+/// The state of the database immediately after one log entry, with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EntryEnd {
-    /// The entry; none before the first.
+    /// The log position of the entry, or `None` before the first entry.
     pub position: Option<Position>,
     /// The version of the pages.
     pub version: Version,
@@ -32,8 +33,8 @@ pub struct EntryEnd {
     pub pages: PageCount,
     /// Checksum of the database.
     pub checksum: Checksum,
-    /// Replicated state beside the pages.
+    /// Replicated state other than the pages.
     pub side: Side,
-    /// Whether it may be checkpointed and sent.
+    /// Whether this state may be checkpointed or sent as a snapshot.
     pub anchor: bool,
 }

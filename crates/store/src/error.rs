@@ -1,75 +1,76 @@
-//! What can go wrong with a store, and what the caller does then.
+//! Errors of the page store, classified by how the caller must react.
 
 use crate::{PageNumber, PageSize};
 use sqlrep_disk::{DiskError, Operation};
 use sqlrep_env::Retry;
 
-/// Why the store can't do what was asked.
+/// An error from the page store.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// The disk.
+    /// A file operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// A file's content isn't what was written.
+    /// A file is corrupt.
     #[error("{file} is damaged at offset {offset}: {what}")]
     Corrupt {
-        /// Relative to the data directory.
+        /// Path of the file, relative to the data directory.
         file: String,
-        /// In bytes.
+        /// Byte offset of the corruption.
         offset: u64,
-        /// What doesn't fit.
+        /// A description of the corruption.
         what: String,
     },
-    /// A page of the base file has another hash than was recorded for it.
+    /// A page of the base file doesn't match its recorded hash.
     #[error("page {page} in {file} is damaged: its hash differs from main.sums")]
     DamagedPage {
-        /// Relative to the data directory.
+        /// Path of the file, relative to the data directory.
         file: String,
-        /// Which page.
+        /// The damaged page.
         page: PageNumber,
     },
-    /// A file has a format that this release doesn't read.
+    /// A file has a format version that this release doesn't support.
     #[error("{file} has format {found}; this release reads format {known}")]
     Format {
-        /// Relative to the data directory.
+        /// Path of the file, relative to the data directory.
         file: String,
-        /// The format that the file names.
+        /// The format version of the file.
         found: u8,
-        /// The format that this release reads.
+        /// The format version that this release supports.
         known: u8,
     },
-    /// The database has another page size than asked for.
-    #[error("the database has pages of {} bytes, not of {}", found.bytes(), wanted.bytes())]
+    /// The database's page size differs from the requested one.
+    #[error("page size mismatch: the database uses {} bytes, but {} were requested", found.bytes(), wanted.bytes())]
     PageSize {
-        /// What the database has.
+        /// The page size of the database.
         found: PageSize,
-        /// What was asked for.
+        /// The requested page size.
         wanted: PageSize,
     },
-    /// The pin was ended to make room: the reader was too old for the memory and disk there is.
+    /// The pin was revoked because its old page versions exceeded the memory and spill limits.
     #[error(
-        "the read was ended: it was too old to keep its pages; run it again, or raise --spill-limit"
+        "the read was aborted because its snapshot is too old; run it again, or raise \
+         --spill-limit"
     )]
     PinEnded,
-    /// The metadata of an entry end is larger than its record has room for.
-    #[error("{bytes} bytes of replicated state beside the pages, the limit is {limit_bytes}")]
+    /// The metadata of an entry end doesn't fit in the position record.
+    #[error("the replicated metadata is too large: {bytes} bytes, the limit is {limit_bytes}")]
     SideTooLarge {
-        /// Bytes of the metadata.
+        /// Size of the metadata.
         bytes: usize,
-        /// The limit.
+        /// Maximum size of the metadata.
         limit_bytes: usize,
     },
-    /// A received database isn't what it was announced to be.
+    /// A received database doesn't match its announced size or checksum.
     #[error("the received database is incomplete or damaged: {what}")]
     Received {
-        /// What doesn't fit.
+        /// A description of the mismatch.
         what: String,
     },
 }
 
 impl StoreError {
-    /// Whether the same call may be made again.
+    /// Returns whether the failed call can be retried.
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {
@@ -83,13 +84,15 @@ impl StoreError {
         }
     }
 
-    /// Whether pages read back wrong: this database mustn't be used any more (safety rule 7: page hashes).
+    /// Returns whether the error indicates corruption, after which the database must not be used
+    /// (safety rule 7: page hashes).
     #[must_use]
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Corrupt { .. } | Self::DamagedPage { .. })
     }
 
-    /// Whether something couldn't be read. It may be whole all the same: the next process may read it.
+    /// Returns whether a read failed with an I/O error. The data may still be intact and readable
+    /// after a restart.
     #[must_use]
     pub fn is_unreadable(&self) -> bool {
         matches!(
@@ -101,7 +104,7 @@ impl StoreError {
         )
     }
 
-    /// Whether the process has to stop, since nothing written can be trusted any more.
+    /// Returns whether written data may have been lost, so that the process must stop.
     #[must_use]
     pub fn is_final(&self) -> bool {
         matches!(self, Self::Disk(error) if error.is_final())

@@ -1,17 +1,22 @@
-//! One database: a folder with its base file, and the versions above it.
+//! A generation: one database directory with its base file, and the newer versions in memory.
 //!
 //! ```text
 //!   newest version      private to the writer
 //!   …                   published, not committed
-//!   committed           entry end: what a new reader pins
+//!   committed           the entry end that a new reader pins
 //!   anchor              newest entry end that may be checkpointed or sent
-//!   base                what main.db holds, the durable position
+//!   base                the contents of main.db: the durable position
 //! ```
 //!
-//! **Invariants.** 1. base <= anchor <= committed <= newest. 2. A reader that finds no image of a page at or below its
-//! version reads the base file under the lock of the page's shard, and whoever overwrites a base page has first put the old
-//! image into the page's chain under that lock: so nobody reads a page that is being written. 3. A page of the base file is
-//! used only after its hash was compared with `sums` (safety rule 7: page hashes).
+//! **Invariants.**
+//!
+//! 1. base <= anchor <= committed <= newest.
+//! 2. A reader that finds no image of a page at or below its version reads the base file while
+//!    holding the lock of the page's shard. Before a page of the base file is overwritten, its old
+//!    image is added to the page's chain under the same lock. A page is therefore never read while
+//!    it is being written.
+//! 3. A page of the base file is used only after its hash was compared with `sums` (safety rule 7:
+//!    page hashes).
 
 use crate::chain::{Chain, Keep, Link, Place};
 use crate::checkpoint::CheckpointSeat;
@@ -30,79 +35,86 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-/// Locks over the page map; readers of different pages rarely meet.
+/// Number of shards of the page map. Each has its own lock, so readers of different pages rarely
+/// contend.
 const SHARDS: u32 = 64;
-/// Checksums kept for comparison at equal indexes (safety rule 31: divergence).
+/// Number of recent checksums kept for comparison with other nodes (safety rule 31: divergence).
 const CHECKSUMS_MAX: usize = 4096;
 
-/// Everything about one database; pins hold it alive beyond its replacement.
+/// The files and in-memory state of one database. Pins keep a generation alive after it is
+/// replaced.
 pub(crate) struct Generation {
     pub(crate) number: u64,
-    /// Its folder, relative to the data directory.
+    /// The generation's directory, relative to the data directory.
     pub(crate) folder: String,
     pub(crate) page_size: PageSize,
     pub(crate) base: Arc<dyn File>,
     pub(crate) sums_file: Arc<dyn File>,
     pub(crate) slots: Mutex<Slots>,
     pub(crate) spill: Spill,
-    /// Hash of each page of the base file, by index.
+    /// Hash of each page of the base file, indexed by page number minus one.
     pub(crate) sums: RwLock<Vec<u64>>,
     shards: Vec<RwLock<BTreeMap<PageNumber, Chain>>>,
     state: Mutex<State>,
     pub(crate) pins: Pins,
     pub(crate) memory_bytes: AtomicU64,
-    /// Bytes of images published since the durable position: about what a checkpoint writes.
+    /// Bytes of images published since the durable position, which approximates the size of the
+    /// next checkpoint.
     pub(crate) dirty_bytes: AtomicU64,
-    /// What a checkpoint that ended half way left to be finished by the next one; one works at a time.
+    /// The checkpoint status. Only one checkpoint runs at a time, and an interrupted one is stored
+    /// here to be resumed.
     pub(crate) checkpoint: Mutex<CheckpointSeat>,
 }
 
-/// Invariant: the map of sizes has an entry at or below every version that someone looks at.
+/// The version bookkeeping of a generation.
+///
+/// Invariant: `sizes` has an entry at or below every version that is in use.
 pub(crate) struct State {
     pub(crate) newest: Version,
-    /// Size from that version on.
+    /// The database size, keyed by the first version that has that size.
     pub(crate) sizes: BTreeMap<Version, PageCount>,
     /// Checksum of the newest version.
     pub(crate) checksum: Checksum,
-    /// Versions that aren't committed yet.
+    /// Uncommitted versions.
     pending: VecDeque<Pending>,
-    /// The version that transactions go into, made by the first of them: the newest or the next.
+    /// The open version, into which transactions are merged. It is the newest version, or the next
+    /// one if no transaction has been published into it yet.
     open: Option<Version>,
     pub(crate) committed: Arc<EntryEnd>,
     pub(crate) anchor: Arc<EntryEnd>,
     pub(crate) durable: Arc<EntryEnd>,
     pub(crate) table: Option<TableFile>,
-    /// By log index, oldest first.
+    /// Recent checksums by log index, oldest first.
     checksums: VecDeque<(u64, Checksum)>,
-    /// Entry ends since the durable position.
+    /// Number of entry ends since the durable position.
     pub(crate) entries: u64,
-    /// What a checkpoint under way writes; nothing of it is pruned.
+    /// The version that a checkpoint in progress is writing. Its images are not pruned.
     pub(crate) target: Option<Version>,
 }
 
-/// A version that isn't committed yet.
+/// An uncommitted version.
 struct Pending {
     version: Version,
     checksum: Checksum,
-    /// Those it has an image of, each once.
+    /// The pages that this version changed, without duplicates.
     pages: Vec<PageNumber>,
 }
 
-/// A version on its way in, or what is added to the open one.
+/// A transaction that is being published, either as a new version or into the open version.
 pub(crate) struct Publication {
     version: Version,
-    /// Size before it.
+    /// Database size before the transaction.
     old_count: PageCount,
-    /// Size with it.
+    /// Database size after the transaction.
     count: PageCount,
-    /// XOR over the hashes of the pages put so far.
+    /// Checksum of the database, including the pages added so far.
     checksum: Checksum,
     keep: Keep,
-    /// Those that got an image, but no second one.
+    /// The pages that received their first image in this version.
     pages: Vec<PageNumber>,
 }
 
-/// The files of a generation, open.
+/// The open files of a generation.
 pub(crate) struct Files {
     pub(crate) base: Arc<dyn File>,
     pub(crate) sums_file: Arc<dyn File>,
@@ -111,7 +123,7 @@ pub(crate) struct Files {
 }
 
 impl Generation {
-    /// A generation whose base file is exact at `record`.
+    /// Creates a generation whose base file is in the state that `record` describes.
     pub(crate) fn new(folder: String, record: &Record, files: Files, sums: Vec<u64>) -> Arc<Self> {
         let end = Arc::new(EntryEnd {
             position: record.position,
@@ -180,20 +192,21 @@ impl Generation {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Hash of a page of the base file.
+    /// Returns the recorded hash of a page of the base file.
     pub(crate) fn base_hash(&self, page: PageNumber) -> Option<u64> {
         let sums = self.sums.read().unwrap_or_else(PoisonError::into_inner);
         sums.get(page.index()).copied()
     }
 
-    /// Reads a page of the base file and checks it. The caller holds the page's shard (invariant 2).
+    /// Reads a page of the base file and verifies its hash. The caller must hold the lock of the
+    /// page's shard (invariant 2).
     pub(crate) fn read_base(&self, page: PageNumber) -> Result<Image, StoreError> {
         let mut image = vec![0; self.page_size.bytes() as usize];
         self.read_base_into(page, &mut image)?;
         Ok(image.into())
     }
 
-    /// The same into the caller's page, which has nothing of a damaged one afterwards.
+    /// Like `read_base`, but reads into `image`. If the page is damaged, `image` is zeroed.
     fn read_base_into(&self, page: PageNumber, image: &mut [u8]) -> Result<(), StoreError> {
         self.base
             .read_exact_at(page.offset(self.page_size), image)?;
@@ -207,7 +220,7 @@ impl Generation {
         })
     }
 
-    /// Copies a part of `page` as version `at` sees it.
+    /// Copies part of `page` as of version `at`.
     pub(crate) fn read(
         &self,
         page: PageNumber,
@@ -218,7 +231,7 @@ impl Generation {
         let part = offset..offset + into.len();
         assert!(
             part.end <= self.page_size.bytes() as usize,
-            "a read beyond its page"
+            "a read must not extend beyond its page"
         );
         if page == self.page_size.lock_page() {
             into.fill(0);
@@ -243,7 +256,7 @@ impl Generation {
         Ok(())
     }
 
-    /// The whole of `page` as version `at` sees it.
+    /// Returns the image of `page` as of version `at`.
     pub(crate) fn image(&self, page: PageNumber, at: Version) -> Result<Image, StoreError> {
         let shard = self.read_shard(page);
         match shard.get(&page).and_then(|chain| chain.at(at)) {
@@ -252,13 +265,13 @@ impl Generation {
         }
     }
 
-    /// Hash of the image of a page that `at` sees, within its size.
+    /// Returns the hash of `page` as of version `at`. The page must be within that version's size.
     pub(crate) fn hash(&self, page: PageNumber, at: Version) -> u64 {
         self.known_hash(page, at)
             .expect("a page within a version's size has an image")
     }
 
-    /// The same; none if the version is gone, and the page with it.
+    /// Like `hash`, but returns `None` if the page was pruned along with its version.
     pub(crate) fn known_hash(&self, page: PageNumber, at: Version) -> Option<u64> {
         let shard = self.read_shard(page);
         let seen = shard.get(&page).and_then(|chain| chain.at(at));
@@ -269,26 +282,26 @@ impl Generation {
         self.hash(page, Version(u64::MAX))
     }
 
-    /// From here on small transactions go into one version above the newest.
+    /// Opens a version above the newest, into which later small transactions are merged.
     pub(crate) fn open_version(&self) {
         let mut state = self.state();
         state.open = Some(Version(state.newest.0 + 1));
     }
 
-    /// The newest version is as it stays.
+    /// Closes the open version, so that it no longer changes.
     pub(crate) fn close_version(&self) {
         self.state().open = None;
     }
 
-    /// The newest version's size, if it is open.
+    /// Returns the size of the newest version if that version is open.
     pub(crate) fn open_count(&self) -> Option<PageCount> {
         let state = self.state();
         let is_open = state.open == Some(state.newest);
         is_open.then(|| size_at(&state.sizes, state.newest))
     }
 
-    /// Begins to make a finished transaction the newest version, or a part of it if `joins`. Until
-    /// [`end_publication`](Self::end_publication) nobody looks at what is put.
+    /// Starts publishing a transaction as a new version or, if `joins` is true, into the newest
+    /// version. Nothing reads the added pages before [`end_publication`](Self::end_publication).
     pub(crate) fn begin_publication(&self, count: PageCount, joins: bool) -> Publication {
         let state = self.state();
         Publication {
@@ -301,7 +314,7 @@ impl Generation {
         }
     }
 
-    /// From here on the writer sees it.
+    /// Completes a publication and makes it visible to the writer.
     pub(crate) fn end_publication(&self, publication: Publication) -> Version {
         let Publication {
             version,
@@ -317,7 +330,7 @@ impl Generation {
         state.checksum = checksum;
         if joins {
             let open = state.pending.back_mut();
-            let open = open.expect("an open version that is the newest isn't committed");
+            let open = open.expect("the open newest version is uncommitted");
             open.checksum = checksum;
             open.pages.extend(pages);
         } else {
@@ -331,8 +344,11 @@ impl Generation {
         version
     }
 
-    /// Puts those of `pages`, which ascend, that are within the size, and zeros for those that the database grew by without writing them, or
-    /// replicas would differ in what they never wrote. `relieve` is called behind each.
+    /// Adds `pages`, which must be in ascending order, and skips those beyond the new size. Calls
+    /// `relieve` after each page.
+    ///
+    /// New pages that the transaction didn't write are filled with zeros; otherwise their contents
+    /// could differ between nodes.
     pub(crate) fn put_all<E>(
         &self,
         publication: &mut Publication,
@@ -370,7 +386,7 @@ impl Generation {
         let lock_page = self.page_size.lock_page();
         assert!(page != lock_page, "the lock page is never written");
         let length = self.page_size.bytes() as usize;
-        assert!(image.len() == length, "images are whole pages");
+        assert!(image.len() == length, "an image must be exactly one page long");
         if publication.old_count.contains(page) {
             publication.checksum.toggle(self.newest_hash(page));
         }
@@ -387,7 +403,7 @@ impl Generation {
         }
     }
 
-    /// Takes away what was put of a publication that failed.
+    /// Removes the pages of a failed publication.
     pub(crate) fn take_back(&self, publication: &Publication) {
         self.drop_images_above(Version(publication.version.0 - 1));
     }
@@ -406,7 +422,8 @@ impl Generation {
         }
     }
 
-    /// Puts a page's newest image. Answers whether its version had none of it.
+    /// Adds the newest image of a page. Returns whether it is the page's first image in that
+    /// version.
     fn insert(&self, page: PageNumber, link: Link, keep: &Keep) -> bool {
         let added = link.memory_bytes();
         self.memory_bytes.fetch_add(added, Ordering::Relaxed);
@@ -424,7 +441,7 @@ impl Generation {
         true
     }
 
-    /// Gives back what pruned images held.
+    /// Releases the memory and spill space of removed images.
     fn drop_links(&self, gone: impl IntoIterator<Item = Link>) {
         for link in gone {
             self.memory_bytes
@@ -435,7 +452,7 @@ impl Generation {
         }
     }
 
-    /// What has to be kept now.
+    /// Returns the versions that pruning must currently preserve.
     pub(crate) fn keep(&self, state: &State) -> Keep {
         let mut looked_at = self.pins.versions();
         looked_at.extend([state.anchor.version, state.committed.version]);
@@ -484,7 +501,7 @@ impl Generation {
         }
     }
 
-    /// Commits up to a version as the end of an entry (safety rule 4: whole entries).
+    /// Commits all versions up to `finish.version` as an entry end (safety rule 4: whole entries).
     pub(crate) fn finish(&self, finish: Finish) -> Result<Arc<EntryEnd>, StoreError> {
         let bytes = finish.side.bytes();
         let limit_bytes = crate::position::SIDE_BYTES_MAX;
@@ -507,7 +524,7 @@ impl Generation {
         );
         assert!(
             state.open != Some(finish.version),
-            "an open version isn't committed"
+            "an open version must not be committed"
         );
         let mut checksum = last.checksum;
         while state
@@ -515,7 +532,7 @@ impl Generation {
             .front()
             .is_some_and(|pending| pending.version <= finish.version)
         {
-            checksum = state.pending.pop_front().expect("just seen").checksum;
+            checksum = state.pending.pop_front().expect("the loop condition found a pending version").checksum;
         }
         let end = Arc::new(EntryEnd {
             position: Some(finish.position),
@@ -537,7 +554,7 @@ impl Generation {
         Ok(end)
     }
 
-    /// Drops every version above `keep`, or above the committed one if that is newer.
+    /// Discards every version above `keep`, or above the committed version if that is newer.
     pub(crate) fn abort_above(&self, keep: Version) {
         let mut state = self.state();
         let keep = keep.max(state.committed.version).min(state.newest);
@@ -550,7 +567,8 @@ impl Generation {
         state.open = None;
     }
 
-    /// What versions above `from`, which is the committed one or a later one, have changed.
+    /// Returns the changes of the versions above `from`, which must be the committed version or a
+    /// later one.
     pub(crate) fn delta(&self, from: Version) -> Delta {
         let state = self.state();
         let (mut base, mut pages) = (state.committed.checksum, BTreeSet::new());
@@ -584,21 +602,21 @@ impl Generation {
         Some(state.checksums[at].1)
     }
 
-    /// Hash of the image of a page that `at` sees above the base.
+    /// Returns the hash of `page` as of version `at`, which must have an image in the page's chain.
     pub(crate) fn hash_above_base(&self, page: PageNumber, at: Version) -> u64 {
         let shard = self.read_shard(page);
         let link = shard.get(&page).and_then(|chain| chain.at(at));
-        link.expect("a page that is checkpointed has an image").hash
+        link.expect("a checkpointed page has an image in its chain").hash
     }
 
-    /// A part of `main.sums` as it has to be.
+    /// Encodes the hashes of a range of pages for `main.sums`.
     pub(crate) fn sums_bytes(&self, pages: Range<usize>) -> Vec<u8> {
         let sums = self.sums.read().unwrap_or_else(PoisonError::into_inner);
         let bytes = sums[pages].iter().flat_map(|hash| hash.to_le_bytes());
         bytes.collect()
     }
 
-    /// Pages with an image that `at` sees and the base doesn't hold yet, ascending.
+    /// Returns the pages whose image at `at` is newer than version `base`, in ascending order.
     pub(crate) fn above_base(&self, at: &EntryEnd, base: Version) -> Vec<PageNumber> {
         let mut pages = Vec::new();
         for shard in &self.shards {
@@ -612,8 +630,8 @@ impl Generation {
         pages
     }
 
-    /// Moves images from memory to the spill file, oldest pages of the map first, until memory is down to
-    /// `target_bytes`. Answers whether it is.
+    /// Moves images from memory to the spill file, shard by shard, until memory use is at most
+    /// `target_bytes`. Returns whether the target was reached.
     pub(crate) fn spill_down_to(&self, target_bytes: u64) -> Result<bool, StoreError> {
         for shard in &self.shards {
             let mut shard = shard.write().unwrap_or_else(PoisonError::into_inner);
@@ -637,7 +655,7 @@ impl Generation {
         Ok(self.memory_bytes.load(Ordering::Relaxed) <= target_bytes)
     }
 
-    /// What `main.position` will say of `end`.
+    /// Builds the `main.position` record for `end`.
     pub(crate) fn record(&self, end: &EntryEnd, table: Option<TableFile>) -> Record {
         Record {
             generation: self.number,
@@ -658,11 +676,11 @@ impl Generation {
 pub(crate) fn size_at(sizes: &BTreeMap<Version, PageCount>, version: Version) -> PageCount {
     let newest = sizes.range(..=version).next_back();
     *newest
-        .expect("sizes reach down to the oldest version looked at")
+        .expect("the size map covers the oldest version in use")
         .1
 }
 
-/// Page numbers of a range; empty if it ends before it begins.
+/// Returns the page numbers from `from` to `to` inclusive, or none if `to` is less than `from`.
 pub(crate) fn numbers(from: u32, to: u32) -> impl Iterator<Item = PageNumber> {
-    (from..=to).map(|number| PageNumber::new(number).expect("page numbers count from 1"))
+    (from..=to).map(|number| PageNumber::new(number).expect("page numbers start at 1"))
 }

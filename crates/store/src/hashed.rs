@@ -1,11 +1,11 @@
-//! A file written from front to back, and xxh3 over all of it.
+//! A sequential file writer that computes the xxh3 hash of everything it writes.
 
 use crate::StoreError;
 use sqlrep_disk::File;
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
 
-/// Its end moves with each write; nothing of it is synced before [`sync`](Self::sync).
+/// An append-only file with a running hash. Nothing is durable before [`sync`](Self::sync).
 pub(crate) struct HashedFile {
     file: Arc<dyn File>,
     hash: Xxh3,
@@ -13,7 +13,7 @@ pub(crate) struct HashedFile {
 }
 
 impl HashedFile {
-    /// Begins at the front of an empty file.
+    /// Starts writing at the beginning of an empty file.
     pub(crate) fn begin(file: Arc<dyn File>) -> Self {
         Self {
             file,
@@ -37,7 +37,7 @@ impl HashedFile {
         self.at
     }
 
-    /// Over everything written.
+    /// Returns the hash of everything written so far.
     pub(crate) fn hash(&self) -> u64 {
         self.hash.digest()
     }

@@ -1,10 +1,10 @@
-//! Names for pages, sizes, versions and positions.
+//! Newtypes for page numbers, sizes, versions, log positions and checksums.
 
 use std::fmt;
 use std::num::NonZeroU32;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// A page's bytes, exactly one page long.
+/// The contents of one page.
 pub type Image = bytes::Bytes;
 
 /// A page number; SQLite counts pages from 1.
@@ -12,7 +12,7 @@ pub type Image = bytes::Bytes;
 pub struct PageNumber(NonZeroU32);
 
 impl PageNumber {
-    /// None for 0.
+    /// Returns `None` if `number` is 0.
     #[must_use]
     pub const fn new(number: u32) -> Option<Self> {
         match NonZeroU32::new(number) {
@@ -21,18 +21,18 @@ impl PageNumber {
         }
     }
 
-    /// The number.
+    /// Returns the page number as an integer.
     #[must_use]
     pub const fn get(self) -> u32 {
         self.0.get()
     }
 
-    /// Counted from 0, as arrays are.
+    /// Returns the zero-based index of the page.
     pub(crate) fn index(self) -> usize {
         self.get() as usize - 1
     }
 
-    /// Where the page begins in a file of pages, in bytes.
+    /// Returns the byte offset of the page in a database file.
     pub(crate) fn offset(self, size: PageSize) -> u64 {
         (u64::from(self.get()) - 1) * u64::from(size.bytes())
     }
@@ -44,18 +44,20 @@ impl fmt::Display for PageNumber {
     }
 }
 
-/// Bytes of a page: a power of two from 512 to 65536 (<https://sqlite.org/fileformat2.html>, section 1.3.2).
+/// A page size in bytes: a power of two from 512 to 65536 (<https://sqlite.org/fileformat2.html>,
+/// section 1.3.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageSize(u32);
 
-/// The byte that SQLite locks in other deployments; the page that holds it is never written.
+/// Offset of the byte that SQLite's file-based locking uses. The page that contains it is never
+/// written.
 const LOCK_BYTE: u32 = 1 << 30;
 
 impl PageSize {
-    /// SQLite's default, 4096.
+    /// SQLite's default page size, 4096 bytes.
     pub const DEFAULT: Self = Self(4096);
 
-    /// None if SQLite has no such page size.
+    /// Returns `None` if SQLite doesn't support this page size.
     #[must_use]
     pub const fn new(bytes: u32) -> Option<Self> {
         if bytes >= 512 && bytes <= 65536 && bytes.is_power_of_two() {
@@ -65,16 +67,16 @@ impl PageSize {
         }
     }
 
-    /// Bytes.
+    /// Returns the size in bytes.
     #[must_use]
     pub const fn bytes(self) -> u32 {
         self.0
     }
 
-    /// The page that is never written, never summed and never sent.
+    /// Returns the lock page, which is never written, included in checksums or sent.
     #[must_use]
     pub const fn lock_page(self) -> PageNumber {
-        PageNumber::new(LOCK_BYTE / self.0 + 1).expect("one more than a number")
+        PageNumber::new(LOCK_BYTE / self.0 + 1).expect("the lock page number is at least 1")
     }
 }
 
@@ -83,23 +85,24 @@ impl PageSize {
 pub struct PageCount(pub u32);
 
 impl PageCount {
-    /// Whether `page` lies within.
+    /// Returns whether `page` exists in a database of this size.
     #[must_use]
     pub const fn contains(self, page: PageNumber) -> bool {
         page.get() <= self.0
     }
 
-    /// The length of a file of that many pages, in bytes.
+    /// Returns the length in bytes of a file with this many pages.
     pub(crate) fn file_bytes(self, size: PageSize) -> u64 {
         u64::from(self.0) * u64::from(size.bytes())
     }
 }
 
-/// Finished transactions, counted since the store was opened. Not replicated.
+/// A version of the pages, counted since the store was opened. Version numbers are local and not
+/// replicated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version(pub u64);
 
-/// Where an entry stands in the log. The order is the log's.
+/// The position of an entry in the Raft log. Positions compare in log order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     /// Term of the entry.
@@ -114,13 +117,15 @@ impl fmt::Display for Position {
     }
 }
 
-/// XOR over the hashes of all pages but the lock page; an empty database has 0. Equal databases have equal
-/// checksums, and one page more or less changes it without looking at the others.
+/// The checksum of a database: the XOR of the hashes of all pages except the lock page, and 0 for
+/// an empty database.
+///
+/// Equal databases have equal checksums. A page can be added or removed without reading the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Checksum(pub u64);
 
 impl Checksum {
-    /// Adds a page's hash, or takes it away.
+    /// Adds a page's hash, or removes it if it was already included.
     pub fn toggle(&mut self, hash: u64) {
         self.0 ^= hash;
     }
@@ -132,7 +137,8 @@ impl fmt::Display for Checksum {
     }
 }
 
-/// The hash of one page: xxh3 with the page number as seed, so that equal pages in different places differ.
+/// Returns the hash of one page. The page number seeds the xxh3 hash, so equal contents on
+/// different pages hash differently.
 #[must_use]
 pub fn page_hash(page: PageNumber, image: &[u8]) -> u64 {
     xxh3_64_with_seed(image, u64::from(page.get()))
@@ -143,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn page_sizes_are_sqlites() {
+    fn valid_page_sizes_match_sqlite() {
         let good: Vec<u32> = (0..=70_000)
             .filter(|bytes| PageSize::new(*bytes).is_some())
             .collect();
@@ -153,14 +159,15 @@ mod tests {
     }
 
     #[test]
-    fn equal_pages_in_different_places_have_different_hashes() {
+    fn equal_contents_on_different_pages_have_different_hashes() {
         let (one, two) = (PageNumber::new(1).unwrap(), PageNumber::new(2).unwrap());
         assert_ne!(page_hash(one, &[0; 512]), page_hash(two, &[0; 512]));
     }
 
-    /// The hashes of `docs/formats.md`, "Checksums": they stand in every `main.sums`.
+    /// Checks the hashes documented in `docs/formats.md`, "Checksums". Every `main.sums` depends on
+    /// them.
     #[test]
-    fn hashes_stay_what_they_are() {
+    fn page_hashes_are_stable() {
         let hash = |page| page_hash(PageNumber::new(page).unwrap(), &[0; 512]);
         assert_eq!(
             [hash(1), hash(2)],

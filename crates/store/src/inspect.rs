@@ -1,7 +1,9 @@
-//! Looking at a database without opening it: everything that is wrong with it, not only what an opening stops at.
+//! Offline inspection of a database. Unlike opening the store, inspection reports every problem
+//! instead of stopping at the first.
 //!
-//! The steps are those of an opening, journal and all, so it writes: whoever only wants to look hands in a disk that
-//! keeps changes to itself ([`sqlrep_disk::OverlayDisk`]). Behind a finding it goes on with whatever doesn't depend on it.
+//! It performs the same steps as opening, including journal recovery, so it writes to the disk. To
+//! leave a data directory unchanged, pass a [`sqlrep_disk::OverlayDisk`]. After an error, it
+//! continues with all checks that don't depend on the failed one.
 
 use crate::checkpoint::journal_path;
 use crate::current::{self, Current, folder};
@@ -15,34 +17,39 @@ use crate::{
 use sqlrep_disk::{Disk, DiskError, File, OpenMode};
 use std::sync::Arc;
 
-/// What was found.
+/// The result of inspecting a database.
 #[derive(Debug, Default)]
 pub struct Inspection {
-    /// The live generation; none if there never was a database.
+    /// The live generation, or `None` if no database was ever created.
     pub generation: Option<u64>,
-    /// The durable position; none if nothing was applied, or it can't be read.
+    /// The durable position, or `None` if no entry was applied or the position can't be read.
     pub position: Option<Position>,
-    /// None if it can't be read.
+    /// The page size, or `None` if it can't be read.
     pub page_size: Option<PageSize>,
-    /// Pages that belong to the database.
+    /// Number of pages in the database.
     pub pages: PageCount,
-    /// Checksum of the database, as its position has it.
+    /// Checksum of the database, according to its position record.
     pub checksum: Checksum,
-    /// Whether a checkpoint was under way when the process died; an opening finishes it, or drops it.
+    /// Whether a checkpoint was in progress when the process stopped. Opening the store finishes or
+    /// discards it.
     pub journal: bool,
-    /// Whether the pages together have the database's checksum: then no page is damaged, whatever the sums say.
+    /// Whether the pages match the database's checksum. If so, no page is damaged, even if
+    /// `main.sums` disagrees.
     pub whole: bool,
-    /// Pages that read back otherwise than they were written, or not at all; ascending.
+    /// Pages that are corrupt or unreadable, in ascending order.
     pub damaged: Vec<PageNumber>,
-    /// Files of two copies of which one is whole: a crash leaves that, or rot. An opening works with the other.
+    /// Two-slot files whose copies differ, because of a crash or bit rot. The store can still be
+    /// opened from the valid copy.
     pub single: Vec<String>,
-    /// Why the database mustn't be used though its pages are whole; none if it may.
+    /// The reason why the database is quarantined although its pages are intact, or `None` if it
+    /// isn't.
     pub distrusted: Option<String>,
-    /// What is wrong beside single pages, in the order in which an opening would meet it.
+    /// Problems other than damaged pages, in the order in which opening the store would encounter
+    /// them.
     pub errors: Vec<StoreError>,
 }
 
-/// Looks at everything that the data directory's database consists of.
+/// Inspects all database files in a data directory.
 #[must_use]
 pub fn inspect(options: &Options) -> Inspection {
     let mut found = Inspection::default();
@@ -96,7 +103,8 @@ impl Inspection {
         Ok(())
     }
 
-    /// Which generation is live; if that can't be read, the newest that holds a database.
+    /// Returns the live generation. If `db/current` can't be read, returns the newest generation
+    /// that contains a database.
     fn live(&mut self, disk: &dyn Disk) -> Result<Option<u64>, StoreError> {
         match Current::open(disk) {
             Ok((_, Some(live))) => {
@@ -115,7 +123,7 @@ impl Inspection {
             self.errors.push(StoreError::Corrupt {
                 file: current::PATH.to_owned(),
                 offset: 0,
-                what: format!("it is empty, but {} holds a database", folder(number)),
+                what: format!("the file is empty, but {} contains a database", folder(number)),
             });
         }
         Ok(newest)
@@ -146,7 +154,8 @@ impl Inspection {
         opened.map_err(|error| self.errors.push(error.into())).ok()
     }
 
-    /// Reads every page and compares it with its hash; without hashes, all pages together with the checksum.
+    /// Reads every page and compares it with its hash. Also compares all pages together with the
+    /// checksum, which works even without hashes.
     fn compare(
         &mut self,
         record: &Record,
@@ -161,7 +170,8 @@ impl Inspection {
             }
             let hash = match base.read_exact_at(page.offset(record.page_size), &mut image) {
                 Ok(()) => Some(page_hash(page, &image)),
-                // The end of the file was told, a bad sector is the page's.
+                // A truncated file was already reported. A bad sector counts as damage to this
+                // page.
                 Err(DiskError::Short { .. } | DiskError::Io { .. }) => None,
                 Err(error) => return Err(error.into()),
             };
@@ -179,10 +189,10 @@ impl Inspection {
     }
 }
 
-/// The sums as they stand there, right or wrong.
+/// Reads the hashes in `main.sums` without validating them.
 fn raw_sums(record: &Record, file: &dyn File) -> Result<Vec<u64>, StoreError> {
     let wanted = u64::from(record.pages.0) * 8;
-    let bytes = usize::try_from(file.size()?.min(wanted)).expect("pages are counted by 32 bits");
+    let bytes = usize::try_from(file.size()?.min(wanted)).expect("the page count fits in 32 bits");
     let mut bytes = vec![0; bytes];
     file.read_exact_at(0, &mut bytes)?;
     let words = bytes.as_chunks::<8>().0.iter();
@@ -196,7 +206,7 @@ mod tests {
     use bytes::Bytes;
     use sqlrep_disk::{OverlayDisk, SimulatedDisk};
 
-    /// Five pages and a table of keys at entry 1, checkpointed.
+    /// Creates a store with five pages and a key table, checkpointed at entry 1.
     fn filled() -> SimulatedDisk {
         let disk = SimulatedDisk::new(1);
         let store = Store::open(Options::new(Arc::new(disk.clone()))).unwrap();
@@ -232,9 +242,9 @@ mod tests {
         found.errors.iter().map(ToString::to_string).collect()
     }
 
-    /// Rule 7: every page is compared with its hash, and all that differ are named.
+    /// Rule 7: every page is compared with its hash, and all mismatches are reported.
     #[test]
-    fn every_damaged_page_is_named() {
+    fn every_damaged_page_is_reported() {
         let disk = filled();
         let found = look(&disk);
         assert!(found.whole && found.errors.is_empty() && found.damaged.is_empty());
@@ -248,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_that_are_wrong_or_gone_do_not_condemn_whole_pages() {
+    fn intact_pages_are_not_reported_when_the_sums_are_damaged_or_missing() {
         let disk = filled();
         disk.flip("db/1/main.sums", 9, 1);
         let found = look(&disk);
@@ -260,9 +270,10 @@ mod tests {
         assert_eq!(told(&found), ["db/1/main.sums doesn't exist"]);
     }
 
-    /// A node with keys whose file was damaged didn't start, and a look at it ended in an error instead of a finding.
+    /// A damaged key table prevents a node from starting, so inspection must report it rather than
+    /// fail.
     #[test]
-    fn a_damaged_table_of_keys_is_named_beside_whole_pages() {
+    fn damaged_key_table_is_reported_although_the_pages_are_intact() {
         let disk = filled();
         disk.flip("db/1/main.keys.1", 17, 1);
         let found = look(&disk);
@@ -273,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stops_an_opening_does_not_stop_a_look() {
+    fn inspection_continues_after_errors_that_prevent_opening() {
         let disk = filled();
         for (slot, bytes) in [(0, 4096), (1, 4096)] {
             disk.flip("db/current", slot * bytes + 25, 1);
@@ -288,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn no_database_is_no_damage() {
+    fn missing_database_is_not_an_error() {
         let found = look(&SimulatedDisk::new(1));
         assert_eq!((found.generation, found.errors.len()), (None, 0));
     }

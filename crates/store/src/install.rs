@@ -1,8 +1,9 @@
-//! Receiving a whole database into a generation of its own (safety rule 3: whole installs).
+//! Receives a complete database into a new generation (safety rule 3: whole installs).
 //!
-//! Nothing of the live generation is touched; a sink that is dropped, or a crash, leaves a folder that the
-//! next open removes. Pages come in ascending order, so that none is missing and none comes twice. What came of one that is
-//! given up can be read back, for the next one.
+//! The live generation is not touched. An installer that is dropped removes its directory, and
+//! after a crash the next open removes it. Pages must arrive in ascending order, which rules out
+//! missing and duplicate pages. The pages of an interrupted install can be read back and reused by
+//! the next attempt.
 
 use crate::current::folder;
 use crate::generation::numbers;
@@ -15,37 +16,37 @@ use sqlrep_disk::{Disk, File, OpenMode};
 use sqlrep_env::Executor;
 use std::sync::Arc;
 
-/// Bytes gathered before they are written.
+/// Number of bytes that are buffered before they are written.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// What a received database will be.
+/// The expected state of a database that is being received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstallEnd {
-    /// The entry whose state it is.
+    /// The log position that the database corresponds to.
     pub position: Position,
-    /// Pages of the database.
+    /// Number of pages in the database.
     pub pages: PageCount,
     /// Checksum of the database.
     pub checksum: Checksum,
-    /// Its replicated state beside the pages.
+    /// Replicated state other than the pages.
     pub side: Side,
 }
 
-/// A database under way. Dropping it removes what was received.
+/// A database that is being received. Dropping the installer deletes the received data.
 pub struct Installer {
     disk: Arc<dyn Disk>,
     record: Record,
     folder: String,
     base: Arc<dyn File>,
     sums: Vec<u64>,
-    /// The page that has to come next.
+    /// Number of the next expected page.
     next: u32,
-    /// Pages gathered, and where they belong.
+    /// Buffered pages, and their offset in the base file.
     buffer: Vec<u8>,
     buffer_at: u64,
     syncs: Trailing,
     complete: bool,
-    /// Set once it may be live.
+    /// Whether the generation may be live, in which case it must not be deleted on drop.
     settled: bool,
 }
 
@@ -95,11 +96,12 @@ impl Installer {
         })
     }
 
-    /// Takes the next page; the lock page is left out.
+    /// Writes the next page. The caller must skip the lock page.
     ///
     /// # Errors
     ///
-    /// [`StoreError::Received`] if it isn't the next page or not a page long; the disk's.
+    /// Returns [`StoreError::Received`] if the page is out of order or has the wrong size, or a
+    /// disk error.
     pub fn write(&mut self, page: PageNumber, image: &[u8]) -> Result<(), StoreError> {
         let size = self.record.page_size;
         if self.next == size.lock_page().get() && page.get() == self.next + 1 {
@@ -109,14 +111,14 @@ impl Installer {
         }
         if page.get() != self.next || !self.record.pages.contains(page) {
             let what = format!(
-                "page {page} came where page {} of {} belongs",
+                "received page {page}, but expected page {} of {}",
                 self.next, self.record.pages.0
             );
             return Err(StoreError::Received { what });
         }
         if image.len() != size.bytes() as usize {
             return Err(StoreError::Received {
-                what: format!("page {page} has {} bytes", image.len()),
+                what: format!("page {page} has an invalid size of {} bytes", image.len()),
             });
         }
         if self.buffer.is_empty() {
@@ -132,11 +134,11 @@ impl Installer {
         }
     }
 
-    /// Reads back what was written so far and compares it with what came.
+    /// Reads back all pages written so far and verifies them against the received data.
     ///
     /// # Errors
     ///
-    /// [`StoreError::Received`] if it differs; the disk's.
+    /// Returns [`StoreError::Received`] on a mismatch, or a disk error.
     pub fn verify(&mut self) -> Result<(), StoreError> {
         let mut image = vec![0; self.record.page_size.bytes() as usize];
         for page in numbers(1, self.came().0) {
@@ -145,17 +147,20 @@ impl Installer {
         Ok(())
     }
 
-    /// Pages that came, from the first on; the lock page is counted once the one behind it came.
+    /// Returns the number of pages received. The lock page is counted once the page after it has
+    /// arrived.
     #[must_use]
     pub fn came(&self) -> PageCount {
         PageCount(self.next - 1)
     }
 
-    /// Reads a page back that came, a page long. Answers whether it did; of others, and of the lock page, nothing is read.
+    /// Reads a received page into `into`, which must be one page long. Returns false, without
+    /// reading, for the lock page and for pages that haven't been received.
     ///
     /// # Errors
     ///
-    /// [`StoreError::Received`] if it differs from what came; the disk's.
+    /// Returns [`StoreError::Received`] if the page differs from the received data, or a disk
+    /// error.
     pub fn read_back(&mut self, page: PageNumber, into: &mut [u8]) -> Result<bool, StoreError> {
         let size = self.record.page_size;
         if page == size.lock_page() || !self.came().contains(page) {
@@ -164,7 +169,7 @@ impl Installer {
         self.flush()?;
         self.base.read_exact_at(page.offset(size), into)?;
         if page_hash(page, into) != self.sums[page.index()] {
-            let what = format!("page {page} was written and reads back otherwise");
+            let what = format!("page {page} on disk differs from the data that was written");
             return Err(StoreError::Received { what });
         }
         Ok(true)
@@ -181,11 +186,12 @@ impl Installer {
         Ok(())
     }
 
-    /// Verifies that the whole came, and has it be the state of another entry, with this beside its pages.
+    /// Verifies that all pages were received, and assigns the database a different log position and
+    /// metadata.
     ///
     /// # Errors
     ///
-    /// As [`complete`](Self::complete).
+    /// Fails for the same reasons as [`complete`](Self::complete).
     pub fn becomes(&mut self, position: Position, side: Side) -> Result<(), StoreError> {
         self.check_whole()?;
         check_side(&side)?;
@@ -193,11 +199,12 @@ impl Installer {
         Ok(())
     }
 
-    /// Verifies that the whole came, and makes it durable; it isn't live yet.
+    /// Verifies that all pages were received, and makes them durable. The database is not live yet.
     ///
     /// # Errors
     ///
-    /// [`StoreError::Received`] if pages are missing or the checksum differs; the disk's.
+    /// Returns [`StoreError::Received`] if pages are missing or the checksum differs, or a disk
+    /// error.
     pub fn complete(&mut self) -> Result<(), StoreError> {
         self.check_whole()?;
         self.base
@@ -216,14 +223,14 @@ impl Installer {
             self.next += 1;
         }
         if self.next != pages + 1 {
-            let what = format!("{} of {pages} pages came", self.next - 1);
+            let what = format!("received only {} of {pages} pages", self.next - 1);
             return Err(StoreError::Received { what });
         }
         let mut checksum = Checksum(0);
         self.sums.iter().for_each(|hash| checksum.toggle(*hash));
         if checksum != self.record.checksum {
             let what = format!(
-                "its checksum is {checksum}, {} was announced",
+                "its checksum is {checksum}, but {} was announced",
                 self.record.checksum
             );
             return Err(StoreError::Received { what });
@@ -253,12 +260,12 @@ impl Installer {
         Ok(())
     }
 
-    /// The generation's number, if all of it is durable.
+    /// Returns the generation number if the install is complete and durable.
     pub(crate) fn complete_generation(&self) -> Option<u64> {
         self.complete.then_some(self.record.generation)
     }
 
-    /// The generation is or may be live: it stays.
+    /// Keeps the generation on disk, because it is or may be live.
     pub(crate) fn settle(mut self) {
         self.settled = true;
     }
@@ -267,7 +274,7 @@ impl Installer {
 impl Drop for Installer {
     fn drop(&mut self) {
         if !self.settled {
-            // What can't be removed now is removed at the next open.
+            // If the removal fails, the next open removes the directory.
             drop(self.disk.remove_dir(&self.folder));
         }
     }

@@ -1,23 +1,24 @@
-//! The checkpoint journal: once it is complete and synced it *is* the checkpoint (safety rule 1: checkpoint journal).
+//! The checkpoint journal. A checkpoint is committed once its journal is complete and synced
+//! (safety rule 1: checkpoint journal).
 //!
-//! `main.journal`, all numbers little-endian:
+//! Layout of `main.journal`, with all numbers in little-endian order:
 //!
 //! | offset | size | field |
 //! | ---: | ---: | --- |
 //! | 0 | 8 | magic `SRJOURNL` |
 //! | 8 | 1 | format version, 1 |
-//! | 9 | 1 | 1 if it starts from an applied entry, else 0 |
+//! | 9 | 1 | 1 if the old position is an applied entry, else 0 |
 //! | 10 | 6 | zero |
 //! | 16 | 8 | generation |
-//! | 24 | 8 | term of the position it starts from |
-//! | 32 | 8 | index of it |
+//! | 24 | 8 | term of the old position |
+//! | 32 | 8 | index of the old position |
 //! | 40 | 4 | page size in bytes |
-//! | 44 | 4 | pages in here |
-//! | 48 | 4 | length of the record |
+//! | 44 | 4 | number of pages in the journal, k |
+//! | 48 | 4 | length of the position record, n |
 //! | 52 | 4 | zero |
 //! | 56 | n | the new position record (module `position`) |
 //! | 56+n | k * (4 + page size) | page number and image, k times |
-//! | end | 8 | xxh3 over everything before |
+//! | end | 8 | xxh3 of all preceding bytes |
 
 use crate::hashed::HashedFile;
 use crate::position::Record;
@@ -31,19 +32,19 @@ const FORMAT: u8 = 1;
 const HEAD_BYTES: usize = 56;
 const HASH_BYTES: usize = 8;
 
-/// What a page takes in a journal.
+/// Returns the number of bytes that one page occupies in a journal.
 pub(crate) fn journal_page_bytes(size: PageSize) -> usize {
     4 + size.bytes() as usize
 }
 
-/// Writes a journal from front to back.
+/// Writes a journal sequentially.
 pub(crate) struct JournalWriter {
     file: HashedFile,
-    /// Up to where it is synced.
+    /// Offset up to which the journal is synced.
     synced: u64,
 }
 
-/// What a journal is about.
+/// The header of a journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) from: Option<Position>,
@@ -65,7 +66,7 @@ impl JournalWriter {
         out.extend(head.pages.to_le_bytes());
         out.extend(
             u32::try_from(record.len())
-                .expect("a record fits its slot")
+                .expect("a position record fits in its slot")
                 .to_le_bytes(),
         );
         out.extend([0; 4]);
@@ -84,20 +85,21 @@ impl JournalWriter {
         self.file.write(&out)
     }
 
-    /// Bytes that the next sync has to bring to disk, those of the end included.
+    /// Returns the number of bytes that the next sync must write, including the trailing hash.
     pub(crate) fn unsynced_bytes(&self) -> usize {
         usize::try_from(self.file.bytes() - self.synced)
             .map_or(usize::MAX, |bytes| bytes + HASH_BYTES)
     }
 
-    /// Makes what it holds so far durable.
+    /// Syncs everything written so far.
     pub(crate) fn sync(&mut self) -> Result<(), StoreError> {
         self.file.sync()?;
         self.synced = self.file.bytes();
         Ok(())
     }
 
-    /// Ends it, durably but for its name; answers its length in bytes.
+    /// Appends the hash and syncs the journal, but not its directory. Returns the journal's length
+    /// in bytes.
     pub(crate) fn complete(mut self) -> Result<u64, StoreError> {
         let hash = self.file.hash();
         self.file.write(&hash.to_le_bytes())?;
@@ -106,13 +108,13 @@ impl JournalWriter {
     }
 }
 
-/// What a journal file turned out to be.
+/// The state in which a journal file was found.
 pub(crate) enum Found {
-    /// Whole: it is the checkpoint.
+    /// The journal is complete, so its checkpoint is committed.
     Whole(Box<JournalReader>),
-    /// Written in part, when the power went: it never was a checkpoint.
+    /// The journal was only partly written before a crash, so its checkpoint was never committed.
     Torn,
-    /// Of another generation: never to be read.
+    /// The journal belongs to another generation and must be ignored.
     OtherGeneration,
 }
 
@@ -123,7 +125,7 @@ pub(crate) struct JournalReader {
 }
 
 impl JournalReader {
-    /// Looks at a journal of the database with this generation and page size.
+    /// Validates a journal for the database with the given generation and page size.
     pub(crate) fn find(
         file: Arc<dyn File>,
         generation: u64,
@@ -135,8 +137,8 @@ impl JournalReader {
         if file.read_at(0, &mut head)? < HEAD_BYTES || head[..8] != MAGIC {
             return Ok(Found::Torn);
         }
-        let long = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("8 bytes"));
-        let short = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("4 bytes"));
+        let long = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("the slice has 8 bytes"));
+        let short = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("the slice has 4 bytes"));
         if long(16) != generation {
             return Ok(Found::OtherGeneration);
         }
@@ -157,7 +159,7 @@ impl JournalReader {
                 known: FORMAT,
             });
         }
-        let mut record = vec![0; usize::try_from(record_bytes).expect("bounded above")];
+        let mut record = vec![0; usize::try_from(record_bytes).expect("the record length was checked against its maximum")];
         file.read_exact_at(HEAD_BYTES as u64, &mut record)?;
         let record = Record::decode(&record, path)?;
         let from = (head[9] == 1).then_some(Position {
@@ -176,20 +178,20 @@ impl JournalReader {
         })))
     }
 
-    /// The page in place `at`, with its image.
+    /// Returns the number and image of the page at index `at` in the journal.
     pub(crate) fn page(&self, at: u32) -> Result<(PageNumber, Vec<u8>), StoreError> {
         let page_size = self.head.record.page_size;
         let mut bytes = vec![0; 4 + page_size.bytes() as usize];
         let offset = self.first_page_at + u64::from(at) * bytes.len() as u64;
         self.file.read_exact_at(offset, &mut bytes)?;
         let image = bytes.split_off(4);
-        let number = u32::from_le_bytes(bytes[..4].try_into().expect("4 bytes"));
+        let number = u32::from_le_bytes(bytes[..4].try_into().expect("the slice has 4 bytes"));
         let page = PageNumber::new(number).filter(|page| self.head.record.pages.contains(*page));
         let page = page.ok_or_else(|| StoreError::Corrupt {
             file: "main.journal".to_owned(),
             offset,
             what: format!(
-                "page {number} of a database of {} pages",
+                "page {number} is out of range for a database of {} pages",
                 self.head.record.pages.0
             ),
         })?;
@@ -197,7 +199,7 @@ impl JournalReader {
     }
 }
 
-/// Whether the hash behind the first `bytes` bytes is theirs.
+/// Returns whether the first `bytes` bytes of `file` match the hash that follows them.
 fn whole(file: &dyn File, bytes: u64) -> Result<bool, StoreError> {
     let mut hash = Xxh3::new();
     let mut buffer = vec![0; 1 << 20];
@@ -221,9 +223,9 @@ mod tests {
     use crate::{Checksum, PageCount, Side};
     use sqlrep_disk::{Disk, OpenMode, SimulatedDisk};
 
-    /// The bytes of `docs/formats.md`, "`main.journal`".
+    /// Checks the byte layout documented in `docs/formats.md`, "`main.journal`".
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let disk = SimulatedDisk::new(1);
         let file = disk.open("journal", OpenMode::New).unwrap();
         let size = PageSize::new(512).unwrap();

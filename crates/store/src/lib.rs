@@ -1,34 +1,39 @@
-//! The versioned page store under SQLite's VFS: plain synchronous code that speaks neither SQL nor Raft. A log
-//! position is two numbers here, replicated state beside the pages is opaque bytes.
+//! The versioned page store under SQLite's VFS.
 //!
-//! # What is where
+//! This crate is synchronous and independent of SQL and Raft. A log position is just a pair of
+//! numbers, and replicated metadata is opaque bytes.
+//!
+//! # Layout
 //!
 //! ```text
-//!  memory   versions above the base file, per page     ── spill file in tmp/ when there are too many
-//!  tmp/                          spill files, and scratch files of transactions; emptied at start
-//!  db/current                    which generation is live (two slots)
-//!  db/<generation>/main.db       the user's database, exact at the position
-//!  db/<generation>/main.position the position and everything replicated beside the pages (two slots)
-//!  db/<generation>/main.sums     8 bytes per page: its xxh3, little-endian; the lock page has 0
-//!  db/<generation>/main.keys.N   the large part of what is replicated beside the pages, if there is one
-//!  db/<generation>/main.journal  only during a checkpoint
+//!  memory                        page versions newer than the base file; overflow goes to tmp/
+//!  tmp/                          spill files and transactions' scratch files; emptied at startup
+//!  db/current                    the number of the live generation (two slots)
+//!  db/<generation>/main.db       the base file: the user's database at the durable position
+//!  db/<generation>/main.position the durable position and the replicated metadata (two slots)
+//!  db/<generation>/main.sums     8 bytes per page: its xxh3, little-endian; 0 for the lock page
+//!  db/<generation>/main.keys.N   the large part of the replicated metadata, if there is any
+//!  db/<generation>/main.journal  exists only during a checkpoint
 //! ```
 //!
 //! # Invariants
 //!
 //! 1. base <= anchor <= committed <= newest, as versions.
 //! 2. Only entry ends are committed, pinned, checkpointed or sent (safety rule 4: whole entries).
-//! 3. Side state on disk is that of the version it stands beside (safety rule 5: versioned metadata).
-//! 4. No page above `committed` reaches the disk's base file or a reader.
-//! 5. Every page read from the base file is checked against its hash before it is used (safety rule 7: page hashes).
+//! 3. The metadata on disk belongs to the same version as the pages on disk (safety rule 5:
+//!    versioned metadata).
+//! 4. No page newer than `committed` reaches the base file or a reader.
+//! 5. Every page read from the base file is checked against its hash before it is used (safety rule
+//!    7: page hashes).
 //!
-//! # The crash argument
+//! # Crash safety
 //!
-//! The base file changes only behind a complete, synced journal that holds everything of the new position; the
-//! position changes only when the base file is synced. So at every instant a restart finds an exact base, or a
-//! journal that makes it exact; the module `checkpoint` goes through it step by step.
+//! The base file is modified only after a journal with all changes for the new position is complete
+//! and synced. The position is updated only after the base file is synced. A restart therefore
+//! always finds either a consistent base file or a journal that makes it consistent. The
+//! `checkpoint` module describes each step.
 //!
-//! It doesn't do: SQLite's file format, the log, deciding when to checkpoint.
+//! The store doesn't interpret SQLite's file format, manage the log or decide when to checkpoint.
 #![forbid(unsafe_code)]
 
 mod chain;

@@ -1,6 +1,7 @@
-//! Opening a data directory: finding the live generation, finishing or dropping its journal, checking its sums.
+//! Opens a data directory: finds the live generation, replays or discards its journal, and verifies
+//! its page hashes.
 //!
-//! Everything here may be cut short by a crash and is then done again from the start.
+//! Every step is safe to repeat, so a crash during recovery simply restarts it.
 
 use crate::checkpoint::journal_path;
 use crate::current::{Current, folder};
@@ -14,7 +15,7 @@ use crate::{Checksum, Options, PageCount, PageSize, Side, StoreError, page_hash}
 use sqlrep_disk::{Disk, DiskError, File, OpenMode};
 use std::sync::Arc;
 
-/// The live generation and the file that names it.
+/// Opens `db/current` and the live generation.
 pub(crate) fn open(options: &Options) -> Result<(Current, Arc<Generation>), StoreError> {
     let disk = &*options.disk;
     for name in ["db", "tmp"] {
@@ -34,8 +35,11 @@ pub(crate) fn open(options: &Options) -> Result<(Current, Arc<Generation>), Stor
     Ok((current, generation))
 }
 
-/// Makes the first generation: an empty database. A crash before `db/current` names it leaves a folder without
-/// an entry, which is made again; a folder with one but no name is damage.
+/// Creates the first generation, an empty database.
+///
+/// A crash before `db/current` is written leaves a directory without an applied entry, which is
+/// recreated. A directory that has an applied entry although `db/current` is empty indicates
+/// corruption.
 fn create_first(options: &Options, current: &mut Current) -> Result<u64, StoreError> {
     const FIRST: u64 = 1;
     let disk = &*options.disk;
@@ -44,7 +48,7 @@ fn create_first(options: &Options, current: &mut Current) -> Result<u64, StoreEr
         if read_position(disk, &at)
             .is_ok_and(|(_, record)| record.is_some_and(|one| one.position.is_some()))
         {
-            let what = format!("it is empty, but {at} holds a database");
+            let what = format!("the file is empty, but {at} contains a database");
             return Err(StoreError::Corrupt {
                 file: "db/current".to_owned(),
                 offset: 0,
@@ -67,7 +71,8 @@ fn create_first(options: &Options, current: &mut Current) -> Result<u64, StoreEr
     Ok(FIRST)
 }
 
-/// Makes a generation's folder with an empty base file, empty sums and a position, all durable.
+/// Durably creates a generation's directory with an empty base file, empty sums and a position
+/// record.
 fn create_files(disk: &dyn Disk, record: &Record) -> Result<(), StoreError> {
     let at = folder(record.generation);
     disk.create_dir(&at)?;
@@ -82,7 +87,7 @@ fn create_files(disk: &dyn Disk, record: &Record) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Numbers of the generation folders, ascending.
+/// Returns the numbers of all generation directories in ascending order.
 pub(crate) fn generations(disk: &dyn Disk) -> Result<Vec<u64>, StoreError> {
     let mut numbers: Vec<u64> = disk
         .list("db")?
@@ -114,7 +119,8 @@ pub(crate) fn read_position(
     Ok((slots, record))
 }
 
-/// The position of a generation that is live: it must have one, and its own.
+/// Reads the position record of the live generation, which must exist and belong to that
+/// generation.
 pub(crate) fn live_position(disk: &dyn Disk, number: u64) -> Result<(Slots, Record), StoreError> {
     let at = folder(number);
     let (slots, record) = read_position(disk, &at)?;
@@ -123,9 +129,9 @@ pub(crate) fn live_position(disk: &dyn Disk, number: u64) -> Result<(Slots, Reco
         offset: 0,
         what,
     };
-    let record = record.ok_or_else(|| corrupt("it is empty".to_owned()))?;
+    let record = record.ok_or_else(|| corrupt("the file is empty".to_owned()))?;
     if record.generation != number {
-        let what = format!("it belongs to generation {}", record.generation);
+        let what = format!("the record belongs to generation {}", record.generation);
         return Err(corrupt(what));
     }
     Ok((slots, record))
@@ -168,7 +174,8 @@ pub(crate) fn open_generation(
     ))
 }
 
-/// Finishes a whole journal, drops any other (safety rules 1 (checkpoint journal) and 2 (old journals)).
+/// Replays a complete journal and discards any other (safety rules 1 (checkpoint journal) and 2
+/// (old journals)).
 pub(crate) fn recover(
     disk: &dyn Disk,
     at: &str,
@@ -194,7 +201,7 @@ pub(crate) fn recover(
                 position.map_or("the beginning".to_owned(), |position| position.to_string())
             };
             let what = format!(
-                "it leads from {} to {}, the database is at {}",
+                "the journal covers {} to {}, but the database is at {}",
                 shown(journal.head.from),
                 shown(new.position),
                 shown(record.position)
@@ -211,7 +218,8 @@ pub(crate) fn recover(
     Ok(())
 }
 
-/// Writes what a whole journal says: pages, length, sums. The position follows in the caller.
+/// Applies a complete journal to the base file and the sums. The caller then records the new
+/// position.
 fn replay(journal: &JournalReader, (base, sums): (&dyn File, &dyn File)) -> Result<(), StoreError> {
     let record = &journal.head.record;
     base.preallocate(record.pages.file_bytes(record.page_size))?;
@@ -231,8 +239,8 @@ fn replay(journal: &JournalReader, (base, sums): (&dyn File, &dyn File)) -> Resu
     Ok(())
 }
 
-/// Reads the sums and compares them with the checksum: a position, a base or sums that don't belong together are found
-/// before anything is served (safety rule 6: two slots).
+/// Reads the page hashes and compares them with the checksum. This detects a position, base file
+/// and sums that don't belong together before any data is served (safety rule 6: two slots).
 pub(crate) fn check_sums(
     at: &str,
     record: &Record,
@@ -248,7 +256,7 @@ pub(crate) fn check_sums(
     let length = record.pages.file_bytes(record.page_size);
     let found = base.size()?;
     if found < length {
-        let what = format!("it ends there, {length} bytes belong to it");
+        let what = format!("the file is truncated: expected {length} bytes");
         return Err(corrupt("main.db", found, what));
     }
     if found > length {
@@ -260,7 +268,7 @@ pub(crate) fn check_sums(
         return Err(corrupt(
             "main.sums",
             found,
-            format!("it ends there, {pages} pages belong to it"),
+            format!("the file is truncated: expected hashes for {pages} pages"),
         ));
     }
     let mut bytes = vec![0; pages * 8];
@@ -280,7 +288,7 @@ pub(crate) fn check_sums(
     summed.for_each(|(_, hash)| checksum.toggle(*hash));
     if checksum != record.checksum {
         let what = format!(
-            "the sums give {checksum}, the position has {}",
+            "the page hashes yield checksum {checksum}, but the position record has {}",
             record.checksum
         );
         return Err(corrupt("main.sums", 0, what));

@@ -1,19 +1,20 @@
-//! Who looks at which version.
+//! Tracks which versions readers have pinned.
 //!
-//! A pin can be ended from outside to make room (safety rule 11: pins and spilling): readers of SQL first, oldest
-//! first; snapshots and backups only when nothing else is left. An ended pin's next read is an error.
+//! A pin can be revoked to free memory or spill space (safety rule 11: pins and spilling). SQL
+//! readers are revoked first, oldest first; snapshots and backups only as a last resort. The next
+//! read through a revoked pin fails.
 
 use crate::Version;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// What a pin is for: the order in which pins are ended.
+/// The purpose of a pin. Pins are revoked in the order of these variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PinKind {
-    /// A reader of SQL.
+    /// An SQL reader.
     Sql,
-    /// A snapshot on its way to another node.
+    /// A snapshot that is being sent to another node.
     Snapshot,
     /// A backup.
     Backup,
@@ -35,7 +36,7 @@ struct State {
 #[derive(Default)]
 pub(crate) struct Pins(Mutex<State>);
 
-/// One pin's number and its mark.
+/// The id of a pin, and the flag that is set when the pin is revoked.
 pub(crate) struct Ticket {
     pub(crate) number: u64,
     pub(crate) ended: Arc<AtomicBool>,
@@ -61,12 +62,12 @@ impl Pins {
         Ticket { number, ended }
     }
 
-    /// Lets go; an ended pin is gone already.
+    /// Releases a pin. Does nothing if the pin was revoked.
     pub(crate) fn remove(&self, number: u64) {
         self.state().held.remove(&number);
     }
 
-    /// Pinned versions, unordered.
+    /// Returns the pinned versions in no particular order.
     pub(crate) fn versions(&self) -> Vec<Version> {
         self.state()
             .held
@@ -79,12 +80,13 @@ impl Pins {
         self.state().held.len()
     }
 
-    /// The oldest version looked at.
+    /// Returns the oldest pinned version.
     pub(crate) fn oldest(&self) -> Option<Version> {
         self.state().held.values().map(|held| held.version).min()
     }
 
-    /// Ends the pin that has to go first: of the least kind up to `most`, the oldest. Answers whether there was one.
+    /// Revokes the oldest pin of the lowest kind, considering only kinds up to `most`. Returns
+    /// whether there was such a pin.
     pub(crate) fn end_one(&self, most: PinKind) -> bool {
         let mut state = self.state();
         let first = state
@@ -105,9 +107,10 @@ impl Pins {
 mod tests {
     use super::*;
 
-    /// Rule 11: readers of SQL are ended first, oldest first; snapshots only if asked for, backups last.
+    /// Rule 11: SQL readers are revoked first, oldest first. Snapshots are revoked only on request,
+    /// and backups last.
     #[test]
-    fn pins_end_in_their_order() {
+    fn pins_are_revoked_in_priority_order() {
         let pins = Pins::default();
         let young = pins.add(Version(5), PinKind::Sql);
         let snapshot = pins.add(Version(1), PinKind::Snapshot);
@@ -116,7 +119,7 @@ mod tests {
         assert!(pins.end_one(PinKind::Sql));
         assert!(ended(&old) && !ended(&young) && !ended(&snapshot));
         assert!(pins.end_one(PinKind::Sql));
-        assert!(!pins.end_one(PinKind::Sql), "no reader of SQL is left");
+        assert!(!pins.end_one(PinKind::Sql), "no SQL reader should be left");
         assert!(pins.end_one(PinKind::Backup));
         assert!(ended(&snapshot));
         assert_eq!(pins.count(), 0);

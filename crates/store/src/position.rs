@@ -1,19 +1,21 @@
-//! The durable position: everything that is replicated and true of the base file, in one record.
+//! The position record, which holds the durable position and all replicated metadata of the base
+//! file.
 //!
-//! Body of a record in `main.position` (its slots: see the module `slots`), and the head of the journal:
+//! The record is the body of the slots in `main.position` (see `slots`), and is also embedded in
+//! the journal's header:
 //!
 //! | offset | size | field, little-endian |
 //! | ---: | ---: | --- |
 //! | 0 | 8 | generation |
-//! | 8 | 1 | 1 if an entry was applied, plus 2 if there is a file `main.keys.*` |
-//! | 9 | 8 | its term |
-//! | 17 | 8 | its index |
+//! | 8 | 1 | flags: 1 if an entry was applied, plus 2 if there is a `main.keys.*` file |
+//! | 9 | 8 | term of the entry |
+//! | 17 | 8 | index of the entry |
 //! | 25 | 4 | page size in bytes |
-//! | 29 | 4 | pages |
+//! | 29 | 4 | number of pages |
 //! | 33 | 8 | checksum of the database |
 //! | 41 | 4 | length of `core`'s metadata |
 //! | 45 | 4 | length of the mode's metadata |
-//! | 49 | 24 | only if there is such a file: its index, its length, xxh3 over it, 8 each |
+//! | 49 | 24 | only with flag 2: the file's index, length and xxh3, 8 bytes each |
 //! | | n | both parts of the metadata |
 
 use crate::slots::SlotKind;
@@ -21,7 +23,7 @@ use crate::table::TableFile;
 use crate::{Checksum, PageCount, PageSize, Position, Side, StoreError, Table};
 use bytes::Bytes;
 
-/// `main.position`.
+/// The slot layout of `main.position`.
 pub(crate) const SLOTS: SlotKind = SlotKind {
     magic: *b"SRPO",
     slot_bytes: 128 << 10,
@@ -30,14 +32,14 @@ pub(crate) const SLOTS: SlotKind = SlotKind {
 const HEAD_BYTES: usize = 49;
 const TABLE_BYTES: usize = 24;
 
-/// Flags.
+/// Bits of the flags byte.
 const APPLIED: u8 = 1;
 const TABLE: u8 = 2;
 
-/// Both parts of the metadata together.
+/// Maximum combined size of both parts of the metadata.
 pub(crate) const SIDE_BYTES_MAX: usize = SLOTS.body_bytes_max() - HEAD_BYTES - TABLE_BYTES;
 
-/// What `main.position` says of `main.db`.
+/// The contents of `main.position`, which describe `main.db`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) generation: u64,
@@ -45,9 +47,9 @@ pub(crate) struct Record {
     pub(crate) page_size: PageSize,
     pub(crate) pages: PageCount,
     pub(crate) checksum: Checksum,
-    /// Its table isn't part of the record.
+    /// The metadata. Its table is stored separately and isn't part of the record.
     pub(crate) side: Side,
-    /// The file with the table of keys.
+    /// The file that contains the key table.
     pub(crate) table: Option<TableFile>,
 }
 
@@ -55,7 +57,7 @@ impl Record {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEAD_BYTES + TABLE_BYTES + self.side.bytes());
         let position = self.position.unwrap_or_default();
-        let length = |part: &Bytes| u32::try_from(part.len()).expect("bounded when it was given");
+        let length = |part: &Bytes| u32::try_from(part.len()).expect("the metadata size was checked earlier");
         out.extend(self.generation.to_le_bytes());
         let applied = if self.position.is_some() { APPLIED } else { 0 };
         out.push(applied | if self.table.is_some() { TABLE } else { 0 });
@@ -76,7 +78,7 @@ impl Record {
         out
     }
 
-    /// Reads a record that came from `file`.
+    /// Decodes a record. `file` is used in error messages.
     pub(crate) fn decode(bytes: &[u8], file: &str) -> Result<Self, StoreError> {
         let corrupt = |what: &str| StoreError::Corrupt {
             file: file.to_owned(),
@@ -85,19 +87,19 @@ impl Record {
         };
         let (head, sides) = bytes
             .split_first_chunk::<HEAD_BYTES>()
-            .ok_or_else(|| corrupt("a record cut short"))?;
-        let long = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("8 bytes"));
-        let short = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("4 bytes"));
+            .ok_or_else(|| corrupt("the record is truncated"))?;
+        let long = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("the slice has 8 bytes"));
+        let short = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("the slice has 4 bytes"));
         if head[8] & !(APPLIED | TABLE) != 0 {
-            return Err(corrupt("flags of another release"));
+            return Err(corrupt("the record has unknown flags, possibly from another release"));
         }
         let (table, sides) = match head[8] & TABLE {
             0 => (None, sides),
-            _ => table_file(sides).ok_or_else(|| corrupt("a record cut short"))?,
+            _ => table_file(sides).ok_or_else(|| corrupt("the record is truncated"))?,
         };
         let (core, mode) = (short(41) as usize, short(45) as usize);
         if core.checked_add(mode) != Some(sides.len()) {
-            return Err(corrupt("metadata of another length"));
+            return Err(corrupt("the metadata doesn't match its recorded length"));
         }
         let position = Position {
             term: long(9),
@@ -106,7 +108,7 @@ impl Record {
         Ok(Self {
             generation: long(0),
             position: (head[8] & APPLIED != 0).then_some(position),
-            page_size: PageSize::new(short(25)).ok_or_else(|| corrupt("no page size"))?,
+            page_size: PageSize::new(short(25)).ok_or_else(|| corrupt("invalid page size"))?,
             pages: PageCount(short(29)),
             checksum: Checksum(long(33)),
             side: Side {
@@ -119,7 +121,7 @@ impl Record {
     }
 }
 
-/// What the record says of a table's file, and what stands behind it.
+/// Decodes the reference to the table file, and returns it with the remaining bytes.
 fn table_file(bytes: &[u8]) -> Option<(Option<TableFile>, &[u8])> {
     let (fields, rest) = bytes.split_first_chunk::<TABLE_BYTES>()?;
     let (words, _) = fields.as_chunks::<8>();
@@ -145,9 +147,9 @@ mod tests {
         })
     }
 
-    /// The bytes of `docs/formats.md`, "`main.position`".
+    /// Checks the byte layout documented in `docs/formats.md`, "`main.position`".
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let mut record = Record {
             generation: 2,
             position: Some(Position { term: 3, index: 4 }),
@@ -178,7 +180,7 @@ mod tests {
     proptest! {
         /// Rule 5: position, size, checksum and both parts of the metadata are one record.
         #[test]
-        fn a_record_comes_back(
+        fn record_round_trips(
             generation: u64, applied: bool, term: u64, index: u64, power in 9u32..=16, pages: u32, checksum: u64, side in side(),
             file in proptest::option::of(any::<(u64, u64, u64)>()),
         ) {
@@ -195,7 +197,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
+        fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
             drop(Record::decode(&bytes, "f"));
         }
     }

@@ -1,9 +1,11 @@
-//! Generations that were replaced: their room goes back to the disk once nobody reads them.
+//! Deletes replaced generations once no reader uses them.
 //!
-//! A large file is cut piece by piece: a file system that frees a gigabyte at once, and tells the drive so, holds up the log's syncs meanwhile.
+//! A large file is truncated in steps. Freeing a gigabyte at once, with the resulting discard
+//! requests to the drive, would stall the log's syncs.
 //!
-//! Invariant: only a generation is touched that `db/current` durably doesn't name, and that no pin holds. So a crash may leave
-//! anything of it: the next open removes it unread.
+//! Invariant: a generation is deleted only if `db/current` durably refers to another generation and
+//! no pin holds it. A crash may therefore leave it in any state, because the next open removes it
+//! without reading it.
 
 use crate::StoreError;
 use crate::current::folder;
@@ -12,10 +14,10 @@ use crate::spill::spill_path;
 use sqlrep_disk::{Disk, File};
 use std::sync::{Arc, Weak};
 
-/// Bytes that are given back between two syncs.
+/// Maximum number of bytes freed between two syncs.
 const CUT_BYTES_MAX: u64 = 16 << 20;
 
-/// What is left of one.
+/// A replaced generation that hasn't been deleted yet.
 pub(crate) struct Retired {
     generation: Weak<Generation>,
     number: u64,
@@ -31,12 +33,13 @@ impl Retired {
         }
     }
 
-    /// Once it is so, it stays so: new pins are of the live generation.
+    /// Returns whether the generation has no readers. This can't revert, because new pins use the
+    /// live generation.
     pub(crate) fn is_unread(&self) -> bool {
         self.generation.strong_count() == 0
     }
 
-    /// Removes a piece; what is left then.
+    /// Deletes part of the generation. Returns `None` once all of it is deleted.
     pub(crate) fn shrink(self, disk: &dyn Disk) -> Result<Option<Self>, StoreError> {
         let left = self.base.size()?.saturating_sub(CUT_BYTES_MAX);
         if left > 0 {

@@ -1,14 +1,14 @@
-//! Files in `tmp/` for what their owner has no memory for, such as the pages of a large transaction: never synced,
-//! never read by another process, gone with their owner.
+//! Scratch files in `tmp/` for data that doesn't fit in memory, such as the pages of a large
+//! transaction. They are never synced or read by another process, and are deleted on drop.
 //!
-//! It doesn't check what it reads back; whoever can't do without that keeps a hash.
+//! Reads are not verified. A caller that needs integrity must keep its own hashes.
 
 use crate::StoreError;
 use sqlrep_disk::{Disk, File, OpenMode};
 use std::fmt;
 use std::sync::Arc;
 
-/// One such file; dropping it gives its room back to the disk.
+/// A scratch file. Dropping it deletes the file.
 pub struct ScratchFile {
     disk: Arc<dyn Disk>,
     file: Arc<dyn File>,
@@ -21,55 +21,58 @@ impl ScratchFile {
         Ok(Self { disk, file, path })
     }
 
-    /// Writes all of `bytes` at `offset`; a gap behind the end is filled with zeros.
+    /// Writes all of `bytes` at `offset`. A gap after the current end of the file is filled with
+    /// zeros.
     ///
     /// # Errors
     ///
-    /// The disk's: it may be full. The range is unknown then.
+    /// Fails on a disk error, such as a full disk. The contents of the range are then unknown.
     pub fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), StoreError> {
         Ok(self.file.write_at(offset, bytes)?)
     }
 
-    /// As [`write`](Self::write), for a large file that lives long enough to reach the drive anyway: it goes there as it comes. The system
-    /// would write all of it at once, and the log's syncs would wait behind it.
+    /// Like [`write`](Self::write), but starts writeback immediately.
+    ///
+    /// Use this for a large file that lives long enough to reach the drive anyway. Otherwise the
+    /// operating system would write all of it at once and delay the log's syncs.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// Fails for the same reasons as [`write`](Self::write).
     pub fn write_through(&self, offset: u64, bytes: &[u8]) -> Result<(), StoreError> {
         self.write(offset, bytes)?;
         self.file.write_back(offset..offset + bytes.len() as u64);
         Ok(())
     }
 
-    /// Reads exactly as many bytes at `offset` as `into` has room for.
+    /// Fills `into` with the bytes at `offset`.
     ///
     /// # Errors
     ///
-    /// The disk's, or that the file ends before.
+    /// Fails on a disk error, or if the file is too short.
     pub fn read(&self, offset: u64, into: &mut [u8]) -> Result<(), StoreError> {
         Ok(self.file.read_exact_at(offset, into)?)
     }
 
-    /// How long it is.
+    /// Returns the length of the file.
     ///
     /// # Errors
     ///
-    /// The disk's.
+    /// Fails on a disk error.
     pub fn bytes(&self) -> Result<u64, StoreError> {
         Ok(self.file.size()?)
     }
 
-    /// Cuts the file.
+    /// Sets the length of the file.
     ///
     /// # Errors
     ///
-    /// The disk's.
+    /// Fails on a disk error.
     pub fn set_len(&self, bytes: u64) -> Result<(), StoreError> {
         Ok(self.file.set_len(bytes)?)
     }
 
-    /// Where it is, for messages.
+    /// Returns the path of the file, for use in messages.
     #[must_use]
     pub fn path(&self) -> &str {
         &self.path
@@ -78,7 +81,7 @@ impl ScratchFile {
 
 impl Drop for ScratchFile {
     fn drop(&mut self) {
-        // What stays is removed with everything in `tmp/` at the next start.
+        // If the removal fails, the file is removed with the rest of `tmp/` at the next startup.
         drop(self.disk.remove(&self.path));
     }
 }

@@ -1,17 +1,18 @@
-//! Records that must survive a torn write: two copies in one file.
+//! Two-slot files, which protect a record against torn writes by storing two copies.
 //!
-//! The second slot stands at `slot_bytes`. A record is written to both, one after the other, each synced before the
-//! next begins, so one whole copy is on disk at every instant. The newest valid one counts (safety rule 6: two slots).
+//! The second slot starts at offset `slot_bytes`. A record is written and synced to one slot after
+//! the other, so the disk always has at least one complete copy. Readers use the newest valid copy
+//! (safety rule 6: two slots).
 //!
 //! | offset in slot | size | field, little-endian |
 //! | ---: | ---: | --- |
 //! | 0 | 4 | magic of the file |
 //! | 4 | 1 | format version |
 //! | 5 | 3 | zero |
-//! | 8 | 8 | sequence: counts the records written |
+//! | 8 | 8 | sequence number, incremented for each record |
 //! | 16 | 8 | length of the body |
 //! | 24 | n | body |
-//! | 24+n | 8 | xxh3 over everything before |
+//! | 24+n | 8 | xxh3 of all preceding bytes |
 
 use crate::StoreError;
 use sqlrep_disk::File;
@@ -22,11 +23,11 @@ const HEAD_BYTES: usize = 24;
 const HASH_BYTES: usize = 8;
 const FORMAT: u8 = 1;
 
-/// What tells one file of slots from another.
+/// The parameters of one kind of two-slot file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SlotKind {
     pub(crate) magic: [u8; 4],
-    /// Bytes between the two slots; a multiple of a sector, so that no sector holds both.
+    /// Size of a slot. It is a multiple of the sector size, so the slots never share a sector.
     pub(crate) slot_bytes: usize,
 }
 
@@ -36,7 +37,7 @@ impl SlotKind {
     }
 }
 
-/// A file of two slots.
+/// An open two-slot file.
 pub(crate) struct Slots {
     kind: SlotKind,
     file: Arc<dyn File>,
@@ -53,7 +54,7 @@ enum Slot {
 }
 
 impl Slots {
-    /// A new file, nothing recorded yet.
+    /// Initializes a new file without a record.
     pub(crate) fn create(
         kind: SlotKind,
         file: Arc<dyn File>,
@@ -68,11 +69,11 @@ impl Slots {
         })
     }
 
-    /// Reads the newest valid record; none if nothing was ever recorded.
+    /// Opens the file and returns the newest valid record, or `None` if none was ever written.
     ///
     /// # Errors
     ///
-    /// No slot is valid, and a record was once complete.
+    /// Fails if no slot is valid although a record was completely written at some point.
     pub(crate) fn open(
         kind: SlotKind,
         file: Arc<dyn File>,
@@ -116,7 +117,8 @@ impl Slots {
                 Some(body),
             )),
             (None, Some(damage)) if !second_empty => Err(damage),
-            // The second slot is written once the first is synced: the very first record was torn.
+            // The second slot is written only after the first is synced, so the very first record
+            // was never completed.
             (None, _) => Ok((
                 Self {
                     kind,
@@ -129,7 +131,7 @@ impl Slots {
         }
     }
 
-    /// Whether both slots hold the same whole record, or neither ever held one.
+    /// Returns whether both slots hold the same valid record, or both are empty.
     pub(crate) fn is_doubled(kind: SlotKind, file: &dyn File) -> Result<bool, StoreError> {
         let (first, second) = (
             read(kind, file, 0)?,
@@ -138,11 +140,11 @@ impl Slots {
         Ok(first == second && matches!(first, Slot::Valid { .. } | Slot::Empty))
     }
 
-    /// Records `body`, durably; answers the bytes written.
+    /// Durably writes `body` to both slots, and returns the number of bytes written.
     pub(crate) fn record(&mut self, body: &[u8]) -> Result<u64, StoreError> {
         assert!(
             body.len() <= self.kind.body_bytes_max(),
-            "{}: a record too long",
+            "{}: the record is too long for its slot",
             self.path
         );
         self.sequence += 1;
@@ -180,22 +182,23 @@ fn decode(kind: SlotKind, bytes: &[u8]) -> Slot {
         return Slot::Empty;
     }
     let Some((head, rest)) = bytes.split_first_chunk::<HEAD_BYTES>() else {
-        return Slot::Damaged("the record is cut short".to_owned());
+        return Slot::Damaged("the record is truncated".to_owned());
     };
     if head[..4] != kind.magic {
-        return Slot::Damaged("the record doesn't begin as one".to_owned());
+        return Slot::Damaged("the record has an invalid magic number".to_owned());
     }
-    let word = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("8 bytes"));
+    let word = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("the slice has 8 bytes"));
     let (sequence, length) = (word(8), word(16));
     let length = usize::try_from(length).unwrap_or(usize::MAX);
     if length > kind.body_bytes_max() || rest.len() < length + HASH_BYTES {
-        return Slot::Damaged(format!("a record of {length} bytes"));
+        return Slot::Damaged(format!("invalid record length {length}"));
     }
     let hash = xxh3_64(&bytes[..HEAD_BYTES + length]);
     if rest[length..length + HASH_BYTES] != hash.to_le_bytes() {
-        return Slot::Damaged("the record's hash differs".to_owned());
+        return Slot::Damaged("the record doesn't match its hash".to_owned());
     }
-    // Only a whole record may claim another format: a flipped bit isn't a newer release.
+    // Check the format only after the hash, so that a flipped bit isn't mistaken for a newer
+    // release.
     if head[4] != FORMAT {
         return Slot::Foreign(head[4]);
     }
@@ -222,9 +225,10 @@ mod tests {
         Slots::open(KIND, file, "slots".to_owned())
     }
 
-    /// Rule 6: a record is in both slots, so rot in one of them loses nothing, and rot in both is named.
+    /// Rule 6: a record is in both slots, so corruption of one slot loses nothing, and corruption
+    /// of both is reported.
     #[test]
-    fn one_rotten_slot_is_survived_and_two_are_named() {
+    fn one_corrupt_slot_is_tolerated_and_two_are_reported() {
         let disk = SimulatedDisk::new(1);
         let (mut slots, none) = open(&disk).unwrap();
         assert_eq!(none, None);
@@ -241,9 +245,9 @@ mod tests {
         assert!(matches!(error, StoreError::Corrupt { .. }), "{error}");
     }
 
-    /// Rule 6: at every instant of recording, power loss leaves the old record or the new one.
+    /// Rule 6: a power loss at any point of an update leaves the old record or the new one.
     #[test]
-    fn a_crash_at_every_call_leaves_a_whole_record() {
+    fn crash_at_any_call_leaves_a_complete_record() {
         let mut states = 0;
         for nth in 1..64 {
             let disk = SimulatedDisk::new(nth);
@@ -253,7 +257,7 @@ mod tests {
             let done = slots.record(b"new").is_ok();
             for seed in 0..4 {
                 let after = disk.crash(Loss::Random { seed });
-                let found = open(&after).unwrap().1.expect("one was recorded");
+                let found = open(&after).unwrap().1.expect("a record was written before the crash");
                 let whole = found == b"new" || (found == b"old" && !done);
                 assert!(whole, "{found:?}");
                 states += 1;
@@ -263,12 +267,13 @@ mod tests {
                 return;
             }
         }
-        panic!("recording never came to an end");
+        panic!("the update never completed");
     }
 
-    /// The bytes of `docs/formats.md`, "Two slots": releases read each other's files.
+    /// Checks the byte layout documented in `docs/formats.md`, "Two slots". Releases must be able
+    /// to read each other's files.
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let disk = SimulatedDisk::new(1);
         let (mut slots, _) = open(&disk).unwrap();
         slots.record(b"old").unwrap();
@@ -283,12 +288,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+        fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
             decode(KIND, &bytes);
         }
 
         #[test]
-        fn a_record_comes_back_and_a_flip_is_found(
+        fn slot_round_trips_and_detects_a_bit_flip(
             body in proptest::collection::vec(any::<u8>(), 0..200), sequence: u64, at: usize, bit in 0u8..8,
         ) {
             let mut bytes = encode(KIND, sequence, &body);
@@ -296,7 +301,7 @@ mod tests {
             let at = at % bytes.len();
             bytes[at] ^= 1 << bit;
             let valid = matches!(decode(KIND, &bytes), Slot::Valid { .. });
-            prop_assert!(!valid, "a flip at {} went unseen", at);
+            prop_assert!(!valid, "a bit flip at {} was not detected", at);
         }
     }
 }

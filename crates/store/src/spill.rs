@@ -1,7 +1,9 @@
-//! Page images that memory has no room for: a scratch file in `tmp/`, never synced, emptied at start.
+//! The spill file, which holds page images that don't fit in memory. It is in `tmp/`, is never
+//! synced, and is emptied at startup.
 //!
-//! An image is read back by its offset and checked against the hash that stayed in memory. Space is not
-//! reused one by one: when the last image is gone the file begins anew, and a checkpoint gives its space back.
+//! An image is read back by offset and verified against its hash, which stays in memory. The space
+//! of individual images is not reused. Once the last image is released, writing restarts at offset
+//! 0, and the next checkpoint truncates the file.
 
 use crate::{Image, PageNumber, PageSize, StoreError, page_hash};
 use sqlrep_disk::{Disk, DiskError, File, OpenMode};
@@ -12,11 +14,11 @@ pub(crate) fn spill_path(generation: u64) -> String {
     format!("tmp/spill-{generation}")
 }
 
-/// Where an image lies in the spill file, in bytes.
+/// The byte offset of an image in the spill file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SpillOffset(u64);
 
-/// Invariant: images lie below `end`; at `live == 0` nothing below `end` is needed.
+/// Invariant: all images are below `end`. If `live` is 0, the whole file is unused.
 struct State {
     end: u64,
     live: u64,
@@ -57,7 +59,7 @@ impl Spill {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps an image; none if the limit is reached or the disk is full.
+    /// Writes an image. Returns `None` if the size limit is reached or the disk is full.
     pub(crate) fn keep(&self, image: &[u8]) -> Result<Option<SpillOffset>, StoreError> {
         let mut state = self.state();
         let offset = if state.live == 0 { 0 } else { state.end };
@@ -78,7 +80,7 @@ impl Spill {
         Ok(Some(SpillOffset(offset)))
     }
 
-    /// Reads an image back.
+    /// Reads an image and verifies it against `hash`.
     pub(crate) fn read(
         &self,
         at: SpillOffset,
@@ -90,7 +92,7 @@ impl Spill {
         if page_hash(page, &image) == hash {
             Ok(image.into())
         } else {
-            let what = format!("the image of page {page} has another hash");
+            let what = format!("the image of page {page} doesn't match its hash");
             Err(StoreError::Corrupt {
                 file: self.path.clone(),
                 offset: at.0,
@@ -99,7 +101,7 @@ impl Spill {
         }
     }
 
-    /// An image isn't needed any more.
+    /// Releases an image that is no longer needed.
     pub(crate) fn release(&self, _at: SpillOffset) {
         let mut state = self.state();
         assert!(state.live > 0, "an image was released twice");
@@ -109,7 +111,7 @@ impl Spill {
         }
     }
 
-    /// Gives the file's space back if no image is left in it.
+    /// Truncates the file if it contains no live image.
     pub(crate) fn give_back(&self) -> Result<(), StoreError> {
         let mut state = self.state();
         if state.live == 0 && state.end > 0 {
@@ -130,7 +132,7 @@ mod tests {
     use sqlrep_disk::SimulatedDisk;
 
     #[test]
-    fn images_come_back_room_ends_and_begins_anew() {
+    fn images_round_trip_and_space_is_limited_and_reused() {
         let disk = SimulatedDisk::new(1);
         let size = PageSize::new(512).unwrap();
         let spill = Spill::create(&disk, "spill".to_owned(), size, 1024).unwrap();
@@ -140,7 +142,7 @@ mod tests {
         let second = spill.keep(&image(2)).unwrap().unwrap();
         assert_eq!(spill.keep(&image(3)).unwrap(), None);
         let writing = spill.state();
-        assert_eq!(spill.bytes(), 1024, "it takes no lock");
+        assert_eq!(spill.bytes(), 1024, "reading the size must not take the lock");
         drop(writing);
         let hash = page_hash(page, &image(2));
         assert_eq!(spill.read(second, page, hash).unwrap(), image(2));
@@ -151,7 +153,7 @@ mod tests {
         ));
         spill.release(first);
         spill.give_back().unwrap();
-        assert_eq!(spill.file.size().unwrap(), 1024, "an image is left");
+        assert_eq!(spill.file.size().unwrap(), 1024, "one image is still live");
         spill.release(second);
         assert_eq!(spill.bytes(), 0);
         spill.give_back().unwrap();

@@ -1,4 +1,4 @@
-//! The store: the live generation, and the way to another one.
+//! The [`Store`], which manages the live generation and its replacement.
 
 use crate::checkpoint::{SLICE_BYTES_MAX, base_pages};
 use crate::current::Current;
@@ -18,34 +18,40 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
-/// While a transaction is published, room is made each time this part of the memory for versions came in; not for
-/// every page, since it looks at all of them.
+/// While a transaction is published, memory is reclaimed after each 1/16 of the version memory
+/// budget. Reclaiming scans all pages, so doing it per page would be too slow.
 const RELIEF_STEPS: u64 = 16;
 
-/// A transaction that changes more pages than this is a version of its own, whatever is open.
+/// Maximum number of changed pages for a transaction to be merged into the open version. A larger
+/// transaction gets its own version.
 const JOINING_PAGES_MAX: usize = 256;
 
-/// What a store is opened on.
+/// Options for opening a store.
 #[derive(Clone)]
 pub struct Options {
     /// The data directory.
     pub disk: Arc<dyn Disk>,
-    /// Page size of a new database, [`PageSize::DEFAULT`] if none; an existing one must have it.
+    /// The page size. An existing database must match it. If `None`, a new database uses
+    /// [`PageSize::DEFAULT`].
     pub page_size: Option<PageSize>,
-    /// Bytes of page images in memory. Default 128 MiB; less means more checkpoints and more spilling.
+    /// Maximum size of the page images in memory. The default is 128 MiB; a lower limit causes more
+    /// checkpoints and more spilling.
     pub version_bytes_max: u64,
-    /// Bytes of page images in the spill file. Default 4 GiB; less ends long reads earlier.
+    /// Maximum size of the spill file. The default is 4 GiB; a lower limit aborts long reads
+    /// earlier.
     pub spill_bytes_max: u64,
-    /// Bytes that a connection which writes holds in memory of a transaction: changed pages, the rollback journal, and
-    /// temporary files of its statements, together. Default 32 MiB; what is more goes to scratch files.
+    /// Maximum memory that a writing connection uses for one transaction: changed pages, rollback
+    /// journal and temporary files together. The default is 32 MiB; the excess goes to scratch
+    /// files.
     pub transaction_bytes_max: u64,
-    /// Bytes that a step of a checkpoint writes before it syncs, at least a page. Default 1 MiB, which is also the
-    /// most; less disturbs the log less and takes longer.
+    /// Number of bytes that a checkpoint step writes before it syncs, but at least one page. The
+    /// default and maximum is 1 MiB; a lower value delays the log less but makes checkpoints
+    /// slower.
     pub checkpoint_slice_bytes: usize,
 }
 
 impl Options {
-    /// Defaults on a data directory.
+    /// Returns the default options for a data directory.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>) -> Self {
         Self {
@@ -59,90 +65,94 @@ impl Options {
     }
 }
 
-/// A finished transaction.
+/// The changes of a completed transaction.
 #[derive(Clone, Debug, Default)]
 pub struct Change {
-    /// Changed pages; never the lock page.
+    /// The changed pages, which must not include the lock page.
     pub pages: BTreeMap<PageNumber, Image>,
-    /// The database's size after it.
+    /// The size of the database after the transaction.
     pub count: PageCount,
 }
 
-/// What the newest version changes of an earlier one.
+/// The difference between an earlier version and the newest version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delta {
-    /// Checksum of the earlier one.
+    /// Checksum of the earlier version.
     pub base: Checksum,
-    /// Size of the earlier one.
+    /// Size of the earlier version.
     pub base_count: PageCount,
     /// The newest version.
     pub version: Version,
-    /// Checksum of the database afterwards.
+    /// Checksum of the newest version.
     pub post: Checksum,
-    /// Pages of the database afterwards.
+    /// Size of the newest version.
     pub count: PageCount,
-    /// Pages within it that were written since, or grown by; ascending, never the lock page.
+    /// The pages of the newest version that were written or added since the earlier version, in
+    /// ascending order and without the lock page.
     pub pages: Vec<PageNumber>,
 }
 
-/// The end of an entry.
+/// The arguments of [`Store::finish`], which describe a new entry end.
 #[derive(Clone, Debug)]
 pub struct Finish {
-    /// Where the entry stands; above the last one finished.
+    /// The log position of the entry. It must be after the last finished entry.
     pub position: Position,
-    /// The last version that the entry made; the committed one if it made none.
+    /// The last version that the entry created, or the committed version if it created none.
     pub version: Version,
-    /// Replicated state beside the pages.
+    /// Replicated state other than the pages.
     pub side: Side,
-    /// Whether this end may be checkpointed and sent.
+    /// Whether this state may be checkpointed or sent as a snapshot.
     pub anchor: bool,
 }
 
-/// What has gathered since the durable position.
+/// The work that has accumulated since the last checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Due {
-    /// Bytes of images published.
+    /// Total size of the published page images.
     pub image_bytes: u64,
-    /// Entry ends.
+    /// Number of entry ends.
     pub entries: u64,
 }
 
-/// Figures for operators.
+/// Statistics for monitoring.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Bytes of images in memory.
+    /// Size of the page images in memory.
     pub version_bytes: u64,
-    /// Bytes of images in the spill file.
+    /// Size of the page images in the spill file.
     pub spill_bytes: u64,
-    /// Pins held.
+    /// Number of active pins.
     pub pins: usize,
-    /// Pages of the newest entry end.
+    /// Number of pages at the newest entry end.
     pub pages: u32,
     /// The live generation.
     pub generation: u64,
-    /// Memory is used up and nothing more can be moved out of it: no proposals until a checkpoint is done.
+    /// Whether memory is full and nothing more can be spilled, so that proposals must wait for a
+    /// checkpoint.
     pub hold: bool,
 }
 
-/// A versioned page store; see the crate's front page.
+/// A versioned page store. See the crate documentation for an overview.
 pub struct Store {
     options: Options,
-    /// Of every generation. The VFS asks for it at each read and write, so it stands outside of the lock.
+    /// The page size of every generation. It is stored outside the lock because the VFS needs it
+    /// for each read and write.
     page_size: PageSize,
     live: RwLock<Arc<Generation>>,
     current: Mutex<Current>,
     retired: Mutex<Vec<Retired>>,
     hold: AtomicBool,
-    /// Numbers the scratch files.
+    /// Counter for the names of scratch files.
     scratch_files: AtomicU64,
 }
 
 impl Store {
-    /// Opens the store of a data directory, makes it if there is none, and recovers whatever a crash left.
+    /// Opens the store in a data directory, creating it if necessary and recovering from any crash.
     ///
     /// # Errors
     ///
-    /// The disk's, or damage by file and offset, or another page size.
+    /// Fails on a disk error, if a file is corrupt, or if the page size differs from the requested
+    /// one.
     pub fn open(options: Options) -> Result<Arc<Self>, StoreError> {
         let (current, generation) = open(&options)?;
         let page_size = generation.page_size;
@@ -173,20 +183,20 @@ impl Store {
         self.retired.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Bytes of a page.
+    /// Returns the page size.
     #[must_use]
     pub fn page_size(&self) -> PageSize {
         self.page_size
     }
 
-    /// The live generation. A connection that reads newest ends and was opened on another one holds pages in its cache that
-    /// this one may not have: it is opened again.
+    /// Returns the number of the live generation. A reader connection that was opened on another
+    /// generation must be reopened, because its page cache may be stale.
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.live().number
     }
 
-    /// The newest version and its size: what the writer sees.
+    /// Returns the newest version, which the writer sees, and its size.
     #[must_use]
     pub fn newest(&self) -> (Version, PageCount) {
         let live = self.live();
@@ -194,22 +204,25 @@ impl Store {
         (state.newest, size_at(&state.sizes, state.newest))
     }
 
-    /// Makes a finished transaction the newest version; nobody but the writer sees it yet. Pages by which the
-    /// database grew without writing them become zeros, pages beyond its size are left out.
+    /// Publishes a completed transaction as the newest version, visible only to the writer. New
+    /// pages that the transaction didn't write are filled with zeros, and pages beyond the new size
+    /// are ignored.
     ///
     /// # Errors
     ///
-    /// The spill file's, if memory is full. Nothing of the transaction stays then.
+    /// Fails if memory is full and writing the spill file fails. The transaction is then rolled
+    /// back.
     pub fn publish(&self, change: Change) -> Result<Version, StoreError> {
         self.publish_pages(change.count, change.pages.into_iter().map(Ok))
     }
 
-    /// The same for a transaction that is larger than memory: its pages are taken one by one, in ascending order, and what
-    /// memory has no room for is spilled meanwhile.
+    /// Like [`publish`](Self::publish), for a transaction that may be larger than memory. The pages
+    /// are consumed one at a time, in ascending order, and are spilled as necessary.
     ///
     /// # Errors
     ///
-    /// The spill file's, or the first error of `pages`. Nothing of the transaction stays then.
+    /// Fails if writing the spill file fails or `pages` yields an error. The transaction is then
+    /// rolled back.
     pub fn publish_pages(
         &self,
         count: PageCount,
@@ -222,21 +235,23 @@ impl Store {
         self.publish_apart(&live, count, pages)
     }
 
-    /// From here on, until [`Store::close_version`] or an abort, what is published goes into one version above the newest: a page that
-    /// several transactions change has one image, the last. Large transactions are versions of their own all the same.
+    /// Opens a version above the newest. Until [`Store::close_version`] or an abort, published
+    /// transactions are merged into it, so a page that several of them change keeps only its last
+    /// image. A large transaction still gets its own version.
     ///
-    /// For the writer whose transactions become visible together. An open version can't be finished, and what it was computed on
-    /// can't be told apart in it: only a whole version is aborted.
+    /// This is intended for transactions that become visible together. An open version can't be
+    /// finished, and its transactions can't be separated again: it can only be aborted as a whole.
     pub fn open_version(&self) {
         self.live().open_version();
     }
 
-    /// The newest version is as it stays.
+    /// Closes the open version, so that it no longer changes.
     pub fn close_version(&self) {
         self.live().close_version();
     }
 
-    /// Puts a transaction into the open version, in which nothing can be taken back: so all that can fail is done before.
+    /// Merges a transaction into the open version. A merge can't be rolled back, so every step that
+    /// can fail runs first.
     fn join(
         &self,
         live: &Generation,
@@ -286,7 +301,8 @@ impl Store {
         }
     }
 
-    /// Makes room in memory (safety rule 11: pins and spilling): spill; end readers of SQL; hold proposals.
+    /// Brings memory use below the limit (safety rule 11: pins and spilling). It first spills
+    /// images, then revokes SQL readers, and as a last resort pauses proposals.
     fn relieve(&self, live: &Generation) -> Result<(), StoreError> {
         let limit = self.options.version_bytes_max;
         if live.memory_bytes.load(Ordering::Relaxed) <= limit {
@@ -305,81 +321,86 @@ impl Store {
         Ok(())
     }
 
-    /// Commits up to a version as the end of an entry: from here on readers see it.
+    /// Commits all versions up to `finish.version` as an entry end, which makes them visible to
+    /// readers.
     ///
     /// # Errors
     ///
-    /// [`StoreError::SideTooLarge`]; nothing has changed then.
+    /// Returns [`StoreError::SideTooLarge`], and changes nothing, if the metadata is too large.
     ///
     /// # Panics
     ///
-    /// If the entry isn't behind the last one, or the version was never published: the caller's mistake.
+    /// Panics if the entry isn't after the last finished entry, or if the version was never
+    /// published.
     pub fn finish(&self, finish: Finish) -> Result<Arc<EntryEnd>, StoreError> {
         self.live().finish(finish)
     }
 
-    /// Drops every version above the committed one. The writer's connection is closed before.
+    /// Discards every uncommitted version. The writer's connection must be closed first.
     pub fn abort(&self) {
         self.abort_above(Version(0));
     }
 
-    /// Drops every version above `keep`, or above the committed one if that is newer. The writer's connection is closed
-    /// before.
+    /// Discards every version above `keep`, or above the committed version if that is newer. The
+    /// writer's connection must be closed first.
     pub fn abort_above(&self, keep: Version) {
         self.live().abort_above(keep);
     }
 
-    /// What the newest version changes of `from`, which is the committed version or one above it.
+    /// Returns the difference between `from` and the newest version. `from` must be the committed
+    /// version or a later one.
     #[must_use]
     pub fn delta(&self, from: Version) -> Delta {
         self.live().delta(from)
     }
 
-    /// The whole of a page as `at` sees it: the committed version or one above it. The page lies within its size and isn't the
-    /// lock page.
+    /// Returns the image of `page` as of version `at`, which must be the committed version or a
+    /// later one. The page must be within that version's size and must not be the lock page.
     ///
     /// # Errors
     ///
-    /// The page reads back wrong, or the disk's.
+    /// Fails if the page is corrupt, or on a disk error.
     pub fn image_at(&self, page: PageNumber, at: Version) -> Result<Image, StoreError> {
         self.live().image(page, at)
     }
 
-    /// The hash that such a page adds to the version's checksum; no look at the image.
+    /// Returns the hash of `page` as of version `at`, without reading the image. The requirements
+    /// are those of [`image_at`](Self::image_at).
     #[must_use]
     pub fn hash_at(&self, page: PageNumber, at: Version) -> u64 {
         self.live().hash(page, at)
     }
 
-    /// The newest entry end.
+    /// Returns the newest entry end.
     #[must_use]
     pub fn committed(&self) -> Arc<EntryEnd> {
         self.live().state().committed.clone()
     }
 
-    /// The newest entry end that may be checkpointed or sent.
+    /// Returns the newest entry end that may be checkpointed or sent.
     #[must_use]
     pub fn anchor(&self) -> Arc<EntryEnd> {
         self.live().state().anchor.clone()
     }
 
-    /// The entry end that a restart begins from.
+    /// Returns the entry end from which a restart would begin.
     #[must_use]
     pub fn durable(&self) -> Arc<EntryEnd> {
         self.live().state().durable.clone()
     }
 
-    /// Checksum of the entry end at a log index, of the last 4,096 (safety rule 31: divergence).
+    /// Returns the checksum at a log index, if it is among the last 4,096 entry ends (safety rule
+    /// 31: divergence).
     #[must_use]
     pub fn checksum_at(&self, index: u64) -> Option<Checksum> {
         self.live().checksum_at(index)
     }
 
-    /// Copies a part of a page as the writer sees it: the newest version.
+    /// Copies part of a page as of the newest version, which is the writer's view.
     ///
     /// # Errors
     ///
-    /// The page reads back wrong, or the disk's.
+    /// Fails if the page is corrupt, or on a disk error.
     pub fn read_newest(
         &self,
         page: PageNumber,
@@ -401,7 +422,7 @@ impl Store {
         Pin::new(self.live(), kind, |state| state.anchor.clone())
     }
 
-    /// What has gathered since the durable position.
+    /// Returns the work that has accumulated since the last checkpoint.
     #[must_use]
     pub fn checkpoint_due(&self) -> Due {
         let live = self.live();
@@ -412,8 +433,10 @@ impl Store {
         }
     }
 
-    /// Begins to make the newest anchor at or below `log_durable` the durable position; all of it if none. Answers none if
-    /// there is nothing newer, or a checkpoint is under way.
+    /// Starts a checkpoint of the newest anchor, provided that the anchor is at or before
+    /// `log_durable`. `None` means no limit.
+    ///
+    /// Returns `None` if there is nothing to checkpoint or a checkpoint is already in progress.
     #[must_use]
     pub fn begin_checkpoint(&self, log_durable: Option<Position>) -> Option<Checkpoint> {
         let live = self.live();
@@ -427,20 +450,21 @@ impl Store {
         Checkpoint::begin(live, self.options.disk.clone(), end, slice_bytes)
     }
 
-    /// Begins to receive a whole database.
+    /// Starts receiving a complete database.
     ///
     /// # Errors
     ///
-    /// The disk's.
+    /// Fails on a disk error.
     pub fn begin_install(&self, end: InstallEnd) -> Result<Installer, StoreError> {
         self.begin_install_on(&InlineExecutor, end)
     }
 
-    /// The same, but a worker of `executor` syncs what came while more is taken.
+    /// Like [`begin_install`](Self::begin_install), but a worker of `executor` syncs the received
+    /// pages in the background.
     ///
     /// # Errors
     ///
-    /// The disk's.
+    /// Fails on a disk error.
     pub fn begin_install_on(
         &self,
         executor: &dyn Executor,
@@ -455,22 +479,23 @@ impl Store {
         Installer::begin(disk, number, self.page_size(), end, executor)
     }
 
-    /// Makes a complete database the live one, in one atomic, durable step. Pins of the old one go on reading
-    /// it. No checkpoint may be under way, and no writer open.
+    /// Atomically and durably makes a completely received database the live one. Existing pins
+    /// continue to read the old database. No checkpoint may be in progress, and no writer may be
+    /// open.
     ///
     /// # Errors
     ///
-    /// [`StoreError::Received`] if it isn't complete; the disk's. The old database is live then, unless the
-    /// process has to stop.
+    /// Returns [`StoreError::Received`] if the install is incomplete, or a disk error. The old
+    /// database then stays live, unless the error requires the process to stop.
     pub fn install(&self, installer: Installer) -> Result<(), StoreError> {
         let number = installer
             .complete_generation()
             .ok_or_else(|| StoreError::Received {
-                what: "it isn't complete".to_owned(),
+                what: "the install was not completed".to_owned(),
             })?;
         let generation = open_generation(&self.options, number)?;
-        // From here on `db/current` may name it, even if the switch reports an error: the folder stays, and
-        // the next open removes whichever of the two isn't live.
+        // From this point `db/current` may refer to the new generation, even if the switch reports
+        // an error. Keep its directory; the next open removes whichever generation isn't live.
         installer.settle();
         self.current().switch(number)?;
         self.retired().push(Retired::of(&self.live()));
@@ -479,11 +504,12 @@ impl Store {
         Ok(())
     }
 
-    /// Gives the disk a piece back of a database that was replaced, and that nobody reads any more. Answers whether there was one.
+    /// Deletes part of a replaced database that no longer has readers. Returns whether there was
+    /// such a database.
     ///
     /// # Errors
     ///
-    /// The disk's. The rest of that database stays until the next open.
+    /// Fails on a disk error. The rest of that database then remains until the next open.
     pub fn reclaim_step(&self) -> Result<bool, StoreError> {
         let unread = self.retired().extract_if(.., |one| one.is_unread()).next();
         let Some(unread) = unread else {
@@ -494,12 +520,13 @@ impl Store {
         Ok(true)
     }
 
-    /// Reads every page of the base file and answers those whose hash differs: what a judge and an offline check ask
-    /// for (safety rules 7 (page hashes) and 31 (divergence)).
+    /// Reads every page of the base file and returns the pages that don't match their hash.
+    /// Divergence checks and offline checks use this (safety rules 7 (page hashes) and 31
+    /// (divergence)).
     ///
     /// # Errors
     ///
-    /// The disk's.
+    /// Fails on a disk error.
     pub fn verify_pages(&self) -> Result<Vec<PageNumber>, StoreError> {
         let pin = self.pin_anchor(PinKind::Backup);
         let mut damaged = Vec::new();
@@ -513,63 +540,64 @@ impl Store {
         Ok(damaged)
     }
 
-    /// Marks this database as one that mustn't be used, durably, until another one is installed (safety rule 31:
+    /// Durably quarantines this database until another one is installed (safety rule 31:
     /// divergence).
     ///
     /// # Errors
     ///
-    /// The disk's.
+    /// Fails on a disk error.
     pub fn distrust(&self, why: &str) -> Result<(), StoreError> {
         distrust::mark(&*self.options.disk, &self.live().folder, why)
     }
 
-    /// Why this database mustn't be used; none if it may.
+    /// Returns the reason why this database is quarantined, or `None` if it isn't.
     ///
     /// # Errors
     ///
-    /// The disk's.
+    /// Fails on a disk error.
     pub fn distrusted(&self) -> Result<Option<String>, StoreError> {
         distrust::marked(&*self.options.disk, &self.live().folder)
     }
 
-    /// Whether memory is used up and nothing more could be moved out of it: a checkpoint is due, and a leader proposes nothing
-    /// until then (safety rule 11: pins and spilling).
+    /// Returns whether memory is full and nothing more can be spilled. A checkpoint is then due,
+    /// and a leader must not propose until it completes (safety rule 11: pins and spilling).
     #[must_use]
     pub fn hold(&self) -> bool {
         let bytes = self.live().memory_bytes.load(Ordering::Relaxed);
-        // What made it full may have been written since.
+        // A checkpoint may have freed memory since the flag was set.
         self.hold.load(Ordering::Relaxed) && bytes > self.options.version_bytes_max
     }
 
-    /// Bytes of images in memory.
+    /// Returns the size of the page images in memory.
     #[must_use]
     pub fn version_bytes(&self) -> u64 {
         self.live().memory_bytes.load(Ordering::Relaxed)
     }
 
-    /// Beyond so many of them images are spilled and reads ended (safety rule 11: pins and spilling).
+    /// Returns the memory limit above which images are spilled and readers are revoked (safety rule
+    /// 11: pins and spilling).
     #[must_use]
     pub fn version_bytes_max(&self) -> u64 {
         self.options.version_bytes_max
     }
 
-    /// An empty file in `tmp/`, the caller's alone.
+    /// Creates an empty scratch file in `tmp/` for the caller's exclusive use.
     ///
     /// # Errors
     ///
-    /// The disk's.
+    /// Fails on a disk error.
     pub fn scratch_file(&self) -> Result<ScratchFile, StoreError> {
         let number = self.scratch_files.fetch_add(1, Ordering::Relaxed);
         ScratchFile::create(self.options.disk.clone(), format!("tmp/scratch-{number}"))
     }
 
-    /// Bytes that a connection which writes holds in memory of a transaction.
+    /// Returns the maximum memory that a writing connection may use for one transaction.
     #[must_use]
     pub fn transaction_bytes_max(&self) -> u64 {
         self.options.transaction_bytes_max
     }
 
-    /// Figures for operators.
+    /// Returns statistics for monitoring.
     #[must_use]
     pub fn stats(&self) -> Stats {
         let live = self.live();
@@ -584,7 +612,7 @@ impl Store {
     }
 }
 
-/// A reader's hold on an entry end; dropping it lets go.
+/// A read snapshot of one entry end. Dropping the pin releases its page versions.
 pub struct Pin {
     generation: Arc<Generation>,
     end: Arc<EntryEnd>,
@@ -598,7 +626,8 @@ impl Pin {
         which: impl FnOnce(&crate::generation::State) -> Arc<EntryEnd>,
     ) -> Self {
         let (end, ticket) = {
-            // Under the lock under which `keep` looks for pins, so that no image goes in between.
+            // Register the pin under the lock that pruning holds while it collects the pins, so
+            // that no image is pruned in between.
             let state = generation.state();
             let end = which(&state);
             let ticket = generation.pins.add(end.version, kind);
@@ -611,36 +640,37 @@ impl Pin {
         }
     }
 
-    /// What it holds.
+    /// Returns the pinned entry end.
     #[must_use]
     pub fn end(&self) -> &Arc<EntryEnd> {
         &self.end
     }
 
-    /// Length of its pages.
+    /// Returns the page size.
     #[must_use]
     pub fn page_size(&self) -> PageSize {
         self.generation.page_size
     }
 
-    /// Whether it was ended to make room; every read fails then.
+    /// Returns whether the pin was revoked to free space. Every read then fails.
     #[must_use]
     pub fn ended(&self) -> bool {
         self.ticket.ended.load(Ordering::Acquire)
     }
 
-    /// Copies a part of a page within the pinned size.
+    /// Copies part of a page, which must be within the pinned size.
     ///
     /// # Errors
     ///
-    /// [`StoreError::PinEnded`]; the page reads back wrong, or the disk's.
+    /// Returns [`StoreError::PinEnded`] if the pin was revoked. Also fails if the page is corrupt,
+    /// or on a disk error.
     pub fn read(&self, page: PageNumber, offset: usize, into: &mut [u8]) -> Result<(), StoreError> {
         assert!(
             self.end.pages.contains(page),
-            "page {page} lies beyond the pinned size"
+            "page {page} is beyond the pinned size"
         );
         let read = self.generation.read(page, self.end.version, offset, into);
-        // Checked behind the read: images may have gone while it was under way, whatever it found.
+        // Check after the read: if the pin was revoked during it, the result is unreliable.
         if self.ended() {
             Err(StoreError::PinEnded)
         } else {
@@ -648,29 +678,34 @@ impl Pin {
         }
     }
 
-    /// The hash that a page within the pinned size adds to its checksum; no look at the image. Not of the lock page.
+    /// Returns the hash of a page without reading its image. The page must be within the pinned
+    /// size and must not be the lock page.
     ///
     /// # Errors
     ///
-    /// [`StoreError::PinEnded`].
+    /// Returns [`StoreError::PinEnded`] if the pin was revoked.
     pub fn hash(&self, page: PageNumber) -> Result<u64, StoreError> {
         let hash = self.generation.known_hash(page, self.end.version);
-        // Checked behind it, as in `read`.
+        // Check after the lookup, as in `read`.
         if self.ended() {
             return Err(StoreError::PinEnded);
         }
         Ok(hash.expect("a page within a pinned size has an image"))
     }
 
-    /// Pages within this end that were written since an earlier one, or grown by; ascending, never the lock page. None if that can't be
-    /// told: the other pin is younger or of another generation, or one of both was ended.
+    /// Returns the pages of this entry end that were written or added since `earlier`, in ascending
+    /// order and without the lock page.
+    ///
+    /// Returns `None` if `earlier` is newer or belongs to another generation, or if either pin was
+    /// revoked.
     #[must_use]
     pub fn changed_since(&self, earlier: &Self) -> Option<Vec<PageNumber>> {
         let is_earlier = earlier.end.version <= self.end.version;
         if !(is_earlier && Arc::ptr_eq(&self.generation, &earlier.generation)) {
             return None;
         }
-        // What the earlier pin sees is kept, and with it every newer image of the same page. Pages beyond its size may be in the base alone.
+        // The images that the earlier pin sees are retained, and so are the newer images of the
+        // same pages. Pages beyond the earlier size may exist only in the base file.
         let mut pages = self.generation.above_base(&self.end, earlier.end.version);
         pages.retain(|page| earlier.end.pages.contains(*page));
         let grown = numbers(earlier.end.pages.0 + 1, self.end.pages.0);

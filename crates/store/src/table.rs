@@ -1,20 +1,23 @@
-//! The part of the metadata that may grow large: shared by all entry ends that have it, encoded only where it is
-//! written or sent (safety rules 5 (versioned metadata) and 29 (kept replies)).
+//! The table: the part of the metadata that can grow large. Entry ends share an unchanged table,
+//! and it is encoded only when it is written or sent (safety rules 5 (versioned metadata) and 29
+//! (kept replies)).
 //!
-//! `main.keys.<index>`, named after the entry whose state it is:
+//! Layout of `main.keys.<index>`, where `<index>` is the log index that the table belongs to:
 //!
 //! | offset | size | field |
 //! | ---: | ---: | --- |
 //! | 0 | 8 | magic `SRKEYSTB` |
 //! | 8 | 1 | format version, 1 |
 //! | 9 | 7 | zero |
-//! | 16 | n | the table, opaque here |
+//! | 16 | n | the table, opaque to the store |
 //!
-//! The position record holds the index, the file's length and xxh3 over all of it; without a table it names no file.
+//! The position record holds the file's index, length and xxh3 hash. If the table is empty, the
+//! record refers to no file.
 //!
-//! The crash argument. A file is whole, synced, and so is its name, before the journal that names it is begun; the
-//! one that the position names is removed only when the position names another. So whichever of the two positions a
-//! restart comes to, its file is there. Every other `main.keys.*` is a leftover, removed by the next checkpoint and the next open.
+//! **Crash safety.** A table file and its name are durable before the journal that refers to it is
+//! started. The previous file is removed only after the position refers to the new one. Whichever
+//! position a restart recovers, its table file therefore exists. Any other `main.keys.*` file is a
+//! leftover, which the next checkpoint or open removes.
 
 use crate::StoreError;
 use crate::checkpoint::SLICE_BYTES_MAX;
@@ -28,29 +31,30 @@ use xxhash_rust::xxh3::xxh3_64;
 const MAGIC: [u8; 8] = *b"SRKEYSTB";
 const FORMAT: u8 = 1;
 const HEAD_BYTES: usize = 16;
-/// A step gathers pieces until it has so much: with the last piece it stays within a slice.
+/// Number of bytes after which a step stops collecting chunks. It is half a slice, so that the last
+/// chunk still fits.
 const STEP_BYTES: usize = SLICE_BYTES_MAX / 2;
-/// What the names of all such files begin with.
+/// Name prefix of all table files.
 const PREFIX: &str = "main.keys.";
 
-/// Pieces of an encoded table, in order.
+/// The chunks of an encoded table, in order.
 pub type TableChunks = Box<dyn Iterator<Item = Bytes> + Send>;
 
-/// Encodes a table, the same bytes each time.
+/// A function that encodes a table. It must produce the same bytes on every call.
 pub type EncodeTable = Arc<dyn Fn() -> TableChunks + Send + Sync>;
 
-/// A table that is encoded when somebody asks for its chunks. The default is empty.
+/// A lazily encoded table. The default is the empty table.
 #[derive(Clone, Default)]
 pub struct Table(Option<EncodeTable>);
 
 impl Table {
-    /// A table that `encode` gives; none is the empty one.
+    /// Creates a table that `encode` produces, or the empty table for `None`.
     #[must_use]
     pub fn new(encode: Option<EncodeTable>) -> Self {
         Self(encode)
     }
 
-    /// Encoded already.
+    /// Creates a table from its encoded bytes.
     #[must_use]
     pub fn of(bytes: Bytes) -> Self {
         if bytes.is_empty() {
@@ -61,13 +65,13 @@ impl Table {
         })))
     }
 
-    /// What encodes it; none if it is empty.
+    /// Returns the encoding function, or `None` if the table is empty.
     #[must_use]
     pub fn encoder(&self) -> Option<&EncodeTable> {
         self.0.as_ref()
     }
 
-    /// The encoded table, piece by piece.
+    /// Encodes the table in chunks.
     #[must_use]
     pub fn chunks(&self) -> TableChunks {
         match &self.0 {
@@ -76,7 +80,7 @@ impl Table {
         }
     }
 
-    /// All its bytes.
+    /// Encodes the table into one buffer.
     #[must_use]
     pub fn bytes(&self) -> Bytes {
         let mut all = BytesMut::new();
@@ -84,7 +88,7 @@ impl Table {
         all.freeze()
     }
 
-    /// Whether both are known to be equal without encoding them.
+    /// Returns whether both tables are known to be equal without encoding them.
     pub(crate) fn is(&self, other: &Self) -> bool {
         match (&self.0, &other.0) {
             (Some(one), Some(two)) => Arc::ptr_eq(one, two),
@@ -109,13 +113,13 @@ impl fmt::Debug for Table {
     }
 }
 
-/// The file of a table, as the position names it.
+/// The position record's reference to a table file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TableFile {
-    /// Index of the entry whose table it is.
+    /// Log index of the entry that the table belongs to.
     pub(crate) index: u64,
     pub(crate) bytes: u64,
-    /// xxh3 over all of them.
+    /// The xxh3 hash of the whole file.
     pub(crate) hash: u64,
 }
 
@@ -123,7 +127,7 @@ fn path(folder: &str, index: u64) -> String {
     format!("{folder}/{PREFIX}{index}")
 }
 
-/// Writes a table's file from front to back.
+/// Writes a table file sequentially.
 pub(crate) struct TableWriter {
     file: HashedFile,
     chunks: TableChunks,
@@ -131,7 +135,7 @@ pub(crate) struct TableWriter {
 }
 
 impl TableWriter {
-    /// Begins the file of the entry `index`.
+    /// Creates the table file for the entry at `index`.
     pub(crate) fn begin(
         disk: &dyn Disk,
         folder: &str,
@@ -151,7 +155,8 @@ impl TableWriter {
         Ok(writer)
     }
 
-    /// Writes a slice and syncs it; answers the file once it is whole. Its name isn't durable yet.
+    /// Writes and syncs one slice. Returns the file reference once the file is complete. The caller
+    /// must still sync the directory.
     pub(crate) fn step(&mut self) -> Result<Option<TableFile>, StoreError> {
         let mut slice = Vec::new();
         while slice.len() < STEP_BYTES
@@ -169,7 +174,8 @@ impl TableWriter {
     }
 }
 
-/// Writes a table's file as a whole; none for an empty one. Its name isn't durable yet.
+/// Writes a complete table file, or returns `None` if the table is empty. The caller must still
+/// sync the directory.
 pub(crate) fn write(
     disk: &dyn Disk,
     folder: &str,
@@ -187,7 +193,7 @@ pub(crate) fn write(
     }
 }
 
-/// Reads the table that a position names.
+/// Reads the table that a position record refers to.
 pub(crate) fn read(
     disk: &dyn Disk,
     folder: &str,
@@ -205,22 +211,22 @@ pub(crate) fn read(
     let file = disk.open(&path, OpenMode::Existing)?;
     let found = file.size()?;
     if found != named.bytes {
-        let what = format!("it ends there, {} bytes belong to it", named.bytes);
+        let what = format!("wrong file size: expected {} bytes", named.bytes);
         return Err(corrupt(found, what));
     }
-    let length = usize::try_from(found).map_err(|_| corrupt(0, "it is too long".to_owned()))?;
+    let length = usize::try_from(found).map_err(|_| corrupt(0, "the file is too large".to_owned()))?;
     let mut bytes = vec![0; length];
     file.read_exact_at(0, &mut bytes)?;
     if xxh3_64(&bytes) != named.hash {
         return Err(corrupt(
             0,
-            "its hash differs from the position's".to_owned(),
+            "the file doesn't match the hash in the position record".to_owned(),
         ));
     }
     let (head, _) = bytes
         .split_first_chunk::<HEAD_BYTES>()
         .filter(|(head, _)| head[..8] == MAGIC)
-        .ok_or_else(|| corrupt(0, "it doesn't begin as one".to_owned()))?;
+        .ok_or_else(|| corrupt(0, "the file has an invalid magic number".to_owned()))?;
     if head[8] != FORMAT {
         return Err(StoreError::Format {
             file: path.clone(),
@@ -231,7 +237,7 @@ pub(crate) fn read(
     Ok(Table::of(Bytes::from(bytes).slice(HEAD_BYTES..)))
 }
 
-/// Removes every such file but the one that the position names.
+/// Removes every table file except the one that the position record refers to.
 pub(crate) fn remove_others(
     disk: &dyn Disk,
     folder: &str,
@@ -265,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_is_what_encodes_alike() {
+    fn tables_are_equal_if_their_encodings_are() {
         let one = table(vec![Bytes::from_static(b"ab"), Bytes::from_static(b"c")]);
         let two = Table::of(Bytes::from_static(b"abc"));
         assert!(one == two && !one.is(&two) && one.is(&one.clone()));
@@ -274,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_named_file_stays() {
+    fn only_the_referenced_table_file_is_kept() {
         let disk = disk();
         let one = Table::of(Bytes::from_static(b"one"));
         let first = write(&disk, "db", 7, &one).unwrap();
@@ -289,9 +295,10 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// Rule 29: the table is a file of its own, and any change of it is found by the hash in the position.
+        /// Rule 29: the table is a separate file, and the hash in the position record detects any
+        /// change to it.
         #[test]
-        fn a_file_comes_back_and_a_flip_is_named(
+        fn table_file_round_trips_and_detects_corruption(
             sizes in proptest::collection::vec(0usize..700_000, 1..5), at: u64, bits in 1u8..,
         ) {
             let chunks = sizes.iter().map(|size| vec![7; *size].into()).collect();

@@ -1,28 +1,31 @@
-//! Syncs that trail the writes of a large file, so that its writer and the disk work at the same time.
+//! Background syncs for a large file that is being written, so that the writer and the disk work
+//! concurrently.
 //!
-//! Promise: a sync that fails on the worker is told to the writer, by [`Trailing::finish`] at the latest. The machine tells a lost write
-//! only once, so a later sync that succeeds proves nothing.
+//! A failed background sync is reported to the writer, at the latest by [`Trailing::finish`]. The
+//! kernel reports a lost write only once, so a later successful sync proves nothing.
 //!
-//! The writer waits for a sync that runs, never for one that is queued: in a simulation both have the same thread.
+//! The writer waits for a running sync but never for a queued one, because in a simulation the
+//! writer and the worker share a thread.
 
 use sqlrep_disk::{DiskError, File};
 use sqlrep_env::{Actor, Executor, QueueFull};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Bytes between two syncs; about twice as many are unsynced at most. Other syncs of the same disk may wait behind them.
+/// Number of bytes between two syncs. At most about twice this amount is unsynced, which bounds the
+/// delay for other syncs on the same disk.
 const STEP_BYTES: u64 = 32 << 20;
 
-/// The syncs of one file.
+/// Schedules the background syncs of one file.
 pub(crate) struct Trailing {
     syncer: Arc<Syncer>,
     worker: Actor<Arc<Syncer>>,
-    /// Written since a sync was last asked for.
+    /// Bytes written since the last sync was requested.
     written_bytes: u64,
 }
 
 struct Syncer {
     file: Arc<dyn File>,
-    /// Of a sync on the worker, until it is told. Locked during every sync.
+    /// The error of a background sync, until it is reported. The mutex is held during every sync.
     failure: Mutex<Option<DiskError>>,
 }
 
@@ -38,7 +41,7 @@ impl Syncer {
         }
     }
 
-    /// Waits for the sync that runs, if one does.
+    /// Waits for a running sync, if any, and returns a pending error.
     fn outcome(&self) -> Result<(), DiskError> {
         self.turn().take().map_or(Ok(()), Err)
     }
@@ -55,7 +58,7 @@ impl Trailing {
         }
     }
 
-    /// So many more bytes were written.
+    /// Records that `bytes` more bytes were written, and requests a sync if one is due.
     pub(crate) fn wrote(&mut self, bytes: u64) -> Result<(), DiskError> {
         self.written_bytes += bytes;
         if self.written_bytes < STEP_BYTES {
@@ -69,7 +72,7 @@ impl Trailing {
         }
     }
 
-    /// Makes all that was written durable.
+    /// Makes everything written so far durable.
     pub(crate) fn finish(&self) -> Result<(), DiskError> {
         self.syncer.sync();
         self.syncer.outcome()
@@ -82,7 +85,7 @@ mod tests {
     use sqlrep_disk::{Disk, Fault, OpenMode, Operation, SimulatedDisk};
     use sqlrep_env::{InlineExecutor, Wake, Worker};
 
-    /// Its workers never get a turn.
+    /// An executor that never runs its workers.
     struct Starved;
 
     impl Wake for Starved {
@@ -102,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_that_failed_on_the_worker_is_told_by_the_next_step_or_the_end() {
+    fn background_sync_error_is_reported_by_the_next_step_or_finish() {
         for is_last in [false, true] {
             let (disk, mut trailing) = trailing(&InlineExecutor);
             disk.inject(Fault::io(1).only(Operation::Sync));
@@ -118,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_whose_worker_lags_syncs_by_itself() {
+    fn writer_syncs_inline_when_the_worker_lags() {
         let (disk, mut trailing) = trailing(&Starved);
         let syncs = [STEP_BYTES, STEP_BYTES - 1, 1].map(|bytes| {
             trailing.wrote(bytes).unwrap();

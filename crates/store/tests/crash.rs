@@ -1,4 +1,5 @@
-//! Every I/O of scripted runs: crashed at, failed once, failed for ever.
+//! Injects a crash, a single failure and a permanent failure into every I/O call of a scripted
+//! workload.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -12,7 +13,8 @@ use std::io::Write;
 
 type Ends = BTreeMap<u64, (model::Pages, bool)>;
 
-/// What a script had made durable before it ended, and every end it made.
+/// The outcome of a workload: every entry end that it created, and the index that was reported as
+/// durable.
 struct Told {
     ends: Ends,
     durable: u64,
@@ -26,7 +28,7 @@ const LOSSES: [Loss; 4] = [
     Loss::Random { seed: 2 },
 ];
 
-/// Opens, writes, checkpoints twice, shrinks, installs, checkpoints again; ends at the first error.
+/// Runs a workload of writes, three checkpoints and an install, and stops at the first error.
 fn script(disk: &SimulatedDisk) -> Told {
     let mut told = Told {
         ends: BTreeMap::from([(0, (model::Pages::default(), true))]),
@@ -47,7 +49,7 @@ fn play(disk: &SimulatedDisk, told: &mut Told) -> Result<(), StoreError> {
             told.ends = model.ends.clone();
         }
         if let Some(end) = checkpoint(&model.store)? {
-            told.durable = end.position.expect("it has entries").index;
+            told.durable = end.position.expect("the checkpoint has a position").index;
         }
         if round == 1 {
             let pages = model.committed().clone();
@@ -68,32 +70,33 @@ fn reopened(disk: &SimulatedDisk, told: &Told) {
     check_reopened(&store, &told.ends, told.durable);
 }
 
-/// Says on the terminal, of a passing run too, how many states were tried, and fails if they were few.
+/// Prints the number of tested states, even if the test passes, and fails if there were too few.
 fn tell(states: u64, story: &str) {
-    // eprintln! is hidden where the test passes.
+    // The test harness hides `eprintln!` output of passing tests.
     let mut terminal = std::io::stderr();
     writeln!(terminal, "store, {story}: {states} states").unwrap();
     assert!(states > 500, "only {states} states were tried");
 }
 
-/// Rules 1, 2 and 3: a crash at any call of opening, checkpoints and install leaves a recorded end, and so does
-/// a crash at any call of the recovery from it.
+/// Rules 1, 2 and 3: after a crash at any call of an open, a checkpoint or an install, the store
+/// recovers to a recorded entry end. The same holds for a second crash at any call of the recovery.
 #[test]
-fn a_crash_at_every_call_and_again_in_every_recovery() {
+fn store_recovers_from_a_crash_at_any_call_including_during_recovery() {
     let mut states = 0;
     for nth in 1.. {
         let disk = SimulatedDisk::new(nth);
         disk.crash_at(nth);
         let told = script(&disk);
         if !disk.is_dead() {
-            assert!(told.done, "the script itself doesn't fail");
+            assert!(told.done, "the workload must succeed without a crash");
             break;
         }
         for loss in LOSSES {
             reopened(&disk.crash(loss), &told);
             states += 1;
         }
-        // Every seventh point, so that the loop within the loop stays small: each call of the recovery.
+        // Crash each call of the recovery too, but only for every seventh crash point to limit the
+        // run time.
         for inner in (1..).take_while(|_| nth % 7 == 0) {
             let after = disk.crash(Loss::Random { seed: nth });
             after.crash_at(inner);
@@ -108,9 +111,10 @@ fn a_crash_at_every_call_and_again_in_every_recovery() {
     tell(states, "a crash");
 }
 
-/// Each call fails once or for ever: nothing that was reported durable is lost, and a restart goes on.
+/// If any call fails, once or permanently, a restart succeeds and loses nothing that was reported
+/// as durable.
 #[test]
-fn a_failure_of_every_call_loses_nothing() {
+fn failure_of_any_call_loses_no_durable_data() {
     let mut states = 0;
     for for_ever in [false, true] {
         for nth in 1.. {
@@ -135,9 +139,10 @@ fn a_failure_of_every_call_loses_nothing() {
     tell(states, "a failed call");
 }
 
-/// A full disk stops a checkpoint, changes nothing, and the next one goes through once there is room.
+/// A full disk stops a checkpoint without side effects, and the next checkpoint succeeds once there
+/// is space.
 #[test]
-fn a_full_disk_heals() {
+fn checkpoint_succeeds_after_a_full_disk() {
     let mut stopped = 0;
     for nth in 1.. {
         let disk = SimulatedDisk::new(nth);
@@ -171,10 +176,10 @@ fn a_full_disk_heals() {
     assert!(stopped > 5, "only {stopped} checkpoints were stopped");
 }
 
-/// Rules 6 and 7: whatever byte of whatever file changes, nothing wrong is served: the change is survived by
-/// the second copy, or named.
+/// Rules 6 and 7: a corrupt byte in any file never leads to wrong data. Either the second copy is
+/// used or the corruption is reported.
 #[test]
-fn a_flipped_byte_in_any_file_is_survived_or_named() {
+fn flipped_byte_in_any_file_is_tolerated_or_reported() {
     let disk = SimulatedDisk::new(3);
     let told = script(&disk);
     let mut flips = 0;
@@ -228,7 +233,7 @@ fn a_journal_of_another_generation_is_never_read() {
     let pages = model.committed().clone();
     install(&model.store, &pages, 20).unwrap();
     model.ends.insert(20, (pages, true));
-    disk.write_file("db/2/main.journal", &journal.expect("there was a journal"));
+    disk.write_file("db/2/main.journal", &journal.expect("the checkpoint wrote a journal"));
     let after = disk.crash(Loss::Nothing);
     let store = Store::open(options(&after, 1 << 20, 1 << 20)).unwrap();
     check_reopened(&store, &model.ends, 20);
@@ -236,7 +241,7 @@ fn a_journal_of_another_generation_is_never_read() {
 }
 
 #[test]
-fn a_replaced_database_goes_piece_by_piece_once_nobody_reads_it() {
+fn replaced_database_is_deleted_in_steps_once_it_has_no_readers() {
     let disk = SimulatedDisk::new(5);
     let mut model = Model::new(Store::open(options(&disk, 1 << 20, 1 << 20)).unwrap());
     let pages = |count| model::Pages {
@@ -259,7 +264,7 @@ fn a_replaced_database_goes_piece_by_piece_once_nobody_reads_it() {
     assert!(!store.reclaim_step().unwrap());
     assert_eq!(disk.list("db").unwrap(), ["3", "current"]);
     assert_eq!(disk.list("tmp").unwrap(), ["spill-3"]);
-    // The removal isn't synced: what comes back of the folder is cut short.
+    // The removal isn't synced, so the directory reappears with a truncated base file.
     let after = Store::open(options(&disk.crash(Loss::Everything), 1 << 20, 1 << 20)).unwrap();
     check_reopened(&after, &model.ends, 20);
 }

@@ -1,4 +1,5 @@
-//! Random transactions, ends, aborts, pins, checkpoints step by step, installs and restarts against a map.
+//! Runs random transactions, entry ends, aborts, pins, checkpoint steps, installs and restarts, and
+//! compares the store with a model.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -9,7 +10,7 @@ use proptest::prelude::*;
 use sqlrep_disk::{Loss, SimulatedDisk};
 use sqlrep_store::{PinKind, Progress, Store};
 
-/// One run; answers how many restarts it went through.
+/// Runs one random workload and returns its number of restarts.
 fn run(seed: u64, steps: u32, memory: u64, spill: u64) -> u32 {
     let mut random = Random(seed);
     let mut disk = SimulatedDisk::new(seed);
@@ -92,19 +93,20 @@ proptest! {
 
     /// Rules 4 and 5: readers and restarts see entry ends only, each with its own metadata.
     #[test]
-    fn the_store_shows_what_the_map_shows(seed: u64) {
+    fn store_matches_the_model(seed: u64) {
         run(seed, 300, 1 << 20, 1 << 20);
     }
 
-    /// Rule 11: with hardly any memory images spill, with hardly any disk pins end; nobody sees anything wrong.
+    /// Rule 11: with very little memory images are spilled, and with very little spill space pins
+    /// are revoked. No reader sees wrong data.
     #[test]
-    fn scarce_memory_and_disk_change_nothing_that_is_seen(seed: u64, spill in 0u64..40) {
+    fn store_matches_the_model_with_scarce_memory_and_spill_space(seed: u64, spill in 0u64..40) {
         run(seed, 200, 16 * 512, spill * 512);
     }
 }
 
 #[test]
-fn restarts_do_happen_in_these_runs() {
+fn random_workloads_include_restarts() {
     let restarts: u32 = (0..20).map(|seed| run(seed, 300, 1 << 20, 1 << 20)).sum();
     assert!(restarts > 20, "only {restarts} restarts in 20 runs");
 }

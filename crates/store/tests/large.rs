@@ -1,6 +1,6 @@
-//! Transactions that are larger than the memory for versions.
+//! Tests of transactions that are larger than the version memory.
 
-#![allow(clippy::unwrap_used, reason = "a test that can't go on has failed")]
+#![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
 use sqlrep_disk::{Fault, Operation, SimulatedDisk};
 use sqlrep_store::{
@@ -21,7 +21,7 @@ fn store(disk: &SimulatedDisk) -> Arc<Store> {
 
 type Page = Result<(PageNumber, Image), StoreError>;
 
-/// Every second page up to `count`, filled with `byte`.
+/// Generates every second page up to `count`, filled with `byte`.
 fn pages(count: u32, byte: u8) -> impl Iterator<Item = Page> {
     let page = |number: u32| PageNumber::new(number).unwrap();
     (1..=count)
@@ -49,15 +49,16 @@ fn finish(store: &Store, index: u64) -> u64 {
     store.finish(finish).unwrap().checksum.0
 }
 
-/// Rule 26: a transaction of any size goes through the memory for versions without filling it, and is seen as a whole.
+/// Rule 26: a transaction of any size is published within the version memory limit, and becomes
+/// visible atomically.
 #[test]
-fn a_large_transaction_is_spilled_while_it_comes_in() {
+fn large_transaction_is_spilled_while_it_is_published() {
     let store = store(&SimulatedDisk::new(1));
     let before = store.newest();
     let mut most = 0;
     let watched = pages(2000, 7).inspect(|_| {
         most = most.max(store.version_bytes());
-        assert_eq!(store.newest(), before, "seen before it was whole");
+        assert_eq!(store.newest(), before, "a partial transaction was visible");
     });
     store.publish_pages(PageCount(2000), watched).unwrap();
     let step = MEMORY_BYTES / 16;
@@ -70,9 +71,9 @@ fn a_large_transaction_is_spilled_while_it_comes_in() {
     assert_eq!(bytes_of(&store, 2000), expected);
 }
 
-/// Rule 26: where it fails in the middle, nothing stays, and it can be done again.
+/// Rule 26: a transaction that fails partway is rolled back and can be retried.
 #[test]
-fn a_large_transaction_that_fails_is_taken_back() {
+fn failed_large_transaction_is_rolled_back() {
     let disk = SimulatedDisk::new(2);
     let (store, plain) = (store(&disk), store(&SimulatedDisk::new(3)));
     for store in [&store, &plain] {
@@ -97,9 +98,9 @@ fn a_large_transaction_that_fails_is_taken_back() {
     assert_eq!(bytes_of(&store, 500), bytes_of(&plain, 500));
 }
 
-/// A scratch file is its owner's alone, and gives its room back.
+/// Scratch files are independent of each other, and their space is released.
 #[test]
-fn scratch_files_go_with_their_owners_or_at_the_next_start() {
+fn scratch_files_are_deleted_on_drop_or_at_the_next_start() {
     let disk = SimulatedDisk::new(4);
     let store = store(&disk);
     let (one, two) = (store.scratch_file().unwrap(), store.scratch_file().unwrap());
@@ -108,7 +109,7 @@ fn scratch_files_go_with_their_owners_or_at_the_next_start() {
     let mut bytes = [9; 6];
     one.read(0, &mut bytes).unwrap();
     assert_eq!(&bytes, b"\0\0\0abc");
-    assert!(two.read(0, &mut bytes).is_err(), "it is shorter");
+    assert!(two.read(0, &mut bytes).is_err(), "the second file is too short");
     let path = one.path().to_owned();
     drop(one);
     assert_eq!(disk.read_file(&path), None);

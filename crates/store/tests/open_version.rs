@@ -1,4 +1,5 @@
-//! Many transactions in one version: what is kept of them, and what an abort and a reader see.
+//! Tests of merging many transactions into one open version, and of how aborts and readers interact
+//! with it.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -47,14 +48,14 @@ fn a_page_that_changes_often_has_one_image() {
         assert_eq!(version, Version(first.0 + 1));
     }
     assert_eq!(store.stats().version_bytes, before + u64::from(SIZE));
-    assert_eq!(byte(&store, 1, first), 1, "what stands below is untouched");
+    assert_eq!(byte(&store, 1, first), 1, "the earlier version must be unchanged");
     let delta = store.delta(first);
     assert_eq!(delta.pages, [page(1)]);
     assert_eq!(byte(&store, 1, delta.version), 199);
 }
 
 #[test]
-fn closed_it_stays_as_it_is_and_the_next_is_another() {
+fn closed_version_is_not_changed_by_later_transactions() {
     let store = store();
     store.open_version();
     let one = publish(&store, 1, &[(1, 1)]);
@@ -67,20 +68,21 @@ fn closed_it_stays_as_it_is_and_the_next_is_another() {
     publish(&store, 1, &[(1, 3)]);
     let mut seen = [0; 1];
     pin.read(page(1), 0, &mut seen).unwrap();
-    assert_eq!(seen, [1], "a reader sees what is finished");
+    assert_eq!(seen, [1], "a reader must see the finished version");
     store.abort();
     assert_eq!(store.newest(), (one, PageCount(1)));
     assert_eq!(byte(&store, 1, one), 1);
     assert_eq!(
         publish(&store, 1, &[(1, 4)]),
         two,
-        "nothing is open behind an abort"
+        "an abort must close the open version"
     );
 }
 
-/// A cut and new growth within the version: the pages cut off don't come back, and the checksum is that of what is there.
+/// If the database shrinks and grows again within one version, the truncated pages don't reappear
+/// and the checksum stays correct.
 #[test]
-fn what_was_cut_off_in_it_is_gone() {
+fn pages_truncated_in_an_open_version_do_not_reappear() {
     let (open, apart) = (store(), store());
     let steps: [(u32, &[(u32, u8)]); 4] = [
         (3, &[(1, 1), (2, 2), (3, 3)]),
@@ -98,9 +100,10 @@ fn what_was_cut_off_in_it_is_gone() {
     assert_eq!((open.post, open.pages), (apart.post, apart.pages));
 }
 
-/// It can't be taken back within a version, and memory has to be made room for meanwhile.
+/// A large transaction may need to spill, which can fail, and a merge into the open version can't
+/// be rolled back.
 #[test]
-fn a_large_transaction_is_a_version_of_its_own() {
+fn large_transaction_gets_its_own_version() {
     let store = store();
     store.open_version();
     let small = publish(&store, 1, &[(1, 1)]);
@@ -110,14 +113,14 @@ fn a_large_transaction_is_a_version_of_its_own() {
     assert_eq!(
         publish(&store, 300, &[(1, 8)]),
         large,
-        "which is open in turn"
+        "the new version must be open"
     );
-    assert!(publish(&store, 900, &[(1, 9)]) > large, "growth counts");
+    assert!(publish(&store, 900, &[(1, 9)]) > large, "growth must count as changed pages");
 }
 
 #[test]
-#[should_panic(expected = "an open version isn't committed")]
-fn an_open_version_is_not_finished() {
+#[should_panic(expected = "an open version must not be committed")]
+fn finishing_an_open_version_panics() {
     let store = store();
     store.open_version();
     let open = publish(&store, 1, &[(1, 1)]);

@@ -1,4 +1,4 @@
-//! Readers that come and go on threads of their own while checkpoints make room.
+//! Tests readers that take and release pins on other threads while checkpoints revoke pins.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 const ENTRIES: u32 = 2_000;
 
-/// Stops the readers also where the test fails.
+/// Stops the readers on drop, even if the test panics.
 struct StopAtEnd<'a>(&'a AtomicBool);
 
 impl Drop for StopAtEnd<'_> {
@@ -20,12 +20,12 @@ impl Drop for StopAtEnd<'_> {
     }
 }
 
-/// Rule 11: a reader that lets go by itself, between the look for one that is in the way and its end, leaves nothing in the
-/// way: a checkpoint doesn't take that for a full disk.
+/// Rule 11: a reader may release its pin after a checkpoint found it blocking but before it is
+/// revoked. The checkpoint must not mistake that for a full disk.
 #[test]
-fn a_reader_that_goes_by_itself_is_no_full_disk() {
+fn concurrently_released_pin_does_not_fail_a_checkpoint() {
     let (disk, mut random) = (SimulatedDisk::new(1), Random(1));
-    // No room for a single old image.
+    // The spill file has no space for even one image.
     let mut model = Model::new(Store::open(options(&disk, 1 << 20, 0)).unwrap());
     let (stop, pinned) = (AtomicBool::new(false), AtomicU32::new(0));
     let store = model.store.clone();

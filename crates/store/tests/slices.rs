@@ -1,4 +1,5 @@
-//! How much of a checkpoint is between two syncs, and who may do what between two of its steps.
+//! Tests how much a checkpoint writes between two syncs, and what may happen between two of its
+//! steps.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -14,7 +15,7 @@ use std::sync::{Arc, Mutex};
 
 const SLICE_BYTES_MAX: u64 = 1 << 20;
 
-/// Bytes written and not synced, by path, and the most of all files together that there ever were.
+/// The unsynced bytes of each file, and the peak of their total.
 #[derive(Default)]
 struct Unsynced {
     now: BTreeMap<String, u64>,
@@ -27,7 +28,7 @@ impl Unsynced {
     }
 }
 
-/// A disk that counts what waits for a sync, but for scratch files, which never are.
+/// A disk that counts unsynced bytes, except in scratch files, which are never synced.
 struct Counting {
     disk: SimulatedDisk,
     unsynced: Arc<Mutex<Unsynced>>,
@@ -109,7 +110,8 @@ impl Disk for Counting {
     }
 }
 
-/// Makes every `step`-th page up to `count` another one, as entry `index` with metadata of `side_bytes`.
+/// Applies entry `index`, which changes every `step`-th page up to `count` and has metadata of the
+/// given size.
 fn write(store: &Store, index: u64, (step, count): (usize, u32), side_bytes: usize) {
     let image = Image::from(vec![u8::try_from(index).unwrap(); 4096]);
     let pages = (1..=count).step_by(step);
@@ -134,8 +136,8 @@ fn write(store: &Store, index: u64, (step, count): (usize, u32), side_bytes: usi
         .unwrap();
 }
 
-/// Rule 12: a step of a checkpoint writes at most 1 MiB and has synced it when it returns, whether the database
-/// grows, changes all over or in places, with the largest metadata.
+/// Rule 12: a checkpoint step writes at most 1 MiB and syncs it before it returns. This holds for
+/// growth, dense changes and sparse changes, with the largest metadata.
 #[test]
 fn slices_never_exceed_a_mebibyte_between_syncs() {
     let unsynced = Arc::new(Mutex::new(Unsynced::default()));
@@ -169,30 +171,31 @@ fn slices_never_exceed_a_mebibyte_between_syncs() {
     assert!(most <= SLICE_BYTES_MAX, "{most} bytes waited for one sync");
     assert!(
         most > SLICE_BYTES_MAX / 4 * 3,
-        "slices are as large as they may be: {most}"
+        "slices should be close to the limit: {most}"
     );
     let again = Store::open(Options::new(Arc::new(disk.crash(Loss::Nothing)))).unwrap();
     assert_eq!(again.durable().checksum, store.durable().checksum);
     assert_eq!(again.verify_pages().unwrap(), []);
 }
 
-/// What others do between two steps of a checkpoint.
+/// The concurrent activity between two steps of a checkpoint.
 #[derive(Clone, Copy, Debug)]
 enum Others {
     Write,
     Install,
 }
 
-/// A run that pauses its second checkpoint.
+/// A workload whose second checkpoint is paused.
 struct Paused {
     disk: SimulatedDisk,
     model: Model,
     checkpoint: Checkpoint,
-    /// The log index that a restart has to reach.
+    /// The minimum log index that a restart must recover.
     durable: u64,
 }
 
-/// Steps a checkpoint `steps` times and lets the others work; none if it was done by then.
+/// Runs `steps` steps of a checkpoint, followed by the concurrent activity. Returns `None` if the
+/// checkpoint completed first.
 fn paused(others: Others, steps: u32) -> Option<Paused> {
     let (disk, mut random) = (SimulatedDisk::new(u64::from(steps)), Random(11));
     let mut model = Model::new(Store::open(options(&disk, 1 << 20, 1 << 20)).unwrap());
@@ -232,7 +235,8 @@ fn paused(others: Others, steps: u32) -> Option<Paused> {
 }
 
 impl Paused {
-    /// Lets go of the checkpoint, installs, writes on and begins another one.
+    /// Drops the checkpoint, installs a database, applies another entry and starts a new
+    /// checkpoint.
     fn installed(self) -> Self {
         let Self {
             disk,
@@ -265,10 +269,11 @@ fn reopened(disk: &SimulatedDisk, loss: Loss, model: &Model, at_least: u64) {
     check_reopened(&store, &model.ends, at_least);
 }
 
-/// Rules 1, 2 and 12: between any two slices others read, write, end entries and install, and the power goes: a
-/// restart finds a recorded end and never less than was durable. Without a crash the checkpoint goes on to its end.
+/// Rules 1, 2 and 12: reads, writes, installs and a power loss may occur between any two slices. A
+/// restart recovers a recorded entry end at or after the durable position. Without a crash, the
+/// checkpoint completes.
 #[test]
-fn between_any_two_slices_others_go_on_and_a_crash_leaves_a_recorded_end() {
+fn concurrent_work_and_crashes_are_safe_between_any_two_slices() {
     let mut pauses = 0;
     for others in [Others::Write, Others::Install] {
         for steps in 0.. {

@@ -1,4 +1,5 @@
-//! The store against a map: what every version, pin and restart has to show.
+//! A map-based model of the store, which defines the expected contents of every version, pin and
+//! restart.
 
 #![allow(
     dead_code,
@@ -15,21 +16,21 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A database as a map.
+/// A database, as a map from each page number to the byte that fills the page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Pages {
     pub(crate) count: u32,
     pub(crate) images: BTreeMap<u32, u8>,
 }
 
-/// Small pages make many of them.
+/// A small page size, so that tests can use many pages.
 pub(crate) const SIZE: u32 = 512;
 
-/// Slices of three or four pages, so that checkpoints take several of each kind.
+/// Slices of three or four pages, so that each checkpoint phase takes several steps.
 pub(crate) const SLICE_BYTES: usize = 4 * SIZE as usize;
 
 pub(crate) fn page(number: u32) -> PageNumber {
-    PageNumber::new(number).expect("tests count from 1")
+    PageNumber::new(number).expect("page numbers start at 1")
 }
 
 /// Random numbers from a seed (SplitMix64).
@@ -59,7 +60,7 @@ pub(crate) fn options(disk: &SimulatedDisk, memory: u64, spill: u64) -> Options 
     }
 }
 
-/// What the metadata of an entry says; recognisable when it comes back.
+/// Returns metadata that identifies the entry at `index`.
 pub(crate) fn side(index: u64) -> Side {
     Side {
         core: format!("core {index}").into(),
@@ -68,7 +69,8 @@ pub(crate) fn side(index: u64) -> Side {
     }
 }
 
-/// Twelve entries in a row share one, as entries without keys do; the very first have none.
+/// Returns the table of an entry. Twelve consecutive entries share a table, as entries without keys
+/// do. The first few entries have none.
 fn table(index: u64) -> Table {
     thread_local! {
         static SHARED: RefCell<BTreeMap<u64, Table>> = const { RefCell::new(BTreeMap::new()) };
@@ -91,12 +93,12 @@ pub(crate) fn checksum(pages: &Pages) -> Checksum {
     Checksum(sum)
 }
 
-/// Everything that was said to the store, as maps.
+/// A store together with its expected state.
 pub(crate) struct Model {
     pub(crate) store: Arc<Store>,
-    /// Newest version, its pages.
+    /// The pages of the newest version.
     pub(crate) newest: Pages,
-    /// Every entry end: position index, its pages and whether it is an anchor.
+    /// The pages of every entry end and whether it is an anchor, by log index.
     pub(crate) ends: BTreeMap<u64, (Pages, bool)>,
     pub(crate) index: u64,
     pub(crate) version: Version,
@@ -120,7 +122,7 @@ impl Model {
         &self.ends[&self.index].0
     }
 
-    /// A random transaction.
+    /// Publishes a random transaction.
     pub(crate) fn publish(&mut self, random: &mut Random) -> Result<(), StoreError> {
         let mut next = self.newest.clone();
         let mut change = Change::default();
@@ -131,7 +133,7 @@ impl Model {
         }
         for _ in 0..random.below(8) {
             let number = u32::try_from(random.below(u64::from(next.count) + 2)).expect("small") + 1;
-            let byte = u8::try_from(random.below(255)).expect("a byte") + 1;
+            let byte = u8::try_from(random.below(255)).expect("the value is below 255") + 1;
             change
                 .pages
                 .insert(page(number), Image::from(vec![byte; SIZE as usize]));
@@ -153,7 +155,7 @@ impl Model {
         Ok(())
     }
 
-    /// The transaction's pages end in an error: as if it had never been.
+    /// Publishes a transaction whose pages end with an error, and checks that it has no effect.
     fn fail_to_publish(&self, change: &Change) {
         let before = self.store.newest();
         let pages = change.pages.clone().into_iter().map(Ok);
@@ -164,7 +166,7 @@ impl Model {
         self.check_newest();
     }
 
-    /// Transactions go into one version until the next end or abort.
+    /// Merges transactions into one version until the next entry end or abort.
     pub(crate) fn open(&self) {
         self.store.open_version();
     }
@@ -202,7 +204,7 @@ impl Model {
         self.pins.push((pin, pages));
     }
 
-    /// Every pin sees what it saw when it was taken, or was ended.
+    /// Checks that every pin that wasn't revoked still sees its original pages.
     pub(crate) fn check_pins(&self) {
         for (pin, pages) in &self.pins {
             check_pin(pin, pages);
@@ -212,7 +214,7 @@ impl Model {
         }
     }
 
-    /// The newest version as the writer sees it.
+    /// Checks the newest version, as the writer sees it.
     pub(crate) fn check_newest(&self) {
         assert_eq!(
             self.store.newest(),
@@ -228,7 +230,8 @@ impl Model {
     }
 }
 
-/// What differs between two pins is told, or that it can't be.
+/// Checks that `changed_since` reports every page that differs between two pins, unless it returns
+/// `None`.
 fn check_changes((earlier, before): &(Pin, Pages), (later, after): &(Pin, Pages)) {
     let Some(told) = later.changed_since(earlier) else {
         return;
@@ -240,7 +243,7 @@ fn check_changes((earlier, before): &(Pin, Pages), (later, after): &(Pin, Pages)
     }
 }
 
-/// A pin shows `pages`, or was ended.
+/// Checks that a pin reads `pages`, unless it was revoked.
 pub(crate) fn check_pin(pin: &Pin, pages: &Pages) {
     assert_eq!(pin.end().pages, PageCount(pages.count));
     for (number, byte) in &pages.images {
@@ -258,7 +261,7 @@ pub(crate) fn check_pin(pin: &Pin, pages: &Pages) {
     }
 }
 
-/// Steps a checkpoint to its end; none if there was nothing to do.
+/// Runs a checkpoint to completion. Returns `None` if there was nothing to checkpoint.
 pub(crate) fn checkpoint(store: &Store) -> Result<Option<Arc<EntryEnd>>, StoreError> {
     let Some(mut checkpoint) = store.begin_checkpoint(None) else {
         return Ok(None);
@@ -270,7 +273,8 @@ pub(crate) fn checkpoint(store: &Store) -> Result<Option<Arc<EntryEnd>>, StoreEr
     }
 }
 
-/// A reopened store shows exactly one of the recorded entry ends, at or above `at_least`, with its metadata.
+/// Checks that a reopened store is at a recorded entry end, at or after index `at_least`, with the
+/// matching metadata.
 pub(crate) fn check_reopened(
     store: &Store,
     ends: &BTreeMap<u64, (Pages, bool)>,
@@ -280,12 +284,12 @@ pub(crate) fn check_reopened(
     let index = end.position.map_or(0, |position| position.index);
     assert!(
         index >= at_least,
-        "the store came back at {index}, {at_least} was durable"
+        "the store recovered to {index}, but {at_least} was durable"
     );
     let (pages, anchor) = ends
         .get(&index)
-        .unwrap_or_else(|| panic!("{index} never was an end"));
-    assert!(anchor, "{index} is no anchor");
+        .unwrap_or_else(|| panic!("{index} is not a recorded entry end"));
+    assert!(anchor, "{index} is not an anchor");
     assert_eq!(end.checksum, checksum(pages));
     assert_eq!(
         end.side,
@@ -301,7 +305,7 @@ pub(crate) fn check_reopened(
     index
 }
 
-/// Installs `pages` as entry `index` of another leader's database.
+/// Installs `pages` as a snapshot at log index `index`.
 pub(crate) fn install(store: &Store, pages: &Pages, index: u64) -> Result<(), StoreError> {
     let position = Position { term: 1, index };
     let end = InstallEnd {
