@@ -1,12 +1,13 @@
-//! A log without Raft: appends, dies, and shows what is there afterwards.
+//! Uses the log without Raft to show crash recovery.
 //!
 //! ```text
-//! cargo run --example alone -- FOLDER
+//! cargo run --example crash_recovery -- DIRECTORY
 //! ```
 //!
-//! It starts itself as a child that appends, cuts two entries off, appends again and kills itself in the middle of an append.
-//! The parent opens what the child left: what was acknowledged is there, what was cut is not.
-#![allow(clippy::print_stdout, reason = "an example shows what it does")]
+//! The example starts itself as a child process. The child appends entries, truncates two of them,
+//! appends again, and aborts in the middle of an append. The parent then opens the log:
+//! acknowledged entries are present, and truncated entries are not.
+#![allow(clippy::print_stdout, reason = "an example prints its progress")]
 
 use sqlrep_core::{
     DirectoryId, Done, Entry, EntryId, LogIndex, LogStore, NodeId, Payload, StorageError, Term,
@@ -22,26 +23,27 @@ use std::sync::{Arc, mpsc};
 
 type Answer<T> = Result<T, Box<dyn Error>>;
 
-/// A log, and the term its owner writes in.
+/// A log of text lines, and the term in which new lines are written.
 pub(crate) struct Alone {
     log: Arc<RaftLog>,
     term: Term,
 }
 
-/// Makes a call and waits for its answer.
+/// Calls a callback-based function and blocks until it completes.
 fn wait<T: Send + 'static>(call: impl FnOnce(Done<T>)) -> Answer<T> {
     let (sender, receiver) = mpsc::channel::<Result<T, StorageError>>();
     call(Box::new(move |result| {
-        // Nobody waits any more only if this function has returned.
+        // Sending fails only if this function has already returned.
         sender.send(result).ok();
     }));
     Ok(receiver.recv()??)
 }
 
 impl Alone {
-    /// Opens, or makes, the log on `disk`, and votes for itself in a new term. What a crash left is recovered here.
+    /// Opens or creates the log on `disk`, recovering from any crash, and votes for itself in a new
+    /// term.
     pub(crate) fn open(disk: Arc<dyn Disk>, env: &Env) -> Answer<Self> {
-        let node = NodeId::new(1).ok_or("a small number")?;
+        let node = NodeId::new(1).ok_or("invalid node id")?;
         let directory = DirectoryId(1);
         let options = Options {
             segment_bytes: 1 << 20,
@@ -68,17 +70,17 @@ impl Alone {
         }
     }
 
-    /// Appends a line. When this returns it is durable.
+    /// Appends a line and waits until it is durable.
     pub(crate) fn append(&self, text: &str) -> Answer<()> {
         wait(|done| self.log.append(vec![self.entry(text)], done))
     }
 
-    /// An append that nobody waits for.
+    /// Appends a line without waiting for it.
     pub(crate) fn append_and_forget(&self, text: &str) {
         self.log.append(vec![self.entry(text)], Box::new(drop));
     }
 
-    /// Cuts the last `count` entries off, as a follower does whose leader has others there.
+    /// Truncates the last `count` entries, as a follower does when they conflict with the leader's.
     pub(crate) fn cut(&self, count: usize) -> Answer<()> {
         let entries = self.entries()?;
         let last = entries.iter().rev().nth(count).map(|entry| entry.id);
@@ -91,7 +93,7 @@ impl Alone {
         wait(|done| self.log.read(range, usize::MAX, done))
     }
 
-    /// All lines, in order.
+    /// Returns all lines in order.
     pub(crate) fn lines(&self) -> Answer<Vec<String>> {
         let mut lines = Vec::new();
         for entry in self.entries()? {
@@ -103,7 +105,8 @@ impl Alone {
     }
 }
 
-/// Appends five lines, cuts two of them off, appends one more; `durable` hears of what is there after each step.
+/// Appends five lines, truncates two, and appends one more. Calls `durable` with the log's contents
+/// after each step.
 pub(crate) fn write(alone: &Alone, mut durable: impl FnMut(&[String])) -> Answer<()> {
     for number in 1..=5 {
         alone.append(&format!("line {number}"))?;
@@ -111,25 +114,25 @@ pub(crate) fn write(alone: &Alone, mut durable: impl FnMut(&[String])) -> Answer
     }
     alone.cut(2)?;
     durable(&alone.lines()?);
-    alone.append("line 4, written anew")?;
+    alone.append("line 4, rewritten")?;
     durable(&alone.lines()?);
     Ok(())
 }
 
-/// The child: writes, and dies.
+/// The child process: writes to the log and aborts.
 fn die(folder: &Path) -> Answer<()> {
     let alone = Alone::open(Arc::new(RealDisk::open(folder)?), &Env::real())?;
     write(&alone, |lines| println!("child: durable: {lines:?}"))?;
-    alone.append_and_forget("may be there or not");
-    println!("child: dies in the middle of an append");
+    alone.append_and_forget("unacknowledged line");
+    println!("child: aborting in the middle of an append");
     std::process::abort();
 }
 
-/// The parent: lets a child die, then recovers.
+/// The parent process: runs the child, then recovers the log.
 fn recover(folder: &Path) -> Answer<()> {
     let program = std::env::current_exe()?;
     let died = Command::new(program).arg("--die").arg(folder).status()?;
-    println!("parent: the child ended with {died}");
+    println!("parent: the child exited with {died}");
     let alone = Alone::open(Arc::new(RealDisk::open(folder)?), &Env::real())?;
     println!("parent: recovered {:?}", alone.lines()?);
     println!("parent: {:?}", alone.log.stats());
@@ -142,7 +145,7 @@ fn main() -> ExitCode {
     let done = match arguments[..] {
         ["--die", folder] => die(Path::new(folder)),
         [folder] => recover(Path::new(folder)),
-        _ => Err("usage: alone FOLDER".into()),
+        _ => Err("usage: crash_recovery DIRECTORY".into()),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,67 +1,68 @@
-//! Why a log can't be opened or went down.
+//! Errors from opening or using the log.
 
 use sqlrep_core::{Retry, StorageError, Term};
 use sqlrep_disk::DiskError;
 use std::sync::Arc;
 
-/// What is wrong with a log.
+/// An error from the Raft log.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LogError {
-    /// A call on a file failed.
-    #[error("the log: {0}")]
+    /// A file operation failed.
+    #[error("Raft log: {0}")]
     Disk(#[from] DiskError),
-    /// Bytes that were durable read back wrong.
+    /// Durable data is corrupt.
     #[error("{file} is damaged at offset {offset}: {what}")]
     Corrupt {
-        /// Relative to the data directory.
+        /// Path of the file, relative to the data directory.
         file: String,
-        /// Where the damage begins.
+        /// Byte offset at which the corruption starts.
         offset: u64,
-        /// What was found.
+        /// A description of the corruption.
         what: String,
     },
-    /// A file of the log is gone.
-    #[error("{file} is missing: the log has entries before and behind it")]
+    /// A segment file is missing.
+    #[error("{file} is missing, so the log is incomplete")]
     Missing {
-        /// Relative to the data directory.
+        /// Path of the file, relative to the data directory.
         file: String,
     },
-    /// Written by another release.
-    #[error("{file} has format {found}, this release knows {known}")]
+    /// A file has a format version that this release doesn't support.
+    #[error("{file} has format {found}; this release reads format {known}")]
     Format {
-        /// Relative to the data directory.
+        /// Path of the file, relative to the data directory.
         file: String,
-        /// The number in the file.
+        /// The format version of the file.
         found: u8,
-        /// The number of this release.
+        /// The format version that this release supports.
         known: u8,
     },
-    /// Another node's file.
-    #[error("{file} belongs to {found}, this is {expected}")]
+    /// A file belongs to another node or data directory.
+    #[error("{file} belongs to {found}, but expected {expected}")]
     Foreign {
-        /// Relative to the data directory.
+        /// Path of the file, relative to the data directory.
         file: String,
-        /// The owner that the file names.
+        /// The owner recorded in the file.
         found: String,
         /// The owner of this log.
         expected: String,
     },
-    /// The vote on disk is older than the log proves (safety rule 6: two slots): this node may have voted in between.
+    /// The stored vote is older than an entry in the log, so a later vote of this node was lost
+    /// (safety rule 6: two slots).
     #[error(
-        "log/vote is damaged: its newest vote is of term {vote}, but the log has an entry of term {log}; \
-         this node must not vote, replace it by a new one"
+        "log/vote is damaged: its newest vote is for term {vote}, but the log has an entry of \
+         term {log}; this node must not vote, so replace it with a new node"
     )]
     VoteLost {
-        /// Term of the newest vote that is whole; 0 for none.
+        /// Term of the newest valid vote, or 0 if there is none.
         vote: Term,
         /// Highest term of an entry.
         log: Term,
     },
-    /// A limit that no log can keep.
+    /// An option is out of range.
     #[error("{what}")]
     Options {
-        /// Which one, and its range.
+        /// The error message, which names the option and its valid range.
         what: String,
     },
     /// The log was closed before the call.
@@ -70,7 +71,7 @@ pub enum LogError {
 }
 
 impl LogError {
-    /// Whether the same call may be made again.
+    /// Returns whether the failed call can be retried.
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {

@@ -1,7 +1,8 @@
-//! The worker that makes the next segment before it is needed and removes the oldest ones.
+//! The worker that preallocates the next segment and deletes obsolete segments.
 //!
-//! Removal comes first, it makes room; oldest first, each name synced before the next goes, so that a crash leaves
-//! no hole. A full disk is noted, and tried again at intervals and whenever somebody is refused.
+//! Deletion has priority because it frees space. Segments are deleted oldest first, with a
+//! directory sync after each, so a crash leaves no gap. If the disk is full, the worker records
+//! that, and retries periodically and whenever an operation is rejected.
 
 use crate::log::Shared;
 use crate::recover::Ready;
@@ -12,9 +13,9 @@ use sqlrep_env::{Turn, Worker};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Pause between two looks at a full disk.
+/// Delay between two allocation attempts on a full disk.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Space that stays free beside a new segment.
+/// Free space that must remain after a segment is allocated.
 const SPARE_BYTES: u64 = 64 << 10;
 
 pub(crate) struct Files {
@@ -66,7 +67,7 @@ impl Files {
         self.disk.sync_dir(FOLDER)
     }
 
-    /// Makes segment `number`, or makes it `bytes` long.
+    /// Creates segment `number`, or extends it to `bytes` bytes.
     fn obtain(&self, number: u64, bytes: u64) -> Result<(), DiskError> {
         let existing = self.shared.front().files.get(&number).cloned();
         let from = existing.as_ref().map_or(0, |ready| ready.bytes);

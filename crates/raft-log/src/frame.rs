@@ -1,50 +1,54 @@
-//! Frames: what a segment holds behind its header, one behind the other, zeros behind the last.
+//! The frame format. After its header, a segment contains consecutive frames, followed by zeros.
 //!
 //! | offset | size | field, little-endian |
 //! | ---: | ---: | --- |
 //! | 0 | 4 | length n of the body |
-//! | 4 | 4 | crc32 of node id, directory id, segment number and offset of the frame, then the frame without this field |
-//! | 8 | 4 | crc32 of the frame before; 0 for the first of a log |
+//! | 4 | 4 | checksum (see below) |
+//! | 8 | 4 | checksum of the previous frame; 0 for the first frame of a log |
 //! | 12 | 1 | kind |
-//! | 13 | 1 | entries: 0 blank, 1 command, 2 membership; else 0 |
+//! | 13 | 1 | for entries: 0 blank, 1 command, 2 membership; else 0 |
 //! | 14 | 1 | 1 if this is the last frame of its batch |
 //! | 15 | 1 | zero |
-//! | 16 | 8 | batch, counted from 1 |
+//! | 16 | 8 | batch number, starting at 1 |
 //! | 24 | 4 | database, 0 |
 //! | 28 | n | body |
 //!
-//! | kind | body |
-//! | ---: | --- |
+//! | kind | body (sizes in bytes) |
+//! | --- | --- |
 //! | 1 entry | term 8, index 8, payload |
-//! | 2 truncate: nothing behind this entry counts | entry id or none, 17 |
-//! | 3 purge: nothing up to this entry counts | entry id or none, 17 |
-//! | 4 mark: committed so far | entry id or none, 17 |
-//! | 5 begin: first frame of a segment; state before it | purged, last, committed: 17 each |
-//! | 6 seal: last frame of a segment, the next one exists | empty |
+//! | 2 truncate: discards the entries after this one | optional entry id, 17 |
+//! | 3 purge: discards the entries up to this one | optional entry id, 17 |
+//! | 4 mark: the last committed entry | optional entry id, 17 |
+//! | 5 begin: starts a segment with the log's state | purged, last, committed: 17 each |
+//! | 6 seal: ends a segment; the next one exists | empty |
 //! | 7 close: ends a batch whose end was torn | empty |
 //!
-//! An entry id or none is 1 byte (1 or 0), term 8, index 8. Position and identity are part of the checksum, so
-//! bytes of a client that look like a frame, or a frame of another file, are none here. A frame is valid by itself;
-//! its place in the chain is checked by whoever reads one frame after the other.
+//! An optional entry id consists of a presence byte (1 or 0), the term and the index.
+//!
+//! The checksum is the crc32 of the node id, directory id, segment number and frame offset,
+//! followed by the frame without the checksum field. Because it covers the frame's location and
+//! owner, neither client data that resembles a frame nor a frame from another file is accepted.
+//! Each frame can be validated alone; a sequential reader additionally checks the chain of
+//! checksums.
 
 use crate::LogIdentity;
 use bytes::Bytes;
 use crc32fast::Hasher;
 use sqlrep_core::{Entry, EntryId, LogIndex, Payload, Term};
 
-/// Bytes in front of a body.
+/// Size of a frame's header.
 pub(crate) const HEAD_BYTES: usize = 28;
 const ID_BYTES: usize = 16;
 const OPTION_BYTES: usize = ID_BYTES + 1;
-/// Bytes of a frame that names one position.
+/// Size of a frame whose body is one optional entry id.
 pub(crate) const MARK_BYTES: u64 = (HEAD_BYTES + OPTION_BYTES) as u64;
-/// Bytes of the first frame of a segment.
+/// Size of the begin frame, which starts a segment.
 pub(crate) const BEGIN_BYTES: u64 = (HEAD_BYTES + 3 * OPTION_BYTES) as u64;
-/// Bytes of the last frame of a segment.
+/// Size of the seal frame, which ends a segment.
 pub(crate) const SEAL_BYTES: u64 = HEAD_BYTES as u64;
 const LAST_OF_BATCH: u8 = 1;
 
-/// Content of a frame.
+/// The decoded contents of a frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Record {
     Entry(Entry),
@@ -60,12 +64,12 @@ pub(crate) enum Record {
     Close,
 }
 
-/// Bytes of an entry's frame.
+/// Returns the size of an entry's frame.
 pub(crate) fn entry_bytes(entry: &Entry) -> u64 {
     (HEAD_BYTES + ID_BYTES + entry.payload.size_bytes()) as u64
 }
 
-/// The part of the checksum that is the same for all frames of a segment.
+/// The checksum state for the prefix that all frames of a segment share.
 #[derive(Clone)]
 pub(crate) struct Seed(Hasher);
 
@@ -87,7 +91,7 @@ impl Seed {
     }
 }
 
-/// A frame that is valid by itself.
+/// A frame with a valid checksum. Its position in the chain has not been checked.
 #[derive(Debug)]
 pub(crate) struct Frame<'a> {
     pub(crate) crc: u32,
@@ -100,15 +104,16 @@ pub(crate) struct Frame<'a> {
 }
 
 fn word(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes(bytes[at..at + 4].try_into().expect("4 bytes"))
+    u32::from_le_bytes(bytes[at..at + 4].try_into().expect("the slice has 4 bytes"))
 }
 
 fn long(bytes: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"))
+    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("the slice has 8 bytes"))
 }
 
 impl<'a> Frame<'a> {
-    /// The frame that `bytes` begin with; they stand at `offset` of the seed's segment.
+    /// Decodes the frame at the start of `bytes`, which were read at `offset` in the seed's
+    /// segment. Returns `None` if there is no valid frame.
     pub(crate) fn decode(seed: &Seed, offset: u64, bytes: &'a [u8]) -> Option<Self> {
         let head = bytes.get(..HEAD_BYTES)?;
         if !(1..=7).contains(&head[12]) || head[14] > LAST_OF_BATCH || head[15] != 0 {
@@ -127,12 +132,12 @@ impl<'a> Frame<'a> {
         })
     }
 
-    /// Bytes from head to end.
+    /// Returns the size of the frame, including its header.
     pub(crate) fn len(&self) -> usize {
         HEAD_BYTES + self.body.len()
     }
 
-    /// What it says; none if the body isn't that of its kind.
+    /// Decodes the body. Returns `None` if the body is invalid for the frame's kind.
     pub(crate) fn record(&self) -> Option<Record> {
         let exact = |length: usize| (self.body.len() == length).then_some(());
         let option = |at: usize| decode_option(&self.body[at * OPTION_BYTES..]);
@@ -199,16 +204,16 @@ fn put_option(out: &mut Vec<u8>, id: Option<EntryId>) {
     put_id(out, id.unwrap_or_default());
 }
 
-/// Frames of one batch, as they are written in one call.
+/// Encodes the frames of one batch into a buffer for a single write.
 pub(crate) struct Batch {
     seed: Seed,
     number: u64,
-    /// Where the first frame will stand.
+    /// Segment offset of the first frame.
     offset: u64,
-    /// Checksum of the frame before the one that is open.
+    /// Checksum of the frame before the open frame.
     previous: u32,
     bytes: Vec<u8>,
-    /// Where in `bytes` the newest frame begins; its checksum is still to come.
+    /// Start of the open frame in `bytes`: the newest frame, whose checksum is not yet computed.
     open: Option<usize>,
 }
 
@@ -224,7 +229,7 @@ impl Batch {
         }
     }
 
-    /// Where the next frame will stand.
+    /// Returns the segment offset of the next frame.
     pub(crate) fn end(&self) -> u64 {
         self.offset + self.bytes.len() as u64
     }
@@ -288,7 +293,8 @@ impl Batch {
         self.previous = crc;
     }
 
-    /// The bytes, and the checksum that the next batch continues.
+    /// Returns the encoded batch, and the last checksum, from which the next batch continues the
+    /// chain.
     pub(crate) fn finish(mut self) -> (Vec<u8>, u32) {
         self.end_frame(LAST_OF_BATCH);
         (self.bytes, self.previous)
@@ -340,9 +346,9 @@ mod tests {
         ]
     }
 
-    /// The bytes of `docs/formats.md`, "Frames of the log".
+    /// Checks the byte layout documented in `docs/formats.md`, "Frames of the log".
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let id = EntryId {
             term: Term(2),
             index: LogIndex(5),
@@ -366,7 +372,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(128))]
 
         #[test]
-        fn a_batch_is_read_back_and_a_flip_is_found(
+        fn batch_round_trips_and_detects_a_bit_flip(
             records in proptest::collection::vec(record(), 1..6), at: usize, bit in 0u8..8,
         ) {
             let mut batch = Batch::new(seed(), 7, 512, 5);
@@ -384,14 +390,14 @@ mod tests {
                 let mut flipped = bytes[offset..offset + length].to_vec();
                 flipped[at % length] ^= 1 << bit;
                 prop_assert!(Frame::decode(&seed(), 512 + offset as u64, &flipped).is_none());
-                prop_assert!(Frame::decode(&seed(), 513 + offset as u64, &bytes[offset..]).is_none(), "another place");
+                prop_assert!(Frame::decode(&seed(), 513 + offset as u64, &bytes[offset..]).is_none(), "a frame must be invalid at another offset");
                 offset += length;
             }
             prop_assert_eq!((offset, previous), (bytes.len(), chain));
         }
 
         #[test]
-        fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), body in proptest::collection::vec(any::<u8>(), 0..60), kind in 1u8..8, payload in 0u8..4) {
+        fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200), body in proptest::collection::vec(any::<u8>(), 0..60), kind in 1u8..8, payload in 0u8..4) {
             prop_assert!(Frame::decode(&seed(), 0, &bytes).is_none());
             let frame = Frame { crc: 0, previous: 0, batch: 1, last_of_batch: false, kind, payload, body: &body };
             let _record = frame.record();

@@ -1,12 +1,17 @@
-//! What callers see and change at once, under one short lock: the index, the newest entries, and the queue of what the
-//! writer still has to do.
+//! The in-memory state of the log, protected by one briefly held lock: the index, a cache of the
+//! newest entries, and the writer's queue.
 //!
-//! Every operation gets its place in a segment when it is queued, so that "the disk is full" is said before
-//! anything is changed, and reads know where an entry will stand. The writer writes exactly there.
+//! Each operation is assigned its segment and offset when it is queued, and the writer writes it
+//! exactly there. A full disk is therefore reported before anything changes, and reads know an
+//! entry's location in advance.
 //!
-//! Invariants: 1. operations of the queue follow each other without a gap in their segment. 2. The cache holds every
-//! entry that isn't durable. 3. `durable` is lowered by a truncation at once (safety rule 8: flushed position), and a
-//! batch that was under way then can't raise it above the cut: `raising` is cut too.
+//! Invariants:
+//!
+//! 1. Queued operations are contiguous within their segment.
+//! 2. The cache holds every entry that isn't durable yet.
+//! 3. A truncation lowers `durable` immediately (safety rule 8: flushed position). It also lowers
+//!    the values in `raising`, so a batch in flight can't raise `durable` above the truncation
+//!    point.
 
 use crate::frame::{BEGIN_BYTES, MARK_BYTES, Record, SEAL_BYTES, entry_bytes};
 use crate::index::{Index, Place};
@@ -19,10 +24,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// What an entry takes in the cache beside its content.
+/// Memory overhead of a cached entry, in addition to its payload.
 const ENTRY_COST_BYTES: usize = 64;
 
-/// Something for the writer, in order.
+/// A queued operation for the writer.
 pub(crate) struct Op {
     pub(crate) what: What,
     pub(crate) segment: u64,
@@ -38,19 +43,19 @@ pub(crate) enum What {
 }
 
 impl Op {
-    /// Whether its completion may raise the durable mark.
+    /// Returns whether completing this operation may advance the durable position.
     pub(crate) fn raises(&self) -> bool {
         matches!(self.what, What::Entries(_) | What::Record(Record::Purge(_)))
     }
 }
 
-/// Entries to be read from files.
+/// A request to read entries from segment files.
 pub(crate) struct Read {
     pub(crate) entries: Vec<(LogIndex, u64, Arc<dyn sqlrep_disk::File>, Place)>,
     pub(crate) done: Done<Vec<Entry>>,
 }
 
-/// Called once, with the failure that ends the process.
+/// A callback that is called once when the log fails permanently.
 pub(crate) type OnFailure = Box<dyn FnOnce(&StorageError) + Send>;
 
 pub(crate) struct Front {
@@ -61,24 +66,24 @@ pub(crate) struct Front {
     vote: Option<Vote>,
     floor: Option<LogIndex>,
     durable: Option<EntryId>,
-    /// What each queued operation that raises `durable` raises it to.
+    /// The new value of `durable` for each queued operation that advances it.
     raising: VecDeque<Option<EntryId>>,
-    /// Queued truncations and purges: until they are durable no segment goes.
+    /// Number of queued truncations and purges. No segment is deleted until they are durable.
     cuts_pending: u64,
-    /// Whether the committed mark is newer than its newest frame.
+    /// Whether the commit mark has changed since it was last queued as a frame.
     mark_unwritten: bool,
-    /// Where the next operation goes, and how long its segment is or will be.
+    /// Segment and offset of the next operation, and the current or planned size of that segment.
     segment: u64,
     offset: u64,
     segment_bytes: u64,
     pub(crate) queue: VecDeque<Op>,
-    /// Whether the writer writes and syncs what it has taken from the queue.
+    /// Whether the writer is writing or syncing operations that it took from the queue.
     pub(crate) writing: bool,
     pub(crate) reads: VecDeque<Read>,
     pub(crate) files: BTreeMap<u64, Ready>,
-    /// The newest segment in which a batch is durable; older ones may be removed.
+    /// The newest segment that contains a durable batch. Only older segments may be deleted.
     pub(crate) synced_segment: u64,
-    /// Why the next segment can't be had.
+    /// The disk-full error that prevents allocating the next segment.
     pub(crate) full: Option<StorageError>,
     pub(crate) failed: Option<StorageError>,
     pub(crate) on_failure: Vec<OnFailure>,
@@ -125,7 +130,7 @@ impl Front {
             closing: false,
             stats: Stats::default(),
         };
-        // Nothing was begun in this segment: the one before holds the newest durable frame.
+        // This segment is still empty, so the newest durable frame is in the previous one.
         if end.offset == HEADER_BYTES {
             front.synced_segment = end.segment - 1;
         }
@@ -134,7 +139,7 @@ impl Front {
         (front, end, votes)
     }
 
-    /// The error that every call gets now.
+    /// Returns the error for all new operations if the log has failed or is closing.
     pub(crate) fn refusal(&self) -> Option<StorageError> {
         let closed = || self.closing.then(|| LogError::Closed.into());
         self.failed.clone().or_else(closed)
@@ -161,7 +166,7 @@ impl Front {
         self.floor = floor;
     }
 
-    /// Queues entries behind the last one.
+    /// Queues entries after the last entry.
     pub(crate) fn append(&mut self, entries: Vec<Entry>, done: Done<()>) -> Result<(), Refused> {
         self.check_order(&entries);
         let mark = if self.mark_unwritten { MARK_BYTES } else { 0 };
@@ -182,25 +187,27 @@ impl Front {
         Ok(())
     }
 
-    /// Duty 4: there are no holes.
+    /// Asserts that the entries leave no gap (requirement 4 of `LogStore`).
     fn check_order(&self, entries: &[Entry]) {
         let mut last = self.index.last();
         for entry in entries {
             assert!(
                 Index::fits(last, entry.id),
-                "entry {} leaves a hole behind {last:?}",
+                "entry {} leaves a gap after {last:?}",
                 entry.id
             );
             last = Some(entry.id);
         }
     }
 
-    /// Room that entries leave for frames of the log's own, which make a full disk heal.
+    /// Returns the space in each segment that entries can't use. It is reserved for control frames,
+    /// so that truncations and purges can still free space on a full disk.
     fn reserve_bytes(&self) -> u64 {
         (self.options.segment_bytes / 16).min(64 << 10)
     }
 
-    /// Finds room for `bytes` and a seal, with `reserve` bytes left; begins the next segment if need be.
+    /// Allocates space for `bytes` plus a seal frame and `reserve` spare bytes, starting the next
+    /// segment if necessary.
     fn place(&mut self, bytes: u64, reserve: u64, done: Done<()>) -> Result<Done<()>, Refused> {
         let Some((segment, needed)) = self.missing(bytes, reserve) else {
             self.begin_segment();
@@ -217,7 +224,8 @@ impl Front {
         Ok(done)
     }
 
-    /// The segment that has to be there, and how long, for `bytes` and a seal with `reserve` bytes left; none if they fit the current one.
+    /// Returns the number and size of the segment that is needed for `bytes` plus a seal frame and
+    /// `reserve` spare bytes, or `None` if they fit in the current segment.
     fn missing(&self, bytes: u64, reserve: u64) -> Option<(u64, u64)> {
         let begun = self.offset > HEADER_BYTES;
         let begin = if begun { 0 } else { BEGIN_BYTES };
@@ -232,14 +240,15 @@ impl Front {
         })
     }
 
-    /// Whether entries of `bytes` would be taken in now. Before a disk is known to be full, they are, and wait for their segment.
+    /// Returns whether entries of `bytes` bytes would be accepted. Until the disk is known to be
+    /// full, entries are accepted and wait for their segment.
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
         let missing = || self.missing(bytes + MARK_BYTES, self.reserve_bytes());
         let ready = |segment| self.files.get(&segment).map_or(0, |ready| ready.bytes);
         self.full.is_none() || missing().is_none_or(|(segment, needed)| needed <= ready(segment))
     }
 
-    /// The first frame of a segment that has none yet.
+    /// Queues the begin frame if the current segment is still empty.
     fn begin_segment(&mut self) {
         if self.offset > HEADER_BYTES {
             return;
@@ -263,7 +272,7 @@ impl Front {
     fn push(&mut self, what: What, bytes: u64, done: Option<Done<()>>) {
         let (segment, offset) = (self.segment, self.offset);
         self.offset += bytes;
-        debug_assert!(self.offset <= self.segment_bytes, "room was found before");
+        debug_assert!(self.offset <= self.segment_bytes, "space must be allocated before an operation is queued");
         self.queue.push_back(Op {
             what,
             segment,
@@ -273,7 +282,8 @@ impl Front {
         });
     }
 
-    /// The mark rides behind entries, which it names (safety rule 9: commit mark).
+    /// Queues the commit mark if it has changed. It follows the entries that it refers to (safety
+    /// rule 9: commit mark).
     fn push_mark(&mut self) {
         if self.mark_unwritten {
             self.mark_unwritten = false;
@@ -282,7 +292,7 @@ impl Front {
         }
     }
 
-    /// The newest mark, before the log closes; none if there is no room.
+    /// Queues the latest commit mark before the log closes, if it fits in the current segment.
     pub(crate) fn flush_mark(&mut self) {
         if self.mark_unwritten && self.offset + MARK_BYTES + SEAL_BYTES <= self.segment_bytes {
             self.begin_segment();
@@ -290,7 +300,7 @@ impl Front {
         }
     }
 
-    /// A vote changes no segment; it only has its turn in the queue.
+    /// Queues a vote. It takes no segment space, but is ordered with the other operations.
     pub(crate) fn save_vote(&mut self, vote: Vote, done: Done<()>) {
         self.push(What::Vote(vote), 0, Some(done));
     }
@@ -309,7 +319,7 @@ impl Front {
             .back()
             .is_some_and(|entry| Some(entry.id.index) > index)
         {
-            let gone = self.cache.pop_back().expect("it isn't empty");
+            let gone = self.cache.pop_back().expect("the loop condition found an entry");
             self.cache_bytes -= cost(&gone);
         }
         let cut = |id: Option<EntryId>| {
@@ -326,7 +336,8 @@ impl Front {
         Ok(())
     }
 
-    /// Purges up to `upto`, the floor and what is retained; `done` at once if that is nothing.
+    /// Queues a purge up to `upto`, limited by the floor and the retention setting. If there is
+    /// nothing to purge, returns `done` for the caller to complete.
     pub(crate) fn purge(
         &mut self,
         upto: EntryId,
@@ -342,7 +353,7 @@ impl Front {
             .front()
             .is_some_and(|entry| entry.id.index <= upto.index)
         {
-            let gone = self.cache.pop_front().expect("it isn't empty");
+            let gone = self.cache.pop_front().expect("the loop condition found an entry");
             self.cache_bytes -= cost(&gone);
         }
         self.raising.push_back(Some(upto));
@@ -355,7 +366,8 @@ impl Front {
         Ok(None)
     }
 
-    /// Nothing above the floor goes (safety rules 15 (snapshot position) and 17 (log retention)).
+    /// Returns the last entry that may be purged. Entries above the floor are always kept (safety
+    /// rules 15 (snapshot position) and 17 (log retention)).
     fn purgeable(&self, upto: EntryId) -> Option<EntryId> {
         let floor = self.floor?;
         let mut upto = if upto.index <= floor {
@@ -384,7 +396,7 @@ impl Front {
         self.cache.push_back(entry);
     }
 
-    /// Drops the oldest durable entries above the cache's bound.
+    /// Evicts the oldest durable entries until the cache is within its limit.
     fn evict(&mut self) {
         let durable = self.durable.map(|id| id.index);
         while self.cache_bytes > self.options.cache_bytes_max {
@@ -392,12 +404,12 @@ impl Front {
             if old.is_none_or(|entry| Some(entry.id.index) > durable) {
                 return;
             }
-            let gone = self.cache.pop_front().expect("it isn't empty");
+            let gone = self.cache.pop_front().expect("the cache was just found to have an entry");
             self.cache_bytes -= cost(&gone);
         }
     }
 
-    /// Entries of `range` from memory, or where they stand.
+    /// Returns the entries of `range` from the cache, or their locations on disk.
     pub(crate) fn find(
         &self,
         range: Range<LogIndex>,
@@ -441,7 +453,7 @@ impl Front {
             let (segment, place) = self
                 .index
                 .place(index)
-                .expect("invariant 1 of the index: live entries have places");
+                .expect("every live entry has a location (invariant 1 of the index)");
             let file = self.files[&segment].file.clone();
             bytes += u64::from(place.bytes);
             found.push((index, segment, file, place));
@@ -449,7 +461,7 @@ impl Front {
         found
     }
 
-    /// The segment that has to be made or grown next, with its length.
+    /// Returns the number and size of the next segment to create or extend.
     pub(crate) fn wanted(&self) -> Option<(u64, u64)> {
         let first = self.synced_segment.max(1);
         let all = (first..=self.segment + 1).map(|number| (number, self.planned_bytes(number)));
@@ -474,21 +486,24 @@ impl Front {
         end.unwrap_or(0).max(usual)
     }
 
-    /// Whether proposals had better be refused: the current segment is half full and there is no next one. What is
-    /// under way by then still has to fit: a leader's window of append requests and one large entry.
+    /// Returns whether new proposals should be rejected, because the current segment is half full
+    /// and the next one can't be allocated.
+    ///
+    /// The other half is left for the entries in flight: a leader's window of append requests and
+    /// one large entry.
     pub(crate) fn is_full(&self) -> bool {
         let next_ready = self.files.contains_key(&(self.segment + 1));
         self.full.is_some() && !next_ready && self.offset > self.segment_bytes / 2
     }
 
-    /// The operations of `ops` are durable.
+    /// Records that `ops` are durable.
     pub(crate) fn complete(&mut self, ops: &[Op]) {
         for op in ops {
             if op.raises() {
                 let raised = self
                     .raising
                     .pop_front()
-                    .expect("one for each such operation");
+                    .expect("each operation that advances the durable position has a queued value");
                 let higher = raised.map(|id| id.index) > self.durable.map(|id| id.index);
                 self.durable = if higher { raised } else { self.durable };
             }
@@ -502,18 +517,19 @@ impl Front {
         self.evict();
     }
 
-    /// Whether a segment is to be made or removed.
+    /// Returns whether a segment must be created, extended or deleted.
     pub(crate) fn has_file_work(&self) -> bool {
         self.obsolete().is_some() || self.wanted().is_some()
     }
 
-    /// The oldest segment, if it may be removed: no entry in it counts, durably so.
+    /// Returns the oldest segment if it can be deleted, because all of its entries have been
+    /// durably discarded.
     fn obsolete(&self) -> Option<u64> {
         let may = |number: &u64| self.cuts_pending == 0 && *number < self.synced_segment;
         self.index.obsolete().filter(may)
     }
 
-    /// Takes the oldest segment out, if it may be removed.
+    /// Removes the oldest segment from the index if it can be deleted, and returns its number.
     pub(crate) fn take_obsolete(&mut self) -> Option<u64> {
         let number = self.obsolete()?;
         self.index.remove_segment(number);
@@ -522,7 +538,7 @@ impl Front {
         Some(number)
     }
 
-    /// Everything queued, to be failed.
+    /// Removes and returns all queued operations, so that the caller can fail them.
     pub(crate) fn drain(&mut self) -> Vec<Op> {
         self.raising.clear();
         self.queue.drain(..).collect()
@@ -533,7 +549,7 @@ impl Front {
     }
 }
 
-/// A call that changed nothing.
+/// An operation that was rejected without changing the log.
 pub(crate) struct Refused {
     pub(crate) done: Done<()>,
     pub(crate) error: StorageError,
@@ -549,14 +565,14 @@ fn cost(entry: &Entry) -> usize {
 }
 
 fn place(offset: u64, bytes: u64) -> Place {
-    let fits = "a segment has less than 4 GiB";
+    let fits = "a segment is smaller than 4 GiB";
     Place {
         offset: u32::try_from(offset).expect(fits),
         bytes: u32::try_from(bytes).expect(fits),
     }
 }
 
-/// Entries until `bytes_max` is reached, at least one.
+/// Collects entries until their size reaches `bytes_max`, but at least one.
 pub(crate) fn bounded<'a>(
     entries: impl Iterator<Item = &'a Entry>,
     bytes_max: usize,

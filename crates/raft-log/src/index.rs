@@ -1,15 +1,19 @@
-//! What the log holds, as positions: which entries count, and where their frames stand.
+//! The log's index, which records the live entries and the locations of their frames. It doesn't
+//! hold payloads.
 //!
-//! The same operations build it when frames are replayed and change it when calls come in, so both agree by
-//! construction. It doesn't hold entries.
+//! Recovery and normal operation update the index through the same methods, so both produce the
+//! same state.
 //!
-//! Invariants: 1. indexes of live entries follow each other, from the one behind `purged` if that is known.
-//! 2. `last` is the newest live entry, or `purged`. 3. `committed` is never above `last` (safety rule 9: commit mark).
+//! Invariants:
+//!
+//! 1. The indexes of live entries are consecutive, starting after `purged` if that is set.
+//! 2. `last` is the newest live entry, or `purged` if there is none.
+//! 3. `committed` is never above `last` (safety rule 9: commit mark).
 
 use sqlrep_core::{EntryId, LogIndex};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Where an entry's frame stands in its segment.
+/// The location of an entry's frame within its segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) offset: u32,
@@ -26,16 +30,17 @@ struct Places {
 
 #[derive(Default)]
 pub(crate) struct Index {
-    /// By segment number; one without places stays until the segment is removed.
+    /// Live entries by segment number. A segment without live entries stays here until it is
+    /// deleted.
     segments: BTreeMap<u64, Places>,
-    /// Where each run of entries of one term begins.
+    /// The first live entry of each term.
     terms: VecDeque<EntryId>,
     purged: Option<EntryId>,
     last: Option<EntryId>,
     committed: Option<EntryId>,
 }
 
-/// The smaller one by index; anything is above none.
+/// Returns whichever of `id` and `limit` has the lower index. `None` is lower than any entry.
 fn at_most(id: Option<EntryId>, limit: Option<EntryId>) -> Option<EntryId> {
     match (id, limit) {
         (Some(id), Some(limit)) if id.index <= limit.index => Some(id),
@@ -45,7 +50,7 @@ fn at_most(id: Option<EntryId>, limit: Option<EntryId>) -> Option<EntryId> {
 }
 
 impl Index {
-    /// What a segment's first frame says, for the first segment of a log.
+    /// Initializes the state from the begin frame of the log's first segment.
     pub(crate) fn start_at(
         &mut self,
         purged: Option<EntryId>,
@@ -67,12 +72,12 @@ impl Index {
         self.committed
     }
 
-    /// Index of the first live entry.
+    /// Returns the index of the first live entry.
     pub(crate) fn first(&self) -> Option<LogIndex> {
         self.terms.front().map(|id| id.index)
     }
 
-    /// Makes a segment known, so that its removal has its turn.
+    /// Registers a segment, so that it is eventually deleted even if it never holds an entry.
     pub(crate) fn add_segment(&mut self, number: u64) {
         self.segments.entry(number).or_default();
     }
@@ -81,13 +86,13 @@ impl Index {
         self.segments.remove(&number);
     }
 
-    /// The oldest segment, if no entry in it counts any more.
+    /// Returns the oldest segment if it has no live entries.
     pub(crate) fn obsolete(&self) -> Option<u64> {
         let (number, places) = self.segments.first_key_value()?;
         places.places.is_empty().then_some(*number)
     }
 
-    /// Whether `id` may be the next entry.
+    /// Returns whether `id` may directly follow `last`.
     pub(crate) fn fits(last: Option<EntryId>, id: EntryId) -> bool {
         last.is_none_or(|last| id.index == last.index.next() && id.term >= last.term)
     }
@@ -106,7 +111,7 @@ impl Index {
         self.last = Some(id);
     }
 
-    /// The live entry at `index`.
+    /// Returns the id of the live entry at `index`.
     pub(crate) fn id_at(&self, index: LogIndex) -> Option<EntryId> {
         if self.last.is_none_or(|last| index > last.index) {
             return None;
@@ -118,7 +123,7 @@ impl Index {
         })
     }
 
-    /// Segment and place of the live entry at `index`.
+    /// Returns the segment and location of the live entry at `index`.
     pub(crate) fn place(&self, index: LogIndex) -> Option<(u64, Place)> {
         let mut newest = self.segments.iter().rev();
         let holds = |places: &Places| !places.places.is_empty() && places.first <= index;
@@ -127,7 +132,8 @@ impl Index {
         Some((*number, *places.places.get(at)?))
     }
 
-    /// Bytes of frames of the live entries behind `index`; of all for none.
+    /// Returns the total frame size of the live entries after `index`, or of all live entries for
+    /// `None`.
     pub(crate) fn bytes_behind(&self, index: Option<LogIndex>) -> u64 {
         let next = index.map_or(0, |index| index.next().0);
         let behind = |places: &Places| {
@@ -138,7 +144,7 @@ impl Index {
         self.segments.values().map(behind).sum()
     }
 
-    /// Removes everything behind `last`.
+    /// Removes all entries after `last`.
     pub(crate) fn truncate(&mut self, last: Option<EntryId>) {
         let Some(newest) = self.last else { return };
         let limit = last.map_or(0, |last| last.index.next().0);
@@ -148,7 +154,7 @@ impl Index {
         for places in self.segments.values_mut() {
             let keep = limit.saturating_sub(places.first.0);
             while places.places.len() as u64 > keep {
-                let gone = places.places.pop_back().expect("it isn't empty");
+                let gone = places.places.pop_back().expect("the loop condition found an entry");
                 places.bytes -= u64::from(gone.bytes);
             }
         }
@@ -163,7 +169,7 @@ impl Index {
         self.committed = at_most(self.committed, self.last);
     }
 
-    /// Removes everything up to `upto`, which may lie behind the last entry.
+    /// Removes all entries up to and including `upto`, which may be beyond the last entry.
     pub(crate) fn purge(&mut self, upto: EntryId) {
         let next = upto.index.next();
         if self.first().is_some_and(|first| next <= first) {
@@ -196,7 +202,8 @@ impl Index {
         self.committed = at_most(committed, self.last);
     }
 
-    /// The first entry of the newest segments that together hold `bytes`; none if all do not.
+    /// Returns the first entry of the newest segments that together hold at least `bytes`, or
+    /// `None` if the whole log is smaller.
     pub(crate) fn retained_from(&self, bytes: u64) -> Option<LogIndex> {
         let mut held = 0;
         for places in self.segments.values().rev() {
@@ -233,9 +240,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(128))]
 
-        /// A plain list of ids says the same after any steps.
+        /// After any sequence of steps, the index agrees with a plain list of entry ids.
         #[test]
-        fn a_list_of_ids_says_the_same(steps in proptest::collection::vec(step(), 0..60)) {
+        fn index_matches_a_list_model(steps in proptest::collection::vec(step(), 0..60)) {
             let (mut index, mut model, mut purged) = (Index::default(), Vec::<EntryId>::new(), None);
             let (mut term, mut segment) = (1, 1);
             for step in steps {
@@ -266,7 +273,7 @@ mod tests {
                 }
                 prop_assert_eq!(index.last(), model.last().copied().or(purged));
                 prop_assert_eq!(index.first(), model.first().map(|id| id.index));
-                prop_assert_eq!(index.bytes_behind(None), model.len() as u64); // a byte each, see above
+                prop_assert_eq!(index.bytes_behind(None), model.len() as u64); // 1 byte per entry
                 for (before, id) in model.iter().enumerate() {
                     prop_assert_eq!(index.bytes_behind(Some(id.index)), (model.len() - before - 1) as u64);
                     prop_assert_eq!(index.id_at(id.index), Some(*id));

@@ -1,7 +1,8 @@
-//! Looking at a log without opening it: what an opening would find, vote and segments each by itself.
+//! Offline inspection of a log. The vote and the segments are checked and reported independently.
 //!
-//! The code is that of an opening, torn tail and all, so it writes: whoever only wants to look hands in a disk that keeps
-//! changes to itself ([`sqlrep_disk::OverlayDisk`]). It starts no worker.
+//! Inspection runs the recovery code, including the repair of a torn tail, so it writes to the
+//! disk. To leave a data directory unchanged, pass a [`sqlrep_disk::OverlayDisk`]. No worker is
+//! started.
 
 use crate::recover::{Ready, read_segments};
 use crate::vote::VoteFile;
@@ -9,37 +10,41 @@ use crate::{LogError, LogIdentity};
 use sqlrep_core::{EntryId, LogIndex, Term, Vote};
 use sqlrep_disk::Disk;
 
-/// What the segments hold.
+/// A summary of the log's segments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogFound {
-    /// The first entry that isn't purged; none if there is none.
+    /// The first entry that isn't purged, or `None` if the log is empty.
     pub first: Option<LogIndex>,
-    /// Last entry, purged or not.
+    /// The last entry, whether or not it is purged.
     pub last: Option<EntryId>,
-    /// Last purged entry.
+    /// The last purged entry.
     pub purged: Option<EntryId>,
-    /// Segment files, the prepared ones included.
+    /// Number of segment files, including preallocated ones.
     pub segments: u64,
-    /// Bytes of those files.
+    /// Total size of the segment files.
     pub file_bytes: u64,
-    /// Bytes behind the last good frame that a crash left of writes it cut short; an opening overwrites them.
+    /// Size of the torn tail: the bytes that an interrupted write left after the last valid frame.
+    /// Opening the log overwrites them.
     pub torn_bytes: u64,
 }
 
-/// What `log/vote` holds.
+/// A summary of the file `log/vote`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct VoteFound {
-    /// The vote; none if there never was one.
+    /// The vote, or `None` if the node has never voted.
     pub vote: Option<Vote>,
-    /// Whether only one of its two copies is whole and newest, as a crash leaves it, or rot; an opening writes both.
+    /// Whether only one of the two copies is valid and current, because of a crash or bit rot.
+    /// Opening the log rewrites both.
     pub single: bool,
 }
 
-/// Reads the whole log of `identity` like an opening, every frame of it, and the vote.
+/// Reads and verifies the vote and every frame of the log of `identity`, as opening it would.
 ///
 /// # Errors
 ///
-/// Each part its own: see [`RaftLog::open`](crate::RaftLog::open). The segments end at the first damage.
+/// The segments and the vote each have their own result; see
+/// [`RaftLog::open`](crate::RaftLog::open) for the errors. Reading the segments stops at the first
+/// corruption.
 pub fn inspect(
     disk: &dyn Disk,
     identity: LogIdentity,

@@ -1,26 +1,37 @@
-//! The durable Raft log of one node: segments written with zeros before use, one queue, one writer, one sync per batch.
+//! The durable Raft log of one node. Segments are zero-filled before use, and a single writer
+//! drains one queue with one sync per batch.
 //!
 //! ```text
-//!  append, truncate, purge, vote ─► Front: places, cache, queue ─► writer: drain ─► one write ─► one sync ─► callbacks
-//!                                      ▲            ▲
-//!            files: next segment, old ones removed  └─ reader: older entries, checked by their checksums
+//!  append, truncate, purge, vote ─► LogBuffer ─► writer: drain ─► write ─► sync ─► callbacks
+//!                             (index, cache, queue)
+//!                                   ▲       ▲
+//!    allocator: creates and deletes segments └─ reader: reads and verifies older entries
 //! ```
 //!
-//! Promises, as [`sqlrep_core::LogStore`] numbers its duties, and these about disks:
-//! 1. The first write of batch n+1 is issued after the sync of batch n returned. So a frame of batch n+1 proves batch n:
-//!    a bad frame in a proven batch is [`LogError::Corrupt`] by file and offset, in the last batch a torn tail.
-//! 2. A torn tail is overwritten with zeros and synced before anything is appended, so no frame of it comes back.
-//! 3. What was read at open is written and synced again before it counts as durable: the process before may have died
-//!    of a failed sync, after which the kernel shows bytes that the drive never got.
-//! 4. A failed write or sync is final: nothing is acknowledged after it, and [`RaftLog::on_failure`] hears of it.
-//! 5. A full disk is met before the write: only preparing a segment needs space. Entries that would need a segment that
-//!    can't be had are refused unchanged, and accepted again once there is space. Votes need none, but have their turn
-//!    behind what was accepted before the disk filled up and waits for a segment.
+//! The log meets the numbered requirements of [`sqlrep_core::LogStore`], and gives these additional
+//! guarantees:
 //!
-//! Limit: rot in the very last batch of one node looks like a torn tail. The other voters cover it; a cluster of
-//! one node can't tell.
+//! 1. Batch n+1 is written only after the sync of batch n has returned, so a frame of batch n+1
+//!    proves that batch n was durable. An invalid frame in such a batch is reported as
+//!    [`LogError::Corrupt`], with its file and offset. An invalid frame in the last batch is a torn
+//!    tail.
+//! 2. A torn tail is overwritten with zeros and synced before anything is appended, so none of its
+//!    frames can reappear.
+//! 3. On open, the last batch is rewritten and synced before it counts as durable. The previous
+//!    process may have exited after a failed sync, in which case the kernel returns data that never
+//!    reached the drive.
+//! 4. A failed write or sync is final: nothing is acknowledged afterwards, and the callbacks of
+//!    [`RaftLog::on_failure`] are called.
+//! 5. A full disk is detected before the write, because only allocating a segment needs space.
+//!    Entries that need an unavailable segment are rejected without changing the log, and are
+//!    accepted again once there is space. Votes need no space, but they queue after any entries
+//!    that were accepted before the disk filled up and are waiting for a segment.
 //!
-//! It doesn't do: interpreting entries, repairing from peers, deciding what may be purged.
+//! Limitation: bit rot in the last batch is indistinguishable from a torn tail. In a cluster, the
+//! other voters have the lost entries; a single node can't detect the loss.
+//!
+//! Interpreting entries, repairing from peers and deciding what may be purged are left to the
+//! caller.
 #![forbid(unsafe_code)]
 
 mod error;

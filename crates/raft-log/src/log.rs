@@ -1,4 +1,5 @@
-//! [`RaftLog`]: calls of any thread go to the front, work to the three workers.
+//! The public [`RaftLog`] handle. Calls from any thread update the in-memory state, and three
+//! workers perform the I/O.
 
 use crate::files::Files;
 use crate::front::{Found, Front, OnFailure, Read, Refused};
@@ -13,24 +14,25 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-/// Reads that may wait for the reader; a caller beyond that reads for itself.
+/// Maximum number of reads queued for the reader. Beyond this, a caller reads on its own thread.
 const READS_MAX: usize = 1024;
 
-/// Called once the log has stopped.
+/// A callback that is called once the log has stopped.
 type Closed = Box<dyn FnOnce() + Send>;
 
-/// What callers and workers share.
+/// The state shared between callers and workers.
 pub(crate) struct Shared {
     front: Mutex<Front>,
     wakes: OnceLock<Wakes>,
     closing: Mutex<Closing>,
-    /// How long syncs of batches took.
+    /// Latency histogram of batch syncs.
     pub(crate) syncs: Latency,
 }
 
-/// Who waits for the end.
+/// The shutdown state of the log.
 struct Closing {
-    /// Workers that change the folder and haven't stopped: the writer, and the one that makes segments.
+    /// Number of running workers that modify the log's directory: the writer and the segment
+    /// allocator.
     writing: usize,
     closed: Option<Closed>,
 }
@@ -43,7 +45,8 @@ struct Wakes {
 
 impl Shared {
     pub(crate) fn front(&self) -> MutexGuard<'_, Front> {
-        // Only the assertion against holes panics under this lock, before it changes anything.
+        // Poisoning is harmless: only the check for gaps panics under this lock, and it does so
+        // before changing anything.
         self.front.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -61,7 +64,7 @@ impl Shared {
         self.wake(|wakes| &wakes.files);
     }
 
-    /// Notes the failure that ends the log; the first one counts.
+    /// Marks the log as permanently failed. Only the first failure is recorded.
     pub(crate) fn fail(&self, error: StorageError) {
         let hear = {
             let mut front = self.front();
@@ -81,14 +84,15 @@ impl Shared {
         self.closing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The writer has stopped: the others follow.
+    /// Records that the writer has stopped, and wakes the other workers so that they stop too.
     pub(crate) fn writer_stopped(&self) {
         self.wake_files();
         self.wake(|wakes| &wakes.reader);
         self.stopped();
     }
 
-    /// A worker has stopped that changes the folder. Behind the last one it is somebody else's.
+    /// Records that a worker that modifies the directory has stopped. After the last one, the
+    /// directory can be reopened.
     pub(crate) fn stopped(&self) {
         let closed = {
             let mut closing = self.closing();
@@ -104,18 +108,20 @@ impl Shared {
     }
 }
 
-/// The durable log of one node. Dropping it stops its workers behind what is queued.
+/// The durable Raft log of one node. Dropping it stops the workers once the queued operations are
+/// done.
 pub struct RaftLog {
     shared: Arc<Shared>,
     identity: LogIdentity,
 }
 
 impl RaftLog {
-    /// Opens the log in the folder `log` of `disk`, or makes it; a torn tail is cut here.
+    /// Opens or creates the log in the directory `log` of `disk`, and removes a torn tail.
     ///
     /// # Errors
     ///
-    /// The disk fails; the log is damaged, incomplete, another node's or another release's; its vote is lost.
+    /// Fails on a disk error, if the log is corrupt or incomplete, if it belongs to another node or
+    /// has an unsupported format, or if its vote is lost.
     pub fn open(
         disk: Arc<dyn Disk>,
         env: &Env,
@@ -157,19 +163,20 @@ impl RaftLog {
             reader: env.executor.start("log-reader", Box::new(reader)),
         };
         if shared.wakes.set(wakes).is_err() {
-            unreachable!("they are set once, here");
+            unreachable!("the wakers are set only once");
         }
         shared.wake_files();
         Ok(Arc::new(Self { shared, identity }))
     }
 
-    /// Why the log has failed for good; the process has to stop then.
+    /// Returns the error if the log has failed permanently. The process must then stop.
     #[must_use]
     pub fn failed(&self) -> Option<StorageError> {
         self.shared.front().failed.clone()
     }
 
-    /// Has `hear` called once the log fails for good, at once if it has.
+    /// Registers a callback for a permanent failure of the log. If the log has already failed, the
+    /// callback is called immediately.
     pub fn on_failure(&self, hear: Box<dyn FnOnce(&StorageError) + Send>) {
         let failed = {
             let mut front = self.shared.front();
@@ -186,7 +193,7 @@ impl RaftLog {
         }
     }
 
-    /// Figures.
+    /// Returns statistics for monitoring.
     #[must_use]
     pub fn stats(&self) -> Stats {
         let front = self.shared.front();
@@ -198,13 +205,14 @@ impl RaftLog {
         }
     }
 
-    /// How long the syncs of batches took.
+    /// Returns the latency histogram of batch syncs.
     #[must_use]
     pub fn sync_times(&self) -> LatencyCounts {
         self.shared.syncs.read()
     }
 
-    /// Stops the log behind what is queued and calls `closed` once nothing changes its folder any more. Later calls fail.
+    /// Stops the log once the queued operations are done, and calls `closed` when no worker
+    /// modifies the directory any more. Later operations fail.
     pub fn close(&self, closed: Box<dyn FnOnce() + Send>) {
         let now = {
             let mut closing = self.shared.closing();
@@ -230,7 +238,8 @@ impl RaftLog {
         self.shared.wake_writer();
     }
 
-    /// Runs a change under the lock, then wakes the writer; what was refused is answered outside of the lock.
+    /// Applies a change under the lock, then wakes the writer. The callback of a rejected change is
+    /// called outside the lock.
     fn change(&self, done: Done<()>, change: impl FnOnce(&mut Front, Done<()>) -> Changed) {
         let changed = {
             let mut front = self.shared.front();
@@ -250,7 +259,7 @@ impl RaftLog {
     }
 }
 
-/// How a change went.
+/// The outcome of submitting a change.
 enum Changed {
     Queued,
     Nothing(Done<()>),
@@ -359,7 +368,8 @@ impl LogStore for RaftLog {
         front.writing || !front.queue.is_empty()
     }
 
-    /// The current segment is half full, and the next one couldn't be made. Asking has it tried again.
+    /// Returns whether the current segment is half full and the next one can't be allocated. If so,
+    /// the allocation is retried.
     fn is_full(&self) -> bool {
         let full = self.shared.front().is_full();
         if full {

@@ -1,24 +1,27 @@
-//! Limits of a log, and whose it is.
+//! The configuration and identity of a log.
 
 use crate::LogError;
 use sqlrep_core::{DirectoryId, NodeId};
 
-/// The smallest segment that holds its own frames and an entry.
+/// Minimum segment size, enough for the control frames and an entry.
 const SEGMENT_BYTES_MIN: u64 = 4 << 10;
-/// A segment is read whole when the log is opened.
+/// Maximum segment size. Opening the log reads each segment into memory.
 pub(crate) const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
-/// Named limits.
+/// Size limits of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Length of a segment file; 4 KiB to 1 GiB. One append is never split, so a larger one gets a larger segment.
+    /// Size of a segment file, from 4 KiB to 1 GiB. An append is never split, so a larger append
+    /// gets a larger segment.
     pub segment_bytes: u64,
-    /// Newest entries kept in memory, beside those that aren't durable yet.
+    /// Maximum size of the cache of recent entries. Entries that aren't durable yet are kept even
+    /// beyond this size.
     pub cache_bytes_max: usize,
-    /// A batch is closed once it holds this many bytes.
+    /// Size at which the writer stops adding operations to a batch.
     pub batch_bytes_max: usize,
-    /// A purge leaves the newest segments that together hold this much, for followers that were away; 0
-    /// purges exactly. A purge behind the log's end, after a snapshot install, leaves nothing.
+    /// Minimum size of the newest entries that a purge keeps for lagging followers, rounded up to
+    /// whole segments. With 0, a purge is exact. A purge beyond the end of the log, after a
+    /// snapshot install, keeps nothing.
     pub retention_bytes: u64,
 }
 
@@ -40,18 +43,19 @@ impl Options {
         }
         Err(LogError::Options {
             what: format!(
-                "a log segment of {} bytes: it has {SEGMENT_BYTES_MIN} to {SEGMENT_BYTES_MAX}",
+                "invalid log segment size of {} bytes: expected {SEGMENT_BYTES_MIN} to \
+                 {SEGMENT_BYTES_MAX}",
                 self.segment_bytes
             ),
         })
     }
 }
 
-/// Whose log it is: written into each file, and part of every checksum.
+/// The owner of a log. It is recorded in each file and included in every checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogIdentity {
-    /// The node.
+    /// The id of the node.
     pub node: NodeId,
-    /// Its data directory.
+    /// The id of the node's data directory.
     pub directory: DirectoryId,
 }

@@ -1,4 +1,4 @@
-//! Entries that are no longer in memory, read back from their files and checked.
+//! The worker that reads and verifies entries that are no longer cached.
 
 use crate::LogError;
 use crate::LogIdentity;
@@ -40,7 +40,7 @@ pub(crate) fn serve(shared: &Shared, identity: LogIdentity, read: Read) {
     let found = found.map_err(StorageError::from);
     match &found {
         Ok(entries) => shared.front().stats.entries_read += entries.len() as u64,
-        // A drive that can't be read won't keep what is written to it.
+        // Treat a read error as fatal: a drive that can't be read can't be trusted with writes.
         Err(error @ StorageError::Failed { .. }) => shared.fail(error.clone()),
         Err(_) => {}
     }
@@ -55,7 +55,7 @@ fn entry(
     place: Place,
 ) -> Result<Entry, LogError> {
     let offset = u64::from(place.offset);
-    let length = usize::try_from(place.bytes).expect("a frame is smaller than memory");
+    let length = usize::try_from(place.bytes).expect("a frame's size fits in a usize");
     let mut bytes = vec![0; length];
     file.read_exact_at(offset, &mut bytes)?;
     let frame = Frame::decode(&Seed::new(identity, number), offset, &bytes);
@@ -64,7 +64,7 @@ fn entry(
         _ => Err(LogError::Corrupt {
             file: segment::path(number),
             offset,
-            what: format!("the frame of entry {index} reads back wrong"),
+            what: format!("the frame of entry {index} is corrupt"),
         }),
     }
 }

@@ -1,13 +1,18 @@
-//! Opening: what the frames on disk say, which of them count, and what makes them durable again.
+//! Recovery: replays the frames on disk, distinguishes corruption from a torn tail, and makes the
+//! recovered state durable.
 //!
-//! Frames are read in order until one doesn't continue the chain. Let b be the batch of the last good one.
-//! 1. A valid frame of a later batch than the one the bad frame belongs to, anywhere behind it, proves that batch: the bad
-//!    frame is damage, named by file and offset. The bad frame belongs to b, or to b+1 if the last good one ended b.
-//! 2. Otherwise it is a torn tail: everything from it on becomes zero and is synced before anything is appended (safety
-//!    rules 13 (torn tails) and 14 (cut tails)). What b had before it stays, and a close frame ends b.
-//! 3. The last batch is written again as it is, and synced: the process before may have died of a failed sync.
+//! Frames are read in order until an invalid frame breaks the chain. Let b be the batch of the last
+//! valid frame. The invalid frame belongs to batch b, or to b+1 if the last valid frame ended b.
 //!
-//! All of it may crash at any call and be repeated.
+//! 1. If a valid frame of a later batch appears anywhere after the invalid frame, the invalid frame
+//!    was once durable. It is reported as corruption, with its file and offset.
+//! 2. Otherwise it starts a torn tail, which is zeroed and synced before anything is appended
+//!    (safety rules 13 (torn tails) and 14 (cut tails)). The valid frames of b are kept, and a
+//!    close frame ends b.
+//! 3. The last batch is rewritten unchanged and synced, because the previous process may have
+//!    exited after a failed sync.
+//!
+//! Recovery can crash at any call and be repeated.
 
 use crate::frame::{Batch, Frame, HEAD_BYTES, Record, SEAL_BYTES, Seed};
 use crate::index::{Index, Place};
@@ -20,19 +25,19 @@ use sqlrep_disk::{Disk, File, OpenMode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A segment that frames can be written to.
+/// An allocated segment file that frames can be written to.
 #[derive(Clone)]
 pub(crate) struct Ready {
     pub(crate) file: Arc<dyn File>,
     pub(crate) bytes: u64,
 }
 
-/// Where the next frame goes.
+/// The position at which the next frame is written.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct End {
     pub(crate) segment: u64,
     pub(crate) offset: u64,
-    /// The newest batch, and the checksum of its last frame.
+    /// Number of the newest batch, and the checksum of its last frame.
     pub(crate) batch: u64,
     pub(crate) chain: u32,
 }
@@ -47,7 +52,7 @@ pub(crate) struct Recovered {
     pub(crate) vote: Option<Vote>,
 }
 
-/// What a start reads from the segments.
+/// The state recovered from the segments.
 pub(crate) struct Read {
     pub(crate) index: Index,
     newest: Vec<Entry>,
@@ -55,11 +60,11 @@ pub(crate) struct Read {
     end: End,
     /// Highest term of an entry.
     pub(crate) term: Option<Term>,
-    /// Bytes behind the last good frame, of writes that weren't completed.
+    /// Size of the torn tail after the last valid frame.
     pub(crate) torn_bytes: u64,
 }
 
-/// Reads the segments like an opening; none if nothing was ever recorded.
+/// Recovers the segments as opening the log would. Returns `None` if nothing was ever written.
 pub(crate) fn read_segments(
     disk: &dyn Disk,
     identity: LogIdentity,
@@ -72,7 +77,7 @@ pub(crate) fn read_segments(
     read(disk, identity, 0, &numbers).map(Some)
 }
 
-/// Opens the log on `disk`, or makes it.
+/// Opens or creates the log on `disk`.
 pub(crate) fn recover(
     disk: &dyn Disk,
     identity: LogIdentity,
@@ -95,7 +100,7 @@ pub(crate) fn recover(
     })
 }
 
-/// Reads the segments `numbers`, and makes durable again what counts of them.
+/// Replays the segments `numbers`, and makes their valid contents durable.
 fn read(
     disk: &dyn Disk,
     identity: LogIdentity,
@@ -146,7 +151,7 @@ fn read(
     })
 }
 
-/// Removes unfinished files; the numbers of the segments, sorted.
+/// Removes temporary files, and returns the sorted segment numbers.
 fn tidy(disk: &dyn Disk) -> Result<Vec<u64>, LogError> {
     let mut numbers = Vec::new();
     for name in disk.list(FOLDER)? {
@@ -160,14 +165,17 @@ fn tidy(disk: &dyn Disk) -> Result<Vec<u64>, LogError> {
     Ok(numbers)
 }
 
-/// Where the newest run of numbers without a hole begins. A removed segment below it may have come back: a sync of the
-/// folder failed, and the removal of a later one is durable. [`Scan::check_whole`] tells that from a lost file.
+/// Returns the start of the newest run of consecutive segment numbers.
+///
+/// A deleted segment before that run may have reappeared, if a directory sync failed and the
+/// deletion of a later segment became durable. [`Scan::check_whole`] distinguishes this from a lost
+/// file.
 fn newest_run(numbers: &[u64]) -> usize {
     let hole = numbers.windows(2).rposition(|pair| pair[0] + 1 != pair[1]);
     hole.map_or(0, |at| at + 1)
 }
 
-/// Whether nothing was ever recorded: no frame, no vote.
+/// Returns whether no frame and no vote was ever written.
 fn is_blank(disk: &dyn Disk, numbers: &[u64]) -> Result<bool, LogError> {
     let voted = disk.list(FOLDER)?.iter().any(|name| name == "vote");
     if numbers.iter().any(|number| *number > 2) || (voted && !VoteFile::is_blank(disk)?) {
@@ -182,7 +190,8 @@ fn is_blank(disk: &dyn Disk, numbers: &[u64]) -> Result<bool, LogError> {
     Ok(true)
 }
 
-/// Makes an empty log. What an opening before left without a frame is made again, its names too.
+/// Creates an empty log. Files that an earlier attempt left are recreated, so that their names are
+/// durable too.
 fn make(disk: &dyn Disk, identity: LogIdentity, options: &Options) -> Result<Recovered, LogError> {
     disk.remove_dir(FOLDER)?;
     disk.create_dir(FOLDER)?;
@@ -208,7 +217,7 @@ fn make(disk: &dyn Disk, identity: LogIdentity, options: &Options) -> Result<Rec
     })
 }
 
-/// Reads a segment whole.
+/// Reads a whole segment into memory.
 fn load(disk: &dyn Disk, number: u64) -> Result<(Ready, Vec<u8>), LogError> {
     let path = segment::path(number);
     let file = disk.open(&path, OpenMode::Existing)?;
@@ -218,7 +227,7 @@ fn load(disk: &dyn Disk, number: u64) -> Result<(Ready, Vec<u8>), LogError> {
         return Err(LogError::Corrupt {
             file: path,
             offset: 0,
-            what: format!("a segment of {size} bytes"),
+            what: format!("invalid segment size of {size} bytes"),
         });
     };
     let mut bytes = vec![0; length];
@@ -226,7 +235,7 @@ fn load(disk: &dyn Disk, number: u64) -> Result<(Ready, Vec<u8>), LogError> {
     Ok((Ready { file, bytes: size }, bytes))
 }
 
-/// Where the zeros at the end begin.
+/// Returns the length of `bytes` without trailing zeros.
 fn used_bytes(bytes: &[u8]) -> u64 {
     const ZEROS: [u8; 4096] = [0; 4096];
     let mut end = bytes.len();
@@ -242,7 +251,8 @@ fn used_bytes(bytes: &[u8]) -> u64 {
     (start + last.map_or(0, |at| at + 1)) as u64
 }
 
-/// Keeps segments that were prepared and never used, if they are whole; a damaged one holds nothing and goes.
+/// Keeps preallocated, unused segments if they are intact. A damaged one contains no data and is
+/// deleted.
 fn keep_spares(
     disk: &dyn Disk,
     identity: LogIdentity,
@@ -264,20 +274,20 @@ fn keep_spares(
     Ok(())
 }
 
-/// Replays frames.
+/// The state of a sequential replay of frames.
 struct Scan {
     identity: LogIdentity,
     index: Index,
     newest: Vec<Entry>,
     newest_bytes: usize,
     newest_bytes_max: usize,
-    /// The batch of the last good frame, and whether that frame ended it.
+    /// The batch of the last valid frame, and whether that frame ended the batch.
     batch: u64,
     closed: bool,
     chain: u32,
-    /// Segment and bytes of the last batch.
+    /// Segment, start offset and end offset of the last batch.
     batch_at: Option<(u64, u64, u64)>,
-    /// Entries up to here stood in segments that are gone; a purge has to cover them.
+    /// The last entry that was in a segment that no longer exists. A later purge must cover it.
     missing: Option<EntryId>,
     /// Highest term of an entry.
     term: Option<Term>,
@@ -306,7 +316,8 @@ impl Scan {
         Seed::new(self.identity, number)
     }
 
-    /// Replays a segment; where the chain breaks, none if the segment is sealed.
+    /// Replays a segment. Returns the offset at which the chain ends, or `None` if the segment is
+    /// sealed.
     fn replay(&mut self, number: u64, bytes: &[u8]) -> Result<Option<u64>, LogError> {
         let seed = self.seed(number);
         let mut offset = HEADER_BYTES;
@@ -328,7 +339,7 @@ impl Scan {
                 return Err(LogError::Corrupt {
                     file: segment::path(number),
                     offset,
-                    what: "a whole frame contradicts those before it".to_owned(),
+                    what: "a valid frame is inconsistent with the preceding frames".to_owned(),
                 });
             }
             self.follow(&frame, place);
@@ -339,10 +350,10 @@ impl Scan {
         }
     }
 
-    /// Whether `frame` is the next link of the chain.
+    /// Returns whether `frame` continues the chain.
     fn continues(&self, number: u64, frame: &Frame<'_>) -> bool {
         if !self.started && number > 1 {
-            return true; // The segments before are removed.
+            return true; // The earlier segments were deleted.
         }
         frame.previous == self.chain && frame.batch == self.batch + u64::from(self.closed)
     }
@@ -358,7 +369,8 @@ impl Scan {
         self.closed = frame.last_of_batch;
     }
 
-    /// Does what a frame says; false if it can't be.
+    /// Applies a record to the index. Returns false if the record is inconsistent with the current
+    /// state.
     fn apply(&mut self, record: Record, (number, offset, length): (u64, u64, u64)) -> bool {
         match record {
             Record::Entry(entry) => {
@@ -407,7 +419,7 @@ impl Scan {
         self.index.truncate(last);
         let index = last.map(|last| last.index);
         self.newest.retain(|entry| Some(entry.id.index) <= index);
-        // No entry is left that is here: those in the missing segments are the last ones.
+        // The truncation removed every replayed entry, so the log ends in the missing segments.
         if self.missing.is_some_and(|id| Some(id.index) >= index) {
             let (purged, committed) = (self.index.purged(), self.index.committed());
             self.missing = last.filter(|_| index > purged.map(|id| id.index));
@@ -448,7 +460,8 @@ impl Scan {
         }
     }
 
-    /// Tells damage from a torn tail: see the module's first point.
+    /// Fails if the invalid frame at `offset` is corruption rather than a torn tail (step 1 in the
+    /// module documentation).
     fn judge(
         &self,
         disk: &dyn Disk,
@@ -467,7 +480,8 @@ impl Scan {
             ));
         }
         let bad = self.batch + u64::from(self.closed);
-        // A later segment's number says that the first one was in use, whatever its frames say.
+        // Segments after the first have an earlier history, so the oldest one must start with a
+        // valid frame.
         let unstarted = !self.started && number > 1;
         if newest <= bad && !unstarted {
             return Ok(());
@@ -475,7 +489,7 @@ impl Scan {
         Err(LogError::Corrupt {
             file: segment::path(number),
             offset,
-            what: format!("a bad frame of batch {bad}, but batch {newest} was written behind it"),
+            what: format!("invalid frame in batch {bad}, although batch {newest} was written after it"),
         })
     }
 
@@ -488,8 +502,8 @@ impl Scan {
         }
     }
 
-    /// Zeros from `offset` on, the last batch written again, a frame that closes it if its end was torn; all synced. Where
-    /// the next frame goes.
+    /// Rewrites the last batch, closes it if its end was torn, zeroes the rest of the torn tail,
+    /// and syncs. Returns the offset for the next frame.
     fn cut(
         &mut self,
         files: &BTreeMap<u64, Ready>,
@@ -499,7 +513,7 @@ impl Scan {
     ) -> Result<u64, LogError> {
         if let Some((segment, from, to)) = self.batch_at {
             let file = &files[&segment].file;
-            let length = usize::try_from(to - from).expect("it is in memory");
+            let length = usize::try_from(to - from).expect("the length fits in a usize because the segment was loaded");
             let mut batch = vec![0; length];
             file.read_exact_at(from, &mut batch)?;
             file.write_at(from, &batch)?;
@@ -517,28 +531,29 @@ impl Scan {
         }
         let end = offset + tail.len() as u64;
         let torn = used_bytes(bytes).saturating_sub(offset);
-        let torn = usize::try_from(torn).expect("it is in memory");
+        let torn = usize::try_from(torn).expect("the length fits in a usize because the segment was loaded");
         tail.resize(tail.len().max(torn), 0);
         if !tail.is_empty() {
             file.write_at(offset, &tail)?;
         }
         file.sync()?;
-        debug_assert!(end - offset <= SEAL_BYTES, "a close frame is the smallest");
+        debug_assert!(end - offset <= SEAL_BYTES, "a close frame must fit in the space reserved for the seal");
         Ok(end)
     }
 }
 
-/// The newest batch of which a valid frame stands behind `offset`; `batch` if none is newer.
+/// Returns the newest batch that has a valid frame at or after `offset`, or `batch` if none is
+/// newer.
 fn newest_batch(seed: &Seed, offset: u64, bytes: &[u8], batch: u64) -> u64 {
-    let used = usize::try_from(used_bytes(bytes)).expect("it is in memory");
-    // The last frame's body may end with zeros.
-    let start = usize::try_from(offset).expect("it is in memory");
+    let used = usize::try_from(used_bytes(bytes)).expect("the length fits in a usize because the segment was loaded");
+    // A frame must start before `used`, but may extend past it if its body ends with zeros.
+    let start = usize::try_from(offset).expect("the offset fits in a usize because the segment was loaded");
     let mut newest = batch;
     for at in start..used.max(start) {
         let Some(head) = bytes.get(at..at + HEAD_BYTES) else {
             break;
         };
-        let number = u64::from_le_bytes(head[16..24].try_into().expect("8 bytes"));
+        let number = u64::from_le_bytes(head[16..24].try_into().expect("the slice has 8 bytes"));
         if head[12] == 0 || number <= newest || number > batch + BATCHES_AHEAD_MAX {
             continue;
         }
@@ -549,5 +564,6 @@ fn newest_batch(seed: &Seed, offset: u64, bytes: &[u8], batch: u64) -> u64 {
     newest
 }
 
-/// More batches than a log of any length has segments' bytes for; it keeps the search for frames quick.
+/// Upper bound on how far a valid frame's batch number can be ahead. It lets the search skip most
+/// checksum computations.
 const BATCHES_AHEAD_MAX: u64 = 1 << 32;

@@ -1,7 +1,8 @@
-//! Segment files: their names, their header, and how one comes into being.
+//! Segment files: naming, header format and creation.
 //!
-//! `log/NNNNNNNNNNNNNNNN.seg`, numbered from 1 in hexadecimal without a hole. A file gets that name only when it is
-//! whole: zeros written, header written, synced (fsync rules 2 and 3).
+//! Segments are named `log/NNNNNNNNNNNNNNNN.seg`, with consecutive hexadecimal numbers starting at 1.
+//! A file gets that name only after it has been zero-filled, given its header and synced (fsync
+//! rules 2 and 3).
 //!
 //! | offset | size | field, little-endian |
 //! | ---: | ---: | --- |
@@ -11,9 +12,9 @@
 //! | 16 | 8 | node id |
 //! | 24 | 8 | directory id |
 //! | 32 | 8 | number of the segment |
-//! | 40 | 8 | bytes that the file was made with; it may grow and never gets shorter |
+//! | 40 | 8 | initial size of the file, which may grow but never shrinks |
 //! | 48 | 460 | zero |
-//! | 508 | 4 | crc32 over everything before |
+//! | 508 | 4 | crc32 of all preceding bytes |
 //! | 512 | | frames, then zeros |
 
 use crate::{LogError, LogIdentity};
@@ -21,11 +22,11 @@ use sqlrep_disk::{Disk, DiskError, File, OpenMode};
 use std::sync::Arc;
 
 pub(crate) const FOLDER: &str = "log";
-/// Where the first frame stands: no sector holds frames and header.
+/// Size of the header. It fills a sector, so that no sector holds both the header and frames.
 pub(crate) const HEADER_BYTES: u64 = 512;
 const MAGIC: [u8; 8] = *b"sqlrplog";
 const FORMAT: u8 = 1;
-/// Zeros are written and synced in pieces, so that the log's own syncs get between them.
+/// Number of zeros written per sync. Small steps let the log's own syncs run in between.
 const PIECE_BYTES: u64 = 1 << 20;
 
 pub(crate) fn path(number: u64) -> String {
@@ -36,7 +37,7 @@ fn unfinished_path(number: u64) -> String {
     format!("{FOLDER}/{number:016x}.tmp")
 }
 
-/// What a name in the log's folder stands for.
+/// The kind of file that a name in the log's directory denotes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Name {
     Segment(u64),
@@ -68,8 +69,8 @@ fn header(identity: LogIdentity, number: u64, bytes: u64) -> Vec<u8> {
     out
 }
 
-/// Refuses a segment whose first bytes aren't its header, or that ends before what it was made with: a file that was cut
-/// would look like one whose end was never written.
+/// Validates a segment's header, and checks that the file is at least its initial size. Without
+/// that check, a truncated file would look like one whose last frames were never written.
 pub(crate) fn check_header(
     bytes: &[u8],
     identity: LogIdentity,
@@ -84,18 +85,18 @@ pub(crate) fn check_header(
     let size = bytes.len() as u64;
     let head: &[u8; 512] = bytes
         .first_chunk()
-        .ok_or_else(|| corrupt("the header is cut short"))?;
-    let long = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("8 bytes"));
+        .ok_or_else(|| corrupt("the header is truncated"))?;
+    let long = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("the slice has 8 bytes"));
     let made = long(40);
     if head[..] == header(identity, number, made) {
         if made <= size {
             return Ok(());
         }
-        let (offset, what) = (size, format!("it ends there, {made} bytes belong to it"));
+        let (offset, what) = (size, format!("the file is truncated: expected at least {made} bytes"));
         return Err(LogError::Corrupt { file, offset, what });
     }
     if head[508..] != crc32fast::hash(&head[..508]).to_le_bytes() || head[..8] != MAGIC {
-        return Err(corrupt("the header's checksum differs"));
+        return Err(corrupt("the header doesn't match its checksum"));
     }
     if head[8] != FORMAT {
         let (found, known) = (head[8], FORMAT);
@@ -111,7 +112,7 @@ pub(crate) fn check_header(
     })
 }
 
-/// Makes a segment of `bytes` bytes, durably, its name too.
+/// Creates a segment of `bytes` bytes, and makes its contents and name durable.
 pub(crate) fn create(
     disk: &dyn Disk,
     identity: LogIdentity,
@@ -136,7 +137,7 @@ pub(crate) fn create(
     Ok(file)
 }
 
-/// Writes zeros behind the end up to `bytes`, durably.
+/// Durably extends a file with zeros from offset `from` to a size of `bytes`.
 pub(crate) fn fill(file: &dyn File, from: u64, bytes: u64) -> Result<(), DiskError> {
     let mut end = from;
     while end < bytes {
@@ -147,8 +148,9 @@ pub(crate) fn fill(file: &dyn File, from: u64, bytes: u64) -> Result<(), DiskErr
     Ok(())
 }
 
-/// Makes the name of an unused segment durable again: the process before may have died of a failed sync of the
-/// folder, after which another sync promises nothing about that name.
+/// Renames an unused segment away and back, so that the next directory sync makes its name durable.
+/// The previous process may have exited after a failed directory sync, and another sync alone would
+/// then guarantee nothing.
 pub(crate) fn rename_again(disk: &dyn Disk, number: u64) -> Result<(), DiskError> {
     disk.rename(&path(number), &unfinished_path(number))?;
     disk.rename(&unfinished_path(number), &path(number))
@@ -166,9 +168,9 @@ mod tests {
         }
     }
 
-    /// The bytes of `docs/formats.md`, "Head of a segment".
+    /// Checks the byte layout of a segment's header, as documented in `docs/formats.md`.
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let bytes = header(identity(3), 4, 4096);
         let fields = b"sqlrplog\x01\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\0\x10\0\0\0\0\0\0";
         assert_eq!(bytes[..48], *fields);
@@ -187,21 +189,22 @@ mod tests {
         assert_eq!(name("0000000000000001.tmp"), Name::Unfinished);
     }
 
-    /// Rule 13: what a power loss leaves behind is as long as it was made; a shorter file was cut, and is no torn tail.
+    /// Rule 13: a power loss never shrinks a segment below its initial size, so a shorter file is
+    /// corruption and not a torn tail.
     #[test]
-    fn a_segment_that_was_cut_is_damaged() {
+    fn truncated_segment_is_reported_as_corrupt() {
         let mut bytes = header(identity(1), 4, 2048);
         bytes.resize(2048, 0);
         assert!(check_header(&bytes, identity(1), 4).is_ok());
         bytes.resize(4096, 0);
-        assert!(check_header(&bytes, identity(1), 4).is_ok(), "it grew");
+        assert!(check_header(&bytes, identity(1), 4).is_ok(), "a segment may grow");
         let error = check_header(&bytes[..2047], identity(1), 4).unwrap_err();
         let cut = matches!(error, LogError::Corrupt { offset: 2047, .. });
         assert!(cut, "{error}");
     }
 
     #[test]
-    fn a_header_of_another_node_format_or_with_a_flip_is_told_apart() {
+    fn foreign_unsupported_and_corrupt_headers_are_distinguished() {
         let good = header(identity(1), 4, 512);
         assert!(check_header(&good, identity(1), 4).is_ok());
         let foreign = check_header(&good, identity(2), 4).unwrap_err();

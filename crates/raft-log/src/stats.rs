@@ -1,30 +1,30 @@
-//! Figures for operators and measurements.
+//! Statistics for monitoring and benchmarks.
 
 use std::time::Duration;
 
-/// What a log has done since it was opened, and what it holds.
+/// The current size of a log, and its activity since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Segment files, the prepared ones included.
+    /// Number of segment files, including preallocated ones.
     pub segments: u64,
-    /// Bytes of those files.
+    /// Total size of the segment files.
     pub file_bytes: u64,
-    /// Entries made durable.
+    /// Number of entries made durable.
     pub entries_appended: u64,
-    /// Bytes of frames written.
+    /// Total size of the frames written.
     pub bytes_written: u64,
-    /// Batches written.
+    /// Number of batches written.
     pub batches: u64,
-    /// Syncs of segments and votes by the writer.
+    /// Number of segment and vote syncs by the writer.
     pub syncs: u64,
-    /// How long the last sync of a batch took.
+    /// Duration of the most recent batch sync.
     pub last_sync: Duration,
-    /// Calls that wait for the writer.
+    /// Number of operations queued for the writer.
     pub queued: u64,
-    /// Entries read back from files.
+    /// Number of entries read from segment files.
     pub entries_read: u64,
-    /// Segments removed.
+    /// Number of segments deleted.
     pub segments_removed: u64,
-    /// Appends and marks refused because the disk was full.
+    /// Number of operations rejected because the disk was full.
     pub refused_full: u64,
 }

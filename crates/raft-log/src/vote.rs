@@ -1,23 +1,24 @@
-//! `log/vote`: the newest vote, in two slots (safety rule 6: two slots).
+//! The file `log/vote`, which stores the newest vote in two slots (safety rule 6: two slots).
 //!
-//! A vote is written to both slots, one after the other, each synced, the slot of the newest valid one last, so one whole copy
-//! is on disk at every instant. The newest valid one counts.
+//! A vote is written and synced to one slot after the other. The slot with the newest valid vote is
+//! overwritten last, so the disk always has at least one complete copy. Readers use the newest
+//! valid copy.
 //!
 //! | offset in slot | size | field, little-endian |
 //! | ---: | ---: | --- |
 //! | 0 | 4 | `vote` |
 //! | 4 | 1 | format version, 1 |
-//! | 5 | 1 | whether a quorum granted it |
-//! | 6 | 1 | whether a node follows |
+//! | 5 | 1 | whether a quorum granted the vote |
+//! | 6 | 1 | whether the node field is set |
 //! | 7 | 1 | zero |
-//! | 8 | 8 | sequence: counts the votes written |
+//! | 8 | 8 | sequence number, incremented for each vote |
 //! | 16 | 8 | term |
 //! | 24 | 8 | node |
 //! | 32 | 8 | owner: node id |
 //! | 40 | 8 | owner: directory id |
-//! | 48 | 4 | crc32 over everything before |
+//! | 48 | 4 | crc32 of all preceding bytes |
 //!
-//! The second slot stands at 4096.
+//! The second slot starts at offset 4096.
 
 use crate::{LogError, LogIdentity};
 use sqlrep_core::{NodeId, Term, Vote};
@@ -25,7 +26,7 @@ use sqlrep_disk::{Disk, File, OpenMode};
 use std::sync::Arc;
 
 pub(crate) const PATH: &str = "log/vote";
-/// A page of the drive, so that no write touches both slots.
+/// Size of a slot. It is one physical page of the drive, so that no write touches both slots.
 const SLOT_BYTES: u64 = 4096;
 const RECORD_BYTES: usize = 52;
 const MAGIC: [u8; 4] = *b"vote";
@@ -53,12 +54,12 @@ pub(crate) struct VoteFile {
     file: Arc<dyn File>,
     identity: LogIdentity,
     sequence: u64,
-    /// Which slot holds the newest valid vote; it is overwritten last.
+    /// The slot that holds the newest valid vote, and is therefore overwritten last.
     newest: u64,
 }
 
 impl VoteFile {
-    /// A new file without a vote, synced; its name is the caller's to sync.
+    /// Creates and syncs a file without a vote. The caller must sync the directory.
     pub(crate) fn create(disk: &dyn Disk, identity: LogIdentity) -> Result<Self, LogError> {
         let file = disk.open(PATH, OpenMode::New)?;
         file.preallocate(2 * SLOT_BYTES)?;
@@ -71,12 +72,13 @@ impl VoteFile {
         })
     }
 
-    /// The newest whole vote, durable in both slots; none if there never was one.
+    /// Opens the file and returns the newest valid vote, or `None` if there never was one. If the
+    /// slots differ, both are rewritten.
     ///
     /// # Errors
     ///
-    /// No slot is whole though a vote was complete once; or `log_term`, the highest term of an entry, proves that a newer
-    /// vote was lost.
+    /// Fails if no slot is valid although a vote was once complete, or if `log_term`, the highest
+    /// term of an entry, proves that a newer vote was lost.
     pub(crate) fn open(
         disk: &dyn Disk,
         identity: LogIdentity,
@@ -100,22 +102,23 @@ impl VoteFile {
         };
         let vote = match slots {
             [first @ Slot::Valid(_, vote), second] if first == second => Some(vote),
-            // One is torn or rotten, or the two are of different age.
+            // One slot is torn or corrupt, or the slots hold different votes.
             [Slot::Valid(..), _] | [_, Slot::Valid(..)] => {
                 let Slot::Valid(_, vote) = slots[usize::from(newest == 1)] else {
-                    unreachable!("the newest of them is valid");
+                    unreachable!("the slot with the highest sequence number is valid");
                 };
                 proven(Some(vote), log_term)?;
                 votes.record(vote)?;
                 return Ok((votes, Some(vote)));
             }
-            // The second slot is written once the first is synced: the very first vote was torn.
+            // The second slot is written only after the first is synced, so the very first vote was
+            // never completed.
             [_, Slot::Empty] => None,
             _ => {
                 return Err(LogError::Corrupt {
                     file: PATH.to_owned(),
                     offset: 0,
-                    what: "neither of the two votes is whole".to_owned(),
+                    what: "both copies of the vote are corrupt".to_owned(),
                 });
             }
         };
@@ -125,7 +128,7 @@ impl VoteFile {
         Ok((votes, vote))
     }
 
-    /// Whether both slots hold the same whole vote, or neither ever held one.
+    /// Returns whether both slots hold the same valid vote, or both are empty.
     pub(crate) fn is_doubled(disk: &dyn Disk, identity: LogIdentity) -> Result<bool, LogError> {
         let file = disk.open(PATH, OpenMode::Existing)?;
         let slots = [
@@ -135,15 +138,15 @@ impl VoteFile {
         Ok(slots[0] == slots[1] && matches!(slots[0], Slot::Valid(..) | Slot::Empty))
     }
 
-    /// Whether nothing was ever written.
+    /// Returns whether no vote was ever written.
     pub(crate) fn is_blank(disk: &dyn Disk) -> Result<bool, LogError> {
         let file = disk.open(PATH, OpenMode::Existing)?;
-        let mut bytes = vec![0; 2 * usize::try_from(SLOT_BYTES).expect("a few KiB")];
+        let mut bytes = vec![0; 2 * usize::try_from(SLOT_BYTES).expect("the slot size fits in a usize")];
         file.read_at(0, &mut bytes)?;
         Ok(bytes.iter().all(|byte| *byte == 0))
     }
 
-    /// Makes `vote` durable: two writes, two syncs.
+    /// Makes `vote` durable, with two writes and two syncs.
     pub(crate) fn record(&mut self, vote: Vote) -> Result<(), LogError> {
         self.sequence += 1;
         let bytes = encode(self.identity, self.sequence, vote);
@@ -155,7 +158,8 @@ impl VoteFile {
     }
 }
 
-/// Rule 6: an entry of a term was written after a vote of that term.
+/// Rule 6: an entry is written only after a vote of its term, so a newer entry proves that a vote
+/// was lost.
 fn proven(vote: Option<Vote>, log_term: Option<Term>) -> Result<(), LogError> {
     let vote = vote.map_or(Term(0), |vote| vote.term);
     match log_term {
@@ -175,7 +179,7 @@ fn refuse(slot: Slot) -> Result<(), LogError> {
         Slot::Foreign => Err(LogError::Foreign {
             file,
             found: "another node or directory".to_owned(),
-            expected: "the node of the log".to_owned(),
+            expected: "this node".to_owned(),
         }),
         _ => Ok(()),
     }
@@ -208,7 +212,7 @@ fn decode(identity: LogIdentity, bytes: &[u8]) -> Slot {
     let Ok(bytes) = <&[u8; RECORD_BYTES]>::try_from(bytes) else {
         return Slot::Damaged;
     };
-    let long = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
+    let long = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("the slice has 8 bytes"));
     if bytes[48..] != crc32fast::hash(&bytes[..48]).to_le_bytes() || bytes[..4] != MAGIC {
         return Slot::Damaged;
     }
@@ -222,7 +226,7 @@ fn decode(identity: LogIdentity, bytes: &[u8]) -> Slot {
         return Slot::Damaged;
     };
     if i64::try_from(long(8)).is_err() {
-        return Slot::Damaged; // no node writes that many votes
+        return Slot::Damaged; // No node writes that many votes.
     }
     let vote = Vote {
         term,
@@ -270,9 +274,10 @@ mod tests {
         VoteFile::open(disk, identity(), Some(Term(log))).map(|(_, vote)| vote)
     }
 
-    /// Rule 6: rot in one slot is survived, rot in both is named, and a lone old vote that the log disproves is refused.
+    /// Rule 6: corruption of one slot is tolerated, corruption of both is reported, and a remaining
+    /// vote that is older than the log is rejected.
     #[test]
-    fn one_rotten_slot_is_survived_and_two_are_named() {
+    fn one_corrupt_slot_is_tolerated_and_two_are_reported() {
         for slot in [0, SLOT_BYTES] {
             let (rotten, _) = disk(&[3, 4]);
             rotten.flip(PATH, slot + 20, 1);
@@ -280,7 +285,7 @@ mod tests {
             assert_eq!(
                 rotten.read_file(PATH).unwrap()[..52],
                 rotten.read_file(PATH).unwrap()[4096..4148],
-                "both are whole again"
+                "both slots must be repaired"
             );
         }
         let (both, _) = disk(&[3, 4]);
@@ -302,9 +307,10 @@ mod tests {
         assert_eq!(open(&none, 0).unwrap(), None);
     }
 
-    /// Rule 6: at every call of a vote, and of the opening after a crash in it, power loss leaves a whole vote.
+    /// Rule 6: a power loss at any call while saving a vote, or while recovering from such a crash,
+    /// leaves a valid vote.
     #[test]
-    fn a_crash_at_every_call_leaves_a_whole_vote() {
+    fn crash_at_any_call_leaves_a_valid_vote() {
         for nth in 1.. {
             let (disk, mut file) = disk(&[1]);
             disk.crash_at(nth);
@@ -322,7 +328,7 @@ mod tests {
                         "{nth}: {found:?}"
                     );
                     if let Ok(first) = first {
-                        assert_eq!(first, Some(found), "what an opening saw isn't taken back");
+                        assert_eq!(first, Some(found), "a vote that was recovered once must not be lost");
                     }
                 }
             }
@@ -333,9 +339,9 @@ mod tests {
         }
     }
 
-    /// Rule 6: the very first vote, torn, is none, also if the file was opened before.
+    /// Rule 6: a torn first vote counts as no vote, even if the file was opened before.
     #[test]
-    fn a_torn_first_vote_is_none() {
+    fn torn_first_vote_counts_as_no_vote() {
         for seed in 0..20 {
             let (disk, _) = disk(&[]);
             let (mut file, _) = VoteFile::open(&disk, identity(), None).unwrap();
@@ -346,9 +352,9 @@ mod tests {
         }
     }
 
-    /// The bytes of `docs/formats.md`, "`log/vote`".
+    /// Checks the byte layout documented in `docs/formats.md`, "`log/vote`".
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let (disk, _) = disk(&[3, 4]);
         let expected = b"vote\x01\x01\x01\0\x02\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\
             \x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x3d\xc3\x89\xbe";
@@ -360,7 +366,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_panic_and_a_flip_is_found(bytes in proptest::collection::vec(any::<u8>(), 0..60), term in 0..1u64 << 60, at in 0..RECORD_BYTES, bit in 0u8..8) {
+        fn decoding_never_panics_and_detects_a_bit_flip(bytes in proptest::collection::vec(any::<u8>(), 0..60), term in 0..1u64 << 60, at in 0..RECORD_BYTES, bit in 0u8..8) {
             decode(identity(), &bytes);
             let mut bytes = encode(identity(), 7, vote(term));
             prop_assert_eq!(decode(identity(), &bytes), Slot::Valid(7, vote(term)));

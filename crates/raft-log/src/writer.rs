@@ -1,8 +1,13 @@
-//! The one worker that writes frames and votes: drain the queue, one write, one sync, then all callbacks.
+//! The worker that writes frames and votes. It drains the queue into a batch, issues one write and
+//! one sync, and then calls all callbacks.
 //!
-//! Invariants: 1. a write of batch n+1 is issued only after the sync of batch n returned (safety rule 13: torn tails).
-//! 2. A batch lies in one segment. 3. A segment is sealed, in a batch of its own, once the next one exists. 4. After a
-//! failure nothing is written and everything is answered with it.
+//! Invariants:
+//!
+//! 1. Batch n+1 is written only after the sync of batch n has returned (safety rule 13: torn
+//!    tails).
+//! 2. A batch never spans segments.
+//! 3. A segment is sealed, in a separate batch, only once the next segment exists.
+//! 4. After a failure nothing more is written, and every operation fails with that error.
 
 use crate::frame::{Batch, Record, Seed};
 use crate::front::{Front, Op, What};
@@ -25,10 +30,10 @@ pub(crate) struct Writer {
     pub(crate) batch_bytes_max: usize,
 }
 
-/// A job of the log's writer.
+/// The writer's next action.
 enum Work {
     Nothing,
-    /// The next segment isn't ready.
+    /// The next segment hasn't been allocated yet.
     Blocked,
     Stop(Vec<Op>),
     Fail(StorageError, Vec<Op>),
@@ -37,7 +42,7 @@ enum Work {
     Batch(Ready, Vec<Op>),
 }
 
-/// What failed, and who waits for it.
+/// The result of a write. An error includes the operations that must be failed.
 type Done = Result<(), (LogError, Vec<Op>)>;
 
 impl Worker for Writer {
@@ -63,8 +68,8 @@ impl Worker for Writer {
             Work::Batch(ready, ops) => self.batch(&ready, ops),
         };
         if let Err((error, ops)) = done {
-            // Whatever goes wrong in a segment that was prepared is final, a full disk too. The log fails
-            // first, so that no callback sees one that goes on.
+            // Any error in a preallocated segment is final, even a full disk. Mark the log as
+            // failed before the callbacks run, so that none of them sees a working log.
             let source = Arc::new(error);
             let error = StorageError::Failed { source };
             self.shared.fail(error.clone());
@@ -94,7 +99,7 @@ impl Writer {
             };
         };
         if let What::Vote(vote) = op.what {
-            let op = front.queue.pop_front().expect("it was just seen");
+            let op = front.queue.pop_front().expect("the queue was just found to have an operation");
             return Work::Vote(vote, op);
         }
         let ready = front.files.get(&op.segment).cloned();
@@ -112,7 +117,7 @@ impl Writer {
         Work::Seal(front.files[&self.end.segment].clone())
     }
 
-    /// The operations of the next batch, at least one.
+    /// Takes the operations for the next batch from the queue, at least one.
     fn gather(&self, front: &mut Front, segment_bytes: u64) -> Vec<Op> {
         let (mut ops, mut bytes) = (Vec::new(), 0);
         while let Some(op) = front.queue.front() {
@@ -141,11 +146,11 @@ impl Writer {
     fn batch(&mut self, ready: &Ready, ops: Vec<Op>) -> Done {
         let mut batch = self.open_batch();
         for op in &ops {
-            assert_eq!(batch.end(), op.offset, "invariant 1 of the front");
+            assert_eq!(batch.end(), op.offset, "queued operations must be contiguous");
             match &op.what {
                 What::Entries(entries) => entries.iter().for_each(|entry| batch.push_entry(entry)),
                 What::Record(record) => batch.push(record),
-                What::Vote(_) => unreachable!("votes aren't gathered"),
+                What::Vote(_) => unreachable!("a batch never contains a vote"),
             }
         }
         match self.write(ready, batch) {
@@ -157,7 +162,7 @@ impl Writer {
         }
     }
 
-    /// Ends the current segment; the next one exists.
+    /// Seals the current segment. The next segment must already exist.
     fn seal(&mut self, ready: &Ready) -> Done {
         let mut batch = self.open_batch();
         batch.push(&Record::Seal);
@@ -168,7 +173,7 @@ impl Writer {
         Ok(())
     }
 
-    /// One write, one sync.
+    /// Writes and syncs one batch.
     fn write(&mut self, ready: &Ready, batch: Batch) -> Result<(), LogError> {
         let end = batch.end();
         let (bytes, chain) = batch.finish();

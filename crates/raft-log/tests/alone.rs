@@ -1,11 +1,11 @@
-//! The example's own code, on a disk that loses power at each of its calls.
+//! Runs the code of the `crash_recovery` example with a power loss at each disk call.
 #![allow(
     clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
+    reason = "an error fails the test"
 )]
 
 #[path = "../examples/alone.rs"]
-#[allow(dead_code, reason = "the example's command line isn't run here")]
+#[allow(dead_code, reason = "the test doesn't call the example's main function")]
 mod alone;
 
 use alone::{Alone, write};
@@ -14,7 +14,7 @@ use sqlrep_env::Env;
 use std::sync::Arc;
 
 #[test]
-fn what_was_acknowledged_is_there_after_a_power_loss_and_what_was_cut_is_not() {
+fn power_loss_keeps_acknowledged_lines_and_not_truncated_ones() {
     for call in 1.. {
         let disk = SimulatedDisk::new(call);
         disk.crash_at(call);
@@ -28,7 +28,7 @@ fn what_was_acknowledged_is_there_after_a_power_loss_and_what_was_cut_is_not() {
         let next = match states.len() {
             len @ 1..=5 => full[..len].to_vec(),
             6 => full[..3].to_vec(),
-            _ => [&full[..3], &["line 4, written anew".to_owned()]].concat(),
+            _ => [&full[..3], &["line 4, rewritten".to_owned()]].concat(),
         };
         let last = states.last().unwrap();
         assert!(

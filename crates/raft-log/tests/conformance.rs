@@ -1,7 +1,7 @@
-//! The storage suite of the Raft library, on a simulated disk and on this machine's.
+//! Runs the Raft library's storage test suite on a simulated disk and on a real disk.
 #![allow(
     clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
+    reason = "an error fails the test"
 )]
 
 mod common;
@@ -25,12 +25,12 @@ fn open(disk: Arc<dyn Disk>, env: &Env) -> Arc<dyn LogStore> {
 }
 
 #[test]
-fn the_log_on_a_simulated_disk_keeps_the_contract() {
+fn log_passes_the_storage_suite_on_a_simulated_disk() {
     log_store(|| open(Arc::new(SimulatedDisk::new(1)), &Env::inline(1)));
 }
 
 #[test]
-fn the_log_on_a_real_disk_keeps_the_contract() {
+fn log_passes_the_storage_suite_on_a_real_disk() {
     let folder = tempfile::tempdir().unwrap();
     let root = folder.path().to_owned();
     let number = AtomicU64::new(0);

@@ -1,5 +1,6 @@
-//! Every call of a scripted life is failed once, failed for ever, and crashed at; recovery is crashed too. Nothing
-//! acknowledged is lost, nothing that was cut comes back.
+//! Injects a crash, a single failure and a permanent failure into every disk call of a scripted
+//! workload, and crashes the recovery too. No acknowledged entry may be lost, and no truncated
+//! entry may reappear.
 #![allow(
     clippy::unwrap_used,
     reason = "a test says what went wrong by panicking"
@@ -20,7 +21,8 @@ const LOSSES: [Loss; 5] = [
     Loss::Random { seed: 3 },
 ];
 
-/// Runs the script on `disk` until it fails or ends; the states that may be found afterwards.
+/// Runs the script on `disk` until it fails or ends. Returns the states that recovery may find, and
+/// whether the script completed.
 fn live(disk: &SimulatedDisk) -> (Vec<Model>, bool) {
     let Ok(opened) = open(disk) else {
         return (vec![Model::default()], false);
@@ -35,7 +37,7 @@ fn live(disk: &SimulatedDisk) -> (Vec<Model>, bool) {
     outcome
 }
 
-/// The log holds one of `possible`; what it holds.
+/// Checks that the log is in one of the `possible` states, and returns that state.
 fn check(opened: &Opened, possible: &[Model], context: &str) -> Model {
     let found = opened.model().unwrap();
     assert!(
@@ -60,8 +62,8 @@ fn check(opened: &Opened, possible: &[Model], context: &str) -> Model {
     found
 }
 
-/// Opens what the crash left, with a crash in opening itself at each `again`; then goes on and crashes once more. How many
-/// states were tried.
+/// Recovers from a crash with each kind of loss, also crashing the recovery at several calls, and
+/// then appends and crashes once more. Returns the number of states tested.
 fn recover(disk: &SimulatedDisk, possible: &[Model], context: &str) -> u64 {
     let mut states = 0;
     for (number, loss) in LOSSES.into_iter().enumerate() {
@@ -83,14 +85,15 @@ fn recover(disk: &SimulatedDisk, possible: &[Model], context: &str) -> u64 {
     states
 }
 
-/// Rule 14: appends less than may have been cut, loses power, and finds exactly that.
+/// Rule 14: appends less data than the removed torn tail may have had, loses power, and checks that
+/// only that data is recovered.
 fn go_on(disk: &SimulatedDisk, opened: Opened, found: Model, context: &str) {
     let seen = vec![found.clone()];
     opened.die(disk);
-    // What was read at open is durable, whatever the process before failed to sync.
+    // The state recovered on open must be durable, even if the previous process failed to sync it.
     let after = disk.crash(Loss::Everything);
     let opened = open(&after).unwrap();
-    check(&opened, &seen, &format!("{context}, lost again"));
+    check(&opened, &seen, &format!("{context}, after a second power loss"));
     let mut run = Run::start(opened, found, 1_000_000);
     run.step(&Step::Elect);
     run.opened.manual.run();
@@ -105,8 +108,8 @@ fn go_on(disk: &SimulatedDisk, opened: Opened, found: Model, context: &str) {
     );
 }
 
-/// Runs the script with one more call before the order strikes each time, until it strikes no more. The number of states is
-/// told on the terminal, of a passing run too.
+/// Runs the script with the fault at each call in turn, until the fault is no longer reached.
+/// Prints the number of states tested, even if the test passes.
 fn try_all(story: &str, order: impl Fn(&SimulatedDisk, u64)) {
     let mut states = 0;
     for call in 1.. {
@@ -114,25 +117,26 @@ fn try_all(story: &str, order: impl Fn(&SimulatedDisk, u64)) {
         order(&disk, call);
         let (possible, whole) = live(&disk);
         if whole && disk.calls() < call {
-            assert!(call > 100, "the script has many calls: {call}");
+            assert!(call > 100, "the script should make more than 100 calls: {call}");
             let calls = disk.calls();
-            // eprintln! is hidden where the test passes.
+            // The test harness hides `eprintln!` output of passing tests.
             let mut terminal = std::io::stderr();
             writeln!(terminal, "log, {story}: {states} states over {calls} calls").unwrap();
             return;
         }
-        assert!(disk.injected() > 0, "nothing struck at call {call}");
+        assert!(disk.injected() > 0, "no fault was injected at call {call}");
         states += recover(&disk, &possible, &format!("call {call}"));
     }
 }
 
 /// Rules 8, 13 and 14: power loss at every call.
 #[test]
-fn a_crash_at_every_call_loses_nothing_acknowledged_and_brings_nothing_back() {
+fn crash_at_any_call_loses_nothing_acknowledged_and_revives_nothing_truncated() {
     try_all("a power loss", |disk, call| disk.crash_at(call));
 }
 
-/// Rule 13: a call that fails once ends the log; the next process finds what was acknowledged.
+/// Rule 13: a single failed call stops the log, and the next process recovers everything that was
+/// acknowledged.
 #[test]
 fn a_call_that_fails_once_loses_nothing_acknowledged() {
     try_all("a failed call", |disk, call| disk.inject(Fault::io(call)));
@@ -146,7 +150,7 @@ fn calls_that_fail_from_some_point_on_lose_nothing_acknowledged() {
 }
 
 #[test]
-fn the_script_comes_through_everything() {
+fn script_rotates_and_deletes_segments() {
     let disk = SimulatedDisk::new(1);
     let (possible, whole) = live(&disk);
     assert!(whole && possible.len() == 1);

@@ -1,4 +1,5 @@
-//! Random lives against a plain model: calls, batches, clean restarts, and crashes with every kind of loss.
+//! Compares the log with a simple model under random operations, batches, clean restarts, and
+//! crashes with every kind of loss.
 #![allow(
     clippy::unwrap_used,
     reason = "a test says what went wrong by panicking"
@@ -16,7 +17,7 @@ enum Event {
     Step(Step),
     Restart,
     Crash(Loss),
-    /// The crash comes some calls later, in the middle of a call.
+    /// A crash during a later disk call, after the given number of calls.
     CrashIn(u64, Loss),
 }
 
@@ -47,7 +48,8 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// Opens what is there, compares it with what may be, and goes on from it.
+/// Opens the log, checks that it is in one of the `possible` states, and starts a new run from that
+/// state.
 fn reopen(disk: &SimulatedDisk, possible: &[Model], stamp: u64) -> Run {
     let opened = open(disk).unwrap();
     let found = opened.model().unwrap();
@@ -70,7 +72,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(300) })]
 
     #[test]
-    fn the_log_and_a_plain_model_agree(events in proptest::collection::vec(event(), 1..60)) {
+    fn log_matches_the_model(events in proptest::collection::vec(event(), 1..60)) {
         let mut disk = SimulatedDisk::new(7);
         let mut run = reopen(&disk, &[Model::default()], 0);
         let mut pending = None;
@@ -82,7 +84,7 @@ proptest! {
                     run.opened.manual.run();
                     let (possible, stamp) = (run.possible().to_vec(), run.stamp);
                     if !run.failed() {
-                        prop_assert_eq!(possible.len(), 1, "idle: all is acknowledged");
+                        prop_assert_eq!(possible.len(), 1, "an idle log must have acknowledged everything");
                         drop(run);
                         run = reopen(&disk, &possible, stamp);
                     }

@@ -1,4 +1,5 @@
-//! Sixteen bytes change anywhere in a file of the log: it opens with everything that is proven, or names file and offset.
+//! Corrupts 16 bytes anywhere in a log file. The log must either open with every batch except
+//! possibly the last, or report the file and offset.
 #![allow(
     clippy::unwrap_used,
     reason = "a test says what went wrong by panicking"
@@ -12,7 +13,7 @@ use sqlrep_disk::{Disk, OverlayDisk, SimulatedDisk};
 use sqlrep_raft_log::{LogError, LogFound, VoteFound, inspect};
 use std::sync::Arc;
 
-/// What looking at it finds, which must leave every byte as it is.
+/// Inspects the log through an overlay, and checks that no byte on the disk changes.
 fn inspected(disk: &SimulatedDisk) -> (Result<LogFound, LogError>, Result<VoteFound, LogError>) {
     let bytes = || -> Vec<_> {
         let all = disk.list_all().into_iter();
@@ -25,7 +26,8 @@ fn inspected(disk: &SimulatedDisk) -> (Result<LogFound, LogError>, Result<VoteFo
     found
 }
 
-/// A disk after the script, what it holds, and how many of its last entries no later batch proves.
+/// Runs the script and returns the disk, the expected state, and the number of entries in the last
+/// batch.
 fn aged() -> (SimulatedDisk, Model, usize) {
     let disk = SimulatedDisk::new(1);
     let mut run = Run::start(open(&disk).unwrap(), Model::default(), 0);
@@ -85,7 +87,7 @@ fn changed(file: &str, at: usize, bytes: [u8; 16]) {
     let proven = model.entries.len() - unproven;
     assert!(
         found.entries.len() >= proven,
-        "{file} at {at} lost proven entries"
+        "corrupting {file} at {at} lost entries before the last batch"
     );
     assert_eq!(found.entries[..], model.entries[..found.entries.len()]);
 }
@@ -94,15 +96,15 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(400) })]
 
     #[test]
-    fn any_change_is_a_torn_tail_or_named(which: prop::sample::Index, at in 0usize..8192, bytes: [u8; 16], zeros in proptest::bool::weighted(0.2)) {
+    fn any_corruption_is_a_torn_tail_or_is_reported(which: prop::sample::Index, at in 0usize..8192, bytes: [u8; 16], zeros in proptest::bool::weighted(0.2)) {
         let files = aged().0.list_all();
         changed(&files[which.index(files.len())], at, if zeros { [0; 16] } else { bytes });
     }
 }
 
-/// Every place of the file that holds the oldest entries, by one flip each.
+/// Flips a bit at every seventh offset of the segment with the oldest entries.
 #[test]
-fn no_place_of_a_segment_hides_damage() {
+fn corruption_is_detected_throughout_a_segment() {
     let (disk, ..) = aged();
     let files = disk.list_all();
     let file = files.iter().find(|file| file.ends_with(".seg")).unwrap();
@@ -116,9 +118,9 @@ fn no_place_of_a_segment_hides_damage() {
     }
 }
 
-/// One slot of the vote is enough, and a look at it says that it is the only one.
+/// One valid slot is enough to recover the vote, and inspection reports that the other is invalid.
 #[test]
-fn a_single_vote_is_told() {
+fn inspection_reports_a_single_valid_vote_slot() {
     let (disk, model, _) = aged();
     let (log, vote) = inspected(&disk);
     assert_eq!((log.unwrap().torn_bytes, vote.unwrap().single), (0, false));
@@ -127,13 +129,13 @@ fn a_single_vote_is_told() {
     assert_eq!((vote.vote, vote.single), (model.vote, true));
     disk.remove("log/vote").unwrap();
     let (log, vote) = inspected(&disk);
-    assert!(log.is_ok(), "the segments are looked at all the same");
+    assert!(log.is_ok(), "the segments must still be inspected");
     assert!(vote.unwrap_err().to_string().contains("log/vote"));
 }
 
-/// A lost segment is missed, by its name.
+/// Opening the log fails if a segment is missing.
 #[test]
-fn a_lost_file_is_named() {
+fn missing_segment_is_reported() {
     let (disk, ..) = aged();
     let files = disk.list_all();
     let used: Vec<_> = files.iter().filter(|name| name.ends_with(".seg")).collect();

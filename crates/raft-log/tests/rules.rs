@@ -1,4 +1,4 @@
-//! One test for each safety rule that the log alone can keep or break.
+//! One test for each safety rule that depends only on the log.
 #![allow(
     clippy::unwrap_used,
     reason = "a test says what went wrong by panicking"
@@ -18,7 +18,7 @@ fn entries(term: u64, range: std::ops::Range<u64>, bytes: usize) -> Vec<Entry> {
         .collect()
 }
 
-/// A new log that has voted, as Raft does before it writes an entry of a term.
+/// Opens a new log and saves a vote, as Raft does before it writes an entry of a term.
 fn voted(disk: &SimulatedDisk) -> Opened {
     let log = open(disk).unwrap();
     log.save_vote(vote(2)).unwrap();
@@ -35,9 +35,10 @@ fn segments(disk: &SimulatedDisk) -> Vec<String> {
     files
 }
 
-/// Rule 6: with one whole slot that is older than an entry in the log, the node doesn't start, and says why.
+/// Rule 6: if the only valid slot is older than an entry in the log, opening fails with an
+/// explanation.
 #[test]
-fn a_vote_that_the_log_disproves_is_refused_by_name() {
+fn vote_older_than_the_log_is_rejected() {
     let disk = SimulatedDisk::new(1);
     let log = open(&disk).unwrap();
     log.save_vote(vote(3)).unwrap();
@@ -47,10 +48,10 @@ fn a_vote_that_the_log_disproves_is_refused_by_name() {
     log.append(entries(4, 2..3, 20)).unwrap();
     drop(log);
     let new = disk.read_file("log/vote").unwrap();
-    // One slot rots: the other one is enough.
+    // One corrupt slot is tolerated.
     disk.flip("log/vote", 20, 1);
     assert_eq!(open(&disk).unwrap().log.state().vote, Some(vote(4)));
-    // Slot one is back at the old vote, slot two is rotten.
+    // The first slot reverts to the old vote, and the second is corrupt.
     disk.write_file("log/vote", &[&old[..4096], &new[4096..]].concat());
     disk.flip("log/vote", 4096 + 20, 1);
     let error = open(&disk).map(drop).unwrap_err();
@@ -58,9 +59,10 @@ fn a_vote_that_the_log_disproves_is_refused_by_name() {
     assert!(error.to_string().contains("must not vote"), "{error}");
 }
 
-/// Rule 8: the durable mark is lowered before `truncate_after` returns, and a batch that was under way doesn't raise it again.
+/// Rule 8: the durable position is lowered before `truncate_after` returns, and a batch in flight
+/// doesn't raise it again.
 #[test]
-fn a_truncation_lowers_the_durable_mark_at_once() {
+fn truncation_lowers_the_durable_position_immediately() {
     let disk = SimulatedDisk::new(1);
     let log = open(&disk).unwrap();
     log.append(entries(1, 0..4, 20)).unwrap();
@@ -68,12 +70,12 @@ fn a_truncation_lowers_the_durable_mark_at_once() {
     let quiet = || Box::new(|done: Result<(), StorageError>| done.unwrap());
     log.log.append(entries(1, 4..8, 20), quiet());
     log.log.truncate_after(Some(id(1, 1)), quiet());
-    assert_eq!(log.log.durable(), Some(id(1, 1)), "before anything ran");
+    assert_eq!(log.log.durable(), Some(id(1, 1)), "before any worker has run");
     log.log.append(entries(2, 2..3, 20), quiet());
     assert_eq!(log.log.durable(), Some(id(1, 1)));
     let seen = Arc::new(Mutex::new(None));
     let (into, inner) = (seen.clone(), log.log.clone());
-    // Its batch is the one in which 4..8 are written.
+    // This callback runs directly after the batch that writes entries 4..8.
     log.log.save_vote(
         vote(2),
         Box::new(move |_| *into.lock().unwrap() = inner.durable()),
@@ -81,16 +83,17 @@ fn a_truncation_lowers_the_durable_mark_at_once() {
     log.manual.run();
     assert_eq!(*seen.lock().unwrap(), Some(id(2, 2)));
     assert_eq!(log.log.durable(), Some(id(2, 2)));
-    // Durable when `done` is called: power loss right then brings nothing back.
+    // The truncation is durable when `done` is called, so a power loss revives no entry.
     log.truncate(Some(id(1, 0))).unwrap();
     let after = disk.crash(Loss::Everything);
     log.die(&disk);
     assert_eq!(indexes(&open(&after).unwrap().entries().unwrap()), [0]);
 }
 
-/// Rule 9: the mark lies behind the entries it names, is never above the last one, and costs no sync.
+/// Rule 9: the commit mark follows the entries that it refers to, is never above the last entry,
+/// and costs no sync.
 #[test]
-fn the_mark_is_never_above_the_last_entry_and_costs_no_sync() {
+fn commit_mark_is_never_above_the_last_entry_and_costs_no_sync() {
     let disk = SimulatedDisk::new(1);
     let log = voted(&disk);
     log.append(entries(1, 0..6, 20)).unwrap();
@@ -99,26 +102,27 @@ fn the_mark_is_never_above_the_last_entry_and_costs_no_sync() {
         log.log.save_committed(Some(id(1, index)));
         log.manual.run();
     }
-    assert_eq!(disk.syncs(), syncs, "never synced for its own sake");
+    assert_eq!(disk.syncs(), syncs, "the mark alone must not cause a sync");
     log.append(entries(1, 6..7, 20)).unwrap();
     log.die(&disk);
     let disk = disk.crash(Loss::Everything);
     let log = open(&disk).unwrap();
-    assert_eq!(log.log.state().committed, Some(id(1, 5)), "it rode along");
+    assert_eq!(log.log.state().committed, Some(id(1, 5)), "the mark must be written with the next append");
     log.truncate(Some(id(1, 2))).unwrap();
     assert_eq!(log.log.state().committed, Some(id(1, 2)));
     log.append(entries(2, 3..7, 20)).unwrap();
-    assert_eq!(log.log.state().committed, Some(id(1, 2)), "cut for good");
+    assert_eq!(log.log.state().committed, Some(id(1, 2)), "the truncated mark must not come back");
     log.log.save_committed(Some(id(2, 900)));
     assert_eq!(log.log.state().committed, Some(id(2, 6)));
-    drop(log); // A close writes it.
+    drop(log); // Closing writes the mark.
     let found = open(&disk).unwrap();
     assert_eq!(found.log.state().committed, Some(id(2, 6)));
 }
 
-/// Rule 13: a bad frame in a batch that a later one proves is damage by file and offset; in the last batch it is a torn tail.
+/// Rule 13: an invalid frame that is followed by a later batch is reported as corruption, with file
+/// and offset. In the last batch it is a torn tail.
 #[test]
-fn a_bad_frame_in_a_proven_batch_is_named_and_in_the_last_one_cut() {
+fn invalid_frame_is_corruption_unless_it_is_in_the_last_batch() {
     let disk = SimulatedDisk::new(1);
     let log = voted(&disk);
     log.append(entries(1, 0..3, 40)).unwrap();
@@ -132,7 +136,7 @@ fn a_bad_frame_in_a_proven_batch_is_named_and_in_the_last_one_cut() {
         let opened = open(&disk.crash(Loss::Nothing));
         if at < 3 {
             let Err(LogError::Corrupt { file, offset, .. }) = opened else {
-                panic!("frame {at} is in a proven batch");
+                panic!("frame {at} precedes the last batch and must be reported");
             };
             assert_eq!(
                 (&*file, offset),
@@ -149,7 +153,8 @@ fn a_bad_frame_in_a_proven_batch_is_named_and_in_the_last_one_cut() {
     }
 }
 
-/// Rule 13: after a failed sync nothing is acknowledged, everything fails with it, and the node hears of it once.
+/// Rule 13: after a failed sync nothing is acknowledged, every operation fails, and each failure
+/// callback is called once.
 #[test]
 fn a_failed_sync_is_final() {
     let disk = SimulatedDisk::new(1);
@@ -168,27 +173,28 @@ fn a_failed_sync_is_final() {
     assert!(log.save_vote(vote(1)).is_err());
     assert!(log.append(entries(1, 1..2, 20)).is_err());
     assert!(log.truncate(None).is_err());
-    assert_eq!(disk.syncs(), syncs, "the disk isn't asked again");
+    assert_eq!(disk.syncs(), syncs, "the log must not sync again");
     assert!(log.log.failed().is_some());
-    assert_eq!(*heard.lock().unwrap(), 2, "each hears once");
+    assert_eq!(*heard.lock().unwrap(), 2, "each callback must be called once");
     assert_eq!(log.log.durable(), None);
 }
 
-/// Rule 14: frames of a cut tail don't line up behind newly written ones.
+/// Rule 14: frames of a removed torn tail must not become valid again after newly written frames.
 #[test]
-fn no_frame_of_a_cut_tail_comes_back() {
+fn frames_of_a_torn_tail_never_reappear() {
     for seed in 0..60 {
         let disk = SimulatedDisk::new(seed);
         let log = voted(&disk);
         log.append(entries(1, 0..1, 40)).unwrap();
-        // Equal frames, so that only batch numbers, chain and zeros tell them apart.
+        // The frames have equal sizes, so only batch numbers, the chain and zeroing distinguish old
+        // from new.
         disk.inject(Fault::io(1).only(Operation::Sync));
         assert!(log.append(entries(1, 1..12, 40)).is_err());
         log.die(&disk);
         let disk = disk.crash(Loss::Random { seed });
         let log = open(&disk).unwrap();
         let kept = log.log.state().last.unwrap().index.0;
-        // Behind the entries and the frame that closes a torn batch there are zeros.
+        // Only zeros may follow the entries and the frame that closes a torn batch.
         let end = 512 + (28 + 51) + (usize::try_from(kept).unwrap() + 1) * (28 + 16 + 40) + 28;
         let file = disk.read_file("log/0000000000000001.seg").unwrap();
         assert!(file[end..].iter().all(|byte| *byte == 0), "seed {seed}");
@@ -201,7 +207,7 @@ fn no_frame_of_a_cut_tail_comes_back() {
     }
 }
 
-/// Rules 15 and 17: whatever `purge` is told, nothing above the floor goes, and files go whole.
+/// Rules 15 and 17: a purge never removes entries above the floor, and deletes only whole segments.
 #[test]
 fn a_purge_stops_at_the_floor_and_removes_whole_segments() {
     let disk = SimulatedDisk::new(1);
@@ -212,7 +218,7 @@ fn a_purge_stops_at_the_floor_and_removes_whole_segments() {
     let before = segments(&disk);
     assert!(before.len() >= 4, "{before:?}");
     log.purge(id(1, 11)).unwrap();
-    assert_eq!(log.log.state().purged, None, "no floor: nothing at all");
+    assert_eq!(log.log.state().purged, None, "nothing may be purged without a floor");
     log.log.set_floor(Some(LogIndex(2)));
     log.purge(id(1, 11)).unwrap();
     assert_eq!(log.log.state().purged, Some(id(1, 2)));
@@ -234,9 +240,9 @@ fn a_purge_stops_at_the_floor_and_removes_whole_segments() {
     assert_eq!(indexes(&found.entries().unwrap()), [10, 11]);
 }
 
-/// Rules 15 and 17: a purge keeps the newest segments that hold as many bytes as are retained.
+/// Rules 15 and 17: a purge keeps the newest segments that together hold the retention size.
 #[test]
-fn a_purge_retains_bytes_for_followers_that_were_away() {
+fn purge_retains_entries_for_lagging_followers() {
     let disk = SimulatedDisk::new(1);
     let options = Options {
         retention_bytes: 5000,
@@ -251,7 +257,7 @@ fn a_purge_retains_bytes_for_followers_that_were_away() {
     let kept = indexes(&log.entries().unwrap());
     assert!(kept.len() >= 5 && kept.len() <= 9, "{kept:?}");
     assert_eq!(kept.last(), Some(&15));
-    // A snapshot install replaces the log, retained or not.
+    // A snapshot install replaces the log regardless of retention.
     log.log.set_floor(Some(LogIndex(40)));
     log.purge(id(1, 40)).unwrap();
     assert_eq!(log.log.state().last, Some(id(1, 40)));
@@ -260,7 +266,7 @@ fn a_purge_retains_bytes_for_followers_that_were_away() {
 }
 
 #[test]
-fn a_full_disk_refuses_entries_unchanged_and_heals() {
+fn full_disk_rejects_entries_without_changes_and_recovers() {
     let disk = SimulatedDisk::new(1);
     let log = open(&disk).unwrap();
     disk.set_free_bytes(Some(0));
@@ -270,7 +276,7 @@ fn a_full_disk_refuses_entries_unchanged_and_heals() {
         match log.append(entries(1, accepted..accepted + 1, 300)) {
             Ok(()) => accepted += 1,
             Err(error) => {
-                assert!(!has_room, "who asks first isn't refused");
+                assert!(!has_room, "has_room must predict the rejection");
                 break error;
             }
         }
@@ -282,15 +288,15 @@ fn a_full_disk_refuses_entries_unchanged_and_heals() {
     let last = accepted.checked_sub(1).map(|index| id(1, index));
     assert_eq!((log.log.state().last, log.log.durable()), (last, last));
     assert!(log.log.failed().is_none());
-    // What isn't an entry goes on: votes, cuts, purges.
+    // Votes, truncations and purges still succeed.
     log.save_vote(vote(2)).unwrap();
     log.truncate(Some(id(1, accepted - 2))).unwrap();
     log.log.set_floor(Some(LogIndex(0)));
     log.purge(id(1, 0)).unwrap();
     disk.set_free_bytes(None);
-    // The files' worker looks again when somebody is refused.
+    // Each rejected append makes the segment allocator retry.
     let again = (0..3).find(|_| log.append(entries(2, accepted - 1..accepted, 300)).is_ok());
-    assert!(again.is_some(), "space is back");
+    assert!(again.is_some(), "appends must succeed once there is space");
     assert!(!log.log.is_full());
     log.die(&disk);
     let found = open(&disk.crash(Loss::Everything)).unwrap();
@@ -299,7 +305,7 @@ fn a_full_disk_refuses_entries_unchanged_and_heals() {
 }
 
 #[test]
-fn calls_that_wait_share_one_write_and_one_sync() {
+fn queued_appends_share_one_write_and_one_sync() {
     let disk = SimulatedDisk::new(1);
     let log = open(&disk).unwrap();
     log.append(entries(1, 0..1, 20)).unwrap();
@@ -317,7 +323,7 @@ fn calls_that_wait_share_one_write_and_one_sync() {
     assert_eq!(
         indexes(&log.read(10, 20).unwrap()),
         (10..20).collect::<Vec<_>>(),
-        "readable at once"
+        "queued entries must be readable immediately"
     );
     assert_eq!(log.log.durable(), Some(id(1, 19)));
     assert_eq!(disk.syncs(), syncs + 1);
@@ -331,9 +337,10 @@ fn calls_that_wait_share_one_write_and_one_sync() {
     assert_eq!(*done.lock().unwrap(), (1..20).collect::<Vec<_>>());
 }
 
-/// Rule 12: the log says that it syncs from the call to the end of its sync, votes included, and never for good.
+/// Rule 12: `is_syncing` is true from the submission of an append or vote until its sync ends, and
+/// never stays true permanently.
 #[test]
-fn a_log_says_whether_it_syncs() {
+fn is_syncing_covers_queued_and_running_operations() {
     let disk = SimulatedDisk::new(1);
     let log = open(&disk).unwrap();
     assert!(!log.log.is_syncing());
@@ -343,22 +350,22 @@ fn a_log_says_whether_it_syncs() {
         Box::new(move |_| during.lock().unwrap().push(own.is_syncing()))
     };
     log.log.append(entries(1, 0..1, 20), note(&during));
-    assert!(log.log.is_syncing(), "it waits");
+    assert!(log.log.is_syncing(), "the append is queued");
     log.manual.run();
     assert!(!log.log.is_syncing());
     log.log.save_vote(vote(2), note(&during));
-    assert!(log.log.is_syncing(), "it waits");
+    assert!(log.log.is_syncing(), "the vote is queued");
     log.manual.run();
-    assert_eq!(*during.lock().unwrap(), [true, true], "under way");
+    assert_eq!(*during.lock().unwrap(), [true, true], "the writer is busy during both callbacks");
     assert!(!log.log.is_syncing());
     disk.inject(Fault::io(1).only(Operation::Sync));
     log.append(entries(1, 1..2, 20)).unwrap_err();
-    assert!(!log.log.is_syncing(), "a failed log syncs no more");
+    assert!(!log.log.is_syncing(), "a failed log must not report a sync");
 }
 
-/// Whoever opens the folder next would meet its unfinished file.
+/// Otherwise the next open of the directory could find a segment that is still being created.
 #[test]
-fn a_log_is_closed_once_nobody_makes_a_segment() {
+fn close_waits_for_the_segment_allocator() {
     let log = open(&SimulatedDisk::new(1)).unwrap();
     let closed = Arc::new(Mutex::new(false));
     let into = closed.clone();
@@ -371,7 +378,7 @@ fn a_log_is_closed_once_nobody_makes_a_segment() {
 }
 
 #[test]
-fn another_nodes_log_and_a_closed_one_are_refused() {
+fn closed_log_and_log_of_another_node_are_rejected() {
     let disk = SimulatedDisk::new(1);
     let log = open(&disk).unwrap();
     log.append(entries(1, 0..1, 20)).unwrap();
@@ -394,14 +401,15 @@ fn another_nodes_log_and_a_closed_one_are_refused() {
 }
 
 #[test]
-#[should_panic(expected = "leaves a hole")]
-fn a_hole_is_refused() {
+#[should_panic(expected = "leaves a gap")]
+fn append_with_a_gap_panics() {
     let log = open(&SimulatedDisk::new(1)).unwrap();
     log.append(entries(1, 0..1, 20)).unwrap();
     let _never = log.append(entries(1, 2..3, 20));
 }
 
-/// Recent entries are kept in memory up to the bound of their bytes: those come from there, older ones from files.
+/// Recent entries are served from memory up to the cache's size limit, and older entries from
+/// files.
 #[test]
 fn the_cache_of_recent_entries_is_bounded_by_bytes() {
     let disk = SimulatedDisk::new(1);

@@ -1,5 +1,6 @@
-//! The log as turns of simulated time alone: its workers run on `SimulatedExecutor`, a turn takes what its I/O costs, the
-//! disk loses power in between. One seed, one history.
+//! Runs the log entirely on simulated time. Its workers run on `SimulatedExecutor`, each worker
+//! step takes a simulated I/O time, and the disk loses power in between. The seed determines the
+//! whole history.
 #![allow(
     clippy::unwrap_used,
     reason = "a test says what went wrong by panicking"
@@ -16,17 +17,18 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// A turn of the writer costs at least this: a sync.
+/// Minimum duration of a worker step, which models one sync.
 const SYNC: Duration = Duration::from_micros(800);
 
-/// Between two entries that come in: several fall into one sync.
+/// Interval between two appends. It is short enough that several appends share one sync.
 const BETWEEN: Duration = Duration::from_micros(300);
 
 const ENTRIES: u64 = 60;
 
 type Event = Box<dyn FnOnce() + Send>;
 
-/// Now, events so far, and what is to come by time and order.
+/// The current time, the number of events so far, and the pending events by time and sequence
+/// number.
 #[derive(Default)]
 struct Plan {
     now: Duration,
@@ -34,7 +36,7 @@ struct Plan {
     events: BTreeMap<(Duration, u64), Event>,
 }
 
-/// The only time there is; it passes when it is run.
+/// A simulated clock and event queue. Time advances only when events are run.
 #[derive(Default)]
 struct Agenda(Mutex<Plan>);
 
@@ -52,7 +54,7 @@ impl Timer for Agenda {
 }
 
 impl Agenda {
-    /// Runs what is due up to `end`.
+    /// Runs all events that are due up to `end`.
     fn run_until(&self, end: Duration) {
         while let Some(event) = self.next(end) {
             event();
@@ -75,10 +77,10 @@ impl Agenda {
     }
 }
 
-/// What happened and when.
+/// A list of events with their times.
 type Trace = Vec<(Duration, String)>;
 
-/// One process's life on `disk`.
+/// One simulated process with an open log.
 struct Life {
     agenda: Arc<Agenda>,
     log: Arc<RaftLog>,
@@ -93,7 +95,7 @@ impl Life {
         let (noted, timer) = (trace.clone(), agenda.clone());
         let env = Env::simulated(seed, agenda.clone(), move |worker| {
             let cost = SYNC + Duration::from_micros(jitter.next() % 400);
-            let told = format!("a turn of {worker} takes {cost:?}");
+            let told = format!("a step of {worker} takes {cost:?}");
             noted.lock().unwrap().push((timer.now(), told));
             cost
         });
@@ -107,7 +109,7 @@ impl Life {
         self.agenda.now()
     }
 
-    /// Notes when `what` is acknowledged, or that it failed.
+    /// Returns a callback that records the time and outcome of the operation `what`.
     fn noting(&self, what: String) -> Done<()> {
         let (trace, agenda) = (self.trace.clone(), self.agenda.clone());
         Box::new(move |done: Result<(), StorageError>| {
@@ -117,7 +119,7 @@ impl Life {
         })
     }
 
-    /// An election, then entries from `first` on, one after the other.
+    /// Saves a vote, then schedules the appends of the entries from index `first`.
     fn write(&self, term: u64, first: u64) {
         let done = self.noting(format!("vote {term}"));
         self.log.save_vote(vote(term), done);
@@ -131,7 +133,7 @@ impl Life {
         }
     }
 
-    /// All of them; a read may answer with a part.
+    /// Reads all entries. A single read may return only some of them.
     fn entries(&self) -> Vec<Entry> {
         let end = self.log.state().last.map_or(0, |last| last.index.0 + 1);
         let found = Arc::new(Mutex::new(Vec::new()));
@@ -145,12 +147,12 @@ impl Life {
             let rest = LogIndex(before)..LogIndex(end);
             self.log.read(rest, usize::MAX, done);
             self.agenda.run();
-            assert!(count() > before, "a read answers with something");
+            assert!(count() > before, "a read must return at least one entry");
         }
         std::mem::take(&mut found.lock().unwrap())
     }
 
-    /// How many entries are acknowledged.
+    /// Returns the number of acknowledged entries.
     fn acknowledged(&self) -> u64 {
         let trace = self.trace.lock().unwrap();
         let done =
@@ -163,7 +165,8 @@ impl Life {
     }
 }
 
-/// Writes, loses power in a turn after `crash`, comes back and writes the rest; what happened.
+/// Appends entries, loses power shortly after time `crash`, recovers and appends the rest. Returns
+/// the trace.
 fn history(seed: u64, crash: Duration) -> Trace {
     let mut trace = Trace::new();
     let disk = SimulatedDisk::new(seed);
@@ -172,7 +175,7 @@ fn history(seed: u64, crash: Duration) -> Trace {
     let syncs = disk.syncs();
     first.write(1, 0);
     first.agenda.run_until(begun + crash);
-    // In the middle of a later turn; what is asked for after that fails.
+    // Crash in the middle of a later worker step. All later operations fail.
     disk.crash_at(1 + seed % 3);
     first.agenda.run();
     assert!(disk.is_dead());
@@ -181,7 +184,7 @@ fn history(seed: u64, crash: Duration) -> Trace {
     let syncs = disk.syncs() - syncs;
     assert!(
         syncs < acknowledged,
-        "{syncs} syncs for {acknowledged} entries: nothing gathered behind a sync"
+        "{syncs} syncs for {acknowledged} entries: the appends were not batched"
     );
     let after = disk.crash(Loss::Random { seed });
     first.end(&mut trace);
@@ -205,7 +208,7 @@ fn history(seed: u64, crash: Duration) -> Trace {
 }
 
 #[test]
-fn one_seed_is_one_history_with_a_power_loss_in_between() {
+fn same_seed_gives_the_same_history_across_a_power_loss() {
     for crash in [7, 10, 13].map(Duration::from_millis) {
         for seed in 1..=10 {
             let once = history(seed, crash);
@@ -216,7 +219,7 @@ fn one_seed_is_one_history_with_a_power_loss_in_between() {
 }
 
 #[test]
-fn nothing_is_acknowledged_before_its_sync_had_the_time() {
+fn nothing_is_acknowledged_before_its_sync_completes() {
     let life = Life::start(&SimulatedDisk::new(3), 3);
     let begun = life.now();
     life.write(1, 0);
@@ -230,7 +233,7 @@ fn nothing_is_acknowledged_before_its_sync_had_the_time() {
             .and_then(|rest| rest.strip_suffix(" done"))
         {
             let asked = begun + BETWEEN * index.parse::<u32>().unwrap();
-            assert!(*at > asked, "{what} at {at:?}, asked for at {asked:?}");
+            assert!(*at > asked, "{what} at {at:?}, submitted at {asked:?}");
         }
     }
 }

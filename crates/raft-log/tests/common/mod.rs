@@ -1,4 +1,5 @@
-//! What the tests share: a plain model of a log, scripts of operations, and an executor whose turns a test decides.
+//! Shared test helpers: a simple model of the log, scripts of operations, and a manually driven
+//! executor.
 #![allow(dead_code, reason = "each test file uses a part")]
 
 use sqlrep_core::{
@@ -18,7 +19,7 @@ pub(crate) fn identity() -> LogIdentity {
     }
 }
 
-/// Segments that are full after a few entries, and next to no cache.
+/// Returns options with a tiny cache, and segments that are full after a few entries.
 pub(crate) fn small() -> Options {
     Options {
         segment_bytes: 4096,
@@ -42,7 +43,7 @@ pub(crate) fn vote(term: u64) -> Vote {
     }
 }
 
-/// An entry whose bytes tell which attempt wrote it.
+/// Creates an entry whose payload starts with `stamp`, which identifies the write.
 pub(crate) fn entry(id: EntryId, bytes: usize, stamp: u64) -> Entry {
     let mut content = stamp.to_le_bytes().to_vec();
     content.resize(bytes.max(8), 0x5a);
@@ -52,7 +53,7 @@ pub(crate) fn entry(id: EntryId, bytes: usize, stamp: u64) -> Entry {
     }
 }
 
-/// Runs turns only when told to.
+/// An executor that runs workers only when the test asks it to.
 #[derive(Default)]
 pub(crate) struct Manual(Mutex<Vec<Arc<Slot>>>);
 
@@ -88,7 +89,7 @@ impl Manual {
         }
     }
 
-    /// Turns of the workers whose name `which` takes, until none of them is asked for.
+    /// Runs the workers whose name satisfies `which`, until none of them has been woken.
     pub(crate) fn run_only(&self, which: impl Fn(&str) -> bool) {
         let asked = |slot: &&Arc<Slot>| which(slot.name) && slot.asked.load(Ordering::Acquire);
         loop {
@@ -109,7 +110,7 @@ impl Manual {
     }
 }
 
-/// A log whose turns run in [`Opened::run`].
+/// An open log with a manually driven executor.
 pub(crate) struct Opened {
     pub(crate) log: Arc<RaftLog>,
     pub(crate) manual: Arc<Manual>,
@@ -129,20 +130,20 @@ pub(crate) fn open(disk: &SimulatedDisk) -> Result<Opened, LogError> {
 
 impl Drop for Opened {
     fn drop(&mut self) {
-        // Workers own handles to the log; a test's process has many logs.
+        // The workers hold references to the log, so close it to avoid leaking one per test case.
         self.log.close(Box::new(|| ()));
         self.manual.run();
     }
 }
 
 impl Opened {
-    /// Ends like a process that dies: nothing more is written.
+    /// Simulates a process crash: nothing more is written.
     pub(crate) fn die(self, disk: &SimulatedDisk) {
         disk.crash_at(1);
         drop(self);
     }
 
-    /// One call, run to its end.
+    /// Submits one operation and runs the workers until it completes.
     pub(crate) fn done(
         &self,
         call: impl FnOnce(&RaftLog, sqlrep_core::Done<()>),
@@ -153,7 +154,7 @@ impl Opened {
             Box::new(move |result| sender.send(result).unwrap()),
         );
         self.manual.run();
-        receiver.try_recv().expect("the workers are idle")
+        receiver.try_recv().expect("the operation completes before the workers become idle")
     }
 
     pub(crate) fn append(&self, entries: Vec<Entry>) -> Result<(), StorageError> {
@@ -177,10 +178,10 @@ impl Opened {
         let done = Box::new(move |found| sender.send(found).unwrap());
         self.log.read(LogIndex(from)..LogIndex(to), 700, done);
         self.manual.run();
-        receiver.try_recv().expect("the workers are idle")
+        receiver.try_recv().expect("the read completes before the workers become idle")
     }
 
-    /// All entries, in several reads.
+    /// Reads all entries, using several reads.
     pub(crate) fn entries(&self) -> Result<Vec<Entry>, StorageError> {
         let state = self.log.state();
         let mut next = state.purged.map_or(0, |id| id.index.0 + 1);
@@ -188,7 +189,7 @@ impl Opened {
         let mut all = Vec::new();
         while next < end {
             let part = self.read(next, end)?;
-            next = part.last().expect("something is there").id.index.0 + 1;
+            next = part.last().expect("a read returns at least one entry").id.index.0 + 1;
             all.extend(part);
         }
         Ok(all)
@@ -204,7 +205,7 @@ impl Opened {
     }
 }
 
-/// What a log holds, as plainly as can be.
+/// The expected contents of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Model {
     pub(crate) purged: Option<EntryId>,
@@ -212,7 +213,7 @@ pub(crate) struct Model {
     pub(crate) entries: Vec<Entry>,
 }
 
-/// The smallest change that a crash leaves done or undone.
+/// A change that is atomic with respect to crashes.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
     Push(Entry),
@@ -242,14 +243,14 @@ impl Model {
     }
 }
 
-/// A call of a script; positions are relative to what the log holds then.
+/// One operation of a script. Positions are relative to the log's contents at that time.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
     Append {
         count: usize,
         bytes: usize,
     },
-    /// A new term: the vote, then its first entry.
+    /// Starts a new term with a vote and a first entry.
     Elect,
     Truncate {
         back: usize,
@@ -257,23 +258,23 @@ pub(crate) enum Step {
     Purge {
         ahead: usize,
     },
-    /// Behind the end, as after a snapshot install.
+    /// Purges beyond the end of the log, as after a snapshot install.
     Install,
     Mark,
-    /// Workers run.
+    /// Runs the workers.
     Run,
 }
 
 /// A log and its model, driven by steps.
 pub(crate) struct Run {
     pub(crate) opened: Opened,
-    /// Every state from the first on, by one change each.
+    /// The initial state, followed by the state after each change.
     pub(crate) states: Vec<Model>,
-    /// How many changes are acknowledged, and whether a call failed.
+    /// Number of acknowledged changes, and whether an operation failed.
     acknowledged: Arc<Mutex<(usize, bool)>>,
     pub(crate) term: u64,
     pub(crate) stamp: u64,
-    /// The newest mark.
+    /// The latest commit mark.
     pub(crate) mark: Option<EntryId>,
 }
 
@@ -294,7 +295,7 @@ impl Run {
         self.states.last().unwrap()
     }
 
-    /// States that a crash may leave: from what is acknowledged on.
+    /// Returns the states that a crash may leave: the last acknowledged state and all later ones.
     pub(crate) fn possible(&self) -> &[Model] {
         &self.states[self.acknowledged.lock().unwrap().0..]
     }
@@ -314,7 +315,7 @@ impl Run {
             let mut noted = noted.lock().unwrap();
             match result {
                 Ok(()) => {
-                    assert!(!noted.1, "nothing is acknowledged behind a failure");
+                    assert!(!noted.1, "nothing may be acknowledged after a failure");
                     noted.0 = noted.0.max(upto);
                 }
                 Err(_) => noted.1 = true,
@@ -387,7 +388,8 @@ impl Run {
     }
 }
 
-/// A script that comes through everything: batches of several calls, rotation, cuts, purges, votes.
+/// Returns a script that covers multi-operation batches, segment rotation, truncations, purges and
+/// votes.
 pub(crate) fn script() -> Vec<Step> {
     use Step::{Append, Elect, Install, Mark, Purge, Run, Truncate};
     let mut steps = vec![Elect, Run];
