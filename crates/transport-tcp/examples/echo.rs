@@ -1,11 +1,12 @@
-//! Two peers of one process: one echoes what the other sends, on each lane.
+//! Two peers in one process: one echoes what the other sends, on each lane.
 //!
 //! ```text
 //! cargo run --example echo
 //! ```
 //!
-//! Then a third one calls, which belongs to another cluster: it is told why there is no link.
-#![allow(clippy::print_stdout, reason = "an example shows what it does")]
+//! A third peer, from another cluster, then tries to connect and gets an error that explains the
+//! rejection.
+#![allow(clippy::print_stdout, reason = "an example prints its results")]
 
 use bytes::Bytes;
 use sqlrep_core::{ClusterId, DirectoryId, Lane, Link, NodeId, Peer, Transport, TransportError};
@@ -17,7 +18,7 @@ use tokio::net::TcpListener;
 
 type Answer<T> = Result<T, Box<dyn Error>>;
 
-/// A node of `cluster` on a port that the system chose.
+/// Starts a node of `cluster` on an ephemeral port.
 pub(crate) async fn start(id: u32, cluster: u64) -> Answer<Arc<TcpTransport>> {
     let identity = Identity {
         node: NodeId::try_from(u64::from(id))?,
@@ -47,7 +48,7 @@ async fn echo(mut link: Link) -> Result<(), TransportError> {
     Ok(())
 }
 
-/// Sends `text` to whoever listens at `address` and waits for its echo.
+/// Sends `text` to the node at `address` and returns the echo.
 pub(crate) async fn ask(
     transport: &TcpTransport,
     address: &str,
@@ -60,7 +61,7 @@ pub(crate) async fn ask(
     };
     let mut link = transport.connect(None, &peer, lane).await?;
     link.sender.send(Bytes::from(text.to_owned())).await?;
-    let answer = link.receiver.receive().await?.ok_or("no answer")?;
+    let answer = link.receiver.receive().await?.ok_or("no response")?;
     Ok(String::from_utf8(answer.into())?)
 }
 

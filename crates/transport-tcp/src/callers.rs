@@ -1,5 +1,6 @@
-//! Calls from members of a cluster that this node doesn't belong to, for a node that they expect at
-//! this address. They reveal that this node may have lost its data directory.
+//! Tracks connection attempts from members of a cluster that this node doesn't belong to, when they
+//! expect a particular node at this address. Such attempts reveal that this node may have lost its
+//! data directory.
 
 use crate::hello::{Call, Card};
 use sqlrep_core::{MemberCall, NodeId};
@@ -15,7 +16,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct Callers {
-    /// The newest call for each expected name, from the time before this node had a cluster.
+    /// The latest attempt for each expected node name, from the time before this node had a
+    /// cluster.
     calls: BTreeMap<NodeId, MemberCall>,
     reported: Option<Instant>,
 }
@@ -25,8 +27,9 @@ impl Callers {
         self.calls.values().copied().collect()
     }
 
-    /// Records `call`, whatever the handshake makes of it. Returns it if it is time to report that
-    /// this node belongs to one cluster while another one still counts it as a member.
+    /// Records `call`, regardless of the handshake's outcome. Returns the call if it is time to
+    /// report that this node belongs to one cluster while another cluster still counts it as a
+    /// member.
     pub(crate) fn record(&mut self, us: &Card, call: &Call) -> Option<MemberCall> {
         let (expected, cluster) = (call.expects?, call.caller.cluster);
         if cluster.0 == 0 || cluster == us.cluster {
@@ -44,7 +47,8 @@ impl Callers {
             }
             return None;
         }
-        // A survivor has kept its directory, and left the caller's cluster on purpose.
+        // After a forced recovery, a surviving node keeps its directory but has left the caller's
+        // cluster on purpose.
         let is_survivor = expected == us.node && expected != expected.name();
         let is_due = (self.reported).is_none_or(|at| at.elapsed() >= REPORT_INTERVAL);
         if !has_our_name || is_survivor || !is_due {
@@ -82,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_are_kept_within_a_bound_while_there_is_no_cluster() {
+    fn bounded_number_of_calls_is_recorded_while_there_is_no_cluster() {
         let mut callers = Callers::default();
         callers.record(&us(0), &call(None));
         assert_eq!(callers.calls(), []);
@@ -94,15 +98,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_of_the_former_cluster_is_reported_repeatedly() {
+    async fn call_from_the_former_cluster_is_reported_periodically() {
         let mut callers = Callers::default();
         let mut reports = |cluster, expected| {
             let reported = callers.record(&us(cluster), &call(Some(expected)));
             reported.is_some()
         };
-        assert!(!reports(card(2).cluster.0, id(1, 4)), "it has rejoined");
-        assert!(!reports(7, id(3, 4)), "another node is meant");
-        assert!(!reports(7, id(1, 5)), "it is a survivor");
+        assert!(!reports(card(2).cluster.0, id(1, 4)), "the node has rejoined");
+        assert!(!reports(7, id(3, 4)), "the call is for another node");
+        assert!(!reports(7, id(1, 5)), "the node left the cluster on purpose");
         assert!(reports(7, id(1, 4)) && !reports(7, id(1, 4)));
         tokio::time::advance(REPORT_INTERVAL).await;
         assert!(reports(7, id(1, 4)));

@@ -1,13 +1,16 @@
-//! Whether a node has called itself, as it does where one name leads to all nodes.
+//! Detects that a node has connected to itself, which happens when one DNS name resolves to all
+//! nodes.
 //!
-//! A copy of its data directory on another machine says the same of itself; only the listener of this process can tell the two apart: it hears
-//! the call. Should the copy call at the same moment, it is taken for this node once, and found at the next greeting.
+//! A node that runs on a copy of this data directory presents the same identity. The two cases
+//! differ only in whether this process's own listener receives the connection. If the copy connects
+//! at the same moment, it is mistaken for this node once, and is detected at the next probe.
 
 use crate::handshake::Failure;
 use crate::hello::{Call, Card};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Calls to addresses of which it isn't known who answers there.
+/// Counts outgoing connections to addresses whose node is unknown, and those that arrive at this
+/// node's own listener.
 #[derive(Default)]
 pub(crate) struct Echo {
     on_their_way: AtomicU64,
@@ -15,7 +18,7 @@ pub(crate) struct Echo {
 }
 
 impl Echo {
-    /// Whether this node's listener hears a call of its own.
+    /// Returns whether an incoming `call` came from this node itself, and records it if so.
     pub(crate) fn hears(&self, us: &Card, call: &Call) -> bool {
         let is_own = call.caller.directory == us.directory
             && call.expects.is_none()
@@ -26,7 +29,8 @@ impl Echo {
         is_own
     }
 
-    /// Does `connecting`, which makes `call`. A refusal by this node itself is told as such.
+    /// Runs `connecting`, which makes `call`. A rejection by this node's own listener is returned
+    /// as `Failure::Itself`.
     pub(crate) async fn tell<T>(
         &self,
         call: &Call,
@@ -47,7 +51,7 @@ impl Echo {
     }
 }
 
-/// Ends a call, also one that is given up.
+/// Decrements the number of connections in flight on drop, which also covers cancellation.
 struct Over<'a>(&'a AtomicU64);
 
 impl Drop for Over<'_> {

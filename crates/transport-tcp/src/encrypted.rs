@@ -1,7 +1,8 @@
-//! TLS over another network's sockets.
+//! A TLS layer on top of another [`Sockets`] implementation.
 //!
-//! While a cluster is switched over, nodes with TLS and nodes without it belong together: [`LinkTls::plain_too`] takes callers of both kinds,
-//! and calls those in the clear that don't speak TLS.
+//! While a cluster migrates to or from TLS, nodes with and without TLS must interoperate. With
+//! [`LinkTls::plain_too`], a node accepts both kinds of connection, and falls back to plaintext for
+//! peers that don't speak TLS.
 
 use crate::sockets::{Halves, Listener, Reading, Sockets, Writing};
 use async_trait::async_trait;
@@ -17,24 +18,25 @@ use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
-/// How long a caller may take for its part of the handshake.
+/// Timeout for an incoming TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 
-/// Callers whose handshake is under way; further ones wait in the kernel's backlog.
+/// Maximum number of concurrent incoming TLS handshakes. Further connections wait in the kernel's
+/// backlog.
 const HANDSHAKES_MAX: usize = 64;
 
-/// TLS between nodes.
+/// The TLS configuration for links between nodes.
 #[derive(Clone, Debug)]
 pub struct LinkTls {
-    /// For calling others.
+    /// The configuration for outgoing connections.
     pub connector: Arc<Connector>,
-    /// For those who call.
+    /// The configuration for incoming connections.
     pub acceptor: Arc<Acceptor>,
-    /// Also serves and calls nodes without TLS.
+    /// Whether plaintext connections are also allowed, in both directions.
     pub plain_too: bool,
 }
 
-/// Sockets of another network, encrypted.
+/// A [`Sockets`] implementation that adds TLS to another one.
 pub struct Encrypted {
     sockets: Arc<dyn Sockets>,
     tls: LinkTls,
@@ -60,7 +62,8 @@ impl Sockets for Encrypted {
             .await;
         match called {
             Ok(stream) => Ok(halves(stream)),
-            // A node without TLS hangs up on bytes that aren't its own; a certificate that isn't trusted is another matter.
+            // A node without TLS closes the connection, so retry in plaintext. Never fall back
+            // after a TLS error such as an untrusted certificate.
             Err(error) if self.tls.plain_too && error.kind() != io::ErrorKind::InvalidData => {
                 self.sockets.connect(address).await
             }
@@ -74,7 +77,7 @@ impl Sockets for Encrypted {
 }
 
 impl Encrypted {
-    /// What `sockets` carry is encrypted from now on.
+    /// Wraps `sockets` with TLS.
     #[must_use]
     pub fn over(sockets: Arc<dyn Sockets>, tls: LinkTls) -> Self {
         Self { sockets, tls }
@@ -111,17 +114,18 @@ impl Listener for Accepting {
     }
 }
 
-/// Does the handshake with one caller. Who can't is told of in the log, and nobody else waits for it.
+/// Performs the TLS handshake of one incoming connection. A failure is logged and doesn't affect
+/// other connections.
 async fn greet(tls: LinkTls, socket: Halves, from: SocketAddr) -> Option<(Halves, SocketAddr)> {
     let greeted = tokio::time::timeout(HANDSHAKE_MAX, accepted(&tls, socket));
     match greeted.await {
         Ok(Ok(halves)) => Some((halves, from)),
         Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            tracing::debug!(%from, %error, "a connection ended during its TLS handshake");
+            tracing::debug!(%from, %error, "connection closed during the TLS handshake");
             None
         }
         Ok(Err(error)) => {
-            tracing::warn!(%from, %error, "a connection to the raft port has no TLS that is trusted");
+            tracing::warn!(%from, %error, "rejected a connection to the Raft port: TLS handshake failed");
             None
         }
         Err(_late) => None,
@@ -144,12 +148,12 @@ fn halves(stream: impl AsyncRead + AsyncWrite + Send + Sync + 'static) -> Halves
     (Box::new(reading), Box::new(writing))
 }
 
-/// Tells the other side that nothing more comes once it is dropped, as a plain socket's half does.
+/// A write half that shuts down its direction when dropped, as the write half of a TCP socket does.
 struct Closing(Option<Writing>);
 
 impl Closing {
     fn inner(&mut self) -> Pin<&mut Writing> {
-        Pin::new(self.0.as_mut().expect("it is there until it is dropped"))
+        Pin::new(self.0.as_mut().expect("the stream is present until it is dropped"))
     }
 }
 
@@ -159,7 +163,7 @@ impl Drop for Closing {
             return;
         };
         runtime.spawn(async move {
-            // Who is gone needs no goodbye, and who doesn't read gets none.
+            // The shutdown is best effort, because the peer may be gone or may not be reading.
             drop(tokio::time::timeout(HANDSHAKE_MAX, writing.shutdown()).await);
         });
     }

@@ -1,24 +1,26 @@
-//! Frames on a stream of bytes: a length, then so many bytes.
+//! Length-prefixed framing on a byte stream.
 //!
-//! Invariant 1: nothing is allocated for a frame before its length is found to be within the limit, and then
-//! never more than a step ahead of the bytes that arrived.
-//! Invariant 2: [`FrameReader::next`] can be dropped and called again; what arrived meanwhile isn't lost.
+//! Invariant 1: memory for a frame is allocated only after its length was checked against the
+//! limit, and at most one step ahead of the bytes received.
+//!
+//! Invariant 2: [`FrameReader::next`] is cancel safe. No received data is lost if its future is
+//! dropped.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Bytes of a frame's length.
+/// Size of a frame's length prefix.
 const LENGTH_BYTES: usize = 4;
 
-/// Read at once; a frame that fits is copied out of the buffer, which stays.
+/// Size of the read buffer. Small frames are copied out of it, so that it can be reused.
 const BUFFER_BYTES: usize = 16 << 10;
 
-/// Allocated for a larger frame before more of it has arrived.
+/// Maximum initial allocation for a frame, before more of it has arrived.
 const STEP_BYTES: usize = 1 << 20;
 
-/// Why there is no next frame.
+/// An error from reading a frame.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
     #[error(transparent)]
@@ -27,7 +29,7 @@ pub(crate) enum FrameError {
     TooLarge { bytes: usize, limit: usize },
 }
 
-/// A frame of which a part has arrived.
+/// A partly received frame.
 struct Partial {
     bytes: BytesMut,
     length: usize,
@@ -50,7 +52,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// The next frame; none if the stream ended between two frames.
+    /// Returns the next frame, or `None` if the stream ended at a frame boundary.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, FrameError> {
         loop {
             if let Some(frame) = self.complete()? {
@@ -77,7 +79,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self.stream.read_buf(&mut space).await
     }
 
-    /// A frame that has arrived whole.
+    /// Returns the current frame if it has been completely received.
     fn complete(&mut self) -> Result<Option<Bytes>, FrameError> {
         if self.partial.is_none() {
             self.partial = self.begin()?;
@@ -87,7 +89,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Ok(frame.map(|frame| frame.bytes.freeze()))
     }
 
-    /// Takes a length from the buffer, and what is there of its frame.
+    /// Parses a length prefix from the buffer, and starts a frame with the bytes that are already
+    /// buffered.
     fn begin(&mut self) -> Result<Option<Partial>, FrameError> {
         let Some(&length) = self.buffer.first_chunk::<LENGTH_BYTES>() else {
             return Ok(None);
@@ -119,12 +122,13 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 pub(crate) struct FrameWriter<W> {
     stream: W,
     stall_max: Duration,
-    /// A frame was begun and not ended: whatever follows would be read as its rest.
+    /// Whether a frame was only partly written. The peer would read any further data as the rest of
+    /// that frame.
     torn: bool,
 }
 
 impl<W: AsyncWrite + Unpin> FrameWriter<W> {
-    /// A write of which `stream` takes no byte for `stall_max` fails.
+    /// Creates a writer. A write fails if `stream` accepts no data for `stall_max`.
     pub(crate) fn new(stream: W, stall_max: Duration) -> Self {
         Self {
             stream,
@@ -133,10 +137,11 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         }
     }
 
-    /// Writes a frame of at most `u32::MAX` bytes. After an error, or if it is dropped half way, all later ones fail.
+    /// Writes a frame of at most `u32::MAX` bytes. If a write fails or is cancelled partway, all
+    /// later writes fail.
     pub(crate) async fn write(&mut self, frame: Bytes) -> io::Result<()> {
         if self.torn {
-            let what = "an earlier frame wasn't written to its end";
+            let what = "an earlier frame was only partly written";
             return Err(io::Error::new(io::ErrorKind::BrokenPipe, what));
         }
         let length = u32::try_from(frame.len()).map_err(io::Error::other)?;
@@ -157,7 +162,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         let limit = self.stall_max;
         let written = tokio::time::timeout(limit, self.stream.write_buf(bytes)).await;
         written.unwrap_or_else(|_| {
-            let what = format!("the peer took nothing for {limit:?}");
+            let what = format!("write timed out: the peer accepted no data for {limit:?}");
             Err(io::Error::new(io::ErrorKind::TimedOut, what))
         })
     }
@@ -171,7 +176,7 @@ mod tests {
 
     const LIMIT: usize = 40_000;
 
-    /// Runs what waits for nothing but tokio's clock.
+    /// Runs a future on a paused tokio clock.
     fn run<T>(future: impl Future<Output = T>) -> T {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_time().start_paused(true).build().unwrap();
@@ -189,15 +194,15 @@ mod tests {
         })
     }
 
-    /// The bytes of `docs/formats.md`, "Frames on TCP".
+    /// Checks the byte layout documented in `docs/formats.md`, "Frames on TCP".
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let frames = [b"ab".to_vec(), Vec::new(), vec![7; 258]];
         let expected = [&b"\x02\0\0\0ab\0\0\0\0\x02\x01\0\0"[..], &[7; 258]].concat();
         assert_eq!(framed(&frames), expected);
     }
 
-    /// Reads to the end, or to the first error.
+    /// Reads frames until the end of the stream or the first error.
     async fn read(stream: impl AsyncRead + Unpin) -> (Vec<Bytes>, Option<FrameError>) {
         let mut reader = FrameReader::new(stream, LIMIT);
         let mut frames = Vec::new();
@@ -227,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_above_the_limit_is_refused_and_nothing_allocated() {
+    fn oversized_length_is_rejected_without_allocating() {
         let bytes = u32::MAX.to_le_bytes();
         let mut reader = FrameReader::new(&bytes[..], LIMIT);
         let error = run(reader.next()).unwrap_err();
@@ -238,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_follows_what_arrived_not_what_was_announced() {
+    fn allocation_follows_received_bytes_rather_than_the_announced_length() {
         let mut bytes = (64u32 << 20).to_le_bytes().to_vec();
         bytes.extend_from_slice(&[7; 100]);
         let mut reader = FrameReader::new(&bytes[..], 64 << 20);
@@ -249,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_ends_within_a_frame_is_told_from_one_that_ends_behind_it() {
+    fn end_of_stream_is_an_error_only_inside_a_frame() {
         let bytes = framed(&[vec![1; 10], vec![], vec![2; 30_000]]);
         for end in 0..bytes.len() {
             let (frames, error) = run(read(&bytes[..end]));
@@ -264,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_was_given_up_goes_on_where_it_was() {
+    fn cancelled_read_resumes_without_losing_data() {
         run(async {
             let bytes = framed_in(&[vec![5; 30_000]]).await;
             let (near, mut far) = tokio::io::duplex(64 << 10);
@@ -291,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_ends_when_nothing_is_taken_and_progress_is_enough() {
+    fn write_times_out_only_without_progress() {
         run(async {
             let (near, mut far) = tokio::io::duplex(100);
             let mut writer = FrameWriter::new(near, Duration::from_secs(1));
@@ -306,14 +311,14 @@ mod tests {
             written.unwrap();
             let stalled = writer.write(vec![1; 500].into()).await.unwrap_err();
             assert_eq!(stalled.kind(), io::ErrorKind::TimedOut);
-            assert!(stalled.to_string().contains("nothing for 1s"), "{stalled}");
+            assert!(stalled.to_string().contains("no data for 1s"), "{stalled}");
             let torn = writer.write(Bytes::new()).await.unwrap_err();
             assert_eq!(torn.kind(), io::ErrorKind::BrokenPipe);
         });
     }
 
     #[test]
-    fn a_write_that_was_given_up_half_way_is_the_last() {
+    fn writes_fail_after_a_cancelled_write() {
         run(async {
             let (near, _far) = tokio::io::duplex(100);
             let mut writer = FrameWriter::new(near, Duration::from_secs(60));
@@ -328,7 +333,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(128))]
 
         #[test]
-        fn frames_are_read_as_they_were_written(
+        fn frames_round_trip(
             lengths in proptest::collection::vec(0..LIMIT, 0..6),
             pieces in proptest::collection::vec(1..20_000usize, 1..6),
         ) {
@@ -339,7 +344,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_panic_or_pass_the_limit(
+        fn arbitrary_bytes_never_panic_or_exceed_the_limit(
             bytes in proptest::collection::vec(any::<u8>(), 0..300),
             small in any::<bool>(),
             pieces in proptest::collection::vec(1..30usize, 1..4),

@@ -1,9 +1,11 @@
-//! The three messages before the first frame, as either side plays them.
+//! Both sides of the three-message handshake that precedes the first frame.
 //!
-//! Invariant 1: bytes are read exactly up to a message's end, so that none of the first frame is lost.
-//! Invariant 2: nothing is answered to bytes that aren't ours.
+//! Invariant 1: reads stop exactly at the end of a message, so no byte of the first frame is
+//! consumed.
 //!
-//! It sets no deadline: whoever calls it does.
+//! Invariant 2: a peer that speaks another protocol gets no response.
+//!
+//! The caller is responsible for timeouts.
 
 use crate::hello::{
     self, Answer, BODY_BYTES_MAX, Call, Card, HEAD_BYTES, HelloError, MAGIC, VERSION, Verdict,
@@ -15,20 +17,20 @@ use sqlrep_core::TransportError;
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Why there is no link.
+/// The reason why a handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    #[error("the connection broke during the handshake: {0}")]
+    #[error("the connection failed during the handshake: {0}")]
     Io(#[from] io::Error),
     #[error("{0}")]
     Foreign(Foreign),
-    #[error("it speaks protocol {0}")]
+    #[error("the peer uses protocol version {0}")]
     Version(u16),
     #[error(transparent)]
     Hello(#[from] HelloError),
     #[error("{0}")]
     Refused(String),
-    #[error("this node called itself")]
+    #[error("this node connected to itself")]
     Itself,
     #[error("{0}")]
     OtherCluster(String),
@@ -36,7 +38,7 @@ pub(crate) enum Failure {
     Busy(String),
 }
 
-/// Who speaks when it isn't a node.
+/// The protocol of a peer that isn't a sqlrep node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Foreign {
     Http,
@@ -47,9 +49,9 @@ pub(crate) enum Foreign {
 impl std::fmt::Display for Foreign {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::Http => "it speaks HTTP",
-            Self::Tls => "it speaks TLS",
-            Self::Unknown => "it speaks another protocol",
+            Self::Http => "the peer speaks HTTP",
+            Self::Tls => "the peer speaks TLS",
+            Self::Unknown => "the peer speaks an unknown protocol",
         })
     }
 }
@@ -71,28 +73,29 @@ impl Foreign {
         let begins = |word: &&[u8]| bytes.starts_with(word);
         match bytes {
             _ if HTTP.iter().any(begins) => Self::Http,
-            // A hello or an alert record.
+            // A TLS alert or handshake record.
             [0x15 | 0x16, 3, ..] => Self::Tls,
             _ => Self::Unknown,
         }
     }
 
-    /// For whoever gave the address.
+    /// Returns the end of an error message for the operator who configured the address.
     fn advice(self) -> &'static str {
         match self {
             Self::Http => {
-                "seems to serve HTTP: addresses of members and --join take raft addresses, not those for clients"
+                "appears to serve HTTP: member addresses and --join must be Raft addresses, not \
+                 client addresses"
             }
             Self::Tls => "expects TLS",
             Self::Unknown => {
-                "answers in a protocol that isn't ours: check the address, it must be a node's raft address"
+                "speaks an unknown protocol: check that it is a node's Raft address"
             }
         }
     }
 }
 
 impl Failure {
-    /// As the side that called `address` reports it.
+    /// Converts the failure to the error that the side connecting to `address` reports.
     pub(crate) fn of_call(self, us: &Card, address: &str) -> TransportError {
         let message = match self {
             Self::Io(source) => {
@@ -126,11 +129,11 @@ impl Failure {
             Self::Refused(message) => message,
             Self::Foreign(foreign) => {
                 let advice = foreign.advice();
-                format!("node {} called an address that {advice}", us.node)
+                format!("node {} connected to an address that {advice}", us.node)
             }
             Self::Version(other) => format!(
-                "node {} (release {}) speaks protocol {VERSION} and the other side protocol {other}: run releases that \
-                 share a protocol on all nodes",
+                "node {} (release {}) uses protocol version {VERSION}, but the peer uses version \
+                 {other}: run releases with the same protocol version on all nodes",
                 us.node, us.release
             ),
         };
@@ -139,7 +142,7 @@ impl Failure {
         }
     }
 
-    /// What a refusal is between these two.
+    /// Reclassifies a rejection as `OtherCluster` if the two nodes belong to different clusters.
     fn between(self, us: &Card, other: &Card) -> Self {
         match self {
             Self::Refused(message) if judge::differ(us.cluster, other.cluster) => {
@@ -151,10 +154,10 @@ impl Failure {
 }
 
 fn no_link(address: &str, message: &str) -> String {
-    format!("no link with {address}: {message}")
+    format!("failed to connect to {address}: {message}")
 }
 
-/// Plays the caller; `judge` is its judgement about who answered.
+/// Performs the connecting side of the handshake. `judge` validates the listener's identity.
 pub(crate) async fn call(
     reading: &mut (impl AsyncRead + Unpin),
     writing: &mut (impl AsyncWrite + Unpin),
@@ -172,7 +175,7 @@ pub(crate) async fn call(
     Ok(listener)
 }
 
-/// Plays the listener; `judge` is its judgement about who called.
+/// Performs the accepting side of the handshake. `judge` validates the caller's request.
 pub(crate) async fn answer(
     reading: &mut (impl AsyncRead + Unpin),
     writing: &mut (impl AsyncWrite + Unpin),
@@ -181,7 +184,7 @@ pub(crate) async fn answer(
 ) -> Result<Call, Failure> {
     let received = read::<Call>(reading).await;
     if let Err(Failure::Version(_)) = received {
-        // The head is enough for the caller to tell the versions apart.
+        // The caller needs only the header of this response to report the version mismatch.
         write(writing, &answer_of(us, Verdict::Refused(String::new()))).await?;
     }
     let mut call = received?;
@@ -219,7 +222,8 @@ async fn write(
 async fn read<T: DeserializeOwned>(reading: &mut (impl AsyncRead + Unpin)) -> Result<T, Failure> {
     let (version, bytes) = hello::parse_head(read_head(reading).await?);
     if version != VERSION {
-        // Bytes left unread would make the kernel reset the connection before the other side has read the answer.
+        // Drain the body. Closing with unread data would reset the connection before the peer has
+        // read the response.
         let mut rest = reading.take(bytes as u64);
         tokio::io::copy(&mut rest, &mut tokio::io::sink()).await?;
         return Err(Failure::Version(version));
@@ -232,14 +236,15 @@ async fn read<T: DeserializeOwned>(reading: &mut (impl AsyncRead + Unpin)) -> Re
     Ok(hello::decode(&body)?)
 }
 
-/// Reads a head, and stops at the first byte that can't belong to one.
+/// Reads a message header, and fails as soon as the received bytes differ from the magic number.
 async fn read_head(reading: &mut (impl AsyncRead + Unpin)) -> Result<[u8; HEAD_BYTES], Failure> {
     let mut head = [0; HEAD_BYTES];
     let mut here = 0;
     while here < HEAD_BYTES {
         let read = reading.read(&mut head[here..]).await?;
         if read == 0 {
-            let what = "it hung up during the handshake: is that a node's raft address, not the one for clients?";
+            let what = "the peer closed the connection during the handshake: check that this is a \
+                 node's Raft address and not its client address";
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, what).into());
         }
         here += read;
@@ -263,7 +268,7 @@ mod tests {
         runtime.unwrap().block_on(future)
     }
 
-    /// What a listener makes of `bytes`, and what it answered.
+    /// Feeds `bytes` to the accepting side, and returns its result and its response.
     fn listen_to(bytes: &[u8]) -> (Result<Call, Failure>, Vec<u8>) {
         let mut answered = Vec::new();
         let mut bytes = bytes;
@@ -286,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_call_is_heard_and_a_shorter_one_isnt() {
+    fn complete_handshake_succeeds_and_truncated_one_fails() {
         let bytes = whole_call();
         assert_eq!(listen_to(&bytes).0.unwrap().caller, card(1));
         for end in 0..bytes.len() {
@@ -296,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_hear_nothing() {
+    fn foreign_protocols_get_no_response() {
         for (bytes, who) in [
             (&b"GET / HTTP/1.1\r\n\r\n"[..], Foreign::Http),
             (b"\x16\x03\x01\x02\x00", Foreign::Tls),
@@ -310,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_answered_with_ours() {
+    fn version_mismatch_gets_a_response_with_our_version() {
         let mut bytes = whole_call();
         bytes[8] = 9;
         let (heard, answered) = listen_to(&bytes);
@@ -322,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_above_the_limit_is_refused_before_the_body() {
+    fn oversized_length_is_rejected_before_reading_the_body() {
         let head = [&MAGIC[..], &VERSION.to_le_bytes(), &u16::MAX.to_le_bytes()].concat();
         let (heard, answered) = listen_to(&head);
         let refused = matches!(heard, Err(Failure::Hello(HelloError::TooLarge(65535))));
@@ -331,7 +336,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_panic_on_either_side(
+        fn arbitrary_bytes_never_panic_on_either_side(
             bytes in proptest::collection::vec(any::<u8>(), 0..120),
             ours in any::<bool>(),
         ) {

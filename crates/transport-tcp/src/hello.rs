@@ -1,7 +1,8 @@
-//! What two nodes tell each other before the first frame, and its bytes.
+//! The handshake messages and their encoding.
 //!
-//! A message is a head of [`HEAD_BYTES`], equal in all protocol versions, and a body of at most [`BODY_BYTES_MAX`]
-//! bytes. It doesn't judge: `judge.rs` does.
+//! A message consists of a header of [`HEAD_BYTES`] bytes, whose layout is the same in all protocol
+//! versions, and a body of at most [`BODY_BYTES_MAX`] bytes. The `validate` module decides whether
+//! two nodes are compatible.
 
 use crate::Identity;
 use crate::options::TEXT_BYTES_MAX;
@@ -9,27 +10,28 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sqlrep_core::{ClusterId, DirectoryId, Lane, NodeId};
 
-/// Sent first.
+/// The magic number that starts every handshake message.
 pub(crate) const MAGIC: [u8; 8] = *b"\xd3sqlrep\n";
 
-/// What is spoken behind the head: these messages, the frames, and what `core` puts into them.
+/// The protocol version. It covers the handshake messages, the framing, and the messages that
+/// `core` sends in frames.
 pub(crate) const VERSION: u16 = 3;
 
-/// Magic, version, length of the body.
+/// Size of the header: magic number, version and body length.
 pub(crate) const HEAD_BYTES: usize = 12;
 
 pub(crate) const BODY_BYTES_MAX: usize = 4096;
 
-/// The longest text of a refusal.
+/// Maximum length of a rejection message.
 const MESSAGE_BYTES_MAX: usize = 1024;
 
-/// First byte of a body.
+/// The format version, which is the first byte of a body.
 const FORMAT: u8 = 1;
 
-/// What a node tells of itself.
+/// The identity that a node presents in the handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Card {
-    /// Zero while it belongs to none.
+    /// The node's cluster, or zero if it has none yet.
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
     pub(crate) directory: DirectoryId,
@@ -39,31 +41,32 @@ pub(crate) struct Card {
     pub(crate) release: String,
 }
 
-/// The first message, of the caller.
+/// The first message, sent by the connecting node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Call {
     pub(crate) caller: Card,
     #[serde(with = "LaneCode")]
     pub(crate) lane: Lane,
-    /// Who should answer; none while that isn't known.
+    /// The node that the caller expects at this address, or `None` if that is unknown.
     pub(crate) expects: Option<NodeId>,
 }
 
-/// The second message, of the listener.
+/// The second message, sent by the accepting node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Answer {
     pub(crate) listener: Card,
     pub(crate) verdict: Verdict,
 }
 
-/// The third message, of the caller. From here on there are frames, or nothing.
+/// One side's decision. The caller's decision is the third and last message; frames follow if both
+/// sides accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Verdict {
-    /// The two belong together.
+    /// The nodes are compatible.
     Accepted,
-    /// The two nodes don't belong together.
+    /// The nodes are incompatible, for the given reason.
     Refused(String),
-    /// The other side has no place for a link now.
+    /// The node can't accept another link at the moment.
     Busy(String),
 }
 
@@ -76,12 +79,13 @@ enum LaneCode {
     Client,
 }
 
-/// Why bytes are no message.
+/// An error from decoding a handshake message. The texts are noun phrases, because
+/// `TransportError::Malformed` reports them as something that the peer sent.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HelloError {
-    #[error("a handshake of {0} bytes, the limit is {BODY_BYTES_MAX}")]
+    #[error("a handshake of {0} bytes, above the limit of {BODY_BYTES_MAX}")]
     TooLarge(usize),
-    #[error("a handshake in format {0}, this release knows {FORMAT}")]
+    #[error("a handshake in unsupported format {0} (expected {FORMAT})")]
     Format(u8),
     #[error("a malformed handshake: {0}")]
     Malformed(String),
@@ -102,7 +106,7 @@ impl Card {
 }
 
 impl Verdict {
-    /// The refusal if there is one, cut to the size that travels and without what could disturb a terminal.
+    /// Converts a validation result to a decision, with a sanitized rejection message.
     pub(crate) fn of(judged: Result<(), String>) -> Self {
         match judged {
             Ok(()) => Self::Accepted,
@@ -111,38 +115,40 @@ impl Verdict {
     }
 }
 
-/// The beginning of a text, in one line.
+/// Truncates a message to the maximum length, and replaces control characters so that it is safe to
+/// print.
 pub(crate) fn tame(text: &str) -> String {
     let end = text.floor_char_boundary(MESSAGE_BYTES_MAX);
     let line = |c: char| if c.is_control() { ' ' } else { c };
     text[..end].chars().map(line).collect()
 }
 
-/// The version and the length of the body that a head announces. The caller has compared the magic.
+/// Returns the version and the body length from a header. The caller must have checked the magic
+/// number.
 pub(crate) fn parse_head(head: [u8; HEAD_BYTES]) -> (u16, usize) {
     let [.., v0, v1, n0, n1] = head;
     let bytes = u16::from_le_bytes([n0, n1]);
     (u16::from_le_bytes([v0, v1]), usize::from(bytes))
 }
 
-/// Head and body of `message`.
+/// Encodes the header and body of `message`.
 pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
     let mut body = vec![FORMAT];
     bincode::serde::encode_into_std_write(message, &mut body, bincode::config::standard())
-        .expect("our own types have an encoding, and memory takes any bytes");
-    assert!(body.len() <= BODY_BYTES_MAX, "texts are bounded");
-    let length = u16::try_from(body.len()).expect("bounded a line above");
+        .expect("encoding a handshake message into memory can't fail");
+    assert!(body.len() <= BODY_BYTES_MAX, "the strings in a handshake message are bounded");
+    let length = u16::try_from(body.len()).expect("the body length was just checked");
     let head = [&MAGIC[..], &VERSION.to_le_bytes(), &length.to_le_bytes()];
     let mut bytes = head.concat();
     bytes.append(&mut body);
     bytes
 }
 
-/// Reads a body back.
+/// Decodes a message body.
 pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, HelloError> {
     let malformed = |what: &dyn ToString| HelloError::Malformed(what.to_string());
     let Some((&format, rest)) = body.split_first() else {
-        return Err(malformed(&"it is empty"));
+        return Err(malformed(&"the body is empty"));
     };
     if format != FORMAT {
         return Err(HelloError::Format(format));
@@ -152,18 +158,19 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, HelloError> 
     let (message, read) = decoded.map_err(|error| malformed(&error))?;
     match rest.len() - read {
         0 => Ok(message),
-        left => Err(malformed(&format!("{left} bytes behind its end"))),
+        left => Err(malformed(&format!("{left} trailing bytes"))),
     }
 }
 
-/// The same card with its texts within bounds and in one line: it is shown to operators.
+/// Validates that the strings of a peer's identity are short and contain no control characters,
+/// because they are shown to operators.
 pub(crate) fn checked(card: Card) -> Result<Card, HelloError> {
     let texts = [&card.mode, &card.engine, &card.release];
     let bad = |text: &&&String| text.len() > TEXT_BYTES_MAX || text.chars().any(char::is_control);
     match texts.iter().find(bad) {
         None => Ok(card),
         Some(text) => Err(HelloError::Malformed(format!(
-            "a text of {} bytes that isn't one line of at most {TEXT_BYTES_MAX}",
+            "a string of {} bytes contains control characters or exceeds {TEXT_BYTES_MAX} bytes",
             text.len()
         ))),
     }
@@ -199,7 +206,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn messages_are_read_as_they_were_written() {
+    fn messages_round_trip() {
         for lane in Lane::ALL {
             let call = Call { lane, ..call() };
             assert_eq!(decode(body(&encode(&call))), Ok(call));
@@ -217,9 +224,9 @@ pub(crate) mod tests {
         }
     }
 
-    /// The bytes of protocol 3, format 1: other releases read them.
+    /// Checks the encoding of protocol 3, format 1, which other releases must be able to read.
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let bytes = encode(&call());
         let head = [0xd3, b's', b'q', b'l', b'r', b'e', b'p', b'\n', 3, 0];
         assert_eq!(bytes[..10], head);
@@ -229,9 +236,9 @@ pub(crate) mod tests {
         assert_eq!(body(&bytes), expected);
     }
 
-    /// The numbers of `docs/formats.md`, "Handshake".
+    /// Checks the codes documented in `docs/formats.md`, "Handshake".
     #[test]
-    fn the_numbers_of_lanes_and_verdicts_stay_what_they_are() {
+    fn lane_and_decision_codes_are_stable() {
         for (number, lane) in (0..).zip(Lane::ALL) {
             let bytes = encode(&Call { lane, ..call() });
             assert_eq!(bytes[bytes.len() - 3..], [number, 1, 2]);
@@ -246,14 +253,14 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn each_way_to_be_malformed_is_told_apart() {
+    fn malformed_bodies_have_distinct_errors() {
         let good = encode(&call());
         let good = body(&good);
         assert!(matches!(decode::<Call>(&[]), Err(HelloError::Malformed(_))));
         assert_eq!(decode::<Call>(&[9]), Err(HelloError::Format(9)));
         let longer = [good, &[0]].concat();
         let error = decode::<Call>(&longer).unwrap_err().to_string();
-        assert_eq!(error, "a malformed handshake: 1 bytes behind its end");
+        assert_eq!(error, "a malformed handshake: 1 trailing bytes");
         for end in 1..good.len() {
             let cut = decode::<Call>(&good[..end]);
             assert!(matches!(cut, Err(HelloError::Malformed(_))), "{end}");
@@ -261,7 +268,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn texts_for_operators_are_bounded_and_in_one_line() {
+    fn displayed_strings_are_bounded_and_single_line() {
         let long = "é".repeat(1000);
         assert_eq!(tame(&long).len(), MESSAGE_BYTES_MAX);
         assert_eq!(tame("a\x1b[2J\nb"), "a [2J b");
@@ -290,7 +297,7 @@ pub(crate) mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), formatted in any::<bool>()) {
+        fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200), formatted in any::<bool>()) {
             let mut bytes = bytes;
             if formatted && let Some(first) = bytes.first_mut() {
                 *first = FORMAT;

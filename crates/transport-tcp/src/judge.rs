@@ -1,23 +1,24 @@
-//! Whether two nodes belong together, and how an operator hears that they don't.
+//! Decides whether two nodes may be linked, and builds the error message if not.
 //!
-//! Both sides call the same functions on the same two cards, so that they judge alike; what only one of them knows
-//! (its cluster's members and their data directories) it judges alone and tells the other. Every message names both.
+//! Both sides run the same checks on the same two identities, so they reach the same result. Checks
+//! that depend on local knowledge, such as the cluster's members and their data directories, run on
+//! one side, which sends its result to the other. Every message names both nodes.
 
 use crate::hello::{Call, Card};
 use sqlrep_core::{ClusterId, DirectoryId, Lane, NodeId};
 use std::collections::BTreeMap;
 
-/// No cluster yet.
+/// The cluster id of a node that has no cluster yet.
 const NONE: ClusterId = ClusterId(0);
 
-/// Whether both have a cluster, and not the same one.
+/// Returns whether both ids are set and differ.
 pub(crate) fn differ(one: ClusterId, other: ClusterId) -> bool {
     one != NONE && other != NONE && one != other
 }
 
 type Judged = Result<(), String>;
 
-/// What both sides can tell from what they said.
+/// Runs the checks that depend only on the handshake messages.
 pub(crate) fn judge(call: &Call, listener: &Card) -> Judged {
     let caller = &call.caller;
     not_itself(caller, listener)?;
@@ -32,8 +33,9 @@ fn not_itself(caller: &Card, listener: &Card) -> Judged {
         return Ok(());
     }
     Err(format!(
-        "node {} called node {}, and both run on data directory {}: a node called itself, or a data directory was \
-         copied; name the addresses of other nodes, and give each node a directory of its own",
+        "node {} connected to node {}, and both use data directory {}: either a node connected \
+         to itself or a data directory was copied; specify the addresses of other nodes, and \
+         give each node its own directory",
         caller.node, listener.node, caller.directory
     ))
 }
@@ -44,8 +46,8 @@ fn same_cluster(caller: &Card, listener: &Card) -> Judged {
         return Ok(());
     }
     Err(format!(
-        "node {} belongs to cluster {} and node {} to cluster {}: an address leads to a node of another cluster, or a \
-         data directory of another cluster was put in place",
+        "node {} belongs to cluster {}, but node {} belongs to cluster {}: an address points to \
+         a node of another cluster, or a node is using a data directory of another cluster",
         caller.node, caller.cluster, listener.node, listener.cluster
     ))
 }
@@ -55,8 +57,8 @@ fn same_mode(caller: &Card, listener: &Card) -> Judged {
         return Ok(());
     }
     Err(format!(
-        "node {} runs in mode {:?} and node {} in mode {:?}: all nodes of a cluster run in one mode, chosen when it is \
-         formed",
+        "node {} runs in mode {:?}, but node {} runs in mode {:?}: all nodes must use the mode \
+         that was chosen when the cluster was formed",
         caller.node, caller.mode, listener.node, listener.mode
     ))
 }
@@ -65,11 +67,13 @@ fn as_expected(call: &Call, listener: &Card) -> Judged {
     match call.expects {
         Some(expected) if expected == listener.node => Ok(()),
         Some(expected) if expected.name() == listener.node.name() => Err(format!(
-            "node {} called node {expected} as it was, and it has come back on data directory {}: it has to join again",
+            "node {} expected node {expected} with its previous data directory, but that node \
+             now uses data directory {}: it must rejoin the cluster",
             call.caller.node, listener.directory
         )),
         Some(expected) => Err(format!(
-            "node {} called node {expected}, and node {} answers at this address: check which node listens there",
+            "node {} expected node {expected}, but found node {} at this address: check which \
+             node listens there",
             call.caller.node, listener.node
         )),
         None => Ok(()),
@@ -81,13 +85,17 @@ fn another_id(caller: &Card, listener: &Card) -> Judged {
         return Ok(());
     }
     Err(format!(
-        "both sides call themselves node {}, on data directories {} and {}: start one of them under another id",
+        "two nodes have the id {}, with data directories {} and {}: start one of them with a \
+         different id",
         caller.node, caller.directory, listener.directory
     ))
 }
 
-/// Whether a node without a cluster may take part in the listener's Raft: only one that the listener's members
-/// know on that very directory, a founder that hasn't yet heard what the cluster is called. The others ask to join.
+/// Checks that a caller without a cluster may use the Raft lanes.
+///
+/// That is allowed only if the listener's membership lists the caller with the same data directory,
+/// as for a founding member that hasn't learned the cluster id yet. Any other node must first join
+/// through the client lane.
 pub(crate) fn takes_part(
     call: &Call,
     listener: &Card,
@@ -100,12 +108,13 @@ pub(crate) fn takes_part(
         return Ok(());
     }
     Err(format!(
-        "node {} belongs to no cluster and node {} to cluster {}: it has to join before it takes part",
+        "node {} belongs to no cluster, but node {} belongs to cluster {}: a node must join the \
+         cluster before it can take part in Raft",
         caller.node, listener.node, listener.cluster
     ))
 }
 
-/// What `us` knows about `stranger` from the cluster's membership.
+/// Checks the peer's data directory against the cluster's membership, if the peer is a member.
 pub(crate) fn known(us: &Card, members: &BTreeMap<NodeId, DirectoryId>, stranger: &Card) -> Judged {
     match members.get(&stranger.node) {
         Some(directory) => directory_is(us, *directory, stranger),
@@ -113,25 +122,27 @@ pub(crate) fn known(us: &Card, members: &BTreeMap<NodeId, DirectoryId>, stranger
     }
 }
 
-/// `us` knows `stranger` on `directory`; zero if it doesn't know.
+/// Checks that the peer uses the expected `directory`. Zero means that the directory is unknown.
 pub(crate) fn directory_is(us: &Card, directory: DirectoryId, stranger: &Card) -> Judged {
     if directory == DirectoryId(0) || directory == stranger.directory {
         return Ok(());
     }
     Err(format!(
-        "node {} runs on data directory {}, and node {} knows it on {directory}: its disk was emptied, or its \
-         directory was copied or replaced. A node that lost its data must not vote under its old id: `remove` node \
-         {}, then let it join under a new id with an empty directory",
+        "node {} uses data directory {}, but node {} expects {directory}: its disk was wiped, or \
+         its directory was copied or replaced. A node that lost its data must not vote under its \
+         old id: `remove` node {}, then let it join under a new id with an empty directory",
         stranger.node, stranger.directory, us.node, stranger.node
     ))
 }
 
-/// Tells that two engines differ: their databases may come to differ in bytes, which is repaired and counted.
+/// Returns a warning if the two nodes have different SQLite builds. Their databases may then
+/// diverge at the byte level, which is repaired and counted.
 pub(crate) fn engines_differ(us: &Card, other: &Card) -> Option<String> {
     let same = us.engine == other.engine && us.engine_digest == other.engine_digest;
     (!same).then(|| {
         format!(
-            "node {} has SQLite {:?} with options {:016x}, node {} has {:?} with {:016x}: run one release on all nodes",
+            "node {} has SQLite {:?} with options {:016x}, but node {} has {:?} with {:016x}: \
+             run the same release on all nodes",
             us.node, us.engine, us.engine_digest, other.node, other.engine, other.engine_digest
         )
     })
@@ -158,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_node_may_ask_and_be_called_and_takes_part_as_a_known_founder_only() {
+    fn node_without_a_cluster_uses_raft_lanes_only_as_a_known_founder() {
         for (caller, listener, lane, fits) in [
             (7, 7, Lane::Append, true),
             (7, 8, Lane::Client, false),
@@ -190,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_is_compared() {
+    fn unexpected_node_and_self_connection_are_rejected() {
         let fits = |expects| judge(&call(card(1), Lane::Append, expects), &card(2));
         assert_eq!(fits(None), Ok(()));
         assert_eq!(fits(Some(2)), Ok(()));
@@ -200,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_isnt_known_isnt_compared() {
+    fn unknown_directory_is_not_compared() {
         let us = card(1);
         let members = |directory| BTreeMap::from([(card(2).node, DirectoryId(directory))]);
         assert!(known(&us, &members(0xd2), &card(2)).is_ok());
@@ -210,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn engines_are_told_apart_by_source_and_options() {
+    fn engines_are_compared_by_source_id_and_options() {
         assert_eq!(engines_differ(&card(1), &card(2)), None);
         let other = Card {
             engine_digest: 10,

@@ -1,49 +1,55 @@
-//! Links between nodes over TCP: [`sqlrep_core::Transport`] with a handshake, frames and back-pressure.
+//! Links between nodes over TCP: an implementation of [`sqlrep_core::Transport`] with a handshake,
+//! framing and back-pressure.
 //!
-//! # The way of a link
+//! # Establishing a link
 //!
 //! ```text
-//!  caller                                    listener
-//!  connect ─────────────────────────────────► one of a few handshakes at once, cut at a deadline
-//!  Call: who I am, lane, whom I expect ─────► judges
-//!           judges ◄───────────────────────── Answer: who I am, verdict
-//!  Verdict ─────────────────────────────────► Transport::accept
-//!  frames ◄─────────────────────────────────► frames
+//!  caller                                       listener
+//!  connect ───────────────────────────────────► limited concurrent handshakes, with a timeout
+//!  Hello: identity, lane, expected node ──────► validates
+//!  validates ◄───────────────────────────────── HelloResponse: identity, decision
+//!  Decision ──────────────────────────────────► Transport::accept
+//!  frames ◄───────────────────────────────────► frames
 //! ```
 //!
-//! Both sides judge, with the same function, and each tells the other its verdict: a refusal is an error where the
-//! link was asked for, and an event in the log of the node that was called. What is compared: cluster, mode, node ids, data directories.
+//! Both sides compare the cluster, mode, node ids and data directories with the same function, and
+//! send each other their decision. A rejection is returned as an error to the caller, and is logged
+//! by the listener.
 //!
-//! # On the wire
+//! # Wire format
 //!
-//! | bytes | what |
+//! | bytes | field |
 //! | --- | --- |
 //! | each handshake message | see below |
-//! | 4 | a frame's length n, u32 little-endian, at most [`Lane::frame_bytes_max`](sqlrep_core::Lane::frame_bytes_max) |
-//! | n | the frame |
+//! | 4 | a frame's length n, u32 little-endian |
+//! | n | the frame, at most [`Lane::frame_bytes_max`](sqlrep_core::Lane::frame_bytes_max) bytes |
 //!
 //! ## Handshake messages
 //!
-//! | bytes | what |
+//! | bytes | field |
 //! | --- | --- |
-//! | 8 | `d3 73 71 6c 72 65 70 0a`: no word of HTTP or TLS, so that such a server answers at once |
+//! | 8 | `d3 73 71 6c 72 65 70 0a`: invalid in HTTP and TLS, so such a server fails at once |
 //! | 2 | protocol version, 3 |
 //! | 2 | length n of the body, at most 4096 |
 //! | 1 | format of the body, 1 |
-//! | n - 1 | in bincode's variable-length encoding: `Call`, `Answer` or `Verdict`, as they stand in `src/hello.rs` |
+//! | n - 1 | `Hello`, `HelloResponse` or `Decision` (`src/hello.rs`), in bincode's varint encoding |
 //!
-//! The first 12 bytes are the same in every protocol version, so that any two releases can name each other's.
+//! The layout of the first 12 bytes is the same in every protocol version, so any two releases can
+//! report each other's version.
 //!
 //! # Back-pressure
 //!
-//! There is no task and no queue between a sender and its socket: a frame is written by who sends it, in one system
-//! call with its length, and the sender waits while the kernel's buffer is full. So the bound of a link's
-//! queue is its socket's buffers and one frame. A peer that takes nothing for
-//! [`write_stall_max`](Options::write_stall_max) loses the link.
+//! There is no task or queue between a sender and its socket. The sender writes each frame and its
+//! length in one system call, and waits while the kernel's buffer is full. A link therefore buffers
+//! at most its socket's buffers plus one frame. If a peer accepts no data for
+//! [`write_stall_max`](Options::write_stall_max), the link fails.
 //!
-//! It doesn't do: retries and back-off (the caller's), or the meaning of a frame.
-//! Whoever reaches the port and speaks the protocol is believed what it says of itself; with [`LinkTls`] only who has a trusted certificate
-//! reaches it.
+//! Retries, backoff and the contents of frames are left to the caller.
+//!
+//! # Security
+//!
+//! The handshake doesn't authenticate peers: any client that can reach the port is trusted to state
+//! its identity. Use [`LinkTls`] to admit only peers with a trusted certificate.
 #![forbid(unsafe_code)]
 
 mod callers;

@@ -1,8 +1,9 @@
-//! Both halves of a link, and what ties them together.
+//! The sending and receiving halves of a link, and their shared state.
 //!
-//! Invariant 1: a link that failed in one direction is over in both; what has arrived by then can still be received, as
-//! the other side may have said why it gave up.
-//! Invariant 2: a link counts as one until both of its halves are dropped.
+//! Invariant 1: a failure in one direction ends the link in both. Frames that have already arrived
+//! can still be received, because the peer may have sent the reason for closing.
+//!
+//! Invariant 2: a link counts toward the limit until both of its halves are dropped.
 
 use crate::frames::{FrameError, FrameReader, FrameWriter};
 use crate::options::{Counters, count};
@@ -16,19 +17,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
-/// Whether a link goes on.
+/// The status of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Open,
-    /// One of its directions failed.
+    /// Sending or receiving has failed.
     Broken,
     Closed,
 }
 
-/// What the halves of a link share.
+/// The state that the two halves of a link share.
 pub(crate) struct Tie {
     state: watch::Sender<State>,
-    /// The other side, for people.
+    /// The peer's address, for error messages.
     address: String,
     lane: Lane,
     counters: Arc<Counters>,
@@ -79,7 +80,7 @@ impl Tie {
         }
     }
 
-    /// Ties two halves. `own` is this node's address.
+    /// Builds a link from the halves of a socket. `own` is this node's address.
     pub(crate) fn link(
         self: Arc<Self>,
         (reading, writing): Halves,
@@ -110,7 +111,7 @@ impl Drop for Tie {
     }
 }
 
-/// Returns once the link is over, with the reason.
+/// Waits until the link fails or is closed, and returns the reason.
 async fn over(state: &mut watch::Receiver<State>, tie: &Tie) -> TransportError {
     let state = state.wait_for(|state| *state != State::Open).await;
     match state.map(|state| *state) {

@@ -1,7 +1,8 @@
-//! The task that answers callers.
+//! The task that accepts incoming connections.
 //!
-//! Each caller's handshake is a task of its own, cut at a deadline; while as many run as may, further callers
-//! wait in the kernel's backlog. When the transport is closed, or this task is dropped with its runtime, they all end.
+//! Each handshake runs in its own task, with a timeout. While the maximum number of handshakes is
+//! running, further connections wait in the kernel's backlog. All handshakes are cancelled when the
+//! transport is closed or this task is dropped with its runtime.
 
 use crate::handshake::{self, Failure};
 use crate::hello::{Call, Verdict};
@@ -14,10 +15,11 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinSet;
 
-/// Pause after a failed accept: it fails for want of file descriptors or memory, which doesn't end at once.
+/// Delay after a failed accept. The usual cause is a lack of file descriptors or memory, so an
+/// immediate retry would fail too.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Answers callers until the transport is closed.
+/// Accepts connections until the transport is closed.
 pub(crate) async fn run(
     listener: Box<dyn Listener>,
     shared: Arc<Shared>,
@@ -35,7 +37,7 @@ pub(crate) async fn run(
                     handshakes.spawn(greet(socket, from, shared.clone(), arrivals.clone()));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "no connection can be accepted for now");
+                    tracing::warn!(%error, "failed to accept a connection on the Raft port; retrying");
                     tokio::time::sleep(PAUSE).await;
                 }
             }
@@ -43,7 +45,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Does the handshake with one caller and hands its link over.
+/// Performs the handshake of one incoming connection, and queues the link for `accept`.
 async fn greet(
     socket: Halves,
     from: SocketAddr,
@@ -52,19 +54,19 @@ async fn greet(
 ) {
     let limit = shared.options.handshake_timeout;
     match in_time(limit, Box::pin(answer(socket, from, &shared))).await {
-        // Nobody accepts any more: the link is dropped, and so ends.
+        // If the receiver is gone, the link is dropped, which closes it.
         Ok(arrival) => drop(arrivals.send(arrival).await),
         Err(Failure::Io(error)) => {
-            tracing::debug!(%from, %error, "a connection ended during its handshake")
+            tracing::debug!(%from, %error, "connection closed during the handshake")
         }
         Err(Failure::Busy(why)) => {
-            tracing::warn!(%from, %why, "a connection waits for its handshake")
+            tracing::warn!(%from, %why, "rejected a connection to the Raft port: no capacity for another link")
         }
-        // Whoever has looked for others by a name finds itself behind it, too.
-        Err(Failure::Itself) => tracing::debug!(%from, "this node called itself"),
+        // This is expected when a DNS name that is used to find peers also resolves to this node.
+        Err(Failure::Itself) => tracing::debug!(%from, "this node connected to itself"),
         Err(failure) => {
             shared.count_refusal();
-            tracing::warn!(%from, %failure, "a connection to the raft port is refused");
+            tracing::warn!(%from, %failure, "rejected a connection to the Raft port");
         }
     }
 }
@@ -88,7 +90,7 @@ async fn answer(socket: Halves, from: SocketAddr, shared: &Shared) -> Result<Arr
     };
     shared.note(&call.caller);
     warn_of_engines(&us, &call.caller, call.lane);
-    let permit = permit.expect("an accepted caller has room");
+    let permit = permit.expect("an accepted connection has a link permit");
     let tied = shared.tie((reading, writing), from.to_string(), call.lane, permit);
     let link = tied.map_err(|error: TransportError| Failure::Busy(error.to_string()))?;
     Ok((call.caller.node, call.lane, link))
@@ -100,6 +102,6 @@ fn take_room(shared: &Shared, permit: &mut Option<OwnedSemaphorePermit>) -> Verd
             *permit = Some(room);
             Verdict::Accepted
         }
-        Err(full) => Verdict::Busy(format!("no room at node {}: {full}", shared.card().node)),
+        Err(full) => Verdict::Busy(format!("node {} can't open another link: {full}", shared.card().node)),
     }
 }

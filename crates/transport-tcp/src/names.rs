@@ -1,6 +1,7 @@
-//! Names that lead to nodes: those of hosts, asked of the machine, and those of services, whose SRV records tell the ports (RFC 2782).
+//! Resolves node addresses: host names through the system resolver, and service names through SRV
+//! records, which include the ports (RFC 2782).
 //!
-//! Each call asks anew: where machines come and go, yesterday's answer is wrong.
+//! Results are never cached, because nodes come and go in dynamic environments.
 
 use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::RData;
@@ -9,12 +10,13 @@ use std::io;
 use std::net::SocketAddr;
 use tokio::net::lookup_host;
 
-/// Whether `address` names a service: the first letter of `_sqlrep._tcp.example.com` can begin no host, and its port isn't told.
+/// Returns whether `address` is a service name such as `_sqlrep._tcp.example.com`. A service name
+/// starts with an underscore, which a host name can't, and has no port.
 pub(crate) fn is_service(address: &str) -> bool {
     address.starts_with('_') && !address.contains(':')
 }
 
-/// Every address that a name leads to.
+/// Resolves a host or service name to all of its addresses.
 pub(crate) async fn places(address: &str) -> io::Result<Vec<String>> {
     if is_service(address) {
         let resolver = TokioResolver::builder_tokio().and_then(|builder| builder.build());
@@ -24,7 +26,7 @@ pub(crate) async fn places(address: &str) -> io::Result<Vec<String>> {
     Ok(found.iter().map(ToString::to_string).collect())
 }
 
-/// Where the records of a service lead.
+/// Resolves the SRV records of a service to addresses.
 async fn served(resolver: &TokioResolver, service: &str) -> io::Result<Vec<String>> {
     let found = resolver.srv_lookup(service).await;
     let found = found.map_err(io::Error::other)?;
@@ -37,7 +39,7 @@ async fn served(resolver: &TokioResolver, service: &str) -> io::Result<Vec<Strin
         });
     let mut places = BTreeSet::new();
     for (target, port) in targets {
-        // One that has no address yet is found at a later try.
+        // Skip a target that has no address yet; a later attempt will find it.
         let Ok(addresses) = resolver.lookup_ip(target).await else {
             continue;
         };
@@ -61,7 +63,7 @@ mod tests {
         Name::from_ascii(text).unwrap()
     }
 
-    /// What a cluster's name server tells of two nodes, and of one that has no address yet.
+    /// Returns the DNS records for two nodes, and for a third that has no address yet.
     fn records(asked: &Name, kind: RecordType) -> Vec<RData> {
         let srv = |port, target| RData::SRV(SRV::new(0, 0, port, name(target)));
         match (asked.to_ascii().as_str(), kind) {
@@ -92,7 +94,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_service_leads_to_its_nodes_with_their_ports() {
+    async fn service_name_resolves_to_node_addresses_with_ports() {
         let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = server.local_addr().unwrap();
         let mut connection = ConnectionConfig::udp();
@@ -108,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_and_services_are_told_apart() {
+    fn host_names_and_service_names_are_distinguished() {
         assert!(is_service("_raft._tcp.db.test"));
         assert!(!is_service("_raft:4002") && !is_service("db.test:4002"));
     }

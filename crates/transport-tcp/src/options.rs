@@ -1,47 +1,49 @@
-//! What a transport is told, and what it counts.
+//! The identity, limits and statistics of a transport.
 
 use sqlrep_core::{DirectoryId, NodeId};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The longest text of an [`Identity`], in bytes.
+/// Maximum length of a string in an [`Identity`], in bytes.
 pub(crate) const TEXT_BYTES_MAX: usize = 512;
 
-/// What this node tells of itself in every handshake. Each text has at most 512 bytes.
+/// The identity that this node presents in every handshake. Each string is limited to 512 bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// This node's id.
     pub node: NodeId,
     /// Id of this node's data directory.
     pub directory: DirectoryId,
-    /// How changes travel: `statement` or `page`. Nodes of different modes refuse each other.
+    /// The replication mode: `statement` or `page`. Nodes in different modes reject each other.
     pub mode: String,
     /// SQLite's source id.
     pub engine: String,
-    /// Digest of SQLite's compile options. Another engine is warned of, not refused.
+    /// Digest of SQLite's compile options. A peer with a different SQLite build causes a warning,
+    /// but is not rejected.
     pub engine_digest: u64,
-    /// Release of the program.
+    /// The sqlrep release that this node runs.
     pub release: String,
 }
 
-/// The limits of a transport; none of them is zero.
+/// The limits and timeouts of a transport. None of them may be zero.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Links at once, in both directions together.
+    /// Maximum number of open links, incoming and outgoing together.
     pub links_max: usize,
-    /// Incoming handshakes at once; further callers wait in the kernel's backlog.
+    /// Maximum number of concurrent incoming handshakes. Further connections wait in the kernel's
+    /// backlog.
     pub handshakes_max: usize,
-    /// Incoming links that wait for [`accept`](sqlrep_core::Transport::accept); further ones wait in their handshake.
+    /// Maximum number of incoming links queued for [`accept`](sqlrep_core::Transport::accept).
+    /// Further links wait in their handshake task.
     pub arrivals_max: usize,
-    /// How long a name may take to resolve and a connection to open.
+    /// Timeout for resolving a name and opening a connection.
     pub connect_timeout: Duration,
-    /// How long a handshake may take, from its first byte to its last.
+    /// Timeout for a complete handshake.
     pub handshake_timeout: Duration,
-    /// A peer that takes no byte of a frame for this long loses its link, and so does one that the network
-    /// doesn't reach for this long.
+    /// Time after which a link fails if the peer accepts no data or is unreachable.
     pub write_stall_max: Duration,
-    /// An idle link is probed this often by the kernel, so that a peer that vanished is noticed. In whole seconds, at least
-    /// one.
+    /// TCP keepalive interval, which detects a vanished peer on an idle link. It is used in whole
+    /// seconds, and is at least one second.
     pub keepalive: Duration,
 }
 
@@ -59,21 +61,21 @@ impl Default for Options {
     }
 }
 
-/// What a transport did so far.
+/// Statistics of a transport.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
-    /// Links there are now.
+    /// Number of open links.
     pub links: u64,
-    /// Bytes of frames received, lengths included.
+    /// Bytes received in frames, including length prefixes.
     pub bytes_in: u64,
-    /// Bytes of frames sent, lengths included.
+    /// Bytes sent in frames, including length prefixes.
     pub bytes_out: u64,
-    /// Links refused by either side, asked for here or there.
+    /// Number of incoming and outgoing links that either side rejected.
     pub refused: u64,
 }
 
-/// The counts behind [`Stats`].
+/// The atomic counters from which [`Stats`] is read.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) links: AtomicU64,
@@ -93,7 +95,7 @@ impl Counters {
     }
 }
 
-/// Adds the bytes of a frame and its length.
+/// Adds the size of a frame, including its length prefix, to `counter`.
 pub(crate) fn count(counter: &AtomicU64, frame_bytes: usize) {
     counter.fetch_add(frame_bytes as u64 + 4, Ordering::Relaxed);
 }

@@ -1,6 +1,7 @@
-//! Where sockets come from: the machine, or a simulated network.
+//! The socket abstraction, implemented by the operating system or by a simulated network.
 //!
-//! Everything above reads and writes boxed halves, so that encryption is one more implementation (`encrypted`).
+//! The rest of the crate uses boxed read and write halves, so TLS is just another implementation
+//! (`encrypted`).
 
 use crate::{Options, names};
 use async_trait::async_trait;
@@ -12,64 +13,68 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Unanswered probes after which the kernel gives a link up, where it counts them.
+/// Number of unanswered keepalive probes after which the kernel closes a connection, on platforms
+/// that support this setting.
 const PROBES: u32 = 3;
 
-/// What arrives on a socket.
+/// The read half of a socket.
 pub type Reading = Box<dyn AsyncRead + Send + Sync + Unpin>;
-/// What leaves by a socket. Duty: dropped, it tells the other side that nothing more comes.
+/// The write half of a socket. Dropping it must signal end-of-stream to the peer.
 pub type Writing = Box<dyn AsyncWrite + Send + Sync + Unpin>;
-/// Both directions of a socket.
+/// The read and write halves of a socket.
 pub type Halves = (Reading, Writing);
 
-/// A network's sockets.
+/// A network that provides stream sockets.
 ///
-/// Duties: 1. Bytes arrive in order and once, or the socket ends. 2. `connect` tries once.
+/// An implementation must guarantee the following:
+///
+/// 1. Bytes arrive exactly once and in order, or the connection ends.
+/// 2. `connect` makes a single attempt.
 #[async_trait]
 pub trait Sockets: Send + Sync {
     /// Listens on `host:port`.
     ///
     /// # Errors
     ///
-    /// As the network says.
+    /// Fails if the address can't be bound.
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>>;
 
-    /// Opens a socket to `host:port`.
+    /// Connects to `host:port`.
     ///
     /// # Errors
     ///
-    /// As the network says.
+    /// Fails if the connection can't be established.
     async fn connect(&self, address: &str) -> io::Result<Halves>;
 
-    /// All addresses that `host:port`, or the name of a service, leads to.
+    /// Resolves `host:port`, or a service name, to all of its addresses.
     ///
     /// # Errors
     ///
-    /// As the network says.
+    /// Fails if the name can't be resolved.
     async fn resolve(&self, address: &str) -> io::Result<Vec<String>> {
         Ok(vec![address.to_owned()])
     }
 }
 
-/// Takes callers. Dropping it ends the listening.
+/// A listening socket. Dropping it stops listening.
 #[async_trait]
 pub trait Listener: Send + Sync {
-    /// Where it listens.
+    /// Returns the address that the socket listens on.
     ///
     /// # Errors
     ///
-    /// As the network says.
+    /// Fails on a network error.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 
-    /// Waits for a caller; also tells from where it calls.
+    /// Waits for a connection, and returns it with the peer's address.
     ///
     /// # Errors
     ///
-    /// As the network says; the next call may do better.
+    /// Fails on a network error. A later call may succeed.
     async fn accept(&self) -> io::Result<(Halves, SocketAddr)>;
 }
 
-/// The sockets of this machine.
+/// Returns the operating system's TCP sockets.
 #[must_use]
 pub fn machine(options: &Options) -> Arc<dyn Sockets> {
     Arc::new(Machine::new(options))
@@ -103,7 +108,8 @@ impl Machine {
         Ok((Box::new(reading), Box::new(writing)))
     }
 
-    /// Frames leave at once, and a peer that vanished is noticed even on a link that only waits.
+    /// Disables Nagle's algorithm so that frames are sent immediately, and enables keepalive so
+    /// that a vanished peer is detected on an idle link.
     fn configure(&self, socket: &TcpStream) -> io::Result<()> {
         socket.set_nodelay(true)?;
         let socket = SockRef::from(socket);
@@ -126,7 +132,7 @@ impl Sockets for Machine {
 
     async fn connect(&self, address: &str) -> io::Result<Halves> {
         if names::is_service(address) {
-            let why = "no SRV record of this name leads to a node";
+            let why = "no SRV record of this name resolves to a node";
             return Err(io::Error::new(io::ErrorKind::NotFound, why));
         }
         self.halves(TcpStream::connect(address).await?)
@@ -153,9 +159,9 @@ impl Listener for Listening {
             let (socket, from) = self.listener.accept().await?;
             match self.machine.halves(socket) {
                 Ok(halves) => return Ok((halves, from)),
-                // Its peer has hung up already; the listener itself is well.
+                // The peer has already disconnected; the listener itself still works.
                 Err(error) => {
-                    tracing::debug!(%from, %error, "a connection ended during its handshake")
+                    tracing::debug!(%from, %error, "connection closed during the handshake")
                 }
             }
         }

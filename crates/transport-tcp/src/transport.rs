@@ -1,4 +1,4 @@
-//! The transport of one node: what it belongs to, its links, and calling others.
+//! The transport of one node: its view of the cluster, its links, and outgoing connections.
 
 use crate::callers::Callers;
 use crate::echo::Echo;
@@ -24,21 +24,24 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
 pub(crate) type Arrival = (NodeId, Lane, Link);
 
-/// Nodes that one remembers before it has a cluster: any of them may be a founder.
+/// Maximum number of peers whose release is recorded before this node has a cluster. Any of them
+/// may be a founding member.
 const FOUNDERS_MAX: usize = 64;
 
-/// What this node belongs to, and the links it has. Invariant: no link is added once it is closed.
+/// This node's identity, cluster membership and links.
+///
+/// Invariant: no link is added after the transport is closed.
 struct Books {
     card: Card,
     members: BTreeMap<NodeId, DirectoryId>,
-    /// Releases that the other nodes told last.
+    /// The release that each peer reported in its latest handshake.
     releases: BTreeMap<NodeId, String>,
     callers: Callers,
     ties: Vec<Weak<Tie>>,
     closed: bool,
 }
 
-/// What the tasks of a transport share.
+/// The state that the tasks of a transport share.
 pub(crate) struct Shared {
     pub(crate) options: Options,
     sockets: Arc<dyn Sockets>,
@@ -50,20 +53,23 @@ pub(crate) struct Shared {
     books: Mutex<Books>,
 }
 
-/// Links between nodes over TCP. Dropping it closes it: no link is made or taken any more, and those there are answer
-/// [`TransportError::Closed`]. Their sockets go with their halves.
+/// A transport for links between nodes over TCP.
+///
+/// Dropping it closes the transport: no link is opened or accepted any more, and existing links
+/// return [`TransportError::Closed`]. Their sockets are closed when their halves are dropped.
 pub struct TcpTransport {
     shared: Arc<Shared>,
     arrivals: tokio::sync::Mutex<mpsc::Receiver<Arrival>>,
 }
 
 impl TcpTransport {
-    /// Answers callers on `listener` from now on, in a task of the current runtime. It belongs to no cluster until
-    /// [`belongs_to`](Self::belongs_to) tells.
+    /// Starts accepting connections on `listener`, in a task on the current runtime. The node
+    /// belongs to no cluster until [`belongs_to`](Self::belongs_to) is called.
     ///
     /// # Panics
     ///
-    /// If a text of `identity` is longer than 512 bytes, a limit of `options` is zero, or there is no runtime.
+    /// Panics if a string in `identity` is longer than 512 bytes, a limit in `options` is zero, or
+    /// there is no runtime.
     #[must_use]
     pub fn new(listener: TcpListener, identity: Identity, options: Options) -> Arc<Self> {
         let machine = Machine::new(&options);
@@ -71,11 +77,11 @@ impl TcpTransport {
         Self::on(Arc::new(machine), listener, identity, options)
     }
 
-    /// The same on another network than the machine's; `listener` is one of `sockets`.
+    /// Like [`new`](Self::new), but uses the network `sockets`, to which `listener` must belong.
     ///
     /// # Panics
     ///
-    /// As [`new`](Self::new).
+    /// Panics for the same reasons as [`new`](Self::new).
     #[must_use]
     pub fn on(
         sockets: Arc<dyn Sockets>,
@@ -85,13 +91,13 @@ impl TcpTransport {
     ) -> Arc<Self> {
         let texts = [&identity.mode, &identity.engine, &identity.release];
         let fits = |text: &&String| text.len() <= TEXT_BYTES_MAX;
-        assert!(texts.iter().all(fits), "an identity's texts are bounded");
+        assert!(texts.iter().all(fits), "the strings of an identity must not exceed 512 bytes");
         let limits = [
             options.links_max,
             options.handshakes_max,
             options.arrivals_max,
         ];
-        assert!(!limits.contains(&0), "a limit of zero lets nothing through");
+        assert!(!limits.contains(&0), "the limits of a transport must not be zero");
         let (sender, receiver) = mpsc::channel(options.arrivals_max);
         let address = listener
             .local_addr()
@@ -120,14 +126,15 @@ impl TcpTransport {
         })
     }
 
-    /// The address that it listens on.
+    /// Returns the address that the transport listens on.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.shared.address
     }
 
-    /// Tells the cluster this node belongs to (zero: none yet) and its members' data directories; to be called
-    /// whenever they change. Links there are stay; new ones are judged by it.
+    /// Sets this node's cluster (zero if it has none yet) and the data directories of the members.
+    /// Call this whenever they change. New links are validated against these values; existing links
+    /// are unaffected.
     pub fn belongs_to(&self, cluster: ClusterId, members: BTreeMap<NodeId, DirectoryId>) {
         let mut books = self.shared.books();
         if books.card.cluster != cluster {
@@ -137,13 +144,14 @@ impl TcpTransport {
         books.members = members;
     }
 
-    /// The release that `node` told in its last handshake with this one; none if there was none since the start.
+    /// Returns the release that `node` reported in its latest handshake with this node, or `None`
+    /// if there has been no handshake since startup.
     #[must_use]
     pub fn release_of(&self, node: NodeId) -> Option<String> {
         self.shared.books().releases.get(&node).cloned()
     }
 
-    /// Counters since the start.
+    /// Returns the statistics since startup.
     #[must_use]
     pub fn stats(&self) -> Stats {
         self.shared.counters.stats()
@@ -158,7 +166,7 @@ impl Drop for TcpTransport {
 
 impl Shared {
     fn books(&self) -> MutexGuard<'_, Books> {
-        // Plain values only; nothing under this lock can panic half way.
+        // Poisoning is harmless: no update under this lock can panic partway.
         self.books.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -166,18 +174,19 @@ impl Shared {
         self.books().card.clone()
     }
 
-    /// Counts a refusal of either side.
+    /// Counts a rejection by either side.
     pub(crate) fn count_refusal(&self) {
         self.counters.refused.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Room for one more link.
+    /// Acquires a permit for one more link.
     pub(crate) fn room(&self) -> Result<OwnedSemaphorePermit, String> {
         let room = self.links.clone().try_acquire_owned();
-        room.map_err(|_| format!("it has {} links, its limit", self.options.links_max))
+        room.map_err(|_| format!("the limit of {} links is reached", self.options.links_max))
     }
 
-    /// Records a call that may be meant for this node as it was before it lost its data.
+    /// Records a connection attempt that may be intended for this node's identity from before it
+    /// lost its data.
     pub(crate) fn record_call(&self, us: &Card, call: &Call) {
         let Some(call) = self.books().callers.record(us, call) else {
             return;
@@ -187,14 +196,14 @@ impl Shared {
             cluster = %us.cluster,
             caller = %call.caller,
             other_cluster = %call.cluster,
-            "two clusters claim this node: a member of another cluster is calling for its node id. \
-             If this node was restarted with an empty data directory, it has formed a second \
-             cluster, and writes to it don't reach the first one: stop it, save what it has \
-             accepted, empty its data directory and start it with --join"
+            "two clusters claim this node: a member of another cluster is trying to connect to \
+             its node id. If this node was restarted with an empty data directory, it has formed \
+             a second cluster, and writes to it don't reach the first one: stop it, save what it \
+             has accepted, empty its data directory and start it with --join"
         );
     }
 
-    /// The judgement about a caller.
+    /// Validates a node that is connecting to this node.
     pub(crate) fn judge_caller(&self, us: &Card, call: &Call) -> Verdict {
         let members = &self.books().members;
         let judged = judge::judge(call, us)
@@ -203,7 +212,7 @@ impl Shared {
         Verdict::of(judged)
     }
 
-    /// The judgement about who answered.
+    /// Validates the node that this node has connected to.
     fn judge_listener(&self, call: &Call, peer: &Peer, listener: &Card) -> Result<(), String> {
         let us = &call.caller;
         judge::judge(call, listener)?;
@@ -211,8 +220,9 @@ impl Shared {
         judge::directory_is(us, peer.directory, listener)
     }
 
-    /// Keeps what a node told of itself; strangers aren't kept. Founders make their links before they have a cluster, and a node that joins
-    /// may still have none when it is a member.
+    /// Records a peer's release if the peer belongs to this cluster or may come to. Founding
+    /// members connect before they have a cluster, and a joining node may already be a member
+    /// before it knows the cluster id.
     pub(crate) fn note(&self, other: &Card) {
         let mut books = self.books();
         let own = books.card.cluster;
@@ -225,7 +235,7 @@ impl Shared {
         }
     }
 
-    /// Makes a link of a socket whose handshake is done.
+    /// Creates and registers a link on a socket that has completed the handshake.
     pub(crate) fn tie(
         &self,
         halves: Halves,
@@ -264,7 +274,7 @@ impl Shared {
         let failed = |failure: Failure| failure.of_call(&us, address);
         let permit = self.room().map_err(|full| {
             failed(Failure::Busy(format!(
-                "no room at node {}: {full}",
+                "node {} can't open another link: {full}",
                 us.node
             )))
         })?;
@@ -282,12 +292,12 @@ impl Shared {
     }
 }
 
-/// Returns once the transport is closed, or gone.
+/// Completes when the transport is closed or dropped.
 pub(crate) async fn closing(closed: &mut watch::Receiver<bool>) {
     closed.wait_for(|closed| *closed).await.ok();
 }
 
-/// Tells once per stream of entries that two engines differ.
+/// Logs a warning if the two nodes have different SQLite builds, once per append link.
 pub(crate) fn warn_of_engines(us: &Card, other: &Card, lane: Lane) {
     if lane == Lane::Append
         && let Some(difference) = judge::engines_differ(us, other)
@@ -296,13 +306,13 @@ pub(crate) fn warn_of_engines(us: &Card, other: &Card, lane: Lane) {
     }
 }
 
-/// `work`, cut after `limit`.
+/// Runs `work`, and fails with a timeout error after `limit`.
 pub(crate) async fn in_time<T, E: From<io::Error>>(
     limit: Duration,
     work: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {
     let late = |_| {
-        let what = format!("it wasn't done within {limit:?}");
+        let what = format!("timed out after {limit:?}");
         Err(io::Error::new(io::ErrorKind::TimedOut, what).into())
     };
     tokio::time::timeout(limit, work).await.unwrap_or_else(late)
@@ -352,7 +362,7 @@ impl Transport for TcpTransport {
     async fn resolve(&self, address: &str) -> Vec<String> {
         let limit = self.shared.options.connect_timeout;
         let found = in_time(limit, self.shared.sockets.resolve(address)).await;
-        // Who connects to it is told what is wrong.
+        // Ignore a resolution error here; connecting to the unresolved address reports it.
         let found = found.unwrap_or_default();
         match found.as_slice() {
             [] => vec![address.to_owned()],

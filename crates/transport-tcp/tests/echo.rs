@@ -1,18 +1,18 @@
-//! The example's own code: what it shows is so.
+//! Tests that the `echo` example behaves as documented.
 #![allow(
     clippy::unwrap_used,
     reason = "a test says what went wrong by panicking"
 )]
 
 #[path = "../examples/echo.rs"]
-#[allow(dead_code, reason = "the example's main isn't run here")]
+#[allow(dead_code, reason = "the test doesn't call the example's main function")]
 mod echo;
 
 use echo::{ask, serve, start};
 use sqlrep_core::{Lane, Transport};
 
 #[tokio::test]
-async fn peers_of_one_cluster_echo_and_a_stranger_is_told_why_not() {
+async fn example_echoes_within_a_cluster_and_rejects_another_cluster() {
     let (near, far) = (start(1, 7).await.unwrap(), start(2, 7).await.unwrap());
     let address = far.local_addr().to_string();
     let serving = tokio::spawn(serve(far.clone()));

@@ -1,4 +1,4 @@
-//! What a link carries, when it waits and how it ends.
+//! Tests of frame delivery, back-pressure and the shutdown of links.
 
 use crate::{counted, fails, identity, link, node, peer, soon, start, start_as};
 use bytes::Bytes;
@@ -11,7 +11,7 @@ async fn next(receiver: &mut Box<dyn FrameReceiver>) -> Result<Option<Bytes>, Tr
     soon(receiver.receive()).await
 }
 
-/// Sends back what comes.
+/// Echoes every frame.
 async fn echo(mut link: Link) {
     while let Ok(Some(frame)) = link.receiver.receive().await {
         link.sender.send(frame).await.unwrap();
@@ -42,7 +42,7 @@ async fn each_lane_carries_frames_up_to_its_limit_in_order() {
 }
 
 #[tokio::test]
-async fn a_burst_of_small_frames_arrives_whole_and_is_counted() {
+async fn burst_of_small_frames_is_delivered_and_counted() {
     let (a, b) = (start(1).await, start(2).await);
     let (mut near, mut far) = link(&a, &b, Lane::Append).await;
     for number in 0..1000u32 {
@@ -75,7 +75,7 @@ async fn a_sender_waits_for_a_slow_receiver() {
     };
     let mut sending = Box::pin(sending);
     let early = tokio::time::timeout(Duration::from_millis(500), &mut sending).await;
-    assert!(early.is_err(), "128 MiB are more than any socket holds");
+    assert!(early.is_err(), "128 MiB must not fit in the socket buffers");
     let receiving = async {
         for _ in 0..frames {
             assert!(far.receiver.receive().await.unwrap().unwrap() == frame);
@@ -85,7 +85,7 @@ async fn a_sender_waits_for_a_slow_receiver() {
 }
 
 #[tokio::test]
-async fn a_peer_that_takes_nothing_loses_its_link() {
+async fn link_fails_if_the_peer_stops_reading() {
     let options = Options {
         write_stall_max: Duration::from_millis(200),
         ..Options::default()
@@ -105,11 +105,11 @@ async fn a_peer_that_takes_nothing_loses_its_link() {
     let error = error.await;
     assert_eq!(error.retry(), Retry::Safe, "{error}");
     let ended = next(&mut near.receiver).await;
-    assert!(ended.is_err(), "a link that failed one way is over");
+    assert!(ended.is_err(), "a failure in one direction must end the link");
 }
 
 #[tokio::test]
-async fn a_frame_above_the_lanes_limit_isnt_sent_and_ends_the_link() {
+async fn oversized_frame_is_not_sent_and_ends_the_link() {
     let (a, b) = (start(1).await, start(2).await);
     let (mut near, mut far) = link(&a, &b, Lane::Control).await;
     let large = Bytes::from(vec![0; Lane::Control.frame_bytes_max() + 1]);
@@ -140,7 +140,7 @@ async fn a_dropped_sender_ends_its_direction_only() {
 }
 
 #[tokio::test]
-async fn the_last_word_of_a_peer_that_gave_up_is_heard_after_a_send_failed() {
+async fn last_frame_of_a_closed_peer_is_received_after_a_send_fails() {
     let (a, b) = (start(1).await, start(2).await);
     let (mut near, mut far) = link(&a, &b, Lane::Snapshot).await;
     let chunk = Bytes::from(vec![0; 100_000]);
@@ -154,7 +154,7 @@ async fn the_last_word_of_a_peer_that_gave_up_is_heard_after_a_send_failed() {
 }
 
 #[tokio::test]
-async fn links_nobody_accepted_end_with_the_transport() {
+async fn unaccepted_links_are_closed_with_the_transport() {
     let (a, b) = (start(1).await, start(2).await);
     let mut near = soon(a.connect(None, &peer(&b), Lane::Append))
         .await
@@ -166,20 +166,20 @@ async fn links_nobody_accepted_end_with_the_transport() {
 }
 
 #[tokio::test]
-async fn a_send_that_was_given_up_isnt_taken_for_an_end() {
+async fn cancelled_send_is_not_mistaken_for_a_clean_close() {
     let (a, b) = (start(1).await, start(2).await);
     let (mut near, mut far) = link(&a, &b, Lane::Append).await;
     let large = Bytes::from(vec![1; Lane::Append.frame_bytes_max()]);
     let sent = near.sender.send(large);
     let given_up = tokio::time::timeout(Duration::from_millis(100), sent).await;
-    assert!(given_up.is_err(), "64 MiB are more than any socket holds");
+    assert!(given_up.is_err(), "64 MiB must not fit in the socket buffers");
     drop(near);
     let torn = next(&mut far.receiver).await.unwrap_err();
     assert_eq!(torn.retry(), Retry::Safe, "{torn}");
 }
 
 #[tokio::test]
-async fn a_closed_transport_ends_its_links_and_takes_and_makes_none() {
+async fn closed_transport_ends_its_links_and_opens_no_new_ones() {
     let (a, b) = (start(1).await, start(2).await);
     let (mut near, mut far) = link(&a, &b, Lane::Control).await;
     let waits = tokio::spawn(async move {
@@ -199,7 +199,7 @@ async fn a_closed_transport_ends_its_links_and_takes_and_makes_none() {
 }
 
 #[tokio::test]
-async fn a_dropped_transport_is_a_closed_one() {
+async fn dropping_a_transport_closes_it() {
     let (a, b) = (start(1).await, start(2).await);
     let (mut near, far) = link(&a, &b, Lane::Append).await;
     drop(a);
@@ -209,7 +209,7 @@ async fn a_dropped_transport_is_a_closed_one() {
 }
 
 #[tokio::test]
-async fn links_beyond_the_limit_have_to_wait() {
+async fn links_beyond_the_limit_are_rejected_until_one_closes() {
     let options = Options {
         links_max: 1,
         ..Options::default()
@@ -218,7 +218,7 @@ async fn links_beyond_the_limit_have_to_wait() {
     let (near, far) = link(&a, &b, Lane::Append).await;
     let full = fails(&a, None, &peer(&b), Lane::Control).await;
     assert_eq!(full.retry(), Retry::Safe);
-    let told = "no room at node 2: it has 1 links, its limit";
+    let told = "node 2 can't open another link: the limit of 1 links is reached";
     assert!(full.to_string().ends_with(told), "{full}");
     let own = fails(&b, None, &peer(&a), Lane::Control).await;
     assert!(own.to_string().ends_with(told), "{own}");
@@ -227,7 +227,8 @@ async fn links_beyond_the_limit_have_to_wait() {
     drop(link(&a, &b, Lane::Control).await);
 }
 
-/// A statement-mode cluster uses newer rules of SQL once it knows the releases of all members: those who founded it, too.
+/// A statement-mode cluster enables newer SQL rules only once it knows the releases of all members,
+/// including the founding members.
 #[tokio::test]
 async fn founders_know_each_others_releases() {
     let (a, b, stranger) = (start(1).await, start(2).await, start(3).await);
@@ -259,6 +260,6 @@ async fn founders_know_each_others_releases() {
     let _link = link(&a, &later, Lane::Append).await;
     assert!(
         a.release_of(node(4)).is_some(),
-        "it is a member that has heard of no cluster yet"
+        "the release of a member that doesn't know its cluster yet must be recorded"
     );
 }

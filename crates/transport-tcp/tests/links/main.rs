@@ -1,7 +1,7 @@
-//! Transports of one process over the loopback interface, and strangers on raw sockets.
+//! Integration tests of transports in one process, over the loopback interface.
 #![allow(
     clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
+    reason = "an error fails the test"
 )]
 
 mod carrying;
@@ -15,13 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 
-/// Nothing here takes this long.
+/// A generous timeout for any single step of a test.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Fails the test when `work` doesn't come to an end.
+/// Awaits `work`, and fails the test if it times out.
 pub(crate) async fn soon<T>(work: impl Future<Output = T>) -> T {
     let done = tokio::time::timeout(PATIENCE, Box::pin(work)).await;
-    done.expect("it is done in time")
+    done.expect("the operation completes before the timeout")
 }
 
 pub(crate) fn node(id: u64) -> NodeId {
@@ -57,7 +57,7 @@ pub(crate) fn peer(transport: &TcpTransport) -> Peer {
     }
 }
 
-/// Both ends of a new link.
+/// Connects `a` to `b`, and returns both ends of the link.
 pub(crate) async fn link(a: &TcpTransport, b: &TcpTransport, lane: Lane) -> (Link, Link) {
     let near = soon(a.connect(None, &peer(b), lane)).await.unwrap();
     let (_, on, far) = soon(b.accept()).await.unwrap();
@@ -65,7 +65,7 @@ pub(crate) async fn link(a: &TcpTransport, b: &TcpTransport, lane: Lane) -> (Lin
     (near, far)
 }
 
-/// The error of a call that must fail.
+/// Makes a connection attempt that must fail, and returns its error.
 pub(crate) async fn fails(
     a: &TcpTransport,
     expects: Option<u64>,
@@ -73,10 +73,10 @@ pub(crate) async fn fails(
     lane: Lane,
 ) -> TransportError {
     let connected = soon(a.connect(expects.map(node), to, lane)).await;
-    connected.err().expect("the call is refused")
+    connected.err().expect("the connection attempt fails")
 }
 
-/// Waits until `transport` has counted what `reached` looks for.
+/// Waits until the statistics of `transport` satisfy `reached`.
 pub(crate) async fn counted(transport: &TcpTransport, reached: impl Fn(Stats) -> bool) {
     soon(async {
         while !reached(transport.stats()) {

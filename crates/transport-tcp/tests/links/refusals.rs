@@ -1,4 +1,5 @@
-//! Two nodes that don't belong together: what each refusal says, and that both sides count it.
+//! Tests the error message for each kind of incompatible peer, and that both sides count the
+//! rejection.
 
 use crate::{counted, fails, identity, link, node, peer, soon, start, start_as};
 use sqlrep_core::{ClusterId, DirectoryId, Lane, Peer, Retry, Transport, TransportError};
@@ -6,11 +7,12 @@ use sqlrep_transport_tcp::{Identity, Options, TcpTransport};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Asserts that a call from `a` to `b` is refused with `told`, on both sides.
+/// Asserts that a connection from `a` to `b` is rejected with the given message, and that both
+/// sides count it.
 async fn refused(a: &TcpTransport, expects: Option<u64>, b: &TcpTransport, lane: Lane, told: &str) {
     let before = (a.stats().refused, b.stats().refused);
     let error = fails(a, expects, &peer(b), lane).await;
-    let whole = format!("no link with {}: {told}", b.local_addr());
+    let whole = format!("failed to connect to {}: {told}", b.local_addr());
     assert_eq!(error.to_string(), whole);
     assert_eq!(error.retry(), Retry::Useless);
     counted(a, |stats| stats.refused == before.0 + 1).await;
@@ -25,21 +27,22 @@ async fn start_in(id: u64, cluster: u64) -> Arc<TcpTransport> {
 }
 
 #[tokio::test]
-async fn nodes_of_two_clusters() {
+async fn nodes_of_different_clusters_are_rejected() {
     let (a, b) = (start_in(1, 0xa).await, start_in(2, 0xb).await);
     for lane in Lane::ALL {
-        let told = "node 1 belongs to cluster 000000000000000a and node 2 to cluster 000000000000000b: an address leads \
-                    to a node of another cluster, or a data directory of another cluster was put in place";
+        let told = "node 1 belongs to cluster 000000000000000a, but node 2 belongs to cluster \
+             000000000000000b: an address points to a node of another cluster, or a node is \
+             using a data directory of another cluster";
         refused(&a, None, &b, lane, told).await;
     }
 }
 
 #[tokio::test]
-async fn a_node_without_a_cluster_asks_on_the_client_lane_only() {
+async fn node_without_a_cluster_may_open_only_the_client_lane() {
     let (new, old) = (start_in(1, 0).await, start_in(2, 0xb).await);
     for lane in [Lane::Append, Lane::Control, Lane::Snapshot] {
-        let told = "node 1 belongs to no cluster and node 2 to cluster 000000000000000b: it has to join before it takes \
-                    part";
+        let told = "node 1 belongs to no cluster, but node 2 belongs to cluster 000000000000000b: a \
+             node must join the cluster before it can take part in Raft";
         refused(&new, None, &old, lane, told).await;
     }
     drop(link(&new, &old, Lane::Client).await);
@@ -48,11 +51,11 @@ async fn a_node_without_a_cluster_asks_on_the_client_lane_only() {
     }
 }
 
-/// Of three founders one was lost as the cluster got its name: the leader calls it by that name, the other founder
-/// hasn't applied it yet. Refused on the Raft lanes, that one could never vote, and two of three nodes would wait
-/// for the third.
+/// Suppose that one of three founding members fails just as the cluster id is assigned. The leader
+/// already uses the id, but the other member hasn't applied it yet. If that member were rejected on
+/// the Raft lanes, it could never vote, and the two would wait for the third.
 #[tokio::test]
-async fn a_founder_that_has_not_heard_the_name_yet_takes_part() {
+async fn founder_that_does_not_know_the_cluster_id_yet_is_accepted() {
     let (founder, named) = (start_in(1, 0).await, start(2).await);
     let known = BTreeMap::from([(node(1), identity(1).directory)]);
     named.belongs_to(ClusterId(0xb), known);
@@ -62,7 +65,7 @@ async fn a_founder_that_has_not_heard_the_name_yet_takes_part() {
 }
 
 #[tokio::test]
-async fn a_node_that_joined_is_judged_by_its_cluster() {
+async fn node_is_validated_against_its_current_cluster() {
     let (a, b) = (start_in(1, 0).await, start_in(2, 0xb).await);
     drop(link(&b, &a, Lane::Append).await);
     a.belongs_to(ClusterId(0xb), BTreeMap::new());
@@ -72,7 +75,7 @@ async fn a_node_that_joined_is_judged_by_its_cluster() {
 }
 
 #[tokio::test]
-async fn nodes_in_two_modes() {
+async fn nodes_in_different_modes_are_rejected() {
     let page = Identity {
         mode: "page".to_owned(),
         ..identity(2)
@@ -81,16 +84,16 @@ async fn nodes_in_two_modes() {
         start_in(1, 0).await,
         start_as(page, Options::default()).await,
     );
-    let told = "node 1 runs in mode \"statement\" and node 2 in mode \"page\": all nodes of a cluster run in one mode, \
-                chosen when it is formed";
+    let told = "node 1 runs in mode \"statement\", but node 2 runs in mode \"page\": all nodes must use \
+         the mode that was chosen when the cluster was formed";
     refused(&a, None, &b, Lane::Client, told).await;
 }
 
 #[tokio::test]
-async fn another_node_than_expected() {
+async fn unexpected_node_is_rejected() {
     let (a, b) = (start(1).await, start(2).await);
     let told =
-        "node 1 called node 3, and node 2 answers at this address: check which node listens there";
+        "node 1 expected node 3, but found node 2 at this address: check which node listens there";
     refused(&a, Some(3), &b, Lane::Append, told).await;
     soon(a.connect(Some(node(2)), &peer(&b), Lane::Append))
         .await
@@ -98,18 +101,19 @@ async fn another_node_than_expected() {
 }
 
 #[tokio::test]
-async fn a_node_that_calls_itself_knows_that_and_a_copy_of_it_is_refused() {
+async fn self_connection_is_detected_and_a_copied_directory_is_rejected() {
     let (a, copy) = (start(1).await, start(1).await);
     let error = fails(&a, None, &peer(&a), Lane::Client).await;
     assert!(matches!(error, TransportError::Itself { .. }), "{error}");
     counted(&a, |stats| stats.refused == 0).await;
-    let told = "node 1 called node 1, and both run on data directory 00000000000000d1: a node called itself, or a data \
-                directory was copied; name the addresses of other nodes, and give each node a directory of its own";
+    let told = "node 1 connected to node 1, and both use data directory 00000000000000d1: either a node \
+         connected to itself or a data directory was copied; specify the addresses of other \
+         nodes, and give each node its own directory";
     refused(&a, None, &copy, Lane::Client, told).await;
 }
 
 #[tokio::test]
-async fn two_nodes_of_one_id() {
+async fn duplicate_node_id_is_rejected() {
     let twin = Identity {
         directory: DirectoryId(0xff),
         ..identity(1)
@@ -118,26 +122,28 @@ async fn two_nodes_of_one_id() {
         start_in(1, 0).await,
         start_as(twin, Options::default()).await,
     );
-    let told = "both sides call themselves node 1, on data directories 00000000000000d1 and 00000000000000ff: start one \
-                of them under another id";
+    let told = "two nodes have the id 1, with data directories 00000000000000d1 and 00000000000000ff: \
+         start one of them with a different id";
     refused(&a, None, &b, Lane::Client, told).await;
 }
 
-const EMPTIED: &str = "its disk was emptied, or its directory was copied or replaced. A node that lost its data must not \
-                       vote under its old id: `remove` node 2, then let it join under a new id with an empty directory";
+const EMPTIED: &str = "its disk was wiped, or its directory was copied or replaced. A node that lost its data must \
+     not vote under its old id: `remove` node 2, then let it join under a new id with an empty \
+     directory";
 
 #[tokio::test]
-async fn an_emptied_disk_is_seen_by_who_knows_it_better() {
+async fn wiped_disk_is_detected_by_the_side_that_knows_the_old_directory() {
     let (a, b) = (start(1).await, start(2).await);
     a.belongs_to(
         ClusterId(0xc1),
         BTreeMap::from([(node(2), DirectoryId(0xee))]),
     );
     let told = format!(
-        "node 2 runs on data directory 00000000000000d2, and node 1 knows it on 00000000000000ee: {EMPTIED}"
+        "node 2 uses data directory 00000000000000d2, but node 1 expects 00000000000000ee: \
+         {EMPTIED}"
     );
     refused(&a, Some(2), &b, Lane::Append, &told).await;
-    // The other way round the listener knows, and tells the caller.
+    // In the other direction, the listener detects the mismatch and reports it to the caller.
     refused(&b, Some(1), &a, Lane::Client, &told).await;
     a.belongs_to(
         ClusterId(0xc1),
@@ -147,7 +153,7 @@ async fn an_emptied_disk_is_seen_by_who_knows_it_better() {
 }
 
 #[tokio::test]
-async fn the_directory_in_an_address_is_compared_too() {
+async fn directory_of_the_peer_record_is_validated() {
     let (a, b) = (start(1).await, start(2).await);
     let old = Peer {
         directory: DirectoryId(0xee),
@@ -157,9 +163,9 @@ async fn the_directory_in_an_address_is_compared_too() {
     assert!(error.ends_with(EMPTIED), "{error}");
 }
 
-/// Rule 32: engines are compared in the handshake, and a difference doesn't part nodes.
+/// Rule 32: SQLite builds are compared in the handshake, but a difference doesn't prevent a link.
 #[tokio::test]
-async fn another_engine_is_no_reason_to_refuse() {
+async fn different_sqlite_build_is_accepted() {
     let other = Identity {
         engine: "2024-01-01 def".to_owned(),
         engine_digest: 10,

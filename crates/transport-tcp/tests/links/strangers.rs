@@ -1,4 +1,4 @@
-//! The other side isn't a node, or plays foul.
+//! Tests with peers that aren't sqlrep nodes or that violate the protocol.
 
 use crate::{counted, fails, identity, link, peer, soon, start, start_as};
 use sqlrep_core::{Lane, Peer, Retry, Transport, TransportError};
@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::Instant;
 
-/// A server that answers anything with `answer`, and what `node 1` says about it.
+/// Connects node 1 to a server that always sends the given bytes, and returns the resulting error.
 async fn called(answer: &'static [u8]) -> TransportError {
     let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = server.local_addr().unwrap().to_string();
@@ -18,7 +18,7 @@ async fn called(answer: &'static [u8]) -> TransportError {
         socket.read_exact(&mut heard).await.unwrap();
         socket.write_all(answer).await.unwrap();
         socket.shutdown().await.unwrap();
-        // Until the caller goes.
+        // Wait until the caller disconnects.
         socket.read_to_end(&mut Vec::new()).await.ok();
     };
     let a = start(1).await;
@@ -31,26 +31,26 @@ async fn called(answer: &'static [u8]) -> TransportError {
 }
 
 #[tokio::test]
-async fn servers_of_other_protocols_are_named() {
+async fn error_identifies_the_protocol_of_a_foreign_server() {
     for (answer, told) in [
         (
             &b"HTTP/1.1 400 Bad Request\r\n\r\n"[..],
-            "node 1 called an address that seems to serve HTTP: addresses of members and --join take raft addresses, not \
-             those for clients",
+            "node 1 connected to an address that appears to serve HTTP: member addresses and \
+             --join must be Raft addresses, not client addresses",
         ),
         (
             b"\x15\x03\x01\x00\x02\x02\x0a",
-            "node 1 called an address that expects TLS",
+            "node 1 connected to an address that expects TLS",
         ),
         (
             b"220 mail.example.org ESMTP\r\n",
-            "node 1 called an address that answers in a protocol that isn't ours: check the address, it must be a \
-             node's raft address",
+            "node 1 connected to an address that speaks an unknown protocol: check that it is a \
+             node's Raft address",
         ),
         (
             b"\xd3sqlrep\n\x09\x00\x00\x00",
-            "node 1 (release 0.1.0) speaks protocol 3 and the other side protocol 9: run releases that share a protocol \
-             on all nodes",
+            "node 1 (release 0.1.0) uses protocol version 3, but the peer uses version 9: run \
+             releases with the same protocol version on all nodes",
         ),
     ] {
         let error = called(answer).await;
@@ -61,21 +61,21 @@ async fn servers_of_other_protocols_are_named() {
 }
 
 #[tokio::test]
-async fn a_server_that_hangs_up_or_answers_nonsense_is_told_apart() {
+async fn disconnect_and_malformed_response_have_distinct_errors() {
     let broken = called(b"\xd3sql").await;
-    assert_eq!(broken.retry(), Retry::Safe, "not a whole head: {broken}");
+    assert_eq!(broken.retry(), Retry::Safe, "a truncated header must be retryable: {broken}");
     let error = called(b"\xd3sqlrep\n\x03\x00\x01\x00\x07").await;
-    let told = "sent a handshake in format 7, this release knows 1";
+    let told = "sent a handshake in unsupported format 7 (expected 1)";
     assert!(error.to_string().ends_with(told), "{error}");
     let error = called(b"\xd3sqlrep\n\x03\x00\xff\xff").await;
-    let told = "sent a handshake of 65535 bytes, the limit is 4096";
+    let told = "sent a handshake of 65535 bytes, above the limit of 4096";
     assert!(error.to_string().ends_with(told), "{error}");
 }
 
 #[tokio::test]
-async fn nobody_listens() {
+async fn refused_connection_is_retryable() {
     let a = start(1).await;
-    // A port of ours on which we don't listen.
+    // Bind a port without listening on it.
     let silent = TcpSocket::new_v4().unwrap();
     silent.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let to = Peer {
@@ -86,18 +86,18 @@ async fn nobody_listens() {
     assert_eq!(error.retry(), Retry::Safe, "{error}");
 }
 
-/// Says `bytes` to a node's raft port; what it answered until it hung up.
+/// Sends `bytes` to a node's Raft port, and returns everything received until the node disconnects.
 async fn says(to: &Peer, bytes: &[u8]) -> Vec<u8> {
     let mut socket = TcpStream::connect(&to.raft).await.unwrap();
     socket.write_all(bytes).await.unwrap();
     let mut answer = Vec::new();
-    // It may hang up before it has read everything, which resets the connection.
+    // The node may disconnect before it has read everything, which resets the connection.
     soon(socket.read_to_end(&mut answer)).await.ok();
     answer
 }
 
 #[tokio::test]
-async fn strangers_hear_nothing_and_are_counted() {
+async fn invalid_handshakes_get_no_response_and_are_counted() {
     let (a, b) = (start(1).await, start(2).await);
     for (bytes, refused) in [
         (&b"GET /status HTTP/1.1\r\nHost: x\r\n\r\n"[..], 1),
@@ -112,7 +112,7 @@ async fn strangers_hear_nothing_and_are_counted() {
 }
 
 #[tokio::test]
-async fn another_protocol_version_is_answered_with_ours() {
+async fn other_protocol_version_gets_a_response_with_ours() {
     let a = start(1).await;
     let answer = says(&peer(&a), b"\xd3sqlrep\n\x09\x00\x03\x00abc").await;
     assert_eq!(answer[..10], *b"\xd3sqlrep\n\x03\x00");
@@ -120,7 +120,7 @@ async fn another_protocol_version_is_answered_with_ours() {
 }
 
 #[tokio::test]
-async fn slow_handshakes_are_few_and_cut() {
+async fn slow_handshakes_are_limited_and_time_out() {
     let options = Options {
         handshakes_max: 2,
         handshake_timeout: Duration::from_millis(300),
@@ -138,7 +138,7 @@ async fn slow_handshakes_are_few_and_cut() {
     drop(link(&b, &a, Lane::Append).await);
     assert!(
         begun.elapsed() > Duration::from_millis(100),
-        "it waits for a place"
+        "the connection must wait for a handshake slot"
     );
     for mut socket in slow {
         let mut answer = Vec::new();
@@ -148,7 +148,7 @@ async fn slow_handshakes_are_few_and_cut() {
 }
 
 #[tokio::test]
-async fn a_listener_that_says_nothing_is_given_up() {
+async fn handshake_with_a_silent_listener_times_out() {
     let options = Options {
         handshake_timeout: Duration::from_millis(100),
         ..Options::default()
@@ -161,10 +161,10 @@ async fn a_listener_that_says_nothing_is_given_up() {
     };
     let error = fails(&a, None, &to, Lane::Append).await;
     assert_eq!(error.retry(), Retry::Safe);
-    assert!(error.to_string().ends_with("within 100ms"), "{error}");
+    assert!(error.to_string().ends_with("timed out after 100ms"), "{error}");
 }
 
-/// A socket that has played the caller's handshake by hand, as node 1 does on the control lane.
+/// Performs the caller's handshake on a raw socket, as node 1 on the control lane.
 async fn by_hand(to: &Peer) -> TcpStream {
     let call = b"\x01\x00\x01\xd1\x09statement\x0e2025-01-01 abc\x09\x050.1.0\x01\x00";
     let head = b"\xd3sqlrep\n\x03\x00";
@@ -176,12 +176,12 @@ async fn by_hand(to: &Peer) -> TcpStream {
     socket.read_exact(&mut answer).await.unwrap();
     let mut body = vec![0; usize::from(answer[10])];
     socket.read_exact(&mut body).await.unwrap();
-    assert_eq!(body.last(), Some(&0), "it is accepted");
+    assert_eq!(body.last(), Some(&0), "the handshake must be accepted");
     socket
 }
 
 #[tokio::test]
-async fn a_huge_frame_is_refused_by_its_length() {
+async fn oversized_frame_is_rejected_by_its_length() {
     let b = start_as(identity(2), Options::default()).await;
     let mut socket = by_hand(&peer(&b)).await;
     let (_, lane, mut link) = soon(b.accept()).await.unwrap();
@@ -195,7 +195,7 @@ async fn a_huge_frame_is_refused_by_its_length() {
 }
 
 #[tokio::test]
-async fn a_connection_that_breaks_within_a_frame_is_no_orderly_end() {
+async fn disconnect_inside_a_frame_is_an_error() {
     let b = start_as(identity(2), Options::default()).await;
     let mut socket = by_hand(&peer(&b)).await;
     let (_, _, mut link) = soon(b.accept()).await.unwrap();

@@ -1,4 +1,4 @@
-//! Members of one cluster on sockets and real time.
+//! Tests a cluster of members over real sockets and in real time.
 #![allow(
     clippy::unwrap_used,
     reason = "a test says what went wrong by panicking"
@@ -76,7 +76,7 @@ impl Node {
     }
 }
 
-/// A formed cluster whose transports know it.
+/// Bootstraps a cluster and configures its transports with the membership.
 async fn form(size: u64) -> Vec<Node> {
     let mut nodes = Vec::new();
     for id in 1..=size {
@@ -92,7 +92,7 @@ async fn form(size: u64) -> Vec<Node> {
     nodes
 }
 
-/// The node that can confirm that it leads.
+/// Waits for a node that can confirm its leadership, and returns it.
 async fn leader(nodes: &[Node]) -> &Node {
     let bound = || ReadBound {
         wait_max: Some(Duration::from_millis(300)),
@@ -110,10 +110,11 @@ async fn leader(nodes: &[Node]) -> &Node {
         }
     };
     let found = tokio::time::timeout(PATIENCE, Box::pin(found)).await;
-    found.expect("somebody leads in time")
+    found.expect("a leader is elected before the timeout")
 }
 
-/// Waits until all nodes have applied these numbers in this order, one added twice in a row aside.
+/// Waits until all nodes have applied `numbers` in order, ignoring consecutive duplicates from
+/// retries.
 async fn agreed(nodes: &[Node], numbers: &[u64]) {
     let same = || {
         let mut shown: Vec<_> = nodes.iter().map(|node| node.machine.numbers()).collect();
@@ -129,11 +130,11 @@ async fn agreed(nodes: &[Node], numbers: &[u64]) {
     };
     if tokio::time::timeout(PATIENCE, agreed).await.is_err() {
         let shown: Vec<_> = nodes.iter().map(|node| node.machine.numbers()).collect();
-        panic!("no agreement: {shown:?}");
+        panic!("the nodes did not converge: {shown:?}");
     }
 }
 
-/// Adds a number at whoever leads, once more when a change of leader left it open whether it was added.
+/// Adds a number through the leader, and retries if a leader change left the outcome unknown.
 async fn add(nodes: &[Node], number: u64) -> u64 {
     loop {
         let leader = leader(nodes).await;
@@ -146,7 +147,7 @@ async fn add(nodes: &[Node], number: u64) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_members_elect_and_agree_on_a_hundred_writes() {
+async fn three_members_elect_a_leader_and_replicate_a_hundred_writes() {
     let nodes = form(3).await;
     let numbers: Vec<u64> = (1..=100).collect();
     let mut sum = 0;
@@ -161,7 +162,7 @@ async fn three_members_elect_and_agree_on_a_hundred_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_members_go_on_without_a_leader_whose_transport_is_closed() {
+async fn cluster_fails_over_when_the_leaders_transport_is_closed() {
     let mut nodes = form(3).await;
     assert!(add(&nodes, 1).await >= 1);
     let gone = leader(&nodes).await.id;

@@ -1,4 +1,4 @@
-//! The smallest replicated state: a sum, and how many numbers went into it.
+//! A minimal state machine for tests, which sums numbers.
 
 use bytes::Bytes;
 use sqlrep_core::memory::{Ends, Whole};
@@ -8,7 +8,8 @@ use sqlrep_core::{
 };
 use std::io;
 
-/// The state machine: numbers in the order of the log; a request adds one, its reply is the sum behind it.
+/// A state machine that stores numbers in log order. Each request adds a number, and its reply is
+/// the new sum.
 #[derive(Default)]
 pub(crate) struct Sum(Ends<Vec<u64>>);
 
@@ -31,7 +32,7 @@ fn bytes(number: u64) -> Bytes {
     Bytes::copy_from_slice(&number.to_le_bytes())
 }
 
-/// The leader's side: gathers numbers.
+/// The leader's epoch, which batches numbers into an entry.
 pub(crate) struct Adding(Vec<u8>);
 
 impl Epoch for Adding {
