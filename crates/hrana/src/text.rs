@@ -1,7 +1,10 @@
 //! What a statement's first words tell: whether it begins or ends a transaction, changes rows, or only reads. The schema decides the rest.
 
 use crate::HranaError;
-use sqlrep_sql::{Begin, Ends, tokens};
+use sqlrep_lexer::{Pragma, StatementKind, classify, tokens, unquote};
+use sqlrep_sql::Begin;
+
+pub(crate) use sqlrep_lexer::statements;
 
 /// What has to be known of a statement before it runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,19 +39,6 @@ pub(crate) struct Change {
     pub(crate) returns: bool,
 }
 
-/// The statements of a text, without those that are nothing but comments.
-pub(crate) fn statements(sql: &str) -> impl Iterator<Item = &str> {
-    let mut left = sql;
-    let all = std::iter::from_fn(move || {
-        let mut ends = Ends::default();
-        let end = left.bytes().position(|byte| ends.is_end(byte));
-        let (statement, rest) = left.split_at(end.map_or(left.len(), |end| end + 1));
-        left = rest;
-        (!statement.is_empty()).then_some(statement)
-    });
-    all.filter(|one| tokens(one).any(|token| token != ";"))
-}
-
 /// The one statement of a text.
 ///
 /// # Errors
@@ -78,25 +68,22 @@ fn is(token: &str, word: &str) -> bool {
 
 impl Kind {
     pub(crate) fn of(sql: &str) -> Self {
-        let mut words = tokens(sql).filter(|token| *token != ";");
-        let first = words.next().unwrap_or_default().to_ascii_uppercase();
-        match first.as_str() {
-            "BEGIN" => Self::Begin(begin(words)),
-            "COMMIT" | "END" => Self::Commit,
-            "ROLLBACK" => match words.find(|word| !is(word, "TRANSACTION")) {
+        let (kind, rest) = classify(sql);
+        let mut words = rest.filter(|token| *token != ";");
+        match kind {
+            StatementKind::Begin => Self::Begin(begin(words)),
+            StatementKind::Commit => Self::Commit,
+            StatementKind::Rollback => match words.find(|word| !is(word, "TRANSACTION")) {
                 Some(word) if is(word, "TO") => Self::RollbackTo(savepoint(words)),
                 _ => Self::Rollback,
             },
-            "SAVEPOINT" => Self::Savepoint(savepoint(words)),
-            "RELEASE" => Self::Release(savepoint(words)),
-            "PRAGMA" => pragma(words),
-            "EXPLAIN" => Self::Explain,
-            "VACUUM" => Self::Vacuum,
-            "WITH" => match behind_with(words) {
-                Some(word) => changes(&word, sql),
-                None => Self::Other,
-            },
-            first => changes(first, sql),
+            StatementKind::Savepoint => Self::Savepoint(savepoint(words)),
+            StatementKind::Release => Self::Release(savepoint(words)),
+            StatementKind::Pragma => pragma(words),
+            StatementKind::Explain => Self::Explain,
+            StatementKind::Vacuum => Self::Vacuum,
+            StatementKind::With => changes(StatementKind::after_with(words), sql),
+            kind => changes(kind, sql),
         }
     }
 
@@ -129,35 +116,14 @@ fn savepoint<'a>(words: impl Iterator<Item = &'a str>) -> String {
         Some(name) if is(first, "SAVEPOINT") => name,
         _ => first,
     };
-    unquoted(name).to_ascii_lowercase()
-}
-
-/// What a name says that may stand in quotes.
-fn unquoted(name: &str) -> String {
-    let within = |quote: char| {
-        name.strip_prefix(quote)?
-            .strip_suffix(if quote == '[' { ']' } else { quote })
-    };
-    let quoted = ['"', '\'', '`', '[']
-        .into_iter()
-        .find_map(|quote| Some((quote, within(quote)?)));
-    quoted.map_or_else(
-        || name.to_owned(),
-        |(quote, text)| text.replace(&String::from(quote).repeat(2), &String::from(quote)),
-    )
+    unquote(name).to_ascii_lowercase()
 }
 
 fn pragma<'a>(mut words: impl Iterator<Item = &'a str>) -> Kind {
-    let mut name = words.next().unwrap_or_default();
-    let mut sign = words.next();
-    if sign == Some(".") {
-        name = words.next().unwrap_or_default();
-        sign = words.next();
-    }
-    let value = matches!(sign, Some("=" | "(")).then(|| words.next().unwrap_or_default());
-    if !is(name, "foreign_keys") {
+    let pragma = Pragma::parse(&mut words);
+    if !is(pragma.name, "foreign_keys") {
         return Kind::Pragma {
-            sets: sign == Some("="),
+            sets: pragma.is_assignment,
         };
     }
     let on = |value: &str| {
@@ -166,34 +132,14 @@ fn pragma<'a>(mut words: impl Iterator<Item = &'a str>) -> Kind {
             .iter()
             .any(|word| is(value, word))
     };
-    Kind::ForeignKeys(value.map(on))
+    Kind::ForeignKeys(pragma.value.map(on))
 }
 
-/// The word that tells what a WITH is for: behind its tables, which stand in parentheses.
-fn behind_with<'a>(words: impl Iterator<Item = &'a str>) -> Option<String> {
-    let mut depth = 0_usize;
-    for word in words {
-        match word {
-            "(" => depth += 1,
-            ")" => depth = depth.saturating_sub(1),
-            word if depth == 0 => {
-                let word = word.to_ascii_uppercase();
-                if ["SELECT", "VALUES", "INSERT", "REPLACE", "UPDATE", "DELETE"].contains(&&*word) {
-                    return Some(word);
-                }
-            }
-            _ => {}
-        }
-    }
-    None
-}
-
-fn changes(first: &str, sql: &str) -> Kind {
-    let inserts = matches!(first, "INSERT" | "REPLACE");
-    match first {
-        "SELECT" | "VALUES" => Kind::Select,
-        "INSERT" | "REPLACE" | "UPDATE" | "DELETE" => Kind::Change(Change {
-            inserts,
+fn changes(kind: StatementKind, sql: &str) -> Kind {
+    match kind {
+        StatementKind::Select | StatementKind::Values => Kind::Select,
+        kind if kind.changes_rows() => Kind::Change(Change {
+            inserts: kind == StatementKind::Insert,
             returns: tokens(sql).any(|token| is(token, "RETURNING")),
         }),
         _ => Kind::Other,

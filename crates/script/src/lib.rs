@@ -20,7 +20,6 @@
 mod dump;
 mod error;
 mod run;
-mod scan;
 mod script;
 mod source;
 mod table;

@@ -4,8 +4,8 @@
 //! single `;`, belongs to none.
 
 use crate::ScriptError;
-use crate::scan::{Met, Scanner};
 use crate::text::{More, Text, newlines};
+use sqlrep_lexer::{Boundary, StatementSplitter};
 use std::io::Read;
 use std::ops::Range;
 
@@ -35,7 +35,7 @@ pub struct Statement {
 pub struct Script<R: Read> {
     text: Text<R>,
     more: More,
-    scanner: Scanner,
+    splitter: StatementSplitter,
     /// Read, from the current statement on.
     buffer: String,
     /// Scanned up to here.
@@ -64,7 +64,7 @@ impl<R: Read> Script<R> {
         Self {
             text: Text::new(input, false),
             more: More::Maybe,
-            scanner: Scanner::default(),
+            splitter: StatementSplitter::for_script(),
             buffer: String::new(),
             at: 0,
             begin: None,
@@ -93,11 +93,15 @@ impl<R: Read> Script<R> {
 
     fn search(&mut self) -> Result<Option<Found>, ScriptError> {
         loop {
-            match self.scanner.read(self.buffer.as_bytes(), &mut self.at) {
-                Met::Begin(begin) => self.begin_at(begin)?,
-                Met::End(end) => return Ok(self.end_at(end)),
-                Met::Nothing if self.more == More::Maybe => self.read_more()?,
-                Met::Nothing => return self.finish(),
+            match self
+                .splitter
+                .next_boundary(self.buffer.as_bytes(), &mut self.at)
+            {
+                Some(Boundary::Start(begin)) => self.begin_at(begin)?,
+                Some(Boundary::End(end)) if self.begin.is_some() => return Ok(self.end_at(end)),
+                Some(Boundary::End(_)) => {}
+                None if self.more == More::Maybe => self.read_more()?,
+                None => return self.finish(),
             }
         }
     }
@@ -129,7 +133,7 @@ impl<R: Read> Script<R> {
     }
 
     fn read_more(&mut self) -> Result<(), ScriptError> {
-        let kept = self.begin.unwrap_or(self.at - self.scanner.undecided());
+        let kept = self.begin.unwrap_or(self.at - self.splitter.pending_len());
         self.count_to(kept);
         self.buffer.drain(..kept);
         self.at -= kept;
@@ -150,10 +154,10 @@ impl<R: Read> Script<R> {
 
     /// The last statement may lack its `;`.
     fn finish(&mut self) -> Result<Option<Found>, ScriptError> {
-        if self.scanner.is_in_line_comment() && self.has_returns && self.text.line() == 1 {
+        if self.splitter.is_in_line_comment() && self.has_returns && self.text.line() == 1 {
             return Err(ScriptError::LineEnds);
         }
-        match self.scanner.open_quote() {
+        match self.splitter.missing_quote() {
             Some(quote) => Err(ScriptError::Open {
                 line: self.line,
                 what: "the statement",

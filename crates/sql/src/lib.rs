@@ -41,6 +41,7 @@
 mod budget;
 mod caught;
 mod compile;
+mod deprecated;
 mod drawn;
 mod error;
 mod functions;
@@ -55,7 +56,6 @@ mod reply;
 mod request;
 mod rules;
 mod settings;
-mod split;
 mod step;
 mod text;
 mod vacuum;
@@ -64,6 +64,7 @@ mod verdict;
 mod writer;
 
 pub use budget::Stop;
+pub use deprecated::*;
 pub use error::SqlFailure;
 pub use functions::Functions;
 pub use reader::{Cancel, InterruptHandle, READ_BYTES_MAX, READ_ROWS_MAX, ReadLimits, Reader};
@@ -72,8 +73,8 @@ pub use reply::{Outcome, Reply, Rows, SqlError, Written};
 pub use request::{Begin, Parameter, Request, Shape, Statement};
 pub use rules::Rules;
 pub use settings::SqlSettings;
-pub use split::Ends;
-pub use text::{makes_temporary, tokens};
+pub use sqlrep_lexer::{StatementSplitter, tokens};
+pub use text::makes_temporary;
 pub use value::Value;
 pub use writer::{Counters, Draft, Drafted, Held, Scene, Shared, Writer, uses_fail};
 

@@ -5,11 +5,10 @@
 //! It doesn't do: judging what a statement may touch. That is the authorizer's, whatever is found here.
 
 use crate::pragma::{Act, is_on};
-use crate::split::statements;
-use crate::text::{SPACE, first_word, tokens, unquoted};
 use crate::verdict::{Halt, refuse};
 use crate::{Statement, guard};
 use rusqlite::ffi;
+use sqlrep_lexer::{Pragma, StatementKind, Tokens, WHITESPACE, classify, statements, unquote};
 
 /// One statement, as far as its first words tell.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -170,20 +169,20 @@ fn of_text<'a>(sql: &'a str, plain: &mut Option<&'a str>) -> Box<dyn Iterator<It
     if *plain == Some(sql) {
         return Box::new(std::iter::empty());
     }
-    let said = |one: &&str| !first_word(one).is_empty();
     let mut behind = sql.match_indices(';').map(|(at, _)| &sql[at + 1..]);
     if may_begin(sql) || behind.any(may_begin) {
         *plain = None;
-        return Box::new(statements(sql).filter(said).map(of_statement));
+        return Box::new(statements(sql).map(of_statement));
     }
     *plain = Some(sql);
-    Box::new(std::iter::once(sql).filter(said).map(|_| Part::Other))
+    let has_statement = StatementKind::of(sql) != StatementKind::Empty;
+    Box::new(has_statement.then_some(Part::Other).into_iter())
 }
 
 /// Whether one of these words may come next, at once or behind a comment. It looks no further, since it is asked behind every `;`, those
 /// in strings and comments too.
 fn may_begin(sql: &str) -> bool {
-    let rest = sql.trim_start_matches(SPACE);
+    let rest = sql.trim_start_matches(WHITESPACE);
     // Most don't even begin with such a letter, and there may be millions.
     let first = rest.bytes().next().unwrap_or_default();
     if !b"-/BCERP".contains(&first.to_ascii_uppercase()) {
@@ -198,39 +197,27 @@ fn may_begin(sql: &str) -> bool {
 }
 
 fn of_statement(sql: &str) -> Part {
-    let mut tokens = tokens(sql);
-    let Some(first) = tokens.next() else {
-        return Part::Other;
-    };
-    let is = |word: &str| first.eq_ignore_ascii_case(word);
-    if is("BEGIN") {
-        Part::Begin
-    } else if is("COMMIT") || is("END") {
-        Part::Commit
-    } else if is("ROLLBACK") {
-        let to = tokens.take(2).any(|word| word.eq_ignore_ascii_case("TO"));
-        if to { Part::Other } else { Part::Rollback }
-    } else if is("PRAGMA") {
-        pragma(tokens)
-    } else {
-        Part::Other
+    match classify(sql) {
+        (StatementKind::Begin, _) => Part::Begin,
+        (StatementKind::Commit, _) => Part::Commit,
+        (StatementKind::Rollback, rest) => {
+            let to = rest.take(2).any(|word| word.eq_ignore_ascii_case("TO"));
+            if to { Part::Other } else { Part::Rollback }
+        }
+        (StatementKind::Pragma, rest) => pragma(rest),
+        _ => Part::Other,
     }
 }
 
-/// Behind the word PRAGMA.
-fn pragma<'a>(mut tokens: impl Iterator<Item = &'a str>) -> Part {
-    let mut name = tokens.next().unwrap_or_default();
-    let mut sign = tokens.next();
-    if sign == Some(".") {
-        name = tokens.next().unwrap_or_default();
-        sign = tokens.next();
-    }
-    let value = matches!(sign, Some("=" | "(")).then(|| match tokens.next() {
-        Some("-") => format!("-{}", tokens.next().unwrap_or_default()),
-        Some("+") => tokens.next().unwrap_or_default().to_owned(),
-        value => unquoted(value.unwrap_or_default()),
+/// Parses the tokens after the keyword `PRAGMA`.
+fn pragma(mut tokens: Tokens<'_>) -> Part {
+    let pragma = Pragma::parse(&mut tokens);
+    let value = pragma.value.map(|first| match first {
+        "-" => format!("-{}", tokens.next().unwrap_or_default()),
+        "+" => tokens.next().unwrap_or_default().to_owned(),
+        value => unquote(value),
     });
-    let name = unquoted(name);
+    let name = unquote(pragma.name);
     Part::Pragma { name, value }
 }
 

@@ -1,9 +1,8 @@
 //! What a client gets back.
 
-use crate::split::statements;
-use crate::text::first_word;
 use crate::{Request, Value};
 use serde::{Deserialize, Serialize};
+use sqlrep_lexer::statements;
 use std::time::Duration;
 
 /// The error of a request that was not started because its log entry had reached its limits.
@@ -33,12 +32,10 @@ impl Reply {
     #[must_use]
     pub fn is_not_started(&self, request: &Request) -> bool {
         // The older error is ambiguous for a text whose first statements were committed separately.
-        let count = |sql| {
-            statements(sql)
-                .filter(|one| !first_word(one).is_empty())
-                .count()
-        };
-        let mut counts = request.statements.iter().map(|one| count(&one.sql));
+        let mut counts = request
+            .statements
+            .iter()
+            .map(|one| statements(&one.sql).count());
         match self.only_interrupt() {
             Some(NOT_STARTED) => true,
             Some(NOT_STARTED_BEFORE_V5) => {

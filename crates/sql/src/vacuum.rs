@@ -4,11 +4,12 @@
 //! name tells. It doesn't parse: SQLite has compiled the text by then.
 
 use crate::guard::Facts;
-use crate::{step, text};
+use crate::step;
+use sqlrep_lexer::StatementKind;
 
 pub(crate) fn is_vacuum(statement: &rusqlite::Statement<'_>, facts: &Facts) -> bool {
     let quiet = !facts.any && !step::reads(statement);
-    let named = |sql: String| text::first_word(&sql).eq_ignore_ascii_case("VACUUM");
+    let named = |sql: String| StatementKind::of(&sql) == StatementKind::Vacuum;
     // Without a text it is too long to be shown with its parameters, and VACUUM has none.
     quiet && statement.expanded_sql().is_some_and(named)
 }

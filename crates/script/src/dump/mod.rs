@@ -28,12 +28,12 @@ mod schema;
 
 use crate::ScriptError;
 use crate::error::failed;
-use crate::scan::ending;
 use literal::Order;
 use out::Out;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row};
 use schema::{Filter, Table, quoted};
+use sqlrep_lexer::terminator;
 use std::io::Write;
 
 /// What a dump holds.
@@ -177,7 +177,7 @@ impl<W: Write> Dump<'_, W> {
 
     fn create(&mut self, sql: &str) -> Result<(), ScriptError> {
         self.out.put(sql.as_bytes())?;
-        self.out.put(ending(sql).as_bytes())
+        self.out.put(terminator(sql).as_bytes())
     }
 
     /// From here on SQLite's own tables may be written.

@@ -14,4 +14,5 @@ mod refusals;
 mod runner;
 mod script;
 mod spilling;
+mod splitter;
 mod surroundings;
