@@ -1,16 +1,19 @@
-//! Nodes on processors of their own, where the question is what something costs the nodes: a load that shares theirs pays its own part of it
-//! there too.
+//! CPU affinity: runs the nodes and the load generator on separate processors.
+//!
+//! This isolates the cost of a feature on the nodes. A load generator that shared their processors
+//! would add its own part of the cost, such as client-side encryption.
 
 use std::io;
 
-/// Who gets a half of the processors.
+/// The user of one half of the processors.
 #[derive(Clone, Copy)]
 pub(crate) enum Half {
     Nodes,
     Load,
 }
 
-/// Does `work`, and so starts its processes, on a half of this thread's processors; on all of them where there is one.
+/// Runs `work` on one half of this thread's processors. Processes that `work` starts inherit the
+/// affinity. On a single-processor machine, both halves are that processor.
 #[cfg(target_os = "linux")]
 pub(crate) fn on_half<T>(half: Half, work: impl FnOnce() -> T) -> io::Result<T> {
     use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
@@ -29,7 +32,7 @@ pub(crate) fn on_half<T>(half: Half, work: impl FnOnce() -> T) -> io::Result<T> 
     Ok(done)
 }
 
-/// Other systems place it as they like.
+/// Runs `work` without setting an affinity, which is only supported on Linux.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn on_half<T>(_half: Half, work: impl FnOnce() -> T) -> io::Result<T> {
     Ok(work())
@@ -41,16 +44,16 @@ mod tests {
     use std::process::Command;
 
     #[test]
-    fn a_process_gets_half_and_this_thread_keeps_all() {
+    fn child_gets_half_of_the_processors_and_affinity_is_restored() {
         let count = || {
             let all = std::thread::available_parallelism();
-            all.expect("it is known here").get()
+            all.expect("Linux reports the processor count").get()
         };
         let before = count();
         let told = on_half(Half::Nodes, || Command::new("nproc").output())
             .flatten()
-            .expect("it is part of every Linux");
-        let told = String::from_utf8(told.stdout).expect("a number");
+            .expect("failed to run nproc");
+        let told = String::from_utf8(told.stdout).expect("nproc prints ASCII");
         assert_eq!(told.trim(), before.div_ceil(2).to_string());
         assert_eq!(on_half(Half::Load, count).unwrap(), (before / 2).max(1));
         assert_eq!(count(), before);

@@ -1,14 +1,14 @@
-//! CPU time of processes, as the machine accounts for it.
+//! CPU time of processes and threads, as reported by the operating system.
 
 use std::time::Duration;
 
-/// User and system time of all threads of this process so far; none where the machine doesn't tell.
+/// Returns the user and system time of all threads of this process, or `None` if it is unavailable.
 #[cfg(unix)]
 pub(crate) fn used() -> Option<Duration> {
     clock(rustix::time::ClockId::ProcessCPUTime)
 }
 
-/// CPU time of the calling thread.
+/// Returns the CPU time of the calling thread.
 #[cfg(unix)]
 pub(crate) fn used_by_thread() -> Option<Duration> {
     clock(rustix::time::ClockId::ThreadCPUTime)
@@ -21,19 +21,20 @@ fn clock(which: rustix::time::ClockId) -> Option<Duration> {
     Some(Duration::new(u64::try_from(time.tv_sec).ok()?, nanos))
 }
 
-/// None: this machine isn't asked.
+/// Returns `None`: CPU time is not measured on this platform.
 #[cfg(not(unix))]
 pub(crate) fn used() -> Option<Duration> {
     None
 }
 
-/// None: this machine isn't asked.
+/// Returns `None`: CPU time is not measured on this platform.
 #[cfg(not(unix))]
 pub(crate) fn used_by_thread() -> Option<Duration> {
     None
 }
 
-/// The same of another process; none where the machine doesn't tell or the process is gone.
+/// Returns the CPU time of another process, or `None` if it is unavailable or the process has
+/// exited.
 #[cfg(target_os = "linux")]
 pub(crate) fn used_by(process: u32) -> Option<Duration> {
     let process = nix::unistd::Pid::from_raw(process.try_into().ok()?);
@@ -41,7 +42,7 @@ pub(crate) fn used_by(process: u32) -> Option<Duration> {
     clock.now().ok().map(Duration::from)
 }
 
-/// None: this machine isn't asked.
+/// Returns `None`: CPU time is not measured on this platform.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn used_by(_process: u32) -> Option<Duration> {
     None
@@ -52,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_is_seen_alike_from_both_sides() {
+    fn cpu_time_by_process_id_matches_own_clock() {
         let before = used().unwrap();
         let outside = used_by(std::process::id()).unwrap();
         assert!((before..=used().unwrap()).contains(&outside));

@@ -1,4 +1,4 @@
-//! Why a measurement came to no end.
+//! The error type of the benchmarks.
 
 use sqlrep_core::{MachineError, ReadError, Retry, StorageError, WriteError};
 use sqlrep_disk::DiskError;
@@ -8,94 +8,95 @@ use sqlrep_replica::ReplicaError;
 use sqlrep_store::StoreError;
 use sqlrep_vfs::{VfsError, rusqlite};
 
-/// What stopped a measurement.
+/// An error that aborted a benchmark.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BenchError {
-    /// A file of the raw probe failed.
-    #[error("the raw probe: {0}")]
+    /// File I/O for the raw disk probe failed.
+    #[error("raw disk probe failed: {0}")]
     Disk(#[from] DiskError),
-    /// The log couldn't be opened.
-    #[error("the measured log: {0}")]
+    /// The log could not be opened.
+    #[error("failed to open the log: {0}")]
     Log(#[from] LogError),
-    /// The log refused an entry.
-    #[error("the measured log: {0}")]
+    /// A write to the log failed.
+    #[error("failed to write to the log: {0}")]
     Storage(#[from] StorageError),
     /// The page store failed.
-    #[error("the measured store: {0}")]
+    #[error("page store failed: {0}")]
     Store(#[from] StoreError),
-    /// A connection on the page store failed.
-    #[error("the measured store: {0}")]
+    /// A SQLite connection to the page store failed.
+    #[error("connection to the page store failed: {0}")]
     Vfs(#[from] VfsError),
-    /// SQLite failed, plain or on the store.
+    /// SQLite returned an error, either on a plain file or on the page store.
     #[error("SQLite: {0}")]
     Sqlite(#[from] rusqlite::Error),
-    /// The log ended without an answer.
-    #[error("the measured log ended without an answer")]
+    /// The log shut down without completing a request.
+    #[error("the log shut down without completing a request")]
     NoAnswer,
-    /// The node inside this process failed.
-    #[error("the measured node: {0}")]
+    /// An in-process node failed.
+    #[error("in-process node failed: {0}")]
     Node(#[from] NodeError),
-    /// It refused a read.
-    #[error("the measured node: {0}")]
+    /// A write to an in-process node failed.
+    #[error("write to the in-process node failed: {0}")]
     Write(#[from] WriteError),
-    /// A mode's state machine failed.
-    #[error("the measured state machine: {0}")]
+    /// A state machine failed.
+    #[error("state machine failed: {0}")]
     Machine(#[from] MachineError),
-    /// It couldn't read.
-    #[error("the measured node: {0}")]
+    /// A local read on an in-process node failed.
+    #[error("local read on the in-process node failed: {0}")]
     Read(#[from] ReplicaError),
-    /// It refused a read.
-    #[error("the measured node: {0}")]
+    /// A query to an in-process node failed.
+    #[error("query to the in-process node failed: {0}")]
     Query(#[from] ReadError),
-    /// A thread, a folder or a process wasn't to be had.
-    #[error("the machine refuses: {0}")]
+    /// An operation on a thread, file, directory or process failed.
+    #[error("operating system error: {0}")]
     Runtime(std::io::Error),
     /// A connection to a node failed.
-    #[error("a node of the measured cluster doesn't answer: {0}")]
+    #[error("HTTP request to a node failed: {0}")]
     Http(std::io::Error),
-    /// What came back isn't what was asked for.
-    #[error("a node answered with something else: {0}")]
+    /// A node returned an unexpected response.
+    #[error("unexpected response from a node: {0}")]
     Answer(String),
-    /// A node does nothing now, and says that it didn't.
-    #[error("a node refused: {0}")]
+    /// A node is temporarily unavailable and did not execute the request.
+    #[error("node is unavailable: {0}")]
     Unavailable(String),
-    /// A node ended by itself.
-    #[error("node {node} ended with {status}")]
+    /// A node exited unexpectedly.
+    #[error("node {node} exited unexpectedly ({status})")]
     Ended {
-        /// Which, from 1.
+        /// The node ID, starting at 1.
         node: usize,
-        /// How.
+        /// The exit status of the node.
         status: std::process::ExitStatus,
     },
-    /// What has to come didn't.
-    #[error("after {waited:?} still not: {what}")]
+    /// A wait timed out.
+    #[error("timed out after {waited:?} waiting for {what}")]
     Late {
-        /// What was waited for.
+        /// The event that was awaited.
         what: &'static str,
-        /// How long.
+        /// The timeout.
         waited: std::time::Duration,
     },
-    /// A guarantee is broken.
-    #[error("{acknowledged} rows were acknowledged, but only {found} are there")]
+    /// Acknowledged writes were lost.
+    #[error("{acknowledged} rows were acknowledged, but the table contains only {found}")]
     Lost {
-        /// Acknowledged inserts.
+        /// Number of acknowledged inserts.
         acknowledged: u64,
-        /// Rows in the table.
+        /// Number of rows in the table.
         found: u64,
     },
-    /// Every round was left out.
+    /// Every round was discarded as unstable.
     #[error(
-        "all {rounds} rounds were unsteady: the machine is too busy to measure on; try again, or with longer slices"
+        "all {rounds} rounds were unstable: the machine is too busy for a reliable measurement; \
+         retry, or use longer slices"
     )]
     Unsteady {
-        /// Rounds run.
+        /// Number of rounds that were run.
         rounds: usize,
     },
 }
 
 impl BenchError {
-    /// Whether measuring again may work.
+    /// Returns whether running the benchmark again may succeed.
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {

@@ -1,17 +1,19 @@
-//! `sqlrep bench large`: three transactions much larger than memory on a cluster of three processes, with the memory that each
-//! node took.
+//! `sqlrep bench large`: runs three transactions that are much larger than a node's memory budget
+//! on a three-process cluster, and reports the memory use of each node.
 //!
 //! ```text
-//!   INSERT of so many bytes ─► UPDATE of every row ─► VACUUM ─► are the replicas equal?
+//!   INSERT a large table ─► UPDATE every row ─► VACUUM ─► compare the nodes' checksums
 //! ```
 //!
-//! Rows are random bytes, so that nothing gets smaller on its way; the UPDATE makes each row shorter, so that VACUUM has to move them.
-//! The nodes run with the limits of a default node but for those that such a transaction needs (`flags`). A peak is that of the
-//! process since its start: a later statement's holds the earlier ones'.
+//! Rows contain random bytes, so compression has no effect. The UPDATE shortens each row, so that
+//! VACUUM has to move the rows. Nodes use the default limits, except for those that such a
+//! transaction needs raised (see `flags`). Peak memory is measured from the start of the process,
+//! so the peak of a later statement includes the earlier statements.
 //!
-//! What a node refuses as certainly not done, because its leadership changed perhaps, is sent again; the time is that of the last try.
+//! A statement that a node rejects as definitely not executed, for example after a leader change,
+//! is retried. The reported time is that of the last attempt.
 //!
-//! It doesn't do: rounds. Each statement is done once.
+//! There are no rounds: each statement runs once.
 
 use crate::http::client::{Answer, bare, post, within};
 use crate::http::nodes::{Cluster, NODES, Nodes};
@@ -25,39 +27,39 @@ use std::time::Duration;
 
 const MIB: u64 = 1 << 20;
 const MEMORY_MIB_MAX: f64 = 512.0;
-/// About four rows fill a page.
+/// Size of a row. About four rows fill a page.
 const ROW_BYTES: u64 = 1000;
 /// The nodes run with the default page size.
 const PAGE_BYTES: u64 = 4096;
-/// What a statement may take; nodes let no write wait longer.
+/// Timeout for a statement. This is the longest write timeout that a node accepts.
 const STATEMENT_MAX: Duration = Duration::from_secs(600);
-/// Between two tries.
+/// Delay between two attempts.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What is measured, and where.
+/// Configuration of the large-transaction benchmark.
 pub struct LargeBench {
-    /// The program that runs a node when called with `node` and a node's flags.
+    /// Path of the `sqlrep` binary that runs the nodes.
     pub program: PathBuf,
-    /// An empty folder on the disk in question, with room for about twelve times `mib`.
+    /// An empty directory on the disk under test, with free space of about twelve times `mib`.
     pub folder: PathBuf,
-    /// Clocks, randomness and threads.
+    /// The source of time, randomness and threads.
     pub env: Env,
-    /// How changes travel.
+    /// The replication mode.
     pub mode: Mode,
     /// Size of the table, in MiB.
     pub mib: u64,
-    /// Bytes of page images that a node holds in memory; none: its default.
+    /// Maximum bytes of page images that a node keeps in memory. `None` uses the node's default.
     pub version_bytes_max: Option<u64>,
-    /// Bytes of a transaction that a node holds in memory; none: its default.
+    /// Maximum bytes of a transaction that a node keeps in memory. `None` uses the node's default.
     pub transaction_bytes_max: Option<u64>,
 }
 
-/// What one statement took.
+/// The measurements of one statement.
 struct Ran {
     name: &'static str,
     took: Duration,
     entries: f64,
-    /// Of each node until its end, in bytes; none where the machine doesn't tell.
+    /// Peak memory of each node up to the end of the statement, in bytes. `None` if unavailable.
     most: Option<Vec<u64>>,
 }
 
@@ -65,7 +67,7 @@ struct Ran {
 ///
 /// # Errors
 ///
-/// A node or the disk fails, or a statement is refused.
+/// Fails if a node or the disk fails, or if a statement is rejected.
 pub fn large(bench: &LargeBench) -> Result<Report, BenchError> {
     runtime()?.block_on(measured(bench))
 }
@@ -99,7 +101,7 @@ async fn measured(bench: &LargeBench) -> Result<Report, BenchError> {
     nodes.end().await?;
     Ok(Report {
         title: format!(
-            "transactions on a table of {} MiB, {} mode, three nodes; each once",
+            "transactions on a table of {} MiB, {} mode, three nodes; each statement runs once",
             bench.mib, bench.mode
         ),
         rounds: 1,
@@ -108,7 +110,7 @@ async fn measured(bench: &LargeBench) -> Result<Report, BenchError> {
     })
 }
 
-/// Every page changes, and the UPDATE leaves room in each.
+/// Returns the node flags. The transaction limit must allow a change to every page of the table.
 fn flags(bench: &LargeBench) -> Vec<String> {
     let pages = bench.mib * MIB / PAGE_BYTES * 2 + 1024;
     let memory = [
@@ -140,7 +142,7 @@ fn story(rows: u64) -> [(&'static str, String); 3] {
     ]
 }
 
-/// Runs a statement until it isn't refused.
+/// Runs a statement, retrying while the cluster is unavailable.
 async fn ran(
     bench: &LargeBench,
     nodes: &Nodes,
@@ -155,7 +157,7 @@ async fn ran(
             }
         }
     };
-    in_time("a large statement is done", asked).await
+    in_time("a large statement to complete", asked).await
 }
 
 async fn tried(
@@ -180,7 +182,7 @@ async fn tried(
         return Err(answer.refused());
     }
     let entries = nodes.metric(leader, "log_entries_total").await? - before;
-    // The others are as far.
+    // Wait for the followers to apply the statement, so that their peak memory includes it.
     check(nodes).await?;
     Ok(Ran {
         name,
@@ -199,7 +201,7 @@ fn told(ran: &Ran) -> Vec<Row> {
     for (number, bytes) in (1..).zip(ran.most.iter().flatten()) {
         let mib = *bytes as f64 / MIB as f64;
         let most = named(
-            &format!("memory of node {number}, most until then"),
+            &format!("peak memory of node {number} so far"),
             "MiB",
             mib,
         );
@@ -218,11 +220,11 @@ async fn equal(nodes: &Nodes) -> Result<Row, BenchError> {
     let checksums: Vec<&Value> = checksums.map(|node| &node["checksum"]).collect();
     let first = checksums.first().copied().filter(|first| first.is_string());
     let alike = checksums.iter().filter(|one| Some(**one) == first).count();
-    let row = row("nodes with one checksum", "", alike as f64);
+    let row = row("nodes with the same checksum", "", alike as f64);
     Ok(row.target(Target::AtLeast(NODES as f64)))
 }
 
-/// Waits until all nodes can be compared at one index; their checksums.
+/// Waits until all nodes can be compared at the same log index, and returns their checksums.
 async fn check(nodes: &Nodes) -> Result<Value, BenchError> {
     let mut request = Vec::new();
     bare(&mut request, "GET", "/v1/check?timeout=30s");
@@ -238,7 +240,7 @@ async fn check(nodes: &Nodes) -> Result<Value, BenchError> {
             tokio::time::sleep(PAUSE).await;
         }
     };
-    in_time("the replicas are compared", asked).await
+    in_time("the checksum comparison", asked).await
 }
 
 async fn in_time<T>(

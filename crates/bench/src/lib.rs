@@ -1,27 +1,29 @@
-//! Loads and measures parts of sqlrep and whole clusters, each next to baselines on the same machine, since disks differ
-//! by a factor of thousand and by the minute.
+//! Benchmarks for sqlrep's components and for whole clusters.
 //!
-//! Subject and baselines alternate in slices of time inside a round; a figure is the median of what the rounds gave,
-//! ratios are taken within a round, and a round whose probes before and after differ too much is left out and counted.
+//! Disk speed varies by a factor of a thousand between machines, and from minute to minute on one
+//! machine, so each benchmark also measures baselines on the same machine. A benchmark runs in
+//! *rounds*. Within a round, the subject and the baselines alternate in time *slices*. A reported
+//! figure is the median over the rounds, and ratios are computed within a round. A round is
+//! discarded, and reported as such, if the baseline probes at its start and end differ too much.
 //!
 //! | module | measures |
 //! | --- | --- |
 //! | [`log`] | the durable log |
 //! | [`store`] | SQLite on the page store |
-//! | [`embedded`] | a node inside this process |
-//! | [`http`] | three nodes in processes of their own, over HTTP |
-//! | [`large`] | transactions much larger than memory on three nodes |
-//! | [`growth`] | clusters whose table gets more rows, and larger ones |
-//! | [`sizes`] | a whole database in and out of three nodes |
-//! | [`modes`] | both modes side by side, on the same work |
+//! | [`embedded`] | nodes inside this process |
+//! | [`http`] | three node processes, over HTTP |
+//! | [`large`] | transactions much larger than memory, on three nodes |
+//! | [`growth`] | scaling with the number and size of rows |
+//! | [`sizes`] | backup and load of a whole database, on three nodes |
+//! | [`modes`] | both replication modes on the same workloads |
 //!
-//! It doesn't decide: a missed target is told in its row and is no error.
+//! A missed target is reported in its row and is not an error.
 #![forbid(unsafe_code)]
 
-/// Adds text to a `String`, which takes any.
+/// Appends formatted text to a `String`, which cannot fail.
 macro_rules! put {
     ($out:expr, $($text:tt)*) => {
-        write!($out, $($text)*).expect("memory takes any text")
+        write!($out, $($text)*).expect("writing to a String cannot fail")
     };
 }
 
@@ -51,7 +53,7 @@ use sqlrep_env::Env;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// `disk`, its syncs no shorter than the floor.
+/// Wraps `disk` so that each sync takes at least `floor`. `None` leaves the disk unchanged.
 #[must_use]
 pub fn floored(disk: RealDisk, floor: Option<Duration>, env: &Env) -> Arc<dyn Disk> {
     let disk: Arc<dyn Disk> = Arc::new(disk);

@@ -1,7 +1,9 @@
-//! `sqlrep bench log`: the durable log next to a raw write and sync on a file in the same folder.
+//! `sqlrep bench log`: compares the durable log with raw writes and syncs to a file in the same
+//! directory.
 //!
-//! A round is raw, one in flight, many in flight, raw, a slice of time each. A round whose two raw probes differ by more
-//! than [`PROBE_FACTOR_MAX`](crate::PROBE_FACTOR_MAX) says nothing and is left out; the report counts it.
+//! A round has four slices: raw probe, one entry in flight, many entries in flight, raw probe. If
+//! the two probes differ by more than [`PROBE_FACTOR_MAX`](crate::PROBE_FACTOR_MAX), the round is
+//! discarded and listed in the report.
 
 use crate::raw::{DURABILITY, Probes, Raw, WRITE_BYTES};
 use crate::report::{Rounds, Row, Target};
@@ -17,26 +19,27 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-/// What is measured, and where.
+/// Configuration of the log benchmark.
 pub struct LogBench {
-    /// An empty folder on the disk in question.
+    /// An empty directory on the disk under test.
     pub disk: Arc<dyn Disk>,
-    /// Clocks and threads.
+    /// The source of time and threads.
     pub env: Env,
-    /// Rounds.
+    /// Number of rounds.
     pub rounds: usize,
-    /// How long each part of a round runs.
+    /// Duration of each slice of a round.
     pub slice: Duration,
-    /// Bytes of an entry.
+    /// Size of an entry, in bytes.
     pub entry_bytes: usize,
-    /// Entries in flight in the second row.
+    /// Number of entries in flight in the concurrent slice.
     pub in_flight: usize,
     /// The log's limits.
     pub options: Options,
 }
 
 impl LogBench {
-    /// Nine rounds of slices of a second, entries of 200 bytes, 1 and 64 in flight.
+    /// Creates the default configuration: nine rounds, one-second slices, 200-byte entries, and 1
+    /// and 64 entries in flight.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, env: Env) -> Self {
         Self {
@@ -54,18 +57,18 @@ impl LogBench {
 struct Round {
     raw: Probes,
     one: Slice,
-    /// What an entry took beside its sync while one was in flight.
+    /// Time per entry excluding the sync, with one entry in flight.
     beside_us: f64,
     many: Slice,
-    /// Entries made durable by each sync while many were in flight.
+    /// Number of entries per sync, with many entries in flight.
     per_sync: f64,
 }
 
-/// Measures.
+/// Runs the log benchmark.
 ///
 /// # Errors
 ///
-/// The disk or the log fails, or no round was steady.
+/// Fails if the disk or the log fails, or if no round was stable.
 pub fn log(bench: LogBench) -> Result<Report, BenchError> {
     let clock = bench.env.clock.clone();
     let mut raw = Raw::new(&*bench.disk, bench.entry_bytes)?;
@@ -98,7 +101,7 @@ pub fn log(bench: LogBench) -> Result<Report, BenchError> {
 
 #[allow(
     clippy::cast_precision_loss,
-    reason = "a count of more than 2^53 is still a good figure"
+    reason = "rounding a count above 2^53 does not matter for a report"
 )]
 fn number(count: u64) -> f64 {
     count as f64
@@ -116,7 +119,7 @@ fn report(bench: &LogBench, rounds: Rounds<Round>) -> Report {
             round.one.per_second() / round.raw.per_second()
         })
         .target(Target::AtLeast(RAW_RATIO_MIN)),
-        row("log, 1 in flight: time beside the sync", "us", &|round| {
+        row("log, 1 in flight: time excluding the sync", "us", &|round| {
             round.beside_us
         }),
         row(&many(""), "/s", &|round| round.many.per_second()),
@@ -126,21 +129,22 @@ fn report(bench: &LogBench, rounds: Rounds<Round>) -> Report {
     let cpu: Option<Row> = rounds.row_if_told(&cpu, DURABILITY, "us", |round| round.many.cpu_us());
     rows.extend(cpu.map(|row| row.target(Target::AtMost(CPU_US_MAX))));
     let title = format!(
-        "durable log, entries of {} bytes, slices of {:?}; CPU is the whole process's, the load's too",
+        "durable log, entries of {} bytes, slices of {:?}; CPU time includes the load generator",
         bench.entry_bytes, bench.slice
     );
     rounds.report(title, rows)
 }
 
-/// One in flight waits for the disk as a raw write does, and for two threads to wake each other.
+/// Target for the log's rate relative to the raw probe. With one entry in flight, the log waits for
+/// the disk like a raw write, and also for two threads to wake each other.
 const RAW_RATIO_MIN: f64 = 0.85;
 
-/// Per 200-byte entry with 64 in flight.
+/// Target for the CPU time per 200-byte entry, with 64 entries in flight.
 const CPU_US_MAX: f64 = 5.0;
 
 type Answer = Result<(), StorageError>;
 
-/// The log under load.
+/// A load generator for the log.
 struct Loaded {
     log: Arc<RaftLog>,
     next: LogIndex,
@@ -179,7 +183,7 @@ impl Loaded {
     fn done(&self) -> Box<dyn FnOnce(Answer) + Send> {
         let sender = self.sender.clone();
         Box::new(move |answer| {
-            // Nobody listens any more only once a measurement has failed.
+            // The receiver is gone only if the benchmark has already failed.
             sender.send(answer).ok();
         })
     }
@@ -199,7 +203,7 @@ impl Loaded {
         self.log.append(vec![Entry { id, payload }], self.done());
     }
 
-    /// Keeps `in_flight` entries under way, each replaced once it is durable.
+    /// Keeps `in_flight` entries in flight, appending a new entry whenever one becomes durable.
     fn slice(&mut self, bench: &LogBench, in_flight: usize) -> Result<Slice, BenchError> {
         (0..in_flight).for_each(|_| self.append());
         let slice = measure(&*bench.env.clock, bench.slice, || {
@@ -214,7 +218,7 @@ impl Loaded {
         Ok(slice)
     }
 
-    /// Room for the next slice.
+    /// Purges the log to free space for the next slice.
     fn purge(&self) -> Result<(), BenchError> {
         let Some(last) = self.log.state().last else {
             return Ok(());
@@ -239,7 +243,7 @@ mod tests {
     use sqlrep_disk::RealDisk;
 
     #[test]
-    fn a_short_run_has_its_rows_with_their_durability() {
+    fn short_run_reports_rows_with_durability() {
         let folder = tempfile::tempdir().unwrap();
         let disk = Arc::new(RealDisk::open(folder.path()).unwrap());
         let bench = LogBench {
@@ -253,7 +257,7 @@ mod tests {
         };
         let report = match log(bench) {
             Ok(report) => report,
-            Err(BenchError::Unsteady { rounds: 3 }) => return, // a busy machine is told as one
+            Err(BenchError::Unsteady { rounds: 3 }) => return, // The machine is too busy.
             Err(error) => panic!("{error}"),
         };
         assert_eq!(report.rounds + report.left_out.len(), 3);

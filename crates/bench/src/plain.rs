@@ -1,4 +1,4 @@
-//! Plain SQLite, the other baseline: the same table, rows and statements as the subject's.
+//! The plain SQLite baseline. It uses the same table, rows and statements as the system under test.
 
 use crate::BenchError;
 use crate::slice::{Slice, measure};
@@ -18,10 +18,11 @@ pub(crate) const TEXT: &str =
 pub(crate) const UPDATE: &str = "UPDATE t SET a = a + 1 WHERE id = ?1";
 pub(crate) const SELECT: &str = "SELECT b FROM t WHERE id = ?1";
 
-/// Rows that point reads choose from.
+/// Number of rows that point reads choose from.
 pub(crate) const ROWS: i64 = 100_000;
 
-/// What fills the table; one statement, so that a node applies it as one entry.
+/// Returns the SQL that fills the table. It is a single statement, so a node applies it as one
+/// entry.
 pub(crate) fn fill() -> String {
     format!(
         "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n WHERE x < {ROWS}) \
@@ -29,7 +30,8 @@ pub(crate) fn fill() -> String {
     )
 }
 
-/// The ids of point reads: a full period over all rows, in an order that no cache foresees.
+/// A generator of row IDs for point reads. It visits every row once per cycle, in a scattered order
+/// that defeats prefetching.
 #[derive(Clone, Copy)]
 pub(crate) struct Ids(i64);
 
@@ -46,10 +48,10 @@ impl Ids {
     }
 }
 
-/// Point reads between two looks at the clock.
+/// Number of point reads between two clock readings.
 pub(crate) const READS_AT_ONCE: u32 = 16;
 
-/// An empty database on plain SQLite in WAL mode.
+/// Opens a plain SQLite database in WAL mode.
 pub(crate) fn open(path: &Path, synchronous: &str) -> Result<Connection, BenchError> {
     let sqlite = Connection::open(path)?;
     sqlite.execute_batch(&format!(
@@ -58,15 +60,15 @@ pub(crate) fn open(path: &Path, synchronous: &str) -> Result<Connection, BenchEr
     Ok(sqlite)
 }
 
-/// An empty table on plain SQLite in WAL mode.
+/// Opens a plain SQLite database in WAL mode and creates the empty table.
 pub(crate) fn create(path: &Path, synchronous: &str) -> Result<Connection, BenchError> {
     let sqlite = open(path, synchronous)?;
     sqlite.execute_batch(CREATE)?;
     Ok(sqlite)
 }
 
-/// One-row transactions. A floor counts for the whole of a transaction, which syncs once: the baseline isn't made slower
-/// than it would be on such a disk.
+/// Measures single-row transactions. The sync floor applies to the whole transaction, which syncs
+/// once, so the baseline is no slower than it would be on a disk with that latency.
 pub(crate) fn writes(
     sqlite: &Connection,
     clock: &dyn Clock,
@@ -86,7 +88,7 @@ pub(crate) fn writes(
     })
 }
 
-/// Point reads by primary key.
+/// Measures point reads by primary key.
 pub(crate) fn reads(
     sqlite: &Connection,
     clock: &dyn Clock,
@@ -108,7 +110,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn ids_meet_every_row() {
+    fn ids_cover_every_row() {
         let mut ids = Ids::default();
         let met: BTreeSet<i64> = (0..ROWS).map(|_| ids.next()).collect();
         assert!(*met.first().unwrap() >= 1 && *met.last().unwrap() <= ROWS);

@@ -1,4 +1,4 @@
-//! The raw probe: what the disk gives to a program that only writes and syncs.
+//! The raw probe: measures the disk alone, with nothing but writes and syncs.
 
 use crate::BenchError;
 use crate::slice::{Slice, measure};
@@ -7,21 +7,21 @@ use sqlrep_env::Clock;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A round whose probes differ by more than this factor is left out.
+/// Maximum ratio between the two probes of a round. A round that exceeds it is discarded.
 pub const PROBE_FACTOR_MAX: f64 = 3.0;
 
-/// What a synced write survives.
+/// The failure that a synced write survives.
 pub(crate) const DURABILITY: &str = "power loss (fdatasync)";
 
 const RAW_PATH: &str = "raw";
 
-/// The raw file is written round and round.
+/// Size of the probe file. Writes wrap around to the start when they reach the end.
 const RAW_BYTES: u64 = 16 << 20;
 
-/// Bytes of a probe's write: about a log entry of one row.
+/// Size of one probe write, which is about the size of a log entry for one row.
 pub(crate) const WRITE_BYTES: usize = 200;
 
-/// The raw probe: as many bytes as an entry, written and synced one after the other on a pre-written file.
+/// A probe that sequentially writes and syncs entry-sized chunks in a preallocated file.
 pub(crate) struct Raw {
     file: Arc<dyn File>,
     offset: u64,
@@ -59,7 +59,7 @@ impl Raw {
     }
 }
 
-/// The two probes around a round.
+/// The probes at the start and at the end of a round.
 #[derive(Clone, Copy)]
 pub(crate) struct Probes(pub(crate) [Slice; 2]);
 
@@ -74,7 +74,7 @@ impl Probes {
         f64::midpoint(first.p50_us(), second.p50_us())
     }
 
-    /// The machine gave about as much before the round as after it.
+    /// Returns whether the machine was about equally fast before and after the round.
     pub(crate) fn are_steady(&self) -> bool {
         let [first, second] = self.0.map(|slice| slice.per_second());
         first.max(second) <= PROBE_FACTOR_MAX * first.min(second)
@@ -87,7 +87,7 @@ mod tests {
     use crate::slice::Times;
 
     #[test]
-    fn probes_may_differ_by_the_factor_and_no_more() {
+    fn probes_may_differ_by_at_most_the_maximum_factor() {
         let slice = |operations| Slice {
             operations,
             took: Duration::from_secs(1),

@@ -1,18 +1,22 @@
-//! What a measurement says, as a table for people and as JSON for programs.
+//! Benchmark reports, formatted as a text table or as JSON.
 //!
-//! Every row is one figure: the median of what the rounds gave, their range, what an acknowledged operation survives,
-//! and, where there is one, the target and whether the median meets it. A row whose target doesn't apply says why.
+//! Each row holds one figure: its median and range over the rounds, the failure that an
+//! acknowledged operation survives and, optionally, a target and whether the median meets it. If a
+//! target does not apply to a run, the row gives the reason.
+//!
+//! Row names identify figures in the JSON output, and scripts match them to compare two builds, so
+//! avoid rewording them.
 
 use crate::BenchError;
 use serde_json::{Value, json};
 use std::fmt;
 
-/// What a figure should be.
+/// The expected bound of a figure.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Target {
-    /// No less than this.
+    /// A lower bound, inclusive.
     AtLeast(f64),
-    /// No more than this.
+    /// An upper bound, inclusive.
     AtMost(f64),
 }
 
@@ -34,27 +38,27 @@ impl fmt::Display for Target {
     }
 }
 
-/// One figure.
+/// One figure of a report.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Row {
-    /// What was measured.
+    /// The name of the figure.
     pub name: String,
-    /// What an acknowledged operation survives.
+    /// The failure that an acknowledged operation survives.
     pub durability: &'static str,
-    /// Of the values; `x` for a ratio within a round.
+    /// The unit of the values. `x` denotes a ratio within a round.
     pub unit: &'static str,
-    /// Over the rounds.
+    /// The median over the rounds.
     pub median: f64,
-    /// The smallest and the largest of a round.
+    /// The minimum and maximum over the rounds.
     pub range: (f64, f64),
-    /// What it should be.
+    /// The expected bound, if any.
     pub target: Option<Target>,
-    /// Why the target doesn't apply to this run.
+    /// The reason why the target does not apply to this run, if any.
     pub unjudged: Option<String>,
 }
 
 impl Row {
-    /// From one value per round.
+    /// Creates a row from one value per round.
     pub(crate) fn of(
         name: &str,
         durability: &'static str,
@@ -81,7 +85,7 @@ impl Row {
         }
     }
 
-    /// The target stands, but this run can't tell.
+    /// Marks the target as not applicable to this run if `why` is `Some`.
     pub(crate) fn unjudged(self, why: Option<String>) -> Self {
         Self {
             unjudged: why,
@@ -89,7 +93,7 @@ impl Row {
         }
     }
 
-    /// Whether the median meets the target; none without one that applies.
+    /// Returns whether the median meets the target, or `None` if no target applies.
     #[must_use]
     pub fn is_met(&self) -> Option<bool> {
         match &self.unjudged {
@@ -102,7 +106,7 @@ impl Row {
         match (self.is_met(), &self.unjudged) {
             (Some(true), _) => "met".to_owned(),
             (Some(false), _) => "MISSED".to_owned(),
-            (None, Some(why)) => format!("not judged: {why}"),
+            (None, Some(why)) => format!("not applicable: {why}"),
             (None, None) => "-".to_owned(),
         }
     }
@@ -122,7 +126,7 @@ impl Row {
     }
 }
 
-/// Values must be there: a report without rounds isn't made.
+/// Returns the median. `values` must not be empty; a report always has at least one round.
 pub(crate) fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -134,14 +138,14 @@ pub(crate) fn median(values: &[f64]) -> f64 {
     }
 }
 
-/// Rounds that count, and the numbers of those that don't.
+/// The results of the stable rounds, and the numbers of the discarded rounds.
 pub(crate) struct Rounds<R> {
     steady: Vec<R>,
     left_out: Vec<usize>,
 }
 
 impl<R> Rounds<R> {
-    /// Runs `count` rounds; each tells whether it was steady.
+    /// Runs `count` rounds. `round` returns its result and whether it was stable.
     pub(crate) fn run(
         count: usize,
         mut round: impl FnMut() -> Result<(R, bool), BenchError>,
@@ -163,7 +167,7 @@ impl<R> Rounds<R> {
         self.steady.len()
     }
 
-    /// Numbers of the others.
+    /// Returns the numbers of the discarded rounds.
     pub(crate) fn left_out(&self) -> &[usize] {
         &self.left_out
     }
@@ -179,7 +183,8 @@ impl<R> Rounds<R> {
         Row::of(name, durability, unit, &values)
     }
 
-    /// A row of what not every machine tells.
+    /// Returns a row for a figure that is not available on every platform, or `None` if any round
+    /// lacks it.
     pub(crate) fn row_if_told(
         &self,
         name: &str,
@@ -201,21 +206,22 @@ impl<R> Rounds<R> {
     }
 }
 
-/// Rows, and how they came about.
+/// The result of a benchmark.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Report {
-    /// What was measured, in a sentence.
+    /// A one-line description of the benchmark.
     pub title: String,
-    /// Rounds that count.
+    /// Number of rounds included in the figures.
     pub rounds: usize,
-    /// Numbers of the rounds left out: their probes differ by more than the limit, or the leader changed.
+    /// Numbers of the discarded rounds, in which the probes differed too much or the leader
+    /// changed.
     pub left_out: Vec<usize>,
     /// The figures.
     pub rows: Vec<Row>,
 }
 
 impl Report {
-    /// The report for programs.
+    /// Returns the report as JSON.
     #[must_use]
     pub fn json(&self) -> Value {
         json!({
@@ -227,7 +233,7 @@ impl Report {
     }
 }
 
-/// Three significant digits are what such measurements give.
+/// Formats a value with about three significant digits, which is the precision of these benchmarks.
 pub(crate) fn short(value: f64) -> String {
     match value.abs() {
         size if size >= 100.0 => format!("{value:.0}"),
@@ -244,7 +250,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// How many rounds count and which don't.
+/// Writes the number of included rounds and lists the discarded rounds.
 pub(crate) fn left_out(
     f: &mut fmt::Formatter<'_>,
     rounds: usize,
@@ -252,19 +258,19 @@ pub(crate) fn left_out(
 ) -> fmt::Result {
     write!(f, "medians and ranges of {rounds} rounds")?;
     match left_out.len() {
-        0 => writeln!(f, ", none left out"),
+        0 => writeln!(f, ", none discarded"),
         count => {
             let numbers: Vec<String> = left_out.iter().map(ToString::to_string).collect();
-            writeln!(f, ", {count} left out as unsteady: {}", numbers.join(", "))
+            writeln!(f, ", {count} discarded as unstable: {}", numbers.join(", "))
         }
     }
 }
 
-/// Rows under their heads.
+/// Writes the rows as a table with a header line.
 pub(crate) fn table(f: &mut fmt::Formatter<'_>, rows: &[Row]) -> fmt::Result {
     writeln!(
         f,
-        "{:<52} {:<38} {:>9} {:<4} {:>17} {:>9}  verdict",
+        "{:<52} {:<38} {:>9} {:<4} {:>17} {:>9}  result",
         "what", "durability", "median", "", "range", "target"
     )?;
     for row in rows {
@@ -288,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_target_is_judged_by_the_median_and_only_where_it_applies() {
+    fn target_is_checked_against_the_median_only_if_applicable() {
         let row = Row::of("a", "power loss", "x", &[1.0, 9.0, 2.0]);
         assert_eq!((row.median, row.range), (2.0, (1.0, 9.0)));
         assert_eq!(row.is_met(), None);
@@ -306,7 +312,7 @@ mod tests {
         };
         let text = report.to_string();
         for says in [
-            "2 left out as unsteady: 2, 5",
+            "2 discarded as unstable: 2, 5",
             "met",
             "MISSED",
             "too fast",
@@ -319,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unsteady_round_is_left_out_and_counted() {
+    fn unstable_round_is_discarded_and_listed() {
         let mut next = 0.0;
         let rounds = Rounds::run(3, || {
             next += 1.0;

@@ -1,18 +1,21 @@
-//! `sqlrep bench sizes`: a whole database out of a cluster of three processes and into it, by the program's own commands, beside
-//! SQLite's `.backup` on the same disk.
+//! `sqlrep bench sizes`: backs up and loads a whole database on a three-process cluster with the
+//! `sqlrep` commands, and compares them with SQLite's `.backup` on the same disk.
 //!
 //! ```text
-//!   a file ─► .backup ─► sqlrep load ─► sqlrep backup      one client writes one row after the other beside each of them
-//!                 a new read replica with an empty disk    beside copying the file through a socket and syncing it
-//!   at the end: kill -9 of a follower and of the leader ─► all nodes restarted in turn under load
+//!   each round: .backup ─► sqlrep load ─► sqlrep backup ─► add a read replica with an empty disk
+//!   at the end: kill -9 a follower, then the leader ─► rolling restart under load
 //! ```
 //!
-//! Half of each row is random, so that packing helps about as much as with people's data. All nodes and the client share the disk, and a
-//! load writes each page on each node twice: into the log, and into the database.
+//! During the load and the backup, one client writes rows sequentially to measure write latency. A
+//! small file is written and synced at the same time; any write latency beyond that sync time is
+//! caused by sqlrep. The baseline for the new read replica is copying the file through a socket and
+//! syncing it.
 //!
-//! Beside each of them a small file is written and synced, too: what a write waits longer than that is ours.
+//! Half of each row is random, so that compression helps about as much as with real data. All nodes
+//! and the client share the disk, and a load writes each page twice on each node: to the log and to
+//! the database.
 //!
-//! A peak of memory is that of the process since its start.
+//! Peak memory is measured from the start of the process.
 
 use crate::http::client::{Connection as Client, post};
 use crate::http::nodes::{Cluster, NODES, Nodes};
@@ -35,56 +38,56 @@ use tokio::process::Command;
 
 const MIB: f64 = 1048576.0;
 const MEMORY_MIB_MAX: f64 = 400.0;
-/// Pages that `.backup` copies at once.
+/// Number of pages that `.backup` copies per step.
 const STEP_PAGES: i32 = 10_000;
-/// About ten rows fill a page.
+/// Size of a row. About ten rows fill a page.
 const ROW_BYTES: u64 = 400;
-/// What is read and written at once beside a new learner.
+/// Buffer size of the socket copy that is the baseline for a new read replica.
 const CHUNK_BYTES: usize = 1 << 20;
 const LEARNER_MAX: f64 = 1.5;
 const READY_MAX_S: f64 = 1.5;
-/// What a write may wait beyond a sync of the disk, in ms.
+/// Target for the longest write latency in excess of the longest disk sync, in milliseconds.
 const WAIT_MS_MAX: f64 = 100.0;
 
-/// What is measured, and where.
+/// Configuration of the backup and load benchmark.
 pub struct SizesBench {
-    /// The program that runs nodes and transfers files.
+    /// Path of the `sqlrep` binary that runs the nodes and the `backup` and `load` commands.
     pub program: PathBuf,
-    /// An empty folder on the disk in question, with room for about twelve times `mib`.
+    /// An empty directory on the disk under test, with free space of about twelve times `mib`.
     pub folder: PathBuf,
-    /// Clocks, randomness and threads.
+    /// The source of time, randomness and threads.
     pub env: Env,
-    /// How changes travel.
+    /// The replication mode.
     pub mode: Mode,
     /// Size of the database, in MiB.
     pub mib: u64,
-    /// How often each part runs.
+    /// Number of rounds.
     pub rounds: usize,
 }
 
-/// What one part of a round took.
+/// The measurements of one backup or load.
 struct Took {
     mib_per_s: f64,
     longest: Longest,
 }
 
-/// The longest waits during a part, in ms.
+/// The maximum latencies during a transfer, in milliseconds.
 struct Longest {
-    /// For the answer to a write.
+    /// Maximum latency of a write request.
     write_ms: f64,
-    /// For the sync of a small file.
+    /// Maximum latency of syncing a small file.
     sync_ms: f64,
 }
 
 #[derive(Default)]
 struct Figures {
     plain: Vec<f64>,
-    /// The longest sync of a small file meanwhile, in ms.
+    /// Maximum latency of syncing a small file during `.backup`, in milliseconds.
     longest_sync_ms: Vec<f64>,
     load: Vec<Took>,
     backup: Vec<Took>,
     alone: Vec<f64>,
-    /// A file through a socket, and a new learner, in s.
+    /// Time to copy the file through a socket, in seconds: the baseline for `learner_s`.
     sent_s: Vec<f64>,
     learner_s: Vec<f64>,
 }
@@ -93,7 +96,7 @@ struct Figures {
 ///
 /// # Errors
 ///
-/// A node or the disk fails, or a transfer does.
+/// Fails if a node, the disk or a transfer fails.
 pub fn sizes(bench: &SizesBench) -> Result<Report, BenchError> {
     let file = bench.folder.join("original.db");
     generate(&file, bench.mib)?;
@@ -141,7 +144,7 @@ async fn measured(bench: &SizesBench, file: &Path) -> Result<Report, BenchError>
     nodes.end().await?;
     Ok(Report {
         title: format!(
-            "a database of {} MiB in and out, {} mode, three nodes and all files on one disk",
+            "backup and load of a {} MiB database, {} mode, three nodes and all files on one disk",
             bench.mib, bench.mode
         ),
         rounds: bench.rounds,
@@ -192,7 +195,7 @@ async fn round(
     std::fs::remove_file(&copy).map_err(BenchError::Runtime)
 }
 
-/// From kill -9 to ready; the leader's time has an election in it.
+/// Measures the time from kill -9 until the node is ready. For the leader, it includes an election.
 async fn killed(bench: &SizesBench, nodes: &mut Nodes) -> Result<Vec<Row>, BenchError> {
     let mut rows = Vec::new();
     for (who, behind_leader) in [("a follower", 1), ("the leader", 0)] {
@@ -214,7 +217,8 @@ async fn killed(bench: &SizesBench, nodes: &mut Nodes) -> Result<Vec<Row>, Bench
     Ok(rows)
 }
 
-/// What a node with an empty disk takes until it has everything, beside the least that its bytes need.
+/// Measures how long a node with an empty disk takes to catch up, and as a baseline how long it
+/// takes to copy the same bytes.
 async fn newcomer(
     bench: &SizesBench,
     nodes: &mut Nodes,
@@ -234,7 +238,7 @@ async fn newcomer(
     nodes.dismiss(learner).await
 }
 
-/// Copies a file through a socket, and syncs what arrived.
+/// Copies a file through a socket and syncs the copy.
 async fn sent(from: &Path, to: &Path) -> std::io::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
@@ -257,7 +261,7 @@ async fn sent(from: &Path, to: &Path) -> std::io::Result<()> {
     tokio::try_join!(sending, taking).map(|_| ())
 }
 
-/// Where a small file is synced.
+/// A probe that measures the sync latency of a small file.
 struct Probed {
     folder: PathBuf,
     clock: Arc<dyn Clock>,
@@ -271,7 +275,8 @@ impl Probed {
         }
     }
 
-    /// Writes a little and syncs it until it is told to end; the longest time, in ms.
+    /// Writes and syncs a small file until `is_over` returns true. Returns the maximum latency in
+    /// milliseconds.
     fn longest_sync(&self, is_over: impl Fn() -> bool) -> Result<f64, BenchError> {
         let file = RealDisk::open(&self.folder)?.open("probe", OpenMode::Create)?;
         let mut longest = Duration::ZERO;
@@ -289,14 +294,14 @@ fn size(file: &Path) -> Result<u64, BenchError> {
     Ok(std::fs::metadata(file).map_err(BenchError::Runtime)?.len())
 }
 
-/// What `.backup` of the `sqlite3` program does.
+/// Copies a database like the `.backup` command of the `sqlite3` shell.
 fn copied(from: &Path, to: &Path) -> Result<(), BenchError> {
     let (from, mut to) = (Connection::open(from)?, Connection::open(to)?);
     Backup::new(&from, &mut to)?.run_to_completion(STEP_PAGES, Duration::ZERO, None)?;
     Ok(())
 }
 
-/// Runs a command of the program to its end.
+/// Runs a `sqlrep` subcommand to completion.
 async fn run(
     bench: &SizesBench,
     address: &str,
@@ -319,7 +324,8 @@ async fn run(
     }
 }
 
-/// Writes one row after the other while `work` goes on, and syncs a small file.
+/// Runs `work` while concurrently writing rows and syncing a small file, and returns their maximum
+/// latencies.
 async fn beside(
     bench: &SizesBench,
     nodes: &Nodes,
@@ -373,48 +379,48 @@ fn told(figures: &Figures, most: Option<Vec<u64>>) -> Vec<Row> {
         let beyond = all(|longest| longest.write_ms - longest.sync_ms);
         [
             row(
-                &format!("longest write beside {beside}"),
+                &format!("longest write during {beside}"),
                 &all(|longest| longest.write_ms),
             ),
-            row("the same, beyond the longest sync then", &beyond)
+            row("  minus the longest concurrent sync", &beyond)
                 .target(Target::AtMost(WAIT_MS_MAX)),
         ]
     };
     let newcomers = figures.learner_s.iter().zip(&figures.sent_s);
     let newcomers: Vec<f64> = newcomers.map(|(learner, sent)| learner / sent).collect();
     let mut rows = vec![
-        Row::of(".backup of SQLite", SYNCED, "MiB/s", &figures.plain),
+        Row::of("SQLite .backup", SYNCED, "MiB/s", &figures.plain),
         Row::of("sqlrep backup", SYNCED, "MiB/s", &rates(&figures.backup)),
-        Row::of("the same / .backup", SYNCED, "x", &ratios(&figures.backup))
+        Row::of("sqlrep backup / .backup", SYNCED, "x", &ratios(&figures.backup))
             .target(Target::AtLeast(0.5)),
         Row::of("sqlrep load", REPLICATED, "MiB/s", &rates(&figures.load)),
         Row::of(
-            "the same / .backup",
+            "sqlrep load / .backup",
             REPLICATED,
             "x",
             &ratios(&figures.load),
         )
         .target(Target::AtLeast(0.2)),
         Row::of(
-            "longest sync beside .backup",
+            "longest sync during .backup",
             SYNCED,
             "ms",
             &figures.longest_sync_ms,
         ),
-        Row::of("longest write, alone", REPLICATED, "ms", &figures.alone),
+        Row::of("longest write, no transfer", REPLICATED, "ms", &figures.alone),
         Row::of(
-            "the file through a socket, synced",
+            "copying the file through a socket, synced",
             SYNCED,
             "s",
             &figures.sent_s,
         ),
         Row::of(
-            "a new read replica has everything",
+            "a new read replica has caught up",
             SYNCED,
             "s",
             &figures.learner_s,
         ),
-        Row::of("the same / the file", SYNCED, "x", &newcomers).target(Target::AtMost(LEARNER_MAX)),
+        Row::of("new read replica / socket copy", SYNCED, "x", &newcomers).target(Target::AtMost(LEARNER_MAX)),
     ];
     rows.extend(waits(&figures.backup, "a backup"));
     rows.extend(waits(&figures.load, "a load"));

@@ -1,4 +1,4 @@
-//! One slice of time under load.
+//! A slice: one fixed period of load, and its measurements.
 
 use crate::{BenchError, cpu};
 use sqlrep_env::Clock;
@@ -8,7 +8,7 @@ use std::time::Duration;
 pub(crate) struct Slice {
     pub(crate) operations: f64,
     pub(crate) took: Duration,
-    /// How long an operation took.
+    /// The latency distribution of the operations.
     pub(crate) times: Times,
     /// CPU time of this process.
     pub(crate) cpu: Option<Duration>,
@@ -23,7 +23,7 @@ impl Slice {
         micros(self.times.p50)
     }
 
-    /// CPU microseconds of this process for each operation.
+    /// Returns the CPU time of this process per operation, in microseconds.
     pub(crate) fn cpu_us(&self) -> Option<f64> {
         self.cpu.map(|cpu| micros(cpu) / self.operations)
     }
@@ -33,7 +33,7 @@ pub(crate) fn micros(time: Duration) -> f64 {
     time.as_secs_f64() * 1e6
 }
 
-/// How long operations took; zeros without any.
+/// Latency percentiles. All are zero if there were no operations.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Times {
     pub(crate) p50: Duration,
@@ -53,7 +53,8 @@ impl Times {
     }
 }
 
-/// Runs `operations`, which tells how many it did, until the slice is over.
+/// Calls `operations` repeatedly for the duration `slice`. Each call returns the number of
+/// operations that it performed.
 pub(crate) fn measure(
     clock: &dyn Clock,
     slice: Duration,
@@ -87,7 +88,7 @@ mod tests {
     use sqlrep_env::SystemClock;
 
     #[test]
-    fn a_slice_counts_what_was_done_and_how_long_one_took() {
+    fn slice_counts_operations_and_measures_latency() {
         let clock = SystemClock::start();
         let mut calls = 0.0;
         let slice = measure(&clock, Duration::from_millis(5), || {
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn the_middle_is_the_middle_and_one_of_a_hundred_is_above_p99() {
+    fn percentiles_are_computed_from_unsorted_latencies() {
         let mut times: Vec<Duration> = (1..=200).rev().map(Duration::from_millis).collect();
         let of = Times::of(&mut times);
         assert_eq!(of.p50, Duration::from_millis(101));

@@ -1,9 +1,11 @@
-//! `sqlrep bench store`: SQLite on the page store next to plain SQLite, one-row transactions and point reads.
+//! `sqlrep bench store`: compares SQLite on the page store with plain SQLite, for single-row
+//! transactions and point reads.
 //!
-//! The store syncs nothing by itself: in a node the log does, once for many transactions. So its rows stand beside plain
-//! SQLite that syncs nothing either, which is the baseline; plain SQLite as it is usually run is shown too. A round is
-//! baseline, the others in turn, baseline, a slice of time each; a round whose two baselines differ by more than
-//! [`PROBE_FACTOR_MAX`](crate::PROBE_FACTOR_MAX) is left out.
+//! The store never syncs by itself: in a node, the log syncs once for many transactions. The
+//! baseline is therefore plain SQLite with `synchronous=OFF`; `synchronous=FULL` is shown for
+//! reference. A round runs the baseline, each of the other slices, and the baseline again. If the
+//! two baseline slices differ by more than [`PROBE_FACTOR_MAX`](crate::PROBE_FACTOR_MAX), the round
+//! is discarded.
 
 use crate::plain::{self, CREATE, INSERT, TEXT};
 use crate::raw::Probes;
@@ -18,30 +20,30 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-const NOTHING: &str = "process end: nothing synced";
-pub(crate) const READ: &str = "a read";
+const NOTHING: &str = "process exit (not synced)";
+pub(crate) const READ: &str = "n/a (read)";
 
-/// Pages of images after which the store checkpoints, as a node does by itself.
+/// Bytes of page images after which the store is checkpointed, as in a node.
 const CHECKPOINT_BYTES: u64 = 64 << 20;
 
-/// What is measured, and where.
+/// Configuration of the page store benchmark.
 pub struct StoreBench {
-    /// An empty folder on the disk in question.
+    /// An empty directory on the disk under test.
     pub disk: Arc<dyn Disk>,
-    /// The same folder's path, for plain SQLite.
+    /// The path of the same directory, for plain SQLite.
     pub folder: PathBuf,
-    /// Clocks and threads.
+    /// The source of time and threads.
     pub env: Env,
-    /// Rounds.
+    /// Number of rounds.
     pub rounds: usize,
-    /// How long each part of a round runs.
+    /// Duration of each slice of a round.
     pub slice: Duration,
-    /// Each sync lasts at least this long, plain SQLite's too.
+    /// Minimum duration of each sync, including those of plain SQLite.
     pub sync_floor: Option<Duration>,
 }
 
 impl StoreBench {
-    /// Nine rounds of slices of a second.
+    /// Creates the default configuration: nine rounds with one-second slices.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, folder: PathBuf, env: Env) -> Self {
         Self {
@@ -55,7 +57,7 @@ impl StoreBench {
     }
 }
 
-/// The slices of a round, in their order.
+/// The slices of a round, in execution order.
 struct Round {
     baseline: Probes,
     store_write: Slice,
@@ -64,11 +66,11 @@ struct Round {
     store_read: Slice,
 }
 
-/// Measures.
+/// Runs the page store benchmark.
 ///
 /// # Errors
 ///
-/// The disk, the store or SQLite fails, or no round was steady.
+/// Fails if the disk, the store or SQLite fails, or if no round was stable.
 pub fn store(bench: &StoreBench) -> Result<Report, BenchError> {
     let off = filled(bench, "off.db", "OFF")?;
     let full = filled(bench, "full.db", "FULL")?;
@@ -185,7 +187,7 @@ impl Stored {
     }
 }
 
-/// Ends the entry that a transaction is.
+/// Makes the last transaction visible, as if it were one log entry.
 fn finish(store: &Store) -> Result<(), BenchError> {
     let last = store.committed().position;
     store.finish(Finish {
@@ -213,7 +215,7 @@ mod tests {
     use sqlrep_disk::RealDisk;
 
     #[test]
-    fn a_short_run_has_its_rows_with_their_durability() {
+    fn short_run_reports_rows_with_durability() {
         let folder = tempfile::tempdir().unwrap();
         let disk = Arc::new(RealDisk::open(folder.path()).unwrap());
         let bench = StoreBench {
@@ -223,7 +225,7 @@ mod tests {
         };
         let report = match store(&bench) {
             Ok(report) => report,
-            Err(BenchError::Unsteady { rounds: 3 }) => return, // a busy machine is told as one
+            Err(BenchError::Unsteady { rounds: 3 }) => return, // The machine is too busy.
             Err(error) => panic!("{error}"),
         };
         assert_eq!(report.rounds + report.left_out.len(), 3);

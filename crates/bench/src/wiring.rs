@@ -1,12 +1,13 @@
-//! Where the nodes of a measured cluster listen, and relays between them that add a network's delay.
+//! The addresses of a benchmark cluster, and TCP relays that simulate network latency.
 //!
 //! ```text
-//!   node 1 ──► relay of node 2: each chunk waits its delay ──► node 2        both directions alike
+//!   node 1 ──► relay of node 2 (delays each chunk, in both directions) ──► node 2
 //! ```
 //!
-//! Invariant: bytes keep their order, and a relay holds no more than a bounded number of chunks of a connection.
+//! Invariant: a relay preserves byte order and buffers a bounded number of chunks per connection.
 //!
-//! A relay doesn't lose, reorder or throttle, and has no jitter but the timer's: a chunk comes up to 1 ms late.
+//! A relay does not drop, reorder or throttle data. Its only jitter comes from the timer, which may
+//! deliver a chunk up to 1 ms late.
 
 use crate::BenchError;
 use sqlrep_env::Env;
@@ -23,27 +24,28 @@ use tokio::time::Instant;
 /// is killed and started again finds its own free.
 const PORTS: std::ops::Range<u16> = 20_000..31_000;
 
-/// Read at once.
+/// Maximum number of bytes per read.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Chunks on their way in one direction of a connection; beyond them the sender waits.
+/// Maximum number of chunks buffered in one direction of a connection. When the buffer is full, the
+/// sender waits.
 const CHUNKS_MAX: usize = 256;
 
-/// Before the next caller is taken where one couldn't be.
+/// Delay before accepting again after `accept` failed.
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// Addresses of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Addresses {
-    /// For clients.
+    /// The address of the HTTP API.
     pub(crate) http: String,
-    /// Where it listens for other nodes.
+    /// The address on which the node listens for other nodes.
     pub(crate) listens: String,
-    /// Where other nodes reach it: the same, or a relay.
+    /// The address that the node advertises to other nodes: `listens`, or its relay.
     pub(crate) raft: String,
 }
 
-/// Free addresses for so many nodes, and what delays between them.
+/// Allocates addresses for `nodes` nodes. If `delay` is set, also starts a relay for each node.
 pub(crate) fn wired(
     env: &Env,
     nodes: usize,
@@ -86,9 +88,10 @@ fn free_addresses(env: &Env, count: usize) -> Result<Vec<String>, BenchError> {
     Ok(found)
 }
 
-/// Relays on a thread of their own, since they go on between slices. Dropping it ends them and their connections.
+/// The relays of a cluster. They have their own thread, because they must keep running between
+/// slices. Dropping this value closes the relays and their connections.
 pub(crate) struct Relays {
-    /// None once it was dropped.
+    /// `None` only during `drop`.
     runtime: Option<Runtime>,
 }
 
@@ -101,9 +104,9 @@ impl Relays {
         })
     }
 
-    /// Listens on a port of the machine's choice for what goes to `to`; answers where.
+    /// Starts a relay to the address `to` on an ephemeral port, and returns the relay's address.
     fn relay(&self, to: String, delay: Duration) -> std::io::Result<String> {
-        let runtime = self.runtime.as_ref().expect("it isn't dropped yet");
+        let runtime = self.runtime.as_ref().expect("the runtime exists until drop");
         let listener = TcpListener::bind("127.0.0.1:0")?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?.to_string();
@@ -115,7 +118,8 @@ impl Relays {
                     Ok((caller, _)) => {
                         tokio::spawn(connection(caller, to.clone(), delay));
                     }
-                    // The caller gave up before it was taken, or the machine has no more sockets for now.
+                    // The client disconnected before it was accepted, or sockets are temporarily
+                    // exhausted.
                     Err(_) => tokio::time::sleep(PAUSE).await,
                 }
             }
@@ -132,7 +136,8 @@ impl Drop for Relays {
     }
 }
 
-/// Both directions, until both are over. A node that can't be reached is told by the caller's connection ending.
+/// Relays both directions until both are closed. If the target node is unreachable, the client's
+/// connection is closed.
 async fn connection(caller: TcpStream, to: String, delay: Duration) {
     let Ok(called) = TcpStream::connect(&to).await else {
         return;
@@ -150,7 +155,8 @@ async fn connection(caller: TcpStream, to: String, delay: Duration) {
 
 type Due = (Instant, Vec<u8>);
 
-/// Ends with its source, or when its target takes no more; dropping a half tells the other side.
+/// Relays one direction until the source closes or the target stops accepting data. Dropping the
+/// write half signals the end of the stream to the peer.
 async fn direction(from: OwnedReadHalf, to: OwnedWriteHalf, delay: Duration) {
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
     tokio::join!(taken(from, sender, delay), given(receiver, to));
@@ -181,7 +187,7 @@ async fn given(mut receiver: mpsc::Receiver<Due>, mut to: OwnedWriteHalf) {
 mod tests {
     use super::*;
 
-    /// What comes back from a node that echoes, and how long it took.
+    /// Sends bytes to an echo server, and returns the response and the elapsed time.
     async fn echoed(address: &str, sent: &[u8]) -> (Vec<u8>, Duration) {
         let began = Instant::now();
         let mut stream = TcpStream::connect(address).await.unwrap();
@@ -200,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_relay_carries_is_whole_in_order_and_late() {
+    fn relay_delivers_all_bytes_in_order_after_the_delay() {
         let runtime = crate::http::runtime().unwrap();
         let listener = runtime
             .block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))
@@ -217,8 +223,8 @@ mod tests {
     }
 
     #[test]
-    fn without_delay_nodes_are_reached_where_they_listen() {
-        // As the benches call it: from inside a runtime.
+    fn relays_are_used_only_with_a_delay() {
+        // The benchmarks call this function from inside a runtime.
         let runtime = crate::http::runtime().unwrap();
         let _entered = runtime.enter();
         let (addresses, relays) = wired(&Env::real(), 3, None).unwrap();

@@ -1,7 +1,9 @@
-//! What group commit is worth: three nodes as they are, beside three of the same build that put one request into an entry and have one
-//! entry under way. Both live all the time; while one is measured the other is idle.
+//! The benefit of group commit: compares a default three-node cluster with a cluster that is
+//! limited to one request per entry and one entry in flight. Both clusters run all the time; one is
+//! idle while the other is measured.
 //!
-//! A round is 64 clients: on, off, 256 clients: off, on. One in which a leader changed or a request was refused is left out.
+//! A round measures 64 clients with group commit on and then off, and 256 clients with it off and
+//! then on. A round is discarded if the leader changed or a request was rejected.
 
 use super::EmbeddedBench;
 use crate::http::REPLICATED;
@@ -12,13 +14,14 @@ use crate::report::{Rounds, Row, Target};
 use crate::{BenchError, Report};
 use std::time::Duration;
 
-/// The sync time that the targets are for.
+/// The sync latency that the targets assume.
 const FLOOR: Duration = Duration::from_millis(1);
 
-/// Clients, how many times the rate has to be that without gathering, and transactions per sync of the leader.
+/// For each number of clients: the target speedup from group commit, and the target number of
+/// transactions per sync on the leader.
 const JUDGED: [(usize, f64, f64); 2] = [(64, 15.0, 16.0), (256, 40.0, 48.0)];
 
-/// What a number of clients gave, with gathering and without.
+/// The results for one number of clients, with group commit on and off.
 struct Pair {
     on: Measured,
     off: Measured,
@@ -63,11 +66,11 @@ impl Clusters {
     }
 }
 
-/// Measures.
+/// Runs the group commit benchmark.
 ///
 /// # Errors
 ///
-/// The disk or a node fails, or no round was steady.
+/// Fails if the disk or a node fails, or if no round was stable.
 pub(super) fn gathering(bench: &EmbeddedBench) -> Result<Report, BenchError> {
     let floor = bench.sync_floor.unwrap_or(FLOOR);
     let cluster = |name: &str, gathers| {
@@ -94,7 +97,8 @@ pub(super) fn gathering(bench: &EmbeddedBench) -> Result<Report, BenchError> {
     let rounds = rounds?;
     let rows = (0..JUDGED.len()).flat_map(|at| rows(at, floor, &rounds));
     let title = format!(
-        "group commit: one-row INSERTs, three nodes in this process, {} mode, slices of {:?}, each sync at least {floor:?}; off: one request in an entry, one entry under way",
+        "group commit: one-row INSERTs, three nodes in this process, {} mode, slices of {:?}, \
+         each sync at least {floor:?}; off means one request per entry and one entry in flight",
         bench.mode, bench.slice
     );
     let rows = rows.collect();
@@ -107,10 +111,10 @@ fn rows(at: usize, floor: Duration, rounds: &Rounds<Round>) -> [Row; 4] {
         let name = format!("{clients} clients: {what}");
         rounds.row(&name, REPLICATED, unit, |round| value(&round[at]))
     };
-    let elsewhere = (floor != FLOOR).then(|| format!("the target is for {FLOOR:?}"));
+    let elsewhere = (floor != FLOOR).then(|| format!("the target assumes a sync floor of {FLOOR:?}"));
     [
         row("INSERT", "/s", &|pair| pair.on.per_second()),
-        row("INSERT, gathering off", "/s", &|pair| pair.off.per_second()),
+        row("INSERT, group commit off", "/s", &|pair| pair.off.per_second()),
         row("on / off", "x", &|pair| {
             pair.on.per_second() / pair.off.per_second()
         })
@@ -130,7 +134,7 @@ mod tests {
     use crate::embedded::tests::short_run;
 
     #[test]
-    fn a_short_run_compares_both() {
+    fn short_run_compares_group_commit_on_and_off() {
         let Some(report) = short_run(
             Part::Gathering,
             Duration::from_millis(100),
@@ -143,7 +147,7 @@ mod tests {
         assert!(times.clone().all(|row| row.median > 1.0), "{report}");
         assert!(
             times.clone().all(|row| row.is_met().is_none()),
-            "another floor: {report}"
+            "targets must not apply with a different sync floor: {report}"
         );
     }
 }

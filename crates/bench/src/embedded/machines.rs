@@ -1,9 +1,10 @@
-//! Both modes' state machines by themselves, without Raft, syncs of a log and network: what a transaction takes in the log, and how fast
-//! a follower takes over what is there, on one core.
+//! The state machines of both modes in isolation, without Raft, log syncs or a network. Measures
+//! the log bytes per transaction and the rate at which a follower applies entries on one core.
 //!
-//! A leader of each mode takes in the same transactions, 64 to an entry. Its entries are counted as they are, and with lz4 around those
-//! of statement mode (page sets have it inside already). A round is a new follower of each mode that applies all of them; a
-//! follower whose database isn't its leader's, byte for byte, ends the measurement.
+//! A leader of each mode executes the same transactions, 64 per entry. Entry sizes are reported as
+//! they are and, for statement mode, also after lz4 compression (page sets are already compressed
+//! with lz4). In each round, a new follower of each mode applies all entries. The benchmark fails
+//! if a follower's database is not byte-identical to its leader's.
 
 use super::EmbeddedBench;
 use crate::modes::Work;
@@ -29,19 +30,19 @@ use std::time::Duration;
 /// No log is written here, so nothing is durable.
 const DURABILITY: &str = "none: no log is written";
 
-/// Entries of a load.
+/// Number of entries per workload.
 const ENTRIES: u64 = 200;
 
-/// Transactions of an entry.
+/// Number of transactions per entry.
 const COALESCED: u64 = 64;
 
-/// Loads that are judged, with bounds of their own.
+/// The measured workloads.
 const WORKS: [Work; 3] = [Work::Insert, Work::Update, Work::Index];
 
-/// Transactions that a follower of page mode applies in a second.
+/// Target for the number of transactions per second that a page-mode follower applies.
 const APPLIED_PER_SECOND_MIN: f64 = 300_000.0;
 
-/// Bytes of page mode, of statement mode's.
+/// Target for the log bytes of page mode relative to statement mode.
 const BYTES_MAX: f64 = 1.0;
 
 /// Target for the bytes of page mode over statement mode, both compressed with lz4.
@@ -49,13 +50,13 @@ const COMPRESSED_MAX: f64 = 1.2;
 
 const TERM: Term = Term(1);
 
-/// Every entry of the log.
+/// An entry ID that is after every entry in the log.
 const ALL: EntryId = EntryId {
     term: TERM,
     index: LogIndex(u64::MAX),
 };
 
-/// How a mode's machine is opened.
+/// A state machine that can be opened on a replica.
 trait Opens: StateMachine<Request = Request, Reply = Reply> + Sized {
     fn open_on(replica: Arc<Replica>) -> Result<Arc<Self>, MachineError>;
 }
@@ -72,7 +73,7 @@ impl Opens for PageMachine {
     }
 }
 
-/// A state machine on a store of its own, and how many entries it has.
+/// A state machine with its own store, and the index of its last applied entry.
 struct Driven<M> {
     machine: Arc<M>,
     replica: Arc<Replica>,
@@ -105,7 +106,7 @@ impl<M: Opens> Driven<M> {
             skip: &[],
         };
         if matches!(self.machine.prepare(command)?, Applied::Refused) {
-            let what = format!("entry {} was refused", self.index);
+            let what = format!("entry {} was rejected", self.index);
             return Err(BenchError::Answer(what));
         }
         let end = EntryEnd {
@@ -115,13 +116,13 @@ impl<M: Opens> Driven<M> {
         Ok(self.machine.finish(end)?)
     }
 
-    /// Writes what was applied to the database file, so that it leaves memory.
+    /// Checkpoints the applied changes to the database file, which frees their memory.
     fn settle(&self) -> Result<(), BenchError> {
         self.machine.checkpoint(ALL, true)?;
         Ok(())
     }
 
-    /// The database's checksum over every page.
+    /// Returns the checksum over all pages of the database.
     fn checksum(&self) -> u64 {
         self.replica.store().committed().checksum.0
     }
@@ -135,7 +136,8 @@ struct Entries {
     checksum: u64,
 }
 
-/// Leads a cluster of one through a load.
+/// Runs a workload on the leader of a single-node cluster, and returns the entries that it
+/// produced.
 fn led<M: Opens>(
     folder: &Path,
     env: &Env,
@@ -144,7 +146,7 @@ fn led<M: Opens>(
     let mut driven = Driven::<M>::open(folder, env)?;
     let (mut epoch, _) = driven.machine.lead(EpochId {
         term: TERM,
-        node: NodeId::new(1).expect("1 is an id"),
+        node: NodeId::new(1).expect("1 is a valid node ID"),
         epoch: 1,
     });
     let mut tables_made = Vec::new();
@@ -165,7 +167,7 @@ fn led<M: Opens>(
     })
 }
 
-/// Requests in one entry, applied.
+/// Batches `requests` into one entry and applies it. Returns the bodies of all its parts.
 fn entry<M: Opens>(
     driven: &mut Driven<M>,
     epoch: &mut M::Epoch,
@@ -190,7 +192,7 @@ fn entry<M: Opens>(
     Ok(bodies)
 }
 
-/// How long a new follower takes to apply a load.
+/// Returns the time that a new follower takes to apply the entries of a workload.
 fn followed<M: Opens>(folder: &Path, env: &Env, entries: &Entries) -> Result<Duration, BenchError> {
     let mut follower = Driven::<M>::open(folder, env)?;
     for body in &entries.tables {
@@ -209,7 +211,7 @@ fn followed<M: Opens>(folder: &Path, env: &Env, entries: &Entries) -> Result<Dur
     Ok(took)
 }
 
-/// Folders that nobody had before.
+/// A generator of unused directory paths.
 struct Folders {
     parent: PathBuf,
     made: u32,
@@ -229,14 +231,14 @@ struct Load {
     page: Entries,
 }
 
-/// Time of each load's followers.
+/// For each workload, the apply time of the statement-mode and the page-mode follower.
 type Round = Vec<(Duration, Duration)>;
 
-/// Measures.
+/// Runs the state machine benchmark.
 ///
 /// # Errors
 ///
-/// The disk or SQLite fails, or a follower's database isn't its leader's.
+/// Fails if the disk or SQLite fails, or if a follower's database differs from its leader's.
 pub(super) fn machines(bench: &EmbeddedBench) -> Result<Report, BenchError> {
     measured(bench, &WORKS, ENTRIES)
 }
@@ -253,7 +255,7 @@ fn measured(bench: &EmbeddedBench, works: &[Work], entries: u64) -> Result<Repor
         let asked = (*work, entries);
         loads.push(Load {
             work: *work,
-            transactions: f64::from(u32::try_from(transactions).expect("a few thousand")),
+            transactions: f64::from(u32::try_from(transactions).expect("the transaction count fits in u32")),
             statement: led::<StatementMachine>(&folders.next(), env, asked)?,
             page: led::<PageMachine>(&folders.next(), env, asked)?,
         });
@@ -274,7 +276,8 @@ fn measured(bench: &EmbeddedBench, works: &[Work], entries: u64) -> Result<Repor
     });
     let rows = rows.collect();
     let title = format!(
-        "state machines by themselves: {transactions} transactions, {COALESCED} to an entry, half of a text's 100 bytes drawn"
+        "state machines in isolation: {transactions} transactions, {COALESCED} per entry, \
+         100-byte texts that are half random"
     );
     Ok(rounds.report(title, rows))
 }
@@ -294,7 +297,7 @@ fn bytes(load: &Load) -> Vec<Row> {
     };
     vec![
         row("bytes in the log, statement mode", "B", statement),
-        row("the same with lz4", "B", compressed),
+        row("bytes in the log, statement mode with lz4", "B", compressed),
         row("bytes in the log, page mode", "B", page),
         judged(
             load,
@@ -309,7 +312,8 @@ fn bytes(load: &Load) -> Vec<Row> {
     ]
 }
 
-/// A random index changes a page of its own per row: its bytes are told, not judged.
+/// Adds the size target, except for the index workload, where each row changes a separate index
+/// page.
 fn judged(load: &Load, row: Row, most: f64) -> Row {
     match load.work {
         Work::Index => row,
@@ -335,7 +339,7 @@ mod tests {
     use sqlrep_node::Mode;
 
     #[test]
-    fn followers_end_equal_and_pages_are_smaller_than_sql() {
+    fn followers_match_the_leader_and_page_entries_are_smaller() {
         let folder = tempfile::tempdir().unwrap();
         let bench = EmbeddedBench {
             folder: folder.path().to_owned(),

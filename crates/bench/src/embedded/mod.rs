@@ -1,11 +1,11 @@
-//! `sqlrep bench embedded`: nodes, and parts of them, inside this process, without HTTP.
+//! `sqlrep bench embedded`: measures nodes and their components inside this process, without HTTP.
 //!
 //! | part | measures |
 //! | --- | --- |
-//! | node | a lone node: point reads and one-row writes of one thread |
-//! | machines | the modes' state machines: bytes in the log, and how fast a follower applies |
-//! | gathering | three nodes: what group commit is worth |
-//! | readers | three nodes: a reader beside 64 writing clients |
+//! | node | point reads and single-row writes from one thread on a single node |
+//! | machines | log bytes and follower apply rate of both state machines |
+//! | gathering | the benefit of group commit on three nodes |
+//! | readers | read latency on three nodes while 64 clients write |
 
 mod gathering;
 mod machines;
@@ -18,45 +18,46 @@ use sqlrep_node::Mode;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// What is measured, and where.
+/// Configuration of the embedded benchmarks.
 pub struct EmbeddedBench {
-    /// An empty folder on the disk in question.
+    /// An empty directory on the disk under test.
     pub folder: PathBuf,
-    /// Clocks and threads.
+    /// The source of time and threads.
     pub env: Env,
-    /// How changes travel.
+    /// The replication mode.
     pub mode: Mode,
-    /// Rounds.
+    /// Number of rounds.
     pub rounds: usize,
-    /// How long each part of a round runs.
+    /// Duration of each slice of a round.
     pub slice: Duration,
-    /// Each sync lasts at least this long, the raw probe's too. Gathering is measured at 1 ms if none is named, as its targets are.
+    /// Minimum duration of each sync, including those of the raw probe. If `None`, the group commit
+    /// benchmark uses 1 ms, which its targets assume.
     pub sync_floor: Option<Duration>,
 }
 
-/// A part of the measurement.
+/// One of the embedded benchmarks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// A lone node.
+    /// A single node.
     Node,
-    /// State machines by themselves, in both modes.
+    /// The state machines of both modes in isolation.
     Machines,
     /// Group commit, on and off.
     Gathering,
-    /// A reader beside writers.
+    /// A reader that runs concurrently with writers.
     Readers,
 }
 
 impl Part {
-    /// All, in the order of reports.
+    /// All parts, in report order.
     pub const ALL: [Self; 4] = [Self::Node, Self::Machines, Self::Gathering, Self::Readers];
 }
 
-/// Measures a part.
+/// Runs one of the embedded benchmarks.
 ///
 /// # Errors
 ///
-/// The disk, a node or SQLite fails, or no round was steady.
+/// Fails if the disk, a node or SQLite fails, or if no round was stable.
 pub fn embedded(bench: &EmbeddedBench, part: Part) -> Result<Report, BenchError> {
     match part {
         Part::Node => node::node(bench),
@@ -70,7 +71,8 @@ pub fn embedded(bench: &EmbeddedBench, part: Part) -> Result<Report, BenchError>
 mod tests {
     use super::*;
 
-    /// A few short rounds in page mode; none on a machine that is too busy for one to be steady, which is told as such.
+    /// Runs a few short rounds in page mode. Returns `None` if the machine is too busy for a stable
+    /// round.
     pub(super) fn short_run(
         part: Part,
         slice: Duration,

@@ -1,8 +1,10 @@
-//! A lone node inside this process, without HTTP. Point reads through its reader on one thread stand
-//! beside plain SQLite with a prepared statement on a copy of the same file; one-row writes beside raw writes and syncs.
+//! A single node inside this process, without HTTP. Point reads through its local reader on one
+//! thread are compared with a prepared statement in plain SQLite on a copy of the same file.
+//! Single-row writes are compared with raw writes and syncs.
 //!
-//! A round is raw, plain reads, the reader, writes, plain reads, raw. A round whose two raw probes or two plain slices
-//! differ by more than [`PROBE_FACTOR_MAX`](crate::PROBE_FACTOR_MAX) is left out.
+//! The slices of a round are: raw probe, plain reads, local reader, writes, plain reads, raw probe.
+//! A round is discarded if its two raw probes or its two plain slices differ by more than
+//! [`PROBE_FACTOR_MAX`](crate::PROBE_FACTOR_MAX).
 
 use super::EmbeddedBench;
 use crate::plain::{self, CREATE, INSERT, Ids, READS_AT_ONCE, SELECT, TEXT};
@@ -20,10 +22,10 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
-/// The reader against plain SQLite.
+/// Target for the rate of the local reader relative to plain SQLite.
 const READER_RATIO_MIN: f64 = 0.7;
 
-/// How long the node may take to serve.
+/// Timeout for the node to become ready.
 const READY_MAX: Duration = Duration::from_secs(60);
 
 struct Round {
@@ -33,11 +35,11 @@ struct Round {
     writes: Slice,
 }
 
-/// Measures.
+/// Runs the single-node benchmark.
 ///
 /// # Errors
 ///
-/// The disk, the node or SQLite fails, or no round was steady.
+/// Fails if the disk, the node or SQLite fails, or if no round was stable.
 pub(super) fn node(bench: &EmbeddedBench) -> Result<Report, BenchError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -95,7 +97,7 @@ fn report(bench: &EmbeddedBench, rounds: Rounds<Round>) -> Report {
             round.raw.p50_us()
         }),
         row(
-            "Node::execute, lone node, one row: p50",
+            "Node::execute, single node, one row: p50",
             raw::DURABILITY,
             "us",
             &|round| round.writes.p50_us(),
@@ -114,13 +116,15 @@ fn report(bench: &EmbeddedBench, rounds: Rounds<Round>) -> Report {
     rounds.report(title, rows)
 }
 
-/// Checkpoints are taken at reset points alone, and after so many entries there was one.
+/// Number of entries that guarantees a reset point. Statement mode checkpoints only at reset
+/// points.
 const RESET_ENTRIES: u32 = 64;
 
-/// The copy of the base file.
+/// File name of the copy of the base file.
 const COPY: &str = "copy.db";
 
-/// A lone node with a full table, whose base file was copied while it was stopped: its end wrote a checkpoint.
+/// Starts a single node with a filled table. The node is restarted once, so that its base file can
+/// be copied after the checkpoint at shutdown.
 async fn filled(bench: &EmbeddedBench) -> Result<Node, BenchError> {
     let node = Box::pin(start(bench)).await?;
     for sql in [CREATE.to_owned(), plain::fill()] {
@@ -151,7 +155,7 @@ async fn execute(node: &Node, request: Request) -> Result<(), BenchError> {
     }
 }
 
-/// A new data directory has one generation.
+/// Copies the base file. A new data directory has exactly one generation.
 fn copy_base(folder: &Path) -> std::io::Result<()> {
     for generation in std::fs::read_dir(folder.join("node").join("db"))? {
         let base = generation?.path().join("main.db");
@@ -162,7 +166,7 @@ fn copy_base(folder: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// In WAL mode, as SQLite is run where it is fast: its reads are three times those of a rollback journal.
+/// Opens the copy in WAL mode, where SQLite reads three times as fast as with a rollback journal.
 fn copy(path: &Path) -> Result<Connection, BenchError> {
     let sqlite = Connection::open(path)?;
     sqlite.execute_batch("PRAGMA journal_mode=WAL")?;
@@ -211,7 +215,7 @@ mod tests {
     use crate::embedded::tests::short_run;
 
     #[test]
-    fn a_short_run_has_its_rows_with_their_durability() {
+    fn short_run_reports_rows_with_durability() {
         let Some(report) = short_run(
             Part::Node,
             Duration::from_millis(20),
@@ -223,6 +227,6 @@ mod tests {
         let judged = report.rows.iter().filter(|row| row.is_met().is_some());
         assert_eq!(judged.count(), 1);
         let raw = report.rows.iter().find(|row| row.name.starts_with("raw"));
-        assert!(raw.unwrap().median >= 1000.0, "the floor counts: {report}");
+        assert!(raw.unwrap().median >= 1000.0, "the sync floor was not applied: {report}");
     }
 }

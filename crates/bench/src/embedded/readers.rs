@@ -1,8 +1,11 @@
-//! One reader in a closed loop beside 64 writing clients of three nodes, on the leader; and the same reader beside writers on plain SQLite
-//! that use as much CPU as the nodes and their clients did just before.
+//! Read latency under write load. One closed-loop reader runs on the leader of three nodes while 64
+//! clients write. The baseline is the same reader on plain SQLite, with writers that use as much
+//! CPU as the nodes and their clients did in the preceding slice.
 //!
-//! Plain SQLite runs in WAL mode with `synchronous=OFF`, two writers on files of their own, of which the reader reads one: one writer
-//! alone can't use the CPU that three nodes use. What a reader waits for there is the processor; here also locks, and messages.
+//! Plain SQLite runs in WAL mode with `synchronous=OFF`. It has two writers on separate files,
+//! because one writer cannot use as much CPU as three nodes; the reader reads one of the files. The
+//! baseline reader waits only for the processor, whereas the node's reader may also wait for locks
+//! and messages.
 
 use super::EmbeddedBench;
 use crate::modes::cluster::{Asked, Cluster, Gathers, Measured, Start};
@@ -25,22 +28,22 @@ use tokio::runtime::Runtime;
 
 const CLIENTS: usize = 64;
 
-/// Writers of plain SQLite.
+/// Number of plain SQLite writers.
 const WRITERS: u32 = 2;
 
-/// How long such a writer is idle when it is ahead of its share.
+/// Time that a plain SQLite writer sleeps when it has exceeded its CPU share.
 const PAUSE: Duration = Duration::from_micros(100);
 
 const P50_MAX: f64 = 1.1;
 const P99_MAX: f64 = 3.0;
 
-/// What a reader saw, and the CPU that its thread used.
+/// The measurements of a reader, and the CPU time of its thread.
 struct Reads {
     slice: Slice,
     cpu: Option<Duration>,
 }
 
-/// Runs `read`, one row at a time in an order that no cache foresees, until the slice is over.
+/// Calls `read` with scattered row IDs, one at a time, for the duration `slice`.
 fn reads(
     clock: &dyn Clock,
     slice: Duration,
@@ -50,7 +53,7 @@ fn reads(
     let mut drawn: u64 = 1;
     let slice = measure(clock, slice, || {
         drawn = (drawn * 48_261 + 11) % ROWS;
-        read(i64::try_from(drawn + 1).expect("a hundred thousand rows"))?;
+        read(i64::try_from(drawn + 1).expect("a row ID fits in i64"))?;
         Ok(1)
     })?;
     let cpu = cpu::used_by_thread().zip(before);
@@ -60,7 +63,7 @@ fn reads(
     })
 }
 
-/// Reads on a node.
+/// Measures point reads on a node.
 fn local(
     reader: &mut LocalReader,
     clock: &dyn Clock,
@@ -77,7 +80,7 @@ fn local(
     })
 }
 
-/// Files of plain SQLite, and the threads on them.
+/// The plain SQLite baseline: its connections and the runtime for their threads.
 struct Plain {
     runtime: Runtime,
     clock: Arc<dyn Clock>,
@@ -109,7 +112,7 @@ impl Plain {
         })
     }
 
-    /// Reads beside writers that use `share` of one processor each.
+    /// Measures point reads while each writer uses the fraction `share` of one processor.
     fn slice(&self, share: f64, slice: Duration, first: u64) -> Result<Reads, BenchError> {
         let until = self.clock.now().after(slice);
         self.runtime.block_on(async {
@@ -141,13 +144,13 @@ impl Plain {
     }
 }
 
-const NO_PANIC: &str = "readers and writers don't panic";
+const NO_PANIC: &str = "a reader or writer thread panicked";
 
 fn lock(connection: &Mutex<Connection>) -> std::sync::MutexGuard<'_, Connection> {
     connection.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Writes, and is idle where it has used more than its share of a processor.
+/// Writes until the deadline, sleeping whenever the thread has exceeded its share of a processor.
 fn burn(
     sqlite: &Connection,
     clock: &dyn Clock,
@@ -177,15 +180,15 @@ struct Round {
     writes: Measured,
     node: Reads,
     plain: Reads,
-    /// CPU of what writes, in processors.
+    /// CPU usage of the write load, in processors.
     share: f64,
 }
 
-/// Measures.
+/// Runs the concurrent reader benchmark.
 ///
 /// # Errors
 ///
-/// The disk, a node or SQLite fails, or no round was steady.
+/// Fails if the disk, a node or SQLite fails, or if no round was stable.
 pub(super) fn readers(bench: &EmbeddedBench) -> Result<Report, BenchError> {
     let folder = bench.folder.join("readers");
     std::fs::create_dir(&folder).map_err(BenchError::Runtime)?;
@@ -205,7 +208,9 @@ pub(super) fn readers(bench: &EmbeddedBench) -> Result<Report, BenchError> {
     });
     Box::new(nodes).end()?;
     let title = format!(
-        "a reader of one row beside {CLIENTS} clients that UPDATE, three nodes in this process, {} mode, slices of {:?}; plain SQLite, WAL, OFF, with writers that use the same CPU",
+        "point reads while {CLIENTS} clients run UPDATEs, three nodes in this process, {} mode, \
+         slices of {:?}; the baseline is plain SQLite (WAL, OFF) with writers that use the same \
+         CPU",
         bench.mode, bench.slice
     );
     let rounds = rounds?;
@@ -248,10 +253,10 @@ fn rows(rounds: &Rounds<Round>) -> Vec<Row> {
         |reads: &Reads| micros(reads.slice.times.p99),
     );
     vec![
-        row("writes beside the reader", "/s", &|round| {
+        row("concurrent writes", "/s", &|round| {
             round.writes.per_second()
         }),
-        row("CPU that writes, in processors", "", &|round| round.share),
+        row("CPU used by writes, in processors", "", &|round| round.share),
         row("reads, Node::reader()", "/s", &|round| {
             round.node.slice.per_second()
         }),
@@ -280,7 +285,7 @@ mod tests {
     use crate::embedded::tests::short_run;
 
     #[test]
-    fn a_short_run_has_both_readers() {
+    fn short_run_reports_both_readers() {
         let Some(report) = short_run(Part::Readers, Duration::from_millis(100), None) else {
             return;
         };

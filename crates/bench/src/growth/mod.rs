@@ -1,13 +1,16 @@
-//! `sqlrep bench growth`: what a cluster gives and takes as its table gets more rows, and as its rows get larger, with three nodes and five.
+//! `sqlrep bench growth`: measures how throughput and memory change with the number and the size of
+//! rows, on three nodes and on five.
 //!
 //! ```text
-//!   10,000 rows ─► 100,000 ─► … ─► --rows      at each stop, and for rows of 100 B, 10 kB and 1 MB:
-//!                                              rounds of a raw write and sync │ INSERT │ point SELECT; then the leader's memory
+//!   steps:      10,000 rows ─► 100,000 ─► … ─► --rows; then rows of 100 B, 10 kB and 1 MB
+//!   each step:  rounds of raw probe │ INSERT │ point SELECT; then the leader's memory
 //! ```
 //!
-//! Rows between two stops come by statements that make many at once. Each size of rows has a new cluster, which holds nothing else.
+//! Between two steps, the table is filled by statements that insert many rows at once. Each row
+//! size gets a new, empty cluster.
 //!
-//! The load and all nodes share the machine, so five nodes on few processors have less for each.
+//! The load generator and all nodes share the machine, so on few processors each of five nodes gets
+//! less CPU than each of three.
 
 mod page;
 
@@ -30,54 +33,54 @@ use tokio::runtime::Runtime;
 /// Sizes of the measured clusters.
 const CLUSTERS: [usize; 2] = [3, 5];
 
-/// Rows at the first stop; each further one has ten times as many.
+/// Number of rows at the first step. Each further step has ten times as many.
 const FIRST_ROWS: u64 = 10_000;
 
-/// Bytes of a small row, and of the larger ones that are compared with it.
+/// Size of a small row, in bytes.
 const SMALL_BYTES: usize = 100;
 const SIZES: [usize; 3] = [SMALL_BYTES, 10_000, 1_000_000];
 
-/// Rows that one statement makes: about 10 MB.
+/// Number of rows that one fill statement inserts: about 10 MB.
 const FILLED_AT_ONCE: u64 = 100_000;
 
-/// At the same time, for INSERTs and for SELECTs.
+/// Number of concurrent clients, for both INSERTs and SELECTs.
 const CLIENTS: usize = 16;
 
-/// What may wait for a checkpoint: from there on one is due.
+/// Bytes of pending changes above which a node starts a checkpoint.
 const DUE_BYTES: f64 = 67_108_864.0;
 
 const TABLE: &str = "CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, b TEXT)";
 
-/// What is measured, and where.
+/// Configuration of the growth benchmark.
 pub struct GrowthBench {
-    /// The program that runs a node when called with `node` and a node's flags.
+    /// Path of the `sqlrep` binary that runs the nodes.
     pub program: PathBuf,
-    /// An empty folder on the disk in question, with room for about 2 kB a row.
+    /// An empty directory on the disk under test, with about 2 kB of free space per row.
     pub folder: PathBuf,
-    /// Clocks, randomness and threads.
+    /// The source of time, randomness and threads.
     pub env: Env,
-    /// How changes travel.
+    /// The replication mode.
     pub mode: Mode,
-    /// The one size of a cluster that is measured, 3 or 5; none: both.
+    /// The cluster size to measure, 3 or 5. `None` measures both.
     pub nodes: Option<usize>,
-    /// Rows at the last stop.
+    /// Number of rows at the last step.
     pub rows: u64,
-    /// Rounds at each stop.
+    /// Number of rounds at each step.
     pub rounds: usize,
-    /// How long each part of a round runs.
+    /// Duration of each slice of a round.
     pub slice: Duration,
 }
 
-/// What grows.
+/// The quantity that increases from step to step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Growing {
     /// The number of rows.
     Rows,
-    /// The bytes of each.
+    /// The size of each row.
     Bytes,
 }
 
-/// What one cluster gave at all stops.
+/// The results of one cluster size at all steps.
 pub struct Growth {
     nodes: usize,
     growing: Growing,
@@ -86,13 +89,13 @@ pub struct Growth {
 }
 
 struct Stop {
-    /// Rows, or bytes of a row.
+    /// The number of rows, or the size of a row in bytes.
     size: u64,
     rounds: usize,
     raw: Row,
     insert: Row,
     select: Row,
-    /// None where the machine doesn't tell.
+    /// `None` if the operating system does not report memory use.
     memory: Option<Row>,
 }
 
@@ -105,7 +108,7 @@ impl Growth {
         format!("{} {unit}", thousands(stop.size))
     }
 
-    /// For the terminal and for programs.
+    /// Returns the results as a report.
     #[must_use]
     pub fn report(&self) -> Report {
         let what = match self.growing {
@@ -130,11 +133,11 @@ impl Growth {
     }
 }
 
-/// Measures everything; `told` takes what each cluster gave as soon as it is there.
+/// Runs the growth benchmark, and passes each result to `on_result` as soon as it is available.
 ///
 /// # Errors
 ///
-/// A node or the disk fails, or no round of a stop was steady.
+/// Fails if a node or the disk fails, or if a step had no stable round.
 pub fn growth(bench: &GrowthBench, told: &mut dyn FnMut(Growth)) -> Result<(), BenchError> {
     let runtime = runtime()?;
     let is_asked = |nodes: &usize| bench.nodes.is_none_or(|only| only == *nodes);
@@ -184,7 +187,7 @@ fn larger_rows(
     SIZES.into_iter().map(stop).collect()
 }
 
-/// Powers of ten, and the last stop itself.
+/// Returns the row count of each step: the powers of ten below `last`, and then `last`.
 fn goals(last: u64) -> Vec<u64> {
     let tenfold = std::iter::successors(Some(FIRST_ROWS), |rows| rows.checked_mul(10));
     tenfold
@@ -207,11 +210,11 @@ struct Table {
     raw: Raw,
     survives: &'static str,
     rows: u64,
-    /// What every row has behind its number.
+    /// The filler text of each row, which follows the row's number.
     text: String,
 }
 
-/// What one round gave.
+/// The rates measured in one round.
 struct Round {
     raw: f64,
     insert: f64,
@@ -255,7 +258,7 @@ impl Table {
         })
     }
 
-    /// Its data goes, too: the next one may need the room.
+    /// Stops the cluster and deletes its data, because the next cluster may need the disk space.
     fn end(self, runtime: &Runtime) -> Result<(), BenchError> {
         runtime.block_on(self.nodes.end())?;
         std::fs::remove_dir_all(self.folder).map_err(BenchError::Runtime)
@@ -265,7 +268,7 @@ impl Table {
         while self.rows < rows {
             let more = FILLED_AT_ONCE.min(rows - self.rows);
             let (first, last) = (self.rows + 1, self.rows + more);
-            // It may come twice, since a refused one is sent again.
+            // The statement must be idempotent, because it is retried after a rejection.
             let sql = format!(
                 "INSERT OR IGNORE INTO t WITH RECURSIVE n(i) AS (SELECT {first} UNION ALL SELECT i + 1 FROM n WHERE i < {last}) \
                  SELECT i, hex(randomblob({})) FROM n",
@@ -273,13 +276,15 @@ impl Table {
             );
             self.nodes.settle(&sql).await?;
             self.rows = last;
-            // Rows come faster than checkpoints write them, and a node with GiB of those refuses more.
+            // Rows arrive faster than checkpoints write them, and a node rejects writes once
+            // gigabytes of changes are pending.
             self.rested().await?;
         }
         self.rested().await
     }
 
-    /// Waits until what came so fast is in the database files: that is another cost than the one of a row more.
+    /// Waits until the bulk-inserted rows are checkpointed, so that this work does not distort the
+    /// cost of single-row inserts.
     async fn rested(&self) -> Result<(), BenchError> {
         let rests = async {
             for node in 0..self.nodes.all_http().len() {
@@ -289,7 +294,7 @@ impl Table {
             }
             Ok(())
         };
-        late("all checkpoints are through", rests).await
+        late("pending checkpoints to complete", rests).await
     }
 
     fn measured(
@@ -316,7 +321,7 @@ impl Table {
         })
     }
 
-    /// One round, and whether its leader stayed and refused nothing.
+    /// Runs one round. The round is stable if the leader did not change and rejected no request.
     async fn round(&mut self, bench: &GrowthBench) -> Result<(Round, bool), BenchError> {
         let clock = &*bench.env.clock;
         let raw = self.raw.slice(clock, bench.slice / 4)?.per_second();
@@ -350,7 +355,7 @@ impl Table {
     }
 }
 
-/// The highest id.
+/// Returns the highest row ID.
 async fn last_row(client: &mut Connection) -> Result<u64, BenchError> {
     let mut request = Vec::new();
     post(
@@ -364,10 +369,10 @@ async fn last_row(client: &mut Connection) -> Result<u64, BenchError> {
     last.ok_or_else(|| answer.refused())
 }
 
-/// Digits drawn at random: nothing in them repeats, so that packing finds little.
+/// Returns random digits, which compress poorly.
 fn digits(bytes: usize, env: &Env) -> String {
     let digit =
-        |_| char::from(b'0' + u8::try_from(env.entropy.next() % 10).expect("it is below ten"));
+        |_| char::from(b'0' + u8::try_from(env.entropy.next() % 10).expect("a digit fits in u8"));
     (0..bytes).map(digit).collect()
 }
 
@@ -376,7 +381,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stops_are_powers_of_ten_up_to_the_last_one() {
+    fn steps_are_powers_of_ten_up_to_the_row_count() {
         assert_eq!(goals(1_000_000), [10_000, 100_000, 1_000_000]);
         assert_eq!(goals(250_000), [10_000, 100_000, 250_000]);
         assert_eq!(goals(500), [500]);
@@ -384,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn thousands_stand_apart() {
+    fn thousands_are_separated_by_commas() {
         assert_eq!(
             [7, 1000, 10_000_042].map(thousands),
             ["7", "1,000", "10,000,042"]

@@ -1,4 +1,5 @@
-//! What a continuous backup costs: two clusters in turns on the same disk, one of which keeps a copy of itself in a folder beside.
+//! The cost of a continuous backup. Two clusters on the same disk are measured alternately, and one
+//! of them backs up to a local directory.
 
 use super::client::post;
 use super::load::{connections, load};
@@ -13,7 +14,7 @@ const RATE_MIN: f64 = 0.95;
 const STORED_MS_MAX: f64 = 100.0;
 const MEMORY_MIB_MAX: f64 = 40.0;
 
-/// A one-row INSERT that is in the backup when it is answered.
+/// Builds a single-row INSERT that is acknowledged only after it is stored in the backup.
 fn durable(number: u64, out: &mut Vec<u8>) {
     let body = format!("[[\"{INSERT}\",{number},\"{TEXT}\"]]");
     post(out, "/db/execute?durable=backup", &body);
@@ -41,7 +42,7 @@ pub(super) async fn backed_up(bench: &HttpBench) -> Result<Report, BenchError> {
     copied.end().await?;
     let ratios: Vec<f64> = with.iter().zip(&without).map(|(a, b)| a / b).collect();
     Ok(Report {
-        title: format!("a backup in a folder, {} mode, three nodes", bench.mode),
+        title: format!("continuous backup to a directory, {} mode, three nodes", bench.mode),
         rounds: bench.rounds,
         left_out: Vec::new(),
         rows: vec![
@@ -51,7 +52,7 @@ pub(super) async fn backed_up(bench: &HttpBench) -> Result<Report, BenchError> {
             Row::of("INSERT, 1 client, durable=backup", STORED, "ms", &stored)
                 .target(Target::AtMost(STORED_MS_MAX)),
             Row::of(
-                "memory of a node, more than without",
+                "extra memory of a node with a backup",
                 REPLICATED,
                 "MiB",
                 &memory,

@@ -1,7 +1,10 @@
-//! 50,000 INSERTs with parameters as one transaction in one request, beside the same transaction in plain SQLite.
+//! Bulk insert: 50,000 parameterized INSERTs as one transaction in one request, compared with the
+//! same transaction in plain SQLite.
 //!
-//! Plain SQLite compiles the statement once, and its rows come from memory; the request is JSON, and its answer tells of each statement.
-//! Three nodes share this machine's processors, and in statement mode each executes all of it; one node has them for itself.
+//! Plain SQLite prepares the statement once and reads its rows from memory, whereas a node parses a
+//! JSON request and returns a result for each statement. Three nodes share this machine's
+//! processors, and in statement mode each node executes the whole request. A single node, which has
+//! the processors to itself, is therefore measured too.
 
 use super::client::{Connection, post};
 use super::nodes::Nodes;
@@ -63,7 +66,8 @@ fn rate(clock: &dyn Clock, began: Moment) -> f64 {
     STATEMENTS as f64 / clock.now().since(began).as_secs_f64()
 }
 
-/// Statements a second, from the request to its whole answer.
+/// Returns statements per second, measured from sending the request to receiving the whole
+/// response.
 async fn asked(nodes: &mut Nodes, clock: &dyn Clock, request: &[u8]) -> Result<f64, BenchError> {
     let leader = nodes.http(nodes.leader().await?);
     let mut client = Connection::open(leader).await.map_err(BenchError::Http)?;
@@ -73,7 +77,7 @@ async fn asked(nodes: &mut Nodes, clock: &dyn Clock, request: &[u8]) -> Result<f
     if !answer.is_done() {
         return Err(answer.refused());
     }
-    // Followers that still execute would slow down whatever is measured next.
+    // Followers that are still executing would slow down the next measurement.
     nodes.all_ready().await?;
     Ok(rate)
 }

@@ -1,6 +1,8 @@
-//! HTTP/1.1 over one kept connection, with as little work per request as it takes: the load mustn't be what limits.
+//! A minimal HTTP/1.1 keep-alive client. It does as little work per request as possible, so that
+//! the load generator is not the bottleneck.
 //!
-//! Knows what a node answers: a head with `content-length`, then the body. It doesn't do redirects, chunks or retries.
+//! The client supports only the responses that a node sends here: a header with `content-length`,
+//! followed by the body. It does not support redirects, chunked encoding or retries.
 
 use crate::BenchError;
 use sqlrep_access::Connector;
@@ -9,13 +11,13 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// The largest answer that is taken in.
+/// Maximum size of a response.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
-/// How long any answer may take before the connection is given up.
+/// Timeout for a response, after which the connection is abandoned.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(40);
 
-/// What carries bytes both ways.
+/// A bidirectional byte stream, with or without TLS.
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
@@ -25,7 +27,7 @@ pub(crate) struct Connection {
     read: Vec<u8>,
 }
 
-/// What came back.
+/// An HTTP response.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Answer<'a> {
     pub(crate) status: u16,
@@ -33,7 +35,7 @@ pub(crate) struct Answer<'a> {
 }
 
 impl Answer<'_> {
-    /// 200, and no statement of it failed.
+    /// Returns whether the status is 200 and no statement failed.
     pub(crate) fn is_done(&self) -> bool {
         let error = b"\"error\"";
         self.status == 200 && !self.body.windows(error.len()).any(|part| part == error)
@@ -60,7 +62,7 @@ impl Connection {
         Ok(Self::over(socket(address).await?))
     }
 
-    /// The same over TLS.
+    /// Opens a connection over TLS.
     pub(crate) async fn open_encrypted(address: &str, connector: &Connector) -> io::Result<Self> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let stream = connector.connect(host, socket(address).await?).await?;
@@ -74,7 +76,7 @@ impl Connection {
         }
     }
 
-    /// Sends a request and takes its answer. After an error the connection is of no use any more.
+    /// Sends a request and reads its response. After an error, the connection must not be reused.
     pub(crate) async fn call(&mut self, request: &[u8]) -> io::Result<Answer<'_>> {
         self.stream.write_all(request).await?;
         self.stream.flush().await?;
@@ -96,7 +98,7 @@ impl Connection {
 
     async fn more(&mut self) -> io::Result<()> {
         if self.read.len() > ANSWER_BYTES_MAX {
-            return Err(malformed("the answer is too long"));
+            return Err(malformed("response is too large"));
         }
         match self.stream.read_buf(&mut self.read).await? {
             0 => Err(ErrorKind::UnexpectedEof.into()),
@@ -109,7 +111,7 @@ fn malformed(what: &str) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, what)
 }
 
-/// The head of an answer: its status, and where head and body end.
+/// A parsed response header: the status, and the offsets at which the header and the body end.
 #[derive(Debug, PartialEq, Eq)]
 struct Head {
     status: u16,
@@ -118,13 +120,13 @@ struct Head {
 }
 
 impl Head {
-    /// None while its end hasn't come.
+    /// Parses a header. Returns `None` if the header is still incomplete.
     fn of(read: &[u8]) -> io::Result<Option<Self>> {
         let Some(at) = read.windows(4).position(|part| part == b"\r\n\r\n") else {
             return Ok(None);
         };
         let text =
-            std::str::from_utf8(&read[..at]).map_err(|_| malformed("the head is no text"))?;
+            std::str::from_utf8(&read[..at]).map_err(|_| malformed("response header is not valid UTF-8"))?;
         let mut lines = text.split("\r\n");
         let status = lines.next().and_then(|line| line.split(' ').nth(1));
         let status = status.and_then(|status| status.parse().ok());
@@ -138,37 +140,37 @@ impl Head {
                 bytes: at + 4,
                 end: at + 4 + length,
             })),
-            _ => Err(malformed("the head has no status, or a wrong length")),
+            _ => Err(malformed("response header has an invalid status or content length")),
         }
     }
 }
 
-/// A request with a JSON body.
+/// Appends a POST request with a JSON body to `out`.
 pub(crate) fn post(out: &mut Vec<u8>, path: &str, body: &str) {
     with_body(out, "POST", path, body);
 }
 
-/// The same by another method.
+/// Appends a request with the given method and a JSON body to `out`.
 pub(crate) fn with_body(out: &mut Vec<u8>, method: &str, path: &str, body: &str) {
     write!(
         out,
         "{method} {path} HTTP/1.1\r\nHost: bench\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     )
-    .expect("memory takes any text");
+    .expect("writing to a Vec cannot fail");
 }
 
-/// A request without a body.
+/// Appends a request without a body to `out`.
 pub(crate) fn bare(out: &mut Vec<u8>, method: &str, path: &str) {
-    write!(out, "{method} {path} HTTP/1.1\r\nHost: bench\r\n\r\n").expect("memory takes any text");
+    write!(out, "{method} {path} HTTP/1.1\r\nHost: bench\r\n\r\n").expect("writing to a Vec cannot fail");
 }
 
-/// One request on a connection of its own, answered within the limit.
+/// Sends one request on a new connection, with the default timeout.
 pub(crate) async fn once(address: &str, request: &[u8]) -> Result<(u16, Vec<u8>), BenchError> {
     within(ANSWER_MAX, address, request).await
 }
 
-/// The same within another limit.
+/// Sends one request on a new connection, with the given timeout.
 pub(crate) async fn within(
     answer_max: Duration,
     address: &str,
@@ -182,7 +184,7 @@ pub(crate) async fn within(
     match tokio::time::timeout(answer_max, asked).await {
         Ok(answer) => answer.map_err(BenchError::Http),
         Err(_) => Err(BenchError::Late {
-            what: "an answer",
+            what: "a response",
             waited: answer_max,
         }),
     }
@@ -193,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_head_is_read_once_it_is_whole() {
+    fn header_is_parsed_only_when_complete() {
         let text = b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\nx: y\r\n\r\nabc";
         let head = Head::of(text).unwrap().unwrap();
         assert_eq!(
@@ -216,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_statement_is_not_done() {
+    fn response_with_a_failed_statement_is_not_a_success() {
         let answer = |status, body: &'static [u8]| Answer { status, body };
         assert!(answer(200, b"{\"results\":[{}]}").is_done());
         assert!(!answer(200, b"{\"results\":[{\"error\":\"x\"}]}").is_done());

@@ -1,6 +1,8 @@
-//! What libSQL's protocol costs beside this server's own: the same statements of 64 clients by turns, on the same connections to the leader.
+//! The overhead of libSQL's protocol compared with the native HTTP API. 64 clients send the same
+//! statements through each protocol alternately, on the same connections to the leader.
 //!
-//! Each is sent as libSQL's drivers send one statement: a stream that is opened, used and closed in one request.
+//! Each statement is sent the way libSQL's drivers send a single statement: one request opens a
+//! stream, executes the statement and closes the stream.
 
 use super::client::post;
 use super::load::{Form, connections, load};
@@ -13,7 +15,7 @@ const CLIENTS: usize = 64;
 
 const RATE_MIN: f64 = 0.9;
 
-/// A statement with its arguments in JSON, as `@libsql/client` sends it.
+/// Builds the request that `@libsql/client` sends for a statement. `arguments` is JSON.
 fn hrana(out: &mut Vec<u8>, sql: &str, arguments: &str) {
     let body = format!(
         r#"{{"requests":[{{"type":"execute","stmt":{{"sql":"{sql}","args":[{arguments}],"named_args":[],"want_rows":true}}}},{{"type":"close"}}]}}"#
@@ -41,18 +43,18 @@ pub(super) async fn drivers(bench: &HttpBench) -> Result<Report, BenchError> {
     let nodes = bench.nodes("drivers", bench.sync_floor).await?;
     nodes.execute(CREATE).await?;
     nodes.execute(&plain::fill()).await?;
-    // This server's own, libSQL's.
+    // Each pair holds the native request and the libSQL request.
     let forms: [[Form<'_>; 2]; 2] = [[&writes::insert, &insert], [&own_select, &select]];
     let mut rates: [[Vec<f64>; 2]; 2] = Default::default();
     let mut clients = connections(nodes.http(nodes.leader().await?), CLIENTS).await?;
     for round in 0..bench.rounds {
         for (forms, rates) in forms.iter().zip(&mut rates) {
-            // Who comes first changes, so that neither has the quieter time.
+            // Alternate the order, so that neither protocol benefits from a quieter period.
             for at in [round % 2, (round + 1) % 2] {
                 let clock = &*bench.env.clock;
                 let load = load(&nodes, clock, &mut clients, bench.slice, forms[at]).await?;
                 if load.refused > 0 {
-                    let what = format!("{} statements were refused", load.refused);
+                    let what = format!("{} statements were rejected", load.refused);
                     return Err(BenchError::Answer(what));
                 }
                 rates[at].push(load.slice.per_second());
@@ -66,7 +68,8 @@ pub(super) async fn drivers(bench: &HttpBench) -> Result<Report, BenchError> {
     let writes = writes.target(Target::AtLeast(RATE_MIN));
     Ok(Report {
         title: format!(
-            "libSQL's protocol, {CLIENTS} clients, one statement a request, {} mode, slices of {:?}",
+            "libSQL's protocol, {CLIENTS} clients, one statement per request, {} mode, slices of \
+             {:?}",
             bench.mode, bench.slice
         ),
         rounds: bench.rounds,
@@ -79,6 +82,6 @@ fn rows(what: &str, durability: &'static str, [own, libsql]: &[Vec<f64>; 2]) -> 
     let ratios: Vec<f64> = libsql.iter().zip(own).map(|(a, b)| a / b).collect();
     [
         Row::of(what, durability, "/s", own),
-        Row::of("the same by /v2/pipeline", durability, "x", &ratios),
+        Row::of("  relative rate through /v2/pipeline", durability, "x", &ratios),
     ]
 }

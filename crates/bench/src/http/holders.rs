@@ -1,4 +1,5 @@
-//! What clients that open a transaction and think cost those that only write: both by turns, without holders and with them.
+//! The effect of open interactive transactions on other writers. Plain writers are measured
+//! alternately with and without *holders*: clients that keep a transaction open while idle.
 
 use super::client::{Connection, post};
 use super::load::{Load, connections, load};
@@ -12,14 +13,14 @@ use std::time::Duration;
 const WRITERS: usize = 32;
 const HOLDERS: usize = 20;
 
-/// How long a holder thinks between its write and its COMMIT.
+/// Time that a holder waits between its write and its COMMIT.
 const THOUGHT: Duration = Duration::from_millis(200);
 
 const P99_MS_MAX: f64 = 250.0;
 
 const ROWS: &str = "CREATE TABLE held (id INTEGER PRIMARY KEY, n INTEGER)";
 
-/// How the holders' transactions are opened.
+/// The request body that opens a holder's transaction.
 const OPENING: &str = r#"{"begin":"deferred","private":true}"#;
 
 async fn asked(connection: &mut Connection, path: &str, body: &str) -> Result<String, BenchError> {
@@ -32,7 +33,7 @@ async fn asked(connection: &mut Connection, path: &str, body: &str) -> Result<St
     Ok(String::from_utf8_lossy(answer.body).into_owned())
 }
 
-/// One holder: transactions until the time is over; how many.
+/// Runs one holder until the deadline, and returns the number of committed transactions.
 async fn hold(
     bench: &HttpBench,
     connection: &mut Connection,
@@ -82,16 +83,17 @@ pub(super) async fn holders(bench: &HttpBench) -> Result<Report, BenchError> {
     nodes.end().await?;
     Ok(Report {
         title: format!(
-            "{WRITERS} clients that write beside {HOLDERS} that each hold a transaction for {THOUGHT:?}, {} mode",
+            "{WRITERS} writers, with and without {HOLDERS} clients that each hold a transaction \
+             open for {THOUGHT:?}, {} mode",
             bench.mode
         ),
         rounds: bench.rounds,
         left_out: Vec::new(),
         rows: vec![
             Row::of("INSERT, no holders: p99", REPLICATED, "ms", &alone),
-            Row::of("INSERT beside holders: p99", REPLICATED, "ms", &beside)
+            Row::of("INSERT with holders: p99", REPLICATED, "ms", &beside)
                 .target(Target::AtMost(P99_MS_MAX)),
-            Row::of("rate beside holders / without", REPLICATED, "x", &rates),
+            Row::of("rate with holders / without", REPLICATED, "x", &rates),
             Row::of(
                 "transactions of the holders",
                 REPLICATED,

@@ -1,6 +1,8 @@
-//! kill -9 of the leader while 8 clients write, again and again: how long is no write acknowledged to anybody?
+//! Failover time. Repeatedly kills the leader with SIGKILL while 8 clients write, and measures the
+//! longest period in which no client receives an acknowledgement.
 //!
-//! A kill counts from the last acknowledgement before it; the killed node is started again and ready before the next.
+//! A gap starts at the last acknowledgement before the kill. The killed node is restarted and
+//! becomes ready before the next kill.
 
 use super::nodes::Nodes;
 use super::turning::{Told, nothing_lost, resumed, written_beside};
@@ -28,7 +30,7 @@ pub(super) async fn kills(bench: &HttpBench) -> Result<Report, BenchError> {
     Ok(report(bench, &gaps))
 }
 
-/// The longest gap around each kill.
+/// Kills the leader repeatedly, and returns the longest gap around each kill.
 async fn killer(
     bench: &HttpBench,
     nodes: &mut Nodes,
@@ -66,7 +68,7 @@ fn report(bench: &HttpBench, gaps: &[Duration]) -> Report {
     ];
     Report {
         title: format!(
-            "kill -9 of the leader, {} mode, {CLIENTS} clients, {} kills; a round is a kill",
+            "kill -9 of the leader, {} mode, {CLIENTS} clients, {} kills; each kill is one round",
             bench.mode, bench.kills
         ),
         rounds: gaps.len(),

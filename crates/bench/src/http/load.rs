@@ -1,4 +1,5 @@
-//! Clients that ask one after the other, all on one thread of this process, so that the load takes little from the nodes.
+//! The closed-loop load generator. All clients run on one thread, so that the load generator takes
+//! little CPU from the nodes.
 
 use super::client::{ANSWER_MAX, Connection};
 use super::nodes::Nodes;
@@ -9,37 +10,37 @@ use sqlrep_env::Clock;
 use std::cell::Cell;
 use std::time::Duration;
 
-/// Writes a request, given its number, into an empty buffer.
+/// A function that writes the request with the given sequence number into an empty buffer.
 pub(crate) type Form<'a> = &'a dyn Fn(u64, &mut Vec<u8>);
 
-/// What a slice under load gave.
+/// The measurements of one slice of load.
 pub(crate) struct Load {
-    /// Rates and times; the CPU time is that of the load alone.
+    /// Throughput and latency. The CPU time is that of the load generator only.
     pub(crate) slice: Slice,
-    /// Answers that weren't what was asked for; they don't count as operations.
+    /// Number of failed requests. They do not count as operations.
     pub(crate) refused: u64,
-    /// CPU time of each node meanwhile.
+    /// CPU time of each node during the slice.
     pub(crate) nodes: Vec<Option<Duration>>,
 }
 
 impl Load {
-    /// Itself, if every request was done.
+    /// Returns `self` if every request succeeded, and an error otherwise.
     pub(crate) fn unrefused(self) -> Result<Self, BenchError> {
         match self.refused {
             0 => Ok(self),
             refused => Err(BenchError::Answer(format!(
-                "{refused} requests were refused"
+                "{refused} requests were rejected"
             ))),
         }
     }
 
-    /// CPU microseconds of all nodes for each operation.
+    /// Returns the CPU time of all nodes per operation, in microseconds.
     pub(crate) fn nodes_us(&self) -> Option<f64> {
         let all: Option<Duration> = self.nodes.iter().copied().sum();
         all.map(|all| all.as_secs_f64() * 1e6 / self.slice.operations)
     }
 
-    /// CPU microseconds of one node for each operation.
+    /// Returns the CPU time of one node per operation, in microseconds.
     pub(crate) fn node_us(&self, node: usize) -> Option<f64> {
         self.nodes[node].map(|one| one.as_secs_f64() * 1e6 / self.slice.operations)
     }
@@ -54,7 +55,7 @@ pub(crate) async fn connections(
         .map_err(BenchError::Http)
 }
 
-/// Keeps one request under way on each connection until the slice is over.
+/// Keeps one request in flight on each connection for the duration `slice`.
 pub(crate) async fn load(
     nodes: &Nodes,
     clock: &dyn Clock,
@@ -70,7 +71,7 @@ pub(crate) async fn load(
         try_join_all(connections.iter_mut().map(client)),
     );
     let each = each.await.map_err(|_| BenchError::Late {
-        what: "all answers",
+        what: "the outstanding responses",
         waited: ANSWER_MAX,
     })??;
     let took = clock.now().since(began);
@@ -97,7 +98,8 @@ fn count(operations: usize) -> f64 {
     u32::try_from(operations).map_or(f64::NAN, f64::from)
 }
 
-/// One client: how long each answer took, and how many weren't what was asked for.
+/// Runs one client. Returns the latency of each successful request and the number of failed
+/// requests.
 async fn one(
     clock: &dyn Clock,
     connection: &mut Connection,

@@ -1,24 +1,24 @@
-//! `sqlrep bench http`: three nodes in processes of their own, loaded over HTTP by this one.
+//! `sqlrep bench http`: runs three nodes as child processes and sends them load over HTTP.
 //!
 //! ```text
-//!   this process: load (one thread), raw probe, plain SQLite ──HTTP──► node 1, node 2, node 3 (children, kill -9)
+//!   this process (load generator, raw probe, plain SQLite) ──HTTP──► node 1, node 2, node 3
 //! ```
 //!
-//! | part | cluster | rows |
+//! | part | clusters | measures |
 //! | --- | --- | --- |
-//! | writes | one per sync floor | one-row INSERTs of 1 and 64 clients beside raw syncs and plain SQLite |
-//! | bulk | one | 50,000 INSERTs in one request beside plain SQLite |
-//! | reads | one | point SELECTs at each level beside an empty answer of the same node |
-//! | backup | two | what a continuous backup costs, and how soon a write is in it |
-//! | holders | one | what clients that think within a transaction cost others |
-//! | drivers | one | what libSQL's protocol costs beside /db/execute and /db/query |
-//! | kills | one | how long no write is acknowledged when the leader is killed |
-//! | secured | one | what TLS and users cost |
-//! | rolling | one | how long no write is acknowledged while all nodes are stopped and started in turn |
-//! | releases | two | rates and memory beside another build of sqlrep |
-//! | restart | one | how long a killed node takes to be ready, and what it replays |
+//! | writes | one per sync floor | single-row INSERTs from 1 and 64 clients |
+//! | bulk | two | 50,000 INSERTs in one request |
+//! | reads | one | point SELECTs at each consistency level |
+//! | backup | two | the cost and latency of a continuous backup |
+//! | holders | one | the effect of open transactions on other writers |
+//! | drivers | one | the overhead of libSQL's protocol |
+//! | kills | one | failover time after the leader is killed |
+//! | secured | two | the cost of TLS and authentication |
+//! | rolling | one | the longest write gap during a rolling restart |
+//! | restart | one | the restart time of a killed node, and how much log it replays |
 //!
-//! The nodes and the load share the machine: rates tell of all of them together, counts and CPU of the nodes alone.
+//! The nodes and the load generator share the machine. Rates therefore depend on all of them
+//! together, whereas counters and node CPU times describe only the nodes.
 
 mod backed_up;
 mod bulk;
@@ -47,19 +47,19 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
-/// What a write survives once it is acknowledged.
+/// The failure that an acknowledged write survives.
 pub(crate) const REPLICATED: &str = "power loss (fdatasync on 2 of 3 nodes)";
 
-/// A part of the measurement; each has a cluster of its own.
+/// One of the HTTP benchmarks. Each starts its own cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// One-row INSERTs.
+    /// Single-row INSERTs.
     Writes,
     /// Many INSERTs in one request.
     Bulk,
     /// Point SELECTs.
     Reads,
-    /// TLS and users.
+    /// TLS and authentication.
     Secured,
     /// A continuous backup.
     Backup,
@@ -67,45 +67,47 @@ pub enum Part {
     Holders,
     /// libSQL's protocol.
     Drivers,
-    /// Lost leaders.
+    /// Failover after the leader is killed.
     Kills,
-    /// All nodes restarted in turn.
+    /// A rolling restart of all nodes.
     Rolling,
     /// Restart of a node with a large database.
     Restart,
-    /// Another build of sqlrep; there has to be [one](HttpBench::other).
+    /// No longer measures anything. If [`HttpBench::other`] is set, the report explains how to
+    /// compare two builds.
     Releases,
 }
 
-/// What is measured, and where.
+/// Configuration of the HTTP benchmarks.
 pub struct HttpBench {
-    /// The program that runs a node when called with `node` and a node's flags.
+    /// Path of the `sqlrep` binary that runs the nodes.
     pub program: PathBuf,
-    /// Another build to compare with; none: there is none.
+    /// Path of another `sqlrep` binary. It is only named in the notice of [`Part::Releases`].
     pub other: Option<PathBuf>,
-    /// An empty folder on the disk in question.
+    /// An empty directory on the disk under test.
     pub folder: PathBuf,
-    /// Clocks, randomness and threads.
+    /// The source of time, randomness and threads.
     pub env: Env,
-    /// How changes travel.
+    /// The replication mode.
     pub mode: Mode,
-    /// Rounds.
+    /// Number of rounds.
     pub rounds: usize,
-    /// How long each part of a round runs.
+    /// Duration of each slice of a round.
     pub slice: Duration,
-    /// Each sync of nodes and baselines lasts at least this long; none measures writes with each floor that a target
-    /// names, and the rest without.
+    /// Minimum duration of each sync, in the nodes and the baselines. If `None`, writes are
+    /// measured with no floor, with 1 ms and with 4 ms, and the other parts with no floor.
     pub sync_floor: Option<Duration>,
-    /// Leaders that are killed.
+    /// Number of times the leader is killed.
     pub kills: usize,
-    /// Bytes of the database that a node is restarted with.
+    /// Size of the database in the restart benchmark, in bytes.
     pub database_bytes: u64,
-    /// How long it is loaded before.
+    /// Duration of the write load before each restart.
     pub restart_load: Duration,
 }
 
 impl HttpBench {
-    /// Statement mode, nine rounds of slices of a second, 20 kills, 200 MB and 60 s of load before the restart.
+    /// Creates the default configuration: statement mode, nine rounds, one-second slices, 20 kills,
+    /// and a 200 MB database with 60 s of load before a restart.
     #[must_use]
     pub fn new(program: PathBuf, folder: PathBuf, env: Env) -> Self {
         Self {
@@ -132,7 +134,7 @@ impl HttpBench {
         Nodes::start(cluster, &self.env).await
     }
 
-    /// Nodes with further flags.
+    /// Starts a cluster whose nodes have additional flags.
     async fn nodes_with(
         &self,
         name: &str,
@@ -165,11 +167,12 @@ impl HttpBench {
     }
 }
 
-/// Measures a part; `told` takes each report as soon as it is there.
+/// Runs one of the HTTP benchmarks, and passes each report to `on_result` as soon as it is
+/// available.
 ///
 /// # Errors
 ///
-/// A node, the disk or plain SQLite fails, or no round was steady.
+/// Fails if a node, the disk or plain SQLite fails, or if no round was stable.
 pub fn http(bench: &HttpBench, part: Part, told: &mut dyn FnMut(Report)) -> Result<(), BenchError> {
     let runtime = runtime()?;
     match part {
@@ -203,7 +206,8 @@ pub fn http(bench: &HttpBench, part: Part, told: &mut dyn FnMut(Report)) -> Resu
     Ok(())
 }
 
-/// One thread: slices of load run on it, baselines between them.
+/// Creates the single-threaded runtime for the load generator. Baselines run on the same thread,
+/// between the slices of load.
 pub(crate) fn runtime() -> Result<Runtime, BenchError> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()

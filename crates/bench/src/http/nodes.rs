@@ -1,7 +1,9 @@
-//! Nodes of this machine, each a process of its own on loopback: started, killed with -9, started again.
+//! A benchmark cluster of node processes on loopback, which can be killed and restarted.
 //!
-//! Invariant 1: no node outlives [`Nodes`]; one whose bench dies, however it dies, stops when its standard input closes.
-//! Invariant 2: a node is restarted by the very command that started it.
+//! Invariant 1: no node outlives [`Nodes`]. If the benchmark process is killed, the nodes shut down
+//! because their standard input closes.
+//!
+//! Invariant 2: a node is restarted with the same command line that first started it.
 
 use super::client::{bare, once, post, with_body};
 use crate::wiring::{Addresses, Relays, wired};
@@ -14,30 +16,30 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::{Child, ChildStdin, Command};
 
-/// Nodes of a measured cluster that isn't asked to have more.
+/// Default number of nodes in a benchmark cluster.
 pub(crate) const NODES: usize = 3;
 
-/// How long nodes may take to be ready.
+/// Timeout for nodes to become ready.
 pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
 
-/// Between two looks.
+/// Interval between two polls of a node.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// What is started, and where.
+/// Configuration of a benchmark cluster.
 pub(crate) struct Cluster {
-    /// Runs a node when called with `node` and a node's flags.
+    /// Path of the `sqlrep` binary that runs the nodes.
     pub(crate) program: PathBuf,
-    /// An existing folder for the nodes' data.
+    /// An existing directory for the nodes' data.
     pub(crate) folder: PathBuf,
     pub(crate) mode: Mode,
-    /// Nodes that found it.
+    /// Number of initial members.
     pub(crate) size: usize,
     pub(crate) sync_floor: Option<Duration>,
-    /// Added to each direction between nodes.
+    /// Latency added in each direction between nodes.
     pub(crate) delay: Option<Duration>,
-    /// Further flags of each node.
+    /// Additional flags for each node.
     pub(crate) flags: Vec<String>,
-    /// Whether the load has processors of its own.
+    /// Whether the nodes and the load generator run on separate processors.
     pub(crate) apart: bool,
 }
 
@@ -71,7 +73,7 @@ impl Nodes {
         Ok(nodes)
     }
 
-    /// Waits until each founding node has applied all that is committed.
+    /// Waits until each initial member has applied all committed entries.
     pub(crate) async fn all_ready(&mut self) -> Result<(), BenchError> {
         for node in 0..self.cluster.size {
             self.ready(node).await?;
@@ -79,7 +81,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// Starts a node that doesn't run.
+    /// Starts a node that is not running.
     pub(crate) fn start_one(&mut self, node: usize) -> Result<(), BenchError> {
         let mut command = self.command(node);
         let started = match self.cluster.apart {
@@ -127,14 +129,15 @@ impl Nodes {
         command
     }
 
-    /// kill -9, and waits for the end.
+    /// Kills a node with SIGKILL and waits for it to exit.
     pub(crate) async fn kill(&mut self, node: usize) -> Result<(), BenchError> {
         let running = self.nodes[node].running.take();
         let (mut child, _leash) = running.expect("only running nodes are killed");
         child.kill().await.map_err(BenchError::Runtime)
     }
 
-    /// Kills nodes and starts them again at once; how long the first of them takes to be ready.
+    /// Kills nodes and restarts them immediately. Returns the time until the first of them is
+    /// ready.
     pub(crate) async fn revive(
         &mut self,
         clock: &dyn Clock,
@@ -151,7 +154,7 @@ impl Nodes {
         Ok(clock.now().since(began))
     }
 
-    /// Has it end in order, as a supervisor does.
+    /// Shuts a node down gracefully and waits for it to exit.
     pub(crate) async fn stop(&mut self, node: usize) -> Result<(), BenchError> {
         let running = self.nodes[node].running.take();
         let (mut child, leash) = running.expect("only running nodes are stopped");
@@ -166,7 +169,7 @@ impl Nodes {
         }
     }
 
-    /// Adds a read replica with an empty disk, and waits until it has what the others have.
+    /// Adds a read replica with an empty disk, and waits until it has caught up.
     pub(crate) async fn learner(&mut self, env: &Env) -> Result<usize, BenchError> {
         let (addresses, _) = wired(env, 1, None)?;
         let node = |at| Node { at, running: None };
@@ -177,7 +180,7 @@ impl Nodes {
         Ok(learner)
     }
 
-    /// Takes it out of the cluster again, with its data.
+    /// Removes a read replica from the cluster and deletes its data.
     pub(crate) async fn dismiss(&mut self, learner: usize) -> Result<(), BenchError> {
         self.kill(learner).await?;
         let mut request = Vec::new();
@@ -208,7 +211,7 @@ impl Nodes {
         &self.nodes[node].at.http
     }
 
-    /// Where clients reach the founding nodes.
+    /// Returns the HTTP addresses of the initial members.
     pub(crate) fn all_http(&self) -> Vec<String> {
         (0..self.cluster.size)
             .map(|node| self.http(node).to_owned())
@@ -229,7 +232,7 @@ impl Nodes {
                 tokio::time::sleep(PAUSE).await;
             }
         };
-        late("a node is ready", asked).await
+        late("a node to become ready", asked).await
     }
 
     fn alive(&mut self, node: usize) -> Result<(), BenchError> {
@@ -245,7 +248,7 @@ impl Nodes {
         }
     }
 
-    /// Which node leads.
+    /// Waits for a leader and returns its index.
     pub(crate) async fn leader(&self) -> Result<usize, BenchError> {
         let asked = async {
             loop {
@@ -263,10 +266,10 @@ impl Nodes {
                 tokio::time::sleep(PAUSE).await;
             }
         };
-        late("a node leads", asked).await
+        late("a leader", asked).await
     }
 
-    /// What a node tells of itself under this name.
+    /// Returns the field `sqlrep.<name>` of a node's status.
     pub(crate) async fn status(&self, node: usize, name: &str) -> Result<Value, BenchError> {
         let mut request = Vec::new();
         bare(&mut request, "GET", &format!("/status?key=sqlrep.{name}"));
@@ -275,13 +278,13 @@ impl Nodes {
         serde_json::from_slice(&body).map_err(|_| BenchError::Answer(text))
     }
 
-    /// One of a node's counters or gauges.
+    /// Returns the value of one counter or gauge of a node.
     pub(crate) async fn metric(&self, node: usize, name: &str) -> Result<f64, BenchError> {
         let [value] = self.metrics(node, [name]).await?;
         Ok(value)
     }
 
-    /// Some of them, of one moment.
+    /// Returns the values of several metrics, all read at the same time.
     pub(crate) async fn metrics<const N: usize>(
         &self,
         node: usize,
@@ -291,12 +294,12 @@ impl Nodes {
         let mut values = [0.0; N];
         for (value, name) in values.iter_mut().zip(names) {
             let found = all.get(name).and_then(Value::as_f64);
-            *value = found.ok_or_else(|| BenchError::Answer(format!("no metric {name}")))?;
+            *value = found.ok_or_else(|| BenchError::Answer(format!("metric {name} is missing")))?;
         }
         Ok(values)
     }
 
-    /// CPU time of each node since its start.
+    /// Returns the CPU time of each node since it started.
     pub(crate) fn cpu(&self) -> Vec<Option<Duration>> {
         let used = |node: &Node| {
             let (child, _) = node.running.as_ref()?;
@@ -305,7 +308,7 @@ impl Nodes {
         self.nodes.iter().map(used).collect()
     }
 
-    /// Bytes of memory that each founding node has now.
+    /// Returns the resident memory of each initial member, in bytes.
     pub(crate) fn resident(&self) -> Option<Vec<u64>> {
         let of = |node: &Node| {
             let (child, _) = node.running.as_ref()?;
@@ -314,7 +317,7 @@ impl Nodes {
         self.nodes[..self.cluster.size].iter().map(of).collect()
     }
 
-    /// The most bytes of memory that each founding node ever had.
+    /// Returns the peak resident memory of each initial member, in bytes.
     pub(crate) fn most_resident(&self) -> Option<Vec<u64>> {
         let of = |node: &Node| {
             let (child, _) = node.running.as_ref()?;
@@ -323,13 +326,14 @@ impl Nodes {
         self.nodes[..self.cluster.size].iter().map(of).collect()
     }
 
-    /// What the largest node has of memory, in MiB, where the machine tells.
+    /// Returns the largest resident memory of any initial member in MiB, if it is available.
     pub(crate) fn resident_mib(&self) -> Option<f64> {
         let largest = self.resident()?.into_iter().max()?;
         Some(largest as f64 / f64::from(1 << 20))
     }
 
-    /// Runs SQL that may run twice, again while nodes refuse: a new cluster may change its leader.
+    /// Executes idempotent SQL, retrying while the cluster is unavailable. A new cluster may still
+    /// change its leader.
     pub(crate) async fn settle(&self, sql: &str) -> Result<(), BenchError> {
         let tried = async {
             loop {
@@ -339,7 +343,7 @@ impl Nodes {
                 }
             }
         };
-        late("the cluster takes writes", tried).await
+        late("the cluster to accept writes", tried).await
     }
 
     /// Runs SQL without parameters on the leader.
@@ -350,7 +354,7 @@ impl Nodes {
         self.ask_leader(&request).await
     }
 
-    /// Has the leader do all of a request.
+    /// Sends a request to the leader, and fails unless every statement succeeds.
     pub(crate) async fn ask_leader(&self, request: &[u8]) -> Result<(), BenchError> {
         let (status, body) = once(self.http(self.leader().await?), request).await?;
         let answer = super::client::Answer {
@@ -365,7 +369,7 @@ impl Nodes {
     }
 }
 
-/// What is waited for while nodes get ready.
+/// Awaits a future with the readiness timeout. `what` names the awaited event in the error.
 pub(crate) async fn late<T>(
     what: &'static str,
     asked: impl Future<Output = Result<T, BenchError>>,

@@ -1,9 +1,13 @@
-//! Point SELECTs of 16 clients at each level, beside an empty answer of the same node in the same round.
+//! Point SELECTs from 16 clients at each consistency level, compared with an empty response from
+//! the same node in the same round.
 //!
-//! The empty answer is that to `OPTIONS /db/query`: headers alone, through the same server and connection, without a look at
-//! parameters, database or members. A round is empty, none, weak, linearizable on the leader, empty and linearizable on a
-//! follower, empty on the leader again. It counts if the leader's two empty slices are alike, the same node led throughout
-//! and nothing was refused.
+//! The empty response ("empty answer" in the row names) is the response to `OPTIONS /db/query`. It
+//! consists only of headers and uses the same server and connection, but does not touch parameters,
+//! the database or the membership.
+//!
+//! A round measures empty, none, weak and linearizable on the leader, then empty and linearizable
+//! on a follower, then empty on the leader again. The round is stable if the leader's two empty
+//! slices are similar, the leader did not change and no request was rejected.
 
 use super::HttpBench;
 use super::client::{Connection, bare, post};
@@ -49,7 +53,7 @@ impl Ask {
     }
 }
 
-/// What one node gave: the empty answer, then each level.
+/// The results of one node: the empty response, then each consistency level.
 struct Side {
     node: usize,
     empty: Load,
@@ -155,7 +159,8 @@ fn level_rows(
     ]
 }
 
-/// CPU of the node that answers, which rates hide when load and nodes share processors.
+/// Returns the rows for the CPU time of the serving node, which rates do not show when the load
+/// generator and the nodes share processors.
 fn cpu(rounds: &Rounds<Round>) -> Vec<Row> {
     let row = |name: &str, value: &dyn Fn(&Round) -> Option<f64>| {
         rounds.row_if_told(name, READ, "us", value)

@@ -1,8 +1,8 @@
-//! Restart after kill -9 with a large database, straight after a time under load: how long until the node serves again,
-//! and how much log it had to replay.
+//! Crash recovery with a large database, directly after a period of write load. Measures the time
+//! until a killed node is ready again, and the amount of log that it replays.
 //!
-//! A follower is killed first, and comes back to a leader that is there; then all three are killed at once, so that an
-//! election is part of the time.
+//! First a follower is killed, which rejoins an existing leader. Then all three nodes are killed at
+//! once, so that the time includes an election.
 
 use super::load::{connections, load};
 use super::nodes::{NODES, Nodes};
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 const CLIENTS: usize = 64;
 
-/// Bytes of a row of the filling, and of one filling request.
+/// Size of a filler row, in bytes.
 const ROW_BYTES: u64 = 1000;
 const REQUEST_BYTES: u64 = 10_000_000;
 
@@ -46,7 +46,8 @@ pub(super) async fn restart(bench: &HttpBench) -> Result<Report, BenchError> {
     rows.extend(restart_rows("all three killed, the first", &all, false));
     Ok(Report {
         title: format!(
-            "restart after kill -9, {} mode, straight after {:?} of {CLIENTS} clients; one round",
+            "restart after kill -9, {} mode, directly after {:?} of writes from {CLIENTS} \
+             clients; one round",
             bench.mode, bench.restart_load
         ),
         rounds: 1,
@@ -86,7 +87,7 @@ async fn fill(nodes: &Nodes, bytes: u64) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Writes per second under the load that comes before a kill.
+/// Runs the write load that precedes a kill, and returns its writes per second.
 async fn loaded(bench: &HttpBench, nodes: &Nodes) -> Result<f64, BenchError> {
     let mut clients = connections(nodes.http(nodes.leader().await?), CLIENTS).await?;
     let clock = &*bench.env.clock;

@@ -1,7 +1,8 @@
-//! Three nodes are stopped and started again, one after the other, while 32 clients write, as an upgrade does it.
+//! A rolling restart, as in an upgrade: three nodes are stopped and restarted one at a time while
+//! 32 clients write.
 //!
-//! Each node is ready again before the next one stops, the leader too. A client whose node goes turns to the next one, once: what fails there
-//! again is an error.
+//! Each node, including the leader, is ready again before the next node stops. A client whose
+//! request fails retries on the next node. If the retry fails too, it counts as an error.
 
 use super::nodes::{NODES, Nodes};
 use super::turning::{Told, nothing_lost, resumed, written_beside};
@@ -14,7 +15,7 @@ use sqlrep_env::Clock;
 const CLIENTS: usize = 32;
 const GAP_MAX_S: f64 = 1.0;
 
-/// What one round showed.
+/// The result of one round.
 struct Rolled {
     longest_gap_s: f64,
     errors: f64,
@@ -26,7 +27,7 @@ pub(super) async fn rolling(bench: &HttpBench) -> Result<Report, BenchError> {
     nodes.end().await?;
     Ok(Report {
         title: format!(
-            "all nodes restarted in turn, {} mode, {CLIENTS} clients that write",
+            "rolling restart, {} mode, {CLIENTS} writing clients",
             bench.mode
         ),
         rounds: bench.rounds,
@@ -35,7 +36,7 @@ pub(super) async fn rolling(bench: &HttpBench) -> Result<Report, BenchError> {
     })
 }
 
-/// Restarts all of `nodes` so many times; the clients write into a new table.
+/// Performs `times` rolling restarts while clients write to a new table.
 pub(crate) async fn rolled(
     clock: &dyn Clock,
     nodes: &mut Nodes,

@@ -1,14 +1,16 @@
-//! What TLS and users cost: 64 kept connections, INSERTs and point SELECTs.
+//! The cost of TLS and authentication, for INSERTs and point SELECTs on 64 keep-alive connections.
 //!
-//! | way | connections | cluster |
+//! | variant | connections | cluster |
 //! | --- | --- | --- |
-//! | open | in the clear | without users |
-//! | TLS | encrypted | the same |
-//! | user | in the clear | another one, which serves only a user with a hashed password |
+//! | open | plaintext | no authentication |
+//! | TLS | encrypted | the same cluster |
+//! | user | plaintext | a second cluster, which requires a user with a hashed password |
 //!
-//! The nodes have one half of the processors, the load the other: its own part of the encryption isn't counted. Every request carries credentials.
+//! The nodes run on one half of the processors and the load generator on the other half, so
+//! client-side encryption is not counted. Every request carries credentials.
 //!
-//! A few percent are less than a machine drifts within a second, so the ways take many short turns within a slice.
+//! The differences are a few percent, which is less than a machine's speed drifts within a second.
+//! The variants therefore alternate many times within each slice.
 
 use super::client::{Connection, bare, once, post};
 use super::load::{Form, connections, load};
@@ -30,10 +32,10 @@ const CLIENTS: usize = 64;
 const TLS_MIN: f64 = 0.85;
 const USER_MIN: f64 = 0.95;
 
-/// Turns of each way in a slice.
+/// Number of times that each variant runs within a slice.
 const TURNS: u32 = 12;
 
-/// Rates of one kind of work: open, over TLS, as a user.
+/// The rates of one workload: open, over TLS, and with authentication.
 type Rates = [f64; 3];
 
 struct Files {
@@ -57,7 +59,7 @@ impl Files {
             certificate: write(bench, "cert.pem", &certificate.pem())?,
             key: write(bench, "key.pem", &key.serialize_pem())?,
             users: write(bench, "users.json", &users)?,
-            credentials: Credentials::of_pair("ann:bench").expect("it has a colon"),
+            credentials: Credentials::of_pair("ann:bench").expect("the credentials contain a colon"),
         })
     }
 
@@ -118,7 +120,8 @@ async fn measured(
     let rows = rows("INSERT", REPLICATED, &inserts).into_iter();
     Ok(Report {
         title: format!(
-            "what TLS and users cost, {CLIENTS} kept connections, {} mode, slices of {:?}",
+            "cost of TLS and authentication, {CLIENTS} keep-alive connections, {} mode, slices \
+             of {:?}",
             bench.mode, bench.slice
         ),
         rounds: bench.rounds,
@@ -144,7 +147,7 @@ fn rows(what: &str, durability: &'static str, rates: &[Rates]) -> [Row; 3] {
     ]
 }
 
-/// A cluster with its table.
+/// Starts a cluster and fills its table.
 async fn filled(
     bench: &HttpBench,
     name: &str,
@@ -167,7 +170,7 @@ fn select(number: u64, out: &mut Vec<u8>) {
     post(out, "/db/query?level=weak", &body);
 }
 
-/// A slice of one kind of work by each way.
+/// Runs one slice of a workload, alternating between the three variants.
 async fn in_turns(
     bench: &HttpBench,
     ways: &mut [(&Nodes, Vec<Connection>); 3],
@@ -180,7 +183,7 @@ async fn in_turns(
     };
     let (clock, mut rates) = (&*bench.env.clock, Rates::default());
     for turn in 0..TURNS as usize {
-        // Each comes first as often as the others.
+        // Rotate the order, so that each variant runs first equally often.
         for way in [0, 1, 2].map(|way| (way + turn) % 3) {
             let (nodes, connections) = &mut ways[way];
             let load = load(nodes, clock, connections, bench.slice / TURNS, &form).await?;
@@ -190,7 +193,7 @@ async fn in_turns(
     Ok(rates)
 }
 
-/// Puts a header behind the first line.
+/// Inserts a header after the request line.
 fn with_header(request: &mut Vec<u8>, header: &str) {
     let line = request.iter().position(|byte| *byte == b'\n').unwrap_or(0) + 1;
     request.splice(line..line, header.bytes());
@@ -208,14 +211,15 @@ async fn encrypted(files: &Files, address: &str) -> Result<Vec<Connection>, Benc
     all.map_err(BenchError::Http)
 }
 
-/// Else no password would be looked at.
+/// Verifies that authentication is enforced. Otherwise the benchmark would not measure any password
+/// check.
 async fn refuses_strangers(address: &str) -> Result<(), BenchError> {
     let mut request = Vec::new();
     bare(&mut request, "GET", "/db/query?q=SELECT%201");
     match once(address, &request).await?.0 {
         401 => Ok(()),
         status => Err(BenchError::Answer(format!(
-            "{status} to a query without credentials"
+            "expected status 401 for a query without credentials, got {status}"
         ))),
     }
 }

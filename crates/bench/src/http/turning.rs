@@ -1,5 +1,6 @@
-//! Clients that are spread over the nodes and write without a pause; one whose node is gone or refuses turns to the next. At the end every
-//! acknowledged row must be there.
+//! Clients that write continuously and fail over. The clients are spread over the nodes, and a
+//! client whose request fails moves to the next node. At the end, every acknowledged row must
+//! exist.
 
 use super::client::{Connection, once, post};
 use super::nodes::Nodes;
@@ -11,26 +12,26 @@ use sqlrep_env::{Clock, Moment};
 use std::cell::Cell;
 use std::time::Duration;
 
-/// Acknowledged writes between a kill's end and the next kill: the cluster is at work again.
+/// Number of acknowledged writes after which the cluster counts as recovered.
 const WRITES_BETWEEN: u64 = 200;
 
-/// How long a client waits for an answer before it turns to the next node.
+/// Timeout for a response, after which a client moves to the next node.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Between two tries of a client that nobody serves, and two looks of the killer.
+/// Delay after a repeated failure, and the interval at which progress is polled.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// How long writes may take to go on.
+/// Timeout for writes to resume.
 const RESUME_MAX: Duration = Duration::from_secs(60);
 
-/// What the clients were told so far.
+/// The progress of the clients so far.
 #[derive(Default)]
 pub(super) struct Told {
     pub(super) acknowledged: Cell<u64>,
     last: Cell<Moment>,
-    /// The longest time without an acknowledgement to anybody.
+    /// The longest period in which no client received an acknowledgement.
     pub(super) longest: Cell<Duration>,
-    /// Writes that failed again at the next node, straight after their client had turned to it.
+    /// Number of writes that failed directly after their client had moved to the next node.
     pub(super) errors: Cell<u64>,
     next: Cell<u64>,
     stop: Cell<bool>,
@@ -44,7 +45,7 @@ impl Told {
     }
 }
 
-/// Has `count` clients write to the nodes at `addresses` while `work` goes on.
+/// Runs `work` while `count` clients write to the nodes at `addresses`.
 pub(super) async fn written_beside<T>(
     clock: &dyn Clock,
     addresses: &[String],
@@ -61,7 +62,7 @@ pub(super) async fn written_beside<T>(
     tokio::join!(join_all(clients), work).1
 }
 
-/// One client, until the end.
+/// Runs one client until it is stopped.
 async fn write(clock: &dyn Clock, addresses: &[String], client: usize, told: &Told) {
     let (mut at, mut connection, mut request) = (client, None, Vec::new());
     let mut turned = false;
@@ -75,7 +76,7 @@ async fn write(clock: &dyn Clock, addresses: &[String], client: usize, told: &To
             turned = false;
             continue;
         }
-        // What was answered late or wrongly isn't told apart: only acknowledgements count.
+        // Timeouts and error responses are treated alike: only acknowledgements count.
         (at, connection) = (at + 1, None);
         if turned {
             told.errors.set(told.errors.get() + 1);
@@ -85,7 +86,7 @@ async fn write(clock: &dyn Clock, addresses: &[String], client: usize, told: &To
     }
 }
 
-/// Whether the write was acknowledged.
+/// Sends a write, connecting first if necessary. Returns whether the write was acknowledged.
 async fn ask(
     address: &str,
     connection: &mut Option<Connection>,
@@ -99,7 +100,7 @@ async fn ask(
     Ok(open.call(request).await?.is_done())
 }
 
-/// Waits until so many more writes are acknowledged.
+/// Waits until another [`WRITES_BETWEEN`] writes are acknowledged.
 pub(super) async fn resumed(told: &Told) -> Result<(), BenchError> {
     let enough = told.acknowledged.get() + WRITES_BETWEEN;
     let wait = async {
@@ -109,7 +110,7 @@ pub(super) async fn resumed(told: &Told) -> Result<(), BenchError> {
     };
     let waited = tokio::time::timeout(RESUME_MAX, wait).await;
     waited.map_err(|_| BenchError::Late {
-        what: "writes go on",
+        what: "writes to resume",
         waited: RESUME_MAX,
     })
 }
@@ -139,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gaps_are_between_acknowledgements_of_anybody() {
+    fn gap_is_the_time_between_consecutive_acknowledgements() {
         let told = Told::default();
         for ms in [10, 30, 35] {
             told.acknowledge(Moment(Duration::from_millis(ms)));

@@ -1,7 +1,8 @@
-//! One-row INSERTs of one client and of 64, on the leader, beside raw writes and syncs and plain SQLite.
+//! Single-row INSERTs from 1 and 64 clients on the leader, compared with raw writes and syncs and
+//! with plain SQLite.
 //!
-//! A round is raw, one client, 64 clients, plain SQLite, raw. It counts if the raw probes are alike, the same node led
-//! throughout and refused nothing.
+//! The slices of a round are: raw probe, 1 client, 64 clients, plain SQLite, raw probe. The round
+//! is stable if the raw probes are similar, the leader did not change and no request was rejected.
 
 use super::client::post;
 use super::load::{Load, connections, load};
@@ -16,21 +17,23 @@ use std::io::Write;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
-/// The clients of the second figure.
+/// Number of clients in the concurrent slice.
 const CLIENTS: usize = 64;
 
-/// The floor under which 64 clients are compared with one.
+/// The sync floor at which the throughput of 64 clients is compared with that of one client.
 pub(super) const FLOOR_RATE: Duration = Duration::from_millis(1);
 
-/// The floor under which one client's time is compared with a sync.
+/// The sync floor at which the latency of one client is compared with the sync time.
 pub(super) const FLOOR_LATENCY: Duration = Duration::from_millis(4);
 
-/// Beside two raw writes and syncs: HTTP, Raft, executing, on both sides of a round trip.
+/// Latency allowed in addition to two raw writes and syncs. It covers HTTP, Raft and execution on
+/// both sides of a round trip.
 const LATENCY_EXTRA_US: f64 = 600.0;
 
 const MEMORY_MIB_MAX: f64 = 100.0;
 
-/// Plain SQLite isn't beaten five times over where a disk syncs this often.
+/// Plain SQLite rate at and above which the disk is too fast for the target of five times that
+/// rate.
 const PLAIN_PER_SECOND_MAX: f64 = 2000.0;
 
 struct Round {
@@ -38,18 +41,18 @@ struct Round {
     one: Load,
     many: Load,
     plain: Slice,
-    /// The leader's while many clients wrote.
+    /// Number of log syncs on the leader during the concurrent slice.
     syncs: f64,
     log_bytes: f64,
-    /// Of the largest node, behind the load.
+    /// The largest resident memory of any node, after the load.
     memory_mib: Option<f64>,
 }
 
-/// A one-row INSERT.
+/// Builds a single-row INSERT request.
 pub(super) fn insert(number: u64, out: &mut Vec<u8>) {
     let mut body = Vec::new();
-    write!(body, "[[\"{}\",{number},\"{TEXT}\"]]", plain::INSERT).expect("memory takes any text");
-    let body = String::from_utf8(body).expect("it was text");
+    write!(body, "[[\"{}\",{number},\"{TEXT}\"]]", plain::INSERT).expect("writing to a Vec cannot fail");
+    let body = String::from_utf8(body).expect("the body is valid UTF-8");
     post(out, "/db/execute", &body);
 }
 
@@ -146,7 +149,7 @@ fn report(bench: &HttpBench, floor: Option<Duration>, rounds: Rounds<Round>) -> 
         let ratio = rows
             .iter_mut()
             .find(|row| row.name == "64 clients / 1 client");
-        ratio.expect("it was just made").target = Some(Target::AtLeast(12.0));
+        ratio.expect("the row was added above").target = Some(Target::AtLeast(12.0));
     }
     rows.extend(cpu(&rounds));
     let memory = rounds.row_if_told("memory of a node", REPLICATED, "MiB", |round: &Round| {
@@ -157,7 +160,7 @@ fn report(bench: &HttpBench, floor: Option<Duration>, rounds: Rounds<Round>) -> 
         "one-row INSERTs over HTTP, three nodes, {} mode, slices of {:?}, {}",
         bench.mode,
         bench.slice,
-        floor.map_or("syncs as the disk does them".to_owned(), |floor| format!(
+        floor.map_or("no sync floor".to_owned(), |floor| format!(
             "each sync at least {floor:?}"
         ))
     );
@@ -166,7 +169,7 @@ fn report(bench: &HttpBench, floor: Option<Duration>, rounds: Rounds<Round>) -> 
 
 type Own<'a> = &'a dyn Fn(&str, &'static str, &dyn Fn(&Round) -> f64) -> Row;
 
-/// One client's time, as its target has it: beside raw syncs, or beside the floor.
+/// Returns the row for the latency of one client, relative to the raw probe or to the sync floor.
 fn latency(floor: Option<Duration>, own: Own<'_>) -> Row {
     match floor {
         None => own("1 client: p50 / (2 raw p50 + 0.6 ms)", "x", &|round| {
@@ -189,7 +192,7 @@ fn latency(floor: Option<Duration>, own: Own<'_>) -> Row {
 fn too_fast(rounds: &Rounds<Round>, plain: &dyn Fn(&Round) -> f64) -> Option<String> {
     let median = rounds.row("", "", "", plain).median;
     (median >= PLAIN_PER_SECOND_MAX).then(|| {
-        format!("this disk gives plain SQLite {median:.0}/s, the target is for below 2000/s")
+        format!("plain SQLite reaches {median:.0}/s on this disk; the target assumes less than 2000/s")
     })
 }
 

@@ -1,6 +1,7 @@
-//! Charts as inline SVG: bars side by side for both modes, and times from median to longest on a logarithmic scale.
+//! Inline SVG charts: grouped bars for both modes, and latency ranges on a logarithmic scale.
 //!
-//! Colours come from the page's style sheet, by class: `s` statement mode, `p` page mode, `b` a baseline.
+//! Colors come from the page's style sheet, by class: `s` for statement mode, `p` for page mode and
+//! `b` for a baseline.
 
 use std::fmt::Write;
 
@@ -11,10 +12,10 @@ const TOP: f64 = 18.0;
 const BOTTOM: f64 = 186.0;
 const RIGHT: f64 = 352.0;
 
-/// A bar's width at most, so that few of them don't become walls.
+/// Maximum width of a bar, so that charts with few bars stay readable.
 const BAR_MAX: f64 = 40.0;
 
-/// One bar: parts on top of each other, and the range of their sum.
+/// A stacked bar, with the range of its total.
 pub(crate) struct Bar {
     pub(crate) parts: Vec<f64>,
     pub(crate) range: Option<(f64, f64)>,
@@ -32,14 +33,14 @@ impl Bar {
     }
 }
 
-/// Both modes at one number of clients.
+/// A pair of bars with a common label, such as both modes at one number of clients.
 pub(crate) struct Group {
     pub(crate) label: String,
-    /// Statement mode's and page mode's.
+    /// The bars of statement mode and page mode, in that order.
     pub(crate) bars: [Option<Bar>; 2],
 }
 
-/// A value as short as it can be read.
+/// Formats a value compactly, with a `k` or `M` suffix for large values.
 pub(crate) fn brief(value: f64) -> String {
     match value.abs() {
         size if size >= 1e7 => format!("{:.0}M", value / 1e6),
@@ -53,7 +54,7 @@ pub(crate) fn brief(value: f64) -> String {
     }
 }
 
-/// The same of a round value, at an axis.
+/// Formats a value for an axis label: like [`brief`], but without trailing zeros.
 pub(crate) fn round(value: f64) -> String {
     let brief = brief(value);
     match brief.split_once('.') {
@@ -67,7 +68,8 @@ pub(crate) fn round(value: f64) -> String {
     }
 }
 
-/// A step of 1, 2 or 5 times a power of ten, of which about four make up `top`.
+/// Returns a tick interval of 1, 2 or 5 times a power of ten that divides `top` into about four
+/// steps.
 fn step(top: f64) -> f64 {
     let raw = top / 4.0;
     let power = 10_f64.powf(raw.log10().floor());
@@ -77,7 +79,7 @@ fn step(top: f64) -> f64 {
     factor.unwrap_or(10.0) * power
 }
 
-/// Room for so many groups: where each begins and how wide it is.
+/// Returns the left edge and the width of each of `groups` groups.
 fn places(groups: usize) -> impl Iterator<Item = (f64, f64)> {
     let count = f64::from(u32::try_from(groups.max(1)).unwrap_or(u32::MAX));
     let width = (RIGHT - LEFT) / count;
@@ -112,7 +114,8 @@ fn label(out: &mut String, x: f64, label: &str) {
     );
 }
 
-/// Bars from zero on. A baseline is a dashed line where it fits, and told in words where it would squeeze the bars.
+/// Draws a bar chart that starts at zero. The baseline is drawn as a dashed line, unless it is so
+/// high that it would flatten the bars.
 pub(crate) fn bars(title: &str, groups: &[Group], baseline: Option<(&str, f64)>) -> String {
     let tops = groups.iter().flat_map(|group| &group.bars).flatten();
     let most = tops.map(Bar::top).fold(0.0, f64::max);
@@ -190,14 +193,14 @@ fn one(out: &mut String, bar: &Bar, class: &str, (x, width): (f64, f64), y: &dyn
     );
 }
 
-/// Median, p99 and longest time of one mode at one number of clients, in milliseconds.
+/// The median, p99 and maximum latency of one mode at one number of clients, in milliseconds.
 pub(crate) struct Span {
     pub(crate) p50: f64,
     pub(crate) p99: f64,
     pub(crate) longest: f64,
 }
 
-/// Times: a bar from median to p99, a thin line to the longest.
+/// Draws a latency chart: a bar from the median to p99, and a thin line up to the maximum.
 pub(crate) fn spans(title: &str, groups: &[(String, [Option<Span>; 2])]) -> String {
     let all = || groups.iter().flat_map(|(_, spans)| spans).flatten();
     let least = all().map(|span| span.p50).fold(f64::INFINITY, f64::min);
@@ -246,7 +249,7 @@ fn spanned(
 ) {
     let middle = x + width / 2.0;
     let (p50, p99, longest) = (y(span.p50), y(span.p99), y(span.longest));
-    // Below its mark, but not on the axis.
+    // Place the label below the median mark, unless it would overlap the axis.
     let text = if p50 + 12.0 < BOTTOM {
         p50 + 11.0
     } else {
@@ -270,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steps_are_round_and_four_or_so_make_a_scale() {
+    fn axis_steps_and_labels_are_round_numbers() {
         for (top, expected) in [(100.0, 50.0), (8.0, 2.0), (0.9, 0.5), (12_345.0, 5000.0)] {
             let found = step(top);
             assert!((found - expected).abs() < 1e-9, "{top}: {found}");
@@ -283,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn bars_grow_with_their_values_and_stay_inside() {
+    fn bars_are_proportional_and_fit_the_chart() {
         let bar = |value| {
             Some(Bar {
                 parts: vec![value],
@@ -304,7 +307,7 @@ mod tests {
         assert_eq!(heights.len(), 2, "{svg}");
         assert!((heights[1] / heights[0] - 2.0).abs() < 0.02, "{heights:?}");
         assert!(heights[1] <= BOTTOM - TOP);
-        assert!(svg.contains("class=\"b\""), "the baseline fits: {svg}");
+        assert!(svg.contains("class=\"b\""), "the baseline should be drawn: {svg}");
         let empty = bars("rate", &[], None);
         assert!(!empty.contains("rect"), "{empty}");
     }

@@ -1,4 +1,4 @@
-//! Three nodes in one mode under load: what a slice of time gave and what it cost.
+//! The interface to a three-node cluster under load, and the measurements of one slice.
 
 use super::work::Work;
 use crate::BenchError;
@@ -9,42 +9,42 @@ use std::time::Duration;
 
 pub(crate) struct Start {
     pub(crate) mode: Mode,
-    /// An existing folder of its own.
+    /// An existing directory that only this cluster uses.
     pub(crate) folder: PathBuf,
     pub(crate) sync_floor: Option<Duration>,
     pub(crate) delay: Option<Duration>,
     pub(crate) gathers: Gathers,
 }
 
-/// What the leader puts into an entry.
+/// Whether the leader batches requests into entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Gathers {
-    /// All requests that wait.
+    /// An entry holds all waiting requests.
     AsUsual,
-    /// One request, with no other entry under way.
+    /// An entry holds one request, and only one entry is in flight.
     Nothing,
 }
 
-/// One slice of load.
+/// The parameters of one slice of load.
 #[derive(Clone, Copy)]
 pub(crate) struct Asked {
     pub(crate) work: Work,
-    /// Each with one request under way.
+    /// Number of clients. Each keeps one request in flight.
     pub(crate) clients: usize,
     /// Number of the first job.
     pub(crate) first: u64,
     pub(crate) slice: Duration,
 }
 
-/// Three nodes.
+/// A three-node cluster that can be put under load.
 pub(crate) trait Cluster {
-    /// Loads the leader, and looks at all nodes before and after.
+    /// Sends load to the leader, and samples all nodes before and after.
     fn slice(&self, asked: Asked) -> Result<Measured, BenchError>;
 
     fn end(self: Box<Self>) -> Result<(), BenchError>;
 }
 
-/// Metrics of a node that are counted over a slice.
+/// The node metrics whose increase over a slice is measured.
 pub(crate) const COUNTERS: [&str; 3] = [
     "log_syncs_total",
     "log_written_bytes_total",
@@ -54,21 +54,22 @@ pub(crate) const COUNTERS: [&str; 3] = [
 /// Counter values by node, the leader first.
 pub(crate) type Counts = Vec<[f64; COUNTERS.len()]>;
 
-/// What came of a slice.
+/// The measurements of one slice.
 #[derive(Clone, Debug)]
 pub(crate) struct Measured {
     pub(crate) slice: Slice,
-    /// The same node led throughout and refused nothing.
+    /// Whether the leader stayed the same and rejected no request.
     pub(crate) steady: bool,
-    /// CPU time of each process: the leader's and the followers', or that of all nodes and the load together.
+    /// CPU time of each process, the leader first. An embedded cluster has one value, for all nodes
+    /// and the load generator together.
     pub(crate) cpu: Option<Vec<Duration>>,
-    /// What was counted on each node, the leader first.
+    /// The increase of the counters on each node, the leader first.
     pub(crate) counted: Counts,
-    /// Bytes of memory of the same processes, at the end.
+    /// Resident memory of the same processes as in `cpu` at the end of the slice, in bytes.
     pub(crate) resident: Option<Vec<u64>>,
 }
 
-/// By how much counters grew.
+/// Returns the increase of each counter.
 pub(crate) fn grown(before: &Counts, after: &Counts) -> Counts {
     let node =
         |(before, after): (&[f64; 3], &[f64; 3])| std::array::from_fn(|at| after[at] - before[at]);
@@ -88,13 +89,13 @@ impl Measured {
         self.slice.per_second()
     }
 
-    /// Microseconds per request over all nodes.
+    /// Returns the CPU time of all nodes per request, in microseconds.
     pub(crate) fn cpu_us(&self) -> Option<f64> {
         let all = self.cpu.as_ref()?.iter().sum();
         Some(self.each(micros(all)))
     }
 
-    /// CPU time for a request in microseconds, of one process.
+    /// Returns the CPU time of one process per request, in microseconds.
     pub(crate) fn cpu_us_of(&self, process: usize) -> Option<f64> {
         let one = self.cpu.as_ref()?.get(process)?;
         Some(self.each(micros(*one)))
@@ -121,7 +122,7 @@ impl Measured {
         self.each(self.all(0))
     }
 
-    /// Requests per sync of the leader.
+    /// Returns the number of requests per sync on the leader.
     pub(crate) fn gathered(&self) -> f64 {
         self.slice.operations / self.counted[0][0]
     }

@@ -1,4 +1,5 @@
-//! One kind of work in one place: what each mode and each baseline gave, and how page mode stands to statement mode.
+//! The results of one workload in one deployment: the figures of each mode and baseline, and the
+//! ratios of page mode to statement mode.
 
 use super::cluster::Measured;
 use super::{MODES, ModesBench, Place, Round, Work};
@@ -13,22 +14,22 @@ use std::fmt;
 /// Results of one mode or baseline.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Line {
-    /// A mode, or a baseline.
+    /// The name of the mode or baseline.
     pub subject: String,
-    /// How many at once.
+    /// Number of concurrent clients.
     pub clients: usize,
-    /// Its figures; a figure that this machine or this subject doesn't tell isn't there.
+    /// The figures. A figure that is unavailable on this platform or for this subject is omitted.
     pub figures: Vec<Row>,
 }
 
 impl Line {
-    /// The figure of this name.
+    /// Returns the figure with this name.
     #[must_use]
     pub fn figure(&self, name: &str) -> Option<&Row> {
         self.figures.iter().find(|row| row.name == name)
     }
 
-    /// What an acknowledged request survives.
+    /// Returns the failure that an acknowledged request survives.
     #[must_use]
     pub fn durability(&self) -> &'static str {
         self.figures.first().map_or("", |row| row.durability)
@@ -50,26 +51,26 @@ impl Line {
     }
 }
 
-/// One kind of work in one place.
+/// The results of one workload in one deployment.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Comparison {
-    /// Where the nodes run.
+    /// The deployment of the nodes.
     pub place: Place,
-    /// The kind of work.
+    /// The workload.
     pub work: Work,
-    /// How, in a few words.
+    /// A short description of the benchmark settings.
     pub conditions: String,
-    /// Rounds that count.
+    /// Number of rounds included in the figures.
     pub rounds: usize,
-    /// Numbers of the others.
+    /// Numbers of the discarded rounds.
     pub left_out: Vec<usize>,
-    /// What each gave: the baselines, then both modes for each number of clients.
+    /// The results of the baselines, followed by those of both modes for each number of clients.
     pub lines: Vec<Line>,
-    /// Page mode beside statement mode, with the targets that apply.
+    /// The ratios of page mode to statement mode, with the targets that apply.
     pub rows: Vec<Row>,
 }
 
-/// Names of figures, as JSON, table and page know them.
+/// The names of the figures, shared by the JSON output, the table and the HTML page.
 pub(super) mod name {
     pub(crate) const RATE: &str = "requests";
     pub(crate) const P50: &str = "p50";
@@ -104,7 +105,7 @@ fn figure(
     (name, unit, Box::new(value))
 }
 
-/// What is told of a cluster.
+/// Returns the figures that are reported for a cluster.
 fn figures(place: Place) -> Vec<Figure> {
     let mut all = vec![
         figure(name::RATE, "/s", |it| Some(it.per_second())),
@@ -144,7 +145,7 @@ fn mode_line(rounds: &Rounds<Round>, place: Place, at: usize, mode: usize, clien
     }
 }
 
-/// One that has no nodes: a slice of this process.
+/// Returns the results of a baseline, which runs in this process without nodes.
 fn beside_line(
     rounds: &Rounds<Round>,
     subject: &str,
@@ -183,7 +184,7 @@ fn lines(bench: &ModesBench, place: Place, rounds: &Rounds<Round>) -> Vec<Line> 
     lines
 }
 
-/// For people.
+/// Formats a number of clients for display.
 pub(super) fn at_once(clients: usize) -> String {
     match clients {
         1 => "1 client".to_owned(),
@@ -191,16 +192,16 @@ pub(super) fn at_once(clients: usize) -> String {
     }
 }
 
-/// The results of both modes that targets compare.
+/// A builder for the rows that compare both modes.
 struct Judged<'a> {
     rounds: &'a Rounds<Round>,
     place: Place,
-    /// One-row INSERTs and UPDATEs are judged.
+    /// Whether the targets apply. They do only for single-row INSERTs and UPDATEs.
     applies: bool,
 }
 
 impl Judged<'_> {
-    /// Page mode's figure by statement mode's, in the same round.
+    /// Returns the ratio of page mode's figure to statement mode's, computed within each round.
     fn ratio(
         &self,
         what: &str,
@@ -265,7 +266,7 @@ impl Judged<'_> {
         rows.into_iter().flatten().collect()
     }
 
-    /// Group commit.
+    /// Returns the group commit row: requests per sync on the leader.
     fn gathered(&self, (at, clients): (usize, usize)) -> Option<Row> {
         let least = match clients {
             64 => 16.0,
@@ -301,7 +302,7 @@ impl Comparison {
         }
     }
 
-    /// No round counts.
+    /// Returns an empty comparison for a workload without any stable round.
     pub(super) fn unsteady(bench: &ModesBench, place: Place, work: Work) -> Self {
         Self {
             place,
@@ -314,14 +315,14 @@ impl Comparison {
         }
     }
 
-    /// For people.
+    /// Returns the title for display.
     #[must_use]
     pub fn title(&self) -> String {
         let (work, place) = (self.work.title(), self.place.title());
         format!("{work}: {place}, {}", self.conditions)
     }
 
-    /// For programs.
+    /// Returns the comparison as JSON.
     #[must_use]
     pub fn json(&self) -> Value {
         json!({
@@ -336,7 +337,7 @@ impl Comparison {
     }
 }
 
-/// Columns of the table: what stands above, the figure, its width, by what it is divided.
+/// The columns of the table: header, figure name, width and divisor.
 const COLUMNS: [(&str, &str, usize, f64); 13] = [
     ("p50 ms", name::P50, 8, 1000.0),
     ("p99 ms", name::P99, 8, 1000.0),
@@ -363,7 +364,7 @@ impl fmt::Display for Comparison {
         write!(
             f,
             "{:<24} {:>7} {:>9} {:>17}",
-            "each per request", "clients", "/s", "range"
+            "subject (per request)", "clients", "/s", "range"
         )?;
         for (above, _, width, _) in COLUMNS {
             write!(f, " {above:>width$}")?;

@@ -1,5 +1,5 @@
-//! A cluster of three nodes inside this process, without HTTP; loaded by tasks on the same threads, as a program does that
-//! embeds them.
+//! A three-node cluster inside this process, without HTTP. The clients are tasks on the same
+//! threads as the nodes, as in an application that embeds sqlrep.
 
 use super::cluster::{Asked, COUNTERS, Cluster, Counts, Gathers, Measured, Start, grown};
 use super::work::{Job, tables};
@@ -19,10 +19,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
-/// Between two looks for a leader.
+/// Interval between two checks for a leader.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// The nodes, and the threads that they share with the load.
+/// The nodes, and the runtime that they share with the clients.
 pub(crate) struct Inside {
     runtime: Runtime,
     nodes: Vec<Node>,
@@ -31,7 +31,7 @@ pub(crate) struct Inside {
 }
 
 impl Inside {
-    /// Starts it and makes the tables.
+    /// Starts the cluster and creates the tables.
     pub(crate) fn start(start: &Start, env: &Env) -> Result<Self, BenchError> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
@@ -42,7 +42,7 @@ impl Inside {
             let nodes = Box::pin(started(start, &addresses)).await?;
             let database = nodes[0].database();
             for sql in tables() {
-                late("the cluster takes writes", settled(&*database, &sql)).await?;
+                late("the cluster to accept writes", settled(&*database, &sql)).await?;
             }
             Ok::<_, BenchError>(nodes)
         });
@@ -64,10 +64,10 @@ impl Inside {
                 tokio::time::sleep(PAUSE).await;
             }
         };
-        late("a node leads", looking).await
+        late("a leader", looking).await
     }
 
-    /// Loads the leader while `read` reads there, on a thread of its own.
+    /// Sends load to the leader while `read` runs on the leader in a separate thread.
     pub(crate) fn beside<T: Send + 'static>(
         &self,
         asked: Asked,
@@ -78,7 +78,7 @@ impl Inside {
             let mut reader = self.nodes[leader].reader();
             let read = tokio::task::spawn_blocking(move || read(&mut reader));
             let measured = self.loaded(asked).await?;
-            let read = read.await.expect("readers don't panic")?;
+            let read = read.await.expect("the reader thread panicked")?;
             Ok((measured, read))
         })
     }
@@ -99,7 +99,8 @@ impl Inside {
         })
     }
 
-    /// Keeps one request of each client under way until the slice is over; also tells how many were refused.
+    /// Keeps one request per client in flight for one slice. Also returns the number of rejected
+    /// requests.
     async fn clients(&self, leader: usize, asked: Asked) -> Result<(Slice, u64), BenchError> {
         let (clock, next) = (&self.env.clock, Arc::new(AtomicU64::new(asked.first)));
         let began = clock.now();
@@ -110,7 +111,7 @@ impl Inside {
         });
         let ended = try_join_all(clients).await;
         let each: Result<Vec<(Vec<Duration>, u64)>, BenchError> = ended
-            .expect("clients neither panic nor are they aborted")
+            .expect("a client task panicked")
             .into_iter()
             .collect();
         let took = clock.now().since(began);
@@ -158,7 +159,8 @@ async fn started(start: &Start, addresses: &[Addresses]) -> Result<Vec<Node>, Be
     Ok(nodes)
 }
 
-/// How long each answer took, and how many requests were refused.
+/// Runs one client. Returns the latency of each successful request and the number of rejected
+/// requests.
 async fn client(
     database: Arc<dyn Database>,
     clock: Arc<dyn Clock>,
@@ -200,7 +202,7 @@ async fn run(database: &dyn Database, job: Job) -> Result<(), BenchError> {
     }
 }
 
-/// Runs SQL that may run twice, again while the cluster refuses.
+/// Executes idempotent SQL, retrying while the cluster rejects it with a retryable error.
 async fn settled(database: &dyn Database, sql: &str) -> Result<(), BenchError> {
     loop {
         match write(database, Request::execute(sql)).await {

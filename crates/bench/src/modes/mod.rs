@@ -1,18 +1,21 @@
-//! `sqlrep bench modes`: statement mode and page mode on the same work, beside plain SQLite and raw writes and syncs.
+//! `sqlrep bench modes`: compares statement mode and page mode on the same workloads, with plain
+//! SQLite and raw writes and syncs as baselines.
 //!
 //! ```text
-//!   a round:  raw │ 1 client: statement, page │ 16: page, statement │ 64: … │ 256: … │ plain SQLite │ raw
+//!   a round:  raw │ 1 client: statement, page │ 16: page, statement │ … │ plain SQLite │ raw
 //! ```
 //!
-//! | place | clusters |
+//! | deployment | clusters |
 //! | --- | --- |
-//! | http | three processes each on loopback, loaded over HTTP by one thread of this process |
-//! | embedded | three nodes each in this process, loaded by tasks beside them |
+//! | http | three processes each, on loopback; one thread of this process sends load over HTTP |
+//! | embedded | three nodes each, in this process; tasks on the same threads send load |
 //!
-//! Both clusters of a place live all the time; the one that isn't measured is idle. Which goes first alternates. A round counts
-//! if its raw probes are alike, leaders stayed and nothing was refused; work without a round that counts is told as such.
+//! Both clusters of a deployment run all the time, and one is idle while the other is measured. The
+//! order of the modes alternates. A round is stable if its raw probes are similar, no leader
+//! changed and no request was rejected. A workload without a stable round is reported as such.
 //!
-//! It doesn't measure readers beside writers, kills or restarts: [`http`](crate::http) does, in either mode.
+//! Reads under write load are measured by [`embedded`](crate::embedded), and failover and restarts
+//! by [`http`](crate::http), in either mode.
 
 pub(crate) mod chart;
 pub(crate) mod cluster;
@@ -42,26 +45,27 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use work::tables;
 
-/// Both, in the order of reports.
+/// Both modes, in report order.
 pub(crate) const MODES: [Mode; 2] = [Mode::Statement, Mode::Page];
 
-/// Between the first jobs of two slices: more than a slice does.
+/// Distance between the first job numbers of two slices. It exceeds the number of jobs in any
+/// slice.
 pub(crate) const JOBS_APART: u64 = 1 << 32;
 
-/// Where nodes run.
+/// The way in which the nodes are deployed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// In processes of their own.
+    /// Each node runs in a separate process.
     Http,
-    /// In this process.
+    /// All nodes run in this process.
     Embedded,
 }
 
 impl Place {
-    /// Both, in the order of reports.
+    /// Both deployments, in report order.
     pub const ALL: [Self; 2] = [Self::Http, Self::Embedded];
 
-    /// For people.
+    /// Returns the description for display.
     #[must_use]
     pub fn title(self) -> &'static str {
         match self {
@@ -70,7 +74,7 @@ impl Place {
         }
     }
 
-    /// For programs, and in flags.
+    /// Returns the name used in JSON output and in flags.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -80,32 +84,33 @@ impl Place {
     }
 }
 
-/// What is compared, and where.
+/// Configuration of the mode comparison.
 pub struct ModesBench {
-    /// The program that runs a node when called with `node` and a node's flags.
+    /// Path of the `sqlrep` binary that runs the nodes.
     pub program: PathBuf,
-    /// An empty folder on the disk in question.
+    /// An empty directory on the disk under test.
     pub folder: PathBuf,
-    /// Clocks, randomness and threads.
+    /// The source of time, randomness and threads.
     pub env: Env,
-    /// Rounds of each kind of work.
+    /// Number of rounds for each workload.
     pub rounds: usize,
-    /// How long each part of a round runs.
+    /// Duration of each slice of a round.
     pub slice: Duration,
-    /// Each sync of nodes and baselines lasts at least this long.
+    /// Minimum duration of each sync, in the nodes and the baselines.
     pub sync_floor: Option<Duration>,
-    /// What a relay adds to each direction between nodes.
+    /// Latency that a relay adds in each direction between nodes.
     pub delay: Option<Duration>,
-    /// Where the nodes run.
+    /// The deployments to measure.
     pub places: Vec<Place>,
-    /// The kinds of work.
+    /// The workloads to measure.
     pub works: Vec<Work>,
-    /// How many clients at once, ascending.
+    /// The numbers of concurrent clients to measure, in ascending order.
     pub clients: Vec<usize>,
 }
 
 impl ModesBench {
-    /// Everything: both places, all work, 1, 16, 64 and 256 clients, nine rounds of slices of a second.
+    /// Creates the default configuration: both deployments, all workloads, 1, 16, 64 and 256
+    /// clients, and nine rounds with one-second slices.
     #[must_use]
     pub fn new(program: PathBuf, folder: PathBuf, env: Env) -> Self {
         Self {
@@ -138,7 +143,7 @@ impl ModesBench {
         })
     }
 
-    /// How it was measured, for titles.
+    /// Describes the settings, for use in titles.
     fn conditions(&self) -> String {
         let mut said = format!("slices of {:?}", self.slice);
         if let Some(floor) = self.sync_floor {
@@ -151,11 +156,11 @@ impl ModesBench {
     }
 }
 
-/// One round of one kind of work.
+/// One round of one workload.
 pub(crate) struct Round {
     raw: Probes,
     plain: Slice,
-    /// For each number of clients, what each mode gave.
+    /// The results of both modes for each number of clients.
     cells: Vec<[Measured; 2]>,
 }
 
@@ -180,7 +185,7 @@ impl Beside {
         })
     }
 
-    /// One client, since plain SQLite has one writer.
+    /// Measures plain SQLite with one client, because it supports only one writer.
     fn plain(&self, bench: &ModesBench, work: Work, first: u64) -> Result<Slice, BenchError> {
         let mut number = first;
         measure(&*bench.env.clock, bench.slice, || {
@@ -203,11 +208,12 @@ fn filled(path: &Path) -> Result<Connection, BenchError> {
     Ok(sqlite)
 }
 
-/// Compares; `told` takes each kind of work in each place as soon as it is there.
+/// Runs the comparison, and passes the result of each workload and deployment to `on_result` as
+/// soon as it is available.
 ///
 /// # Errors
 ///
-/// A node, the disk or plain SQLite fails, or no round of all was steady.
+/// Fails if a node, the disk or plain SQLite fails, or if no workload had a stable round.
 pub fn modes(bench: &ModesBench, told: &mut dyn FnMut(Comparison)) -> Result<(), BenchError> {
     let mut steady = false;
     for place in &bench.places {

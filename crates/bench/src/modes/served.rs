@@ -1,4 +1,4 @@
-//! A cluster of three processes, loaded over HTTP by one thread of this one.
+//! A three-process cluster that receives load over HTTP from one thread of this process.
 
 use super::cluster::{Asked, COUNTERS, Cluster, Counts, Measured, Start, grown};
 use super::work::tables;
@@ -9,7 +9,7 @@ use sqlrep_env::Env;
 use std::path::Path;
 use tokio::runtime::Runtime;
 
-/// The cluster, and the thread that loads it.
+/// The cluster, and the runtime of its load generator.
 pub(super) struct Served {
     runtime: Runtime,
     nodes: Nodes,
@@ -17,7 +17,7 @@ pub(super) struct Served {
 }
 
 impl Served {
-    /// Starts it and makes the tables.
+    /// Starts the cluster and creates the tables.
     pub(super) fn start(program: &Path, start: Start, env: &Env) -> Result<Self, BenchError> {
         let runtime = crate::http::runtime()?;
         let cluster = nodes::Cluster {
@@ -73,7 +73,7 @@ impl Served {
     }
 }
 
-/// The leader's first.
+/// Rotates per-node values so that the leader's value comes first.
 fn from_leader<T>(leader: usize, mut all: Vec<T>) -> Vec<T> {
     all.rotate_left(leader);
     all

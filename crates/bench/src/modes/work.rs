@@ -1,7 +1,8 @@
-//! What both modes, the page store's node and plain SQLite are asked to do, alike for all of them.
+//! The workloads, which are identical for both modes and for plain SQLite.
 //!
-//! A job is a function of its number: whoever is asked job 7 does the same. Numbers never come twice in a run, so that an
-//! UPDATE always changes its row. Texts have 100 bytes, of which 50 are drawn from 64 letters.
+//! A job is a pure function of its number, so every subject performs the same work for job 7. Job
+//! numbers never repeat within a run, so an UPDATE always changes its row. Texts are 100 bytes
+//! long, and about half of each text is generated randomly from 64 characters.
 
 use crate::BenchError;
 use crate::http::client::post;
@@ -9,13 +10,13 @@ use sqlrep_sql::{Parameter, Request, Shape, Statement, Value};
 use sqlrep_vfs::rusqlite::types::ToSqlOutput;
 use sqlrep_vfs::rusqlite::{Connection, ToSql, params_from_iter};
 
-/// Rows of the table that is updated and read.
+/// Number of rows in the table that is updated and read.
 pub(crate) const ROWS: u64 = 100_000;
 
-/// The half of a text that is always the same.
+/// The constant half of each text.
 const STEADY: &str = "a row as benchmarks have them, half of it as always";
 
-/// Characters of the other half.
+/// Length of the random half of each text.
 const DRAWN: usize = 100 - STEADY.len();
 
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
@@ -25,25 +26,25 @@ const INSERT_INDEXED: &str = "INSERT INTO x (k, b) VALUES (?, ?)";
 const UPDATE: &str = "UPDATE u SET b = ? WHERE id = ?";
 pub(crate) const SELECT: &str = "SELECT b FROM u WHERE id = ?";
 
-/// A kind of work.
+/// A benchmark workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// One row at the end of a table.
+    /// Appends one row to a table.
     Insert,
-    /// One row, and its place in an index at random.
+    /// Inserts one row with a random key into an indexed table.
     Index,
-    /// One of 100,000 rows.
+    /// Updates one of 100,000 rows.
     Update,
-    /// Ten rows in one transaction.
+    /// Inserts ten rows in one transaction.
     Small,
-    /// A thousand rows in one transaction.
+    /// Inserts a thousand rows in one transaction.
     Bulk,
-    /// Nine reads of one row, then an UPDATE.
+    /// Runs nine point reads for each UPDATE.
     Mixed,
 }
 
 impl Work {
-    /// All, in the order of reports.
+    /// All workloads, in report order.
     pub const ALL: [Self; 6] = [
         Self::Insert,
         Self::Index,
@@ -53,7 +54,7 @@ impl Work {
         Self::Mixed,
     ];
 
-    /// For people.
+    /// Returns the description for display.
     #[must_use]
     pub fn title(self) -> &'static str {
         match self {
@@ -66,7 +67,7 @@ impl Work {
         }
     }
 
-    /// For programs, and in flags.
+    /// Returns the name used in JSON output and in flags.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -100,7 +101,8 @@ fn inserts(drawn: u64, count: u64) -> Vec<(&'static str, Vec<Value>)> {
     (0..count).map(row).collect()
 }
 
-/// What makes the tables, each a request of its own that may come twice.
+/// Returns the statements that create and fill the tables. Each is sent as a separate request and
+/// is idempotent.
 pub(crate) fn tables() -> [String; 5] {
     [
         "CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, b TEXT)".to_owned(),
@@ -114,7 +116,7 @@ pub(crate) fn tables() -> [String; 5] {
     ]
 }
 
-/// SplitMix64's finalizer: near numbers give far ones.
+/// Applies SplitMix64's finalizer, which maps similar inputs to very different outputs.
 fn mixed(number: u64) -> u64 {
     let mut mixed = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -129,7 +131,7 @@ fn text(mut drawn: u64) -> String {
         if at % 10 == 9 {
             drawn = mixed(drawn);
         }
-        let letter = usize::try_from(drawn >> (at % 10 * 6) & 63).expect("below 64");
+        let letter = usize::try_from(drawn >> (at % 10 * 6) & 63).expect("the index is less than 64");
         text.push(char::from(LETTERS[letter]));
     }
     text
@@ -139,18 +141,18 @@ fn integer(number: u64) -> Value {
     Value::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
-/// One request: all its statements in one transaction.
+/// One request, whose statements form one transaction.
 pub(crate) struct Job {
     statements: Vec<(&'static str, Vec<Value>)>,
 }
 
 impl Job {
-    /// It changes nothing.
+    /// Returns whether the job only reads.
     pub(crate) fn reads(&self) -> bool {
         self.statements.iter().all(|(sql, _)| *sql == SELECT)
     }
 
-    /// For a node inside this process.
+    /// Converts the job to a request for an in-process node.
     pub(crate) fn request(self) -> Request {
         let shape = match self.reads() {
             true => Shape::Query,
@@ -169,7 +171,8 @@ impl Job {
         }
     }
 
-    /// For a node behind HTTP. Texts of jobs have nothing that JSON escapes.
+    /// Appends the job to `out` as an HTTP request. Job texts contain no characters that need JSON
+    /// escaping.
     pub(crate) fn http(&self, out: &mut Vec<u8>) {
         let mut body = String::from("[");
         for (at, (sql, values)) in self.statements.iter().enumerate() {
@@ -180,7 +183,7 @@ impl Job {
                 body.push_str(&match value {
                     Value::Text(text) => format!(",\"{text}\""),
                     Value::Integer(number) => format!(",{number}"),
-                    _ => unreachable!("jobs have texts and integers"),
+                    _ => unreachable!("job parameters are only texts and integers"),
                 });
             }
             body.push(']');
@@ -194,7 +197,7 @@ impl Job {
         post(out, path, &body);
     }
 
-    /// On plain SQLite.
+    /// Runs the job on plain SQLite.
     pub(crate) fn plain(&self, sqlite: &Connection) -> Result<(), BenchError> {
         if let [(sql, values)] = &self.statements[..] {
             return one(sqlite, sql, values);
@@ -225,7 +228,7 @@ impl ToSql for Bound<'_> {
         Ok(match self.0 {
             Value::Integer(number) => ToSqlOutput::from(*number),
             Value::Text(text) => ToSqlOutput::from(text.as_str()),
-            _ => unreachable!("jobs have texts and integers"),
+            _ => unreachable!("job parameters are only texts and integers"),
         })
     }
 }
@@ -236,7 +239,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn texts_have_a_hundred_bytes_and_differ_in_half_of_them() {
+    fn texts_are_100_bytes_long_and_half_random() {
         let texts: BTreeSet<String> = (0..1000).map(|number| text(mixed(number))).collect();
         assert_eq!(texts.len(), 1000);
         assert!(texts.iter().all(|text| text.len() == 100));
@@ -244,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn every_job_runs_on_plain_sqlite_and_has_a_form_for_each_place() {
+    fn every_job_runs_on_plain_sqlite_and_converts_to_both_request_types() {
         let sqlite = Connection::open_in_memory().unwrap();
         for sql in tables() {
             sqlite.execute_batch(&sql).unwrap();
@@ -274,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_ten_mixed_jobs_writes() {
+    fn one_in_ten_mixed_jobs_writes() {
         let writes = (0..1000).filter(|number| !Work::Mixed.job(*number).reads());
         assert_eq!(writes.count(), 100);
     }
