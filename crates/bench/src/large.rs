@@ -200,11 +200,7 @@ fn told(ran: &Ran) -> Vec<Row> {
     ];
     for (number, bytes) in (1..).zip(ran.most.iter().flatten()) {
         let mib = *bytes as f64 / MIB as f64;
-        let most = named(
-            &format!("peak memory of node {number} so far"),
-            "MiB",
-            mib,
-        );
+        let most = named(&format!("peak memory of node {number} so far"), "MiB", mib);
         rows.push(most.target(Target::AtMost(MEMORY_MIB_MAX)));
     }
     rows

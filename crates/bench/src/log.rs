@@ -119,9 +119,11 @@ fn report(bench: &LogBench, rounds: Rounds<Round>) -> Report {
             round.one.per_second() / round.raw.per_second()
         })
         .target(Target::AtLeast(RAW_RATIO_MIN)),
-        row("log, 1 in flight: time excluding the sync", "us", &|round| {
-            round.beside_us
-        }),
+        row(
+            "log, 1 in flight: time excluding the sync",
+            "us",
+            &|round| round.beside_us,
+        ),
         row(&many(""), "/s", &|round| round.many.per_second()),
         row(&many(": entries per sync"), "", &|round| round.per_sync),
     ];

@@ -15,7 +15,6 @@ pub(crate) const CREATE: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, a INTEG
 pub(crate) const INSERT: &str = "INSERT INTO t (a, b) VALUES (?1, ?2)";
 pub(crate) const TEXT: &str =
     "one row of about a hundred bytes, as benchmarks have them, with some text behind its numbers";
-pub(crate) const UPDATE: &str = "UPDATE t SET a = a + 1 WHERE id = ?1";
 pub(crate) const SELECT: &str = "SELECT b FROM t WHERE id = ?1";
 
 /// Number of rows that point reads choose from.

@@ -245,6 +245,9 @@ pub(crate) fn short(value: f64) -> String {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.title)?;
+        if self.rows.is_empty() {
+            return Ok(());
+        }
         left_out(f, self.rounds, &self.left_out)?;
         table(f, &self.rows)
     }
@@ -271,7 +274,7 @@ pub(crate) fn table(f: &mut fmt::Formatter<'_>, rows: &[Row]) -> fmt::Result {
     writeln!(
         f,
         "{:<52} {:<38} {:>9} {:<4} {:>17} {:>9}  result",
-        "what", "durability", "median", "", "range", "target"
+        "figure", "durability", "median", "", "range", "target"
     )?;
     for row in rows {
         let range = format!("{} to {}", short(row.range.0), short(row.range.1));

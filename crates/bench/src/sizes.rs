@@ -382,8 +382,7 @@ fn told(figures: &Figures, most: Option<Vec<u64>>) -> Vec<Row> {
                 &format!("longest write during {beside}"),
                 &all(|longest| longest.write_ms),
             ),
-            row("  minus the longest concurrent sync", &beyond)
-                .target(Target::AtMost(WAIT_MS_MAX)),
+            row("  minus the longest concurrent sync", &beyond).target(Target::AtMost(WAIT_MS_MAX)),
         ]
     };
     let newcomers = figures.learner_s.iter().zip(&figures.sent_s);
@@ -391,8 +390,13 @@ fn told(figures: &Figures, most: Option<Vec<u64>>) -> Vec<Row> {
     let mut rows = vec![
         Row::of("SQLite .backup", SYNCED, "MiB/s", &figures.plain),
         Row::of("sqlrep backup", SYNCED, "MiB/s", &rates(&figures.backup)),
-        Row::of("sqlrep backup / .backup", SYNCED, "x", &ratios(&figures.backup))
-            .target(Target::AtLeast(0.5)),
+        Row::of(
+            "sqlrep backup / .backup",
+            SYNCED,
+            "x",
+            &ratios(&figures.backup),
+        )
+        .target(Target::AtLeast(0.5)),
         Row::of("sqlrep load", REPLICATED, "MiB/s", &rates(&figures.load)),
         Row::of(
             "sqlrep load / .backup",
@@ -407,7 +411,12 @@ fn told(figures: &Figures, most: Option<Vec<u64>>) -> Vec<Row> {
             "ms",
             &figures.longest_sync_ms,
         ),
-        Row::of("longest write, no transfer", REPLICATED, "ms", &figures.alone),
+        Row::of(
+            "longest write, no transfer",
+            REPLICATED,
+            "ms",
+            &figures.alone,
+        ),
         Row::of(
             "copying the file through a socket, synced",
             SYNCED,
@@ -420,7 +429,8 @@ fn told(figures: &Figures, most: Option<Vec<u64>>) -> Vec<Row> {
             "s",
             &figures.learner_s,
         ),
-        Row::of("new read replica / socket copy", SYNCED, "x", &newcomers).target(Target::AtMost(LEARNER_MAX)),
+        Row::of("new read replica / socket copy", SYNCED, "x", &newcomers)
+            .target(Target::AtMost(LEARNER_MAX)),
     ];
     rows.extend(waits(&figures.backup, "a backup"));
     rows.extend(waits(&figures.load, "a load"));

@@ -106,7 +106,10 @@ impl Relays {
 
     /// Starts a relay to the address `to` on an ephemeral port, and returns the relay's address.
     fn relay(&self, to: String, delay: Duration) -> std::io::Result<String> {
-        let runtime = self.runtime.as_ref().expect("the runtime exists until drop");
+        let runtime = self
+            .runtime
+            .as_ref()
+            .expect("the runtime exists until drop");
         let listener = TcpListener::bind("127.0.0.1:0")?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?.to_string();

@@ -111,10 +111,13 @@ fn rows(at: usize, floor: Duration, rounds: &Rounds<Round>) -> [Row; 4] {
         let name = format!("{clients} clients: {what}");
         rounds.row(&name, REPLICATED, unit, |round| value(&round[at]))
     };
-    let elsewhere = (floor != FLOOR).then(|| format!("the target assumes a sync floor of {FLOOR:?}"));
+    let elsewhere =
+        (floor != FLOOR).then(|| format!("the target assumes a sync floor of {FLOOR:?}"));
     [
         row("INSERT", "/s", &|pair| pair.on.per_second()),
-        row("INSERT, group commit off", "/s", &|pair| pair.off.per_second()),
+        row("INSERT, group commit off", "/s", &|pair| {
+            pair.off.per_second()
+        }),
         row("on / off", "x", &|pair| {
             pair.on.per_second() / pair.off.per_second()
         })

@@ -255,7 +255,9 @@ fn measured(bench: &EmbeddedBench, works: &[Work], entries: u64) -> Result<Repor
         let asked = (*work, entries);
         loads.push(Load {
             work: *work,
-            transactions: f64::from(u32::try_from(transactions).expect("the transaction count fits in u32")),
+            transactions: f64::from(
+                u32::try_from(transactions).expect("the transaction count fits in u32"),
+            ),
             statement: led::<StatementMachine>(&folders.next(), env, asked)?,
             page: led::<PageMachine>(&folders.next(), env, asked)?,
         });

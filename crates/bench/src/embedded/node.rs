@@ -227,6 +227,9 @@ mod tests {
         let judged = report.rows.iter().filter(|row| row.is_met().is_some());
         assert_eq!(judged.count(), 1);
         let raw = report.rows.iter().find(|row| row.name.starts_with("raw"));
-        assert!(raw.unwrap().median >= 1000.0, "the sync floor was not applied: {report}");
+        assert!(
+            raw.unwrap().median >= 1000.0,
+            "the sync floor was not applied: {report}"
+        );
     }
 }

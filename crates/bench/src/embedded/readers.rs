@@ -256,7 +256,9 @@ fn rows(rounds: &Rounds<Round>) -> Vec<Row> {
         row("concurrent writes", "/s", &|round| {
             round.writes.per_second()
         }),
-        row("CPU used by writes, in processors", "", &|round| round.share),
+        row("CPU used by writes, in processors", "", &|round| {
+            round.share
+        }),
         row("reads, Node::reader()", "/s", &|round| {
             round.node.slice.per_second()
         }),

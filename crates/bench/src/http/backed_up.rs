@@ -42,7 +42,10 @@ pub(super) async fn backed_up(bench: &HttpBench) -> Result<Report, BenchError> {
     copied.end().await?;
     let ratios: Vec<f64> = with.iter().zip(&without).map(|(a, b)| a / b).collect();
     Ok(Report {
-        title: format!("continuous backup to a directory, {} mode, three nodes", bench.mode),
+        title: format!(
+            "continuous backup to a directory, {} mode, three nodes",
+            bench.mode
+        ),
         rounds: bench.rounds,
         left_out: Vec::new(),
         rows: vec![

@@ -20,7 +20,7 @@ const PATH: &str = "/db/execute?transaction";
 
 pub(super) async fn bulk(bench: &HttpBench) -> Result<Report, BenchError> {
     let mut nodes = bench.nodes("bulk", bench.sync_floor).await?;
-    let mut single = bench.cluster(&bench.program, "bulk-one", bench.sync_floor, Vec::new())?;
+    let mut single = bench.cluster("bulk-one", bench.sync_floor, Vec::new())?;
     single.size = 1;
     let mut single = Nodes::start(single, &bench.env).await?;
     for nodes in [&nodes, &single] {

@@ -125,8 +125,8 @@ impl Head {
         let Some(at) = read.windows(4).position(|part| part == b"\r\n\r\n") else {
             return Ok(None);
         };
-        let text =
-            std::str::from_utf8(&read[..at]).map_err(|_| malformed("response header is not valid UTF-8"))?;
+        let text = std::str::from_utf8(&read[..at])
+            .map_err(|_| malformed("response header is not valid UTF-8"))?;
         let mut lines = text.split("\r\n");
         let status = lines.next().and_then(|line| line.split(' ').nth(1));
         let status = status.and_then(|status| status.parse().ok());
@@ -140,7 +140,9 @@ impl Head {
                 bytes: at + 4,
                 end: at + 4 + length,
             })),
-            _ => Err(malformed("response header has an invalid status or content length")),
+            _ => Err(malformed(
+                "response header has an invalid status or content length",
+            )),
         }
     }
 }
@@ -162,7 +164,8 @@ pub(crate) fn with_body(out: &mut Vec<u8>, method: &str, path: &str, body: &str)
 
 /// Appends a request without a body to `out`.
 pub(crate) fn bare(out: &mut Vec<u8>, method: &str, path: &str) {
-    write!(out, "{method} {path} HTTP/1.1\r\nHost: bench\r\n\r\n").expect("writing to a Vec cannot fail");
+    write!(out, "{method} {path} HTTP/1.1\r\nHost: bench\r\n\r\n")
+        .expect("writing to a Vec cannot fail");
 }
 
 /// Sends one request on a new connection, with the default timeout.

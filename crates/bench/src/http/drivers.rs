@@ -82,6 +82,11 @@ fn rows(what: &str, durability: &'static str, [own, libsql]: &[Vec<f64>; 2]) -> 
     let ratios: Vec<f64> = libsql.iter().zip(own).map(|(a, b)| a / b).collect();
     [
         Row::of(what, durability, "/s", own),
-        Row::of("  relative rate through /v2/pipeline", durability, "x", &ratios),
+        Row::of(
+            "  relative rate through /v2/pipeline",
+            durability,
+            "x",
+            &ratios,
+        ),
     ]
 }

@@ -24,19 +24,15 @@ mod backed_up;
 mod bulk;
 pub(crate) mod client;
 mod drivers;
-mod floors;
 mod holders;
-mod idle;
 mod kills;
 pub(crate) mod load;
 pub(crate) mod nodes;
 mod reads;
-mod releases;
 mod restart;
 pub(crate) mod rolling;
 mod secured;
 mod turning;
-mod unreplicated;
 mod writes;
 
 use crate::{BenchError, Report};
@@ -129,11 +125,6 @@ impl HttpBench {
         self.nodes_with(name, floor, Vec::new()).await
     }
 
-    async fn nodes_of(&self, program: &Path, name: &str) -> Result<Nodes, BenchError> {
-        let cluster = self.cluster(program, name, self.sync_floor, Vec::new())?;
-        Nodes::start(cluster, &self.env).await
-    }
-
     /// Starts a cluster whose nodes have additional flags.
     async fn nodes_with(
         &self,
@@ -141,13 +132,12 @@ impl HttpBench {
         floor: Option<Duration>,
         flags: Vec<String>,
     ) -> Result<Nodes, BenchError> {
-        let cluster = self.cluster(&self.program, name, floor, flags)?;
+        let cluster = self.cluster(name, floor, flags)?;
         Nodes::start(cluster, &self.env).await
     }
 
     fn cluster(
         &self,
-        program: &Path,
         name: &str,
         sync_floor: Option<Duration>,
         flags: Vec<String>,
@@ -155,7 +145,7 @@ impl HttpBench {
         let folder = self.folder.join(name);
         std::fs::create_dir(&folder).map_err(BenchError::Runtime)?;
         Ok(Cluster {
-            program: program.to_owned(),
+            program: self.program.clone(),
             folder,
             mode: self.mode,
             size: NODES,
@@ -199,11 +189,25 @@ pub fn http(bench: &HttpBench, part: Part, told: &mut dyn FnMut(Report)) -> Resu
         Part::Restart => told(runtime.block_on(restart::restart(bench))?),
         Part::Releases => {
             if let Some(other) = &bench.other {
-                told(runtime.block_on(releases::releases(bench, other))?);
+                told(comparison_notice(other));
             }
         }
     }
     Ok(())
+}
+
+/// Returns a report without figures that explains how to compare this build with `other`.
+fn comparison_notice(other: &Path) -> Report {
+    Report {
+        title: format!(
+            "--beside and --only releases no longer measure anything; to compare two builds, run \
+             `sqlrep bench http` and `{} bench http` with the same options",
+            other.display()
+        ),
+        rounds: 0,
+        left_out: Vec::new(),
+        rows: Vec::new(),
+    }
 }
 
 /// Creates the single-threaded runtime for the load generator. Baselines run on the same thread,
@@ -213,4 +217,22 @@ pub(crate) fn runtime() -> Result<Runtime, BenchError> {
         .enable_all()
         .build()
         .map_err(BenchError::Runtime)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn releases_part_only_explains_how_to_compare_builds() {
+        let mut bench = HttpBench::new("new".into(), "unused".into(), Env::real());
+        let mut reports = Vec::new();
+        http(&bench, Part::Releases, &mut |report| reports.push(report)).unwrap();
+        assert_eq!(reports, []);
+        bench.other = Some("old".into());
+        http(&bench, Part::Releases, &mut |report| reports.push(report)).unwrap();
+        let text = reports[0].to_string();
+        assert!(text.contains("`old bench http`"), "{text}");
+        assert_eq!(text.lines().count(), 1, "{text}");
+    }
 }

@@ -294,7 +294,8 @@ impl Nodes {
         let mut values = [0.0; N];
         for (value, name) in values.iter_mut().zip(names) {
             let found = all.get(name).and_then(Value::as_f64);
-            *value = found.ok_or_else(|| BenchError::Answer(format!("metric {name} is missing")))?;
+            *value =
+                found.ok_or_else(|| BenchError::Answer(format!("metric {name} is missing")))?;
         }
         Ok(values)
     }

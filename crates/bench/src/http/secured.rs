@@ -59,7 +59,8 @@ impl Files {
             certificate: write(bench, "cert.pem", &certificate.pem())?,
             key: write(bench, "key.pem", &key.serialize_pem())?,
             users: write(bench, "users.json", &users)?,
-            credentials: Credentials::of_pair("ann:bench").expect("the credentials contain a colon"),
+            credentials: Credentials::of_pair("ann:bench")
+                .expect("the credentials contain a colon"),
         })
     }
 
@@ -154,7 +155,7 @@ async fn filled(
     flags: Vec<String>,
     header: &str,
 ) -> Result<Nodes, BenchError> {
-    let mut cluster = bench.cluster(&bench.program, name, bench.sync_floor, flags)?;
+    let mut cluster = bench.cluster(name, bench.sync_floor, flags)?;
     cluster.apart = true;
     let nodes = Nodes::start(cluster, &bench.env).await?;
     let mut request = Vec::new();

@@ -51,7 +51,8 @@ struct Round {
 /// Builds a single-row INSERT request.
 pub(super) fn insert(number: u64, out: &mut Vec<u8>) {
     let mut body = Vec::new();
-    write!(body, "[[\"{}\",{number},\"{TEXT}\"]]", plain::INSERT).expect("writing to a Vec cannot fail");
+    write!(body, "[[\"{}\",{number},\"{TEXT}\"]]", plain::INSERT)
+        .expect("writing to a Vec cannot fail");
     let body = String::from_utf8(body).expect("the body is valid UTF-8");
     post(out, "/db/execute", &body);
 }
@@ -192,7 +193,9 @@ fn latency(floor: Option<Duration>, own: Own<'_>) -> Row {
 fn too_fast(rounds: &Rounds<Round>, plain: &dyn Fn(&Round) -> f64) -> Option<String> {
     let median = rounds.row("", "", "", plain).median;
     (median >= PLAIN_PER_SECOND_MAX).then(|| {
-        format!("plain SQLite reaches {median:.0}/s on this disk; the target assumes less than 2000/s")
+        format!(
+            "plain SQLite reaches {median:.0}/s on this disk; the target assumes less than 2000/s"
+        )
     })
 }
 

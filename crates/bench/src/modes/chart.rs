@@ -307,7 +307,10 @@ mod tests {
         assert_eq!(heights.len(), 2, "{svg}");
         assert!((heights[1] / heights[0] - 2.0).abs() < 0.02, "{heights:?}");
         assert!(heights[1] <= BOTTOM - TOP);
-        assert!(svg.contains("class=\"b\""), "the baseline should be drawn: {svg}");
+        assert!(
+            svg.contains("class=\"b\""),
+            "the baseline should be drawn: {svg}"
+        );
         let empty = bars("rate", &[], None);
         assert!(!empty.contains("rect"), "{empty}");
     }

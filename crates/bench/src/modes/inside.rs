@@ -110,10 +110,8 @@ impl Inside {
             tokio::spawn(client(database, clock.clone(), until, asked, next))
         });
         let ended = try_join_all(clients).await;
-        let each: Result<Vec<(Vec<Duration>, u64)>, BenchError> = ended
-            .expect("a client task panicked")
-            .into_iter()
-            .collect();
+        let each: Result<Vec<(Vec<Duration>, u64)>, BenchError> =
+            ended.expect("a client task panicked").into_iter().collect();
         let took = clock.now().since(began);
         let each = each?;
         let refused = each.iter().map(|(_, refused)| refused).sum();

@@ -131,7 +131,8 @@ fn text(mut drawn: u64) -> String {
         if at % 10 == 9 {
             drawn = mixed(drawn);
         }
-        let letter = usize::try_from(drawn >> (at % 10 * 6) & 63).expect("the index is less than 64");
+        let letter =
+            usize::try_from(drawn >> (at % 10 * 6) & 63).expect("the index is less than 64");
         text.push(char::from(LETTERS[letter]));
     }
     text
