@@ -83,7 +83,7 @@ async fn measured(bench: &LargeBench) -> Result<Report, BenchError> {
         flags: flags(bench),
         apart: false,
     };
-    let nodes = Nodes::start(cluster, &bench.env).await?;
+    let nodes = Nodes::start(cluster).await?;
     nodes
         .settle("CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, v BLOB)")
         .await?;

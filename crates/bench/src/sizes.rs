@@ -126,7 +126,7 @@ async fn measured(bench: &SizesBench, file: &Path) -> Result<Report, BenchError>
         flags: Vec::new(),
         apart: false,
     };
-    let mut nodes = Nodes::start(cluster, &bench.env).await?;
+    let mut nodes = Nodes::start(cluster).await?;
     let table = "CREATE TABLE IF NOT EXISTS w (id INTEGER PRIMARY KEY, x TEXT)";
     nodes.settle(table).await?;
     let mut figures = Figures::default();
@@ -232,7 +232,7 @@ async fn newcomer(
     figures.sent_s.push(clock.now().since(began).as_secs_f64());
     std::fs::remove_file(&copy).map_err(BenchError::Runtime)?;
     let began = clock.now();
-    let learner = nodes.learner(&bench.env).await?;
+    let learner = nodes.learner().await?;
     let took = clock.now().since(began).as_secs_f64();
     figures.learner_s.push(took);
     nodes.dismiss(learner).await

@@ -10,7 +10,7 @@
 //! deliver a chunk up to 1 ms late.
 
 use crate::BenchError;
-use sqlrep_env::Env;
+use sqlrep_launcher::free_addresses;
 use std::net::TcpListener;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -19,10 +19,6 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-
-/// Where ports begin and how many there are: below those that systems give to outgoing connections, so that a node that
-/// is killed and started again finds its own free.
-const PORTS: std::ops::Range<u16> = 20_000..31_000;
 
 /// Maximum number of bytes per read.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -47,11 +43,10 @@ pub(crate) struct Addresses {
 
 /// Allocates addresses for `nodes` nodes. If `delay` is set, also starts a relay for each node.
 pub(crate) fn wired(
-    env: &Env,
     nodes: usize,
     delay: Option<Duration>,
 ) -> Result<(Vec<Addresses>, Option<Relays>), BenchError> {
-    let free = free_addresses(env, 2 * nodes)?;
+    let free = free_addresses(2 * nodes).map_err(BenchError::Runtime)?;
     let pairs = free.chunks_exact(2);
     let mut addresses: Vec<Addresses> = pairs
         .map(|pair| Addresses {
@@ -69,23 +64,6 @@ pub(crate) fn wired(
         node.raft = relayed.map_err(BenchError::Runtime)?;
     }
     Ok((addresses, Some(relays)))
-}
-
-/// Ports that nothing listens on.
-fn free_addresses(env: &Env, count: usize) -> Result<Vec<String>, BenchError> {
-    let all = PORTS.end - PORTS.start;
-    let first = u16::try_from(env.entropy.next() % u64::from(all)).expect("it is below");
-    let tried = (0..all).map(|step| PORTS.start + (first + step) % all);
-    let free = tried.filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
-    let found: Vec<String> = free
-        .take(count)
-        .map(|port| format!("127.0.0.1:{port}"))
-        .collect();
-    if found.len() < count {
-        let error = std::io::ErrorKind::AddrInUse.into();
-        return Err(BenchError::Runtime(error));
-    }
-    Ok(found)
 }
 
 /// The relays of a cluster. They have their own thread, because they must keep running between
@@ -230,11 +208,11 @@ mod tests {
         // The benchmarks call this function from inside a runtime.
         let runtime = crate::http::runtime().unwrap();
         let _entered = runtime.enter();
-        let (addresses, relays) = wired(&Env::real(), 3, None).unwrap();
+        let (addresses, relays) = wired(3, None).unwrap();
         assert_eq!(addresses.len(), 3);
         assert!(addresses.iter().all(|node| node.raft == node.listens));
         assert!(relays.is_none());
-        let (delayed, relays) = wired(&Env::real(), 3, Some(Duration::ZERO)).unwrap();
+        let (delayed, relays) = wired(3, Some(Duration::ZERO)).unwrap();
         assert!(delayed.iter().all(|node| node.raft != node.listens));
         drop(relays);
     }

@@ -241,7 +241,7 @@ impl Table {
             apart: false,
         };
         let started = async {
-            let nodes = Nodes::start(cluster, &bench.env).await?;
+            let nodes = Nodes::start(cluster).await?;
             nodes.settle(TABLE).await?;
             Ok::<_, BenchError>(nodes)
         };

@@ -22,7 +22,7 @@ pub(super) async fn bulk(bench: &HttpBench) -> Result<Report, BenchError> {
     let mut nodes = bench.nodes("bulk", bench.sync_floor).await?;
     let mut single = bench.cluster("bulk-one", bench.sync_floor, Vec::new())?;
     single.size = 1;
-    let mut single = Nodes::start(single, &bench.env).await?;
+    let mut single = Nodes::start(single).await?;
     for nodes in [&nodes, &single] {
         nodes.execute(plain::CREATE).await?;
     }

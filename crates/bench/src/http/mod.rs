@@ -133,7 +133,7 @@ impl HttpBench {
         flags: Vec<String>,
     ) -> Result<Nodes, BenchError> {
         let cluster = self.cluster(name, floor, flags)?;
-        Nodes::start(cluster, &self.env).await
+        Nodes::start(cluster).await
     }
 
     fn cluster(

@@ -9,12 +9,12 @@ use super::client::{bare, once, post, with_body};
 use crate::wiring::{Addresses, Relays, wired};
 use crate::{BenchError, apart, cpu};
 use serde_json::Value;
-use sqlrep_env::{Clock, Env, memory};
+use sqlrep_env::{Clock, memory};
+use sqlrep_launcher::{NodeCommand, Process};
 use sqlrep_node::Mode;
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::Command;
 use std::time::Duration;
-use tokio::process::{Child, ChildStdin, Command};
 
 /// Default number of nodes in a benchmark cluster.
 pub(crate) const NODES: usize = 3;
@@ -45,7 +45,7 @@ pub(crate) struct Cluster {
 
 struct Node {
     at: Addresses,
-    running: Option<(Child, ChildStdin)>,
+    running: Option<Process>,
 }
 
 /// The running cluster.
@@ -57,9 +57,9 @@ pub(crate) struct Nodes {
 
 impl Nodes {
     /// Starts a new cluster in `folder` and waits until every node is ready.
-    pub(crate) async fn start(cluster: Cluster, env: &Env) -> Result<Self, BenchError> {
+    pub(crate) async fn start(cluster: Cluster) -> Result<Self, BenchError> {
         let size = cluster.size;
-        let (addresses, relays) = wired(env, size, cluster.delay)?;
+        let (addresses, relays) = wired(size, cluster.delay)?;
         let node = |at| Node { at, running: None };
         let mut nodes = Self {
             cluster,
@@ -84,56 +84,53 @@ impl Nodes {
     /// Starts a node that is not running.
     pub(crate) fn start_one(&mut self, node: usize) -> Result<(), BenchError> {
         let mut command = self.command(node);
+        let mut spawn = || Process::spawn(&mut command);
         let started = match self.cluster.apart {
-            true => apart::on_half(apart::Half::Nodes, || command.spawn()).flatten(),
-            false => command.spawn(),
+            true => apart::on_half(apart::Half::Nodes, spawn).flatten(),
+            false => spawn(),
         };
-        let mut child = started.map_err(BenchError::Runtime)?;
-        let leash = child.stdin.take().expect("asked for in the command");
-        self.nodes[node].running = Some((child, leash));
+        self.nodes[node].running = Some(started.map_err(BenchError::Runtime)?);
         Ok(())
     }
 
     fn command(&self, node: usize) -> Command {
-        let raft = |node: &Node| node.at.raft.clone();
-        let join: Vec<String> = self.nodes[..self.cluster.size].iter().map(raft).collect();
+        let initial = &self.nodes[..self.cluster.size];
+        let members: Vec<&str> = initial.iter().map(|node| &*node.at.raft).collect();
         let at = &self.nodes[node].at;
-        let mut command = Command::new(&self.cluster.program);
-        command
-            .args(["node", "--log-level=off"])
-            .arg(format!("--mode={}", self.cluster.mode))
-            .arg(format!("--node-id={}", node + 1))
-            .arg(format!("--http-addr={}", at.http))
-            .arg(format!("--raft-addr={}", at.listens))
-            .arg(format!("--raft-adv-addr={}", at.raft))
-            .arg(match node < self.cluster.size {
-                true => format!("--bootstrap-expect={}", self.cluster.size),
-                false => "--non-voter".to_owned(),
-            })
-            .arg(format!("--join={}", join.join(",")))
-            .arg("--data-dir")
-            .arg(self.directory(node))
+        let command = NodeCommand::new(&self.directory(node), &at.http, &at.listens)
+            .id(node + 1)
+            .mode(self.cluster.mode)
+            .option("raft-adv-addr", &at.raft)
+            .option("log-level", "off")
+            .stop_with_stdin()
             .args(&self.cluster.flags);
+        let mut command = match node < self.cluster.size {
+            true => command.bootstrap(&members),
+            false => command.join(&members).args(["--non-voter"]),
+        };
         if let Some(floor) = self.cluster.sync_floor {
-            command.arg(format!("--sync-floor={}us", floor.as_micros()));
+            command = command.option("sync-floor", format!("{}us", floor.as_micros()));
         }
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("SQLREP_") {
-                command.env_remove(name);
-            }
-        }
-        // A release that doesn't know it is killed with its handle alone.
-        command.env("SQLREP_STOP_WITH_STDIN", "true");
-        command.stdin(Stdio::piped()).stdout(Stdio::null());
-        command.kill_on_drop(true);
-        command
+        command.build(&self.cluster.program)
     }
 
     /// Kills a node with SIGKILL and waits for it to exit.
     pub(crate) async fn kill(&mut self, node: usize) -> Result<(), BenchError> {
-        let running = self.nodes[node].running.take();
-        let (mut child, _leash) = running.expect("only running nodes are killed");
-        child.kill().await.map_err(BenchError::Runtime)
+        self.terminate(node, Process::kill).await
+    }
+
+    /// Calls `terminate` on the process of a running node. The call blocks until the node exits, so
+    /// it runs on another thread while the clients on this thread continue.
+    async fn terminate<T: Send + 'static>(
+        &mut self,
+        node: usize,
+        terminate: fn(&mut Process) -> std::io::Result<T>,
+    ) -> Result<T, BenchError> {
+        let process = self.nodes[node].running.take();
+        let mut process = process.expect("only a running node can be terminated");
+        let result = tokio::task::spawn_blocking(move || terminate(&mut process)).await;
+        let result = result.map_err(|error| BenchError::Runtime(error.into()))?;
+        result.map_err(BenchError::Runtime)
     }
 
     /// Kills nodes and restarts them immediately. Returns the time until the first of them is
@@ -156,22 +153,23 @@ impl Nodes {
 
     /// Shuts a node down gracefully and waits for it to exit.
     pub(crate) async fn stop(&mut self, node: usize) -> Result<(), BenchError> {
-        let running = self.nodes[node].running.take();
-        let (mut child, leash) = running.expect("only running nodes are stopped");
-        drop(leash);
-        let ended = child.wait().await.map_err(BenchError::Runtime)?;
-        match ended.success() {
+        let shut_down = |process: &mut Process| {
+            process.close_stdin();
+            process.wait()
+        };
+        let status = self.terminate(node, shut_down).await?;
+        match status.success() {
             true => Ok(()),
             false => Err(BenchError::Ended {
                 node: node + 1,
-                status: ended,
+                status,
             }),
         }
     }
 
     /// Adds a read replica with an empty disk, and waits until it has caught up.
-    pub(crate) async fn learner(&mut self, env: &Env) -> Result<usize, BenchError> {
-        let (addresses, _) = wired(env, 1, None)?;
+    pub(crate) async fn learner(&mut self) -> Result<usize, BenchError> {
+        let (addresses, _) = wired(1, None)?;
         let node = |at| Node { at, running: None };
         self.nodes.extend(addresses.into_iter().map(node));
         let learner = self.nodes.len() - 1;
@@ -236,10 +234,10 @@ impl Nodes {
     }
 
     fn alive(&mut self, node: usize) -> Result<(), BenchError> {
-        let Some((child, _)) = &mut self.nodes[node].running else {
+        let Some(process) = &mut self.nodes[node].running else {
             return Ok(());
         };
-        match child.try_wait().map_err(BenchError::Runtime)? {
+        match process.try_wait().map_err(BenchError::Runtime)? {
             Some(status) => Err(BenchError::Ended {
                 node: node + 1,
                 status,
@@ -302,28 +300,19 @@ impl Nodes {
 
     /// Returns the CPU time of each node since it started.
     pub(crate) fn cpu(&self) -> Vec<Option<Duration>> {
-        let used = |node: &Node| {
-            let (child, _) = node.running.as_ref()?;
-            cpu::used_by(child.id()?)
-        };
+        let used = |node: &Node| cpu::used_by(node.running.as_ref()?.id());
         self.nodes.iter().map(used).collect()
     }
 
     /// Returns the resident memory of each initial member, in bytes.
     pub(crate) fn resident(&self) -> Option<Vec<u64>> {
-        let of = |node: &Node| {
-            let (child, _) = node.running.as_ref()?;
-            memory::resident_of(child.id()?)
-        };
+        let of = |node: &Node| memory::resident_of(node.running.as_ref()?.id());
         self.nodes[..self.cluster.size].iter().map(of).collect()
     }
 
     /// Returns the peak resident memory of each initial member, in bytes.
     pub(crate) fn most_resident(&self) -> Option<Vec<u64>> {
-        let of = |node: &Node| {
-            let (child, _) = node.running.as_ref()?;
-            memory::most_resident_of(child.id()?)
-        };
+        let of = |node: &Node| memory::most_resident_of(node.running.as_ref()?.id());
         self.nodes[..self.cluster.size].iter().map(of).collect()
     }
 

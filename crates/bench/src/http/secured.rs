@@ -157,7 +157,7 @@ async fn filled(
 ) -> Result<Nodes, BenchError> {
     let mut cluster = bench.cluster(name, bench.sync_floor, flags)?;
     cluster.apart = true;
-    let nodes = Nodes::start(cluster, &bench.env).await?;
+    let nodes = Nodes::start(cluster).await?;
     let mut request = Vec::new();
     let body = serde_json::json!([CREATE, plain::fill()]).to_string();
     post(&mut request, "/db/execute", &body);

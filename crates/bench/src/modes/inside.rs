@@ -37,7 +37,7 @@ impl Inside {
             .enable_all()
             .build()
             .map_err(BenchError::Runtime)?;
-        let (addresses, relays) = wired(env, NODES, start.delay)?;
+        let (addresses, relays) = wired(NODES, start.delay)?;
         let nodes = runtime.block_on(async {
             let nodes = Box::pin(started(start, &addresses)).await?;
             let database = nodes[0].database();

@@ -31,7 +31,7 @@ impl Served {
             apart: false,
         };
         let nodes = runtime.block_on(async {
-            let nodes = Nodes::start(cluster, env).await?;
+            let nodes = Nodes::start(cluster).await?;
             for sql in tables() {
                 nodes.settle(&sql).await?;
             }
