@@ -19,7 +19,7 @@ const FAILED_REQUEST: &str = "store requests that failed";
 const LOST_RESPONSE: &str = "store responses that were lost";
 const LATE_UPLOAD: &str = "uploads that arrived late";
 
-/// Counters of faults that really hit a request.
+/// Counters of the faults that actually affected a request.
 pub(crate) const EFFECTS: [&str; 3] = [FAILED_REQUEST, LOST_RESPONSE, LATE_UPLOAD];
 
 /// Maximum one-way latency of a healthy store.
@@ -47,12 +47,12 @@ struct State {
     outages: BTreeMap<u64, Duration>,
     unreliable_until: Duration,
     slow_until: Duration,
-    /// Uploads whose sender has given up, with the time at which they arrive.
+    /// Uploads whose sender has timed out, with the time at which they arrive.
     late: Vec<(Duration, FileId, Object)>,
     damaged: bool,
 }
 
-/// The store. Clones share it.
+/// The simulated object store. Clones share the same contents.
 #[derive(Clone)]
 pub(crate) struct Bucket {
     world: World,
@@ -109,8 +109,8 @@ impl Bucket {
         self.state().slow_until = until;
     }
 
-    /// Truncates the newest file, or deletes all snapshots or all files. Returns what it did, or
-    /// `None` if the store is empty.
+    /// Truncates the newest file, or deletes all snapshots or all files. Returns a description of
+    /// the damage, or `None` if the store is empty.
     pub(crate) fn damage(&self) -> Option<String> {
         let mut state = self.state();
         let files = &mut state.contents.files;
@@ -309,7 +309,7 @@ impl Store for Connection {
         }
         let bytes = bytes.into();
         let (bucket, object) = (&self.bucket, Object { bytes, unix_ms });
-        // Uploads are a small part of all requests, so they need a higher chance.
+        // Uploads are a small fraction of all requests, so they need a higher fault probability.
         if bucket.misbehaves(40) {
             let arrival = bucket.world.now() + bucket.draw.millis(50, 3_000);
             bucket.state().late.push((arrival, file, object));

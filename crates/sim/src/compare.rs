@@ -1,4 +1,4 @@
-//! Seeds of the differential.
+//! Runs the differential test for a range of seeds.
 
 use crate::seeds;
 use sqlrep_env::{Clock, SystemClock};
@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 
 const SHOWN: usize = 3;
 
-/// So many seeds make a line of progress.
+/// Number of seeds between two progress lines.
 const PROGRESS: u64 = 1_000;
 
 #[derive(Default)]
@@ -19,7 +19,7 @@ struct Sum {
     failed: Vec<u64>,
 }
 
-/// Compares the statements of `count` seeds from `first` on.
+/// Compares the statements of `count` seeds, starting at `first`.
 pub(crate) fn run(first: u64, count: u64) -> ExitCode {
     let clock = SystemClock::start();
     let sum = Mutex::new(Sum::default());
@@ -33,7 +33,7 @@ pub(crate) fn run(first: u64, count: u64) -> ExitCode {
     });
     let sum = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
     println!(
-        "{count} seeds in {:.0} s: {} statements, {} of them refused alike",
+        "{count} seeds in {:.0} s: {} statements, of which {} failed in SQLite as well",
         clock.now().0.as_secs_f64(),
         sum.statements,
         sum.errors
@@ -41,12 +41,12 @@ pub(crate) fn run(first: u64, count: u64) -> ExitCode {
     if sum.failed.is_empty() {
         return ExitCode::SUCCESS;
     }
-    eprintln!("DIFFERENT seeds: {:?}", sum.failed);
+    eprintln!("FAILED seeds: {:?}", sum.failed);
     eprintln!("replay: cargo xtask differential --seed {}", sum.failed[0]);
     ExitCode::FAILURE
 }
 
-/// All requests, to be tried by hand.
+/// Prints all requests as a SQL script, so that they can be replayed manually.
 fn show(compared: &Compared) {
     for exchange in &compared.past {
         println!("-- transaction: {}", exchange.transaction);
@@ -60,7 +60,7 @@ fn tell(clock: &SystemClock, sum: &Mutex<Sum>) {
     if sum.seeds.is_multiple_of(PROGRESS) {
         let (seeds, failed) = (sum.seeds, sum.failed.len());
         let seconds = clock.now().0.as_secs_f64();
-        eprintln!("{seeds} seeds after {seconds:.0} s, {failed} of them different");
+        eprintln!("{seeds} seeds after {seconds:.0} s, {failed} with differences");
     }
 }
 

@@ -1,34 +1,36 @@
-//! What the clients asked for and what they were told: the one thing that the checks believe.
+//! The history of all client operations and their results. It is the input of the consistency
+//! checks.
 //!
-//! Times are those of the simulation. Nodes run one after the other within a tick of it, so that two times of one tick
-//! say nothing about which came first: a call is before another only if it ended in an earlier tick.
+//! Times are simulated time. Within one tick, nodes run one after another, so two times in the same
+//! tick imply no order. A call precedes another call only if it ended in an earlier tick than the
+//! other call began.
 
 use sqlrep_core::ReadLevel;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-/// How a transfer is made.
+/// The way in which a bank transfer is executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
     Request,
-    /// In a session that reads both balances and writes what follows from them.
+    /// In a session that reads both balances and then writes the new balances.
     Session(Ending),
 }
 
-/// What becomes of a session.
+/// The way in which a client ends a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// It is committed.
+    /// The client commits.
     Commit,
-    /// Another client goes on with it, through its own node, and commits.
+    /// Another client continues the session through its own node, and commits.
     Lend,
     RollBack,
-    /// Nobody cares any more.
+    /// The client stops using the session without ending it.
     Abandon,
 }
 
-/// How rows reach the journal.
+/// The way in which rows are written to the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
     /// A write with `durable=backup`.
@@ -66,7 +68,7 @@ pub(crate) enum Ask {
         register: u64,
         value: u64,
     },
-    /// Put `new` into a register if it holds `old`; tells what it holds then.
+    /// Compare-and-set: stores `new` if the register holds `old`, and returns the resulting value.
     Compare {
         register: u64,
         old: u64,
@@ -79,14 +81,14 @@ pub(crate) enum Ask {
     Insert {
         ids: Vec<u64>,
     },
-    /// The same, with a statement at its end that SQLite refuses.
+    /// Like `Insert`, but with a final statement that fails.
     InsertRefused {
         ids: Vec<u64>,
     },
     Ids {
         level: ReadLevel,
     },
-    /// Move an amount from one account to another; `number` is unique.
+    /// Moves an amount from one account to another. `number` uniquely identifies the transfer.
     Transfer {
         number: u64,
         from: u64,
@@ -94,15 +96,16 @@ pub(crate) enum Ask {
         amount: i64,
         way: Way,
     },
-    /// Read the balances, and the numbers of the transfers done.
+    /// Reads the balances and the numbers of all committed transfers.
     Bank {
         level: ReadLevel,
     },
-    /// Add one to the counter, in a session that reads it and writes what follows; tells what it holds then.
+    /// Increments the counter in a session that reads and then writes it, and returns the new
+    /// value.
     Count {
         ending: Ending,
     },
-    /// Read the counter, strictly, in a session that only reads.
+    /// Reads the counter in a linearizable read-only session.
     Counter,
     Journal(JournalOp),
 }
@@ -110,16 +113,16 @@ pub(crate) enum Ask {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Told {
     Done,
-    /// Done, and acknowledged with `durable=backup`.
+    /// The write succeeded and was acknowledged with `durable=backup`.
     BackedUp,
-    /// Done; the register or the counter holds this.
+    /// The operation succeeded, and the register or counter holds this value.
     Value(u64),
     Ids(Vec<u64>),
-    /// Balances by account, and numbers of transfers, sorted.
+    /// The balances in account order, and the sorted transfer numbers.
     Bank(Vec<i64>, Vec<u64>),
-    /// Certainly not done, and why.
+    /// The operation definitely had no effect. Holds the error message.
     Refused(String),
-    /// Perhaps done, and why nobody knows.
+    /// The outcome is unknown: the operation may have taken effect. Holds the error message.
     Unknown(String),
 }
 
@@ -128,17 +131,17 @@ pub(crate) struct Call {
     pub(crate) client: String,
     pub(crate) ask: Ask,
     pub(crate) begun: Duration,
-    /// None: the node died before it answered.
+    /// The end time and the result. `None` if the node crashed before it responded.
     pub(crate) ended: Option<(Duration, Told)>,
 }
 
 impl Call {
-    /// What it was told; none if that may still be anything.
+    /// Returns the result, or `None` if the call never ended.
     pub(crate) fn told(&self) -> Option<&Told> {
         self.ended.as_ref().map(|(_, told)| told)
     }
 
-    /// Whether its effect is certain.
+    /// Returns whether the call definitely succeeded.
     pub(crate) fn done(&self) -> bool {
         !matches!(
             self.told(),
@@ -146,12 +149,12 @@ impl Call {
         )
     }
 
-    /// Whether it certainly had no effect.
+    /// Returns whether the call definitely had no effect.
     pub(crate) fn refused(&self) -> bool {
         matches!(self.told(), Some(Told::Refused(_)))
     }
 
-    /// Whether it ended before `other` began.
+    /// Returns whether this call ended before `other` began.
     pub(crate) fn before(&self, other: &Self) -> bool {
         self.ended
             .as_ref()
@@ -163,7 +166,8 @@ impl Call {
 #[derive(Clone, Default)]
 pub(crate) struct History {
     calls: Arc<Mutex<Vec<Call>>>,
-    /// The calls whose effects a set-back discarded. A simulation has at most one set-back.
+    /// The calls whose effects a rewind of the cluster discarded. A simulation has at most one
+    /// rewind.
     abandoned: Arc<OnceLock<Range<usize>>>,
 }
 
@@ -172,7 +176,7 @@ impl History {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes that a call begins; answers its number.
+    /// Records the start of a call and returns its index.
     pub(crate) fn begin(&self, client: &str, ask: Ask, begun: Duration) -> usize {
         let mut calls = self.calls();
         calls.push(Call {
@@ -184,12 +188,12 @@ impl History {
         calls.len() - 1
     }
 
-    /// Notes how it ended.
+    /// Records the result of a call.
     pub(crate) fn end(&self, number: usize, ended: Duration, told: Told) {
         self.calls()[number].ended = Some((ended, told));
     }
 
-    /// A copy.
+    /// Returns a copy of all calls.
     pub(crate) fn read(&self) -> Vec<Call> {
         self.calls().clone()
     }
@@ -198,11 +202,11 @@ impl History {
         self.calls().len()
     }
 
-    /// Records that the cluster was set back to when the history had `length` calls. No call may be
-    /// in flight at either time.
+    /// Records that the cluster was rewound to the point at which the history had `length` calls.
+    /// No call may be in flight at either time.
     pub(crate) fn set_back(&self, length: usize) {
         let set = self.abandoned.set(length..self.len());
-        set.expect("a simulation has at most one set-back");
+        set.expect("a simulation has at most one rewind");
     }
 
     pub(crate) fn has_durable_write_since_set_back(&self) -> bool {
@@ -212,8 +216,8 @@ impl History {
         })
     }
 
-    /// Returns the histories that must each be consistent. A set-back makes two of them, which
-    /// share the calls from before the copy was taken.
+    /// Returns the histories that must each be consistent. A rewind creates two histories, which
+    /// share the calls from before the data directories were copied.
     pub(crate) fn timelines(&self) -> Vec<Vec<Call>> {
         let mut calls = self.read();
         let Some(abandoned) = self.abandoned.get() else {
@@ -230,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_set_back_forks_the_history_at_the_copy() {
+    fn rewind_forks_the_history_at_the_copy() {
         let history = History::default();
         let call = |client| history.begin(client, Ask::Counter, Duration::ZERO);
         call("shared ");

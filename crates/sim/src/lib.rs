@@ -1,44 +1,58 @@
-//! Seeded simulations: three whole nodes, SQLite inside, on simulated disks, clocks and a simulated network.
+//! Deterministic simulation testing: three complete nodes, including SQLite, run on simulated
+//! disks, clocks and a simulated network.
 //!
-//! One number decides everything that happens: what clients ask, what breaks and when, how long a message travels. So a
-//! failure can be had again as often as it takes to understand it.
+//! A seed determines everything that happens: the client operations, the faults and their timing,
+//! and the latency of each message. A failure can therefore be replayed as often as necessary.
 //!
-//! # How to replay a seed
+//! # Replaying a seed
 //!
 //! ```text
-//! cargo xtask sim --seeds 100            seeds 1 to 100
-//! cargo xtask sim --seed 17              one seed, with its trace on failure
-//! cargo xtask sim --seed 17 --trace      the same, with its trace in any case
-//! cargo xtask sim --seed 17 --twice      runs it twice and compares the traces
+//! cargo xtask sim --seeds 100            run seeds 1 to 100
+//! cargo xtask sim --seed 17              run one seed, and print its trace on failure
+//! cargo xtask sim --seed 17 --trace      run one seed, and always print its trace
+//! cargo xtask sim --seed 17 --twice      run one seed twice and compare the traces
 //! RUST_LOG=sqlrep=debug,sim=debug cargo xtask sim --seed 17
 //! ```
 //!
-//! # What is real in it
+//! # Real and simulated parts
 //!
-//! | real | simulated |
-//! | --- | --- |
-//! | nodes: HTTP's service below its front, Raft, log, page store, SQLite, handshake and frames of the links | sockets and the network (turmoil) |
-//! | | disks that lose power, tear, fail, fill up; what a sync costs |
-//! | the continuous backup and restores; the HTTP API without sockets, with its write queue and loads | the object store, and its faults |
-//! | | clocks, randomness, threads: each turn of a worker is an event of simulated time |
+//! The following parts are the production code:
 //!
-//! Each seed draws its own small limits ([`run`]'s cluster has tiny log segments, checkpoints after a few entries, small
-//! pages) and its own few kinds of faults.
+//! - the node: the service below the HTTP layer, Raft, the log, the page store and SQLite;
+//! - the handshake and framing of the connections between nodes;
+//! - the continuous backup and restores;
+//! - the HTTP API without its sockets, including the write queue and loads.
 //!
-//! # What is checked
+//! The following parts are simulated:
 //!
-//! Registers are linearizable; acknowledged writes are never lost, refused ones never seen, unknown ones done at most
-//! once; a bank's every read shows exactly the transfers it lists, those of sessions too; a counter that sessions read and
-//! write back has each value once; no term has two leaders; replicas have one checksum at
-//! one index, and equal files at one position; after healing every node serves writes and strict reads within a bound of
-//! simulated time; every call is answered within its limit; a node ends by itself only if its disk failed; the files it
-//! leaves are sound for the store and for plain SQLite.
+//! - sockets and the network (turmoil);
+//! - disks, with sync latency, power loss, torn writes, I/O errors and running out of space;
+//! - the object store and its faults;
+//! - clocks, randomness and threads: each step of a worker is an event in simulated time.
 //!
-//! Queued writes and loads happen at most once, in order and as reported. Every restore of the backup
-//! is a state that the cluster committed, and contains every write that was acknowledged with
-//! `durable=backup`.
+//! Each seed selects its own subset of fault kinds and its own limits. These are often very small,
+//! such as tiny log segments, small pages and a checkpoint every few entries.
 //!
-//! It doesn't do: threads (their interleavings are for the real clusters in `tests/`), changes of the members.
+//! # Checks
+//!
+//! - Registers are linearizable.
+//! - Acknowledged writes are never lost, rejected writes are never visible, and writes with an
+//!   unknown outcome take effect at most once.
+//! - Every read of the bank shows balances that match exactly the transfers it lists, including
+//!   transfers made in sessions.
+//! - A counter that sessions read and increment takes each value once.
+//! - No term has two leaders.
+//! - All nodes have the same checksum at the same index, and identical files at the same position.
+//! - After all faults end, every node serves writes and linearizable reads within a time limit.
+//! - Every call returns within its timeout.
+//! - A node exits unexpectedly only if its disk failed.
+//! - The files that a node leaves pass the integrity checks of the store and of plain SQLite.
+//! - Queued writes and loads take effect at most once, in order and as reported.
+//! - Every restore of the backup is a state that the cluster committed, and contains every write
+//!   that was acknowledged with `durable=backup`.
+//!
+//! The simulation does not cover membership changes or thread interleavings. The multi-process
+//! tests in `tests/` run real threads.
 #![forbid(unsafe_code)]
 
 mod applied;
@@ -59,20 +73,20 @@ mod world;
 pub use differential::{Compared, Exchange, differential};
 pub use life::{Report, run};
 
-/// Kinds of faults, by the names under which [`Report::counts`] has them.
+/// The kinds of faults, by their names in [`Report::counts`].
 pub const FAULTS: &[&str] = &faults::KINDS;
 
-/// What clients do to a cluster, by the name under which [`Report::counts`] has it.
+/// The faults that clients cause, by their names in [`Report::counts`].
 pub const OF_CLIENTS: &[&str] = &[client::FAILED_INSIDE];
 
-/// What nodes panic with when clients make them.
+/// The message of the panic that clients trigger on purpose in a node.
 pub const PROVOKED: &str = "SQLite found it";
 
-/// How interactive transactions end, by the names under which [`Report::counts`] has them.
+/// The ways in which interactive transactions end, by their names in [`Report::counts`].
 pub const SESSIONS: &[&str] = &client::HOW_SESSIONS_END;
 
-/// Counters of [`Report::counts`] for backups, queued writes and loads: their faults, what clients
-/// achieved, and what the checks saw. A run of many seeds must increment every one.
+/// The names in [`Report::counts`] for backups, queued writes and loads: injected faults, completed
+/// operations and performed checks. A run of many seeds must increment every one.
 pub const FEATURES: &[&[&str]] = &[
     &faults::features::KINDS,
     &bucket::EFFECTS,

@@ -1,7 +1,7 @@
-//! One simulation from its first boot to the last check.
+//! The driver of one simulation, from the first boot to the final checks.
 //!
 //! ```text
-//!   boot ─► faults and clients ─► heal ─► every node serves ─► quiet: replicas equal ─► stop in order ─► checks
+//!   boot ─► faults and clients ─► heal ─► all nodes serve ─► nodes converge ─► shut down ─► checks
 //! ```
 
 use crate::bucket::Bucket;
@@ -17,35 +17,34 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use turmoil::Sim;
 
-/// After healing, every node serves within this, in simulated time.
+/// Simulated time within which every node must serve requests again after the faults end.
 const HEALED_MAX: Duration = Duration::from_secs(60);
 
-/// Then clients work on for this long.
+/// Time for which clients keep running after all nodes have recovered.
 const CALM: Duration = Duration::from_secs(1);
 
-/// Then nobody writes, and within this everything is read, and all replicas are at one index.
+/// Timeout for the final reads, and for all nodes to reach the same index after writes stop.
 const QUIET_MAX: Duration = Duration::from_secs(10);
 
-/// Then the backup holds the last state within this. The repair of a damaged backup may take a
-/// minute.
+/// Timeout for the backup to contain the final state. Repairing a damaged backup may take a minute.
 const BACKUP_MAX: Duration = Duration::from_secs(60);
 
-/// And all have stopped in order within this.
+/// Timeout for the graceful shutdown of a node.
 const STOP_MAX: Duration = Duration::from_secs(20);
 
 const TICK: Duration = Duration::from_millis(1);
 
-/// What a simulation found.
+/// The result of a simulation.
 pub struct Report {
-    /// Broken promises; empty if all is well.
+    /// The violated guarantees. Empty if the simulation passed.
     pub problems: Vec<String>,
-    /// What happened, line by line: the same for the same seed.
+    /// The events, one per line. The same seed produces the same trace.
     pub trace: Vec<String>,
-    /// What was counted, by name.
+    /// The event counters, by name.
     pub counts: BTreeMap<&'static str, u64>,
-    /// Calls that were acknowledged.
+    /// Number of acknowledged calls.
     pub acknowledged: usize,
-    /// How long it lasted, in simulated time.
+    /// The duration of the simulation, in simulated time.
     pub lasted: Duration,
 }
 
@@ -122,15 +121,19 @@ impl Life {
         self.world.begin(Act::Quiet);
         let read = |life: &Self| life.shape.file_loads || life.machines.iter().all(Machine::read);
         if !self.until(QUIET_MAX, read) {
-            self.world.problem("not every node serves the last reads");
+            self.world
+                .problem("a node did not complete the final reads in time");
         }
         let journal_read = |life: &Self| life.machines.iter().all(Machine::journal_read);
         if !self.until(HEALED_MAX, journal_read) {
-            self.world
-                .problem("not every node serves queued writes, durable writes and reads");
+            self.world.problem(
+                "a node did not complete the final queued write, durable write and journal \
+                     read in time",
+            );
         }
         if !self.until(QUIET_MAX, Self::settled) {
-            self.world.problem("the replicas don't reach one index");
+            self.world
+                .problem("the nodes did not converge to the same index and checksum");
         }
         if self.shape.backup.is_some() {
             self.await_backup();
@@ -150,7 +153,7 @@ impl Life {
         self.restores.step();
     }
 
-    /// Waits until a restore gives the cluster's last state.
+    /// Waits until a restore yields the cluster's final state.
     fn await_backup(&mut self) {
         let is_complete = |life: &Self| {
             let status = life.machines[0].status();
@@ -160,12 +163,12 @@ impl Life {
             self.restores.count_repair();
         } else {
             self.world.problem(format_args!(
-                "the backup doesn't restore the last state within {BACKUP_MAX:?}"
+                "the backup did not reach the final state within {BACKUP_MAX:?}"
             ));
         }
     }
 
-    /// Lets time pass until `done`; false if it isn't within `limit`.
+    /// Advances time until `done` returns true. Returns false if that takes longer than `limit`.
     fn until(&mut self, limit: Duration, done: impl Fn(&Self) -> bool) -> bool {
         let deadline = self.world.now() + limit;
         while !done(self) {
@@ -184,14 +187,15 @@ impl Life {
                 .status()
                 .map(|status| (status.role, status.term, status.log));
             self.world.problem(format_args!(
-                "{} serves no write and strict read {HEALED_MAX:?} after everything was healed; {:?} {log:?}",
+                "{} did not serve a write and a linearizable read within {HEALED_MAX:?} after \
+                 the faults ended; {:?} {log:?}",
                 name(machine.number),
                 machine.phase()
             ));
         }
     }
 
-    /// Whether all replicas show one index, with one checksum.
+    /// Returns whether all nodes report the same applied index and checksum.
     fn settled(&self) -> bool {
         let shown = |machine: &Machine| {
             let status = machine.status()?;
@@ -201,7 +205,7 @@ impl Life {
         first.is_some() && self.machines.iter().all(|machine| shown(machine) == first)
     }
 
-    /// Every node stops in order.
+    /// Shuts down every node gracefully.
     fn stop(&mut self) {
         for machine in self.machines.clone() {
             machine.ask(Asked::Stop);
@@ -210,8 +214,10 @@ impl Life {
                 self.tick();
             }
             if machine.phase() != Phase::Stopped {
-                self.world
-                    .problem(format_args!("{} doesn't stop", name(machine.number)));
+                self.world.problem(format_args!(
+                    "{} did not shut down in time",
+                    name(machine.number)
+                ));
             }
             self.sim.crash(name(machine.number));
             machine.lose(Loss::Everything);

@@ -1,7 +1,9 @@
-//! One machine of the cluster: its disk and its clock stay, its process comes and goes.
+//! A simulated machine. Its disk and clock persist across restarts of its process.
 //!
-//! The process is a whole node on the host's runtime, with clients beside it that die with it. A process that has to end
-//! only says so ([`Phase`]) and waits: whoever drives the simulation ends it, and so nothing of it runs on.
+//! The process consists of a complete node and its clients, which run on the turmoil host's runtime
+//! and are killed together. A process never exits by itself. It records in its [`Phase`] that it
+//! must exit, and waits for the simulation driver to kill it. This guarantees that none of its
+//! tasks keeps running.
 
 use crate::applied::{Sampler, SamplingExecutor};
 use crate::bucket::Bucket;
@@ -30,29 +32,29 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// Voters of the cluster.
+/// Number of voters in the cluster.
 pub(crate) const NODES: u64 = 3;
 
-/// Clients beside each node.
+/// Number of clients on each machine.
 const CLIENTS: u64 = 2;
 
-/// A node shows its status this often.
+/// Interval at which a node's status is sampled.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// How long a node that stops may take to drain its write queue.
+/// Timeout for draining the write queue when a node shuts down.
 const DRAIN_MAX: Duration = Duration::from_secs(1);
 
-/// Where nodes listen.
+/// The Raft port of every node.
 const PORT: u16 = 4002;
 
-/// How the process is.
+/// The state of a machine's process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// No process.
+    /// No process is running.
     Off,
-    /// Started, or starting.
+    /// The process is starting or running.
     On,
-    /// The process has to end, for this reason.
+    /// The process must exit, for the given reason.
     Failed(String),
     Stopped,
 }
@@ -62,11 +64,11 @@ struct State {
     boots: u64,
     phase: Phase,
     status: Option<Status>,
-    /// A disk of this machine has failed a call, or changed what it holds.
+    /// Whether a disk of this machine has ever failed an operation or corrupted data.
     disk_failed: bool,
     /// The generation of the database in which a bit was flipped.
     rotten: Option<u64>,
-    /// The boot in which it last said that its state isn't to be trusted.
+    /// The number of the last boot in which the node reported that it was quarantined.
     out_of_service: u64,
     served: bool,
     read: bool,
@@ -105,7 +107,7 @@ impl BackupShape {
     }
 }
 
-/// What differs from seed to seed and stays for a whole simulation.
+/// The configuration of a simulation. It depends on the seed and is constant during a run.
 #[derive(Clone)]
 pub(crate) struct Shape {
     pub(crate) mode: Mode,
@@ -114,14 +116,15 @@ pub(crate) struct Shape {
     pub(crate) log_segment_bytes: u64,
     pub(crate) log_retention_entries: u64,
     pub(crate) page_bytes: u32,
-    /// What a sync costs, in microseconds.
+    /// Duration of a sync, in microseconds.
     pub(crate) sync_us: u64,
-    /// Whether disks may be full. The log's segments are larger then, as they have to be: what is under way fits into half
-    /// of one.
+    /// Whether disks can run out of space. This requires larger log segments, because the entries
+    /// in flight must fit into half a segment.
     pub(crate) full_disks: bool,
-    /// What the text of an insert has beside what it means.
+    /// Number of padding bytes appended to each INSERT statement.
     pub(crate) ballast_bytes: usize,
-    /// The oldest ones have statements that fail inside.
+    /// The newest SQL rules that nodes support. Under the oldest rules, some statements cause
+    /// internal errors.
     pub(crate) rules_max: Rules,
     /// The `statements_max` setting, if it is low enough for a batch of queued writes to exceed it.
     pub(crate) statements_max: Option<u32>,
@@ -132,13 +135,14 @@ pub(crate) struct Shape {
 }
 
 impl Shape {
-    /// Draws small limits as well as the usual ones, so that rare paths are common.
+    /// Generates a configuration. It often has very small limits, so that rare code paths run
+    /// often.
     pub(crate) fn draw(seed: u64) -> Self {
         let draw = Draw::new(seed, "shape");
         let full_disks = draw.chance(40);
         let entries_max = *draw.pick(&[5, 50, 500, 1_000_000]);
         Self {
-            // Every other seed, so that any range of them runs both.
+            // Alternate by seed, so that any range of seeds covers both modes.
             mode: [Mode::Statement, Mode::Page][usize::from(!seed.is_multiple_of(2))],
             profile: *draw.pick(&[Profile::Standard, Profile::Fast]),
             checkpoint: CheckpointPolicy {
@@ -165,15 +169,15 @@ impl Shape {
     }
 }
 
-/// One machine. Clones are handles to the same.
+/// A handle to one machine. Clones share the same machine.
 #[derive(Clone)]
 pub(crate) struct Machine {
     pub(crate) number: u64,
     world: World,
     pub(crate) shape: Shape,
-    /// Added to what each turn of a writing worker costs, in microseconds.
+    /// Extra latency of each step of a worker that writes to disk, in microseconds.
     pub(crate) slow_us: Arc<AtomicU64>,
-    /// How wrong its wall clock is.
+    /// The offset of the machine's wall clock from the true time.
     pub(crate) clock_error_ms: Arc<AtomicI64>,
     bucket: Bucket,
     /// The host directory for the scratch files of loads.
@@ -182,16 +186,16 @@ pub(crate) struct Machine {
     state: Arc<Mutex<State>>,
 }
 
-/// What the driver wants of the process.
+/// A command from the simulation driver to the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asked {
     Nothing,
-    /// Hand leadership over.
+    /// Transfer leadership to another node.
     StepDown,
     Stop,
 }
 
-/// The machine's name in the network.
+/// Returns the host name of a machine.
 pub(crate) fn name(number: u64) -> String {
     format!("node{number}")
 }
@@ -249,7 +253,8 @@ impl Machine {
         self.state().disk.clone()
     }
 
-    /// Puts the disk in place that the next process finds.
+    /// Crashes the disk with the given data loss, leaving the state that the next process will
+    /// find.
     pub(crate) fn lose(&self, loss: Loss) {
         self.disk_failed();
         let mut state = self.state();
@@ -260,7 +265,7 @@ impl Machine {
         self.asked.send_replace(Asked::Nothing);
     }
 
-    /// Of a machine that is off.
+    /// Replaces the disk with an empty one. The machine must be off.
     pub(crate) fn replace_disk(&self) {
         let seed = self.world.seed * 10 + self.number;
         self.state().disk = SimulatedDisk::new(!seed);
@@ -289,7 +294,7 @@ impl Machine {
         self.state().status.clone()
     }
 
-    /// Whether it served a write and a strict read after everything was healed.
+    /// Returns whether the node has served a write and a linearizable read since the faults ended.
     pub(crate) fn served(&self) -> bool {
         self.state().served
     }
@@ -298,7 +303,7 @@ impl Machine {
         self.state().served = true;
     }
 
-    /// Whether everything was read here at the end.
+    /// Returns whether the final reads on this node have completed.
     pub(crate) fn read(&self) -> bool {
         self.state().read
     }
@@ -374,7 +379,7 @@ impl Machine {
         options
     }
 
-    /// The process: what the simulation runs on the machine's host, from boot to whatever ends it.
+    /// Runs the machine's process on its turmoil host, from boot until the driver kills it.
     pub(crate) async fn run(self) {
         let (boot, disk) = {
             let mut state = self.state();
@@ -382,7 +387,7 @@ impl Machine {
             state.phase = Phase::On;
             (state.boots, state.disk.clone())
         };
-        self.note(format_args!("boots, {boot}"));
+        self.note(format_args!("started, boot {boot}"));
         let sampler = Sampler::new(&self.world, self.number);
         match Box::pin(Node::start(self.options(boot, disk, sampler.clone()))).await {
             Ok(node) => {
@@ -399,19 +404,19 @@ impl Machine {
             .note(format_args!("{} {what}", name(self.number)));
     }
 
-    /// A disk may fail, nothing else keeps a node from starting.
+    /// Handles a startup failure, which is acceptable only after a disk fault.
     fn cannot_start(&self, error: &NodeError) {
-        self.fails(format!("can't start: {error}"));
+        self.fails(format!("failed to start: {error}"));
     }
 
-    /// Whether a disk of this machine ever failed a call.
+    /// Returns whether a disk of this machine has ever failed an operation or corrupted data.
     fn disk_failed(&self) -> bool {
         let mut state = self.state();
         state.disk_failed |= state.disk.injected() > 0;
         state.disk_failed
     }
 
-    /// Flips a bit of the database file; false if there is none yet. Neither process nor disk notice.
+    /// Silently flips a bit in the database file. Returns false if the file does not exist yet.
     pub(crate) fn rot(&self, draw: &Draw) -> bool {
         let disk = self.disk();
         let live = disk.list_all().into_iter().filter_map(|path| {
@@ -432,24 +437,26 @@ impl Machine {
         true
     }
 
-    /// The generation of the database that is known to be damaged.
+    /// Returns the generation of the database that is known to be corrupt.
     pub(crate) fn rotten(&self) -> Option<u64> {
         self.state().rotten
     }
 
-    /// With a rotten page a node may end, too, where nobody can repair it in time.
+    /// Marks the process as failed, which is acceptable only after a disk fault. That includes a
+    /// corrupt page that no other node repairs in time.
     fn fails(&self, why: String) {
         self.note(&why);
         if self.disk().injected() == 0 && !self.disk_failed() {
             self.world.problem(format_args!(
-                "{} ends though its disk is well: {why}",
+                "{} exited without a disk fault: {why}",
                 name(self.number)
             ));
         }
         self.set_phase(Phase::Failed(why));
     }
 
-    /// A node that doesn't trust its own state says so, and repairs itself.
+    /// Records that the node is quarantined, which is acceptable only after a disk fault. The node
+    /// then repairs itself.
     pub(crate) fn out_of_service(&self) {
         let mut state = self.state();
         if state.out_of_service == state.boots {
@@ -457,10 +464,10 @@ impl Machine {
         }
         state.out_of_service = state.boots;
         drop(state);
-        self.world.count("nodes out of service");
+        self.world.count("quarantined nodes");
         if !self.disk_failed() {
             self.world.problem(format_args!(
-                "{} is out of service though its disk is well",
+                "{} is quarantined without a disk fault",
                 name(self.number)
             ));
         }
@@ -481,7 +488,7 @@ impl Machine {
                 biased;
                 failure = node.failed() => return self.fails(format!("{failure:?}")),
                 entered = refused(&node) => {
-                    self.world.problem(format_args!("{} may not enter: {entered}", name(self.number)));
+                    self.world.problem(format_args!("{} failed to join the cluster: {entered}", name(self.number)));
                     return;
                 }
                 () = told(&mut asked) => {}
@@ -507,7 +514,7 @@ impl Machine {
 
     async fn step_down(&self, node: &Node) {
         let stepped = node.admin().step_down(None, Duration::from_secs(1)).await;
-        self.note(format_args!("steps down: {stepped:?}"));
+        self.note(format_args!("stepped down: {stepped:?}"));
     }
 
     fn look(&self, status: &Status) {
@@ -521,7 +528,7 @@ impl Machine {
         let mismatches = status.metrics.get("checksum_mismatches_total");
         if mismatches.is_none_or(|count| *count > 0.0) {
             self.world.problem(format_args!(
-                "{} differs from its leader",
+                "{} reported a checksum mismatch with its leader",
                 name(self.number)
             ));
         }
@@ -536,7 +543,7 @@ async fn told(asked: &mut watch::Receiver<Asked>) {
     }
 }
 
-/// Returns if the node can't enter the cluster.
+/// Completes only if the node fails to join the cluster.
 async fn refused(node: &Node) -> NodeError {
     match node.entered().await {
         Err(error) => error,

@@ -1,10 +1,10 @@
-//! Runs simulations: each seed in a process of its own, so that nothing is shared between two of them and a panic is one
-//! seed's failure.
+//! The command line of the simulation. Each seed runs in its own process, so that seeds share no
+//! state and a panic fails only one seed.
 #![forbid(unsafe_code)]
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "this is a program for a terminal"
+    reason = "this is a command-line program"
 )]
 
 mod compare;

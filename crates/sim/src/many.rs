@@ -1,4 +1,4 @@
-//! Many seeds, each in a process of its own.
+//! Runs many seeds, each in its own process.
 
 use crate::seeds;
 use sqlrep_env::{Clock, SystemClock};
@@ -8,7 +8,8 @@ use std::io;
 use std::process::{Command, ExitCode, Output, Stdio};
 use std::sync::{Mutex, PoisonError};
 
-/// So many seeds have to show every kind of fault, and every end of a session.
+/// A run of at least this many seeds must include every kind of fault and every way of ending a
+/// session.
 const EVERY_KIND: u64 = 50;
 
 fn child(seed: u64, trace: bool) -> io::Result<Output> {
@@ -20,7 +21,7 @@ fn child(seed: u64, trace: bool) -> io::Result<Output> {
     command.stdin(Stdio::null()).output()
 }
 
-/// What the seeds together did.
+/// The totals over all seeds.
 #[derive(Default)]
 struct Sum {
     failed: Vec<u64>,
@@ -29,7 +30,7 @@ struct Sum {
 }
 
 impl Sum {
-    /// Adds the last line that a seed printed.
+    /// Adds the counts from the summary line that a seed printed.
     fn add(&mut self, line: &str) {
         let Some((head, counts)) = line.split_once("; ") else {
             return;
@@ -82,7 +83,7 @@ fn finished(seed: u64, output: io::Result<Output>, sum: &Mutex<Sum>) {
         }
         Err(error) => {
             sum.failed.push(seed);
-            eprintln!("seed {seed} can't be run: {error}");
+            eprintln!("failed to run seed {seed}: {error}");
         }
     }
 }
@@ -94,7 +95,7 @@ fn judge(count: u64, sum: &Sum) -> ExitCode {
         .filter(|kind| !sum.counts.contains_key(**kind))
         .collect();
     if count >= EVERY_KIND && !missing.is_empty() {
-        eprintln!("these never happened: {missing:?}");
+        eprintln!("no seed triggered these events: {missing:?}");
         return ExitCode::FAILURE;
     }
     if sum.failed.is_empty() {
@@ -104,12 +105,12 @@ fn judge(count: u64, sum: &Sum) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Runs a seed twice and compares what happened, line by line.
+/// Runs a seed twice and verifies that the traces are identical.
 pub(crate) fn twice(seed: u64) -> ExitCode {
     let (one, other) = match (child(seed, true), child(seed, true)) {
         (Ok(one), Ok(other)) => (one, other),
         (Err(error), _) | (_, Err(error)) => {
-            eprintln!("seed {seed} can't be run: {error}");
+            eprintln!("failed to run seed {seed}: {error}");
             return ExitCode::FAILURE;
         }
     };
@@ -120,7 +121,7 @@ pub(crate) fn twice(seed: u64) -> ExitCode {
     let pairs = first.lines().zip(second.lines()).enumerate();
     for (number, (left, right)) in pairs {
         if left != right {
-            eprintln!("seed {seed}, line {number} of the trace:\n  {left}\n  {right}");
+            eprintln!("seed {seed}: the traces differ at line {number}:\n  {left}\n  {right}");
             return ExitCode::FAILURE;
         }
     }
@@ -128,6 +129,9 @@ pub(crate) fn twice(seed: u64) -> ExitCode {
         eprintln!("{}", String::from_utf8_lossy(&one.stderr));
         return ExitCode::FAILURE;
     }
-    println!("seed {seed} twice: {} equal lines", first.lines().count());
+    println!(
+        "seed {seed} ran twice with identical traces of {} lines",
+        first.lines().count()
+    );
     ExitCode::SUCCESS
 }

@@ -1,13 +1,13 @@
-//! One seed in this process.
+//! Runs one seed in this process.
 
 use sqlrep_sim::Report;
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
 
-/// Lines of the trace that a failure shows.
+/// Number of trace lines that are printed on failure.
 const SHOWN: usize = 60;
 
-/// Runs a seed; prints one line of what happened, and what was found wrong.
+/// Runs a seed, and prints any violations and a summary line.
 pub(crate) fn run(seed: u64, trace: bool) -> ExitCode {
     log();
     stop_at_panics();
@@ -28,7 +28,7 @@ pub(crate) fn run(seed: u64, trace: bool) -> ExitCode {
     ExitCode::from(u8::from(failed))
 }
 
-/// `seed 7: 812 acknowledged, 21.4 s, trace 0123456789abcdef; kill 3, …`
+/// Formats the summary line: `seed 7: 812 acknowledged, 21.4 s, trace 0123456789abcdef; kill 3, …`.
 fn summary(seed: u64, report: &Report) -> String {
     let digest = xxhash_rust::xxh3::xxh3_64(report.trace.join("\n").as_bytes());
     let counts: Vec<String> = report
@@ -55,7 +55,8 @@ fn log() {
     }
 }
 
-/// A panic in a task would end that task only. What clients provoke is the nodes' to survive.
+/// Makes any unexpected panic exit the process; by default it would end only one task. Panics that
+/// clients trigger on purpose are ignored, because nodes must survive them.
 fn stop_at_panics() {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -86,7 +86,8 @@ impl Disk for ScratchDisk {
     }
 }
 
-/// The host file has the true contents, because SQLite changes only that one.
+/// A scratch file on both disks. The host file is authoritative, because SQLite modifies only that
+/// file.
 struct ScratchFile {
     simulated: Arc<dyn File>,
     host: Arc<dyn File>,

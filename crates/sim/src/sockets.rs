@@ -1,7 +1,9 @@
-//! Sockets of turmoil's network, so that the nodes' own handshake, frames and links run in the simulation.
+//! Sockets on turmoil's simulated network, so that the real handshake, framing and connection code
+//! runs in the simulation.
 //!
-//! turmoil never sends again what a partition swallowed: such a socket is stuck until one side gives it up, as after a
-//! long outage. A pause of the network (`hold`) is what real TCP makes of a short one.
+//! turmoil never retransmits data that a partition dropped. The affected socket is stuck until one
+//! side closes it, as in real TCP after a long outage. A network pause (`hold`) models a short
+//! outage, which TCP survives.
 
 use async_trait::async_trait;
 use sqlrep_transport_tcp::{Halves, Listener, Sockets};
@@ -9,7 +11,7 @@ use std::io;
 use std::net::SocketAddr;
 use turmoil::net::{TcpListener, TcpStream};
 
-/// The simulated network, from the host that runs.
+/// The simulated network, as seen from the current turmoil host.
 pub(crate) struct Simulated;
 
 fn halves(socket: TcpStream) -> Halves {

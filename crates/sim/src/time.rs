@@ -1,11 +1,12 @@
-//! A node's clock in the simulation: a wall clock that may be wrong.
+//! The simulated clock of a node, whose wall-clock time can be skewed.
 
 use sqlrep_env::{Clock, Moment, SimulatedClock, Timer, UnixMillis};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-/// A node's clock. Its wall clock shows the simulation's time plus an error, which outlives the process.
+/// A node's clock. Its wall-clock time is the simulated time plus an offset that persists across
+/// restarts.
 pub(crate) struct NodeClock {
     process: SimulatedClock,
     booted_ms: i64,
@@ -13,11 +14,12 @@ pub(crate) struct NodeClock {
 }
 
 impl NodeClock {
-    /// The clock of a process that began when the simulation was `booted` old.
+    /// Creates the clock of a process that started at the simulated time `booted`.
     pub(crate) fn new(timer: Arc<dyn Timer>, booted: Duration, error_ms: Arc<AtomicI64>) -> Self {
         Self {
             process: SimulatedClock::on(timer),
-            booted_ms: i64::try_from(booted.as_millis()).expect("a simulation is short"),
+            booted_ms: i64::try_from(booted.as_millis())
+                .expect("the simulated time in milliseconds fits in i64"),
             error_ms,
         }
     }

@@ -1,4 +1,5 @@
-//! What all parts of one simulation share: seed, history, trace, problems, and how far the story is.
+//! The state that all parts of a simulation share: the seed, history, trace, violations and current
+//! stage.
 
 use crate::client::Lent;
 use crate::history::History;
@@ -8,14 +9,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How far the story is.
+/// The stage of a simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Act {
-    /// Faults strike, clients work.
+    /// Faults are injected while clients run.
     Faults,
-    /// Everything is healed, clients still work; each node has to serve again.
+    /// All faults have ended and clients still run. Every node must recover.
     Healed,
-    /// Clients finish their last writes; everything is read once more on each node.
+    /// Clients finish their last writes, and then read all data once more on each node.
     Quiet,
 }
 
@@ -23,11 +24,11 @@ pub(crate) enum Act {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lineage {
     Current,
-    /// A set-back has discarded the state.
+    /// A rewind of the cluster has discarded the state.
     Abandoned,
 }
 
-/// What was known about the cluster when its data directories were copied.
+/// The recorded state of the cluster at the time when its data directories were copied.
 pub(crate) struct SavedWorld {
     calls: usize,
     leaders: BTreeMap<u64, u64>,
@@ -40,20 +41,20 @@ struct State {
     trace: Vec<String>,
     problems: Vec<String>,
     counts: BTreeMap<&'static str, u64>,
-    /// Whether a client was told that the tables are there.
+    /// Whether a client has successfully created the tables.
     formed: bool,
-    /// Who led, by term.
+    /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
-    /// Checksum of the database, by applied index, and who said so first.
+    /// For each applied index, the database checksum and the node that first reported it.
     checksums: BTreeMap<u64, (u64, u64)>,
-    /// Sessions that wait for a client to go on with them.
+    /// Sessions that are waiting for another client to continue them.
     lent: VecDeque<Lent>,
-    /// Checksums of the states from before a set-back.
+    /// Checksums of the states from before a rewind.
     abandoned: BTreeSet<u64>,
     load_began: bool,
 }
 
-/// One simulation. Clones share it.
+/// A handle to the shared state of a simulation.
 #[derive(Clone)]
 pub(crate) struct World {
     pub(crate) seed: u64,
@@ -88,12 +89,13 @@ impl World {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The simulation's time: exact inside a node, that of the tick outside.
+    /// Returns the simulated time: the exact time inside a node, and the time of the current tick
+    /// elsewhere.
     pub(crate) fn now(&self) -> Duration {
         turmoil::sim_elapsed().unwrap_or_else(|| self.state().now)
     }
 
-    /// Moves the time of those outside of nodes.
+    /// Sets the time that code outside the nodes sees.
     pub(crate) fn set_now(&self, now: Duration) {
         self.state().now = now;
     }
@@ -104,10 +106,10 @@ impl World {
 
     pub(crate) fn begin(&self, act: Act) {
         self.state().act = act;
-        self.note(format_args!("act {act:?}"));
+        self.note(format_args!("stage {act:?}"));
     }
 
-    /// Whether the cluster has ever served anything.
+    /// Returns whether the cluster has served at least one request.
     pub(crate) fn formed(&self) -> bool {
         self.state().formed
     }
@@ -116,17 +118,17 @@ impl World {
         self.state().formed = true;
     }
 
-    /// A number that no other call gets.
+    /// Returns a number that is unique within the simulation.
     pub(crate) fn unique(&self) -> u64 {
         self.values.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Leaves a session to whoever comes first.
+    /// Offers a session to the next client that is ready for one.
     pub(crate) fn lend(&self, session: Lent) {
         self.state().lent.push_back(session);
     }
 
-    /// A session that another client left.
+    /// Takes a session that another client has offered.
     pub(crate) fn borrow(&self) -> Option<Lent> {
         self.state().lent.pop_front()
     }
@@ -138,29 +140,29 @@ impl World {
         self.state().trace.push(line);
     }
 
-    /// Notes a broken promise.
+    /// Records a violated guarantee.
     pub(crate) fn problem(&self, what: impl Display) {
         let what = what.to_string();
         self.note(format_args!("PROBLEM {what}"));
         self.state().problems.push(what);
     }
 
-    /// Counts what happened, for the report.
+    /// Increments an event counter of the report.
     pub(crate) fn count(&self, what: &'static str) {
         *self.state().counts.entry(what).or_default() += 1;
     }
 
-    /// Notes who leads a term: no term has two leaders.
+    /// Records the leader of a term, and checks that no term has two leaders.
     pub(crate) fn leads(&self, node: u64, term: u64) {
         let known = *self.state().leaders.entry(term).or_insert(node);
         if known != node {
             self.problem(format_args!(
-                "nodes {known} and {node} both lead term {term}"
+                "nodes {known} and {node} were both leader in term {term}"
             ));
         }
     }
 
-    /// Notes the checksum that a node has at an index: all have the same.
+    /// Records a node's checksum at an index, and checks that all nodes agree.
     pub(crate) fn checksum(&self, node: u64, index: u64, checksum: u64) {
         let known = *self
             .state()
@@ -170,7 +172,8 @@ impl World {
         if known.0 != checksum {
             let (theirs, other) = known;
             self.problem(format_args!(
-                "at index {index} node {node} has checksum {checksum:016x}, node {other} {theirs:016x}"
+                "checksum mismatch at index {index}: node {node} has {checksum:016x}, node \
+                 {other} has {theirs:016x}"
             ));
         }
     }
@@ -203,7 +206,7 @@ impl World {
         state.abandoned = abandoned.into_values().map(|known| known.0).collect();
     }
 
-    /// Lets a fault aim at the load that is about to begin.
+    /// Announces that a load is about to begin, so that a fault can target it.
     pub(crate) fn announce_load(&self) {
         self.state().load_began = true;
     }

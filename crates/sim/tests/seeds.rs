@@ -1,14 +1,15 @@
-//! A few seeds within `cargo test`; the many are `cargo xtask sim` and `cargo xtask differential`.
+//! A few seeds as part of `cargo test`. `cargo xtask sim` and `cargo xtask differential` run many
+//! more.
 
 #[test]
-fn a_simulation_keeps_every_promise() {
+fn simulation_finds_no_violation() {
     let report = sqlrep_sim::run(5);
     assert_eq!(report.problems, Vec::<String>::new());
     assert!(report.acknowledged > 200, "{}", report.acknowledged);
 }
 
 #[test]
-fn generated_statements_do_what_they_do_in_sqlite() {
+fn generated_statements_behave_as_in_sqlite() {
     let mut statements = 0;
     for seed in 1..=20 {
         let compared = sqlrep_sim::differential(seed);

@@ -1,4 +1,5 @@
-//! The bank: every read shows exactly the transfers that it lists, and the acknowledged ones among them.
+//! The bank check: the balances in every read match exactly the transfers that the read lists, and
+//! the list includes every transfer that was acknowledged before the read.
 
 use crate::client::{ACCOUNTS, BALANCE};
 use crate::history::{Ask, Call, Told};
@@ -60,8 +61,10 @@ fn check_read(
     let mut expected: Vec<i64> = (0..ACCOUNTS).map(|_| BALANCE).collect();
     for number in numbers {
         match transfers.get(number) {
-            None => wrong("was never asked for", *number),
-            Some(transfer) if transfer.call.refused() => wrong("was refused and is there", *number),
+            None => wrong("was never requested", *number),
+            Some(transfer) if transfer.call.refused() => {
+                wrong("is present although it was rejected", *number)
+            }
             Some(transfer) => {
                 *account(&mut expected, transfer.from) -= transfer.amount;
                 *account(&mut expected, transfer.to) += transfer.amount;
@@ -69,22 +72,22 @@ fn check_read(
         }
     }
     for pair in numbers.windows(2).filter(|pair| pair[0] == pair[1]) {
-        wrong("is there twice", pair[0]);
+        wrong("is present twice", pair[0]);
     }
     for (number, transfer) in transfers {
         let due = level != ReadLevel::None && transfer.call.done() && transfer.call.before(read);
         if due && numbers.binary_search(number).is_err() {
-            wrong("was acknowledged and is missing", *number);
+            wrong("is missing although it was acknowledged", *number);
         }
     }
     if balances != expected {
         world.problem(format_args!(
-            "balances {balances:?} don't follow from the transfers, {expected:?} do: {} at {:?}",
+            "balances are {balances:?}, but the transfers imply {expected:?}; read by {} at {:?}",
             read.client, read.begun
         ));
     }
 }
 
 fn account(balances: &mut [i64], account: u64) -> &mut i64 {
-    &mut balances[usize::try_from(account).expect("a small number")]
+    &mut balances[usize::try_from(account).expect("an account number fits in usize")]
 }

@@ -1,5 +1,6 @@
-//! The counter: sessions read it and write back one more. Each value is told once, in the order of those who ask one
-//! after the other, and strict reads see what was told before them, and no more than was asked for.
+//! The counter check. Sessions read the counter and write it back incremented. Each value is
+//! returned by at most one increment, and values increase in real-time order. A linearizable read
+//! sees every earlier increment, and no more increments than were attempted.
 
 use crate::history::{Ask, Call, Told};
 use crate::world::World;
@@ -12,7 +13,7 @@ fn value(call: &Call) -> Option<u64> {
     }
 }
 
-/// Checks every increment, and every read.
+/// Checks every increment and every read.
 pub(crate) fn check(world: &World, calls: &[Call]) {
     let of = |call: &&Call| matches!(call.ask, Ask::Count { .. } | Ask::Counter);
     let calls: Vec<&Call> = calls.iter().filter(of).collect();
@@ -25,7 +26,7 @@ pub(crate) fn check(world: &World, calls: &[Call]) {
     }
 }
 
-/// No value is told to two.
+/// Checks that no two increments return the same value.
 fn once(world: &World, counts: &[&Call]) {
     let mut known = BTreeMap::new();
     for call in counts {
@@ -33,13 +34,14 @@ fn once(world: &World, counts: &[&Call]) {
             && let Some(other) = known.insert(value, call)
         {
             world.problem(format_args!(
-                "two sessions counted to {value}: {other:?} and {call:?}"
+                "two sessions incremented the counter to {value}: {other:?} and {call:?}"
             ));
         }
     }
 }
 
-/// Who comes later counts on from there, or reads at least that.
+/// Checks that after an increment, later increments return a greater value and later reads return
+/// at least the same value.
 fn in_order(world: &World, counts: &[&Call], calls: &[&Call]) {
     for early in counts {
         let Some(told) = value(early) else { continue };
@@ -47,14 +49,15 @@ fn in_order(world: &World, counts: &[&Call], calls: &[&Call]) {
             let least = told + u64::from(late.ask != Ask::Counter);
             if value(late).is_some_and(|later| later < least) {
                 world.problem(format_args!(
-                    "the counter goes back: {early:?}, later {late:?}"
+                    "the counter decreased: {early:?}, later {late:?}"
                 ));
             }
         }
     }
 }
 
-/// A read shows no more than those who may have counted by then.
+/// Checks that a read does not exceed the number of increments that may have committed before it
+/// ended.
 fn explained(world: &World, counts: &[&Call], read: &Call) {
     let may_have = counts
         .iter()
@@ -62,7 +65,7 @@ fn explained(world: &World, counts: &[&Call], read: &Call) {
         .count();
     if value(read).is_some_and(|value| usize::try_from(value).is_ok_and(|value| value > may_have)) {
         world.problem(format_args!(
-            "{may_have} sessions may have counted, and the counter shows more: {read:?}"
+            "the counter exceeds the {may_have} increments that may have committed: {read:?}"
         ));
     }
 }
@@ -99,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_update_and_a_lost_value_are_found() {
+    fn lost_updates_and_invalid_reads_are_detected() {
         let told = Told::Value;
         let unknown = || Told::Unknown(String::new());
         let refused = || Told::Refused(String::new());
@@ -108,10 +111,10 @@ mod tests {
         assert_eq!(problems(&[count(0, unknown()), read(20, 0)]), [""; 0]);
         for (bad, what) in [
             ([count(0, told(1)), count(1, told(1))], "two sessions"),
-            ([count(0, told(2)), count(10, told(1))], "goes back"),
-            ([count(0, told(1)), read(10, 0)], "goes back"),
-            ([count(0, refused()), read(10, 1)], "shows more"),
-            ([read(0, 1), count(10, told(1))], "shows more"),
+            ([count(0, told(2)), count(10, told(1))], "counter decreased"),
+            ([count(0, told(1)), read(10, 0)], "counter decreased"),
+            ([count(0, refused()), read(10, 1)], "counter exceeds"),
+            ([read(0, 1), count(10, told(1))], "counter exceeds"),
         ] {
             let found = problems(&bad);
             assert!(

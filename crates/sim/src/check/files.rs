@@ -1,4 +1,5 @@
-//! The files that nodes left behind after an orderly stop: whole for the store, and for a plain SQLite without us.
+//! Checks the files that nodes leave after a graceful shutdown. They must pass the integrity checks
+//! of both the store and plain SQLite.
 
 use crate::machine::{Machine, name};
 use crate::world::World;
@@ -7,13 +8,13 @@ use sqlrep_store::{Options, Store};
 use sqlrep_vfs::rusqlite::{self, Connection};
 use std::sync::Arc;
 
-/// Checks every node's files, and that files of one position are equal.
+/// Checks the files of every node, and that files at the same log position are identical.
 pub(crate) fn check(world: &World, machines: &[Machine]) {
     let mut found: Vec<(u64, Base)> = Vec::new();
     for machine in machines {
         match base(machine) {
             Ok(base) => found.push((machine.number, base)),
-            // A flipped bit that nobody has read yet is still there.
+            // A flipped bit remains in the file if the node never read the page.
             Err(Unsound { generation, what }) if machine.rotten() == Some(generation) => {
                 world.note(format_args!("{}'s files: {what}", name(machine.number)));
             }
@@ -24,7 +25,7 @@ pub(crate) fn check(world: &World, machines: &[Machine]) {
     }
     for (node, base) in &found {
         world.note(format_args!(
-            "{} leaves {} bytes of generation {}, {}, {:016x}",
+            "{} left {} bytes of generation {}, {}, {:016x}",
             name(*node),
             base.bytes.len(),
             base.generation,
@@ -42,13 +43,13 @@ pub(crate) fn check(world: &World, machines: &[Machine]) {
 }
 
 struct Base {
-    /// Above 1: made from a leader's snapshot.
+    /// A generation above 1 was installed from a leader's snapshot.
     generation: u64,
     position: String,
     bytes: Vec<u8>,
 }
 
-/// Files that aren't whole; the generation is 0 where none could be opened.
+/// A description of corrupt files. The generation is 0 if the store could not be opened.
 struct Unsound {
     generation: u64,
     what: String,
@@ -68,7 +69,7 @@ fn base(machine: &Machine) -> Result<Base, Unsound> {
 fn of_store(disk: &SimulatedDisk, store: &Store) -> Result<Base, String> {
     let wrong = store.verify_pages().map_err(|error| error.to_string())?;
     if !wrong.is_empty() {
-        return Err(format!("pages {wrong:?} don't fit their checksums"));
+        return Err(format!("pages {wrong:?} do not match their checksums"));
     }
     let position = format!("{:?}", store.durable().position);
     let bytes = main_file(disk, store.generation())?;
@@ -87,7 +88,7 @@ fn main_file(disk: &SimulatedDisk, generation: u64) -> Result<Vec<u8>, String> {
         .into_iter()
         .find(|path| path.ends_with(&suffix));
     path.and_then(|path| disk.read_file(&path))
-        .ok_or_else(|| format!("there is no {suffix} among {:?}", disk.list_all()))
+        .ok_or_else(|| format!("{suffix} not found among {:?}", disk.list_all()))
 }
 
 /// Opens a database in memory and runs SQLite's integrity check.

@@ -1,4 +1,5 @@
-//! Unique ids: what was acknowledged is there once, what was refused never, what is unknown at most once.
+//! The unique ID check: an acknowledged insert is present exactly once, a rejected insert never,
+//! and an insert with an unknown outcome at most once.
 
 use crate::history::{Ask, Call, Told};
 use crate::world::World;
@@ -13,7 +14,7 @@ pub(crate) fn check(world: &World, calls: &[Call]) {
             writer.extend(ids.iter().map(|id| (*id, call)));
         }
         if matches!(call.ask, Ask::InsertRefused { .. }) && call.told() == Some(&Told::Done) {
-            world.problem(format_args!("done instead of refused: {call:?}"));
+            world.problem(format_args!("an insert that must fail succeeded: {call:?}"));
         }
     }
     for read in calls {
@@ -38,13 +39,13 @@ fn check_read(
         ));
     };
     for pair in ids.windows(2).filter(|pair| pair[0] == pair[1]) {
-        wrong("is there twice", pair[0]);
+        wrong("is present twice", pair[0]);
     }
     for id in ids {
         match writer.get(id) {
             None => wrong("was never written", *id),
             Some(call) if call.refused() || matches!(call.ask, Ask::InsertRefused { .. }) => {
-                wrong("was refused and is there", *id);
+                wrong("is present although it was rejected", *id);
             }
             Some(_) => {}
         }
@@ -52,13 +53,13 @@ fn check_read(
     for (id, call) in writer {
         let due = level != ReadLevel::None && call.done() && call.before(read);
         if due && ids.binary_search(id).is_err() {
-            wrong("was acknowledged and is missing", *id);
+            wrong("is missing although it was acknowledged", *id);
         }
         halves(call, ids, &wrong);
     }
 }
 
-/// Ids of one transaction are there together.
+/// Checks atomicity: either all IDs of a transaction are present, or none.
 fn halves(call: &Call, ids: &[u64], wrong: &impl Fn(&str, u64)) {
     let Ask::Insert { ids: own } = &call.ask else {
         return;
@@ -66,6 +67,9 @@ fn halves(call: &Call, ids: &[u64], wrong: &impl Fn(&str, u64)) {
     let there = |id: &&u64| ids.binary_search(id).is_ok();
     let count = own.iter().filter(there).count();
     if count != 0 && count != own.len() {
-        wrong("is of a transaction that is there by half", own[0]);
+        wrong(
+            "belongs to a transaction that is only partly present",
+            own[0],
+        );
     }
 }

@@ -53,7 +53,8 @@ struct Journal<'a> {
 /// Checks every read and every restore of the journal.
 pub(crate) fn check(world: &World, calls: &[Call]) {
     let journal = Journal::new(world, calls);
-    // One fault shows in every later view; the first one explains it best.
+    // One violation appears in every later view. Report only the first, which is the most
+    // informative.
     let found = journal.views.iter().find_map(|view| {
         let problem = journal.check_view(view).err()?;
         Some((view.call, problem))
@@ -129,7 +130,7 @@ impl<'a> Journal<'a> {
         self.compare(view)
     }
 
-    /// Splits a view into whole writes, each of which may appear once.
+    /// Splits a view into complete writes, each of which may appear only once.
     fn parse(&self, view: &View<'_>) -> Result<Vec<usize>, String> {
         let (mut present, mut seen, mut rest) = (Vec::new(), BTreeSet::new(), view.ids);
         while let Some(id) = rest.first() {
@@ -143,7 +144,9 @@ impl<'a> Journal<'a> {
                 return Err(format!("a write is present twice: {call:?}"));
             }
             if self.writes[index].is_file() && !present.is_empty() {
-                return Err(format!("a file didn't replace the database: {call:?}"));
+                return Err(format!(
+                    "a file load did not replace the database: {call:?}"
+                ));
             }
             let after = rest.strip_prefix(ids);
             rest = after.ok_or_else(|| format!("a write is present in part: {call:?}"))?;
@@ -196,7 +199,7 @@ impl<'a> Journal<'a> {
         Ok(())
     }
 
-    /// Compares a view with the others. This finds loads that happened twice.
+    /// Compares a view with all earlier views. This detects loads that were applied twice.
     fn compare(&self, view: &View<'_>) -> Result<(), String> {
         let describe =
             |other: &View<'_>| format!("{} at {:?}", other.call.client, other.call.begun);
@@ -212,7 +215,7 @@ impl<'a> Journal<'a> {
                     && !view.is_restore
                     && same_base().any(|first| first.call.before(other.call));
                 if replaced_it {
-                    "a replaced database is back"
+                    "a replaced database has reappeared"
                 } else if other.ids.iter().any(|id| ids.contains(id)) {
                     "a write is present in two databases"
                 } else {
@@ -305,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_correct_history_passes() {
+    fn correct_history_passes() {
         let steps = [
             restore(&[]),
             durable(1),
@@ -328,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_repeated_and_reordered_queued_writes_are_found() {
+    fn lost_repeated_and_reordered_queued_writes_are_detected() {
         assert_found("missing", &[queued(&[1], Told::Done), read(&[])]);
         assert_found("twice", &[queued(&[1], Told::Done), read(&[1, 1])]);
         assert_found("in part", &[queued(&[1, 2], unknown()), read(&[1])]);
@@ -339,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn loads_that_differ_from_their_report_are_found() {
+    fn loads_that_contradict_their_response_are_detected() {
         let done = || text(&[1], Told::Done);
         assert_found("twice", &[done(), read(&[1, 1])]);
         assert_found("failed write", &[text(&[1], refused()), read(&[1])]);
@@ -351,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_loaded_twice_is_found() {
+    fn file_loaded_twice_is_detected() {
         let write = || text(&[2], Told::Done);
         assert_found("missing", &[slow_file(1), read(&[1]), write(), read(&[1])]);
         let steps = [slow_file(1), write(), read(&[1, 2]), read(&[1])];
@@ -360,11 +363,11 @@ mod tests {
         assert_found("two databases", &steps);
         let (first, second) = (slow_file(1), slow_file(2));
         let steps = [first, second, read(&[1]), read(&[2]), read(&[1])];
-        assert_found("is back", &steps);
+        assert_found("has reappeared", &steps);
     }
 
     #[test]
-    fn a_restore_without_a_durable_write_is_found() {
+    fn restore_missing_a_durable_write_is_detected() {
         assert_found("missing", &[durable(1), durable(2), restore(&[1])]);
         let steps = [file(1, Told::Done), durable(2), restore(&[1])];
         assert_found("missing", &steps);

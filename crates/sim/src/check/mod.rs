@@ -1,8 +1,8 @@
-//! What has to be true at the end, whatever happened before.
+//! The checks that must pass at the end of every simulation, whatever faults occurred.
 //!
-//! Registers are checked for linearizability ([`registers`]), ids, the bank and the counter for what was lost or invented, and
-//! the files that the nodes left by opening them ([`files`]).
-//! [`journal`] checks queued writes, loads and durable writes, and [`restores`] checks the backup.
+//! [`registers`] checks linearizability. [`ids`], [`bank`] and [`counter`] check for lost and
+//! spurious writes. [`files`] checks the integrity of the nodes' files. [`journal`] checks queued
+//! writes, loads and durable writes, and [`restores`] checks the backup.
 
 mod bank;
 mod counter;
@@ -16,7 +16,7 @@ use crate::history::{Ask, Call, JournalOp};
 use crate::machine::Machine;
 use crate::world::World;
 
-/// Fewer acknowledged calls tell nothing.
+/// Minimum number of acknowledged calls. With fewer, the checks would pass trivially.
 const ACKNOWLEDGED_MIN: usize = 20;
 
 /// Checks the history and the disks.

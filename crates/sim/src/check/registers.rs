@@ -1,8 +1,10 @@
-//! Registers: is there one order of all calls that explains every answer, and that respects who ended before who began?
+//! The linearizability check for registers (Herlihy and Wing, 1990). It searches for a total order
+//! of all calls that is consistent with every result and with real-time order.
 //!
-//! This is linearizability (Herlihy and Wing, 1990), decided by the search of Wing and Gong with Lowe's memory of states
-//! that failed. Values are unique, which keeps it small: a call whose end is unknown counts only if somebody saw its
-//! value, and then it took effect before the first of those who saw it was answered. One that nobody saw explains nothing.
+//! The algorithm is that of Wing and Gong, with Lowe's memoization of failed states. Written values
+//! are unique, which keeps the search small. A write with an unknown outcome is included only if
+//! some call observed its value, and it must then have taken effect before the first such call
+//! returned. A write that no call observed cannot affect any result, so it is omitted.
 
 use crate::client::REGISTERS;
 use crate::history::{Ask, Call, Told};
@@ -10,16 +12,16 @@ use crate::world::World;
 use sqlrep_core::ReadLevel;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One call on one register, reduced to what matters.
+/// One call on one register, reduced to the data that the search needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Step {
-    /// Ticks.
+    /// The start time, in ticks.
     begun: u128,
     ended: u128,
-    /// What it found; none if it doesn't matter.
+    /// The value that the register must hold before the call, or `None` for any value.
     found: Option<u64>,
     left: Option<u64>,
-    /// Which call of the history it is.
+    /// The index of the call in the history.
     call: usize,
 }
 
@@ -31,13 +33,15 @@ pub(crate) fn check(world: &World, calls: &[Call]) {
         if let Err(stuck) = linearize(&steps) {
             let shown: Vec<&Call> = stuck.iter().map(|call| &calls[*call]).collect();
             world.problem(format_args!(
-                "register {register} isn't linearizable; none of these can come next: {shown:#?}"
+                "register {register} is not linearizable; none of these calls can be ordered \
+                 next: {shown:#?}"
             ));
         }
     }
 }
 
-/// A value read is one that was written and not refused, at every level.
+/// Checks that every value read, at any consistency level, comes from a write that was not
+/// rejected.
 fn invented(world: &World, calls: &[Call], register: u64) {
     let mut writers = BTreeMap::new();
     for call in calls {
@@ -51,7 +55,8 @@ fn invented(world: &World, calls: &[Call], register: u64) {
         };
         if writers.get(&value).is_none_or(|writer| writer.refused()) {
             world.problem(format_args!(
-                "register {register} shows {value}: {call:?}, from {:?}",
+                "register {register} returned {value}, which no accepted write stored: {call:?}, \
+                 writer {:?}",
                 writers.get(&value)
             ));
         }
@@ -71,7 +76,7 @@ fn written(call: &Call, register: u64) -> Option<u64> {
     }
 }
 
-/// The value that a call showed its client.
+/// Returns the register value that a call returned to its client.
 fn seen(call: &Call, register: u64) -> Option<u64> {
     match (&call.ask, call.told()?) {
         (
@@ -82,7 +87,7 @@ fn seen(call: &Call, register: u64) -> Option<u64> {
     }
 }
 
-/// The calls that an order has to explain.
+/// Returns the calls that the linearization must include.
 fn steps(calls: &[Call], register: u64) -> Vec<Step> {
     let mut observed: BTreeMap<u64, u128> = BTreeMap::new();
     for call in calls {
@@ -94,15 +99,15 @@ fn steps(calls: &[Call], register: u64) -> Vec<Step> {
             }
         );
         if let (Some(value), true) = (seen(call, register), strict) {
-            let (ended, _) = call.ended.as_ref().expect("who saw something was answered");
+            let (ended, _) = call.ended.as_ref().expect("a call with a result has ended");
             let first = observed.entry(value).or_insert(u128::MAX);
             *first = (*first).min(ended.as_millis());
         }
-        // Whoever compared successfully saw the old value too.
+        // A successful compare-and-set has also observed the old value.
         if let (Ask::Compare { old, new, .. }, Some(value)) = (&call.ask, seen(call, register))
             && value == *new
         {
-            let (ended, _) = call.ended.as_ref().expect("who saw something was answered");
+            let (ended, _) = call.ended.as_ref().expect("a call with a result has ended");
             let first = observed.entry(*old).or_insert(u128::MAX);
             *first = (*first).min(ended.as_millis());
         }
@@ -146,7 +151,7 @@ fn step(number: usize, call: &Call, register: u64, observed: &BTreeMap<u64, u128
         },
         _ => return None,
     };
-    // A call that may or may not have had its effect has had it if somebody saw it.
+    // A call with an unknown outcome must have taken effect if another call observed its value.
     let ended = if call.done() {
         ended?
     } else {
@@ -161,7 +166,8 @@ fn step(number: usize, call: &Call, register: u64, observed: &BTreeMap<u64, u128
     })
 }
 
-/// Looks for an order; the error names the calls at which the longest attempt got stuck.
+/// Searches for a linearization. On failure, returns the calls at which the longest attempt
+/// stopped.
 fn linearize(steps: &[Step]) -> Result<(), Vec<usize>> {
     let mut steps = steps.to_vec();
     steps.sort_by_key(|step| (step.begun, step.call));
@@ -180,19 +186,19 @@ fn linearize(steps: &[Step]) -> Result<(), Vec<usize>> {
 }
 
 struct Search<'a> {
-    /// By begin.
+    /// The steps, sorted by start time.
     steps: &'a [Step],
     done: Vec<bool>,
     count: usize,
-    /// Sets of done steps, by their first open one and those done behind it, with the value they leave: no order goes on
-    /// from there.
+    /// The visited states, from which no linearization exists. A state consists of the first
+    /// pending step, the completed steps after it, and the register value.
     failed: BTreeSet<(usize, Vec<usize>, u64)>,
-    /// Most steps done, and the candidates there.
+    /// The largest number of steps ordered so far, and the candidate calls at that point.
     best: (usize, Vec<usize>),
 }
 
 impl Search<'_> {
-    /// Depth first, without recursion: histories are long.
+    /// Runs a depth-first search. It is iterative, because histories are too long for recursion.
     fn go(&mut self) -> bool {
         let mut value = 0;
         let mut path: Vec<(usize, u64)> = Vec::new();
@@ -243,8 +249,9 @@ impl Search<'_> {
         (first, behind.collect(), value)
     }
 
-    /// Open steps that may come next: none open ended before they began, and the value is what they found. The likeliest
-    /// last: it is tried first.
+    /// Returns the pending steps that may come next: those that expect the current value and that
+    /// no other pending step precedes in real time. The most promising step is last, and is tried
+    /// first.
     fn candidates(&mut self, value: u64) -> Vec<usize> {
         let first = self.first_open();
         let mut limit = u128::MAX;
@@ -266,7 +273,8 @@ impl Search<'_> {
         open.retain(|number| self.steps[*number].found.is_none_or(|found| found == value));
         open.sort_by_key(|number| {
             let step = &self.steps[*number];
-            // Reads change nothing: they can't be wrong now and right later.
+            // Try reads first: a read changes nothing, so ordering a matching read now is always
+            // safe.
             (step.left.is_none(), u128::MAX - step.ended)
         });
         open
@@ -288,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_read_is_found() {
+    fn stale_read_is_detected() {
         let write = step(0, 0, 10, None, Some(1));
         assert!(linearize(&[write.clone(), step(1, 11, 12, Some(1), None)]).is_ok());
         assert!(linearize(&[write.clone(), step(1, 10, 12, Some(0), None)]).is_ok());
@@ -299,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn two_comparisons_of_one_value_cannot_both_succeed() {
+    fn two_compare_and_sets_of_the_same_value_cannot_both_succeed() {
         let both = |old| {
             [
                 step(0, 0, 10, Some(0), Some(1)),
@@ -311,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_do_not_go_back_between_concurrent_writes() {
+    fn reads_cannot_alternate_between_concurrent_writes() {
         let writes = [
             step(0, 0, 100, None, Some(1)),
             step(1, 0, 100, None, Some(2)),

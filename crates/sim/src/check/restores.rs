@@ -21,10 +21,10 @@ use tokio::runtime::{Builder, Runtime};
 const RESTORE: &str = "restores";
 const MERGED: &str = "restores from merged files";
 const OLDER: &str = "restores of an older state";
-const AFTER_SET_BACK: &str = "restores after a set-back";
+const AFTER_SET_BACK: &str = "restores after a rewind";
 const REPAIRED: &str = "damaged backups that were repaired";
 
-/// Counters of what was restored.
+/// Counters of the kinds of restores that were checked.
 pub(crate) const COUNTERS: [&str; 5] = [RESTORE, MERGED, OLDER, AFTER_SET_BACK, REPAIRED];
 
 /// Maximum time between two restores while the backup changes, in milliseconds.
@@ -50,7 +50,7 @@ pub(crate) struct Restores {
     next: Duration,
     /// The version of the bucket that was restored last.
     version: u64,
-    /// The checksum of that restore.
+    /// The checksum of the last restore.
     newest: Option<u64>,
     failed: bool,
 }
@@ -79,12 +79,14 @@ impl Restores {
         }
     }
 
-    /// Whether the last restore gave the state with `checksum`, and the backup is unchanged.
+    /// Returns whether the last restore yielded the state with `checksum` and the backup has not
+    /// changed since.
     pub(crate) fn has_restored(&self, checksum: u64) -> bool {
         self.newest == Some(checksum) && self.bucket.version() == self.version
     }
 
-    /// Counts that the backup is complete at the end of the simulation.
+    /// Counts a repair if the backup was damaged. Called once the backup is complete at the end of
+    /// the simulation.
     pub(crate) fn count_repair(&self) {
         if self.bucket.was_damaged() {
             self.world.count(REPAIRED);
@@ -108,7 +110,7 @@ impl Restores {
         let was_damaged = self.bucket.was_damaged();
         let (plan, bytes) = match self.restore(Goal::Newest) {
             Ok(restored) => restored,
-            // Until the repair, it is enough that the restore reports the damage.
+            // Until the backup is repaired, it is acceptable for the restore to fail.
             Err(_) if was_damaged => return Ok(()),
             Err(BackupError::Empty { .. }) => {
                 self.record(Vec::new());
@@ -133,12 +135,12 @@ impl Restores {
             self.world.count(AFTER_SET_BACK);
         }
         match lineage {
-            // Deleted files take acknowledged writes with them.
+            // Damage to the backup can destroy acknowledged writes, so the journal is not checked.
             _ if was_damaged => {}
             Lineage::Current => self.record(database.journal),
             Lineage::Abandoned if durable_since_set_back => {
                 return Err(format!(
-                    "the restore of {txid} is from before the set-back and lacks a durable write"
+                    "the restore of {txid} is from before the rewind and lacks a durable write"
                 ));
             }
             Lineage::Abandoned => {}
@@ -149,7 +151,8 @@ impl Restores {
         Ok(())
     }
 
-    /// An older state may have expired, but a restore that succeeds must be right.
+    /// Restores an older state. The state may have expired, but a successful restore must be
+    /// correct.
     fn check_older(&self, txid: Txid) -> Result<(), String> {
         if let Ok((plan, bytes)) = self.restore(Goal::Until(txid)) {
             verify(&self.world, plan.txid, &bytes)?;
@@ -179,7 +182,7 @@ impl Restores {
 
 fn read_file(directory: &Path) -> Result<Vec<u8>, DiskError> {
     let file = RealDisk::read_only(directory)?.open(FILE, OpenMode::Existing)?;
-    let mut bytes = vec![0; usize::try_from(file.size()?).expect("a small file")];
+    let mut bytes = vec![0; usize::try_from(file.size()?).expect("the file size fits in usize")];
     file.read_exact_at(0, &mut bytes)?;
     Ok(bytes)
 }
@@ -280,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_committed_state_passes_and_its_journal_is_recorded() {
+    fn committed_state_passes_and_its_journal_is_recorded() {
         let world = World::new(1);
         commit(&world, 1, &file(7));
         assert_eq!(problems(&world, file(7), true), [""; 0]);
@@ -288,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn uncommitted_corrupt_and_failing_restores_are_found() {
+    fn uncommitted_corrupt_and_failing_restores_are_detected() {
         let mut corrupt = file(7);
         corrupt[PAGE_BYTES as usize] ^= 0xff;
         for (what, stored, keep_base) in [
@@ -303,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn an_abandoned_state_passes_only_until_the_next_durable_write() {
+    fn abandoned_state_passes_only_until_the_next_durable_write() {
         let world = World::new(1);
         let copy = world.save();
         commit(&world, 1, &file(7));
@@ -313,6 +316,6 @@ mod tests {
         let write = Ask::Journal(JournalOp::Append { ids, route });
         let call = world.history.begin("", write, now);
         world.history.end(call, now, Told::BackedUp);
-        assert_found("before the set-back", &problems(&world, file(7), true));
+        assert_found("before the rewind", &problems(&world, file(7), true));
     }
 }

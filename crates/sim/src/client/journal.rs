@@ -31,7 +31,7 @@ const LONG_TEXT: &str = "long texts loaded";
 const FILE: &str = "files loaded";
 const FAILED_LOAD: &str = "loads that were rejected";
 
-/// Counters of what this client achieved.
+/// Counters of the operations that this client completed.
 pub(crate) const COUNTERS: [&str; 7] = [
     DURABLE,
     QUEUED,
@@ -42,13 +42,13 @@ pub(crate) const COUNTERS: [&str; 7] = [
     FAILED_LOAD,
 ];
 
-/// The client doesn't stop before this many of its calls were acknowledged.
+/// Minimum number of acknowledged calls before the client stops.
 const ACKNOWLEDGED_MIN: u64 = 8;
 
 /// Number of filler statements that make the reply too large to be kept for a retry.
 const LARGE_REPLY: usize = 400;
 
-/// Number of filler statements that make a text run on a copy of the database.
+/// Number of filler statements that make a SQL load run on a copy of the database.
 const LONG: usize = 1_100;
 
 /// Size of a file that is replicated in more than one part.
@@ -75,7 +75,8 @@ pub(crate) struct JournalClient {
     database: Arc<dyn Database>,
     draw: Draw,
     name: String,
-    /// Queued calls without a known outcome. A later acknowledged `wait` vouches for them.
+    /// Queued calls without a known outcome. A later acknowledged `wait` confirms that they
+    /// committed.
     accepted: Vec<usize>,
     acknowledged: u64,
 }
@@ -101,7 +102,7 @@ impl JournalClient {
         }
     }
 
-    /// Works until the faults are over, then verifies that every route works again.
+    /// Sends requests until the faults are over, then verifies that every route works again.
     pub(crate) async fn run(mut self) {
         let create = json(&[CREATE.to_owned()]);
         while self.post(&self.execute(""), None, create.clone()).await != Told::Done {
@@ -153,7 +154,7 @@ impl JournalClient {
         (0..count).map(|_| self.world.unique()).collect()
     }
 
-    /// Returns the target of a write with the additional `parameters`.
+    /// Returns the request target of a write, with the additional query `parameters`.
     fn execute(&self, parameters: &str) -> String {
         let timeout = self.draw.millis(300, 4_000).as_millis();
         format!("/db/execute?timeout={timeout}ms{parameters}")
@@ -332,7 +333,7 @@ fn inserts(ids: &[u64]) -> Vec<String> {
     ids.iter().map(insert).collect()
 }
 
-/// Encodes statements that contain nothing to escape.
+/// Encodes statements as a JSON array. They must not contain characters that need escaping.
 fn json(sql: &[String]) -> Vec<u8> {
     format!("[\"{}\"]", sql.join("\",\"")).into()
 }

@@ -1,7 +1,9 @@
-//! Clients beside a node: registers, ids, a bank and a counter, all from the seed, every call in the history.
+//! The clients that run on each machine. They generate operations on registers, unique IDs, a bank
+//! and a counter from the seed, and record every call in the history.
 //!
-//! Each value, id and transfer is used once in a simulation, so that whoever reads one knows which call it is from.
-//! A client dies with its node; what it waited for then stays open in the history.
+//! Each value, ID and transfer number is used only once per simulation, so any value that is read
+//! identifies the call that wrote it. A client is killed together with its node, and its pending
+//! call then has no result in the history.
 
 pub(crate) mod journal;
 mod session;
@@ -19,23 +21,25 @@ use std::time::Duration;
 
 pub(crate) use session::{HOW_SESSIONS_END, Lent};
 
-/// Registers, numbered from 0.
+/// Number of registers. Their IDs start at 0.
 pub(crate) const REGISTERS: u64 = 3;
-/// Accounts, numbered from 0.
+/// Number of accounts. Their IDs start at 0.
 pub(crate) const ACCOUNTS: u64 = 4;
-/// What each account begins with.
+/// The initial balance of each account.
 pub(crate) const BALANCE: i64 = 100;
 
-/// A call answers within its own limit and this much.
+/// Time by which a call may exceed its own timeout.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// So often is a write sent again whose outcome nobody knows.
+/// Number of retries for a write with an unknown outcome.
 const REPETITIONS: usize = 2;
 
-/// By this name [`Report::counts`](crate::Report::counts) has them.
-pub(crate) const FAILED_INSIDE: &str = "statements that failed inside";
+/// The name in [`Report::counts`](crate::Report::counts) for statements that caused an internal
+/// error.
+pub(crate) const FAILED_INSIDE: &str = "statements with an internal error";
 
-/// By the first rules it ends a savepoint that isn't there, and whoever follows it panics.
+/// A statement that panics under the first version of the SQL rules, where it is tracked as
+/// releasing a savepoint that does not exist.
 const PANICS: &str = "EXPLAIN RELEASE nowhere";
 
 pub(crate) struct Client {
@@ -46,9 +50,9 @@ pub(crate) struct Client {
     name: String,
     first: bool,
     ballast_bytes: usize,
-    /// Whether a statement may.
+    /// Whether this client may send the statement that panics.
     panics: bool,
-    /// What each register was last seen to hold.
+    /// The last value that this client saw in each register.
     seen: Vec<u64>,
 }
 
@@ -74,7 +78,7 @@ impl Client {
         }
     }
 
-    /// Works until the story is over.
+    /// Runs operations until the simulation reaches its quiet stage.
     pub(crate) async fn run(mut self) {
         self.set_up().await;
         self.world.set_formed();
@@ -91,7 +95,7 @@ impl Client {
         }
     }
 
-    /// One call, or the rest of a session that another client left.
+    /// Performs one call, or finishes a session that another client started.
     async fn work(&mut self) {
         if let Some(lent) = self.world.borrow() {
             return self.take_over(lent).await;
@@ -106,7 +110,7 @@ impl Client {
         }
     }
 
-    /// Makes the tables; every client tries, until it was told that they are there.
+    /// Creates the tables. Every client retries this until it succeeds.
     async fn set_up(&self) {
         let mut sql = vec![
             "CREATE TABLE IF NOT EXISTS registers (id INTEGER PRIMARY KEY, v INT)".to_owned(),
@@ -156,7 +160,7 @@ impl Client {
             },
             15..30 => Ask::Compare {
                 register,
-                old: self.seen[usize::try_from(register).expect("a small number")],
+                old: self.seen[usize::try_from(register).expect("a register ID fits in usize")],
                 new: self.world.unique(),
             },
             30..50 => Ask::Read { register, level },
@@ -190,18 +194,18 @@ impl Client {
             number: self.world.unique(),
             from,
             to: (from + 1 + self.draw.below(ACCOUNTS - 1)) % ACCOUNTS,
-            amount: i64::try_from(1 + self.draw.below(60)).expect("a small number"),
+            amount: i64::try_from(1 + self.draw.below(60)).expect("the amount fits in i64"),
             way,
         }
     }
 
-    /// Notes that a call begins; answers its number.
+    /// Records the start of a call and returns its index in the history.
     fn begins(&self, ask: &Ask) -> usize {
         let now = self.world.now();
         self.world.history.begin(&self.name, ask.clone(), now)
     }
 
-    /// Notes how it ended.
+    /// Records the result of a call.
     fn ends(&self, number: usize, ask: &Ask, told: &Told) {
         let now = self.world.now();
         self.world.history.end(number, now, told.clone());
@@ -216,7 +220,7 @@ impl Client {
         if let (Ask::Compare { register, .. } | Ask::Read { register, .. }, Told::Value(value)) =
             (&ask, &told)
         {
-            self.seen[usize::try_from(*register).expect("a small number")] = *value;
+            self.seen[usize::try_from(*register).expect("a register ID fits in usize")] = *value;
         }
         told
     }
@@ -280,7 +284,7 @@ impl Client {
                 self.write(&sql).await
             }
             Ask::Bank { level } => {
-                // One statement: each of a query's statements may see a newer state.
+                // Use a single statement, because each statement of a query may see a newer state.
                 let sql = [
                     "SELECT balance FROM accounts UNION ALL SELECT number FROM (SELECT number \
                             FROM transfers ORDER BY number)"
@@ -290,7 +294,7 @@ impl Client {
                     .await
             }
             Ask::Counter => self.counter().await,
-            Ask::Count { .. } => unreachable!("it takes a session"),
+            Ask::Count { .. } => unreachable!("increments run in a session"),
             Ask::Journal(_) => unreachable!("the journal has its own client"),
         }
     }
@@ -311,14 +315,15 @@ impl Client {
                 None => read(&reply),
             },
             Err(error) if error.retry() == Retry::Ambiguous => Told::Unknown(error.to_string()),
-            // Done, but what came of it isn't known any more.
+            // The write was executed, but its result is no longer stored.
             Err(error @ WriteError::ReplyNotKept { .. }) => Told::Unknown(error.to_string()),
             Err(error) => Told::Refused(error.to_string()),
         }
     }
 
-    /// Half of the writes carry a key, and are sent again under it while nobody knows what became of them. Then only a
-    /// reply ends the doubt: a repetition that was refused says nothing of the first one.
+    /// Executes a write. Half of all writes have an idempotency key and are retried while their
+    /// outcome is unknown. Only a reply resolves that outcome, because a rejected retry says
+    /// nothing about the first attempt.
     async fn repeated(&self, sql: &[String], shape: Shape) -> Result<Reply, WriteError> {
         let key = self.draw.chance(50).then(|| self.world.unique());
         let key = key.map(|number| IdempotencyKey::new(&number.to_string()).expect("digits"));
@@ -338,7 +343,7 @@ impl Client {
         Err(doubt)
     }
 
-    /// One transaction.
+    /// Executes the statements as one transaction.
     async fn execute(
         &self,
         sql: &[String],
@@ -390,7 +395,8 @@ impl Client {
                 None => read(&answer.reply),
             },
             Err(error) => {
-                // Other levels may tell what the leader said of itself.
+                // At other consistency levels, the error may come from the leader instead of this
+                // node.
                 if level == ReadLevel::None && matches!(error, ReadError::Quarantined) {
                     self.machine.out_of_service();
                 }
@@ -399,20 +405,21 @@ impl Client {
         }
     }
 
-    /// Waits for an answer; one that comes too late, or not at all, is a broken promise.
+    /// Awaits `work`, and records a violation if it exceeds its timeout by more than [`GRACE`].
     async fn in_time<T>(&self, what: &str, limit: Duration, work: impl Future<Output = T>) -> T {
         let mut work = Box::pin(work);
         if let Ok(done) = tokio::time::timeout(limit + GRACE, &mut work).await {
             return done;
         }
         self.world.problem(format_args!(
-            "{}: a {what} that may wait {limit:?} isn't answered {GRACE:?} later",
+            "{}: a {what} with a timeout of {limit:?} had not returned {GRACE:?} after that \
+             timeout",
             self.name
         ));
         work.await
     }
 
-    /// A write and a strict read of everything, tried until both are served.
+    /// Performs a write and linearizable reads of all data, retrying until they succeed.
     async fn serve(&mut self) {
         let register = self.draw.below(REGISTERS);
         loop {
@@ -426,7 +433,7 @@ impl Client {
         self.machine.set_served();
     }
 
-    /// Strict reads of everything, each tried until it is answered.
+    /// Performs linearizable reads of all data, retrying each until it succeeds.
     async fn read_all(&mut self) {
         let level = ReadLevel::Linearizable;
         let mut asks: Vec<Ask> = vec![Ask::Ids { level }, Ask::Bank { level }, Ask::Counter];
@@ -439,14 +446,14 @@ impl Client {
     }
 }
 
-/// One statement per id. The ballast makes entries large.
+/// Returns one INSERT per ID, padded with a comment to make the log entries large.
 fn inserts(ids: &[u64], ballast_bytes: usize) -> Vec<String> {
     let ballast = "-".repeat(ballast_bytes);
     let insert = |id| format!("INSERT INTO ids (id) VALUES ({id}) -- {ballast}");
     ids.iter().map(insert).collect()
 }
 
-/// The first error, if there is one.
+/// Returns the message of the first failed statement, if any.
 fn failed(reply: &Reply) -> Option<String> {
     reply.outcomes.iter().find_map(|outcome| match outcome {
         Outcome::Failed(error) => Some(error.message.clone()),
@@ -457,25 +464,25 @@ fn failed(reply: &Reply) -> Option<String> {
 fn numbers(outcome: &Outcome) -> Vec<u64> {
     integers(outcome)
         .into_iter()
-        .map(|value| u64::try_from(value).expect("only counted numbers are written"))
+        .map(|value| u64::try_from(value).expect("clients write only non-negative numbers"))
         .collect()
 }
 
 fn integers(outcome: &Outcome) -> Vec<i64> {
     let Outcome::Rows(rows) = outcome else {
-        panic!("a query without error has rows: {outcome:?}");
+        panic!("expected rows, got {outcome:?}");
     };
     let integer = |row: &Vec<Value>| match row[0] {
         Value::Integer(value) => value,
-        ref other => panic!("only integers are written: {other:?}"),
+        ref other => panic!("expected an integer, got {other:?}"),
     };
     rows.values.iter().map(integer).collect()
 }
 
 fn bank(outcome: &Outcome) -> Told {
     let mut balances = integers(outcome);
-    let accounts = usize::try_from(ACCOUNTS).expect("a small number");
+    let accounts = usize::try_from(ACCOUNTS).expect("the number of accounts fits in usize");
     let transfers = balances.split_off(accounts.min(balances.len()));
-    let number = |value| u64::try_from(value).expect("only counted numbers are written");
+    let number = |value| u64::try_from(value).expect("clients write only non-negative numbers");
     Told::Bank(balances, transfers.into_iter().map(number).collect())
 }

@@ -1,12 +1,14 @@
-//! Interactive transactions: what is read in one is computed with here, and what follows is written in it.
+//! Interactive transactions: the client reads values, computes new values from them, and writes
+//! those in the same session.
 //!
 //! ```text
-//!   open ─► SELECT ─► (think) ─► UPDATE what was computed ─► (think) ─► COMMIT, ROLLBACK, or nothing more
-//!                        └─ or another client goes on, through its own node
+//!   open ─► SELECT ─► (pause) ─► UPDATE ─► (pause) ─► COMMIT, ROLLBACK, or abandon the session
+//!                        └─ another client may continue from here, through its own node
 //! ```
 //!
-//! So an update is lost, or a value given twice, wherever two of them weren't one after the other. Only a COMMIT that was sent
-//! can have an effect; one that nobody knows the outcome of is asked for again under the session's name.
+//! If two sessions are not serialized, an update is lost or a counter value is returned twice. A
+//! session can have an effect only if its COMMIT was sent. A COMMIT with an unknown outcome is
+//! retried with the same session ID.
 
 use super::{Client, REPETITIONS, failed, integers, numbers};
 use crate::history::{Ask, Ending, Told};
@@ -16,7 +18,7 @@ use sqlrep_service::{Committed, End, SessionError, SessionId, SessionOptions, WR
 use sqlrep_sql::{Begin, Reply, Request, Statement};
 use std::time::Duration;
 
-/// How sessions end, as they are counted.
+/// The counter names for the ways in which sessions end.
 pub(crate) const HOW_SESSIONS_END: [&str; 5] = [
     "sessions committed",
     "sessions committed by another client",
@@ -25,35 +27,35 @@ pub(crate) const HOW_SESSIONS_END: [&str; 5] = [
     "sessions abandoned",
 ];
 
-/// A session under way that another client may go on with.
+/// An open session that another client may continue.
 pub(crate) struct Lent {
     open: Open,
     ask: Ask,
     call: usize,
 }
 
-/// A session that has read.
+/// A session that has completed its reads.
 struct Open {
     id: SessionId,
     total_max: Duration,
-    /// What is to be written.
+    /// The statements that remain to be executed.
     writes: Vec<String>,
-    /// What its client is told once this is committed.
+    /// The result of the call if the session commits.
     done: Told,
 }
 
-/// What a session reads first.
+/// Returns the queries that a session runs first.
 fn reads(ask: &Ask) -> Vec<String> {
     match ask {
         Ask::Transfer { from, to, .. } => [from, to]
             .map(|account| format!("SELECT balance FROM accounts WHERE id = {account}"))
             .into(),
         Ask::Count { .. } => vec!["SELECT v FROM counter".to_owned()],
-        other => unreachable!("no work for a session: {other:?}"),
+        other => unreachable!("this operation does not use a session: {other:?}"),
     }
 }
 
-/// What it writes then, and what that means.
+/// Returns the writes that follow from the values read, and the result of the call if they commit.
 fn writes(ask: &Ask, shown: &[i64]) -> (Vec<String>, Told) {
     match (ask, shown) {
         (
@@ -76,11 +78,11 @@ fn writes(ask: &Ask, shown: &[i64]) -> (Vec<String>, Told) {
         }
         (Ask::Count { .. }, [count]) => {
             let next = count + 1;
-            let value = u64::try_from(next).expect("it counts from zero");
+            let value = u64::try_from(next).expect("the counter is never negative");
             let sql = vec![format!("UPDATE counter SET v = {next}")];
             (sql, Told::Value(value))
         }
-        other => unreachable!("one row for each query: {other:?}"),
+        other => unreachable!("expected one row per query: {other:?}"),
     }
 }
 
@@ -89,7 +91,7 @@ fn refused(why: &impl ToString) -> Told {
 }
 
 impl Client {
-    /// A transfer or an increment.
+    /// Runs a transfer or an increment in a session.
     pub(super) async fn session(&self, ask: Ask, ending: Ending) {
         let call = self.begins(&ask);
         let told = match self.opened(&ask).await {
@@ -102,13 +104,13 @@ impl Client {
         self.ends(call, &ask, &told);
     }
 
-    /// Goes on with a session that another client left.
+    /// Finishes a session that another client started.
     pub(super) async fn take_over(&self, lent: Lent) {
         let told = self.finish(lent.open, Ending::Lend).await;
         self.ends(lent.call, &lent.ask, &told);
     }
 
-    /// Opens a session and reads; the error is what its client is told.
+    /// Opens a session and runs its reads. The error is the result of the call.
     async fn opened(&self, ask: &Ask) -> Result<Open, Told> {
         let begin = *self.draw.pick(&[Begin::Deferred, Begin::Immediate]);
         let level = *self
@@ -146,9 +148,9 @@ impl Client {
             ..SessionOptions::new(begin)
         };
         let opening = self.database.open(options);
-        // In page mode it looks for a leader, and waits in line there.
+        // In page mode, opening a session waits for a leader and then for the write lock.
         let limit = wait_max.max(WRITER_WAIT_MAX);
-        match self.in_time("session's begin", limit, opening).await {
+        match self.in_time("session begin", limit, opening).await {
             Ok(id) => Ok((id, total_max)),
             Err(error) => Err(refused(&error)),
         }
@@ -158,7 +160,7 @@ impl Client {
         tokio::time::sleep(self.draw.millis(0, 60)).await;
     }
 
-    /// Writes, and ends it.
+    /// Runs the writes and ends the session.
     async fn finish(&self, open: Open, ending: Ending) -> Told {
         if let Err(why) = self.run_in(open.id, open.total_max, &open.writes).await {
             return self.give_up(open.id, open.total_max, why).await;
@@ -182,7 +184,7 @@ impl Client {
         }
     }
 
-    /// Runs statements; the error is that of the call, or of the first statement that failed.
+    /// Runs statements in a session. Fails if the call or any of the statements fails.
     async fn run_in(
         &self,
         id: SessionId,
@@ -194,27 +196,26 @@ impl Client {
             ..Request::default()
         };
         let running = self.database.run(id, request);
-        let ran = self
-            .in_time("session's statement", total_max, running)
-            .await;
+        let ran = self.in_time("session statement", total_max, running).await;
         let reply = ran.map_err(|error| error.to_string())?;
         failed(&reply).map_or(Ok(reply), Err)
     }
 
-    /// Rolls back what was never to be committed.
+    /// Rolls back a session for which no COMMIT was sent.
     async fn give_up(&self, id: SessionId, total_max: Duration, why: String) -> Told {
         let rolling = self.database.rollback(id);
-        let back = self.in_time("session's rollback", total_max, rolling).await;
+        let back = self.in_time("session rollback", total_max, rolling).await;
         if let Err(SessionError::Ended(end @ (End::Committed(_) | End::Unknown(_)))) = back {
             self.world.problem(format_args!(
-                "{}: a session without a COMMIT ended otherwise: {end}",
+                "{}: a session ended as committed or unknown although no COMMIT was sent: {end}",
                 self.name
             ));
         }
         Told::Refused(why)
     }
 
-    /// Commits. While nobody knows what became of that, it is asked for again: what has ended the session says it.
+    /// Commits the session, and retries while the outcome is unknown. A retry reports how the
+    /// session ended.
     async fn commit(&self, open: Open, counted: &'static str) -> Told {
         let mut doubt = match self.committed(&open).await {
             Err(error) if error.retry() == Retry::Ambiguous => error,
@@ -244,10 +245,11 @@ impl Client {
     async fn committed(&self, open: &Open) -> Result<Committed, SessionError> {
         let limit = open.total_max + WRITE_WAIT_MAX;
         let committing = self.database.commit(open.id);
-        self.in_time("session's COMMIT", limit, committing).await
+        self.in_time("session commit", limit, committing).await
     }
 
-    /// Reads the counter twice in one session: it stands still there.
+    /// Reads the counter twice in one read-only session, and checks that both reads return the same
+    /// value.
     pub(super) async fn counter(&self) -> Told {
         let (id, total_max) = match self.begin(Begin::Read, ReadLevel::Linearizable).await {
             Ok(begun) => begun,
@@ -262,7 +264,7 @@ impl Client {
         match (first.as_ref().map(value), again.as_ref().map(value)) {
             (Ok(first), Ok(again)) if first != again => {
                 self.world.problem(format_args!(
-                    "{}: a session that reads saw {first} and then {again}",
+                    "{}: a read-only session saw {first} and then {again}",
                     self.name
                 ));
                 told

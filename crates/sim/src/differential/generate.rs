@@ -1,10 +1,12 @@
-//! Statements, drawn from a seed.
+//! Generates random SQL statements from a seed.
 //!
-//! Names come from a small set, so that statements meet: a table is often there, sometimes not, and a constraint is often
-//! in the way. What a statement means is SQLite's business; an error is as good an answer as a row.
+//! Names come from a small set, so that statements interact: a table usually exists but sometimes
+//! does not, and constraints are often violated. The generator does not know what a statement
+//! means. An error is as useful for the comparison as a result.
 //!
-//! It doesn't make: what sqlrep refuses by rule (ATTACH, most of PRAGMA), what lives longer in SQLite (TEMP), and what isn't a function of the
-//! statements (random numbers, the time).
+//! The generator avoids statements that sqlrep rejects by design (ATTACH and most pragmas), objects
+//! that live longer in plain SQLite (TEMP), and nondeterministic functions (random numbers and the
+//! time).
 
 use crate::draw::Draw;
 
@@ -22,7 +24,7 @@ const VERBS: [&str; 8] = [
     "INSERT OR FAIL INTO",
 ];
 
-/// Statements that may not run everywhere, or at all.
+/// Statements that are only ever explained, because sqlrep restricts or rejects running them.
 const DESCRIBED: [&str; 8] = [
     "RELEASE s",
     "ROLLBACK TO s",
@@ -34,10 +36,11 @@ const DESCRIBED: [&str; 8] = [
     "CREATE TEMP TABLE t (a)",
 ];
 
-/// A shorter beginning may be a whole, empty text.
+/// Minimum length of a truncated statement. A shorter prefix might parse as a valid, empty
+/// statement.
 const CUT_BYTES_MIN: usize = 3;
 
-/// Draws statements.
+/// A generator of random statements.
 pub(crate) struct Generator {
     draw: Draw,
     triggers: bool,
@@ -66,12 +69,12 @@ impl Generator {
         self.pick(&COLUMNS)
     }
 
-    /// The first statement: without a table, most others are errors.
+    /// Returns the first statement, which creates a table. Without a table, most statements fail.
     pub(crate) fn first(&self) -> String {
         self.create_table()
     }
 
-    /// Any statement; sometimes described, or cut off where a client gave up.
+    /// Returns a random statement. Some are prefixed with EXPLAIN, and some are truncated.
     pub(crate) fn statement(&self) -> String {
         let sql = self.whole();
         match self.draw.below(30) {
@@ -81,7 +84,8 @@ impl Generator {
                 let end = self.draw.below(sql.len() as u64);
                 let end = usize::try_from(end).unwrap_or(0).max(CUT_BYTES_MIN);
                 let cut = &sql[..sql.floor_char_boundary(end)];
-                // Which modules there are is a rule of ours.
+                // sqlrep has its own rule for allowed modules, so a truncated name would fail
+                // differently.
                 let module = cut.starts_with("CREATE VIRTUAL");
                 if module { sql } else { cut.to_owned() }
             }
@@ -89,7 +93,7 @@ impl Generator {
         }
     }
 
-    /// Around a transaction: what is behind the second one counts, or doesn't.
+    /// Wraps statements in a savepoint, which is sometimes rolled back before it is released.
     pub(crate) fn within_savepoint(&self, mut sql: Vec<String>) -> Vec<String> {
         let name = self.pick(&["s", "S", "\"a b\""]);
         sql.insert(0, format!("SAVEPOINT {name}"));
@@ -100,7 +104,8 @@ impl Generator {
         sql
     }
 
-    /// Between two switches of foreign keys, as those who rebuild tables do.
+    /// Wraps statements in pragmas that toggle foreign key enforcement, as migrations do to rebuild
+    /// a table.
     pub(crate) fn with_keys_switched(&self, mut sql: Vec<String>, enforced: bool) -> Vec<String> {
         let switch = |on: bool| format!("PRAGMA foreign_keys={}", if on { "ON" } else { "OFF" });
         sql.insert(0, switch(!enforced));
@@ -118,7 +123,7 @@ impl Generator {
         }
     }
 
-    /// Full text and boxes.
+    /// Returns a statement for an FTS5 or R-Tree virtual table.
     fn virtual_table(&self) -> String {
         let number = self.draw.below(9);
         match self.draw.below(8) {
@@ -305,7 +310,7 @@ impl Generator {
         } else {
             String::new()
         };
-        // SQLite asks for a WHERE between a SELECT and ON CONFLICT.
+        // SQLite requires a WHERE clause between a SELECT and ON CONFLICT.
         let source = if upsert.is_empty() || source.starts_with("VALUES") {
             source
         } else {
@@ -434,7 +439,7 @@ impl Generator {
         }
     }
 
-    /// A literal, or an expression of some depth.
+    /// Returns a literal, or an expression nested up to `depth` levels.
     fn value(&self, depth: u64) -> String {
         if depth == 0 || self.draw.chance(60) {
             return self.literal();

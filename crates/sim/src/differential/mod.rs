@@ -1,8 +1,9 @@
-//! Generated statements through a cluster of one node, in either mode, and through plain SQLite: the same rows, counts, errors,
-//! content.
+//! Differential testing: runs generated statements on a single-node cluster, in both modes, and on
+//! plain SQLite. Rows, change counts, errors and the final contents must be identical.
 //!
-//! The node is whole: its service, Raft, log, page store and SQLite on a simulated disk. Some way through, it is killed and
-//! started again, so that what it answers later is computed on a replayed state.
+//! The node is complete: the service, Raft, the log, the page store and SQLite run on a simulated
+//! disk. At a random point the node is crashed and restarted, so later results come from a state
+//! that was recovered from the log.
 
 mod generate;
 mod plain;
@@ -24,42 +25,42 @@ const REQUESTS: u64 = 60;
 
 const READY_MAX: Duration = Duration::from_secs(10);
 
-/// What one seed compared.
+/// The result of the differential test for one seed.
 #[derive(Debug, Default)]
 pub struct Compared {
-    /// Statements run on both sides.
+    /// Number of statements executed on both sides.
     pub statements: u64,
-    /// Of them, those that gave an error.
+    /// Number of those statements that failed in SQLite.
     pub errors: u64,
-    /// The first difference, for people.
+    /// A description of the first difference, if any.
     pub difference: Option<String>,
-    /// The requests up to there.
+    /// The requests up to and including the first difference.
     pub past: Vec<Exchange>,
 }
 
-/// One request.
+/// One request and its results.
 #[derive(Debug)]
 pub struct Exchange {
     /// The request's statements.
     pub sql: Vec<String>,
-    /// Whether they were one transaction.
+    /// Whether the statements ran as one transaction.
     pub transaction: bool,
-    /// What SQLite answered.
+    /// The results of plain SQLite and of sqlrep, formatted for display.
     pub answers: String,
 }
 
-/// Compares the statements of `seed`.
+/// Runs the differential test for `seed`.
 ///
 /// # Panics
 ///
-/// If a node doesn't start or serve: then there is nothing to compare.
+/// Panics if the node fails to start or to serve a request.
 #[must_use]
 pub fn differential(seed: u64) -> Compared {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()
-        .expect("a runtime without input and output needs nothing of the machine");
+        .expect("a runtime without I/O can always be created");
     let mut both = Compared::default();
     for mode in [Mode::Statement, Mode::Page] {
         let one = runtime.block_on(Box::pin(compare(seed, mode)));
@@ -77,7 +78,7 @@ pub fn differential(seed: u64) -> Compared {
 async fn compare(seed: u64, mode: Mode) -> Compared {
     let generator = Generator::new(seed);
     let foreign_keys = generator.draw().chance(30);
-    let plain = Plain::open(foreign_keys).expect("memory suffices");
+    let plain = Plain::open(foreign_keys).expect("failed to open an in-memory database");
     let mut cluster = Cluster::start(seed, mode, foreign_keys).await;
     let (mut compared, restart) = (Compared::default(), generator.draw().below(REQUESTS));
     let mut past = Vec::new();
@@ -137,8 +138,9 @@ fn request(generator: &Generator, number: u64, foreign_keys: bool) -> (Vec<Strin
     }
 }
 
-/// SQLite would draw rowids at random from here on (safety rule 34: random numbers); the two go different ways. Page mode
-/// refuses nothing, and draws.
+/// Returns whether sqlrep rejected the largest rowid. After that rowid, SQLite chooses rowids
+/// randomly (safety rule 34: random numbers), so the two databases diverge. Page mode does not
+/// reject it and also chooses random rowids.
 fn refused_by_rule(ours: &[Answer]) -> bool {
     let rule = |answer: &Answer| match answer {
         Answer::Error(message) => message.starts_with("rowid 9223372036854775807 isn't allowed"),
@@ -147,8 +149,9 @@ fn refused_by_rule(ours: &[Answer]) -> bool {
     ours.iter().any(rule)
 }
 
-/// Equal answers. A statement that changes no rows repeats the counts of an earlier one, and an EXPLAIN shows where things lie: only
-/// their kind is compared.
+/// Returns whether the results are equal. Two cases are compared only by kind: a statement that
+/// changes no rows repeats the counts of an earlier statement, and EXPLAIN output contains page
+/// numbers.
 fn same(sql: &[String], theirs: &[Answer], ours: &[Answer]) -> bool {
     let counts = |sql: &str| {
         let verbs = ["INSERT", "REPLACE", "UPDATE", "DELETE"];
@@ -164,16 +167,16 @@ fn same(sql: &[String], theirs: &[Answer], ours: &[Answer]) -> bool {
     theirs.len() == ours.len() && sql.iter().zip(theirs).zip(ours).all(equal)
 }
 
-/// Every table, and the schema.
+/// Compares the schema and the contents of every table, and returns the first difference.
 async fn content(plain: &Plain, cluster: &Cluster) -> Option<String> {
     let schema = "SELECT type, name, tbl_name, sql FROM sqlite_schema ORDER BY type, name";
     let mut queries = vec![schema.to_owned(), "PRAGMA integrity_check".to_owned()];
-    // How full text and boxes are kept hangs on the page's size.
+    // Skip the shadow tables of FTS5 and R-Tree, whose contents depend on the page size.
     let tables = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT GLOB '[fg]_*' ORDER BY name";
     if let Answer::Rows(_, rows) = plain.statement(tables) {
         let name = |row: &Vec<sqlrep_sql::Value>| match &row[0] {
             sqlrep_sql::Value::Text(name) => format!("SELECT * FROM \"{name}\" ORDER BY 1, 2"),
-            other => panic!("a name is text: {other:?}"),
+            other => panic!("expected a table name, got {other:?}"),
         };
         queries.extend(rows.iter().map(name));
     }
@@ -208,11 +211,13 @@ impl Cluster {
     }
 
     fn node(&self) -> &Node {
-        self.node.as_ref().expect("it runs between its restarts")
+        self.node
+            .as_ref()
+            .expect("the node runs except during a restart")
     }
 
     async fn boot(&mut self) {
-        let id = NodeId::new(1).expect("1 is an id");
+        let id = NodeId::new(1).expect("1 is a valid node ID");
         let draw = Draw::new(self.seed, "cluster");
         let mut options = NodeOptions::new("node");
         options.mode = Some(self.mode);
@@ -241,14 +246,15 @@ impl Cluster {
         });
         let node = Box::pin(Node::start(options))
             .await
-            .expect("a whole disk starts");
+            .expect("the node failed to start");
         Box::pin(node.ready(READY_MAX))
             .await
-            .expect("a node alone serves");
+            .expect("the node did not become ready");
         self.node = Some(node);
     }
 
-    /// Power loss: everything acknowledged is in the log.
+    /// Simulates a power loss and restarts the node. Every acknowledged write is in the log and
+    /// survives.
     async fn restart(&mut self) {
         self.disk = self.disk.crash(Loss::Random { seed: self.seed });
         self.node = None;
@@ -264,14 +270,14 @@ impl Cluster {
             replay: None,
         };
         let answer = Box::pin(self.node().execute(request)).await;
-        answers(answer.expect("a node alone serves").reply)
+        answers(answer.expect("the write failed").reply)
     }
 
     async fn query(&self, sql: &str) -> Answer {
         let asked = self
             .node()
             .query(Request::query(sql), QueryOptions::linearizable());
-        let answer = Box::pin(asked).await.expect("a node alone serves");
+        let answer = Box::pin(asked).await.expect("the query failed");
         answers(answer.reply).remove(0)
     }
 }

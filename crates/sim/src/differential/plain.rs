@@ -1,4 +1,4 @@
-//! SQLite by itself, in memory: what the cluster's answers are compared with.
+//! The reference for the differential test: plain SQLite with an in-memory database.
 
 use sqlrep_sql::Value;
 use sqlrep_vfs::rusqlite::hooks::Action;
@@ -6,21 +6,21 @@ use sqlrep_vfs::rusqlite::{self, Connection};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// What a statement gave.
+/// The result of a statement.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Answer {
-    /// Rowid of the last INSERT, rows of the last change.
+    /// The rowid of the last INSERT, and the number of rows that the last statement changed.
     Counts(i64, u64),
     Rows(Vec<String>, Vec<Vec<Value>>),
     Error(String),
 }
 
-/// One database.
+/// The reference database.
 pub(crate) struct Plain {
     sqlite: Connection,
-    /// Whether a row of it ever had the largest rowid there is.
+    /// Whether any row has ever had the largest possible rowid.
     largest: Arc<AtomicBool>,
-    /// Whether foreign keys are enforced, unless a request says otherwise.
+    /// Whether foreign keys are enforced, unless a request overrides this setting.
     foreign_keys: bool,
 }
 
@@ -42,15 +42,16 @@ impl Plain {
         })
     }
 
-    /// Whether a row had the largest rowid: behind it SQLite draws rowids at random.
+    /// Returns whether a row has had the largest rowid, after which SQLite chooses rowids randomly.
     pub(crate) fn may_draw_rowids(&self) -> bool {
         self.largest.load(Ordering::Relaxed)
     }
 
-    /// A request: one transaction, ended by its first error, or one per statement.
+    /// Executes a request, either as one transaction that ends at its first error, or with one
+    /// transaction per statement.
     ///
-    /// What is refused leaves no trace in sqlrep. In SQLite it does: the rowid of an INSERT that was rolled back is still the
-    /// last one. That is undone here.
+    /// In sqlrep, a failed statement has no effect at all. In SQLite, an INSERT that was rolled
+    /// back still sets the last insert rowid, so this function resets that rowid.
     pub(crate) fn request(&self, sql: &[String], transaction: bool) -> Vec<Answer> {
         let answers = self.answers(sql, transaction);
         let keys = self.foreign_keys;
@@ -61,7 +62,7 @@ impl Plain {
     }
 
     fn answers(&self, sql: &[String], transaction: bool) -> Vec<Answer> {
-        // What stands before a transaction's first other statement means all of it.
+        // Leading pragmas apply to the whole transaction, so they run before BEGIN.
         let pragma = |one: &&String| transaction && one.starts_with("PRAGMA");
         let first: Vec<&String> = sql.iter().take_while(pragma).collect();
         let mut answers: Vec<Answer> = first.iter().map(|one| self.statement(one)).collect();
@@ -87,7 +88,7 @@ impl Plain {
             return answers;
         }
         if let Some(error) = self.commit() {
-            // What is deferred is refused here, and its error stands in the place of the last answer.
+            // A deferred constraint fails at COMMIT, and its error replaces the last result.
             self.control("ROLLBACK");
             self.restore(begun_with);
             answers.pop();
@@ -96,7 +97,7 @@ impl Plain {
         answers
     }
 
-    /// Why it couldn't.
+    /// Commits the open transaction, if any. Returns the error message if the commit fails.
     fn commit(&self) -> Option<String> {
         if self.sqlite.is_autocommit() {
             return None;
@@ -104,7 +105,7 @@ impl Plain {
         self.sqlite.execute_batch("COMMIT").err().map(message)
     }
 
-    /// Makes `rowid` the last one inserted.
+    /// Sets the last insert rowid to `rowid`.
     fn restore(&self, rowid: i64) {
         let sql = format!("INSERT OR REPLACE INTO temp.scratch (rowid) VALUES ({rowid})");
         self.control(&sql);
@@ -112,7 +113,7 @@ impl Plain {
 
     fn control(&self, sql: &str) {
         let done = self.sqlite.execute_batch(sql);
-        done.expect("a transaction begins and is taken back as it is told");
+        done.expect("a control statement failed");
     }
 
     pub(crate) fn statement(&self, sql: &str) -> Answer {
@@ -138,7 +139,7 @@ impl Plain {
     }
 }
 
-/// SQLite's own text.
+/// Returns SQLite's own error message, without the text that rusqlite adds.
 fn message(error: rusqlite::Error) -> String {
     match error {
         rusqlite::Error::SqlInputError { msg, .. } => msg,

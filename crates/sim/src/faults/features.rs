@@ -1,11 +1,12 @@
-//! Faults aimed at backups and loads. They have their own schedule, alongside the other faults.
+//! Faults that target backups and loads. They have their own schedule, alongside the other faults.
 //!
-//! A set-back replaces the data directories of all nodes with copies that were taken together,
-//! while all nodes were down. Setting back a single node would revoke its votes and
-//! acknowledgements, which Raft doesn't tolerate.
+//! A *rewind* replaces the data directories of all nodes with earlier copies, which were taken
+//! together while all nodes were down. Rewinding a single node would revoke its votes and
+//! acknowledgements, which Raft does not tolerate.
 //!
-//! A set-back or a partitioned leader endangers a backup only if the cluster makes progress
-//! meanwhile. So the other faults usually pause for a set-back and for the first such partition.
+//! A rewind or a partitioned leader endangers a backup only if the cluster makes progress
+//! meanwhile. The other faults therefore usually pause for a rewind and for the first such
+//! partition.
 
 use super::{Faults, Later};
 use crate::draw::Draw;
@@ -21,7 +22,7 @@ const UNRELIABLE: &str = "unreliable store";
 const SLOW: &str = "slow store";
 const DEPOSED: &str = "partitioned leader that reaches the store";
 const DAMAGE: &str = "damaged backup";
-const SET_BACK: &str = "set-back";
+const SET_BACK: &str = "rewind";
 const FAILOVER: &str = "failover during a load";
 
 /// The kinds of faults, by their names in the report.
@@ -40,14 +41,14 @@ enum SetBack {
 
 pub(super) struct Schedule {
     draw: Draw,
-    /// The kinds that strike repeatedly.
+    /// The kinds of faults that are injected repeatedly.
     kinds: Vec<&'static str>,
     next: Duration,
     set_back: Option<SetBack>,
     damage_at: Option<Duration>,
     /// The earliest time for a failover during a load.
     failover_at: Option<Duration>,
-    /// No other fault strikes before this time.
+    /// No other fault is injected before this time.
     pub(super) exclusive_until: Duration,
     has_deposed: bool,
 }
@@ -112,7 +113,7 @@ impl Faults {
         }
     }
 
-    /// Usually ends the other faults and keeps new ones away for `duration`.
+    /// With a probability of 80%, ends the other faults and suppresses new ones for `duration`.
     fn pause_other_faults(&mut self, sim: &mut Sim<'_>, duration: Duration) {
         if self.features.draw.chance(80) {
             self.heal(sim);
@@ -125,7 +126,7 @@ impl Faults {
         self.world.count(kind);
     }
 
-    /// Returns the running node that last reported leading the highest term.
+    /// Returns the running node that last reported being leader of the highest term.
     fn leader(&self) -> Option<u64> {
         let leaders = self.machines.iter().filter_map(|machine| {
             let status = machine.status()?;
@@ -134,7 +135,7 @@ impl Faults {
         leaders.max().map(|(_, node)| node)
     }
 
-    /// Returns how long the fault lasts.
+    /// Injects a fault of the object store and returns its duration.
     fn strike_store(&mut self, sim: &mut Sim<'_>, kind: &'static str) -> Duration {
         let draw = &self.features.draw;
         let duration = draw.millis(200, 3_000);
@@ -153,8 +154,8 @@ impl Faults {
         duration
     }
 
-    /// Isolates the leader from its peers. Usually it also loses the store for a while, so that it
-    /// reopens the backup after its successor has written to it.
+    /// Isolates the leader from its peers. Usually the leader also loses access to the store for a
+    /// while, so that it reopens the backup after its successor has written to it.
     fn depose_leader(&mut self, sim: &mut Sim<'_>) -> Duration {
         let Some(leader) = self.leader() else {
             return Duration::ZERO;
@@ -174,7 +175,7 @@ impl Faults {
         duration
     }
 
-    /// Partitions `node` from its peers, if it still leads.
+    /// Partitions `node` from its peers if it is still the leader.
     pub(super) fn isolate_leader(&self, sim: &mut Sim<'_>, node: u64) {
         if self.leader() == Some(node) {
             for other in (1..=NODES).filter(|other| *other != node) {
@@ -223,7 +224,7 @@ impl Faults {
             machine.set_back(disk);
         }
         self.world.set_back(world);
-        // An operator takes longer than any request that is still in flight.
+        // A real operator takes longer to restore the directories than any upload stays in flight.
         self.bucket.deliver(Duration::MAX);
         self.report(
             SET_BACK,

@@ -1,7 +1,8 @@
-//! What goes wrong, and when: drawn from the seed.
+//! Fault injection: chooses from the seed which faults occur and when.
 //!
-//! Each seed has a few kinds of faults, not all, so that each kind also meets a cluster that is well otherwise. Every fault
-//! ends by itself, and [`Faults::heal`] ends them all.
+//! Each seed usually enables only some kinds of faults, so that each kind is also tested on an
+//! otherwise healthy cluster. Every fault ends by itself, and [`Faults::heal`] ends all faults at
+//! once.
 
 pub(crate) mod features;
 
@@ -15,27 +16,27 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use turmoil::Sim;
 
-/// Kinds of faults, by the name under which the report counts them.
+/// The kinds of faults, by their names in the report.
 pub(crate) const KINDS: [&str; 16] = [
     "partition",
     "isolation",
-    "one-way cut",
+    "one-way partition",
     "paused network",
     "slow network",
     "kill",
     "power loss",
-    "power loss of all",
-    "death in a disk call",
+    "power loss on all nodes",
+    "crash during disk I/O",
     "failing disk",
     "full disk",
     "slow disk",
     "clock jump",
     "restart",
-    "rot",
+    "bit rot",
     "lost disk",
 ];
 
-/// What is to happen later.
+/// An action that is scheduled for a later time.
 enum Later {
     Boot(u64),
     Repair,
@@ -46,21 +47,21 @@ enum Later {
     IsolateLeader(u64),
 }
 
-/// The source of all evil of one simulation.
+/// The fault injector of a simulation.
 pub(crate) struct Faults {
     world: World,
     draw: Draw,
     machines: Vec<Machine>,
     kinds: Vec<&'static str>,
-    /// By time, then by the order of ordering.
+    /// The scheduled actions, ordered by time and then by sequence number.
     later: BTreeMap<(Duration, u64), Later>,
     ordered: u64,
-    /// Whether faults may strike while the cluster is being formed.
+    /// Whether faults may be injected while the cluster is still bootstrapping.
     early: bool,
     next: Duration,
-    /// Longest pause between two faults.
+    /// Maximum pause between two faults.
     pause_ms: u64,
-    /// The machine whose database rots, and whose disk may be lost.
+    /// The only machine whose database may be corrupted and whose disk may be lost.
     rots: u64,
     disk_lost: bool,
     bucket: Bucket,
@@ -101,11 +102,11 @@ impl Faults {
     }
 
     fn machine(&self, number: u64) -> &Machine {
-        let index = usize::try_from(number - 1).expect("a small number");
+        let index = usize::try_from(number - 1).expect("a machine number fits in usize");
         &self.machines[index]
     }
 
-    /// A machine that runs, if there is one.
+    /// Returns a random running machine, if there is one.
     fn any_node(&self) -> Option<u64> {
         let runs = |machine: &&Machine| machine.phase() == Phase::On;
         let running: Vec<u64> = self
@@ -123,14 +124,14 @@ impl Faults {
             .insert((self.world.now() + after, self.ordered), what);
     }
 
-    /// Boots a machine later.
+    /// Schedules a machine to boot after a random delay.
     fn boot_later(&mut self, node: u64) {
         let pause = *self.draw.pick(&[20, 300, 3_000, 10_000]);
         let pause = self.draw.millis(10, pause);
         self.order(pause, Later::Boot(node));
     }
 
-    /// Does what is due, and strikes if it is time.
+    /// Runs the actions that are due, and injects the next fault if it is due.
     pub(crate) fn step(&mut self, sim: &mut Sim<'_>) {
         self.bury(sim);
         self.settle(sim);
@@ -143,7 +144,7 @@ impl Faults {
         self.step_features(sim);
     }
 
-    /// Does what is due.
+    /// Runs the scheduled actions that are due.
     pub(crate) fn settle(&mut self, sim: &mut Sim<'_>) {
         self.bucket.deliver(self.world.now());
         while let Some(first) = self.later.first_entry() {
@@ -167,7 +168,7 @@ impl Faults {
             Later::Repair => self.repair(sim),
             Later::Swift => {
                 sim.set_max_message_latency(Duration::from_millis(3));
-                self.world.note("the network is swift again");
+                self.world.note("network latency is back to normal");
             }
             Later::SpeedUp(node) => {
                 self.machine(node).slow_us.store(0, Ordering::Relaxed);
@@ -177,7 +178,7 @@ impl Faults {
             Later::Room(node) => {
                 self.machine(node).disk().set_free_bytes(None);
                 self.world
-                    .note(format_args!("{}'s disk has room again", name(node)));
+                    .note(format_args!("{}'s disk has free space again", name(node)));
             }
             Later::Kill(node, loss) => self.kill(sim, node, loss),
         }
@@ -188,10 +189,10 @@ impl Faults {
             sim.release(name(one), name(other));
             sim.repair(name(one), name(other));
         }
-        self.world.note("the network is whole again");
+        self.world.note("all network partitions are healed");
     }
 
-    /// Ends processes that have to end, and those whose disk died under them.
+    /// Kills the processes that have failed or stopped, and those whose disk has crashed.
     pub(crate) fn bury(&mut self, sim: &mut Sim<'_>) {
         for node in 1..=NODES {
             let machine = self.machine(node).clone();
@@ -199,14 +200,15 @@ impl Faults {
             match machine.phase() {
                 _ if dead => {
                     self.world
-                        .note(format_args!("{} died in a disk call", name(node)));
-                    self.world.count("deaths in a disk call");
+                        .note(format_args!("{} crashed during disk I/O", name(node)));
+                    self.world.count("crashes triggered by disk I/O");
                     let loss = self.loss();
                     self.kill(sim, node, loss);
                 }
                 Phase::Failed(why) => {
-                    self.world.note(format_args!("{} ended: {why}", name(node)));
-                    self.world.count("processes that ended by themselves");
+                    self.world
+                        .note(format_args!("{} exited: {why}", name(node)));
+                    self.world.count("processes that exited after a failure");
                     let loss = self.loss();
                     self.kill(sim, node, loss);
                 }
@@ -226,7 +228,7 @@ impl Faults {
         }
     }
 
-    /// Ends a process; half of the time the others hear nothing of it.
+    /// Kills a process. In half of the cases, its peers do not see its connections close.
     fn kill(&mut self, sim: &mut Sim<'_>, node: u64, loss: Loss) {
         let machine = self.machine(node).clone();
         if machine.phase() == Phase::Off {
@@ -256,7 +258,7 @@ impl Faults {
             return;
         };
         match kind {
-            "rot" => return self.rot(),
+            "bit rot" => return self.rot(),
             "lost disk" => return self.lose_disk(sim),
             _ => {}
         }
@@ -276,7 +278,7 @@ impl Faults {
                 }
                 self.order(last, Later::Repair);
             }
-            "one-way cut" => {
+            "one-way partition" => {
                 sim.partition_oneway(name(node), name(other));
                 self.order(last, Later::Repair);
             }
@@ -300,13 +302,13 @@ impl Faults {
                 let loss = self.loss();
                 self.kill(sim, node, loss);
             }
-            "power loss of all" => {
+            "power loss on all nodes" => {
                 for node in 1..=NODES {
                     let loss = self.loss();
                     self.kill(sim, node, loss);
                 }
             }
-            "death in a disk call" => {
+            "crash during disk I/O" => {
                 let reach = *self.draw.pick(&[5, 50, 500]);
                 machine.disk().crash_at(1 + self.draw.below(reach));
             }
@@ -322,7 +324,8 @@ impl Faults {
                 self.order(last, Later::SpeedUp(node));
             }
             "clock jump" => {
-                let by_ms = i64::try_from(self.draw.below(7_200_000)).expect("a small number");
+                let by_ms =
+                    i64::try_from(self.draw.below(7_200_000)).expect("the offset fits in i64");
                 machine
                     .clock_error_ms
                     .store(by_ms - 3_600_000, Ordering::Relaxed);
@@ -331,15 +334,18 @@ impl Faults {
         }
     }
 
-    /// One machine alone: a bit that is wrong on two of three can't be told from one that is right.
+    /// Flips a bit in the database file. Only one machine is ever affected, because a corrupt
+    /// majority cannot be distinguished from a correct one.
     fn rot(&self) {
         if self.machine(self.rots).rot(&self.draw) {
-            self.world.note(format_args!("rot in {}", name(self.rots)));
-            self.world.count("rot");
+            self.world
+                .note(format_args!("bit rot on {}", name(self.rots)));
+            self.world.count("bit rot");
         }
     }
 
-    /// Once, and with a cluster to come back to: two lost disks of three are a lost majority.
+    /// Replaces a disk with an empty one. This happens at most once and only after the cluster has
+    /// formed, because losing two of three disks loses the quorum.
     fn lose_disk(&mut self, sim: &mut Sim<'_>) {
         if self.disk_lost || !self.world.formed() {
             return;
@@ -352,7 +358,8 @@ impl Faults {
         self.world.count("lost disk");
     }
 
-    /// Stops in order, or hands leadership over only. Who doesn't stop in time is killed, as an operator would.
+    /// Shuts a node down gracefully, or only transfers its leadership. A node that does not shut
+    /// down in time is killed, as an operator would do.
     fn restart(&mut self, node: u64) {
         if self.draw.chance(30) {
             return self.machine(node).ask(Asked::StepDown);
@@ -381,7 +388,7 @@ impl Faults {
         }
     }
 
-    /// Ends all faults and boots who is down.
+    /// Ends all faults and boots the machines that are down.
     pub(crate) fn heal(&mut self, sim: &mut Sim<'_>) {
         self.later.clear();
         self.bucket.heal();
@@ -398,7 +405,8 @@ impl Faults {
         }
     }
 
-    /// Like [`step`](Self::step) once nothing strikes any more: who has to end is booted again.
+    /// Like [`step`](Self::step), but injects no new faults. Processes that exit are still
+    /// restarted.
     pub(crate) fn tend(&mut self, sim: &mut Sim<'_>) {
         self.bury(sim);
         self.settle(sim);
