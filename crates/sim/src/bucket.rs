@@ -3,8 +3,8 @@
 //! The store is not on the nodes' network, so a node that is partitioned from its peers still
 //! reaches it. Like S3, it creates a file atomically and never replaces one.
 
-use crate::draw::Draw;
 use crate::machine::name;
+use crate::random::Random;
 use crate::world::World;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -56,7 +56,7 @@ struct State {
 #[derive(Clone)]
 pub(crate) struct Bucket {
     world: World,
-    draw: Arc<Draw>,
+    random: Arc<Random>,
     state: Arc<Mutex<State>>,
 }
 
@@ -64,7 +64,7 @@ impl Bucket {
     pub(crate) fn new(world: &World) -> Self {
         Self {
             world: world.clone(),
-            draw: Arc::new(Draw::new(world.seed, "bucket")),
+            random: Arc::new(Random::new(world.seed, "bucket")),
             state: Arc::default(),
         }
     }
@@ -115,9 +115,9 @@ impl Bucket {
         let mut state = self.state();
         let files = &mut state.contents.files;
         let (id, newest) = files.iter_mut().max_by_key(|(id, _)| id.max)?;
-        let what = match self.draw.below(3) {
+        let what = match self.random.below(3) {
             0 => {
-                let length = *self.draw.pick(&[0, newest.bytes.len() / 2]);
+                let length = *self.random.pick(&[0, newest.bytes.len() / 2]);
                 newest.bytes.truncate(length);
                 format!("{id} is truncated to {length} bytes")
             }
@@ -171,12 +171,14 @@ impl Bucket {
 
     /// Decides whether an unreliable store misbehaves in this step of a request.
     fn misbehaves(&self, percent: u64) -> bool {
-        self.world.now() < self.state().unreliable_until && self.draw.chance(percent)
+        self.world.now() < self.state().unreliable_until && self.random.chance(percent)
     }
 
     async fn travel(&self) {
         let is_slow = self.world.now() < self.state().slow_until;
-        let latency = self.draw.millis(1, if is_slow { 400 } else { LATENCY_MS });
+        let latency = self
+            .random
+            .millis(1, if is_slow { 400 } else { LATENCY_MS });
         tokio::time::sleep(latency).await;
     }
 }
@@ -311,7 +313,7 @@ impl Store for Connection {
         let (bucket, object) = (&self.bucket, Object { bytes, unix_ms });
         // Uploads are a small fraction of all requests, so they need a higher fault probability.
         if bucket.misbehaves(40) {
-            let arrival = bucket.world.now() + bucket.draw.millis(50, 3_000);
+            let arrival = bucket.world.now() + bucket.random.millis(50, 3_000);
             bucket.state().late.push((arrival, file, object));
             return Err(error("request timed out"));
         }

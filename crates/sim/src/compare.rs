@@ -2,7 +2,7 @@
 
 use crate::seeds;
 use sqlrep_env::{Clock, SystemClock};
-use sqlrep_sim::Compared;
+use sqlrep_sim::DifferentialReport;
 use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
 
@@ -12,7 +12,7 @@ const SHOWN: usize = 3;
 const PROGRESS: u64 = 1_000;
 
 #[derive(Default)]
-struct Sum {
+struct Totals {
     seeds: u64,
     statements: u64,
     errors: u64,
@@ -22,14 +22,14 @@ struct Sum {
 /// Compares the statements of `count` seeds, starting at `first`.
 pub(crate) fn run(first: u64, count: u64) -> ExitCode {
     let clock = SystemClock::start();
-    let sum = Mutex::new(Sum::default());
+    let sum = Mutex::new(Totals::default());
     seeds::each(first, count, |seed| {
-        let compared = sqlrep_sim::differential(seed);
+        let report = sqlrep_sim::differential(seed);
         if count == 1 {
-            show(&compared);
+            print_requests(&report);
         }
-        add(seed, &compared, &sum);
-        tell(&clock, &sum);
+        add(seed, &report, &sum);
+        print_progress(&clock, &sum);
     });
     let sum = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
     println!(
@@ -47,15 +47,15 @@ pub(crate) fn run(first: u64, count: u64) -> ExitCode {
 }
 
 /// Prints all requests as a SQL script, so that they can be replayed manually.
-fn show(compared: &Compared) {
-    for exchange in &compared.past {
+fn print_requests(report: &DifferentialReport) {
+    for exchange in &report.past {
         println!("-- transaction: {}", exchange.transaction);
         exchange.sql.iter().for_each(|one| println!("{one};"));
         println!("-- {}", exchange.answers);
     }
 }
 
-fn tell(clock: &SystemClock, sum: &Mutex<Sum>) {
+fn print_progress(clock: &SystemClock, sum: &Mutex<Totals>) {
     let sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
     if sum.seeds.is_multiple_of(PROGRESS) {
         let (seeds, failed) = (sum.seeds, sum.failed.len());
@@ -64,12 +64,12 @@ fn tell(clock: &SystemClock, sum: &Mutex<Sum>) {
     }
 }
 
-fn add(seed: u64, compared: &Compared, sum: &Mutex<Sum>) {
+fn add(seed: u64, report: &DifferentialReport, sum: &Mutex<Totals>) {
     let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
     sum.seeds += 1;
-    sum.statements += compared.statements;
-    sum.errors += compared.errors;
-    if let Some(difference) = &compared.difference {
+    sum.statements += report.statements;
+    sum.errors += report.errors;
+    if let Some(difference) = &report.difference {
         sum.failed.push(seed);
         if sum.failed.len() <= SHOWN {
             eprintln!("seed {seed}: {difference}");

@@ -12,19 +12,19 @@ use std::time::Duration;
 
 /// The way in which a bank transfer is executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum TransferMethod {
     Request,
     /// In a session that reads both balances and then writes the new balances.
-    Session(Ending),
+    Session(SessionEnd),
 }
 
 /// The way in which a client ends a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum SessionEnd {
     /// The client commits.
     Commit,
     /// Another client continues the session through its own node, and commits.
-    Lend,
+    HandOver,
     RollBack,
     /// The client stops using the session without ending it.
     Abandon,
@@ -63,7 +63,7 @@ pub(crate) enum JournalOp {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Ask {
+pub(crate) enum Operation {
     Write {
         register: u64,
         value: u64,
@@ -82,7 +82,7 @@ pub(crate) enum Ask {
         ids: Vec<u64>,
     },
     /// Like `Insert`, but with a final statement that fails.
-    InsertRefused {
+    FailingInsert {
         ids: Vec<u64>,
     },
     Ids {
@@ -94,7 +94,7 @@ pub(crate) enum Ask {
         from: u64,
         to: u64,
         amount: i64,
-        way: Way,
+        way: TransferMethod,
     },
     /// Reads the balances and the numbers of all committed transfers.
     Bank {
@@ -103,7 +103,7 @@ pub(crate) enum Ask {
     /// Increments the counter in a session that reads and then writes it, and returns the new
     /// value.
     Count {
-        ending: Ending,
+        ending: SessionEnd,
     },
     /// Reads the counter in a linearizable read-only session.
     Counter,
@@ -111,7 +111,7 @@ pub(crate) enum Ask {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Told {
+pub(crate) enum CallResult {
     Done,
     /// The write succeeded and was acknowledged with `durable=backup`.
     BackedUp,
@@ -121,7 +121,7 @@ pub(crate) enum Told {
     /// The balances in account order, and the sorted transfer numbers.
     Bank(Vec<i64>, Vec<u64>),
     /// The operation definitely had no effect. Holds the error message.
-    Refused(String),
+    Rejected(String),
     /// The outcome is unknown: the operation may have taken effect. Holds the error message.
     Unknown(String),
 }
@@ -129,29 +129,29 @@ pub(crate) enum Told {
 #[derive(Clone, Debug)]
 pub(crate) struct Call {
     pub(crate) client: String,
-    pub(crate) ask: Ask,
+    pub(crate) operation: Operation,
     pub(crate) begun: Duration,
     /// The end time and the result. `None` if the node crashed before it responded.
-    pub(crate) ended: Option<(Duration, Told)>,
+    pub(crate) ended: Option<(Duration, CallResult)>,
 }
 
 impl Call {
     /// Returns the result, or `None` if the call never ended.
-    pub(crate) fn told(&self) -> Option<&Told> {
-        self.ended.as_ref().map(|(_, told)| told)
+    pub(crate) fn result(&self) -> Option<&CallResult> {
+        self.ended.as_ref().map(|(_, result)| result)
     }
 
     /// Returns whether the call definitely succeeded.
     pub(crate) fn done(&self) -> bool {
         !matches!(
-            self.told(),
-            None | Some(Told::Refused(_) | Told::Unknown(_))
+            self.result(),
+            None | Some(CallResult::Rejected(_) | CallResult::Unknown(_))
         )
     }
 
     /// Returns whether the call definitely had no effect.
-    pub(crate) fn refused(&self) -> bool {
-        matches!(self.told(), Some(Told::Refused(_)))
+    pub(crate) fn rejected(&self) -> bool {
+        matches!(self.result(), Some(CallResult::Rejected(_)))
     }
 
     /// Returns whether this call ended before `other` began.
@@ -177,11 +177,11 @@ impl History {
     }
 
     /// Records the start of a call and returns its index.
-    pub(crate) fn begin(&self, client: &str, ask: Ask, begun: Duration) -> usize {
+    pub(crate) fn begin(&self, client: &str, operation: Operation, begun: Duration) -> usize {
         let mut calls = self.calls();
         calls.push(Call {
             client: client.to_owned(),
-            ask,
+            operation,
             begun,
             ended: None,
         });
@@ -189,8 +189,8 @@ impl History {
     }
 
     /// Records the result of a call.
-    pub(crate) fn end(&self, number: usize, ended: Duration, told: Told) {
-        self.calls()[number].ended = Some((ended, told));
+    pub(crate) fn end(&self, number: usize, ended: Duration, result: CallResult) {
+        self.calls()[number].ended = Some((ended, result));
     }
 
     /// Returns a copy of all calls.
@@ -204,14 +204,14 @@ impl History {
 
     /// Records that the cluster was rewound to the point at which the history had `length` calls.
     /// No call may be in flight at either time.
-    pub(crate) fn set_back(&self, length: usize) {
+    pub(crate) fn rewind(&self, length: usize) {
         let set = self.abandoned.set(length..self.len());
         set.expect("a simulation has at most one rewind");
     }
 
-    pub(crate) fn has_durable_write_since_set_back(&self) -> bool {
+    pub(crate) fn has_durable_write_since_rewind(&self) -> bool {
         self.abandoned.get().is_some_and(|abandoned| {
-            let is_durable = |call: &Call| call.told() == Some(&Told::BackedUp);
+            let is_durable = |call: &Call| call.result() == Some(&CallResult::BackedUp);
             self.calls()[abandoned.end..].iter().any(is_durable)
         })
     }
@@ -236,11 +236,11 @@ mod tests {
     #[test]
     fn rewind_forks_the_history_at_the_copy() {
         let history = History::default();
-        let call = |client| history.begin(client, Ask::Counter, Duration::ZERO);
+        let call = |client| history.begin(client, Operation::Counter, Duration::ZERO);
         call("shared ");
         let copy = history.len();
         call("abandoned");
-        history.set_back(copy);
+        history.rewind(copy);
         call("current");
         let clients = |calls: Vec<Call>| calls.into_iter().map(|call| call.client).collect();
         let timelines: Vec<String> = history.timelines().into_iter().map(clients).collect();

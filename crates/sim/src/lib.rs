@@ -59,31 +59,34 @@ mod applied;
 mod bucket;
 mod check;
 mod client;
+mod deprecated;
 mod differential;
-mod draw;
 mod faults;
 mod history;
-mod life;
 mod machine;
+mod random;
 mod scratch;
+mod simulation;
 mod sockets;
 mod time;
 mod world;
 
-pub use differential::{Compared, Exchange, differential};
-pub use life::{Report, run};
+#[allow(deprecated, reason = "keeps the old names available")]
+pub use deprecated::{Compared, OF_CLIENTS, PROVOKED};
+pub use differential::{DifferentialReport, Exchange, differential};
+pub use simulation::{Report, run};
 
 /// The kinds of faults, by their names in [`Report::counts`].
 pub const FAULTS: &[&str] = &faults::KINDS;
 
 /// The faults that clients cause, by their names in [`Report::counts`].
-pub const OF_CLIENTS: &[&str] = &[client::FAILED_INSIDE];
+pub const CLIENT_FAULTS: &[&str] = &[client::INTERNAL_ERRORS];
 
 /// The message of the panic that clients trigger on purpose in a node.
-pub const PROVOKED: &str = "SQLite found it";
+pub const EXPECTED_PANIC: &str = "SQLite found it";
 
 /// The ways in which interactive transactions end, by their names in [`Report::counts`].
-pub const SESSIONS: &[&str] = &client::HOW_SESSIONS_END;
+pub const SESSIONS: &[&str] = &client::SESSION_ENDINGS;
 
 /// The names in [`Report::counts`] for backups, queued writes and loads: injected faults, completed
 /// operations and performed checks. A run of many seeds must increment every one.

@@ -9,9 +9,9 @@ use crate::applied::{Sampler, SamplingExecutor};
 use crate::bucket::Bucket;
 use crate::client;
 use crate::client::journal::{self, JournalClient};
-use crate::draw::Draw;
+use crate::random::Random;
 use crate::scratch::ScratchDisk;
-use crate::sockets::Simulated;
+use crate::sockets::SimulatedSockets;
 use crate::time::NodeClock;
 use crate::world::World;
 use sqlrep_backup::Levels;
@@ -39,7 +39,7 @@ pub(crate) const NODES: u64 = 3;
 const CLIENTS: u64 = 2;
 
 /// Interval at which a node's status is sampled.
-const LOOK: Duration = Duration::from_millis(50);
+const STATUS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Timeout for draining the write queue when a node shuts down.
 const DRAIN_MAX: Duration = Duration::from_secs(1);
@@ -67,9 +67,9 @@ struct State {
     /// Whether a disk of this machine has ever failed an operation or corrupted data.
     disk_failed: bool,
     /// The generation of the database in which a bit was flipped.
-    rotten: Option<u64>,
+    corrupt_generation: Option<u64>,
     /// The number of the last boot in which the node reported that it was quarantined.
-    out_of_service: u64,
+    quarantined_in_boot: u64,
     served: bool,
     read: bool,
     journal_read: bool,
@@ -78,23 +78,23 @@ struct State {
 /// A copy of a data directory.
 pub(crate) struct DiskCopy {
     disk: SimulatedDisk,
-    rotten: Option<u64>,
+    corrupt_generation: Option<u64>,
 }
 
 /// The settings of the continuous backup.
 #[derive(Clone)]
-pub(crate) struct BackupShape {
+pub(crate) struct BackupConfig {
     interval: Duration,
     levels: Levels,
     verify: Option<Duration>,
 }
 
-impl BackupShape {
+impl BackupConfig {
     /// Chooses intervals so short that files are merged and expire within a simulation.
-    fn generate(draw: &Draw) -> Self {
-        let seconds = |choices| Duration::from_secs(*draw.pick(choices));
+    fn generate(random: &Random) -> Self {
+        let seconds = |choices| Duration::from_secs(*random.pick(choices));
         Self {
-            interval: draw.millis(50, 1_000),
+            interval: random.millis(50, 1_000),
             levels: Levels {
                 merge: vec![seconds(&[1, 2]), seconds(&[4, 300])],
                 snapshot: seconds(&[3, 8, 86_400]),
@@ -102,14 +102,14 @@ impl BackupShape {
                 keep_changes: seconds(&[1, 300]),
                 ..Levels::default()
             },
-            verify: draw.chance(50).then(|| seconds(&[2, 3_600])),
+            verify: random.chance(50).then(|| seconds(&[2, 3_600])),
         }
     }
 }
 
 /// The configuration of a simulation. It depends on the seed and is constant during a run.
 #[derive(Clone)]
-pub(crate) struct Shape {
+pub(crate) struct SimulationConfig {
     pub(crate) mode: Mode,
     pub(crate) profile: Profile,
     pub(crate) checkpoint: CheckpointPolicy,
@@ -122,47 +122,47 @@ pub(crate) struct Shape {
     /// in flight must fit into half a segment.
     pub(crate) full_disks: bool,
     /// Number of padding bytes appended to each INSERT statement.
-    pub(crate) ballast_bytes: usize,
+    pub(crate) padding_bytes: usize,
     /// The newest SQL rules that nodes support. Under the oldest rules, some statements cause
     /// internal errors.
     pub(crate) rules_max: Rules,
     /// The `statements_max` setting, if it is low enough for a batch of queued writes to exceed it.
     pub(crate) statements_max: Option<u32>,
-    pub(crate) backup: Option<BackupShape>,
+    pub(crate) backup: Option<BackupConfig>,
     /// Whether loads replace the whole database. Only the journal's clients run then, because the
     /// checks of the other clients assume that their tables persist.
     pub(crate) file_loads: bool,
 }
 
-impl Shape {
+impl SimulationConfig {
     /// Generates a configuration. It often has very small limits, so that rare code paths run
     /// often.
-    pub(crate) fn draw(seed: u64) -> Self {
-        let draw = Draw::new(seed, "shape");
-        let full_disks = draw.chance(40);
-        let entries_max = *draw.pick(&[5, 50, 500, 1_000_000]);
+    pub(crate) fn generate(seed: u64) -> Self {
+        let random = Random::new(seed, "shape");
+        let full_disks = random.chance(40);
+        let entries_max = *random.pick(&[5, 50, 500, 1_000_000]);
         Self {
             // Alternate by seed, so that any range of seeds covers both modes.
             mode: [Mode::Statement, Mode::Page][usize::from(!seed.is_multiple_of(2))],
-            profile: *draw.pick(&[Profile::Standard, Profile::Fast]),
+            profile: *random.pick(&[Profile::Standard, Profile::Fast]),
             checkpoint: CheckpointPolicy {
                 entries_max,
-                age_max: draw.millis(1_000, 60_000),
+                age_max: random.millis(1_000, 60_000),
                 ..CheckpointPolicy::default()
             },
             log_segment_bytes: if full_disks {
                 4 << 20
             } else {
-                *draw.pick(&[4 << 10, 32 << 10, 1 << 20])
+                *random.pick(&[4 << 10, 32 << 10, 1 << 20])
             },
-            log_retention_entries: *draw.pick(&[1, 20, 200, 100_000]),
-            page_bytes: *draw.pick(&[512, 1024, 4096]),
-            sync_us: *draw.pick(&[500, 2_000, 8_000]),
+            log_retention_entries: *random.pick(&[1, 20, 200, 100_000]),
+            page_bytes: *random.pick(&[512, 1024, 4096]),
+            sync_us: *random.pick(&[500, 2_000, 8_000]),
             full_disks,
-            ballast_bytes: if full_disks { 16 << 10 } else { 0 },
-            rules_max: *draw.pick(&[Rules::V1, Rules::V2, Rules::V3, Rules::V4, Rules::V5]),
-            statements_max: draw.chance(25).then_some(20),
-            backup: draw.chance(75).then(|| BackupShape::generate(&draw)),
+            padding_bytes: if full_disks { 16 << 10 } else { 0 },
+            rules_max: *random.pick(&[Rules::V1, Rules::V2, Rules::V3, Rules::V4, Rules::V5]),
+            statements_max: random.chance(25).then_some(20),
+            backup: random.chance(75).then(|| BackupConfig::generate(&random)),
             // Two consecutive seeds in ten: one in each mode.
             file_loads: seed % 10 >= 8,
         }
@@ -174,7 +174,7 @@ impl Shape {
 pub(crate) struct Machine {
     pub(crate) number: u64,
     world: World,
-    pub(crate) shape: Shape,
+    pub(crate) shape: SimulationConfig,
     /// Extra latency of each step of a worker that writes to disk, in microseconds.
     pub(crate) slow_us: Arc<AtomicU64>,
     /// The offset of the machine's wall clock from the true time.
@@ -182,13 +182,13 @@ pub(crate) struct Machine {
     bucket: Bucket,
     /// The host directory for the scratch files of loads.
     scratch: PathBuf,
-    asked: watch::Sender<Asked>,
+    commands: watch::Sender<ProcessCommand>,
     state: Arc<Mutex<State>>,
 }
 
 /// A command from the simulation driver to the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum ProcessCommand {
     Nothing,
     /// Transfer leadership to another node.
     StepDown,
@@ -208,7 +208,7 @@ impl Machine {
     pub(crate) fn new(
         number: u64,
         world: &World,
-        shape: &Shape,
+        shape: &SimulationConfig,
         bucket: &Bucket,
         host: &Path,
     ) -> Self {
@@ -221,15 +221,15 @@ impl Machine {
             clock_error_ms: Arc::default(),
             bucket: bucket.clone(),
             scratch: host.join(name(number)),
-            asked: watch::channel(Asked::Nothing).0,
+            commands: watch::channel(ProcessCommand::Nothing).0,
             state: Arc::new(Mutex::new(State {
                 disk,
                 boots: 0,
                 phase: Phase::Off,
                 status: None,
                 disk_failed: false,
-                rotten: None,
-                out_of_service: 0,
+                corrupt_generation: None,
+                quarantined_in_boot: 0,
                 served: false,
                 read: false,
                 journal_read: false,
@@ -262,7 +262,7 @@ impl Machine {
         state.phase = Phase::Off;
         state.status = None;
         drop(state);
-        self.asked.send_replace(Asked::Nothing);
+        self.commands.send_replace(ProcessCommand::Nothing);
     }
 
     /// Replaces the disk with an empty one. The machine must be off.
@@ -276,18 +276,21 @@ impl Machine {
         let mut state = self.state();
         let disk = state.disk.crash(Loss::Nothing);
         state.disk = state.disk.crash(Loss::Nothing);
-        let rotten = state.rotten;
-        DiskCopy { disk, rotten }
+        let corrupt_generation = state.corrupt_generation;
+        DiskCopy {
+            disk,
+            corrupt_generation,
+        }
     }
 
     /// Replaces the data directory of a machine that is off.
-    pub(crate) fn set_back(&self, copy: DiskCopy) {
+    pub(crate) fn rewind(&self, copy: DiskCopy) {
         let mut state = self.state();
-        (state.disk, state.rotten) = (copy.disk, copy.rotten);
+        (state.disk, state.corrupt_generation) = (copy.disk, copy.corrupt_generation);
     }
 
-    pub(crate) fn ask(&self, what: Asked) {
-        self.asked.send_replace(what);
+    pub(crate) fn send_command(&self, what: ProcessCommand) {
+        self.commands.send_replace(what);
     }
 
     pub(crate) fn status(&self) -> Option<Status> {
@@ -328,7 +331,7 @@ impl Machine {
             "log" | "checkpoint" => Duration::from_micros(sync_us + slow.load(Ordering::Relaxed)),
             _ => Duration::from_micros(50),
         };
-        let seed = Draw::new(self.world.seed, &format!("node {} {boot}", self.number)).any();
+        let seed = Random::new(self.world.seed, &format!("node {} {boot}", self.number)).any();
         Env {
             clock: Arc::new(NodeClock::new(
                 timer.clone(),
@@ -373,7 +376,7 @@ impl Machine {
         options.scratch_directory = Some(scratch);
         options.surroundings = Some(Surroundings {
             disk: Arc::new(disk) as Arc<dyn Disk>,
-            network: Net::Sockets(Arc::new(Simulated)),
+            network: Net::Sockets(Arc::new(SimulatedSockets)),
             env: self.env(boot, sampler),
         });
         options
@@ -392,9 +395,9 @@ impl Machine {
         match Box::pin(Node::start(self.options(boot, disk, sampler.clone()))).await {
             Ok(node) => {
                 sampler.attach(&node.admin());
-                self.live(node, boot).await;
+                self.serve(node, boot).await;
             }
-            Err(error) => self.cannot_start(&error),
+            Err(error) => self.handle_start_failure(&error),
         }
         std::future::pending::<()>().await;
     }
@@ -405,8 +408,8 @@ impl Machine {
     }
 
     /// Handles a startup failure, which is acceptable only after a disk fault.
-    fn cannot_start(&self, error: &NodeError) {
-        self.fails(format!("failed to start: {error}"));
+    fn handle_start_failure(&self, error: &NodeError) {
+        self.fail(format!("failed to start: {error}"));
     }
 
     /// Returns whether a disk of this machine has ever failed an operation or corrupted data.
@@ -417,34 +420,34 @@ impl Machine {
     }
 
     /// Silently flips a bit in the database file. Returns false if the file does not exist yet.
-    pub(crate) fn rot(&self, draw: &Draw) -> bool {
+    pub(crate) fn rot(&self, random: &Random) -> bool {
         let disk = self.disk();
-        let live = disk.list_all().into_iter().filter_map(|path| {
+        let serve = disk.list_all().into_iter().filter_map(|path| {
             let generation = path.strip_prefix("db/")?.strip_suffix("/main.db")?;
             Some((generation.parse::<u64>().ok()?, path))
         });
-        let Some((generation, path)) = live.max() else {
+        let Some((generation, path)) = serve.max() else {
             return false;
         };
         let bytes = disk.read_file(&path).map_or(0, |bytes| bytes.len());
         let Ok(bytes @ 1..) = u64::try_from(bytes) else {
             return false;
         };
-        disk.flip(&path, draw.below(bytes), 1 << draw.below(8));
+        disk.flip(&path, random.below(bytes), 1 << random.below(8));
         let mut state = self.state();
         state.disk_failed = true;
-        state.rotten = Some(generation);
+        state.corrupt_generation = Some(generation);
         true
     }
 
     /// Returns the generation of the database that is known to be corrupt.
-    pub(crate) fn rotten(&self) -> Option<u64> {
-        self.state().rotten
+    pub(crate) fn corrupt_generation(&self) -> Option<u64> {
+        self.state().corrupt_generation
     }
 
     /// Marks the process as failed, which is acceptable only after a disk fault. That includes a
     /// corrupt page that no other node repairs in time.
-    fn fails(&self, why: String) {
+    fn fail(&self, why: String) {
         self.note(&why);
         if self.disk().injected() == 0 && !self.disk_failed() {
             self.world.problem(format_args!(
@@ -457,12 +460,12 @@ impl Machine {
 
     /// Records that the node is quarantined, which is acceptable only after a disk fault. The node
     /// then repairs itself.
-    pub(crate) fn out_of_service(&self) {
+    pub(crate) fn record_quarantine(&self) {
         let mut state = self.state();
-        if state.out_of_service == state.boots {
+        if state.quarantined_in_boot == state.boots {
             return;
         }
-        state.out_of_service = state.boots;
+        state.quarantined_in_boot = state.boots;
         drop(state);
         self.world.count("quarantined nodes");
         if !self.disk_failed() {
@@ -473,7 +476,7 @@ impl Machine {
         }
     }
 
-    async fn live(&self, node: Node, boot: u64) {
+    async fn serve(&self, node: Node, boot: u64) {
         let mut tasks = JoinSet::new();
         let clients = if self.shape.file_loads { 0 } else { CLIENTS };
         for number in 0..clients {
@@ -482,29 +485,29 @@ impl Machine {
         }
         let api = journal::api(&self.world, self, &node, boot);
         tasks.spawn(JournalClient::new(&self.world, self, &node, api.clone(), boot).run());
-        let mut asked = self.asked.subscribe();
+        let mut commands = self.commands.subscribe();
         loop {
             tokio::select! {
                 biased;
-                failure = node.failed() => return self.fails(format!("{failure:?}")),
-                entered = refused(&node) => {
+                failure = node.failed() => return self.fail(format!("{failure:?}")),
+                entered = join_error(&node) => {
                     self.world.problem(format_args!("{} failed to join the cluster: {entered}", name(self.number)));
                     return;
                 }
-                () = told(&mut asked) => {}
-                () = tokio::time::sleep(LOOK) => self.look(&node.status()),
+                () = wait_for_command(&mut commands) => {}
+                () = tokio::time::sleep(STATUS_INTERVAL) => self.sample_status(&node.status()),
             }
-            let wish = *asked.borrow_and_update();
-            match wish {
-                Asked::Nothing => {}
-                Asked::StepDown => {
+            let command = *commands.borrow_and_update();
+            match command {
+                ProcessCommand::Nothing => {}
+                ProcessCommand::StepDown => {
                     self.step_down(&node).await;
-                    self.asked.send_replace(Asked::Nothing);
+                    self.commands.send_replace(ProcessCommand::Nothing);
                 }
-                Asked::Stop => break,
+                ProcessCommand::Stop => break,
             }
         }
-        self.look(&node.status());
+        self.sample_status(&node.status());
         tasks.shutdown().await;
         api.end_queue(DRAIN_MAX).await;
         node.stop().await;
@@ -517,7 +520,7 @@ impl Machine {
         self.note(format_args!("stepped down: {stepped:?}"));
     }
 
-    fn look(&self, status: &Status) {
+    fn sample_status(&self, status: &Status) {
         if status.role == Role::Leader {
             self.world.leads(self.number, status.term.0);
         }
@@ -536,15 +539,15 @@ impl Machine {
     }
 }
 
-async fn told(asked: &mut watch::Receiver<Asked>) {
-    if *asked.borrow() == Asked::Nothing {
+async fn wait_for_command(commands: &mut watch::Receiver<ProcessCommand>) {
+    if *commands.borrow() == ProcessCommand::Nothing {
         // The sender lives as long as the machine.
-        asked.changed().await.ok();
+        commands.changed().await.ok();
     }
 }
 
 /// Completes only if the node fails to join the cluster.
-async fn refused(node: &Node) -> NodeError {
+async fn join_error(node: &Node) -> NodeError {
     match node.entered().await {
         Err(error) => error,
         Ok(()) => std::future::pending().await,

@@ -8,9 +8,9 @@
 )]
 
 mod compare;
-mod many;
-mod one;
+mod seed_range;
 mod seeds;
+mod single_seed;
 
 use std::process::ExitCode;
 
@@ -23,9 +23,11 @@ fn main() -> ExitCode {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let number = |word: &str| word.parse::<u64>().ok();
     match words[..] {
-        ["--seed", seed] => number(seed).map_or_else(usage, |seed| one::run(seed, false)),
-        ["--seed", seed, "--trace"] => number(seed).map_or_else(usage, |seed| one::run(seed, true)),
-        ["--seed", seed, "--twice"] => number(seed).map_or_else(usage, many::twice),
+        ["--seed", seed] => number(seed).map_or_else(usage, |seed| single_seed::run(seed, false)),
+        ["--seed", seed, "--trace"] => {
+            number(seed).map_or_else(usage, |seed| single_seed::run(seed, true))
+        }
+        ["--seed", seed, "--twice"] => number(seed).map_or_else(usage, seed_range::twice),
         ["differential", "--seed", seed] => {
             number(seed).map_or_else(usage, |seed| compare::run(seed, 1))
         }
@@ -38,9 +40,9 @@ fn main() -> ExitCode {
                 _ => usage(),
             }
         }
-        ["--seeds", count] => number(count).map_or_else(usage, |count| many::run(1, count)),
+        ["--seeds", count] => number(count).map_or_else(usage, |count| seed_range::run(1, count)),
         ["--seeds", count, "--first", first] => match (number(count), number(first)) {
-            (Some(count), Some(first)) => many::run(first, count),
+            (Some(count), Some(first)) => seed_range::run(first, count),
             _ => usage(),
         },
         _ => usage(),

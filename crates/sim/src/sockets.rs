@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use turmoil::net::{TcpListener, TcpStream};
 
 /// The simulated network, as seen from the current turmoil host.
-pub(crate) struct Simulated;
+pub(crate) struct SimulatedSockets;
 
 fn halves(socket: TcpStream) -> Halves {
     let (reading, writing) = socket.into_split();
@@ -20,7 +20,7 @@ fn halves(socket: TcpStream) -> Halves {
 }
 
 #[async_trait]
-impl Sockets for Simulated {
+impl Sockets for SimulatedSockets {
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
         Ok(Box::new(Listening(TcpListener::bind(address).await?)))
     }

@@ -1,7 +1,7 @@
 //! The state that all parts of a simulation share: the seed, history, trace, violations and current
 //! stage.
 
-use crate::client::Lent;
+use crate::client::SharedSession;
 use crate::history::History;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Display;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// The stage of a simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Act {
+pub(crate) enum Stage {
     /// Faults are injected while clients run.
     Faults,
     /// All faults have ended and clients still run. Every node must recover.
@@ -36,7 +36,7 @@ pub(crate) struct SavedWorld {
 }
 
 struct State {
-    act: Act,
+    stage: Stage,
     now: Duration,
     trace: Vec<String>,
     problems: Vec<String>,
@@ -48,7 +48,7 @@ struct State {
     /// For each applied index, the database checksum and the node that first reported it.
     checksums: BTreeMap<u64, (u64, u64)>,
     /// Sessions that are waiting for another client to continue them.
-    lent: VecDeque<Lent>,
+    lent: VecDeque<SharedSession>,
     /// Checksums of the states from before a rewind.
     abandoned: BTreeSet<u64>,
     load_began: bool,
@@ -69,7 +69,7 @@ impl World {
             seed,
             history: History::default(),
             state: Arc::new(Mutex::new(State {
-                act: Act::Faults,
+                stage: Stage::Faults,
                 now: Duration::ZERO,
                 trace: Vec::new(),
                 problems: Vec::new(),
@@ -100,13 +100,13 @@ impl World {
         self.state().now = now;
     }
 
-    pub(crate) fn act(&self) -> Act {
-        self.state().act
+    pub(crate) fn stage(&self) -> Stage {
+        self.state().stage
     }
 
-    pub(crate) fn begin(&self, act: Act) {
-        self.state().act = act;
-        self.note(format_args!("stage {act:?}"));
+    pub(crate) fn begin(&self, stage: Stage) {
+        self.state().stage = stage;
+        self.note(format_args!("stage {stage:?}"));
     }
 
     /// Returns whether the cluster has served at least one request.
@@ -124,12 +124,12 @@ impl World {
     }
 
     /// Offers a session to the next client that is ready for one.
-    pub(crate) fn lend(&self, session: Lent) {
+    pub(crate) fn lend(&self, session: SharedSession) {
         self.state().lent.push_back(session);
     }
 
     /// Takes a session that another client has offered.
-    pub(crate) fn borrow(&self) -> Option<Lent> {
+    pub(crate) fn borrow(&self) -> Option<SharedSession> {
         self.state().lent.pop_front()
     }
 
@@ -198,8 +198,8 @@ impl World {
     }
 
     /// Forgets the terms and log indexes since `saved`, because the cluster will use them again.
-    pub(crate) fn set_back(&self, saved: SavedWorld) {
-        self.history.set_back(saved.calls);
+    pub(crate) fn rewind(&self, saved: SavedWorld) {
+        self.history.rewind(saved.calls);
         let mut state = self.state();
         state.leaders = saved.leaders;
         let abandoned = std::mem::replace(&mut state.checksums, saved.checksums);

@@ -12,9 +12,9 @@ fn simulation_finds_no_violation() {
 fn generated_statements_behave_as_in_sqlite() {
     let mut statements = 0;
     for seed in 1..=20 {
-        let compared = sqlrep_sim::differential(seed);
-        assert_eq!(compared.difference, None, "seed {seed}");
-        statements += compared.statements;
+        let report = sqlrep_sim::differential(seed);
+        assert_eq!(report.difference, None, "seed {seed}");
+        statements += report.statements;
     }
     assert!(statements > 1_000, "{statements}");
 }

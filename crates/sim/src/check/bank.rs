@@ -2,7 +2,7 @@
 //! the list includes every transfer that was acknowledged before the read.
 
 use crate::client::{ACCOUNTS, BALANCE};
-use crate::history::{Ask, Call, Told};
+use crate::history::{Call, CallResult, Operation};
 use crate::world::World;
 use sqlrep_core::ReadLevel;
 use std::collections::BTreeMap;
@@ -18,13 +18,13 @@ struct Transfer<'a> {
 pub(crate) fn check(world: &World, calls: &[Call]) {
     let mut transfers = BTreeMap::new();
     for call in calls {
-        if let Ask::Transfer {
+        if let Operation::Transfer {
             number,
             from,
             to,
             amount,
             way: _,
-        } = call.ask
+        } = call.operation
         {
             let transfer = Transfer {
                 from,
@@ -36,7 +36,8 @@ pub(crate) fn check(world: &World, calls: &[Call]) {
         }
     }
     for read in calls {
-        if let (Ask::Bank { level }, Some(Told::Bank(balances, numbers))) = (&read.ask, read.told())
+        if let (Operation::Bank { level }, Some(CallResult::Bank(balances, numbers))) =
+            (&read.operation, read.result())
         {
             check_read(world, &transfers, read, *level, balances, numbers);
         }
@@ -62,7 +63,7 @@ fn check_read(
     for number in numbers {
         match transfers.get(number) {
             None => wrong("was never requested", *number),
-            Some(transfer) if transfer.call.refused() => {
+            Some(transfer) if transfer.call.rejected() => {
                 wrong("is present although it was rejected", *number)
             }
             Some(transfer) => {

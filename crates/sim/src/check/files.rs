@@ -15,10 +15,12 @@ pub(crate) fn check(world: &World, machines: &[Machine]) {
         match base(machine) {
             Ok(base) => found.push((machine.number, base)),
             // A flipped bit remains in the file if the node never read the page.
-            Err(Unsound { generation, what }) if machine.rotten() == Some(generation) => {
+            Err(Corruption { generation, what })
+                if machine.corrupt_generation() == Some(generation) =>
+            {
                 world.note(format_args!("{}'s files: {what}", name(machine.number)));
             }
-            Err(Unsound { what, .. }) => {
+            Err(Corruption { what, .. }) => {
                 world.problem(format_args!("{}'s files: {what}", name(machine.number)))
             }
         }
@@ -50,20 +52,20 @@ struct Base {
 }
 
 /// A description of corrupt files. The generation is 0 if the store could not be opened.
-struct Unsound {
+struct Corruption {
     generation: u64,
     what: String,
 }
 
-fn base(machine: &Machine) -> Result<Base, Unsound> {
+fn base(machine: &Machine) -> Result<Base, Corruption> {
     let disk = machine.disk();
     let options = Options::new(Arc::new(disk.clone()) as Arc<dyn Disk>);
-    let opened = Store::open(options).map_err(|error| Unsound {
+    let opened = Store::open(options).map_err(|error| Corruption {
         generation: 0,
         what: error.to_string(),
     })?;
     let generation = opened.generation();
-    of_store(&disk, &opened).map_err(|what| Unsound { generation, what })
+    of_store(&disk, &opened).map_err(|what| Corruption { generation, what })
 }
 
 fn of_store(disk: &SimulatedDisk, store: &Store) -> Result<Base, String> {
@@ -73,7 +75,7 @@ fn of_store(disk: &SimulatedDisk, store: &Store) -> Result<Base, String> {
     }
     let position = format!("{:?}", store.durable().position);
     let bytes = main_file(disk, store.generation())?;
-    open_sound(&bytes).map_err(|error| error.to_string())?;
+    open_checked(&bytes).map_err(|error| error.to_string())?;
     Ok(Base {
         generation: store.generation(),
         position,
@@ -92,13 +94,13 @@ fn main_file(disk: &SimulatedDisk, generation: u64) -> Result<Vec<u8>, String> {
 }
 
 /// Opens a database in memory and runs SQLite's integrity check.
-pub(super) fn open_sound(bytes: &[u8]) -> rusqlite::Result<Connection> {
+pub(super) fn open_checked(bytes: &[u8]) -> rusqlite::Result<Connection> {
     let mut sqlite = Connection::open_in_memory()?;
     sqlite.deserialize_read_exact("main", bytes, bytes.len(), false)?;
-    let said: String = sqlite.query_row("PRAGMA integrity_check", [], |row| row.get(0))?;
-    if said == "ok" {
+    let output: String = sqlite.query_row("PRAGMA integrity_check", [], |row| row.get(0))?;
+    if output == "ok" {
         Ok(sqlite)
     } else {
-        Err(rusqlite::Error::ToSqlConversionFailure(said.into()))
+        Err(rusqlite::Error::ToSqlConversionFailure(output.into()))
     }
 }

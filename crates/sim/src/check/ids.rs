@@ -1,7 +1,7 @@
 //! The unique ID check: an acknowledged insert is present exactly once, a rejected insert never,
 //! and an insert with an unknown outcome at most once.
 
-use crate::history::{Ask, Call, Told};
+use crate::history::{Call, CallResult, Operation};
 use crate::world::World;
 use sqlrep_core::ReadLevel;
 use std::collections::BTreeMap;
@@ -10,15 +10,19 @@ use std::collections::BTreeMap;
 pub(crate) fn check(world: &World, calls: &[Call]) {
     let mut writer: BTreeMap<u64, &Call> = BTreeMap::new();
     for call in calls {
-        if let Ask::Insert { ids } | Ask::InsertRefused { ids } = &call.ask {
+        if let Operation::Insert { ids } | Operation::FailingInsert { ids } = &call.operation {
             writer.extend(ids.iter().map(|id| (*id, call)));
         }
-        if matches!(call.ask, Ask::InsertRefused { .. }) && call.told() == Some(&Told::Done) {
+        if matches!(call.operation, Operation::FailingInsert { .. })
+            && call.result() == Some(&CallResult::Done)
+        {
             world.problem(format_args!("an insert that must fail succeeded: {call:?}"));
         }
     }
     for read in calls {
-        if let (Ask::Ids { level }, Some(Told::Ids(ids))) = (&read.ask, read.told()) {
+        if let (Operation::Ids { level }, Some(CallResult::Ids(ids))) =
+            (&read.operation, read.result())
+        {
             check_read(world, &writer, read, *level, ids);
         }
     }
@@ -44,7 +48,9 @@ fn check_read(
     for id in ids {
         match writer.get(id) {
             None => wrong("was never written", *id),
-            Some(call) if call.refused() || matches!(call.ask, Ask::InsertRefused { .. }) => {
+            Some(call)
+                if call.rejected() || matches!(call.operation, Operation::FailingInsert { .. }) =>
+            {
                 wrong("is present although it was rejected", *id);
             }
             Some(_) => {}
@@ -55,17 +61,17 @@ fn check_read(
         if due && ids.binary_search(id).is_err() {
             wrong("is missing although it was acknowledged", *id);
         }
-        halves(call, ids, &wrong);
+        check_atomicity(call, ids, &wrong);
     }
 }
 
 /// Checks atomicity: either all IDs of a transaction are present, or none.
-fn halves(call: &Call, ids: &[u64], wrong: &impl Fn(&str, u64)) {
-    let Ask::Insert { ids: own } = &call.ask else {
+fn check_atomicity(call: &Call, ids: &[u64], wrong: &impl Fn(&str, u64)) {
+    let Operation::Insert { ids: own } = &call.operation else {
         return;
     };
-    let there = |id: &&u64| ids.binary_search(id).is_ok();
-    let count = own.iter().filter(there).count();
+    let is_present = |id: &&u64| ids.binary_search(id).is_ok();
+    let count = own.iter().filter(is_present).count();
     if count != 0 && count != own.len() {
         wrong(
             "belongs to a transaction that is only partly present",

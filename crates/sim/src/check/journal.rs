@@ -4,7 +4,7 @@
 //! A *view* is the journal as one read or one restore saw it. Its *base* is the file load that
 //! wrote its first row, if any. Between two file loads the journal only grows.
 
-use crate::history::{Ask, Call, JournalOp, Route, Told};
+use crate::history::{Call, CallResult, JournalOp, Operation, Route};
 use crate::world::World;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,13 +81,13 @@ impl<'a> Journal<'a> {
     fn new(world: &'a World, calls: &'a [Call]) -> Self {
         let (mut writes, mut views, mut writer) = (Vec::new(), Vec::new(), BTreeMap::new());
         for call in calls {
-            let Ask::Journal(op) = &call.ask else {
+            let Operation::Journal(op) = &call.operation else {
                 continue;
             };
-            let ids = match (op, call.told()) {
+            let ids = match (op, call.result()) {
                 (JournalOp::Append { ids, .. } | JournalOp::Invalid { ids }, _) => &ids[..],
                 (JournalOp::LoadFile { id }, _) => std::slice::from_ref(id),
-                (_, Some(Told::Ids(ids))) => {
+                (_, Some(CallResult::Ids(ids))) => {
                     views.push(View {
                         call,
                         ids,
@@ -137,7 +137,7 @@ impl<'a> Journal<'a> {
             let index = self.writer.get(id);
             let index = *index.ok_or_else(|| format!("id {id} was never written"))?;
             let Write { call, op, ids, .. } = self.writes[index];
-            if call.refused() || matches!(op, JournalOp::Invalid { .. }) {
+            if call.rejected() || matches!(op, JournalOp::Invalid { .. }) {
                 return Err(format!("a failed write is present: {call:?}"));
             }
             if !seen.insert(index) {
@@ -181,7 +181,7 @@ impl<'a> Journal<'a> {
         let mut any_due = false;
         for (index, write) in self.writes.iter().enumerate() {
             let is_due = if view.is_restore {
-                write.call.told() == Some(&Told::BackedUp) && write.call.before(view.call)
+                write.call.result() == Some(&CallResult::BackedUp) && write.call.before(view.call)
             } else {
                 write.committed_before(view.call)
             };
@@ -240,61 +240,61 @@ mod tests {
     use std::time::Duration;
 
     /// One call: the operation, its outcome, and its duration in steps of 10 ms.
-    type Step = (JournalOp, Told, u64);
+    type Step = (JournalOp, CallResult, u64);
 
-    fn append(route: Route, ids: &[u64], told: Told) -> Step {
+    fn append(route: Route, ids: &[u64], result: CallResult) -> Step {
         let ids = ids.to_vec();
-        (JournalOp::Append { ids, route }, told, 0)
+        (JournalOp::Append { ids, route }, result, 0)
     }
 
-    fn queued(ids: &[u64], told: Told) -> Step {
-        append(Route::Queue, ids, told)
+    fn queued(ids: &[u64], result: CallResult) -> Step {
+        append(Route::Queue, ids, result)
     }
 
-    fn text(ids: &[u64], told: Told) -> Step {
-        append(Route::Text, ids, told)
+    fn text(ids: &[u64], result: CallResult) -> Step {
+        append(Route::Text, ids, result)
     }
 
     fn durable(id: u64) -> Step {
-        append(Route::Durable, &[id], Told::BackedUp)
+        append(Route::Durable, &[id], CallResult::BackedUp)
     }
 
-    fn file(id: u64, told: Told) -> Step {
-        (JournalOp::LoadFile { id }, told, 0)
+    fn file(id: u64, result: CallResult) -> Step {
+        (JournalOp::LoadFile { id }, result, 0)
     }
 
     /// A file load that is acknowledged after all other calls.
     fn slow_file(id: u64) -> Step {
-        (JournalOp::LoadFile { id }, Told::Done, 100)
+        (JournalOp::LoadFile { id }, CallResult::Done, 100)
     }
 
-    fn invalid(id: u64, told: Told) -> Step {
-        (JournalOp::Invalid { ids: vec![id] }, told, 0)
+    fn invalid(id: u64, result: CallResult) -> Step {
+        (JournalOp::Invalid { ids: vec![id] }, result, 0)
     }
 
     fn read(ids: &[u64]) -> Step {
-        (JournalOp::Read, Told::Ids(ids.to_vec()), 0)
+        (JournalOp::Read, CallResult::Ids(ids.to_vec()), 0)
     }
 
     fn restore(ids: &[u64]) -> Step {
-        (JournalOp::Restore, Told::Ids(ids.to_vec()), 0)
+        (JournalOp::Restore, CallResult::Ids(ids.to_vec()), 0)
     }
 
-    fn unknown() -> Told {
-        Told::Unknown(String::new())
+    fn unknown() -> CallResult {
+        CallResult::Unknown(String::new())
     }
 
-    fn refused() -> Told {
-        Told::Refused(String::new())
+    fn rejected() -> CallResult {
+        CallResult::Rejected(String::new())
     }
 
     fn problems(steps: &[Step]) -> Vec<String> {
         let at = Duration::from_millis;
-        let call = |(number, (op, told, length)): (u64, &Step)| Call {
+        let call = |(number, (op, result, length)): (u64, &Step)| Call {
             client: String::new(),
-            ask: Ask::Journal(op.clone()),
+            operation: Operation::Journal(op.clone()),
             begun: at(number * 10),
-            ended: Some((at((number + length) * 10 + 5), told.clone())),
+            ended: Some((at((number + length) * 10 + 5), result.clone())),
         };
         let world = World::new(1);
         check(&world, &(0..).zip(steps).map(call).collect::<Vec<_>>());
@@ -312,9 +312,9 @@ mod tests {
         let steps = [
             restore(&[]),
             durable(1),
-            queued(&[2, 3], Told::Done),
+            queued(&[2, 3], CallResult::Done),
             text(&[4], unknown()),
-            text(&[5], refused()),
+            text(&[5], rejected()),
             invalid(6, unknown()),
             restore(&[1]),
             read(&[1, 2, 3]),
@@ -332,8 +332,8 @@ mod tests {
 
     #[test]
     fn lost_repeated_and_reordered_queued_writes_are_detected() {
-        assert_found("missing", &[queued(&[1], Told::Done), read(&[])]);
-        assert_found("twice", &[queued(&[1], Told::Done), read(&[1, 1])]);
+        assert_found("missing", &[queued(&[1], CallResult::Done), read(&[])]);
+        assert_found("twice", &[queued(&[1], CallResult::Done), read(&[1, 1])]);
         assert_found("in part", &[queued(&[1, 2], unknown()), read(&[1])]);
         assert_found("failed write", &[invalid(1, unknown()), read(&[1])]);
         assert_found("never written", &[read(&[1])]);
@@ -343,19 +343,22 @@ mod tests {
 
     #[test]
     fn loads_that_contradict_their_response_are_detected() {
-        let done = || text(&[1], Told::Done);
+        let done = || text(&[1], CallResult::Done);
         assert_found("twice", &[done(), read(&[1, 1])]);
-        assert_found("failed write", &[text(&[1], refused()), read(&[1])]);
-        assert_found("failed write", &[file(1, refused()), read(&[1])]);
-        assert_found("acknowledged", &[invalid(1, Told::Done)]);
-        assert_found("missing", &[file(1, Told::Done), read(&[])]);
-        assert_found("replace", &[done(), file(2, Told::Done), read(&[1, 2])]);
-        assert_found("order", &[done(), file(2, Told::Done), read(&[2, 1])]);
+        assert_found("failed write", &[text(&[1], rejected()), read(&[1])]);
+        assert_found("failed write", &[file(1, rejected()), read(&[1])]);
+        assert_found("acknowledged", &[invalid(1, CallResult::Done)]);
+        assert_found("missing", &[file(1, CallResult::Done), read(&[])]);
+        assert_found(
+            "replace",
+            &[done(), file(2, CallResult::Done), read(&[1, 2])],
+        );
+        assert_found("order", &[done(), file(2, CallResult::Done), read(&[2, 1])]);
     }
 
     #[test]
     fn file_loaded_twice_is_detected() {
-        let write = || text(&[2], Told::Done);
+        let write = || text(&[2], CallResult::Done);
         assert_found("missing", &[slow_file(1), read(&[1]), write(), read(&[1])]);
         let steps = [slow_file(1), write(), read(&[1, 2]), read(&[1])];
         assert_found("disappeared", &steps);
@@ -369,7 +372,7 @@ mod tests {
     #[test]
     fn restore_missing_a_durable_write_is_detected() {
         assert_found("missing", &[durable(1), durable(2), restore(&[1])]);
-        let steps = [file(1, Told::Done), durable(2), restore(&[1])];
+        let steps = [file(1, CallResult::Done), durable(2), restore(&[1])];
         assert_found("missing", &steps);
     }
 }

@@ -12,7 +12,7 @@ pub(crate) mod journal;
 mod registers;
 pub(crate) mod restores;
 
-use crate::history::{Ask, Call, JournalOp};
+use crate::history::{Call, JournalOp, Operation};
 use crate::machine::Machine;
 use crate::world::World;
 
@@ -22,8 +22,8 @@ const ACKNOWLEDGED_MIN: usize = 20;
 /// Checks the history and the disks.
 pub(crate) fn all(world: &World, machines: &[Machine]) {
     let mut calls = world.history.read();
-    calls.retain(|call| call.done() && call.ask != Ask::Journal(JournalOp::Restore));
-    let is_journal = |call: &&Call| matches!(call.ask, Ask::Journal(_));
+    calls.retain(|call| call.done() && call.operation != Operation::Journal(JournalOp::Restore));
+    let is_journal = |call: &&Call| matches!(call.operation, Operation::Journal(_));
     let of_journal = calls.iter().filter(is_journal).count();
     if of_journal < ACKNOWLEDGED_MIN {
         world.problem(format_args!(

@@ -7,7 +7,7 @@
 //! returned. A write that no call observed cannot affect any result, so it is omitted.
 
 use crate::client::REGISTERS;
-use crate::history::{Ask, Call, Told};
+use crate::history::{Call, CallResult, Operation};
 use crate::world::World;
 use sqlrep_core::ReadLevel;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +28,7 @@ struct Step {
 /// Checks every register.
 pub(crate) fn check(world: &World, calls: &[Call]) {
     for register in 0..REGISTERS {
-        invented(world, calls, register);
+        check_values_were_written(world, calls, register);
         let steps = steps(calls, register);
         if let Err(stuck) = linearize(&steps) {
             let shown: Vec<&Call> = stuck.iter().map(|call| &calls[*call]).collect();
@@ -42,7 +42,7 @@ pub(crate) fn check(world: &World, calls: &[Call]) {
 
 /// Checks that every value read, at any consistency level, comes from a write that was not
 /// rejected.
-fn invented(world: &World, calls: &[Call], register: u64) {
+fn check_values_were_written(world: &World, calls: &[Call], register: u64) {
     let mut writers = BTreeMap::new();
     for call in calls {
         if let Some(value) = written(call, register) {
@@ -53,7 +53,7 @@ fn invented(world: &World, calls: &[Call], register: u64) {
         let Some(value) = seen(call, register).filter(|value| *value != 0) else {
             continue;
         };
-        if writers.get(&value).is_none_or(|writer| writer.refused()) {
+        if writers.get(&value).is_none_or(|writer| writer.rejected()) {
             world.problem(format_args!(
                 "register {register} returned {value}, which no accepted write stored: {call:?}, \
                  writer {:?}",
@@ -64,12 +64,12 @@ fn invented(world: &World, calls: &[Call], register: u64) {
 }
 
 fn written(call: &Call, register: u64) -> Option<u64> {
-    match call.ask {
-        Ask::Write {
+    match call.operation {
+        Operation::Write {
             register: own,
             value,
         } if own == register => Some(value),
-        Ask::Compare {
+        Operation::Compare {
             register: own, new, ..
         } if own == register => Some(new),
         _ => None,
@@ -78,10 +78,10 @@ fn written(call: &Call, register: u64) -> Option<u64> {
 
 /// Returns the register value that a call returned to its client.
 fn seen(call: &Call, register: u64) -> Option<u64> {
-    match (&call.ask, call.told()?) {
+    match (&call.operation, call.result()?) {
         (
-            Ask::Read { register: own, .. } | Ask::Compare { register: own, .. },
-            Told::Value(value),
+            Operation::Read { register: own, .. } | Operation::Compare { register: own, .. },
+            CallResult::Value(value),
         ) if *own == register => Some(*value),
         _ => None,
     }
@@ -92,8 +92,8 @@ fn steps(calls: &[Call], register: u64) -> Vec<Step> {
     let mut observed: BTreeMap<u64, u128> = BTreeMap::new();
     for call in calls {
         let strict = !matches!(
-            call.ask,
-            Ask::Read {
+            call.operation,
+            Operation::Read {
                 level: ReadLevel::None,
                 ..
             }
@@ -104,7 +104,8 @@ fn steps(calls: &[Call], register: u64) -> Vec<Step> {
             *first = (*first).min(ended.as_millis());
         }
         // A successful compare-and-set has also observed the old value.
-        if let (Ask::Compare { old, new, .. }, Some(value)) = (&call.ask, seen(call, register))
+        if let (Operation::Compare { old, new, .. }, Some(value)) =
+            (&call.operation, seen(call, register))
             && value == *new
         {
             let (ended, _) = call.ended.as_ref().expect("a call with a result has ended");
@@ -119,34 +120,36 @@ fn steps(calls: &[Call], register: u64) -> Vec<Step> {
 fn step(number: usize, call: &Call, register: u64, observed: &BTreeMap<u64, u128>) -> Option<Step> {
     let begun = call.begun.as_millis();
     let ended = call.ended.as_ref().map(|(ended, _)| ended.as_millis());
-    let (found, left) = match (&call.ask, call.told()) {
+    let (found, left) = match (&call.operation, call.result()) {
         (
-            Ask::Read {
+            Operation::Read {
                 level: ReadLevel::None,
                 ..
             },
             _,
         )
-        | (_, Some(Told::Refused(_))) => return None,
-        (Ask::Read { register: own, .. }, Some(Told::Value(value))) if *own == register => {
+        | (_, Some(CallResult::Rejected(_))) => return None,
+        (Operation::Read { register: own, .. }, Some(CallResult::Value(value)))
+            if *own == register =>
+        {
             (Some(*value), None)
         }
         (
-            Ask::Write {
+            Operation::Write {
                 register: own,
                 value,
             },
             _,
         ) if *own == register => (None, Some(*value)),
         (
-            Ask::Compare {
+            Operation::Compare {
                 register: own,
                 old,
                 new,
             },
-            told,
-        ) if *own == register => match told {
-            Some(Told::Value(value)) if value != new => (Some(*value), None),
+            result,
+        ) if *own == register => match result {
+            Some(CallResult::Value(value)) if value != new => (Some(*value), None),
             _ => (Some(*old), Some(*new)),
         },
         _ => return None,
@@ -178,7 +181,7 @@ fn linearize(steps: &[Step]) -> Result<(), Vec<usize>> {
         failed: BTreeSet::new(),
         best: (0, Vec::new()),
     };
-    if search.go() {
+    if search.run() {
         Ok(())
     } else {
         Err(search.best.1)
@@ -199,7 +202,7 @@ struct Search<'a> {
 
 impl Search<'_> {
     /// Runs a depth-first search. It is iterative, because histories are too long for recursion.
-    fn go(&mut self) -> bool {
+    fn run(&mut self) -> bool {
         let mut value = 0;
         let mut path: Vec<(usize, u64)> = Vec::new();
         let mut candidates = vec![self.candidates(value)];
@@ -236,7 +239,7 @@ impl Search<'_> {
         }
     }
 
-    fn first_open(&self) -> usize {
+    fn first_pending(&self) -> usize {
         self.done
             .iter()
             .position(|done| !done)
@@ -244,16 +247,16 @@ impl Search<'_> {
     }
 
     fn state(&self, value: u64) -> (usize, Vec<usize>, u64) {
-        let first = self.first_open();
-        let behind = (first..self.done.len()).filter(|step| self.done[*step]);
-        (first, behind.collect(), value)
+        let first = self.first_pending();
+        let after = (first..self.done.len()).filter(|step| self.done[*step]);
+        (first, after.collect(), value)
     }
 
     /// Returns the pending steps that may come next: those that expect the current value and that
     /// no other pending step precedes in real time. The most promising step is last, and is tried
     /// first.
     fn candidates(&mut self, value: u64) -> Vec<usize> {
-        let first = self.first_open();
+        let first = self.first_pending();
         let mut limit = u128::MAX;
         let mut open = Vec::new();
         for (number, step) in self.steps.iter().enumerate().skip(first) {

@@ -6,8 +6,8 @@
 
 use crate::bucket::Bucket;
 use crate::client::journal::SELECT;
-use crate::draw::Draw;
-use crate::history::{Ask, JournalOp, Told};
+use crate::history::{CallResult, JournalOp, Operation};
+use crate::random::Random;
 use crate::world::{Lineage, World};
 use sqlrep_backup::{BackupError, Goal, Plan, Store, Txid, restore};
 use sqlrep_disk::{Disk, DiskError, OpenMode, RealDisk};
@@ -21,11 +21,11 @@ use tokio::runtime::{Builder, Runtime};
 const RESTORE: &str = "restores";
 const MERGED: &str = "restores from merged files";
 const OLDER: &str = "restores of an older state";
-const AFTER_SET_BACK: &str = "restores after a rewind";
+const AFTER_REWIND: &str = "restores after a rewind";
 const REPAIRED: &str = "damaged backups that were repaired";
 
 /// Counters of the kinds of restores that were checked.
-pub(crate) const COUNTERS: [&str; 5] = [RESTORE, MERGED, OLDER, AFTER_SET_BACK, REPAIRED];
+pub(crate) const COUNTERS: [&str; 5] = [RESTORE, MERGED, OLDER, AFTER_REWIND, REPAIRED];
 
 /// Maximum time between two restores while the backup changes, in milliseconds.
 const INTERVAL_MS: u64 = 800;
@@ -43,7 +43,7 @@ struct Database {
 pub(crate) struct Restores {
     world: World,
     bucket: Bucket,
-    draw: Draw,
+    random: Random,
     directory: PathBuf,
     /// Restores take no simulated time, so they have a runtime of their own.
     runtime: Runtime,
@@ -62,7 +62,7 @@ impl Restores {
         Self {
             world: world.clone(),
             bucket: bucket.clone(),
-            draw: Draw::new(world.seed, "restores"),
+            random: Random::new(world.seed, "restores"),
             directory: directory.to_owned(),
             runtime: runtime.expect("failed to start a runtime"),
             next: Duration::ZERO,
@@ -95,7 +95,7 @@ impl Restores {
 
     /// Restores the newest state and sometimes an older one.
     pub(crate) fn check(&mut self) {
-        self.next = self.world.now() + self.draw.millis(1, INTERVAL_MS);
+        self.next = self.world.now() + self.random.millis(1, INTERVAL_MS);
         self.version = self.bucket.version();
         self.newest = None;
         // A broken backup would fail every later check too.
@@ -130,23 +130,23 @@ impl Restores {
         if plan.files[1..].iter().any(|file| file.id.level.0 > 0) {
             self.world.count(MERGED);
         }
-        let durable_since_set_back = self.world.history.has_durable_write_since_set_back();
-        if durable_since_set_back {
-            self.world.count(AFTER_SET_BACK);
+        let durable_since_rewind = self.world.history.has_durable_write_since_rewind();
+        if durable_since_rewind {
+            self.world.count(AFTER_REWIND);
         }
         match lineage {
             // Damage to the backup can destroy acknowledged writes, so the journal is not checked.
             _ if was_damaged => {}
             Lineage::Current => self.record(database.journal),
-            Lineage::Abandoned if durable_since_set_back => {
+            Lineage::Abandoned if durable_since_rewind => {
                 return Err(format!(
                     "the restore of {txid} is from before the rewind and lacks a durable write"
                 ));
             }
             Lineage::Abandoned => {}
         }
-        if self.draw.chance(25) {
-            self.check_older(Txid(1 + self.draw.below(txid.0)))?;
+        if self.random.chance(25) {
+            self.check_older(Txid(1 + self.random.below(txid.0)))?;
         }
         Ok(())
     }
@@ -163,8 +163,8 @@ impl Restores {
 
     fn record(&self, journal: Vec<u64>) {
         let (history, now) = (&self.world.history, self.world.now());
-        let call = history.begin("a restore", Ask::Journal(JournalOp::Restore), now);
-        history.end(call, now, Told::Ids(journal));
+        let call = history.begin("a restore", Operation::Journal(JournalOp::Restore), now);
+        history.end(call, now, CallResult::Ids(journal));
     }
 
     fn restore(&self, goal: Goal) -> Result<(Plan, Vec<u8>), BackupError> {
@@ -197,7 +197,7 @@ fn verify(world: &World, txid: Txid, bytes: &[u8]) -> Result<(Database, Lineage)
 }
 
 fn inspect(bytes: &[u8]) -> rusqlite::Result<Database> {
-    let sqlite: Connection = super::files::open_sound(bytes)?;
+    let sqlite: Connection = super::files::open_checked(bytes)?;
     let page_bytes: u32 = sqlite.pragma_query_value(None, "page_size", |row| row.get(0))?;
     let pages = (1..).map_while(PageNumber::new);
     let pages = pages.zip(bytes.chunks(page_bytes as usize));
@@ -287,7 +287,10 @@ mod tests {
         let world = World::new(1);
         commit(&world, 1, &file(7));
         assert_eq!(problems(&world, file(7), true), [""; 0]);
-        assert_eq!(world.history.read()[0].told(), Some(&Told::Ids(vec![7])));
+        assert_eq!(
+            world.history.read()[0].result(),
+            Some(&CallResult::Ids(vec![7]))
+        );
     }
 
     #[test]
@@ -310,12 +313,12 @@ mod tests {
         let world = World::new(1);
         let copy = world.save();
         commit(&world, 1, &file(7));
-        world.set_back(copy);
+        world.rewind(copy);
         assert_eq!(problems(&world, file(7), true), [""; 0]);
         let (ids, route, now) = (vec![8], Route::Durable, Duration::ZERO);
-        let write = Ask::Journal(JournalOp::Append { ids, route });
+        let write = Operation::Journal(JournalOp::Append { ids, route });
         let call = world.history.begin("", write, now);
-        world.history.end(call, now, Told::BackedUp);
+        world.history.end(call, now, CallResult::BackedUp);
         assert_found("before the rewind", &problems(&world, file(7), true));
     }
 }

@@ -4,10 +4,10 @@
 //! a journal that holds only the load's own id. A read of the journal thus shows which writes
 //! happened, how often, and in which order.
 
-use crate::draw::Draw;
-use crate::history::{Ask, JournalOp, Route, Told};
+use crate::history::{CallResult, JournalOp, Operation, Route};
 use crate::machine::{Machine, name};
-use crate::world::{Act, World};
+use crate::random::Random;
+use crate::world::{Stage, World};
 use sqlrep_core::{ReadBound, ReadLevel};
 use sqlrep_http_api::{Api, InProcess, Options};
 use sqlrep_node::Node;
@@ -56,16 +56,16 @@ const LARGE_FILE_BYTES: usize = 5 << 19;
 
 /// Creates the HTTP API of one process.
 pub(crate) fn api(world: &World, machine: &Machine, node: &Node, boot: u64) -> Arc<InProcess> {
-    let draw = Draw::new(world.seed, &format!("api {} {boot}", machine.number));
+    let random = Random::new(world.seed, &format!("api {} {boot}", machine.number));
     let mut options = Options::default();
-    options.queue.batch_requests_max = *draw.pick(&[2, 128]);
-    options.queue.requests_max = *draw.pick(&[4, 1024]);
+    options.queue.batch_requests_max = *random.pick(&[2, 128]);
+    options.queue.requests_max = *random.pick(&[4, 1024]);
     let api = Api {
         database: node.database(),
         admin: node.admin(),
         options,
     };
-    Arc::new(InProcess::new(api, draw.any()))
+    Arc::new(InProcess::new(api, random.any()))
 }
 
 pub(crate) struct JournalClient {
@@ -73,7 +73,7 @@ pub(crate) struct JournalClient {
     machine: Machine,
     api: Arc<InProcess>,
     database: Arc<dyn Database>,
-    draw: Draw,
+    random: Random,
     name: String,
     /// Queued calls without a known outcome. A later acknowledged `wait` confirms that they
     /// committed.
@@ -95,7 +95,7 @@ impl JournalClient {
             machine: machine.clone(),
             api,
             database: node.database(),
-            draw: Draw::new(world.seed, &format!("client {name}")),
+            random: Random::new(world.seed, &format!("client {name}")),
             name,
             accepted: Vec::new(),
             acknowledged: 0,
@@ -105,78 +105,84 @@ impl JournalClient {
     /// Sends requests until the faults are over, then verifies that every route works again.
     pub(crate) async fn run(mut self) {
         let create = json(&[CREATE.to_owned()]);
-        while self.post(&self.execute(""), None, create.clone()).await != Told::Done {
+        while self.post(&self.execute(""), None, create.clone()).await != CallResult::Done {
             self.pause().await;
         }
         if self.machine.shape.file_loads {
             self.world.set_formed();
         }
-        while self.world.act() != Act::Quiet || self.acknowledged < ACKNOWLEDGED_MIN {
+        while self.world.stage() != Stage::Quiet || self.acknowledged < ACKNOWLEDGED_MIN {
             self.work().await;
             self.pause().await;
         }
-        while self.enqueue(true).await != Told::Done {
+        while self.enqueue(true).await != CallResult::Done {
             self.pause().await;
         }
-        while self.machine.shape.backup.is_some() && self.write_durably().await != Told::BackedUp {
+        while self.machine.shape.backup.is_some()
+            && self.write_durably().await != CallResult::BackedUp
+        {
             self.pause().await;
         }
-        while !matches!(self.read().await, Told::Ids(_)) {
+        while !matches!(self.read().await, CallResult::Ids(_)) {
             self.pause().await;
         }
         self.machine.set_journal_read();
     }
 
     async fn pause(&self) {
-        tokio::time::sleep(self.draw.millis(0, 250)).await;
+        tokio::time::sleep(self.random.millis(0, 250)).await;
     }
 
     async fn work(&mut self) {
         let shape = &self.machine.shape;
         let (has_backup, file_loads) = (shape.backup.is_some(), shape.file_loads);
-        match self.draw.below(if file_loads { 120 } else { 100 }) {
+        match self.random.below(if file_loads { 120 } else { 100 }) {
             0..35 if has_backup => self.write_durably().await,
             0..60 => {
-                for _ in 0..self.draw.below(6) {
+                for _ in 0..self.random.below(6) {
                     self.enqueue(false).await;
                 }
                 self.enqueue(true).await
             }
             60..88 => self.read().await,
-            88..98 => self.load_text(*self.draw.pick(&[0, LARGE_REPLY])).await,
+            88..98 => self.load_text(*self.random.pick(&[0, LARGE_REPLY])).await,
             98..108 => self.load_text(LONG).await,
             _ => self.load_file().await,
         };
     }
 
     fn new_ids(&self, max: u64) -> Vec<u64> {
-        let count = 1 + self.draw.below(max);
+        let count = 1 + self.random.below(max);
         (0..count).map(|_| self.world.unique()).collect()
     }
 
     /// Returns the request target of a write, with the additional query `parameters`.
     fn execute(&self, parameters: &str) -> String {
-        let timeout = self.draw.millis(300, 4_000).as_millis();
+        let timeout = self.random.millis(300, 4_000).as_millis();
         format!("/db/execute?timeout={timeout}ms{parameters}")
     }
 
     fn begin(&self, op: &JournalOp) -> usize {
-        let ask = Ask::Journal(op.clone());
-        self.world.history.begin(&self.name, ask, self.world.now())
+        let operation = Operation::Journal(op.clone());
+        self.world
+            .history
+            .begin(&self.name, operation, self.world.now())
     }
 
-    fn end(&mut self, call: usize, op: &JournalOp, told: Told) -> Told {
-        self.world.history.end(call, self.world.now(), told.clone());
+    fn end(&mut self, call: usize, op: &JournalOp, result: CallResult) -> CallResult {
         self.world
-            .note(format_args!("{} {op:?} {told:?}", self.name));
-        if !matches!(told, Told::Refused(_) | Told::Unknown(_)) {
+            .history
+            .end(call, self.world.now(), result.clone());
+        self.world
+            .note(format_args!("{} {op:?} {result:?}", self.name));
+        if !matches!(result, CallResult::Rejected(_) | CallResult::Unknown(_)) {
             self.acknowledged += 1;
         }
-        told
+        result
     }
 
     /// Sends a request and classifies its response as `docs/http-api.md` describes.
-    async fn post(&self, target: &str, key: Option<&str>, body: Vec<u8>) -> Told {
+    async fn post(&self, target: &str, key: Option<&str>, body: Vec<u8>) -> CallResult {
         let headers: Vec<_> = key.iter().map(|key| ("idempotency-key", *key)).collect();
         let response = self.api.post(target, &headers, body.into()).await;
         let response = response.expect("the request is valid");
@@ -185,34 +191,34 @@ impl JournalClient {
         let outcome = response.headers().get("x-sqlrep-outcome");
         let describe = || format!("{} {}", response.status().as_u16(), body.trim());
         match outcome.map(|outcome| outcome.as_bytes()) {
-            Some(b"refused" | b"failed") => Told::Refused(describe()),
-            Some(b"committed") if is_success && target.contains("durable") => Told::BackedUp,
-            Some(b"committed") => Told::Done,
-            _ if is_success && target.contains("queue") => Told::Done,
-            _ => Told::Unknown(describe()),
+            Some(b"refused" | b"failed") => CallResult::Rejected(describe()),
+            Some(b"committed") if is_success && target.contains("durable") => CallResult::BackedUp,
+            Some(b"committed") => CallResult::Done,
+            _ if is_success && target.contains("queue") => CallResult::Done,
+            _ => CallResult::Unknown(describe()),
         }
     }
 
-    async fn write_durably(&mut self) -> Told {
+    async fn write_durably(&mut self) -> CallResult {
         let ids = self.new_ids(3);
         let body = json(&inserts(&ids));
         let route = Route::Durable;
         let op = JournalOp::Append { ids, route };
         let call = self.begin(&op);
         let target = self.execute("&transaction&durable=backup");
-        let told = self.post(&target, None, body).await;
-        if told == Told::BackedUp {
+        let result = self.post(&target, None, body).await;
+        if result == CallResult::BackedUp {
             self.world.count(DURABLE);
         }
-        self.end(call, &op, told)
+        self.end(call, &op, result)
     }
 
     /// Queues one request. Some requests fail in their last statement, and some are sent twice.
-    async fn enqueue(&mut self, wait: bool) -> Told {
+    async fn enqueue(&mut self, wait: bool) -> CallResult {
         let ids = self.new_ids(6);
         let mut sql = inserts(&ids);
-        let must_fail = !wait && self.draw.chance(10);
-        let key = self.draw.chance(15).then(|| format!("queued-{}", ids[0]));
+        let must_fail = !wait && self.random.chance(10);
+        let key = self.random.chance(15).then(|| format!("queued-{}", ids[0]));
         let op = if must_fail {
             sql.push(INVALID.to_owned());
             JournalOp::Invalid { ids }
@@ -221,45 +227,45 @@ impl JournalClient {
             JournalOp::Append { ids, route }
         };
         let mut parameters = "&queue".to_owned();
-        if must_fail || self.draw.chance(50) {
+        if must_fail || self.random.chance(50) {
             parameters += "&transaction";
         }
         let call = self.begin(&op);
         let mut was_accepted = false;
         if key.is_some() {
             let target = self.execute(&parameters);
-            was_accepted = self.post(&target, key.as_deref(), json(&sql)).await == Told::Done;
+            was_accepted = self.post(&target, key.as_deref(), json(&sql)).await == CallResult::Done;
         }
         if wait {
             parameters += "&wait";
         }
         let target = self.execute(&parameters);
-        let told = self.post(&target, key.as_deref(), json(&sql)).await;
-        if was_accepted && told == Told::Done {
+        let result = self.post(&target, key.as_deref(), json(&sql)).await;
+        if was_accepted && result == CallResult::Done {
             self.world.count(RESENT);
         }
-        if wait && told == Told::Done {
+        if wait && result == CallResult::Done {
             self.world.count(QUEUED);
             for earlier in self.accepted.drain(..) {
                 self.world
                     .history
-                    .end(earlier, self.world.now(), Told::Done);
+                    .end(earlier, self.world.now(), CallResult::Done);
             }
-        } else if was_accepted || told == Told::Done {
+        } else if was_accepted || result == CallResult::Done {
             if !must_fail {
                 self.accepted.push(call);
             }
-            return self.end(call, &op, Told::Unknown("accepted".to_owned()));
+            return self.end(call, &op, CallResult::Unknown("accepted".to_owned()));
         }
-        self.end(call, &op, told)
+        self.end(call, &op, result)
     }
 
     /// Loads SQL text with `filler` additional statements that change nothing.
-    async fn load_text(&mut self, filler: usize) -> Told {
+    async fn load_text(&mut self, filler: usize) -> CallResult {
         let ids = self.new_ids(3);
         let mut sql = inserts(&ids);
         sql.extend(vec!["DELETE FROM journal WHERE 0".to_owned(); filler]);
-        let op = if self.draw.chance(15) {
+        let op = if self.random.chance(15) {
             sql.push(INVALID.to_owned());
             JournalOp::Invalid { ids }
         } else {
@@ -275,36 +281,36 @@ impl JournalClient {
             .await
     }
 
-    async fn load_file(&mut self) -> Told {
+    async fn load_file(&mut self) -> CallResult {
         let id = self.world.unique();
         // A part must fit into half a log segment for a full disk to be noticed in time.
-        let is_large = !self.machine.shape.full_disks && self.draw.chance(3);
+        let is_large = !self.machine.shape.full_disks && self.random.chance(3);
         let words = if is_large { LARGE_FILE_BYTES / 8 } else { 8 };
-        let ballast = (0..words).flat_map(|_| self.draw.any().to_le_bytes());
+        let ballast = (0..words).flat_map(|_| self.random.any().to_le_bytes());
         let ballast: Vec<u8> = ballast.collect();
-        let file = database_file(id, *self.draw.pick(&[1024, 4096]), &ballast);
+        let file = database_file(id, *self.random.pick(&[1024, 4096]), &ballast);
         let file = file.expect("failed to create a database in memory");
         self.load(JournalOp::LoadFile { id }, file, FILE).await
     }
 
-    async fn load(&mut self, op: JournalOp, body: Vec<u8>, counter: &'static str) -> Told {
+    async fn load(&mut self, op: JournalOp, body: Vec<u8>, counter: &'static str) -> CallResult {
         let call = self.begin(&op);
         self.world.announce_load();
-        let told = self.post("/db/load", None, body).await;
-        match told {
-            Told::Done => self.world.count(counter),
-            Told::Refused(_) => self.world.count(FAILED_LOAD),
+        let result = self.post("/db/load", None, body).await;
+        match result {
+            CallResult::Done => self.world.count(counter),
+            CallResult::Rejected(_) => self.world.count(FAILED_LOAD),
             _ => {}
         }
-        self.end(call, &op, told)
+        self.end(call, &op, result)
     }
 
-    async fn read(&mut self) -> Told {
+    async fn read(&mut self) -> CallResult {
         let call = self.begin(&JournalOp::Read);
         let options = QueryOptions {
             level: ReadLevel::Linearizable,
             bound: ReadBound {
-                wait_max: Some(self.draw.millis(300, 4_000)),
+                wait_max: Some(self.random.millis(300, 4_000)),
                 ..ReadBound::default()
             },
             run_max: Some(Duration::from_secs(1)),
@@ -314,14 +320,14 @@ impl JournalClient {
             shape: Shape::Query,
             ..Request::default()
         };
-        let told = match self.database.query(request, options).await {
-            Ok(answer) => match super::failed(&answer.reply) {
-                Some(message) => Told::Refused(message),
-                None => Told::Ids(super::numbers(&answer.reply.outcomes[0])),
+        let result = match self.database.query(request, options).await {
+            Ok(response) => match super::first_error(&response.reply) {
+                Some(message) => CallResult::Rejected(message),
+                None => CallResult::Ids(super::numbers(&response.reply.outcomes[0])),
             },
-            Err(error) => Told::Refused(error.to_string()),
+            Err(error) => CallResult::Rejected(error.to_string()),
         };
-        self.end(call, &JournalOp::Read, told)
+        self.end(call, &JournalOp::Read, result)
     }
 }
 

@@ -8,10 +8,10 @@
 pub(crate) mod journal;
 mod session;
 
-use crate::draw::Draw;
-use crate::history::{Ask, Ending, Told, Way};
+use crate::history::{CallResult, Operation, SessionEnd, TransferMethod};
 use crate::machine::{Machine, name};
-use crate::world::{Act, World};
+use crate::random::Random;
+use crate::world::{Stage, World};
 use sqlrep_core::{IdempotencyKey, ReadBound, ReadError, ReadLevel, Retry, WriteError};
 use sqlrep_node::{Mode, Node};
 use sqlrep_service::{Database, QueryOptions, WriteOptions};
@@ -19,7 +19,7 @@ use sqlrep_sql::{Outcome, Reply, Request, Rules, Shape, Statement, Value};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use session::{HOW_SESSIONS_END, Lent};
+pub(crate) use session::{SESSION_ENDINGS, SharedSession};
 
 /// Number of registers. Their IDs start at 0.
 pub(crate) const REGISTERS: u64 = 3;
@@ -32,11 +32,11 @@ pub(crate) const BALANCE: i64 = 100;
 const GRACE: Duration = Duration::from_secs(5);
 
 /// Number of retries for a write with an unknown outcome.
-const REPETITIONS: usize = 2;
+const RETRIES: usize = 2;
 
 /// The name in [`Report::counts`](crate::Report::counts) for statements that caused an internal
 /// error.
-pub(crate) const FAILED_INSIDE: &str = "statements with an internal error";
+pub(crate) const INTERNAL_ERRORS: &str = "statements with an internal error";
 
 /// A statement that panics under the first version of the SQL rules, where it is tracked as
 /// releasing a savepoint that does not exist.
@@ -46,10 +46,10 @@ pub(crate) struct Client {
     world: World,
     machine: Machine,
     database: Arc<dyn Database>,
-    draw: Draw,
+    random: Random,
     name: String,
     first: bool,
-    ballast_bytes: usize,
+    padding_bytes: usize,
     /// Whether this client may send the statement that panics.
     panics: bool,
     /// The last value that this client saw in each register.
@@ -69,10 +69,10 @@ impl Client {
             world: world.clone(),
             machine: machine.clone(),
             database: node.database(),
-            draw: Draw::new(world.seed, &format!("client {name}")),
+            random: Random::new(world.seed, &format!("client {name}")),
             name,
             first: number == 0,
-            ballast_bytes: machine.shape.ballast_bytes,
+            padding_bytes: machine.shape.padding_bytes,
             panics: machine.shape.mode == Mode::Statement && machine.shape.rules_max == Rules::V1,
             seen: (0..REGISTERS).map(|_| 0).collect(),
         }
@@ -82,12 +82,12 @@ impl Client {
     pub(crate) async fn run(mut self) {
         self.set_up().await;
         self.world.set_formed();
-        while self.world.act() != Act::Quiet {
-            if self.first && self.world.act() == Act::Healed && !self.machine.served() {
+        while self.world.stage() != Stage::Quiet {
+            if self.first && self.world.stage() == Stage::Healed && !self.machine.served() {
                 self.serve().await;
             }
             self.work().await;
-            tokio::time::sleep(self.draw.millis(0, 40)).await;
+            tokio::time::sleep(self.random.millis(0, 40)).await;
         }
         if self.first {
             self.read_all().await;
@@ -101,12 +101,12 @@ impl Client {
             return self.take_over(lent).await;
         }
         match self.next() {
-            ask @ (Ask::Count { ending }
-            | Ask::Transfer {
-                way: Way::Session(ending),
+            operation @ (Operation::Count { ending }
+            | Operation::Transfer {
+                way: TransferMethod::Session(ending),
                 ..
-            }) => self.session(ask, ending).await,
-            ask => drop(self.call(ask).await),
+            }) => self.session(operation, ending).await,
+            operation => drop(self.call(operation).await),
         }
     }
 
@@ -136,140 +136,144 @@ impl Client {
                 "INSERT OR IGNORE INTO accounts VALUES ({account}, {BALANCE})"
             ));
         }
-        while !matches!(self.execute(&sql, Shape::Execute, None).await, Ok(reply) if failed(&reply).is_none())
+        while !matches!(self.execute(&sql, Shape::Execute, None).await, Ok(reply) if first_error(&reply).is_none())
         {
-            tokio::time::sleep(self.draw.millis(10, 200)).await;
+            tokio::time::sleep(self.random.millis(10, 200)).await;
         }
     }
 
-    fn next(&self) -> Ask {
-        let draw = &self.draw;
-        let level = *draw.pick(&[
+    fn next(&self) -> Operation {
+        let random = &self.random;
+        let level = *random.pick(&[
             ReadLevel::Linearizable,
             ReadLevel::Linearizable,
             ReadLevel::Weak,
             ReadLevel::Strong,
             ReadLevel::None,
         ]);
-        let register = draw.below(REGISTERS);
-        let ids = || (0..=draw.below(3)).map(|_| self.world.unique()).collect();
-        match draw.below(120) {
-            0..15 => Ask::Write {
+        let register = random.below(REGISTERS);
+        let ids = || (0..=random.below(3)).map(|_| self.world.unique()).collect();
+        match random.below(120) {
+            0..15 => Operation::Write {
                 register,
                 value: self.world.unique(),
             },
-            15..30 => Ask::Compare {
+            15..30 => Operation::Compare {
                 register,
                 old: self.seen[usize::try_from(register).expect("a register ID fits in usize")],
                 new: self.world.unique(),
             },
-            30..50 => Ask::Read { register, level },
-            50..65 => Ask::Insert { ids: ids() },
-            65..70 => Ask::InsertRefused { ids: ids() },
-            70..75 => Ask::Ids { level },
-            75..90 => self.transfer(Way::Request),
-            90..100 => Ask::Bank { level },
-            100..109 => self.transfer(Way::Session(self.ending())),
-            109..117 => Ask::Count {
+            30..50 => Operation::Read { register, level },
+            50..65 => Operation::Insert { ids: ids() },
+            65..70 => Operation::FailingInsert { ids: ids() },
+            70..75 => Operation::Ids { level },
+            75..90 => self.transfer(TransferMethod::Request),
+            90..100 => Operation::Bank { level },
+            100..109 => self.transfer(TransferMethod::Session(self.ending())),
+            109..117 => Operation::Count {
                 ending: self.ending(),
             },
-            _ => Ask::Counter,
+            _ => Operation::Counter,
         }
     }
 
-    fn ending(&self) -> Ending {
-        *self.draw.pick(&[
-            Ending::Commit,
-            Ending::Commit,
-            Ending::Commit,
-            Ending::Lend,
-            Ending::RollBack,
-            Ending::Abandon,
+    fn ending(&self) -> SessionEnd {
+        *self.random.pick(&[
+            SessionEnd::Commit,
+            SessionEnd::Commit,
+            SessionEnd::Commit,
+            SessionEnd::HandOver,
+            SessionEnd::RollBack,
+            SessionEnd::Abandon,
         ])
     }
 
-    fn transfer(&self, way: Way) -> Ask {
-        let from = self.draw.below(ACCOUNTS);
-        Ask::Transfer {
+    fn transfer(&self, way: TransferMethod) -> Operation {
+        let from = self.random.below(ACCOUNTS);
+        Operation::Transfer {
             number: self.world.unique(),
             from,
-            to: (from + 1 + self.draw.below(ACCOUNTS - 1)) % ACCOUNTS,
-            amount: i64::try_from(1 + self.draw.below(60)).expect("the amount fits in i64"),
+            to: (from + 1 + self.random.below(ACCOUNTS - 1)) % ACCOUNTS,
+            amount: i64::try_from(1 + self.random.below(60)).expect("the amount fits in i64"),
             way,
         }
     }
 
     /// Records the start of a call and returns its index in the history.
-    fn begins(&self, ask: &Ask) -> usize {
+    fn record_start(&self, operation: &Operation) -> usize {
         let now = self.world.now();
-        self.world.history.begin(&self.name, ask.clone(), now)
+        self.world.history.begin(&self.name, operation.clone(), now)
     }
 
     /// Records the result of a call.
-    fn ends(&self, number: usize, ask: &Ask, told: &Told) {
+    fn record_end(&self, number: usize, operation: &Operation, result: &CallResult) {
         let now = self.world.now();
-        self.world.history.end(number, now, told.clone());
+        self.world.history.end(number, now, result.clone());
         self.world
-            .note(format_args!("{} {ask:?} {told:?}", self.name));
+            .note(format_args!("{} {operation:?} {result:?}", self.name));
     }
 
-    async fn call(&mut self, ask: Ask) -> Told {
-        let number = self.begins(&ask);
-        let told = self.asked(&ask).await;
-        self.ends(number, &ask, &told);
-        if let (Ask::Compare { register, .. } | Ask::Read { register, .. }, Told::Value(value)) =
-            (&ask, &told)
+    async fn call(&mut self, operation: Operation) -> CallResult {
+        let number = self.record_start(&operation);
+        let result = self.perform(&operation).await;
+        self.record_end(number, &operation, &result);
+        if let (
+            Operation::Compare { register, .. } | Operation::Read { register, .. },
+            CallResult::Value(value),
+        ) = (&operation, &result)
         {
             self.seen[usize::try_from(*register).expect("a register ID fits in usize")] = *value;
         }
-        told
+        result
     }
 
-    async fn asked(&self, ask: &Ask) -> Told {
-        match ask {
-            Ask::Write { register, value } => {
+    async fn perform(&self, operation: &Operation) -> CallResult {
+        match operation {
+            Operation::Write { register, value } => {
                 let sql = format!("UPDATE registers SET v = {value} WHERE id = {register}");
                 self.write(&[sql]).await
             }
-            Ask::Compare { register, old, new } => {
+            Operation::Compare { register, old, new } => {
                 let sql = [
                     format!("UPDATE registers SET v = {new} WHERE id = {register} AND v = {old}"),
                     format!("SELECT v FROM registers WHERE id = {register}"),
                 ];
-                self.executed(&sql, Shape::Request, |reply| {
-                    Told::Value(numbers(&reply.outcomes[1])[0])
+                self.execute_and_classify(&sql, Shape::Request, |reply| {
+                    CallResult::Value(numbers(&reply.outcomes[1])[0])
                 })
                 .await
             }
-            Ask::Read { register, level } => {
+            Operation::Read { register, level } => {
                 let sql = [format!("SELECT v FROM registers WHERE id = {register}")];
                 self.read(&sql, *level, |reply| {
-                    Told::Value(numbers(&reply.outcomes[0])[0])
+                    CallResult::Value(numbers(&reply.outcomes[0])[0])
                 })
                 .await
             }
-            Ask::Insert { ids } => self.write(&inserts(ids, self.ballast_bytes)).await,
-            Ask::InsertRefused { ids } => {
-                let mut sql = inserts(ids, self.ballast_bytes);
-                let panics = self.panics && self.draw.chance(30);
-                let refused = if panics {
+            Operation::Insert { ids } => self.write(&inserts(ids, self.padding_bytes)).await,
+            Operation::FailingInsert { ids } => {
+                let mut sql = inserts(ids, self.padding_bytes);
+                let panics = self.panics && self.random.chance(30);
+                let rejected = if panics {
                     PANICS
                 } else {
                     "INSERT INTO one VALUES (1)"
                 };
-                sql.push(refused.to_owned());
-                let told = self.write(&sql).await;
-                if matches!(&told, Told::Refused(why) if why.contains("failed inside")) {
-                    self.world.count(FAILED_INSIDE);
+                sql.push(rejected.to_owned());
+                let result = self.write(&sql).await;
+                if matches!(&result, CallResult::Rejected(why) if why.contains("failed inside")) {
+                    self.world.count(INTERNAL_ERRORS);
                 }
-                told
+                result
             }
-            Ask::Ids { level } => {
+            Operation::Ids { level } => {
                 let sql = ["SELECT id FROM ids ORDER BY id".to_owned()];
-                self.read(&sql, *level, |reply| Told::Ids(numbers(&reply.outcomes[0])))
-                    .await
+                self.read(&sql, *level, |reply| {
+                    CallResult::Ids(numbers(&reply.outcomes[0]))
+                })
+                .await
             }
-            Ask::Transfer {
+            Operation::Transfer {
                 number,
                 from,
                 to,
@@ -283,7 +287,7 @@ impl Client {
                 ];
                 self.write(&sql).await
             }
-            Ask::Bank { level } => {
+            Operation::Bank { level } => {
                 // Use a single statement, because each statement of a query may see a newer state.
                 let sql = [
                     "SELECT balance FROM accounts UNION ALL SELECT number FROM (SELECT number \
@@ -293,39 +297,46 @@ impl Client {
                 self.read(&sql, *level, |reply| bank(&reply.outcomes[0]))
                     .await
             }
-            Ask::Counter => self.counter().await,
-            Ask::Count { .. } => unreachable!("increments run in a session"),
-            Ask::Journal(_) => unreachable!("the journal has its own client"),
+            Operation::Counter => self.counter().await,
+            Operation::Count { .. } => unreachable!("increments run in a session"),
+            Operation::Journal(_) => unreachable!("the journal has its own client"),
         }
     }
 
-    async fn write(&self, sql: &[String]) -> Told {
-        self.executed(sql, Shape::Execute, |_| Told::Done).await
+    async fn write(&self, sql: &[String]) -> CallResult {
+        self.execute_and_classify(sql, Shape::Execute, |_| CallResult::Done)
+            .await
     }
 
-    async fn executed(
+    async fn execute_and_classify(
         &self,
         sql: &[String],
         shape: Shape,
-        read: impl FnOnce(&Reply) -> Told,
-    ) -> Told {
-        match self.repeated(sql, shape).await {
-            Ok(reply) => match failed(&reply) {
-                Some(message) => Told::Refused(message),
+        read: impl FnOnce(&Reply) -> CallResult,
+    ) -> CallResult {
+        match self.execute_with_retries(sql, shape).await {
+            Ok(reply) => match first_error(&reply) {
+                Some(message) => CallResult::Rejected(message),
                 None => read(&reply),
             },
-            Err(error) if error.retry() == Retry::Ambiguous => Told::Unknown(error.to_string()),
+            Err(error) if error.retry() == Retry::Ambiguous => {
+                CallResult::Unknown(error.to_string())
+            }
             // The write was executed, but its result is no longer stored.
-            Err(error @ WriteError::ReplyNotKept { .. }) => Told::Unknown(error.to_string()),
-            Err(error) => Told::Refused(error.to_string()),
+            Err(error @ WriteError::ReplyNotKept { .. }) => CallResult::Unknown(error.to_string()),
+            Err(error) => CallResult::Rejected(error.to_string()),
         }
     }
 
     /// Executes a write. Half of all writes have an idempotency key and are retried while their
     /// outcome is unknown. Only a reply resolves that outcome, because a rejected retry says
     /// nothing about the first attempt.
-    async fn repeated(&self, sql: &[String], shape: Shape) -> Result<Reply, WriteError> {
-        let key = self.draw.chance(50).then(|| self.world.unique());
+    async fn execute_with_retries(
+        &self,
+        sql: &[String],
+        shape: Shape,
+    ) -> Result<Reply, WriteError> {
+        let key = self.random.chance(50).then(|| self.world.unique());
         let key = key.map(|number| IdempotencyKey::new(&number.to_string()).expect("digits"));
         let first = self.execute(sql, shape, key.clone()).await;
         let ambiguous = |error: &WriteError| error.retry() == Retry::Ambiguous;
@@ -333,7 +344,7 @@ impl Client {
         if key.is_none() || !ambiguous(&doubt) {
             return Err(doubt);
         }
-        for _ in 0..REPETITIONS {
+        for _ in 0..RETRIES {
             match self.execute(sql, shape, key.clone()).await {
                 Err(error) if ambiguous(&error) => doubt = error,
                 Err(_) => {}
@@ -357,23 +368,23 @@ impl Client {
             qualify_columns: false,
             replay: None,
         };
-        let wait_max = self.draw.millis(300, 6_000);
+        let wait_max = self.random.millis(300, 6_000);
         let options = WriteOptions {
             wait_max: Some(wait_max),
             key,
         };
         let executing = self.database.execute(request, options);
-        let executed = self.in_time("write", wait_max, executing).await;
-        executed.map(|answer| answer.reply)
+        let execute_and_classify = self.with_timeout_check("write", wait_max, executing).await;
+        execute_and_classify.map(|response| response.reply)
     }
 
     async fn read(
         &self,
         sql: &[String],
         level: ReadLevel,
-        read: impl FnOnce(&Reply) -> Told,
-    ) -> Told {
-        let wait_max = self.draw.millis(300, 6_000);
+        read: impl FnOnce(&Reply) -> CallResult,
+    ) -> CallResult {
+        let wait_max = self.random.millis(300, 6_000);
         let options = QueryOptions {
             level,
             bound: ReadBound {
@@ -387,26 +398,32 @@ impl Client {
             shape: Shape::Query,
             ..Request::default()
         };
-        let asking = self.database.query(request, options);
-        let answer: Result<_, ReadError> = self.in_time("read", wait_max, asking).await;
-        match answer {
-            Ok(answer) => match failed(&answer.reply) {
-                Some(message) => Told::Refused(message),
-                None => read(&answer.reply),
+        let querying = self.database.query(request, options);
+        let response: Result<_, ReadError> =
+            self.with_timeout_check("read", wait_max, querying).await;
+        match response {
+            Ok(response) => match first_error(&response.reply) {
+                Some(message) => CallResult::Rejected(message),
+                None => read(&response.reply),
             },
             Err(error) => {
                 // At other consistency levels, the error may come from the leader instead of this
                 // node.
                 if level == ReadLevel::None && matches!(error, ReadError::Quarantined) {
-                    self.machine.out_of_service();
+                    self.machine.record_quarantine();
                 }
-                Told::Refused(error.to_string())
+                CallResult::Rejected(error.to_string())
             }
         }
     }
 
     /// Awaits `work`, and records a violation if it exceeds its timeout by more than [`GRACE`].
-    async fn in_time<T>(&self, what: &str, limit: Duration, work: impl Future<Output = T>) -> T {
+    async fn with_timeout_check<T>(
+        &self,
+        what: &str,
+        limit: Duration,
+        work: impl Future<Output = T>,
+    ) -> T {
         let mut work = Box::pin(work);
         if let Ok(done) = tokio::time::timeout(limit + GRACE, &mut work).await {
             return done;
@@ -421,13 +438,13 @@ impl Client {
 
     /// Performs a write and linearizable reads of all data, retrying until they succeed.
     async fn serve(&mut self) {
-        let register = self.draw.below(REGISTERS);
+        let register = self.random.below(REGISTERS);
         loop {
             let value = self.world.unique();
-            if self.call(Ask::Write { register, value }).await == Told::Done {
+            if self.call(Operation::Write { register, value }).await == CallResult::Done {
                 break;
             }
-            tokio::time::sleep(self.draw.millis(10, 100)).await;
+            tokio::time::sleep(self.random.millis(10, 100)).await;
         }
         self.read_all().await;
         self.machine.set_served();
@@ -436,25 +453,29 @@ impl Client {
     /// Performs linearizable reads of all data, retrying each until it succeeds.
     async fn read_all(&mut self) {
         let level = ReadLevel::Linearizable;
-        let mut asks: Vec<Ask> = vec![Ask::Ids { level }, Ask::Bank { level }, Ask::Counter];
-        asks.extend((0..REGISTERS).map(|register| Ask::Read { register, level }));
-        for ask in asks {
-            while matches!(self.call(ask.clone()).await, Told::Refused(_)) {
-                tokio::time::sleep(self.draw.millis(10, 100)).await;
+        let mut operations: Vec<Operation> = vec![
+            Operation::Ids { level },
+            Operation::Bank { level },
+            Operation::Counter,
+        ];
+        operations.extend((0..REGISTERS).map(|register| Operation::Read { register, level }));
+        for operation in operations {
+            while matches!(self.call(operation.clone()).await, CallResult::Rejected(_)) {
+                tokio::time::sleep(self.random.millis(10, 100)).await;
             }
         }
     }
 }
 
 /// Returns one INSERT per ID, padded with a comment to make the log entries large.
-fn inserts(ids: &[u64], ballast_bytes: usize) -> Vec<String> {
-    let ballast = "-".repeat(ballast_bytes);
+fn inserts(ids: &[u64], padding_bytes: usize) -> Vec<String> {
+    let ballast = "-".repeat(padding_bytes);
     let insert = |id| format!("INSERT INTO ids (id) VALUES ({id}) -- {ballast}");
     ids.iter().map(insert).collect()
 }
 
 /// Returns the message of the first failed statement, if any.
-fn failed(reply: &Reply) -> Option<String> {
+fn first_error(reply: &Reply) -> Option<String> {
     reply.outcomes.iter().find_map(|outcome| match outcome {
         Outcome::Failed(error) => Some(error.message.clone()),
         _ => None,
@@ -479,10 +500,10 @@ fn integers(outcome: &Outcome) -> Vec<i64> {
     rows.values.iter().map(integer).collect()
 }
 
-fn bank(outcome: &Outcome) -> Told {
+fn bank(outcome: &Outcome) -> CallResult {
     let mut balances = integers(outcome);
     let accounts = usize::try_from(ACCOUNTS).expect("the number of accounts fits in usize");
     let transfers = balances.split_off(accounts.min(balances.len()));
     let number = |value| u64::try_from(value).expect("clients write only non-negative numbers");
-    Told::Bank(balances, transfers.into_iter().map(number).collect())
+    CallResult::Bank(balances, transfers.into_iter().map(number).collect())
 }

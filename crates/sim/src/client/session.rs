@@ -10,8 +10,8 @@
 //! session can have an effect only if its COMMIT was sent. A COMMIT with an unknown outcome is
 //! retried with the same session ID.
 
-use super::{Client, REPETITIONS, failed, integers, numbers};
-use crate::history::{Ask, Ending, Told};
+use super::{Client, RETRIES, first_error, integers, numbers};
+use crate::history::{CallResult, Operation, SessionEnd};
 use sqlrep_core::{ReadBound, ReadLevel, Retry, WriteError};
 use sqlrep_node::WRITE_WAIT_MAX;
 use sqlrep_service::{Committed, End, SessionError, SessionId, SessionOptions, WRITER_WAIT_MAX};
@@ -19,7 +19,7 @@ use sqlrep_sql::{Begin, Reply, Request, Statement};
 use std::time::Duration;
 
 /// The counter names for the ways in which sessions end.
-pub(crate) const HOW_SESSIONS_END: [&str; 5] = [
+pub(crate) const SESSION_ENDINGS: [&str; 5] = [
     "sessions committed",
     "sessions committed by another client",
     "sessions in conflict",
@@ -28,38 +28,38 @@ pub(crate) const HOW_SESSIONS_END: [&str; 5] = [
 ];
 
 /// An open session that another client may continue.
-pub(crate) struct Lent {
-    open: Open,
-    ask: Ask,
+pub(crate) struct SharedSession {
+    open: OpenSession,
+    operation: Operation,
     call: usize,
 }
 
 /// A session that has completed its reads.
-struct Open {
+struct OpenSession {
     id: SessionId,
     total_max: Duration,
     /// The statements that remain to be executed.
     writes: Vec<String>,
     /// The result of the call if the session commits.
-    done: Told,
+    done: CallResult,
 }
 
 /// Returns the queries that a session runs first.
-fn reads(ask: &Ask) -> Vec<String> {
-    match ask {
-        Ask::Transfer { from, to, .. } => [from, to]
+fn reads(operation: &Operation) -> Vec<String> {
+    match operation {
+        Operation::Transfer { from, to, .. } => [from, to]
             .map(|account| format!("SELECT balance FROM accounts WHERE id = {account}"))
             .into(),
-        Ask::Count { .. } => vec!["SELECT v FROM counter".to_owned()],
+        Operation::Count { .. } => vec!["SELECT v FROM counter".to_owned()],
         other => unreachable!("this operation does not use a session: {other:?}"),
     }
 }
 
 /// Returns the writes that follow from the values read, and the result of the call if they commit.
-fn writes(ask: &Ask, shown: &[i64]) -> (Vec<String>, Told) {
-    match (ask, shown) {
+fn writes(operation: &Operation, values: &[i64]) -> (Vec<String>, CallResult) {
+    match (operation, values) {
         (
-            Ask::Transfer {
+            Operation::Transfer {
                 number,
                 from,
                 to,
@@ -74,57 +74,61 @@ fn writes(ask: &Ask, shown: &[i64]) -> (Vec<String>, Told) {
                 format!("UPDATE accounts SET balance = {right} WHERE id = {to}"),
                 format!("INSERT INTO transfers VALUES ({number})"),
             ];
-            (sql, Told::Done)
+            (sql, CallResult::Done)
         }
-        (Ask::Count { .. }, [count]) => {
+        (Operation::Count { .. }, [count]) => {
             let next = count + 1;
             let value = u64::try_from(next).expect("the counter is never negative");
             let sql = vec![format!("UPDATE counter SET v = {next}")];
-            (sql, Told::Value(value))
+            (sql, CallResult::Value(value))
         }
         other => unreachable!("expected one row per query: {other:?}"),
     }
 }
 
-fn refused(why: &impl ToString) -> Told {
-    Told::Refused(why.to_string())
+fn rejected(why: &impl ToString) -> CallResult {
+    CallResult::Rejected(why.to_string())
 }
 
 impl Client {
     /// Runs a transfer or an increment in a session.
-    pub(super) async fn session(&self, ask: Ask, ending: Ending) {
-        let call = self.begins(&ask);
-        let told = match self.opened(&ask).await {
-            Err(told) => told,
-            Ok(open) if ending == Ending::Lend => {
-                return self.world.lend(Lent { open, ask, call });
+    pub(super) async fn session(&self, operation: Operation, ending: SessionEnd) {
+        let call = self.record_start(&operation);
+        let result = match self.open_and_read(&operation).await {
+            Err(result) => result,
+            Ok(open) if ending == SessionEnd::HandOver => {
+                return self.world.lend(SharedSession {
+                    open,
+                    operation,
+                    call,
+                });
             }
             Ok(open) => self.finish(open, ending).await,
         };
-        self.ends(call, &ask, &told);
+        self.record_end(call, &operation, &result);
     }
 
     /// Finishes a session that another client started.
-    pub(super) async fn take_over(&self, lent: Lent) {
-        let told = self.finish(lent.open, Ending::Lend).await;
-        self.ends(lent.call, &lent.ask, &told);
+    pub(super) async fn take_over(&self, lent: SharedSession) {
+        let result = self.finish(lent.open, SessionEnd::HandOver).await;
+        self.record_end(lent.call, &lent.operation, &result);
     }
 
     /// Opens a session and runs its reads. The error is the result of the call.
-    async fn opened(&self, ask: &Ask) -> Result<Open, Told> {
-        let begin = *self.draw.pick(&[Begin::Deferred, Begin::Immediate]);
+    async fn open_and_read(&self, operation: &Operation) -> Result<OpenSession, CallResult> {
+        let begin = *self.random.pick(&[Begin::Deferred, Begin::Immediate]);
         let level = *self
-            .draw
+            .random
             .pick(&[ReadLevel::Linearizable, ReadLevel::Weak, ReadLevel::None]);
         let (id, total_max) = self.begin(begin, level).await?;
-        let shown = self.run_in(id, total_max, &reads(ask)).await;
-        let shown = match shown {
+        let values = self.run_in(id, total_max, &reads(operation)).await;
+        let values = match values {
             Ok(reply) => reply.outcomes.iter().flat_map(integers).collect::<Vec<_>>(),
-            Err(why) => return Err(self.give_up(id, total_max, why).await),
+            Err(why) => return Err(self.roll_back(id, total_max, why).await),
         };
-        self.think().await;
-        let (writes, done) = writes(ask, &shown);
-        Ok(Open {
+        self.pause().await;
+        let (writes, done) = writes(operation, &values);
+        Ok(OpenSession {
             id,
             total_max,
             writes,
@@ -132,10 +136,14 @@ impl Client {
         })
     }
 
-    async fn begin(&self, begin: Begin, level: ReadLevel) -> Result<(SessionId, Duration), Told> {
+    async fn begin(
+        &self,
+        begin: Begin,
+        level: ReadLevel,
+    ) -> Result<(SessionId, Duration), CallResult> {
         let (wait_max, total_max) = (
-            self.draw.millis(300, 6_000),
-            self.draw.millis(1_000, 10_000),
+            self.random.millis(300, 6_000),
+            self.random.millis(1_000, 10_000),
         );
         let options = SessionOptions {
             level,
@@ -143,43 +151,46 @@ impl Client {
                 wait_max: Some(wait_max),
                 ..ReadBound::default()
             },
-            idle_max: self.draw.millis(300, 3_000),
+            idle_max: self.random.millis(300, 3_000),
             total_max,
             ..SessionOptions::new(begin)
         };
         let opening = self.database.open(options);
         // In page mode, opening a session waits for a leader and then for the write lock.
         let limit = wait_max.max(WRITER_WAIT_MAX);
-        match self.in_time("session begin", limit, opening).await {
+        match self
+            .with_timeout_check("session begin", limit, opening)
+            .await
+        {
             Ok(id) => Ok((id, total_max)),
-            Err(error) => Err(refused(&error)),
+            Err(error) => Err(rejected(&error)),
         }
     }
 
-    async fn think(&self) {
-        tokio::time::sleep(self.draw.millis(0, 60)).await;
+    async fn pause(&self) {
+        tokio::time::sleep(self.random.millis(0, 60)).await;
     }
 
     /// Runs the writes and ends the session.
-    async fn finish(&self, open: Open, ending: Ending) -> Told {
+    async fn finish(&self, open: OpenSession, ending: SessionEnd) -> CallResult {
         if let Err(why) = self.run_in(open.id, open.total_max, &open.writes).await {
-            return self.give_up(open.id, open.total_max, why).await;
+            return self.roll_back(open.id, open.total_max, why).await;
         }
-        self.think().await;
+        self.pause().await;
         match ending {
-            Ending::Commit => self.commit(open, "sessions committed").await,
-            Ending::Lend => {
+            SessionEnd::Commit => self.commit(open, "sessions committed").await,
+            SessionEnd::HandOver => {
                 self.commit(open, "sessions committed by another client")
                     .await
             }
-            Ending::RollBack => {
+            SessionEnd::RollBack => {
                 self.world.count("sessions rolled back");
                 let why = "rolled back".to_owned();
-                self.give_up(open.id, open.total_max, why).await
+                self.roll_back(open.id, open.total_max, why).await
             }
-            Ending::Abandon => {
+            SessionEnd::Abandon => {
                 self.world.count("sessions abandoned");
-                refused(&"abandoned")
+                rejected(&"abandoned")
             }
         }
     }
@@ -196,70 +207,77 @@ impl Client {
             ..Request::default()
         };
         let running = self.database.run(id, request);
-        let ran = self.in_time("session statement", total_max, running).await;
+        let ran = self
+            .with_timeout_check("session statement", total_max, running)
+            .await;
         let reply = ran.map_err(|error| error.to_string())?;
-        failed(&reply).map_or(Ok(reply), Err)
+        first_error(&reply).map_or(Ok(reply), Err)
     }
 
     /// Rolls back a session for which no COMMIT was sent.
-    async fn give_up(&self, id: SessionId, total_max: Duration, why: String) -> Told {
+    async fn roll_back(&self, id: SessionId, total_max: Duration, why: String) -> CallResult {
         let rolling = self.database.rollback(id);
-        let back = self.in_time("session rollback", total_max, rolling).await;
+        let back = self
+            .with_timeout_check("session rollback", total_max, rolling)
+            .await;
         if let Err(SessionError::Ended(end @ (End::Committed(_) | End::Unknown(_)))) = back {
             self.world.problem(format_args!(
                 "{}: a session ended as committed or unknown although no COMMIT was sent: {end}",
                 self.name
             ));
         }
-        Told::Refused(why)
+        CallResult::Rejected(why)
     }
 
     /// Commits the session, and retries while the outcome is unknown. A retry reports how the
     /// session ended.
-    async fn commit(&self, open: Open, counted: &'static str) -> Told {
-        let mut doubt = match self.committed(&open).await {
+    async fn commit(&self, open: OpenSession, counted: &'static str) -> CallResult {
+        let mut doubt = match self.send_commit(&open).await {
             Err(error) if error.retry() == Retry::Ambiguous => error,
             Err(error) => {
                 if error == SessionError::Write(WriteError::Conflict) {
                     self.world.count("sessions in conflict");
                 }
-                return refused(&error);
+                return rejected(&error);
             }
             Ok(_) => {
                 self.world.count(counted);
                 return open.done;
             }
         };
-        for _ in 0..REPETITIONS {
-            match self.committed(&open).await {
+        for _ in 0..RETRIES {
+            match self.send_commit(&open).await {
                 Ok(_) | Err(SessionError::Ended(End::Committed(_))) => return open.done,
                 Err(SessionError::Ended(end)) if end.retry() == Retry::Safe => {
-                    return refused(&end);
+                    return rejected(&end);
                 }
                 Err(error) => doubt = error,
             }
         }
-        Told::Unknown(doubt.to_string())
+        CallResult::Unknown(doubt.to_string())
     }
 
-    async fn committed(&self, open: &Open) -> Result<Committed, SessionError> {
+    async fn send_commit(&self, open: &OpenSession) -> Result<Committed, SessionError> {
         let limit = open.total_max + WRITE_WAIT_MAX;
         let committing = self.database.commit(open.id);
-        self.in_time("session commit", limit, committing).await
+        self.with_timeout_check("session commit", limit, committing)
+            .await
     }
 
     /// Reads the counter twice in one read-only session, and checks that both reads return the same
     /// value.
-    pub(super) async fn counter(&self) -> Told {
+    pub(super) async fn counter(&self) -> CallResult {
         let (id, total_max) = match self.begin(Begin::Read, ReadLevel::Linearizable).await {
             Ok(begun) => begun,
-            Err(told) => return told,
+            Err(result) => return result,
         };
         let sql = ["SELECT v FROM counter".to_owned()];
         let first = self.run_in(id, total_max, &sql).await;
-        self.think().await;
+        self.pause().await;
         let again = self.run_in(id, total_max, &sql).await;
-        let told = self.give_up(id, total_max, "rolled back".to_owned()).await;
+        let result = self
+            .roll_back(id, total_max, "rolled back".to_owned())
+            .await;
         let value = |reply: &Reply| numbers(&reply.outcomes[0])[0];
         match (first.as_ref().map(value), again.as_ref().map(value)) {
             (Ok(first), Ok(again)) if first != again => {
@@ -267,10 +285,10 @@ impl Client {
                     "{}: a read-only session saw {first} and then {again}",
                     self.name
                 ));
-                told
+                result
             }
-            (Ok(value), _) => Told::Value(value),
-            (Err(why), _) => Told::Refused(why.clone()),
+            (Ok(value), _) => CallResult::Value(value),
+            (Err(why), _) => CallResult::Rejected(why.clone()),
         }
     }
 }

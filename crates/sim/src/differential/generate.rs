@@ -8,7 +8,7 @@
 //! that live longer in plain SQLite (TEMP), and nondeterministic functions (random numbers and the
 //! time).
 
-use crate::draw::Draw;
+use crate::random::Random;
 
 const TABLES: [&str; 4] = ["a", "b", "c", "d"];
 const COLUMNS: [&str; 4] = ["k", "x", "y", "z"];
@@ -25,7 +25,7 @@ const VERBS: [&str; 8] = [
 ];
 
 /// Statements that are only ever explained, because sqlrep restricts or rejects running them.
-const DESCRIBED: [&str; 8] = [
+const EXPLAINED_ONLY: [&str; 8] = [
     "RELEASE s",
     "ROLLBACK TO s",
     "SAVEPOINT s",
@@ -42,23 +42,23 @@ const CUT_BYTES_MIN: usize = 3;
 
 /// A generator of random statements.
 pub(crate) struct Generator {
-    draw: Draw,
+    random: Random,
     triggers: bool,
 }
 
 impl Generator {
     pub(crate) fn new(seed: u64) -> Self {
-        let draw = Draw::new(seed, "statements");
-        let triggers = draw.chance(60);
-        Self { draw, triggers }
+        let random = Random::new(seed, "statements");
+        let triggers = random.chance(60);
+        Self { random, triggers }
     }
 
-    pub(crate) fn draw(&self) -> &Draw {
-        &self.draw
+    pub(crate) fn random(&self) -> &Random {
+        &self.random
     }
 
     fn pick(&self, words: &[&'static str]) -> &'static str {
-        self.draw.pick::<&'static str>(words)
+        self.random.pick::<&'static str>(words)
     }
 
     fn table(&self) -> &'static str {
@@ -77,11 +77,11 @@ impl Generator {
     /// Returns a random statement. Some are prefixed with EXPLAIN, and some are truncated.
     pub(crate) fn statement(&self) -> String {
         let sql = self.whole();
-        match self.draw.below(30) {
+        match self.random.below(30) {
             0 => format!("EXPLAIN {sql}"),
-            1 => format!("explain query plan {}", self.pick(&DESCRIBED)),
+            1 => format!("explain query plan {}", self.pick(&EXPLAINED_ONLY)),
             2 => {
-                let end = self.draw.below(sql.len() as u64);
+                let end = self.random.below(sql.len() as u64);
                 let end = usize::try_from(end).unwrap_or(0).max(CUT_BYTES_MIN);
                 let cut = &sql[..sql.floor_char_boundary(end)];
                 // sqlrep has its own rule for allowed modules, so a truncated name would fail
@@ -97,7 +97,7 @@ impl Generator {
     pub(crate) fn within_savepoint(&self, mut sql: Vec<String>) -> Vec<String> {
         let name = self.pick(&["s", "S", "\"a b\""]);
         sql.insert(0, format!("SAVEPOINT {name}"));
-        if self.draw.chance(40) {
+        if self.random.chance(40) {
             sql.push(format!("ROLLBACK TO {name}"));
         }
         sql.push(format!("RELEASE {name}"));
@@ -109,7 +109,7 @@ impl Generator {
     pub(crate) fn with_keys_switched(&self, mut sql: Vec<String>, enforced: bool) -> Vec<String> {
         let switch = |on: bool| format!("PRAGMA foreign_keys={}", if on { "ON" } else { "OFF" });
         sql.insert(0, switch(!enforced));
-        if self.draw.chance(50) {
+        if self.random.chance(50) {
             sql.insert(0, "PRAGMA defer_foreign_keys=ON".to_owned());
         }
         sql.push(switch(enforced));
@@ -117,7 +117,7 @@ impl Generator {
     }
 
     fn whole(&self) -> String {
-        match self.draw.below(108) {
+        match self.random.below(108) {
             100.. => self.virtual_table(),
             below => self.ordinary(below),
         }
@@ -125,8 +125,8 @@ impl Generator {
 
     /// Returns a statement for an FTS5 or R-Tree virtual table.
     fn virtual_table(&self) -> String {
-        let number = self.draw.below(9);
-        match self.draw.below(8) {
+        let number = self.random.below(9);
+        match self.random.below(8) {
             0 => "CREATE VIRTUAL TABLE IF NOT EXISTS f USING fts5(x, y)".to_owned(),
             1 => "CREATE VIRTUAL TABLE IF NOT EXISTS g USING rtree(k, low, high)".to_owned(),
             2 => format!(
@@ -135,7 +135,7 @@ impl Generator {
             ),
             3 => format!(
                 "INSERT INTO g VALUES ({number}, {number}, {})",
-                self.draw.below(12)
+                self.random.below(12)
             ),
             4 => format!("SELECT rowid, y FROM f WHERE f MATCH 'word{number}' ORDER BY 1"),
             5 => format!("SELECT k FROM g WHERE low <= {number} AND high >= {number} ORDER BY 1"),
@@ -168,8 +168,8 @@ impl Generator {
 
     fn create_table(&self) -> String {
         let table = self.table();
-        let without = self.draw.chance(25);
-        let key = match (without, self.draw.below(4)) {
+        let without = self.random.chance(25);
+        let key = match (without, self.random.below(4)) {
             (true, _) => "k PRIMARY KEY",
             (_, 0) => "k INTEGER PRIMARY KEY AUTOINCREMENT",
             (_, 1) => "k UNIQUE",
@@ -177,13 +177,13 @@ impl Generator {
         };
         let x = self.constrained("x");
         let y = self.constrained("y");
-        let z = match self.draw.below(5) {
+        let z = match self.random.below(5) {
             0 => "z AS (x || '-' || y) STORED".to_owned(),
             1 => "z GENERATED ALWAYS AS (length(x) + coalesce(y, 1)) VIRTUAL".to_owned(),
             2 => format!("z REFERENCES {}(k) ON DELETE CASCADE", self.table()),
             _ => self.constrained("z"),
         };
-        let end = match (without, self.draw.below(8)) {
+        let end = match (without, self.random.below(8)) {
             (true, 0) => " WITHOUT ROWID, STRICT",
             (true, _) => " WITHOUT ROWID",
             _ => "",
@@ -195,7 +195,7 @@ impl Generator {
 
     fn constrained(&self, name: &str) -> String {
         let type_name = self.pick(&TYPES);
-        let constraint = match self.draw.below(9) {
+        let constraint = match self.random.below(9) {
             0 => "NOT NULL".to_owned(),
             1 => "UNIQUE".to_owned(),
             2 => format!("DEFAULT {}", self.literal()),
@@ -209,7 +209,7 @@ impl Generator {
 
     fn index(&self) -> String {
         let (name, table) = (self.pick(&["i", "j", "l"]), self.table());
-        match self.draw.below(5) {
+        match self.random.below(5) {
             0 => format!("DROP INDEX {}{name}", self.if_exists()),
             1 => format!("CREATE UNIQUE INDEX {name} ON {table} ({})", self.column()),
             2 => format!(
@@ -229,7 +229,7 @@ impl Generator {
     }
 
     fn view(&self) -> String {
-        match self.draw.below(4) {
+        match self.random.below(4) {
             0 => format!("DROP VIEW {}v", self.if_exists()),
             1 => format!("CREATE VIEW IF NOT EXISTS v AS {}", self.select()),
             _ => format!(
@@ -241,13 +241,13 @@ impl Generator {
 
     fn trigger(&self) -> String {
         let name = self.pick(&["r", "s"]);
-        if self.draw.chance(20) {
+        if self.random.chance(20) {
             return format!("DROP TRIGGER {}{name}", self.if_exists());
         }
         let event = self.pick(&["INSERT", "DELETE", "UPDATE", "UPDATE OF x"]);
         let row = if event == "DELETE" { "old" } else { "new" };
         let other = self.table();
-        let body = match self.draw.below(5) {
+        let body = match self.random.below(5) {
             0 => format!("DELETE FROM {other} WHERE x IS {row}.x"),
             1 => format!("UPDATE {other} SET y = {row}.y WHERE k = {row}.k"),
             2 => format!(
@@ -257,7 +257,7 @@ impl Generator {
             .replace("RAISE(IGNORE, 'refused by a trigger')", "RAISE(IGNORE)"),
             _ => format!("INSERT OR IGNORE INTO {other} (x, y) VALUES ({row}.x, {row}.k)"),
         };
-        let (when, on) = if self.draw.chance(20) {
+        let (when, on) = if self.random.chance(20) {
             ("INSTEAD OF", "v")
         } else {
             (self.pick(&["BEFORE", "AFTER"]), self.table())
@@ -267,14 +267,14 @@ impl Generator {
 
     fn alter(&self) -> String {
         let table = self.table();
-        match self.draw.below(6) {
+        match self.random.below(6) {
             0 => format!(
                 "ALTER TABLE {table} ADD COLUMN w DEFAULT {}",
                 self.literal()
             ),
             4 => format!(
                 "ALTER TABLE {table} ADD COLUMN w INT DEFAULT 1 CHECK (w <> {})",
-                self.draw.below(3)
+                self.random.below(3)
             ),
             5 => format!("ALTER TABLE {table} ADD COLUMN w TEXT AS (x || y) NOT NULL"),
             1 => format!("ALTER TABLE {table} RENAME COLUMN y TO z"),
@@ -284,14 +284,14 @@ impl Generator {
     }
 
     fn insert(&self) -> String {
-        let into = if self.draw.chance(6) {
+        let into = if self.random.chance(6) {
             "v"
         } else {
             self.table()
         };
         let verb = self.pick(&VERBS);
         let returning = self.returning();
-        let source = match self.draw.below(10) {
+        let source = match self.random.below(10) {
             0 => return format!("{verb} {into} DEFAULT VALUES{returning}"),
             1 => format!(
                 "SELECT {}, x, y FROM {} ORDER BY k LIMIT 3",
@@ -301,7 +301,7 @@ impl Generator {
             2 => format!(
                 "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < {}) SELECT \
                  i, i * 2, 'n' || i FROM n",
-                1 + self.draw.below(40)
+                1 + self.random.below(40)
             ),
             _ => self.rows(),
         };
@@ -324,20 +324,20 @@ impl Generator {
             let key = self.key();
             format!("({key}, {}, {})", self.value(1), self.value(1))
         };
-        let rows: Vec<String> = (0..=self.draw.below(4)).map(|_| row()).collect();
+        let rows: Vec<String> = (0..=self.random.below(4)).map(|_| row()).collect();
         format!("VALUES {}", rows.join(", "))
     }
 
     fn key(&self) -> String {
-        if self.draw.chance(25) {
+        if self.random.chance(25) {
             "NULL".to_owned()
         } else {
-            self.draw.below(12).to_string()
+            self.random.below(12).to_string()
         }
     }
 
     fn upsert(&self) -> String {
-        match self.draw.below(6) {
+        match self.random.below(6) {
             0 => " ON CONFLICT DO NOTHING".to_owned(),
             1 => format!(
                 " ON CONFLICT (k) DO UPDATE SET x = excluded.x, y = {}",
@@ -364,7 +364,7 @@ impl Generator {
             self.table(),
         );
         let (column, returning) = (self.column(), self.returning());
-        let from = if self.draw.chance(15) {
+        let from = if self.random.chance(15) {
             format!(" FROM (SELECT max(k) AS m FROM {}) AS other", self.table())
         } else {
             String::new()
@@ -388,7 +388,7 @@ impl Generator {
     fn select(&self) -> String {
         let (one, other) = (self.table(), self.table());
         let condition = self.condition(2);
-        match self.draw.below(9) {
+        match self.random.below(9) {
             0 => format!(
                 "SELECT count(*), sum(x), group_concat(y, '|' ORDER BY y) FROM {one} WHERE {condition}"
             ),
@@ -415,11 +415,11 @@ impl Generator {
 
     fn condition(&self, depth: u64) -> String {
         let column = self.column();
-        match self.draw.below(8) {
+        match self.random.below(8) {
             0 => "true".to_owned(),
             1 => format!("{column} IS NULL"),
             2 => format!("{column} BETWEEN {} AND {}", self.literal(), self.literal()),
-            3 => format!("{column} LIKE '%{}%'", self.draw.below(4)),
+            3 => format!("{column} LIKE '%{}%'", self.random.below(4)),
             4 if depth > 0 => {
                 format!(
                     "({}) OR NOT ({})",
@@ -441,11 +441,11 @@ impl Generator {
 
     /// Returns a literal, or an expression nested up to `depth` levels.
     fn value(&self, depth: u64) -> String {
-        if depth == 0 || self.draw.chance(60) {
+        if depth == 0 || self.random.chance(60) {
             return self.literal();
         }
         let (one, other) = (self.value(depth - 1), self.value(depth - 1));
-        match self.draw.below(12) {
+        match self.random.below(12) {
             0 => format!("({one} + {other})"),
             1 => format!("({one} || {other})"),
             2 => format!("abs({one})"),
@@ -465,7 +465,7 @@ impl Generator {
     }
 
     fn literal(&self) -> String {
-        match self.draw.below(16) {
+        match self.random.below(16) {
             0 => "NULL".to_owned(),
             1 => self
                 .pick(&["9223372036854775807", "-9223372036854775808", "0", "-1"])
@@ -481,10 +481,10 @@ impl Generator {
                 .to_owned(),
             5 => format!(
                 "'{}'",
-                "long ".repeat(usize::try_from(self.draw.below(200)).unwrap_or(0))
+                "long ".repeat(usize::try_from(self.random.below(200)).unwrap_or(0))
             ),
-            6..10 => format!("'t{}'", self.draw.below(6)),
-            _ => self.draw.below(10).to_string(),
+            6..10 => format!("'t{}'", self.random.below(6)),
+            _ => self.random.below(10).to_string(),
         }
     }
 }

@@ -8,9 +8,9 @@
 mod generate;
 mod plain;
 
-use crate::draw::Draw;
+use crate::random::Random;
 use generate::Generator;
-use plain::{Answer, Plain};
+use plain::{Plain, StatementResult};
 use sqlrep_core::NodeId;
 use sqlrep_core::memory::{RuntimeTimer, Switchboard};
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
@@ -27,7 +27,7 @@ const READY_MAX: Duration = Duration::from_secs(10);
 
 /// The result of the differential test for one seed.
 #[derive(Debug, Default)]
-pub struct Compared {
+pub struct DifferentialReport {
     /// Number of statements executed on both sides.
     pub statements: u64,
     /// Number of those statements that failed in SQLite.
@@ -55,13 +55,13 @@ pub struct Exchange {
 ///
 /// Panics if the node fails to start or to serve a request.
 #[must_use]
-pub fn differential(seed: u64) -> Compared {
+pub fn differential(seed: u64) -> DifferentialReport {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()
         .expect("a runtime without I/O can always be created");
-    let mut both = Compared::default();
+    let mut both = DifferentialReport::default();
     for mode in [Mode::Statement, Mode::Page] {
         let one = runtime.block_on(Box::pin(compare(seed, mode)));
         both.statements += one.statements;
@@ -75,12 +75,15 @@ pub fn differential(seed: u64) -> Compared {
     both
 }
 
-async fn compare(seed: u64, mode: Mode) -> Compared {
+async fn compare(seed: u64, mode: Mode) -> DifferentialReport {
     let generator = Generator::new(seed);
-    let foreign_keys = generator.draw().chance(30);
+    let foreign_keys = generator.random().chance(30);
     let plain = Plain::open(foreign_keys).expect("failed to open an in-memory database");
     let mut cluster = Cluster::start(seed, mode, foreign_keys).await;
-    let (mut compared, restart) = (Compared::default(), generator.draw().below(REQUESTS));
+    let (mut report, restart) = (
+        DifferentialReport::default(),
+        generator.random().below(REQUESTS),
+    );
     let mut past = Vec::new();
     for number in 0..REQUESTS {
         if number == restart {
@@ -91,47 +94,47 @@ async fn compare(seed: u64, mode: Mode) -> Compared {
             plain.request(&sql, transaction),
             cluster.request(&sql, transaction).await,
         );
-        compared.statements += theirs.len() as u64;
-        compared.errors += theirs
+        report.statements += theirs.len() as u64;
+        report.errors += theirs
             .iter()
-            .filter(|one| matches!(one, Answer::Error(_)))
+            .filter(|one| matches!(one, StatementResult::Error(_)))
             .count() as u64;
         past.push(Exchange {
             sql: sql.clone(),
             transaction,
             answers: format!("{theirs:?}\n-- sqlrep: {ours:?}"),
         });
-        let drawn = mode == Mode::Page && plain.may_draw_rowids();
-        if drawn || refused_by_rule(&ours) {
-            return compared;
+        let random_rowids = mode == Mode::Page && plain.may_choose_random_rowids();
+        if random_rowids || is_rejected_rowid(&ours) {
+            return report;
         }
         if !same(&sql, &theirs, &ours) {
             let what = format!("{sql:?}\nSQLite: {theirs:?}\nsqlrep: {ours:?}");
-            compared.difference = Some(what);
-            compared.past = past;
-            return compared;
+            report.difference = Some(what);
+            report.past = past;
+            return report;
         }
     }
-    compared.difference = content(&plain, &cluster).await;
-    compared.past = past;
-    compared
+    report.difference = content(&plain, &cluster).await;
+    report.past = past;
+    report
 }
 
 fn request(generator: &Generator, number: u64, foreign_keys: bool) -> (Vec<String>, bool) {
     if number == 0 {
         return (vec![generator.first()], false);
     }
-    let count = if generator.draw().chance(70) {
+    let count = if generator.random().chance(70) {
         1
     } else {
-        1 + generator.draw().below(4)
+        1 + generator.random().below(4)
     };
     let mut sql: Vec<String> = (0..count).map(|_| generator.statement()).collect();
-    if generator.draw().chance(8) {
+    if generator.random().chance(8) {
         sql = generator.with_keys_switched(sql, foreign_keys);
-        return (sql, generator.draw().chance(50));
+        return (sql, generator.random().chance(50));
     }
-    match generator.draw().below(10) {
+    match generator.random().below(10) {
         0 => (generator.within_savepoint(sql), true),
         1..6 => (sql, true),
         _ => (sql, false),
@@ -141,9 +144,11 @@ fn request(generator: &Generator, number: u64, foreign_keys: bool) -> (Vec<Strin
 /// Returns whether sqlrep rejected the largest rowid. After that rowid, SQLite chooses rowids
 /// randomly (safety rule 34: random numbers), so the two databases diverge. Page mode does not
 /// reject it and also chooses random rowids.
-fn refused_by_rule(ours: &[Answer]) -> bool {
-    let rule = |answer: &Answer| match answer {
-        Answer::Error(message) => message.starts_with("rowid 9223372036854775807 isn't allowed"),
+fn is_rejected_rowid(ours: &[StatementResult]) -> bool {
+    let rule = |result: &StatementResult| match result {
+        StatementResult::Error(message) => {
+            message.starts_with("rowid 9223372036854775807 isn't allowed")
+        }
         _ => false,
     };
     ours.iter().any(rule)
@@ -152,18 +157,21 @@ fn refused_by_rule(ours: &[Answer]) -> bool {
 /// Returns whether the results are equal. Two cases are compared only by kind: a statement that
 /// changes no rows repeats the counts of an earlier statement, and EXPLAIN output contains page
 /// numbers.
-fn same(sql: &[String], theirs: &[Answer], ours: &[Answer]) -> bool {
+fn same(sql: &[String], theirs: &[StatementResult], ours: &[StatementResult]) -> bool {
     let counts = |sql: &str| {
         let verbs = ["INSERT", "REPLACE", "UPDATE", "DELETE"];
         verbs.iter().any(|verb| sql.starts_with(verb))
     };
-    let equal = |((sql, one), other): ((&String, &Answer), &Answer)| match (one, other) {
-        (Answer::Counts(..), Answer::Counts(..)) if !counts(sql) => true,
-        (Answer::Rows(..), Answer::Rows(..)) if sql.to_ascii_uppercase().starts_with("EXPLAIN") => {
-            true
-        }
-        (one, other) => one == other,
-    };
+    let equal =
+        |((sql, one), other): ((&String, &StatementResult), &StatementResult)| match (one, other) {
+            (StatementResult::Counts(..), StatementResult::Counts(..)) if !counts(sql) => true,
+            (StatementResult::Rows(..), StatementResult::Rows(..))
+                if sql.to_ascii_uppercase().starts_with("EXPLAIN") =>
+            {
+                true
+            }
+            (one, other) => one == other,
+        };
     theirs.len() == ours.len() && sql.iter().zip(theirs).zip(ours).all(equal)
 }
 
@@ -173,7 +181,7 @@ async fn content(plain: &Plain, cluster: &Cluster) -> Option<String> {
     let mut queries = vec![schema.to_owned(), "PRAGMA integrity_check".to_owned()];
     // Skip the shadow tables of FTS5 and R-Tree, whose contents depend on the page size.
     let tables = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT GLOB '[fg]_*' ORDER BY name";
-    if let Answer::Rows(_, rows) = plain.statement(tables) {
+    if let StatementResult::Rows(_, rows) = plain.statement(tables) {
         let name = |row: &Vec<sqlrep_sql::Value>| match &row[0] {
             sqlrep_sql::Value::Text(name) => format!("SELECT * FROM \"{name}\" ORDER BY 1, 2"),
             other => panic!("expected a table name, got {other:?}"),
@@ -218,20 +226,20 @@ impl Cluster {
 
     async fn boot(&mut self) {
         let id = NodeId::new(1).expect("1 is a valid node ID");
-        let draw = Draw::new(self.seed, "cluster");
+        let random = Random::new(self.seed, "cluster");
         let mut options = NodeOptions::new("node");
         options.mode = Some(self.mode);
         options.node_id = Some(id);
         options.raft_address = Switchboard::peer(id).raft;
         options.log_segment_bytes = 1 << 20;
         options.checkpoint = CheckpointPolicy {
-            entries_max: *draw.pick(&[3, 20, 1_000]),
+            entries_max: *random.pick(&[3, 20, 1_000]),
             ..CheckpointPolicy::default()
         };
         options.cluster_settings = [
             (
                 "page_bytes",
-                draw.pick(&["512", "1024", "4096"]).to_string(),
+                random.pick(&["512", "1024", "4096"]).to_string(),
             ),
             ("foreign_keys", self.foreign_keys.to_string()),
         ]
@@ -240,7 +248,7 @@ impl Cluster {
         options.surroundings = Some(Surroundings {
             disk: Arc::new(self.disk.clone()) as Arc<dyn Disk>,
             network: Net::Links(Arc::new(Switchboard::default().plug(id))),
-            env: Env::simulated(draw.any(), RuntimeTimer::begin(), |_| {
+            env: Env::simulated(random.any(), RuntimeTimer::begin(), |_| {
                 Duration::from_micros(50)
             }),
         });
@@ -261,7 +269,7 @@ impl Cluster {
         self.boot().await;
     }
 
-    async fn request(&self, sql: &[String], transaction: bool) -> Vec<Answer> {
+    async fn request(&self, sql: &[String], transaction: bool) -> Vec<StatementResult> {
         let request = Request {
             statements: sql.iter().map(Statement::text).collect(),
             transaction,
@@ -269,24 +277,26 @@ impl Cluster {
             qualify_columns: false,
             replay: None,
         };
-        let answer = Box::pin(self.node().execute(request)).await;
-        answers(answer.expect("the write failed").reply)
+        let result = Box::pin(self.node().execute(request)).await;
+        results(result.expect("the write failed").reply)
     }
 
-    async fn query(&self, sql: &str) -> Answer {
-        let asked = self
+    async fn query(&self, sql: &str) -> StatementResult {
+        let query = self
             .node()
             .query(Request::query(sql), QueryOptions::linearizable());
-        let answer = Box::pin(asked).await.expect("the query failed");
-        answers(answer.reply).remove(0)
+        let result = Box::pin(query).await.expect("the query failed");
+        results(result.reply).remove(0)
     }
 }
 
-fn answers(reply: Reply) -> Vec<Answer> {
-    let answer = |outcome| match outcome {
-        Outcome::Written(written) => Answer::Counts(written.last_insert_id, written.rows_affected),
-        Outcome::Rows(rows) => Answer::Rows(rows.columns, rows.values),
-        Outcome::Failed(error) => Answer::Error(error.message),
+fn results(reply: Reply) -> Vec<StatementResult> {
+    let result = |outcome| match outcome {
+        Outcome::Written(written) => {
+            StatementResult::Counts(written.last_insert_id, written.rows_affected)
+        }
+        Outcome::Rows(rows) => StatementResult::Rows(rows.columns, rows.values),
+        Outcome::Failed(error) => StatementResult::Error(error.message),
     };
-    reply.outcomes.into_iter().map(answer).collect()
+    reply.outcomes.into_iter().map(result).collect()
 }

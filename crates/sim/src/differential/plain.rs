@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The result of a statement.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Answer {
+pub(crate) enum StatementResult {
     /// The rowid of the last INSERT, and the number of rows that the last statement changed.
     Counts(i64, u64),
     Rows(Vec<String>, Vec<Vec<Value>>),
@@ -43,7 +43,7 @@ impl Plain {
     }
 
     /// Returns whether a row has had the largest rowid, after which SQLite chooses rowids randomly.
-    pub(crate) fn may_draw_rowids(&self) -> bool {
+    pub(crate) fn may_choose_random_rowids(&self) -> bool {
         self.largest.load(Ordering::Relaxed)
     }
 
@@ -52,20 +52,21 @@ impl Plain {
     ///
     /// In sqlrep, a failed statement has no effect at all. In SQLite, an INSERT that was rolled
     /// back still sets the last insert rowid, so this function resets that rowid.
-    pub(crate) fn request(&self, sql: &[String], transaction: bool) -> Vec<Answer> {
-        let answers = self.answers(sql, transaction);
+    pub(crate) fn request(&self, sql: &[String], transaction: bool) -> Vec<StatementResult> {
+        let results = self.results(sql, transaction);
         let keys = self.foreign_keys;
         self.control(&format!(
             "PRAGMA defer_foreign_keys=OFF; PRAGMA foreign_keys={keys}"
         ));
-        answers
+        results
     }
 
-    fn answers(&self, sql: &[String], transaction: bool) -> Vec<Answer> {
+    fn results(&self, sql: &[String], transaction: bool) -> Vec<StatementResult> {
         // Leading pragmas apply to the whole transaction, so they run before BEGIN.
         let pragma = |one: &&String| transaction && one.starts_with("PRAGMA");
         let first: Vec<&String> = sql.iter().take_while(pragma).collect();
-        let mut answers: Vec<Answer> = first.iter().map(|one| self.statement(one)).collect();
+        let mut results: Vec<StatementResult> =
+            first.iter().map(|one| self.statement(one)).collect();
         let sql = &sql[first.len()..];
         if transaction {
             self.control("BEGIN");
@@ -73,8 +74,8 @@ impl Plain {
         let begun_with = self.sqlite.last_insert_rowid();
         for one in sql {
             let before = self.sqlite.last_insert_rowid();
-            answers.push(self.statement(one));
-            if !matches!(answers.last(), Some(Answer::Error(_))) {
+            results.push(self.statement(one));
+            if !matches!(results.last(), Some(StatementResult::Error(_))) {
                 continue;
             }
             if !transaction {
@@ -85,16 +86,16 @@ impl Plain {
                 self.control("ROLLBACK");
             }
             self.restore(begun_with);
-            return answers;
+            return results;
         }
         if let Some(error) = self.commit() {
             // A deferred constraint fails at COMMIT, and its error replaces the last result.
             self.control("ROLLBACK");
             self.restore(begun_with);
-            answers.pop();
-            answers.push(Answer::Error(error));
+            results.pop();
+            results.push(StatementResult::Error(error));
         }
-        answers
+        results
     }
 
     /// Commits the open transaction, if any. Returns the error message if the commit fails.
@@ -116,15 +117,15 @@ impl Plain {
         done.expect("a control statement failed");
     }
 
-    pub(crate) fn statement(&self, sql: &str) -> Answer {
-        let answer = self.rows(sql).map(|(columns, rows)| {
+    pub(crate) fn statement(&self, sql: &str) -> StatementResult {
+        let result = self.rows(sql).map(|(columns, rows)| {
             if columns.is_empty() {
-                Answer::Counts(self.sqlite.last_insert_rowid(), self.sqlite.changes())
+                StatementResult::Counts(self.sqlite.last_insert_rowid(), self.sqlite.changes())
             } else {
-                Answer::Rows(columns, rows)
+                StatementResult::Rows(columns, rows)
             }
         });
-        answer.unwrap_or_else(|error| Answer::Error(message(error)))
+        result.unwrap_or_else(|error| StatementResult::Error(message(error)))
     }
 
     fn rows(&self, sql: &str) -> rusqlite::Result<(Vec<String>, Vec<Vec<Value>>)> {

@@ -8,9 +8,9 @@
 //! meanwhile. The other faults therefore usually pause for a rewind and for the first such
 //! partition.
 
-use super::{Faults, Later};
-use crate::draw::Draw;
-use crate::machine::{DiskCopy, NODES, Phase, Shape, name};
+use super::{Action, Faults};
+use crate::machine::{DiskCopy, NODES, Phase, SimulationConfig, name};
+use crate::random::Random;
 use crate::world::{SavedWorld, World};
 use sqlrep_disk::Loss;
 use sqlrep_service::Role;
@@ -22,29 +22,27 @@ const UNRELIABLE: &str = "unreliable store";
 const SLOW: &str = "slow store";
 const DEPOSED: &str = "partitioned leader that reaches the store";
 const DAMAGE: &str = "damaged backup";
-const SET_BACK: &str = "rewind";
+const REWIND: &str = "rewind";
 const FAILOVER: &str = "failover during a load";
 
 /// The kinds of faults, by their names in the report.
-pub(crate) const KINDS: [&str; 7] = [
-    OUTAGE, UNRELIABLE, SLOW, DEPOSED, DAMAGE, SET_BACK, FAILOVER,
-];
+pub(crate) const KINDS: [&str; 7] = [OUTAGE, UNRELIABLE, SLOW, DEPOSED, DAMAGE, REWIND, FAILOVER];
 
 /// Minimum time between two failovers during loads, so that the cluster still makes progress.
 const FAILOVER_PAUSE: Duration = Duration::from_secs(2);
 
-enum SetBack {
+enum Rewind {
     /// The directories are copied at this time, or as soon as the cluster has formed.
     CopyAt(Duration),
     RestoreAt(Duration, Vec<DiskCopy>, SavedWorld),
 }
 
 pub(super) struct Schedule {
-    draw: Draw,
+    random: Random,
     /// The kinds of faults that are injected repeatedly.
     kinds: Vec<&'static str>,
     next: Duration,
-    set_back: Option<SetBack>,
+    rewind: Option<Rewind>,
     damage_at: Option<Duration>,
     /// The earliest time for a failover during a load.
     failover_at: Option<Duration>,
@@ -54,22 +52,22 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    pub(super) fn new(world: &World, shape: &Shape) -> Self {
-        let draw = Draw::new(world.seed, "feature faults");
+    pub(super) fn new(world: &World, shape: &SimulationConfig) -> Self {
+        let random = Random::new(world.seed, "feature faults");
         let has_backup = shape.backup.is_some();
         let mut kinds = vec![OUTAGE, UNRELIABLE, SLOW, DEPOSED];
-        kinds.retain(|_| has_backup && draw.chance(50));
+        kinds.retain(|_| has_backup && random.chance(50));
         world.note(format_args!("store faults: {kinds:?}"));
-        let when = |percent| draw.chance(percent).then(|| draw.millis(1_000, 6_000));
+        let when = |percent| random.chance(percent).then(|| random.millis(1_000, 6_000));
         Self {
             kinds,
-            next: draw.millis(0, 3_000),
-            set_back: when(if has_backup { 35 } else { 0 }).map(SetBack::CopyAt),
+            next: random.millis(0, 3_000),
+            rewind: when(if has_backup { 35 } else { 0 }).map(Rewind::CopyAt),
             damage_at: when(if has_backup { 20 } else { 0 }),
             failover_at: when(if shape.file_loads { 80 } else { 25 }),
             exclusive_until: Duration::ZERO,
             has_deposed: false,
-            draw,
+            random,
         }
     }
 }
@@ -84,12 +82,12 @@ impl Faults {
         let now = self.world.now();
         let is_due = |time: Option<Duration>| time.is_some_and(|time| now >= time);
         let is_exclusive = now < self.features.exclusive_until;
-        self.features.set_back = match self.features.set_back.take() {
-            Some(SetBack::CopyAt(time)) if now >= time && !is_exclusive => {
+        self.features.rewind = match self.features.rewind.take() {
+            Some(Rewind::CopyAt(time)) if now >= time && !is_exclusive => {
                 Some(self.copy_directories(sim))
             }
-            Some(SetBack::RestoreAt(time, disks, world)) if now >= time => {
-                self.set_back(sim, disks, world);
+            Some(Rewind::RestoreAt(time, disks, world)) if now >= time => {
+                self.rewind(sim, disks, world);
                 None
             }
             waiting => waiting,
@@ -98,9 +96,9 @@ impl Faults {
             return;
         }
         if now >= self.features.next && !self.features.kinds.is_empty() {
-            let kind = *self.features.draw.pick(&self.features.kinds);
-            let duration = self.strike_store(sim, kind);
-            self.features.next = now + duration + self.features.draw.millis(200, 3_000);
+            let kind = *self.features.random.pick(&self.features.kinds);
+            let duration = self.inject_store_fault(sim, kind);
+            self.features.next = now + duration + self.features.random.millis(200, 3_000);
         }
         if is_due(self.features.damage_at)
             && let Some(what) = self.bucket.damage()
@@ -115,7 +113,7 @@ impl Faults {
 
     /// With a probability of 80%, ends the other faults and suppresses new ones for `duration`.
     fn pause_other_faults(&mut self, sim: &mut Sim<'_>, duration: Duration) {
-        if self.features.draw.chance(80) {
+        if self.features.random.chance(80) {
             self.heal(sim);
             self.features.exclusive_until = self.world.now() + duration;
         }
@@ -136,12 +134,12 @@ impl Faults {
     }
 
     /// Injects a fault of the object store and returns its duration.
-    fn strike_store(&mut self, sim: &mut Sim<'_>, kind: &'static str) -> Duration {
-        let draw = &self.features.draw;
-        let duration = draw.millis(200, 3_000);
+    fn inject_store_fault(&mut self, sim: &mut Sim<'_>, kind: &'static str) -> Duration {
+        let random = &self.features.random;
+        let duration = random.millis(200, 3_000);
         match kind {
             OUTAGE => {
-                let (one, all) = (1 + draw.below(NODES), draw.chance(50));
+                let (one, all) = (1 + random.below(NODES), random.chance(50));
                 for node in (1..=NODES).filter(|node| all || *node == one) {
                     self.bucket.start_outage(node, duration);
                 }
@@ -160,18 +158,18 @@ impl Faults {
         let Some(leader) = self.leader() else {
             return Duration::ZERO;
         };
-        let draw = &self.features.draw;
+        let random = &self.features.random;
         // The outage begins first, so that the leader has an upload to retry.
-        let (delay, outage) = (draw.millis(0, 500), draw.millis(1_500, 3_000));
-        let duration = outage + draw.millis(2_000, 3_500);
+        let (delay, outage) = (random.millis(0, 500), random.millis(1_500, 3_000));
+        let duration = outage + random.millis(2_000, 3_500);
         if !std::mem::replace(&mut self.features.has_deposed, true) {
             self.pause_other_faults(sim, duration);
         }
-        if self.features.draw.chance(80) {
+        if self.features.random.chance(80) {
             self.bucket.start_outage(leader, outage);
         }
-        self.order(delay, Later::IsolateLeader(leader));
-        self.order(duration, Later::Repair);
+        self.schedule(delay, Action::IsolateLeader(leader));
+        self.schedule(duration, Action::Repair);
         duration
     }
 
@@ -191,11 +189,11 @@ impl Faults {
         let Some(leader) = self.leader().filter(|_| all_run) else {
             return;
         };
-        let delay = self.features.draw.millis(2, 40);
+        let delay = self.features.random.millis(2, 40);
         self.features.failover_at = Some(self.world.now() + FAILOVER_PAUSE);
         self.report(FAILOVER, &format!("{} in {delay:?}", name(leader)));
-        self.order(delay, Later::Kill(leader, Loss::Nothing));
-        self.order(delay + Duration::from_millis(500), Later::Boot(leader));
+        self.schedule(delay, Action::Kill(leader, Loss::Nothing));
+        self.schedule(delay + Duration::from_millis(500), Action::Boot(leader));
     }
 
     /// Kills all nodes and boots them again shortly afterwards.
@@ -203,35 +201,32 @@ impl Faults {
         for node in 1..=NODES {
             let loss = self.loss();
             self.kill(sim, node, loss);
-            self.order(self.features.draw.millis(10, 100), Later::Boot(node));
+            self.schedule(self.features.random.millis(10, 100), Action::Boot(node));
         }
     }
 
-    fn copy_directories(&mut self, sim: &mut Sim<'_>) -> SetBack {
-        let duration = self.features.draw.millis(1_000, 3_000);
+    fn copy_directories(&mut self, sim: &mut Sim<'_>) -> Rewind {
+        let duration = self.features.random.millis(1_000, 3_000);
         self.pause_other_faults(sim, duration);
         self.reboot_all(sim);
         self.world.note("all data directories are copied");
         let disks = self.machines.iter().map(|one| one.copy_disk()).collect();
-        SetBack::RestoreAt(self.world.now() + duration, disks, self.world.save())
+        Rewind::RestoreAt(self.world.now() + duration, disks, self.world.save())
     }
 
-    fn set_back(&mut self, sim: &mut Sim<'_>, disks: Vec<DiskCopy>, world: SavedWorld) {
-        let outage = self.features.draw.millis(2_000, 5_000);
+    fn rewind(&mut self, sim: &mut Sim<'_>, disks: Vec<DiskCopy>, world: SavedWorld) {
+        let outage = self.features.random.millis(2_000, 5_000);
         self.pause_other_faults(sim, outage);
         self.reboot_all(sim);
         for (machine, disk) in self.machines.iter().zip(disks) {
-            machine.set_back(disk);
+            machine.rewind(disk);
         }
-        self.world.set_back(world);
+        self.world.rewind(world);
         // A real operator takes longer to restore the directories than any upload stays in flight.
         self.bucket.deliver(Duration::MAX);
-        self.report(
-            SET_BACK,
-            "all data directories are replaced by their copies",
-        );
+        self.report(REWIND, "all data directories are replaced by their copies");
         // During an outage, the log may grow past the index that the backup has reached.
-        if self.features.draw.chance(70) {
+        if self.features.random.chance(70) {
             (1..=NODES).for_each(|node| self.bucket.start_outage(node, outage));
         }
     }

@@ -7,8 +7,8 @@
 pub(crate) mod features;
 
 use crate::bucket::Bucket;
-use crate::draw::Draw;
-use crate::machine::{Asked, Machine, NODES, Phase, name};
+use crate::machine::{Machine, NODES, Phase, ProcessCommand, name};
+use crate::random::Random;
 use crate::world::World;
 use sqlrep_disk::{Fault, Loss, Operation};
 use std::collections::BTreeMap;
@@ -37,12 +37,12 @@ pub(crate) const KINDS: [&str; 16] = [
 ];
 
 /// An action that is scheduled for a later time.
-enum Later {
+enum Action {
     Boot(u64),
     Repair,
-    Swift,
-    SpeedUp(u64),
-    Room(u64),
+    RestoreLatency,
+    RestoreDiskSpeed(u64),
+    RestoreFreeSpace(u64),
     Kill(u64, Loss),
     IsolateLeader(u64),
 }
@@ -50,19 +50,19 @@ enum Later {
 /// The fault injector of a simulation.
 pub(crate) struct Faults {
     world: World,
-    draw: Draw,
+    random: Random,
     machines: Vec<Machine>,
     kinds: Vec<&'static str>,
     /// The scheduled actions, ordered by time and then by sequence number.
-    later: BTreeMap<(Duration, u64), Later>,
-    ordered: u64,
+    scheduled: BTreeMap<(Duration, u64), Action>,
+    sequence: u64,
     /// Whether faults may be injected while the cluster is still bootstrapping.
     early: bool,
     next: Duration,
     /// Maximum pause between two faults.
     pause_ms: u64,
     /// The only machine whose database may be corrupted and whose disk may be lost.
-    rots: u64,
+    corruptible_node: u64,
     disk_lost: bool,
     bucket: Bucket,
     features: features::Schedule,
@@ -70,31 +70,31 @@ pub(crate) struct Faults {
 
 impl Faults {
     pub(crate) fn new(world: &World, machines: &[Machine], bucket: &Bucket) -> Self {
-        let draw = Draw::new(world.seed, "faults");
-        let share = *draw.pick(&[15, 30, 60, 100]);
+        let random = Random::new(world.seed, "faults");
+        let share = *random.pick(&[15, 30, 60, 100]);
         let full_disks = machines.iter().all(|machine| machine.shape.full_disks);
         let known: Vec<&str> = KINDS
             .into_iter()
             .filter(|kind| full_disks || *kind != "full disk")
             .collect();
-        let mut kinds = vec![*draw.pick(&known)];
-        kinds.extend(known.iter().filter(|_| draw.chance(share)));
-        let early = draw.chance(20);
-        let next = draw.millis(0, 2_000);
-        let pause_ms = *draw.pick(&[600, 1_500, 4_000]);
-        let rots = 1 + draw.below(NODES);
+        let mut kinds = vec![*random.pick(&known)];
+        kinds.extend(known.iter().filter(|_| random.chance(share)));
+        let early = random.chance(20);
+        let next = random.millis(0, 2_000);
+        let pause_ms = *random.pick(&[600, 1_500, 4_000]);
+        let corruptible_node = 1 + random.below(NODES);
         world.note(format_args!("faults: {kinds:?}, up to {pause_ms} ms apart"));
         Self {
             world: world.clone(),
-            draw,
+            random,
             machines: machines.to_vec(),
             kinds,
-            later: BTreeMap::new(),
-            ordered: 0,
+            scheduled: BTreeMap::new(),
+            sequence: 0,
             early,
             next,
             pause_ms,
-            rots,
+            corruptible_node,
             disk_lost: false,
             bucket: bucket.clone(),
             features: features::Schedule::new(world, &machines[0].shape),
@@ -115,72 +115,72 @@ impl Faults {
             .filter(runs)
             .map(|one| one.number)
             .collect();
-        (!running.is_empty()).then(|| *self.draw.pick(&running))
+        (!running.is_empty()).then(|| *self.random.pick(&running))
     }
 
-    fn order(&mut self, after: Duration, what: Later) {
-        self.ordered += 1;
-        self.later
-            .insert((self.world.now() + after, self.ordered), what);
+    fn schedule(&mut self, after: Duration, what: Action) {
+        self.sequence += 1;
+        self.scheduled
+            .insert((self.world.now() + after, self.sequence), what);
     }
 
     /// Schedules a machine to boot after a random delay.
     fn boot_later(&mut self, node: u64) {
-        let pause = *self.draw.pick(&[20, 300, 3_000, 10_000]);
-        let pause = self.draw.millis(10, pause);
-        self.order(pause, Later::Boot(node));
+        let pause = *self.random.pick(&[20, 300, 3_000, 10_000]);
+        let pause = self.random.millis(10, pause);
+        self.schedule(pause, Action::Boot(node));
     }
 
     /// Runs the actions that are due, and injects the next fault if it is due.
     pub(crate) fn step(&mut self, sim: &mut Sim<'_>) {
-        self.bury(sim);
-        self.settle(sim);
+        self.reap(sim);
+        self.run_due_actions(sim);
         let next = self.next.max(self.features.exclusive_until);
         if self.world.now() >= next && (self.early || self.world.formed()) {
-            let kind = *self.draw.pick(&self.kinds);
-            self.strike(sim, kind);
-            self.next = self.world.now() + self.draw.millis(50, self.pause_ms);
+            let kind = *self.random.pick(&self.kinds);
+            self.inject_fault(sim, kind);
+            self.next = self.world.now() + self.random.millis(50, self.pause_ms);
         }
         self.step_features(sim);
     }
 
     /// Runs the scheduled actions that are due.
-    pub(crate) fn settle(&mut self, sim: &mut Sim<'_>) {
+    pub(crate) fn run_due_actions(&mut self, sim: &mut Sim<'_>) {
         self.bucket.deliver(self.world.now());
-        while let Some(first) = self.later.first_entry() {
+        while let Some(first) = self.scheduled.first_entry() {
             if first.key().0 > self.world.now() {
                 return;
             }
             let what = first.remove();
-            self.happen(sim, what);
+            self.run_action(sim, what);
         }
     }
 
-    fn happen(&mut self, sim: &mut Sim<'_>, what: Later) {
+    fn run_action(&mut self, sim: &mut Sim<'_>, what: Action) {
         match what {
-            Later::Boot(node) => {
+            Action::Boot(node) => {
                 if self.machine(node).phase() == Phase::Off {
                     sim.bounce(name(node));
                     self.machine(node).set_phase(Phase::On);
                 }
             }
-            Later::IsolateLeader(node) => self.isolate_leader(sim, node),
-            Later::Repair => self.repair(sim),
-            Later::Swift => {
+            Action::IsolateLeader(node) => self.isolate_leader(sim, node),
+            Action::Repair => self.repair(sim),
+            Action::RestoreLatency => {
                 sim.set_max_message_latency(Duration::from_millis(3));
                 self.world.note("network latency is back to normal");
             }
-            Later::SpeedUp(node) => {
+            Action::RestoreDiskSpeed(node) => {
                 self.machine(node).slow_us.store(0, Ordering::Relaxed);
                 self.world
                     .note(format_args!("{}'s disk is fast again", name(node)));
             }
-            Later::Room(node) => {
+            Action::RestoreFreeSpace(node) => {
                 self.machine(node).disk().set_free_bytes(None);
                 self.world
                     .note(format_args!("{}'s disk has free space again", name(node)));
             }
-            Later::Kill(node, loss) => self.kill(sim, node, loss),
+            Action::Kill(node, loss) => self.kill(sim, node, loss),
         }
     }
 
@@ -193,7 +193,7 @@ impl Faults {
     }
 
     /// Kills the processes that have failed or stopped, and those whose disk has crashed.
-    pub(crate) fn bury(&mut self, sim: &mut Sim<'_>) {
+    pub(crate) fn reap(&mut self, sim: &mut Sim<'_>) {
         for node in 1..=NODES {
             let machine = self.machine(node).clone();
             let dead = machine.phase() != Phase::Off && machine.disk().is_dead();
@@ -219,11 +219,11 @@ impl Faults {
     }
 
     fn loss(&self) -> Loss {
-        match self.draw.below(4) {
+        match self.random.below(4) {
             0 => Loss::Nothing,
             1 => Loss::Everything,
             _ => Loss::Random {
-                seed: self.draw.any(),
+                seed: self.random.any(),
             },
         }
     }
@@ -234,7 +234,7 @@ impl Faults {
         if machine.phase() == Phase::Off {
             return;
         }
-        let silent = self.draw.chance(50);
+        let silent = self.random.chance(50);
         let others = || (1..=NODES).filter(move |other| *other != node);
         if silent {
             others().for_each(|other| sim.partition_oneway(name(node), name(other)));
@@ -253,7 +253,7 @@ impl Faults {
         self.boot_later(node);
     }
 
-    fn strike(&mut self, sim: &mut Sim<'_>, kind: &'static str) {
+    fn inject_fault(&mut self, sim: &mut Sim<'_>, kind: &'static str) {
         let Some(node) = self.any_node() else {
             return;
         };
@@ -262,39 +262,45 @@ impl Faults {
             "lost disk" => return self.lose_disk(sim),
             _ => {}
         }
-        let other = 1 + (node + self.draw.below(NODES - 1)) % NODES;
+        let other = 1 + (node + self.random.below(NODES - 1)) % NODES;
         self.world.note(format_args!("{kind} {node} {other}"));
         self.world.count(kind);
-        let last = *self.draw.pick(&[200, 1_000, 5_000]);
-        let last = self.draw.millis(50, last);
+        let duration = *self.random.pick(&[200, 1_000, 5_000]);
+        let duration = self.random.millis(50, duration);
         match kind {
             "partition" => {
                 sim.partition(name(node), name(other));
-                self.order(last, Later::Repair);
+                self.schedule(duration, Action::Repair);
             }
             "isolation" => {
                 for other in (1..=NODES).filter(|other| *other != node) {
                     sim.partition(name(node), name(other));
                 }
-                self.order(last, Later::Repair);
+                self.schedule(duration, Action::Repair);
             }
             "one-way partition" => {
                 sim.partition_oneway(name(node), name(other));
-                self.order(last, Later::Repair);
+                self.schedule(duration, Action::Repair);
             }
             "paused network" => {
                 sim.hold(name(node), name(other));
-                self.order(last, Later::Repair);
+                self.schedule(duration, Action::Repair);
             }
             "slow network" => {
-                sim.set_max_message_latency(self.draw.millis(20, 400));
-                self.order(last, Later::Swift);
+                sim.set_max_message_latency(self.random.millis(20, 400));
+                self.schedule(duration, Action::RestoreLatency);
             }
-            _ => self.strike_machine(sim, kind, node, last),
+            _ => self.inject_machine_fault(sim, kind, node, duration),
         }
     }
 
-    fn strike_machine(&mut self, sim: &mut Sim<'_>, kind: &str, node: u64, last: Duration) {
+    fn inject_machine_fault(
+        &mut self,
+        sim: &mut Sim<'_>,
+        kind: &str,
+        node: u64,
+        duration: Duration,
+    ) {
         let machine = self.machine(node).clone();
         match kind {
             "kill" => self.kill(sim, node, Loss::Nothing),
@@ -309,23 +315,23 @@ impl Faults {
                 }
             }
             "crash during disk I/O" => {
-                let reach = *self.draw.pick(&[5, 50, 500]);
-                machine.disk().crash_at(1 + self.draw.below(reach));
+                let reach = *self.random.pick(&[5, 50, 500]);
+                machine.disk().crash_at(1 + self.random.below(reach));
             }
             "failing disk" => machine.disk().inject(self.disk_fault()),
             "full disk" => {
-                let free = *self.draw.pick(&[0, 1 << 10, 64 << 10]);
+                let free = *self.random.pick(&[0, 1 << 10, 64 << 10]);
                 machine.disk().set_free_bytes(Some(free));
-                self.order(last, Later::Room(node));
+                self.schedule(duration, Action::RestoreFreeSpace(node));
             }
             "slow disk" => {
-                let slow_us = *self.draw.pick(&[20_000, 100_000, 400_000]);
+                let slow_us = *self.random.pick(&[20_000, 100_000, 400_000]);
                 machine.slow_us.store(slow_us, Ordering::Relaxed);
-                self.order(last, Later::SpeedUp(node));
+                self.schedule(duration, Action::RestoreDiskSpeed(node));
             }
             "clock jump" => {
                 let by_ms =
-                    i64::try_from(self.draw.below(7_200_000)).expect("the offset fits in i64");
+                    i64::try_from(self.random.below(7_200_000)).expect("the offset fits in i64");
                 machine
                     .clock_error_ms
                     .store(by_ms - 3_600_000, Ordering::Relaxed);
@@ -337,9 +343,9 @@ impl Faults {
     /// Flips a bit in the database file. Only one machine is ever affected, because a corrupt
     /// majority cannot be distinguished from a correct one.
     fn rot(&self) {
-        if self.machine(self.rots).rot(&self.draw) {
+        if self.machine(self.corruptible_node).rot(&self.random) {
             self.world
-                .note(format_args!("bit rot on {}", name(self.rots)));
+                .note(format_args!("bit rot on {}", name(self.corruptible_node)));
             self.world.count("bit rot");
         }
     }
@@ -351,25 +357,27 @@ impl Faults {
             return;
         }
         self.disk_lost = true;
-        self.kill(sim, self.rots, Loss::Nothing);
-        self.machine(self.rots).replace_disk();
-        self.world
-            .note(format_args!("{} has an empty disk", name(self.rots)));
+        self.kill(sim, self.corruptible_node, Loss::Nothing);
+        self.machine(self.corruptible_node).replace_disk();
+        self.world.note(format_args!(
+            "{} has an empty disk",
+            name(self.corruptible_node)
+        ));
         self.world.count("lost disk");
     }
 
     /// Shuts a node down gracefully, or only transfers its leadership. A node that does not shut
     /// down in time is killed, as an operator would do.
     fn restart(&mut self, node: u64) {
-        if self.draw.chance(30) {
-            return self.machine(node).ask(Asked::StepDown);
+        if self.random.chance(30) {
+            return self.machine(node).send_command(ProcessCommand::StepDown);
         }
-        self.machine(node).ask(Asked::Stop);
-        self.order(Duration::from_secs(8), Later::Kill(node, Loss::Nothing));
+        self.machine(node).send_command(ProcessCommand::Stop);
+        self.schedule(Duration::from_secs(8), Action::Kill(node, Loss::Nothing));
     }
 
     fn disk_fault(&self) -> Fault {
-        let operation = *self.draw.pick(&[
+        let operation = *self.random.pick(&[
             Operation::Read,
             Operation::Write,
             Operation::Sync,
@@ -379,9 +387,9 @@ impl Faults {
             Operation::Rename,
             Operation::Remove,
         ]);
-        let nth = 1 + self.draw.below(20);
+        let nth = 1 + self.random.below(20);
         let fault = Fault::io(nth).only(operation);
-        if self.draw.chance(40) {
+        if self.random.chance(40) {
             fault.forever()
         } else {
             fault
@@ -390,7 +398,7 @@ impl Faults {
 
     /// Ends all faults and boots the machines that are down.
     pub(crate) fn heal(&mut self, sim: &mut Sim<'_>) {
-        self.later.clear();
+        self.scheduled.clear();
         self.bucket.heal();
         self.repair(sim);
         sim.set_max_message_latency(Duration::from_millis(3));
@@ -400,16 +408,16 @@ impl Faults {
             machine.slow_us.store(0, Ordering::Relaxed);
             machine.clock_error_ms.store(0, Ordering::Relaxed);
             if machine.phase() == Phase::Off {
-                self.order(Duration::ZERO, Later::Boot(node));
+                self.schedule(Duration::ZERO, Action::Boot(node));
             }
         }
     }
 
     /// Like [`step`](Self::step), but injects no new faults. Processes that exit are still
     /// restarted.
-    pub(crate) fn tend(&mut self, sim: &mut Sim<'_>) {
-        self.bury(sim);
-        self.settle(sim);
+    pub(crate) fn step_without_faults(&mut self, sim: &mut Sim<'_>) {
+        self.reap(sim);
+        self.run_due_actions(sim);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::seeds;
 use sqlrep_env::{Clock, SystemClock};
-use sqlrep_sim::{FAULTS, FEATURES, OF_CLIENTS, SESSIONS};
+use sqlrep_sim::{CLIENT_FAULTS, FAULTS, FEATURES, SESSIONS};
 use std::collections::BTreeMap;
 use std::io;
 use std::process::{Command, ExitCode, Output, Stdio};
@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 
 /// A run of at least this many seeds must include every kind of fault and every way of ending a
 /// session.
-const EVERY_KIND: u64 = 50;
+const FULL_COVERAGE_SEEDS: u64 = 50;
 
 fn child(seed: u64, trace: bool) -> io::Result<Output> {
     let mut command = Command::new(std::env::current_exe()?);
@@ -23,13 +23,13 @@ fn child(seed: u64, trace: bool) -> io::Result<Output> {
 
 /// The totals over all seeds.
 #[derive(Default)]
-struct Sum {
+struct Totals {
     failed: Vec<u64>,
     acknowledged: u64,
     counts: BTreeMap<String, u64>,
 }
 
-impl Sum {
+impl Totals {
     /// Adds the counts from the summary line that a seed printed.
     fn add(&mut self, line: &str) {
         let Some((head, counts)) = line.split_once("; ") else {
@@ -52,9 +52,9 @@ impl Sum {
 
 pub(crate) fn run(first: u64, count: u64) -> ExitCode {
     let clock = SystemClock::start();
-    let sum = Mutex::new(Sum::default());
+    let sum = Mutex::new(Totals::default());
     seeds::each(first, count, |seed| {
-        finished(seed, child(seed, false), &sum)
+        record_result(seed, child(seed, false), &sum)
     });
     let mut sum = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
     sum.failed.sort_unstable();
@@ -64,15 +64,15 @@ pub(crate) fn run(first: u64, count: u64) -> ExitCode {
         sum.acknowledged,
         sum.counts
     );
-    judge(count, &sum)
+    evaluate(count, &sum)
 }
 
-fn finished(seed: u64, output: io::Result<Output>, sum: &Mutex<Sum>) {
+fn record_result(seed: u64, output: io::Result<Output>, sum: &Mutex<Totals>) {
     let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
     match output {
         Ok(output) => {
-            let said = String::from_utf8_lossy(&output.stdout);
-            let last = said.lines().next_back().unwrap_or_default();
+            let stdout = String::from_utf8_lossy(&output.stdout);
+            let last = stdout.lines().next_back().unwrap_or_default();
             sum.add(last);
             if !output.status.success() {
                 sum.failed.push(seed);
@@ -88,13 +88,13 @@ fn finished(seed: u64, output: io::Result<Output>, sum: &Mutex<Sum>) {
     }
 }
 
-fn judge(count: u64, sum: &Sum) -> ExitCode {
-    let kinds = FAULTS.iter().chain(SESSIONS).chain(OF_CLIENTS);
+fn evaluate(count: u64, sum: &Totals) -> ExitCode {
+    let kinds = FAULTS.iter().chain(SESSIONS).chain(CLIENT_FAULTS);
     let kinds = kinds.chain(FEATURES.iter().copied().flatten());
     let missing: Vec<&&str> = kinds
         .filter(|kind| !sum.counts.contains_key(**kind))
         .collect();
-    if count >= EVERY_KIND && !missing.is_empty() {
+    if count >= FULL_COVERAGE_SEEDS && !missing.is_empty() {
         eprintln!("no seed triggered these events: {missing:?}");
         return ExitCode::FAILURE;
     }

@@ -60,7 +60,7 @@ fn log() {
 fn stop_at_panics() {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        if panic.payload_as_str() == Some(sqlrep_sim::PROVOKED) {
+        if panic.payload_as_str() == Some(sqlrep_sim::EXPECTED_PANIC) {
             return;
         }
         usual(panic);

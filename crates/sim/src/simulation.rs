@@ -7,11 +7,11 @@
 use crate::bucket::Bucket;
 use crate::check;
 use crate::check::restores::Restores;
-use crate::draw::Draw;
 use crate::faults::Faults;
-use crate::machine::{Asked, Machine, NODES, Phase, Shape, name};
+use crate::machine::{Machine, NODES, Phase, ProcessCommand, SimulationConfig, name};
+use crate::random::Random;
 use crate::scratch::host_directory;
-use crate::world::{Act, World};
+use crate::world::{Stage, World};
 use sqlrep_disk::Loss;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -52,7 +52,7 @@ pub struct Report {
 #[must_use]
 pub fn run(seed: u64) -> Report {
     let world = World::new(seed);
-    let shape = Shape::draw(seed);
+    let shape = SimulationConfig::generate(seed);
     let (bucket, host) = (Bucket::new(&world), host_directory());
     let machines: Vec<Machine> = (1..=NODES)
         .map(|number| Machine::new(number, &world, &shape, &bucket, host.path()))
@@ -69,7 +69,7 @@ pub fn run(seed: u64) -> Report {
             }
         });
     }
-    let mut life = Life {
+    let mut simulation = Simulation {
         faults: Faults::new(&world, &machines, &bucket),
         restores: Restores::new(&world, &bucket, host.path()),
         shape,
@@ -77,8 +77,8 @@ pub fn run(seed: u64) -> Report {
         machines,
         sim,
     };
-    life.live();
-    life.report()
+    simulation.run();
+    simulation.report()
 }
 
 fn network(seed: u64) -> Sim<'static> {
@@ -93,45 +93,49 @@ fn network(seed: u64) -> Sim<'static> {
         .build()
 }
 
-struct Life {
+struct Simulation {
     world: World,
     machines: Vec<Machine>,
-    shape: Shape,
+    shape: SimulationConfig,
     faults: Faults,
     restores: Restores,
     sim: Sim<'static>,
 }
 
-impl Life {
-    fn live(&mut self) {
-        let length = Draw::new(self.world.seed, "length").millis(8_000, 20_000);
+impl Simulation {
+    fn run(&mut self) {
+        let length = Random::new(self.world.seed, "length").millis(8_000, 20_000);
         while self.world.now() < length {
             self.tick();
             self.faults.step(&mut self.sim);
         }
         self.faults.heal(&mut self.sim);
-        self.world.begin(Act::Healed);
-        let served =
-            |life: &Self| life.shape.file_loads || life.machines.iter().all(Machine::served);
+        self.world.begin(Stage::Healed);
+        let served = |simulation: &Self| {
+            simulation.shape.file_loads || simulation.machines.iter().all(Machine::served)
+        };
         if !self.until(HEALED_MAX, served) {
-            return self.not_served();
+            return self.report_unrecovered_nodes();
         }
         let calm = self.world.now() + CALM;
-        self.until(HEALED_MAX, |life| life.world.now() >= calm);
-        self.world.begin(Act::Quiet);
-        let read = |life: &Self| life.shape.file_loads || life.machines.iter().all(Machine::read);
+        self.until(HEALED_MAX, |simulation| simulation.world.now() >= calm);
+        self.world.begin(Stage::Quiet);
+        let read = |simulation: &Self| {
+            simulation.shape.file_loads || simulation.machines.iter().all(Machine::read)
+        };
         if !self.until(QUIET_MAX, read) {
             self.world
                 .problem("a node did not complete the final reads in time");
         }
-        let journal_read = |life: &Self| life.machines.iter().all(Machine::journal_read);
+        let journal_read =
+            |simulation: &Self| simulation.machines.iter().all(Machine::journal_read);
         if !self.until(HEALED_MAX, journal_read) {
             self.world.problem(
                 "a node did not complete the final queued write, durable write and journal \
                      read in time",
             );
         }
-        if !self.until(QUIET_MAX, Self::settled) {
+        if !self.until(QUIET_MAX, Self::has_converged) {
             self.world
                 .problem("the nodes did not converge to the same index and checksum");
         }
@@ -155,9 +159,9 @@ impl Life {
 
     /// Waits until a restore yields the cluster's final state.
     fn await_backup(&mut self) {
-        let is_complete = |life: &Self| {
-            let status = life.machines[0].status();
-            status.is_some_and(|status| life.restores.has_restored(status.sqlite.checksum))
+        let is_complete = |simulation: &Self| {
+            let status = simulation.machines[0].status();
+            status.is_some_and(|status| simulation.restores.has_restored(status.sqlite.checksum))
         };
         if self.until(BACKUP_MAX, is_complete) {
             self.restores.count_repair();
@@ -176,12 +180,12 @@ impl Life {
                 return false;
             }
             self.tick();
-            self.faults.tend(&mut self.sim);
+            self.faults.step_without_faults(&mut self.sim);
         }
         true
     }
 
-    fn not_served(&self) {
+    fn report_unrecovered_nodes(&self) {
         for machine in self.machines.iter().filter(|machine| !machine.served()) {
             let log = machine
                 .status()
@@ -196,19 +200,23 @@ impl Life {
     }
 
     /// Returns whether all nodes report the same applied index and checksum.
-    fn settled(&self) -> bool {
-        let shown = |machine: &Machine| {
+    fn has_converged(&self) -> bool {
+        let applied_state = |machine: &Machine| {
             let status = machine.status()?;
             Some((status.log.applied?, status.sqlite.checksum))
         };
-        let first = self.machines.first().and_then(shown);
-        first.is_some() && self.machines.iter().all(|machine| shown(machine) == first)
+        let first = self.machines.first().and_then(applied_state);
+        first.is_some()
+            && self
+                .machines
+                .iter()
+                .all(|machine| applied_state(machine) == first)
     }
 
     /// Shuts down every node gracefully.
     fn stop(&mut self) {
         for machine in self.machines.clone() {
-            machine.ask(Asked::Stop);
+            machine.send_command(ProcessCommand::Stop);
             let deadline = self.world.now() + STOP_MAX;
             while machine.phase() != Phase::Stopped && self.world.now() < deadline {
                 self.tick();

@@ -8,9 +8,9 @@ use sqlrep_env::{Entropy, SimulatedEntropy};
 use std::time::Duration;
 
 /// A deterministic stream of random values.
-pub(crate) struct Draw(SimulatedEntropy);
+pub(crate) struct Random(SimulatedEntropy);
 
-impl Draw {
+impl Random {
     /// Creates the stream for `label` and `seed`.
     pub(crate) fn new(seed: u64, label: &str) -> Self {
         let mixed = xxhash_rust::xxh3::xxh3_64_with_seed(label.as_bytes(), seed);
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn stream_depends_only_on_seed_and_label() {
-        let first = |seed, label| Draw::new(seed, label).any();
+        let first = |seed, label| Random::new(seed, label).any();
         assert_eq!(first(1, "faults"), first(1, "faults"));
         assert_ne!(first(1, "faults"), first(1, "clients"));
         assert_ne!(first(1, "faults"), first(2, "faults"));
