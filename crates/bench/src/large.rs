@@ -15,7 +15,7 @@
 //!
 //! There are no rounds: each statement runs once.
 
-use crate::http::client::{Answer, bare, post, within};
+use crate::http::client::{Response, append_request, post, send_with_timeout};
 use crate::http::nodes::{Cluster, NODES, Nodes};
 use crate::http::{REPLICATED, runtime};
 use crate::{BenchError, Report, Row, Target};
@@ -32,7 +32,7 @@ const ROW_BYTES: u64 = 1000;
 /// The nodes run with the default page size.
 const PAGE_BYTES: u64 = 4096;
 /// Timeout for a statement. This is the longest write timeout that a node accepts.
-const STATEMENT_MAX: Duration = Duration::from_secs(600);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(600);
 /// Delay between two attempts.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -55,7 +55,7 @@ pub struct LargeBench {
 }
 
 /// The measurements of one statement.
-struct Ran {
+struct StatementStats {
     name: &'static str,
     took: Duration,
     entries: f64,
@@ -69,10 +69,10 @@ struct Ran {
 ///
 /// Fails if a node or the disk fails, or if a statement is rejected.
 pub fn large(bench: &LargeBench) -> Result<Report, BenchError> {
-    runtime()?.block_on(measured(bench))
+    runtime()?.block_on(run_benchmark(bench))
 }
 
-async fn measured(bench: &LargeBench) -> Result<Report, BenchError> {
+async fn run_benchmark(bench: &LargeBench) -> Result<Report, BenchError> {
     let cluster = Cluster {
         program: bench.program.clone(),
         folder: bench.folder.clone(),
@@ -81,15 +81,15 @@ async fn measured(bench: &LargeBench) -> Result<Report, BenchError> {
         sync_floor: None,
         delay: None,
         flags: flags(bench),
-        apart: false,
+        separate_cpus: false,
     };
     let nodes = Nodes::start(cluster).await?;
     nodes
-        .settle("CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, v BLOB)")
+        .execute_with_retries("CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, v BLOB)")
         .await?;
     let mut rows = Vec::new();
-    for (name, sql) in story(bench.mib * MIB / ROW_BYTES) {
-        rows.extend(told(&ran(bench, &nodes, name, &sql).await?));
+    for (name, sql) in statements(bench.mib * MIB / ROW_BYTES) {
+        rows.extend(to_rows(&run_statement(bench, &nodes, name, &sql).await?));
     }
     let pages = nodes.metric(nodes.leader().await?, "store_pages").await?;
     rows.push(row(
@@ -127,7 +127,7 @@ fn flags(bench: &LargeBench) -> Vec<String> {
         .collect()
 }
 
-fn story(rows: u64) -> [(&'static str, String); 3] {
+fn statements(rows: u64) -> [(&'static str, String); 3] {
     let shorter = ROW_BYTES * 9 / 10;
     [
         (
@@ -143,62 +143,62 @@ fn story(rows: u64) -> [(&'static str, String); 3] {
 }
 
 /// Runs a statement, retrying while the cluster is unavailable.
-async fn ran(
+async fn run_statement(
     bench: &LargeBench,
     nodes: &Nodes,
     name: &'static str,
     sql: &str,
-) -> Result<Ran, BenchError> {
-    let asked = async {
+) -> Result<StatementStats, BenchError> {
+    let retrying = async {
         loop {
-            match tried(bench, nodes, name, sql).await {
+            match attempt(bench, nodes, name, sql).await {
                 Err(BenchError::Unavailable(_)) => tokio::time::sleep(PAUSE).await,
                 done => return done,
             }
         }
     };
-    in_time("a large statement to complete", asked).await
+    with_timeout("a large statement to complete", retrying).await
 }
 
-async fn tried(
+async fn attempt(
     bench: &LargeBench,
     nodes: &Nodes,
     name: &'static str,
     sql: &str,
-) -> Result<Ran, BenchError> {
+) -> Result<StatementStats, BenchError> {
     let leader = nodes.leader().await?;
     let before = nodes.metric(leader, "log_entries_total").await?;
     let mut request = Vec::new();
-    let path = format!("/db/execute?timeout={}s", STATEMENT_MAX.as_secs());
+    let path = format!("/db/execute?timeout={}s", STATEMENT_TIMEOUT.as_secs());
     post(&mut request, &path, &serde_json::json!([sql]).to_string());
     let began = bench.env.clock.now();
-    let (status, body) = within(STATEMENT_MAX, nodes.http(leader), &request).await?;
+    let (status, body) = send_with_timeout(STATEMENT_TIMEOUT, nodes.http(leader), &request).await?;
     let took = bench.env.clock.now().since(began);
-    let answer = Answer {
+    let response = Response {
         status,
         body: &body,
     };
-    if !answer.is_done() {
-        return Err(answer.refused());
+    if !response.is_success() {
+        return Err(response.to_error());
     }
     let entries = nodes.metric(leader, "log_entries_total").await? - before;
     // Wait for the followers to apply the statement, so that their peak memory includes it.
     check(nodes).await?;
-    Ok(Ran {
+    Ok(StatementStats {
         name,
         took,
         entries,
-        most: nodes.most_resident(),
+        most: nodes.peak_resident(),
     })
 }
 
-fn told(ran: &Ran) -> Vec<Row> {
-    let named = |what: &str, unit, value| row(&format!("{}: {what}", ran.name), unit, value);
+fn to_rows(stats: &StatementStats) -> Vec<Row> {
+    let named = |what: &str, unit, value| row(&format!("{}: {what}", stats.name), unit, value);
     let mut rows = vec![
-        named("acknowledged after", "s", ran.took.as_secs_f64()),
-        named("log entries", "", ran.entries),
+        named("acknowledged after", "s", stats.took.as_secs_f64()),
+        named("log entries", "", stats.entries),
     ];
-    for (number, bytes) in (1..).zip(ran.most.iter().flatten()) {
+    for (number, bytes) in (1..).zip(stats.most.iter().flatten()) {
         let mib = *bytes as f64 / MIB as f64;
         let most = named(&format!("peak memory of node {number} so far"), "MiB", mib);
         rows.push(most.target(Target::AtMost(MEMORY_MIB_MAX)));
@@ -211,8 +211,8 @@ fn row(name: &str, unit: &'static str, value: f64) -> Row {
 }
 
 async fn equal(nodes: &Nodes) -> Result<Row, BenchError> {
-    let answer = check(nodes).await?;
-    let checksums = answer["nodes"].as_array().into_iter().flatten();
+    let response = check(nodes).await?;
+    let checksums = response["nodes"].as_array().into_iter().flatten();
     let checksums: Vec<&Value> = checksums.map(|node| &node["checksum"]).collect();
     let first = checksums.first().copied().filter(|first| first.is_string());
     let alike = checksums.iter().filter(|one| Some(**one) == first).count();
@@ -223,29 +223,30 @@ async fn equal(nodes: &Nodes) -> Result<Row, BenchError> {
 /// Waits until all nodes can be compared at the same log index, and returns their checksums.
 async fn check(nodes: &Nodes) -> Result<Value, BenchError> {
     let mut request = Vec::new();
-    bare(&mut request, "GET", "/v1/check?timeout=30s");
-    let asked = async {
+    append_request(&mut request, "GET", "/v1/check?timeout=30s");
+    let retrying = async {
         loop {
-            let (status, body) = within(STATEMENT_MAX, nodes.http(0), &request).await?;
-            let answer: Option<Value> = serde_json::from_slice(&body).ok();
-            if let (200, Some(answer)) = (status, answer)
-                && answer["equal"].is_boolean()
+            let (status, body) =
+                send_with_timeout(STATEMENT_TIMEOUT, nodes.http(0), &request).await?;
+            let response: Option<Value> = serde_json::from_slice(&body).ok();
+            if let (200, Some(response)) = (status, response)
+                && response["equal"].is_boolean()
             {
-                return Ok(answer);
+                return Ok(response);
             }
             tokio::time::sleep(PAUSE).await;
         }
     };
-    in_time("the checksum comparison", asked).await
+    with_timeout("the checksum comparison", retrying).await
 }
 
-async fn in_time<T>(
+async fn with_timeout<T>(
     what: &'static str,
-    asked: impl Future<Output = Result<T, BenchError>>,
+    retrying: impl Future<Output = Result<T, BenchError>>,
 ) -> Result<T, BenchError> {
-    let waited = STATEMENT_MAX;
-    let late = |_| Err(BenchError::Late { what, waited });
-    tokio::time::timeout(STATEMENT_MAX, asked)
+    let waited = STATEMENT_TIMEOUT;
+    let with_ready_timeout = |_| Err(BenchError::Late { what, waited });
+    tokio::time::timeout(STATEMENT_TIMEOUT, retrying)
         .await
-        .unwrap_or_else(late)
+        .unwrap_or_else(with_ready_timeout)
 }

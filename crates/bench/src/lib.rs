@@ -27,8 +27,9 @@ macro_rules! put {
     };
 }
 
-mod apart;
+mod affinity;
 mod cpu;
+mod deprecated;
 pub mod embedded;
 mod error;
 pub mod growth;
@@ -36,14 +37,16 @@ pub mod http;
 pub mod large;
 pub mod log;
 pub mod modes;
+mod network;
 mod plain;
 mod raw;
 mod report;
 pub mod sizes;
 mod slice;
 pub mod store;
-mod wiring;
 
+#[allow(deprecated, reason = "keeps the old names available")]
+pub use deprecated::floored;
 pub use error::BenchError;
 pub use raw::PROBE_FACTOR_MAX;
 pub use report::{Report, Row, Target};
@@ -55,7 +58,7 @@ use std::time::Duration;
 
 /// Wraps `disk` so that each sync takes at least `floor`. `None` leaves the disk unchanged.
 #[must_use]
-pub fn floored(disk: RealDisk, floor: Option<Duration>, env: &Env) -> Arc<dyn Disk> {
+pub fn with_sync_floor(disk: RealDisk, floor: Option<Duration>, env: &Env) -> Arc<dyn Disk> {
     let disk: Arc<dyn Disk> = Arc::new(disk);
     match floor {
         None => disk,

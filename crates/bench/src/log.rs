@@ -58,7 +58,7 @@ struct Round {
     raw: Probes,
     one: Slice,
     /// Time per entry excluding the sync, with one entry in flight.
-    beside_us: f64,
+    excluding_sync_us: f64,
     many: Slice,
     /// Number of entries per sync, with many entries in flight.
     per_sync: f64,
@@ -72,28 +72,28 @@ struct Round {
 pub fn log(bench: LogBench) -> Result<Report, BenchError> {
     let clock = bench.env.clock.clone();
     let mut raw = Raw::new(&*bench.disk, bench.entry_bytes)?;
-    let mut loaded = Loaded::new(&bench)?;
+    let mut loaded = LogLoad::new(&bench)?;
     let rounds = Rounds::run(bench.rounds, || {
         let first = raw.slice(&*clock, bench.slice)?;
         let syncing = loaded.log.sync_times().sum;
         let one = loaded.slice(&bench, 1)?;
         let syncing = loaded.log.sync_times().sum.saturating_sub(syncing);
-        let beside = one.took.saturating_sub(syncing);
-        let beside_us = micros(beside) / one.operations;
+        let excluding_sync = one.took.saturating_sub(syncing);
+        let excluding_sync_us = micros(excluding_sync) / one.operations;
         let syncs = loaded.log.stats().syncs;
         let many = loaded.slice(&bench, bench.in_flight)?;
         let syncs = number(loaded.log.stats().syncs - syncs);
         let raw = Probes([first, raw.slice(&*clock, bench.slice)?]);
-        let steady = raw.are_steady();
+        let stable = raw.are_stable();
         let per_sync = many.operations / syncs;
         let round = Round {
             raw,
             one,
-            beside_us,
+            excluding_sync_us,
             many,
             per_sync,
         };
-        Ok((round, steady))
+        Ok((round, stable))
     })?;
     loaded.close()?;
     Ok(report(&bench, rounds))
@@ -122,13 +122,13 @@ fn report(bench: &LogBench, rounds: Rounds<Round>) -> Report {
         row(
             "log, 1 in flight: time excluding the sync",
             "us",
-            &|round| round.beside_us,
+            &|round| round.excluding_sync_us,
         ),
         row(&many(""), "/s", &|round| round.many.per_second()),
         row(&many(": entries per sync"), "", &|round| round.per_sync),
     ];
     let cpu = many(": CPU per entry");
-    let cpu: Option<Row> = rounds.row_if_told(&cpu, DURABILITY, "us", |round| round.many.cpu_us());
+    let cpu: Option<Row> = rounds.optional_row(&cpu, DURABILITY, "us", |round| round.many.cpu_us());
     rows.extend(cpu.map(|row| row.target(Target::AtMost(CPU_US_MAX))));
     let title = format!(
         "durable log, entries of {} bytes, slices of {:?}; CPU time includes the load generator",
@@ -144,20 +144,20 @@ const RAW_RATIO_MIN: f64 = 0.85;
 /// Target for the CPU time per 200-byte entry, with 64 entries in flight.
 const CPU_US_MAX: f64 = 5.0;
 
-type Answer = Result<(), StorageError>;
+type Completion = Result<(), StorageError>;
 
 /// A load generator for the log.
-struct Loaded {
+struct LogLoad {
     log: Arc<RaftLog>,
     next: LogIndex,
     payload: Payload,
-    sender: Sender<Answer>,
-    receiver: Receiver<Answer>,
+    sender: Sender<Completion>,
+    receiver: Receiver<Completion>,
 }
 
 const TERM: Term = Term(1);
 
-impl Loaded {
+impl LogLoad {
     fn new(bench: &LogBench) -> Result<Self, BenchError> {
         let identity = LogIdentity {
             node: NodeId::MAX,
@@ -178,21 +178,21 @@ impl Loaded {
             committed: true,
         };
         loaded.log.save_vote(vote, loaded.done());
-        loaded.answer()?;
+        loaded.wait_for_completion()?;
         Ok(loaded)
     }
 
-    fn done(&self) -> Box<dyn FnOnce(Answer) + Send> {
+    fn done(&self) -> Box<dyn FnOnce(Completion) + Send> {
         let sender = self.sender.clone();
-        Box::new(move |answer| {
+        Box::new(move |result| {
             // The receiver is gone only if the benchmark has already failed.
-            sender.send(answer).ok();
+            sender.send(result).ok();
         })
     }
 
-    fn answer(&self) -> Result<(), BenchError> {
-        let answer = self.receiver.recv().map_err(|_| BenchError::NoAnswer)?;
-        Ok(answer?)
+    fn wait_for_completion(&self) -> Result<(), BenchError> {
+        let result = self.receiver.recv().map_err(|_| BenchError::NoAnswer)?;
+        Ok(result?)
     }
 
     fn append(&mut self) {
@@ -209,12 +209,12 @@ impl Loaded {
     fn slice(&mut self, bench: &LogBench, in_flight: usize) -> Result<Slice, BenchError> {
         (0..in_flight).for_each(|_| self.append());
         let slice = measure(&*bench.env.clock, bench.slice, || {
-            self.answer()?;
+            self.wait_for_completion()?;
             self.append();
             Ok(1)
         })?;
         for _ in 0..in_flight {
-            self.answer()?;
+            self.wait_for_completion()?;
         }
         self.purge()?;
         Ok(slice)
@@ -227,7 +227,7 @@ impl Loaded {
         };
         self.log.set_floor(Some(last.index));
         self.log.purge(last, self.done());
-        self.answer()
+        self.wait_for_completion()
     }
 
     fn close(self) -> Result<(), BenchError> {

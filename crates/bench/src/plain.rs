@@ -48,7 +48,7 @@ impl Ids {
 }
 
 /// Number of point reads between two clock readings.
-pub(crate) const READS_AT_ONCE: u32 = 16;
+pub(crate) const READ_BATCH: u32 = 16;
 
 /// Opens a plain SQLite database in WAL mode.
 pub(crate) fn open(path: &Path, synchronous: &str) -> Result<Connection, BenchError> {
@@ -96,10 +96,10 @@ pub(crate) fn reads(
     let mut select = sqlite.prepare_cached(SELECT)?;
     let mut ids = Ids::default();
     measure(clock, slice, || {
-        for _ in 0..READS_AT_ONCE {
+        for _ in 0..READ_BATCH {
             let _text: String = select.query_row([ids.next()], |row| row.get(0))?;
         }
-        Ok(READS_AT_ONCE)
+        Ok(READ_BATCH)
     })
 }
 

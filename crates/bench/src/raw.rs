@@ -75,7 +75,7 @@ impl Probes {
     }
 
     /// Returns whether the machine was about equally fast before and after the round.
-    pub(crate) fn are_steady(&self) -> bool {
+    pub(crate) fn are_stable(&self) -> bool {
         let [first, second] = self.0.map(|slice| slice.per_second());
         first.max(second) <= PROBE_FACTOR_MAX * first.min(second)
     }
@@ -84,18 +84,18 @@ impl Probes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::slice::Times;
+    use crate::slice::Latencies;
 
     #[test]
     fn probes_may_differ_by_at_most_the_maximum_factor() {
         let slice = |operations| Slice {
             operations,
             took: Duration::from_secs(1),
-            times: Times::default(),
+            times: Latencies::default(),
             cpu: None,
         };
-        assert!(Probes([slice(100.0), slice(300.0)]).are_steady());
-        assert!(!Probes([slice(301.0), slice(100.0)]).are_steady());
+        assert!(Probes([slice(100.0), slice(300.0)]).are_stable());
+        assert!(!Probes([slice(301.0), slice(100.0)]).are_stable());
         assert_eq!(Probes([slice(100.0), slice(300.0)]).per_second(), 200.0);
     }
 }

@@ -102,7 +102,7 @@ impl Row {
         }
     }
 
-    fn verdict(&self) -> String {
+    fn status_text(&self) -> String {
         match (self.is_met(), &self.unjudged) {
             (Some(true), _) => "met".to_owned(),
             (Some(false), _) => "MISSED".to_owned(),
@@ -140,7 +140,7 @@ pub(crate) fn median(values: &[f64]) -> f64 {
 
 /// The results of the stable rounds, and the numbers of the discarded rounds.
 pub(crate) struct Rounds<R> {
-    steady: Vec<R>,
+    stable: Vec<R>,
     left_out: Vec<usize>,
 }
 
@@ -150,21 +150,21 @@ impl<R> Rounds<R> {
         count: usize,
         mut round: impl FnMut() -> Result<(R, bool), BenchError>,
     ) -> Result<Self, BenchError> {
-        let (mut steady, mut left_out) = (Vec::new(), Vec::new());
+        let (mut stable, mut left_out) = (Vec::new(), Vec::new());
         for number in 1..=count {
             match round()? {
-                (round, true) => steady.push(round),
+                (round, true) => stable.push(round),
                 (_, false) => left_out.push(number),
             }
         }
-        if steady.is_empty() {
+        if stable.is_empty() {
             return Err(BenchError::Unsteady { rounds: count });
         }
-        Ok(Self { steady, left_out })
+        Ok(Self { stable, left_out })
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.steady.len()
+        self.stable.len()
     }
 
     /// Returns the numbers of the discarded rounds.
@@ -179,27 +179,27 @@ impl<R> Rounds<R> {
         unit: &'static str,
         value: impl Fn(&R) -> f64,
     ) -> Row {
-        let values: Vec<f64> = self.steady.iter().map(value).collect();
+        let values: Vec<f64> = self.stable.iter().map(value).collect();
         Row::of(name, durability, unit, &values)
     }
 
     /// Returns a row for a figure that is not available on every platform, or `None` if any round
     /// lacks it.
-    pub(crate) fn row_if_told(
+    pub(crate) fn optional_row(
         &self,
         name: &str,
         durability: &'static str,
         unit: &'static str,
         value: impl Fn(&R) -> Option<f64>,
     ) -> Option<Row> {
-        let values: Option<Vec<f64>> = self.steady.iter().map(value).collect();
+        let values: Option<Vec<f64>> = self.stable.iter().map(value).collect();
         values.map(|values| Row::of(name, durability, unit, &values))
     }
 
     pub(crate) fn report(self, title: String, rows: Vec<Row>) -> Report {
         Report {
             title,
-            rounds: self.steady.len(),
+            rounds: self.stable.len(),
             left_out: self.left_out,
             rows,
         }
@@ -286,7 +286,7 @@ pub(crate) fn table(f: &mut fmt::Formatter<'_>, rows: &[Row]) -> fmt::Result {
             row.durability,
             short(row.median),
             row.unit,
-            row.verdict()
+            row.status_text()
         )?;
     }
     Ok(())

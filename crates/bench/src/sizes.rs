@@ -66,13 +66,13 @@ pub struct SizesBench {
 }
 
 /// The measurements of one backup or load.
-struct Took {
+struct TransferStats {
     mib_per_s: f64,
-    longest: Longest,
+    longest: MaxLatencies,
 }
 
 /// The maximum latencies during a transfer, in milliseconds.
-struct Longest {
+struct MaxLatencies {
     /// Maximum latency of a write request.
     write_ms: f64,
     /// Maximum latency of syncing a small file.
@@ -84,8 +84,8 @@ struct Figures {
     plain: Vec<f64>,
     /// Maximum latency of syncing a small file during `.backup`, in milliseconds.
     longest_sync_ms: Vec<f64>,
-    load: Vec<Took>,
-    backup: Vec<Took>,
+    load: Vec<TransferStats>,
+    backup: Vec<TransferStats>,
     alone: Vec<f64>,
     /// Time to copy the file through a socket, in seconds: the baseline for `learner_s`.
     sent_s: Vec<f64>,
@@ -100,7 +100,7 @@ struct Figures {
 pub fn sizes(bench: &SizesBench) -> Result<Report, BenchError> {
     let file = bench.folder.join("original.db");
     generate(&file, bench.mib)?;
-    runtime()?.block_on(measured(bench, &file))
+    runtime()?.block_on(run_benchmark(bench, &file))
 }
 
 fn generate(file: &Path, mib: u64) -> Result<(), BenchError> {
@@ -115,7 +115,7 @@ fn generate(file: &Path, mib: u64) -> Result<(), BenchError> {
     Ok(())
 }
 
-async fn measured(bench: &SizesBench, file: &Path) -> Result<Report, BenchError> {
+async fn run_benchmark(bench: &SizesBench, file: &Path) -> Result<Report, BenchError> {
     let cluster = Cluster {
         program: bench.program.clone(),
         folder: bench.folder.clone(),
@@ -124,20 +124,21 @@ async fn measured(bench: &SizesBench, file: &Path) -> Result<Report, BenchError>
         sync_floor: None,
         delay: None,
         flags: Vec::new(),
-        apart: false,
+        separate_cpus: false,
     };
     let mut nodes = Nodes::start(cluster).await?;
     let table = "CREATE TABLE IF NOT EXISTS w (id INTEGER PRIMARY KEY, x TEXT)";
-    nodes.settle(table).await?;
+    nodes.execute_with_retries(table).await?;
     let mut figures = Figures::default();
     for _ in 0..bench.rounds {
         round(bench, &nodes, file, &mut figures).await?;
-        newcomer(bench, &mut nodes, file, &mut figures).await?;
+        measure_new_replica(bench, &mut nodes, file, &mut figures).await?;
     }
-    let mut rows = told(&figures, nodes.most_resident());
-    rows.extend(killed(bench, &mut nodes).await?);
-    let rolled = rolling::rolled(&*bench.env.clock, &mut nodes, bench.rounds).await?;
-    rows.extend(rolled.map(|row| Row {
+    let mut rows = to_rows(&figures, nodes.peak_resident());
+    rows.extend(measure_restarts(bench, &mut nodes).await?);
+    let rolling_restarts =
+        rolling::rolling_restarts(&*bench.env.clock, &mut nodes, bench.rounds).await?;
+    rows.extend(rolling_restarts.map(|row| Row {
         name: format!("rolling restart: {}", row.name),
         ..row
     }));
@@ -163,8 +164,8 @@ async fn round(
     let clock = &bench.env.clock;
     let (began, bytes) = (clock.now(), size(file)?);
     let (from, to) = (file.to_owned(), copy.clone());
-    let copying = tokio::task::spawn_blocking(move || copied(&from, &to));
-    let longest = Probed::of(bench).longest_sync(|| copying.is_finished())?;
+    let copying = tokio::task::spawn_blocking(move || sqlite_backup(&from, &to));
+    let longest = SyncProbe::of(bench).longest_sync(|| copying.is_finished())?;
     figures.longest_sync_ms.push(longest);
     copying
         .await
@@ -177,13 +178,13 @@ async fn round(
         tokio::time::sleep(Duration::from_secs(3)).await;
         Ok(())
     };
-    let alone = beside(bench, nodes, pause).await?;
+    let alone = with_latency_probes(bench, nodes, pause).await?;
     figures.alone.push(alone.write_ms);
     for (command, file) in [("load", file), ("backup", &copy)] {
         let began = clock.now();
         let run = run(bench, nodes.http(nodes.leader().await?), command, file);
-        let longest = beside(bench, nodes, run).await?;
-        let took = Took {
+        let longest = with_latency_probes(bench, nodes, run).await?;
+        let took = TransferStats {
             mib_per_s: rate(size(file)?, clock.now().since(began)),
             longest,
         };
@@ -196,13 +197,13 @@ async fn round(
 }
 
 /// Measures the time from kill -9 until the node is ready. For the leader, it includes an election.
-async fn killed(bench: &SizesBench, nodes: &mut Nodes) -> Result<Vec<Row>, BenchError> {
+async fn measure_restarts(bench: &SizesBench, nodes: &mut Nodes) -> Result<Vec<Row>, BenchError> {
     let mut rows = Vec::new();
-    for (who, behind_leader) in [("a follower", 1), ("the leader", 0)] {
+    for (who, leader_offset) in [("a follower", 1), ("the leader", 0)] {
         let mut ready_s = Vec::new();
         for _ in 0..bench.rounds {
-            let node = (nodes.leader().await? + behind_leader) % NODES;
-            let ready = nodes.revive(&*bench.env.clock, &[node]).await?;
+            let node = (nodes.leader().await? + leader_offset) % NODES;
+            let ready = nodes.kill_and_restart(&*bench.env.clock, &[node]).await?;
             ready_s.push(ready.as_secs_f64());
             nodes.all_ready().await?;
         }
@@ -219,7 +220,7 @@ async fn killed(bench: &SizesBench, nodes: &mut Nodes) -> Result<Vec<Row>, Bench
 
 /// Measures how long a node with an empty disk takes to catch up, and as a baseline how long it
 /// takes to copy the same bytes.
-async fn newcomer(
+async fn measure_new_replica(
     bench: &SizesBench,
     nodes: &mut Nodes,
     file: &Path,
@@ -228,18 +229,20 @@ async fn newcomer(
     let clock = &bench.env.clock;
     let copy = bench.folder.join("sent.db");
     let began = clock.now();
-    sent(file, &copy).await.map_err(BenchError::Runtime)?;
+    copy_through_socket(file, &copy)
+        .await
+        .map_err(BenchError::Runtime)?;
     figures.sent_s.push(clock.now().since(began).as_secs_f64());
     std::fs::remove_file(&copy).map_err(BenchError::Runtime)?;
     let began = clock.now();
     let learner = nodes.learner().await?;
     let took = clock.now().since(began).as_secs_f64();
     figures.learner_s.push(took);
-    nodes.dismiss(learner).await
+    nodes.remove_learner(learner).await
 }
 
 /// Copies a file through a socket and syncs the copy.
-async fn sent(from: &Path, to: &Path) -> std::io::Result<()> {
+async fn copy_through_socket(from: &Path, to: &Path) -> std::io::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
     let sending = async {
@@ -262,12 +265,12 @@ async fn sent(from: &Path, to: &Path) -> std::io::Result<()> {
 }
 
 /// A probe that measures the sync latency of a small file.
-struct Probed {
+struct SyncProbe {
     folder: PathBuf,
     clock: Arc<dyn Clock>,
 }
 
-impl Probed {
+impl SyncProbe {
     fn of(bench: &SizesBench) -> Self {
         Self {
             folder: bench.folder.clone(),
@@ -295,7 +298,7 @@ fn size(file: &Path) -> Result<u64, BenchError> {
 }
 
 /// Copies a database like the `.backup` command of the `sqlite3` shell.
-fn copied(from: &Path, to: &Path) -> Result<(), BenchError> {
+fn sqlite_backup(from: &Path, to: &Path) -> Result<(), BenchError> {
     let (from, mut to) = (Connection::open(from)?, Connection::open(to)?);
     Backup::new(&from, &mut to)?.run_to_completion(STEP_PAGES, Duration::ZERO, None)?;
     Ok(())
@@ -318,19 +321,19 @@ async fn run(
     match ended.status.success() {
         true => Ok(()),
         false => {
-            let said = String::from_utf8_lossy(&ended.stderr).into_owned();
-            Err(BenchError::Answer(format!("sqlrep {command}: {said}")))
+            let stderr = String::from_utf8_lossy(&ended.stderr).into_owned();
+            Err(BenchError::Answer(format!("sqlrep {command}: {stderr}")))
         }
     }
 }
 
 /// Runs `work` while concurrently writing rows and syncing a small file, and returns their maximum
 /// latencies.
-async fn beside(
+async fn with_latency_probes(
     bench: &SizesBench,
     nodes: &Nodes,
     work: impl Future<Output = Result<(), BenchError>>,
-) -> Result<Longest, BenchError> {
+) -> Result<MaxLatencies, BenchError> {
     let over = Arc::new(AtomicBool::new(false));
     let clock = &bench.env.clock;
     let address = nodes.http(nodes.leader().await?);
@@ -354,39 +357,42 @@ async fn beside(
         over.store(true, Ordering::Release);
         done
     };
-    let (probed, is_over) = (Probed::of(bench), over.clone());
+    let (probed, is_over) = (SyncProbe::of(bench), over.clone());
     let sync = tokio::task::spawn_blocking(move || {
         probed.longest_sync(|| is_over.load(Ordering::Acquire))
     });
     let (done, write_ms, sync_ms) = tokio::join!(work, write, sync);
     done?;
-    Ok(Longest {
+    Ok(MaxLatencies {
         write_ms: write_ms?,
         sync_ms: sync_ms.map_err(|error| BenchError::Runtime(error.into()))??,
     })
 }
 
-fn told(figures: &Figures, most: Option<Vec<u64>>) -> Vec<Row> {
-    let rates = |took: &[Took]| took.iter().map(|one| one.mib_per_s).collect::<Vec<_>>();
-    let ratios = |took: &[Took]| {
+fn to_rows(figures: &Figures, most: Option<Vec<u64>>) -> Vec<Row> {
+    let rates = |took: &[TransferStats]| took.iter().map(|one| one.mib_per_s).collect::<Vec<_>>();
+    let ratios = |took: &[TransferStats]| {
         let both = took.iter().zip(&figures.plain);
         both.map(|(one, plain)| one.mib_per_s / plain)
             .collect::<Vec<_>>()
     };
-    let waits = |took: &[Took], beside: &str| {
-        let all = |of: fn(&Longest) -> f64| Vec::from_iter(took.iter().map(|one| of(&one.longest)));
+    let waits = |took: &[TransferStats], transfer: &str| {
+        let all =
+            |of: fn(&MaxLatencies) -> f64| Vec::from_iter(took.iter().map(|one| of(&one.longest)));
         let row = |title: &str, figures: &[f64]| Row::of(title, REPLICATED, "ms", figures);
         let beyond = all(|longest| longest.write_ms - longest.sync_ms);
         [
             row(
-                &format!("longest write during {beside}"),
+                &format!("longest write during {transfer}"),
                 &all(|longest| longest.write_ms),
             ),
             row("  minus the longest concurrent sync", &beyond).target(Target::AtMost(WAIT_MS_MAX)),
         ]
     };
     let newcomers = figures.learner_s.iter().zip(&figures.sent_s);
-    let newcomers: Vec<f64> = newcomers.map(|(learner, sent)| learner / sent).collect();
+    let newcomers: Vec<f64> = newcomers
+        .map(|(learner, copy_through_socket)| learner / copy_through_socket)
+        .collect();
     let mut rows = vec![
         Row::of("SQLite .backup", SYNCED, "MiB/s", &figures.plain),
         Row::of("sqlrep backup", SYNCED, "MiB/s", &rates(&figures.backup)),

@@ -9,7 +9,7 @@ pub(crate) struct Slice {
     pub(crate) operations: f64,
     pub(crate) took: Duration,
     /// The latency distribution of the operations.
-    pub(crate) times: Times,
+    pub(crate) times: Latencies,
     /// CPU time of this process.
     pub(crate) cpu: Option<Duration>,
 }
@@ -35,13 +35,13 @@ pub(crate) fn micros(time: Duration) -> f64 {
 
 /// Latency percentiles. All are zero if there were no operations.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Times {
+pub(crate) struct Latencies {
     pub(crate) p50: Duration,
     pub(crate) p99: Duration,
     pub(crate) max: Duration,
 }
 
-impl Times {
+impl Latencies {
     pub(crate) fn of(times: &mut [Duration]) -> Self {
         times.sort_unstable();
         let at = |per_cent: usize| times.get(times.len() * per_cent / 100);
@@ -77,7 +77,7 @@ pub(crate) fn measure(
     Ok(Slice {
         operations: count,
         took,
-        times: Times::of(&mut times),
+        times: Latencies::of(&mut times),
         cpu: cpu.map(|(after, before)| after.saturating_sub(before)),
     })
 }
@@ -106,12 +106,12 @@ mod tests {
     #[test]
     fn percentiles_are_computed_from_unsorted_latencies() {
         let mut times: Vec<Duration> = (1..=200).rev().map(Duration::from_millis).collect();
-        let of = Times::of(&mut times);
+        let of = Latencies::of(&mut times);
         assert_eq!(of.p50, Duration::from_millis(101));
         assert_eq!(of.p99, Duration::from_millis(199));
         assert_eq!(of.max, Duration::from_millis(200));
         let mut odd = [5, 1, 3].map(Duration::from_millis);
-        assert_eq!(Times::of(&mut odd).p50, Duration::from_millis(3));
-        assert_eq!(Times::of(&mut []).max, Duration::ZERO);
+        assert_eq!(Latencies::of(&mut odd).p50, Duration::from_millis(3));
+        assert_eq!(Latencies::of(&mut []).max, Duration::ZERO);
     }
 }

@@ -86,7 +86,7 @@ pub fn store(bench: &StoreBench) -> Result<Report, BenchError> {
         let plain_read = plain::reads(&off, clock, slice)?;
         let store_read = plain::reads(stored.reader.sqlite(), clock, slice)?;
         let baseline = Probes([first, plain::writes(&off, clock, slice, None)?]);
-        let steady = baseline.are_steady();
+        let stable = baseline.are_stable();
         let round = Round {
             baseline,
             store_write,
@@ -94,7 +94,7 @@ pub fn store(bench: &StoreBench) -> Result<Report, BenchError> {
             plain_read,
             store_read,
         };
-        Ok((round, steady))
+        Ok((round, stable))
     })?;
     Ok(report(bench, rounds))
 }

@@ -7,8 +7,8 @@
 //! if a follower's database is not byte-identical to its leader's.
 
 use super::EmbeddedBench;
-use crate::modes::Work;
-use crate::modes::work::tables;
+use crate::modes::Workload;
+use crate::modes::workload::tables;
 use crate::report::{Rounds, Row, Target};
 use crate::{BenchError, Report};
 use bytes::Bytes;
@@ -37,7 +37,7 @@ const ENTRIES: u64 = 200;
 const COALESCED: u64 = 64;
 
 /// The measured workloads.
-const WORKS: [Work; 3] = [Work::Insert, Work::Update, Work::Index];
+const WORKS: [Workload; 3] = [Workload::Insert, Workload::Update, Workload::Index];
 
 /// Target for the number of transactions per second that a page-mode follower applies.
 const APPLIED_PER_SECOND_MIN: f64 = 300_000.0;
@@ -57,30 +57,30 @@ const ALL: EntryId = EntryId {
 };
 
 /// A state machine that can be opened on a replica.
-trait Opens: StateMachine<Request = Request, Reply = Reply> + Sized {
+trait OpenMachine: StateMachine<Request = Request, Reply = Reply> + Sized {
     fn open_on(replica: Arc<Replica>) -> Result<Arc<Self>, MachineError>;
 }
 
-impl Opens for StatementMachine {
+impl OpenMachine for StatementMachine {
     fn open_on(replica: Arc<Replica>) -> Result<Arc<Self>, MachineError> {
         Ok(Self::open(replica, SqlSettings::default())?)
     }
 }
 
-impl Opens for PageMachine {
+impl OpenMachine for PageMachine {
     fn open_on(replica: Arc<Replica>) -> Result<Arc<Self>, MachineError> {
         Ok(Self::open(replica, SqlSettings::default())?)
     }
 }
 
 /// A state machine with its own store, and the index of its last applied entry.
-struct Driven<M> {
+struct MachineDriver<M> {
     machine: Arc<M>,
     replica: Arc<Replica>,
     index: u64,
 }
 
-impl<M: Opens> Driven<M> {
+impl<M: OpenMachine> MachineDriver<M> {
     fn open(folder: &Path, env: &Env) -> Result<Self, BenchError> {
         std::fs::create_dir_all(folder).map_err(BenchError::Runtime)?;
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(folder)?);
@@ -117,7 +117,7 @@ impl<M: Opens> Driven<M> {
     }
 
     /// Checkpoints the applied changes to the database file, which frees their memory.
-    fn settle(&self) -> Result<(), BenchError> {
+    fn checkpoint_now(&self) -> Result<(), BenchError> {
         self.machine.checkpoint(ALL, true)?;
         Ok(())
     }
@@ -138,12 +138,12 @@ struct Entries {
 
 /// Runs a workload on the leader of a single-node cluster, and returns the entries that it
 /// produced.
-fn led<M: Opens>(
+fn run_leader<M: OpenMachine>(
     folder: &Path,
     env: &Env,
-    (work, entries): (Work, u64),
+    (work, entries): (Workload, u64),
 ) -> Result<Entries, BenchError> {
-    let mut driven = Driven::<M>::open(folder, env)?;
+    let mut driven = MachineDriver::<M>::open(folder, env)?;
     let (mut epoch, _) = driven.machine.lead(EpochId {
         term: TERM,
         node: NodeId::new(1).expect("1 is a valid node ID"),
@@ -154,7 +154,7 @@ fn led<M: Opens>(
         let requests = [Request::execute(sql)];
         tables_made.extend(entry(&mut driven, &mut epoch, requests)?);
     }
-    driven.settle()?;
+    driven.checkpoint_now()?;
     let mut load = Vec::new();
     for number in 0..entries {
         let jobs = (0..COALESCED).map(|at| work.job(number * COALESCED + at).request());
@@ -168,8 +168,8 @@ fn led<M: Opens>(
 }
 
 /// Batches `requests` into one entry and applies it. Returns the bodies of all its parts.
-fn entry<M: Opens>(
-    driven: &mut Driven<M>,
+fn entry<M: OpenMachine>(
+    driven: &mut MachineDriver<M>,
     epoch: &mut M::Epoch,
     requests: impl IntoIterator<Item = Request>,
 ) -> Result<Vec<Bytes>, BenchError> {
@@ -193,12 +193,16 @@ fn entry<M: Opens>(
 }
 
 /// Returns the time that a new follower takes to apply the entries of a workload.
-fn followed<M: Opens>(folder: &Path, env: &Env, entries: &Entries) -> Result<Duration, BenchError> {
-    let mut follower = Driven::<M>::open(folder, env)?;
+fn run_follower<M: OpenMachine>(
+    folder: &Path,
+    env: &Env,
+    entries: &Entries,
+) -> Result<Duration, BenchError> {
+    let mut follower = MachineDriver::<M>::open(folder, env)?;
     for body in &entries.tables {
         follower.apply(body)?;
     }
-    follower.settle()?;
+    follower.checkpoint_now()?;
     let began = env.clock.now();
     for body in &entries.load {
         follower.apply(body)?;
@@ -212,12 +216,12 @@ fn followed<M: Opens>(folder: &Path, env: &Env, entries: &Entries) -> Result<Dur
 }
 
 /// A generator of unused directory paths.
-struct Folders {
+struct DirectoryAllocator {
     parent: PathBuf,
     made: u32,
 }
 
-impl Folders {
+impl DirectoryAllocator {
     fn next(&mut self) -> PathBuf {
         self.made += 1;
         self.parent.join(format!("machine-{}", self.made))
@@ -225,7 +229,7 @@ impl Folders {
 }
 
 struct Load {
-    work: Work,
+    work: Workload,
     transactions: f64,
     statement: Entries,
     page: Entries,
@@ -240,11 +244,15 @@ type Round = Vec<(Duration, Duration)>;
 ///
 /// Fails if the disk or SQLite fails, or if a follower's database differs from its leader's.
 pub(super) fn machines(bench: &EmbeddedBench) -> Result<Report, BenchError> {
-    measured(bench, &WORKS, ENTRIES)
+    run_benchmark(bench, &WORKS, ENTRIES)
 }
 
-fn measured(bench: &EmbeddedBench, works: &[Work], entries: u64) -> Result<Report, BenchError> {
-    let mut folders = Folders {
+fn run_benchmark(
+    bench: &EmbeddedBench,
+    works: &[Workload],
+    entries: u64,
+) -> Result<Report, BenchError> {
+    let mut folders = DirectoryAllocator {
         parent: bench.folder.clone(),
         made: 0,
     };
@@ -252,21 +260,22 @@ fn measured(bench: &EmbeddedBench, works: &[Work], entries: u64) -> Result<Repor
     let mut loads = Vec::new();
     let transactions = entries * COALESCED;
     for work in works {
-        let asked = (*work, entries);
+        let spec = (*work, entries);
         loads.push(Load {
             work: *work,
             transactions: f64::from(
                 u32::try_from(transactions).expect("the transaction count fits in u32"),
             ),
-            statement: led::<StatementMachine>(&folders.next(), env, asked)?,
-            page: led::<PageMachine>(&folders.next(), env, asked)?,
+            statement: run_leader::<StatementMachine>(&folders.next(), env, spec)?,
+            page: run_leader::<PageMachine>(&folders.next(), env, spec)?,
         });
     }
     let rounds = Rounds::run(bench.rounds, || {
         let mut round = Round::new();
         for load in &loads {
-            let statement = followed::<StatementMachine>(&folders.next(), env, &load.statement)?;
-            let page = followed::<PageMachine>(&folders.next(), env, &load.page)?;
+            let statement =
+                run_follower::<StatementMachine>(&folders.next(), env, &load.statement)?;
+            let page = run_follower::<PageMachine>(&folders.next(), env, &load.page)?;
             round.push((statement, page));
         }
         Ok((round, true))
@@ -289,9 +298,9 @@ fn bytes(load: &Load) -> Vec<Row> {
         let sum = u32::try_from(lengths.sum::<usize>()).unwrap_or(u32::MAX);
         f64::from(sum) / load.transactions
     };
-    let packed = |body: &Bytes| lz4_flex::block::compress(body).len().min(body.len());
+    let compressed_len = |body: &Bytes| lz4_flex::block::compress(body).len().min(body.len());
     let statement = each(&mut load.statement.load.iter().map(Bytes::len));
-    let compressed = each(&mut load.statement.load.iter().map(packed));
+    let compressed = each(&mut load.statement.load.iter().map(compressed_len));
     let page = each(&mut load.page.load.iter().map(Bytes::len));
     let row = |what: &str, unit, value| {
         let name = format!("{}: {what}", load.work.title());
@@ -301,12 +310,12 @@ fn bytes(load: &Load) -> Vec<Row> {
         row("bytes in the log, statement mode", "B", statement),
         row("bytes in the log, statement mode with lz4", "B", compressed),
         row("bytes in the log, page mode", "B", page),
-        judged(
+        with_target(
             load,
             row("page / statement", "x", page / statement),
             BYTES_MAX,
         ),
-        judged(
+        with_target(
             load,
             row("page / statement, lz4 in both", "x", page / compressed),
             COMPRESSED_MAX,
@@ -316,9 +325,9 @@ fn bytes(load: &Load) -> Vec<Row> {
 
 /// Adds the size target, except for the index workload, where each row changes a separate index
 /// page.
-fn judged(load: &Load, row: Row, most: f64) -> Row {
+fn with_target(load: &Load, row: Row, most: f64) -> Row {
     match load.work {
-        Work::Index => row,
+        Workload::Index => row,
         _ => row.target(Target::AtMost(most)),
     }
 }
@@ -351,7 +360,7 @@ mod tests {
             slice: Duration::from_millis(1),
             sync_floor: None,
         };
-        let report = measured(&bench, &[Work::Insert], 3).unwrap();
+        let report = run_benchmark(&bench, &[Workload::Insert], 3).unwrap();
         assert_eq!(report.rows.len(), 7);
         let bytes = |at: usize| report.rows[at].median;
         assert!(bytes(0) > 100.0 && bytes(1) < bytes(0), "{report}");

@@ -7,7 +7,7 @@
 //! | gathering | the benefit of group commit on three nodes |
 //! | readers | read latency on three nodes while 64 clients write |
 
-mod gathering;
+mod group_commit;
 mod machines;
 mod node;
 mod readers;
@@ -62,7 +62,7 @@ pub fn embedded(bench: &EmbeddedBench, part: Part) -> Result<Report, BenchError>
     match part {
         Part::Node => node::node(bench),
         Part::Machines => machines::machines(bench),
-        Part::Gathering => gathering::gathering(bench),
+        Part::Gathering => group_commit::group_commit(bench),
         Part::Readers => readers::readers(bench),
     }
 }

@@ -7,12 +7,12 @@
 //! [`PROBE_FACTOR_MAX`](crate::PROBE_FACTOR_MAX).
 
 use super::EmbeddedBench;
-use crate::plain::{self, CREATE, INSERT, Ids, READS_AT_ONCE, SELECT, TEXT};
+use crate::plain::{self, CREATE, INSERT, Ids, READ_BATCH, SELECT, TEXT};
 use crate::raw::{self, Probes, Raw, WRITE_BYTES};
 use crate::report::{Rounds, Target};
 use crate::slice::{Slice, measure};
 use crate::store::READ;
-use crate::{BenchError, Report, floored};
+use crate::{BenchError, Report, with_sync_floor};
 use sqlrep_disk::RealDisk;
 use sqlrep_node::{Node, NodeOptions};
 use sqlrep_replica::LocalReader;
@@ -26,7 +26,7 @@ use tokio::runtime::Runtime;
 const READER_RATIO_MIN: f64 = 0.7;
 
 /// Timeout for the node to become ready.
-const READY_MAX: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Round {
     raw: Probes,
@@ -47,7 +47,7 @@ pub(super) fn node(bench: &EmbeddedBench) -> Result<Report, BenchError> {
         .map_err(BenchError::Runtime)?;
     let node = runtime.block_on(Box::pin(filled(bench)))?;
     let plain = copy(&bench.folder.join(COPY))?;
-    let disk = floored(RealDisk::open(&bench.folder)?, bench.sync_floor, &bench.env);
+    let disk = with_sync_floor(RealDisk::open(&bench.folder)?, bench.sync_floor, &bench.env);
     let mut raw = Raw::new(&*disk, WRITE_BYTES)?;
     let (clock, slice) = (&*bench.env.clock, bench.slice);
     let mut reader = node.reader();
@@ -58,14 +58,14 @@ pub(super) fn node(bench: &EmbeddedBench) -> Result<Report, BenchError> {
         let writes = writes(&runtime, &node, bench)?;
         let plain = Probes([plain_first, plain::reads(&plain, clock, slice)?]);
         let raw = Probes([raw_first, raw.slice(clock, slice)?]);
-        let steady = raw.are_steady() && plain.are_steady();
+        let stable = raw.are_stable() && plain.are_stable();
         let round = Round {
             raw,
             plain,
             reader: read,
             writes,
         };
-        Ok((round, steady))
+        Ok((round, stable))
     });
     drop(reader);
     runtime.block_on(Box::pin(node.stop()));
@@ -143,13 +143,13 @@ async fn start(bench: &EmbeddedBench) -> Result<Node, BenchError> {
     options.mode = Some(bench.mode);
     options.sync_floor = bench.sync_floor;
     let node = Box::pin(Node::start(options)).await?;
-    Box::pin(node.ready(READY_MAX)).await?;
+    Box::pin(node.ready(READY_TIMEOUT)).await?;
     Ok(node)
 }
 
 async fn execute(node: &Node, request: Request) -> Result<(), BenchError> {
-    let answer = node.execute(request).await?;
-    match answer.reply.outcomes.first() {
+    let response = node.execute(request).await?;
+    match response.reply.outcomes.first() {
         Some(Outcome::Written(_)) => Ok(()),
         other => Err(BenchError::Answer(format!("{other:?}"))),
     }
@@ -177,7 +177,7 @@ fn reads(reader: &mut LocalReader, bench: &EmbeddedBench) -> Result<Slice, Bench
     let mut request = Request::query(SELECT);
     let (mut ids, limits) = (Ids::default(), ReadLimits::default());
     measure(&*bench.env.clock, bench.slice, || {
-        for _ in 0..READS_AT_ONCE {
+        for _ in 0..READ_BATCH {
             request.statements[0].parameters =
                 vec![Parameter::Positional(Value::Integer(ids.next()))];
             let reply = reader.run(&request, &limits)?;
@@ -186,7 +186,7 @@ fn reads(reader: &mut LocalReader, bench: &EmbeddedBench) -> Result<Slice, Bench
                 other => return Err(BenchError::Answer(format!("{other:?}"))),
             }
         }
-        Ok(READS_AT_ONCE)
+        Ok(READ_BATCH)
     })
 }
 

@@ -8,10 +8,10 @@
 //! and messages.
 
 use super::EmbeddedBench;
-use crate::modes::cluster::{Asked, Cluster, Gathers, Measured, Start};
-use crate::modes::inside::Inside;
-use crate::modes::work::{ROWS, SELECT, tables};
-use crate::modes::{JOBS_APART, Work};
+use crate::modes::cluster::{Cluster, ClusterSpec, GroupCommit, LoadSpec, Measurement};
+use crate::modes::embedded_cluster::EmbeddedCluster;
+use crate::modes::workload::{ROWS, SELECT, tables};
+use crate::modes::{JOB_NUMBER_STRIDE, Workload};
 use crate::plain;
 use crate::report::{Rounds, Row, Target};
 use crate::slice::{Slice, measure, micros};
@@ -50,10 +50,10 @@ fn reads(
     mut read: impl FnMut(i64) -> Result<(), BenchError>,
 ) -> Result<Reads, BenchError> {
     let before = cpu::used_by_thread();
-    let mut drawn: u64 = 1;
+    let mut random: u64 = 1;
     let slice = measure(clock, slice, || {
-        drawn = (drawn * 48_261 + 11) % ROWS;
-        read(i64::try_from(drawn + 1).expect("a row ID fits in i64"))?;
+        random = (random * 48_261 + 11) % ROWS;
+        read(i64::try_from(random + 1).expect("a row ID fits in i64"))?;
         Ok(1)
     })?;
     let cpu = cpu::used_by_thread().zip(before);
@@ -120,7 +120,7 @@ impl Plain {
             let writers: Vec<_> = numbered
                 .map(|(number, writer)| {
                     let (writer, clock) = (writer.clone(), self.clock.clone());
-                    let first = first + number * JOBS_APART;
+                    let first = first + number * JOB_NUMBER_STRIDE;
                     tokio::task::spawn_blocking(move || {
                         burn(&lock(&writer), &*clock, (until, share), first)
                     })
@@ -171,13 +171,13 @@ fn burn(
             std::thread::park_timeout(PAUSE);
             continue;
         }
-        Work::Update.job(number).plain(sqlite)?;
+        Workload::Update.job(number).plain(sqlite)?;
         number += 1;
     }
 }
 
 struct Round {
-    writes: Measured,
+    writes: Measurement,
     node: Reads,
     plain: Reads,
     /// CPU usage of the write load, in processors.
@@ -193,17 +193,17 @@ pub(super) fn readers(bench: &EmbeddedBench) -> Result<Report, BenchError> {
     let folder = bench.folder.join("readers");
     std::fs::create_dir(&folder).map_err(BenchError::Runtime)?;
     let plain = Plain::open(&folder, bench.env.clock.clone())?;
-    let start = Start {
+    let start = ClusterSpec {
         mode: bench.mode,
         folder,
         sync_floor: bench.sync_floor,
         delay: None,
-        gathers: Gathers::AsUsual,
+        group_commit: GroupCommit::Enabled,
     };
-    let nodes = Inside::start(&start, &bench.env)?;
+    let nodes = EmbeddedCluster::start(&start, &bench.env)?;
     let mut first = 0;
     let rounds = Rounds::run(bench.rounds, || {
-        first += JOBS_APART * u64::from(WRITERS);
+        first += JOB_NUMBER_STRIDE * u64::from(WRITERS);
         round(bench, &nodes, &plain, first)
     });
     Box::new(nodes).end()?;
@@ -220,30 +220,31 @@ pub(super) fn readers(bench: &EmbeddedBench) -> Result<Report, BenchError> {
 
 fn round(
     bench: &EmbeddedBench,
-    nodes: &Inside,
+    nodes: &EmbeddedCluster,
     plain: &Plain,
     first: u64,
 ) -> Result<(Round, bool), BenchError> {
     let (clock, slice) = (bench.env.clock.clone(), bench.slice);
-    let asked = Asked {
-        work: Work::Update,
+    let spec = LoadSpec {
+        work: Workload::Update,
         clients: CLIENTS,
         first,
         slice,
     };
-    let (writes, node) = nodes.beside(asked, move |reader| local(reader, &*clock, slice))?;
+    let (writes, node) =
+        nodes.slice_with_reader(spec, move |reader| local(reader, &*clock, slice))?;
     let used = writes.cpu.iter().flatten().sum::<Duration>();
     let used = used.saturating_sub(node.cpu.unwrap_or_default());
     let share = used.as_secs_f64() / slice.as_secs_f64();
     let plain = plain.slice(share / f64::from(WRITERS), slice, first)?;
-    let steady = writes.steady;
+    let stable = writes.stable;
     let round = Round {
         writes,
         node,
         plain,
         share,
     };
-    Ok((round, steady))
+    Ok((round, stable))
 }
 
 fn rows(rounds: &Rounds<Round>) -> Vec<Row> {

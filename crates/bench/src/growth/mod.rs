@@ -14,12 +14,14 @@
 
 mod page;
 
+#[allow(deprecated, reason = "keeps the old names available")]
+pub use crate::deprecated::Growing;
 pub use page::page;
 
 use crate::BenchError;
 use crate::http::client::{Connection, post};
 use crate::http::load::{connections, load};
-use crate::http::nodes::{Cluster, Nodes, late};
+use crate::http::nodes::{Cluster, Nodes, with_ready_timeout};
 use crate::http::runtime;
 use crate::raw::{DURABILITY, Raw, WRITE_BYTES};
 use crate::report::{Report, Rounds, Row};
@@ -41,7 +43,7 @@ const SMALL_BYTES: usize = 100;
 const SIZES: [usize; 3] = [SMALL_BYTES, 10_000, 1_000_000];
 
 /// Number of rows that one fill statement inserts: about 10 MB.
-const FILLED_AT_ONCE: u64 = 100_000;
+const FILL_BATCH_ROWS: u64 = 100_000;
 
 /// Number of concurrent clients, for both INSERTs and SELECTs.
 const CLIENTS: usize = 16;
@@ -73,7 +75,7 @@ pub struct GrowthBench {
 
 /// The quantity that increases from step to step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Growing {
+pub enum GrowthAxis {
     /// The number of rows.
     Rows,
     /// The size of each row.
@@ -83,12 +85,12 @@ pub enum Growing {
 /// The results of one cluster size at all steps.
 pub struct Growth {
     nodes: usize,
-    growing: Growing,
+    axis: GrowthAxis,
     mode: Mode,
-    stops: Vec<Stop>,
+    steps: Vec<Step>,
 }
 
-struct Stop {
+struct Step {
     /// The number of rows, or the size of a row in bytes.
     size: u64,
     rounds: usize,
@@ -100,35 +102,35 @@ struct Stop {
 }
 
 impl Growth {
-    fn label(&self, stop: &Stop) -> String {
-        let unit = match self.growing {
-            Growing::Rows => "rows",
-            Growing::Bytes => "bytes",
+    fn label(&self, step: &Step) -> String {
+        let unit = match self.axis {
+            GrowthAxis::Rows => "rows",
+            GrowthAxis::Bytes => "bytes",
         };
-        format!("{} {unit}", thousands(stop.size))
+        format!("{} {unit}", thousands(step.size))
     }
 
     /// Returns the results as a report.
     #[must_use]
     pub fn report(&self) -> Report {
-        let what = match self.growing {
-            Growing::Rows => format!("more rows of {SMALL_BYTES} bytes"),
-            Growing::Bytes => "larger rows".to_owned(),
+        let what = match self.axis {
+            GrowthAxis::Rows => format!("more rows of {SMALL_BYTES} bytes"),
+            GrowthAxis::Bytes => "larger rows".to_owned(),
         };
-        let rows = |stop: &Stop| {
-            let figures = [&stop.insert, &stop.select, &stop.raw];
+        let rows = |step: &Step| {
+            let figures = [&step.insert, &step.select, &step.raw];
             let named = |row: &Row| Row {
-                name: format!("{}: {}", self.label(stop), row.name),
+                name: format!("{}: {}", self.label(step), row.name),
                 ..row.clone()
             };
-            let rows = figures.into_iter().chain(&stop.memory);
+            let rows = figures.into_iter().chain(&step.memory);
             rows.map(named).collect::<Vec<_>>()
         };
         Report {
             title: format!("{what}, {} mode, {} nodes", self.mode, self.nodes),
-            rounds: self.stops.iter().map(|stop| stop.rounds).min().unwrap_or(0),
+            rounds: self.steps.iter().map(|step| step.rounds).min().unwrap_or(0),
             left_out: Vec::new(),
-            rows: self.stops.iter().flat_map(rows).collect(),
+            rows: self.steps.iter().flat_map(rows).collect(),
         }
     }
 }
@@ -138,20 +140,20 @@ impl Growth {
 /// # Errors
 ///
 /// Fails if a node or the disk fails, or if a step had no stable round.
-pub fn growth(bench: &GrowthBench, told: &mut dyn FnMut(Growth)) -> Result<(), BenchError> {
+pub fn growth(bench: &GrowthBench, on_result: &mut dyn FnMut(Growth)) -> Result<(), BenchError> {
     let runtime = runtime()?;
-    let is_asked = |nodes: &usize| bench.nodes.is_none_or(|only| only == *nodes);
-    for nodes in CLUSTERS.into_iter().filter(is_asked) {
-        for growing in [Growing::Rows, Growing::Bytes] {
-            let stops = match growing {
-                Growing::Rows => more_rows(bench, &runtime, nodes)?,
-                Growing::Bytes => larger_rows(bench, &runtime, nodes)?,
+    let is_selected = |nodes: &usize| bench.nodes.is_none_or(|only| only == *nodes);
+    for nodes in CLUSTERS.into_iter().filter(is_selected) {
+        for axis in [GrowthAxis::Rows, GrowthAxis::Bytes] {
+            let steps = match axis {
+                GrowthAxis::Rows => more_rows(bench, &runtime, nodes)?,
+                GrowthAxis::Bytes => larger_rows(bench, &runtime, nodes)?,
             };
-            told(Growth {
+            on_result(Growth {
                 nodes,
-                growing,
+                axis,
                 mode: bench.mode,
-                stops,
+                steps,
             });
         }
     }
@@ -162,33 +164,33 @@ fn more_rows(
     bench: &GrowthBench,
     runtime: &Runtime,
     nodes: usize,
-) -> Result<Vec<Stop>, BenchError> {
+) -> Result<Vec<Step>, BenchError> {
     let mut table = Table::start(bench, runtime, nodes, SMALL_BYTES)?;
-    let mut stops = Vec::new();
-    for rows in goals(bench.rows) {
+    let mut steps = Vec::new();
+    for rows in row_counts(bench.rows) {
         runtime.block_on(table.fill(rows))?;
-        stops.push(table.measured(bench, runtime, rows)?);
+        steps.push(table.measured(bench, runtime, rows)?);
     }
     table.end(runtime)?;
-    Ok(stops)
+    Ok(steps)
 }
 
 fn larger_rows(
     bench: &GrowthBench,
     runtime: &Runtime,
     nodes: usize,
-) -> Result<Vec<Stop>, BenchError> {
-    let stop = |bytes| {
+) -> Result<Vec<Step>, BenchError> {
+    let step = |bytes| {
         let mut table = Table::start(bench, runtime, nodes, bytes)?;
-        let stop = table.measured(bench, runtime, bytes as u64)?;
+        let step = table.measured(bench, runtime, bytes as u64)?;
         table.end(runtime)?;
-        Ok(stop)
+        Ok(step)
     };
-    SIZES.into_iter().map(stop).collect()
+    SIZES.into_iter().map(step).collect()
 }
 
 /// Returns the row count of each step: the powers of ten below `last`, and then `last`.
-fn goals(last: u64) -> Vec<u64> {
+fn row_counts(last: u64) -> Vec<u64> {
     let tenfold = std::iter::successors(Some(FIRST_ROWS), |rows| rows.checked_mul(10));
     tenfold
         .take_while(|rows| *rows < last)
@@ -238,11 +240,11 @@ impl Table {
             sync_floor: None,
             delay: None,
             flags: Vec::new(),
-            apart: false,
+            separate_cpus: false,
         };
         let started = async {
             let nodes = Nodes::start(cluster).await?;
-            nodes.settle(TABLE).await?;
+            nodes.execute_with_retries(TABLE).await?;
             Ok::<_, BenchError>(nodes)
         };
         Ok(Self {
@@ -266,7 +268,7 @@ impl Table {
 
     async fn fill(&mut self, rows: u64) -> Result<(), BenchError> {
         while self.rows < rows {
-            let more = FILLED_AT_ONCE.min(rows - self.rows);
+            let more = FILL_BATCH_ROWS.min(rows - self.rows);
             let (first, last) = (self.rows + 1, self.rows + more);
             // The statement must be idempotent, because it is retried after a rejection.
             let sql = format!(
@@ -274,18 +276,18 @@ impl Table {
                  SELECT i, hex(randomblob({})) FROM n",
                 SMALL_BYTES / 2
             );
-            self.nodes.settle(&sql).await?;
+            self.nodes.execute_with_retries(&sql).await?;
             self.rows = last;
             // Rows arrive faster than checkpoints write them, and a node rejects writes once
             // gigabytes of changes are pending.
-            self.rested().await?;
+            self.wait_for_checkpoints().await?;
         }
-        self.rested().await
+        self.wait_for_checkpoints().await
     }
 
     /// Waits until the bulk-inserted rows are checkpointed, so that this work does not distort the
     /// cost of single-row inserts.
-    async fn rested(&self) -> Result<(), BenchError> {
+    async fn wait_for_checkpoints(&self) -> Result<(), BenchError> {
         let rests = async {
             for node in 0..self.nodes.all_http().len() {
                 while self.nodes.metric(node, "checkpoint_due_bytes").await? > DUE_BYTES {
@@ -294,7 +296,7 @@ impl Table {
             }
             Ok(())
         };
-        late("pending checkpoints to complete", rests).await
+        with_ready_timeout("pending checkpoints to complete", rests).await
     }
 
     fn measured(
@@ -302,14 +304,14 @@ impl Table {
         bench: &GrowthBench,
         runtime: &Runtime,
         size: u64,
-    ) -> Result<Stop, BenchError> {
+    ) -> Result<Step, BenchError> {
         let rounds = Rounds::run(bench.rounds, || runtime.block_on(self.round(bench)))?;
         let leader = runtime.block_on(self.nodes.leader())?;
         let resident = self.nodes.resident();
         let memory = resident.map(|all| all[leader] as f64 / f64::from(1 << 20));
         let row =
             |name: &str, value: fn(&Round) -> f64| rounds.row(name, self.survives, "/s", value);
-        Ok(Stop {
+        Ok(Step {
             size,
             rounds: rounds.count(),
             raw: rounds.row("raw write and sync", DURABILITY, "/s", |round| round.raw),
@@ -344,14 +346,14 @@ impl Table {
             post(out, "/db/query?level=weak", &body);
         };
         let selected = load(&self.nodes, clock, &mut clients, bench.slice, &select).await?;
-        let steady =
-            self.nodes.leader().await? == leader && inserted.refused + selected.refused == 0;
+        let stable =
+            self.nodes.leader().await? == leader && inserted.rejected + selected.rejected == 0;
         let round = Round {
             raw,
             insert: inserted.slice.per_second(),
             select: selected.slice.per_second(),
         };
-        Ok((round, steady))
+        Ok((round, stable))
     }
 }
 
@@ -363,10 +365,10 @@ async fn last_row(client: &mut Connection) -> Result<u64, BenchError> {
         "/db/query?level=weak",
         r#"["SELECT max(id) FROM t"]"#,
     );
-    let answer = client.call(&request).await.map_err(BenchError::Http)?;
-    let told: Option<serde_json::Value> = serde_json::from_slice(answer.body).ok();
-    let last = told.and_then(|told| told["results"][0]["values"][0][0].as_u64());
-    last.ok_or_else(|| answer.refused())
+    let response = client.call(&request).await.map_err(BenchError::Http)?;
+    let json: Option<serde_json::Value> = serde_json::from_slice(response.body).ok();
+    let last = json.and_then(|json| json["results"][0]["values"][0][0].as_u64());
+    last.ok_or_else(|| response.to_error())
 }
 
 /// Returns random digits, which compress poorly.
@@ -382,10 +384,10 @@ mod tests {
 
     #[test]
     fn steps_are_powers_of_ten_up_to_the_row_count() {
-        assert_eq!(goals(1_000_000), [10_000, 100_000, 1_000_000]);
-        assert_eq!(goals(250_000), [10_000, 100_000, 250_000]);
-        assert_eq!(goals(500), [500]);
-        assert_eq!(goals(u64::MAX).len(), 17);
+        assert_eq!(row_counts(1_000_000), [10_000, 100_000, 1_000_000]);
+        assert_eq!(row_counts(250_000), [10_000, 100_000, 250_000]);
+        assert_eq!(row_counts(500), [500]);
+        assert_eq!(row_counts(u64::MAX).len(), 17);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The HTML report of the growth benchmark: one chart per figure, with both cluster sizes side by
 //! side.
 
-use super::{Growing, Growth, Stop};
+use super::{Growth, GrowthAxis, Step};
 use crate::modes::chart::{Bar, Group, bars, round};
 use crate::modes::page::head;
 use crate::report::{Row, short};
@@ -20,14 +20,11 @@ pub fn page(measured: &[Growth], about: &[String]) -> String {
         "<p class=\"legend\"><span><i class=\"s\"></i>three nodes</span><span><i class=\"p\"></i>five nodes</span></p></header><main>",
     );
     let titles = [
-        (Growing::Rows, "By number of rows"),
-        (Growing::Bytes, "By row size"),
+        (GrowthAxis::Rows, "By number of rows"),
+        (GrowthAxis::Bytes, "By row size"),
     ];
-    for (growing, title) in titles {
-        let here: Vec<&Growth> = measured
-            .iter()
-            .filter(|one| one.growing == growing)
-            .collect();
+    for (axis, title) in titles {
+        let here: Vec<&Growth> = measured.iter().filter(|one| one.axis == axis).collect();
         if !here.is_empty() {
             put!(out, "<section><h2>{title}</h2><div class=\"charts\">");
             charts(&mut out, &here);
@@ -40,15 +37,15 @@ pub fn page(measured: &[Growth], about: &[String]) -> String {
 }
 
 /// An accessor for one figure of a step. It returns `None` if the figure is unavailable.
-type Figure = fn(&Stop) -> Option<&Row>;
+type Figure = fn(&Step) -> Option<&Row>;
 
 fn charts(out: &mut String, measured: &[&Growth]) {
     let figures: [(&str, Figure); 4] = [
-        ("INSERTs per second", |stop| Some(&stop.insert)),
-        ("Point SELECTs per second", |stop| Some(&stop.select)),
-        ("Memory of the leader, MiB", |stop| stop.memory.as_ref()),
-        ("Raw writes and syncs per second, for comparison", |stop| {
-            Some(&stop.raw)
+        ("INSERTs per second", |step| Some(&step.insert)),
+        ("Point SELECTs per second", |step| Some(&step.select)),
+        ("Memory of the leader, MiB", |step| step.memory.as_ref()),
+        ("Raw writes and syncs per second, for comparison", |step| {
+            Some(&step.raw)
         }),
     ];
     for (title, figure) in figures {
@@ -64,18 +61,18 @@ fn charts(out: &mut String, measured: &[&Growth]) {
 fn groups(measured: &[&Growth], figure: Figure) -> Vec<Group> {
     let bar = |nodes: usize, at: usize| {
         let one = measured.iter().find(|one| one.nodes == nodes)?;
-        let stop = one.stops.get(at)?;
-        let (label, row) = (one.label(stop), figure(stop)?);
+        let step = one.steps.get(at)?;
+        let (label, row) = (one.label(step), figure(step)?);
         Some(Bar {
             parts: vec![row.median],
             range: Some(row.range),
-            told: format!("{label}, {nodes} nodes: {} {}", short(row.median), row.unit),
+            tooltip: format!("{label}, {nodes} nodes: {} {}", short(row.median), row.unit),
         })
     };
-    let stops = measured.first().map_or(&[][..], |one| &one.stops);
-    let group = |(at, stop): (usize, &Stop)| Group {
-        label: round(stop.size as f64),
+    let steps = measured.first().map_or(&[][..], |one| &one.steps);
+    let group = |(at, step): (usize, &Step)| Group {
+        label: round(step.size as f64),
         bars: super::CLUSTERS.map(|nodes| bar(nodes, at)),
     };
-    stops.iter().enumerate().map(group).collect()
+    steps.iter().enumerate().map(group).collect()
 }

@@ -38,7 +38,7 @@ pub(super) async fn bulk(bench: &HttpBench) -> Result<Report, BenchError> {
         transaction(&mut sqlite)?;
         alone.push(rate(clock, began));
         for (nodes, rates) in [&mut nodes, &mut single].into_iter().zip(&mut through) {
-            rates.push(asked(nodes, clock, &request).await?);
+            rates.push(send(nodes, clock, &request).await?);
         }
     }
     nodes.end().await?;
@@ -68,14 +68,14 @@ fn rate(clock: &dyn Clock, began: Moment) -> f64 {
 
 /// Returns statements per second, measured from sending the request to receiving the whole
 /// response.
-async fn asked(nodes: &mut Nodes, clock: &dyn Clock, request: &[u8]) -> Result<f64, BenchError> {
+async fn send(nodes: &mut Nodes, clock: &dyn Clock, request: &[u8]) -> Result<f64, BenchError> {
     let leader = nodes.http(nodes.leader().await?);
     let mut client = Connection::open(leader).await.map_err(BenchError::Http)?;
     let began = clock.now();
-    let answer = client.call(request).await.map_err(BenchError::Http)?;
+    let response = client.call(request).await.map_err(BenchError::Http)?;
     let rate = rate(clock, began);
-    if !answer.is_done() {
-        return Err(answer.refused());
+    if !response.is_success() {
+        return Err(response.to_error());
     }
     // Followers that are still executing would slow down the next measurement.
     nodes.all_ready().await?;

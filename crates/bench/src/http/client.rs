@@ -12,10 +12,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// Maximum size of a response.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 /// Timeout for a response, after which the connection is abandoned.
-pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(40);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A bidirectional byte stream, with or without TLS.
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -29,19 +29,19 @@ pub(crate) struct Connection {
 
 /// An HTTP response.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Answer<'a> {
+pub(crate) struct Response<'a> {
     pub(crate) status: u16,
     pub(crate) body: &'a [u8],
 }
 
-impl Answer<'_> {
+impl Response<'_> {
     /// Returns whether the status is 200 and no statement failed.
-    pub(crate) fn is_done(&self) -> bool {
+    pub(crate) fn is_success(&self) -> bool {
         let error = b"\"error\"";
         self.status == 200 && !self.body.windows(error.len()).any(|part| part == error)
     }
 
-    pub(crate) fn refused(&self) -> BenchError {
+    pub(crate) fn to_error(&self) -> BenchError {
         let body = String::from_utf8_lossy(self.body);
         let what = format!("{}: {body}", self.status);
         match self.status {
@@ -77,12 +77,12 @@ impl Connection {
     }
 
     /// Sends a request and reads its response. After an error, the connection must not be reused.
-    pub(crate) async fn call(&mut self, request: &[u8]) -> io::Result<Answer<'_>> {
+    pub(crate) async fn call(&mut self, request: &[u8]) -> io::Result<Response<'_>> {
         self.stream.write_all(request).await?;
         self.stream.flush().await?;
         self.read.clear();
         let head = loop {
-            if let Some(head) = Head::of(&self.read)? {
+            if let Some(head) = ResponseHeader::of(&self.read)? {
                 break head;
             }
             self.more().await?;
@@ -90,14 +90,14 @@ impl Connection {
         while self.read.len() < head.end {
             self.more().await?;
         }
-        Ok(Answer {
+        Ok(Response {
             status: head.status,
             body: &self.read[head.bytes..head.end],
         })
     }
 
     async fn more(&mut self) -> io::Result<()> {
-        if self.read.len() > ANSWER_BYTES_MAX {
+        if self.read.len() > RESPONSE_BYTES_MAX {
             return Err(malformed("response is too large"));
         }
         match self.stream.read_buf(&mut self.read).await? {
@@ -113,13 +113,13 @@ fn malformed(what: &str) -> io::Error {
 
 /// A parsed response header: the status, and the offsets at which the header and the body end.
 #[derive(Debug, PartialEq, Eq)]
-struct Head {
+struct ResponseHeader {
     status: u16,
     bytes: usize,
     end: usize,
 }
 
-impl Head {
+impl ResponseHeader {
     /// Parses a header. Returns `None` if the header is still incomplete.
     fn of(read: &[u8]) -> io::Result<Option<Self>> {
         let Some(at) = read.windows(4).position(|part| part == b"\r\n\r\n") else {
@@ -135,7 +135,7 @@ impl Head {
             .find(|(name, _)| name.eq_ignore_ascii_case("content-length"))
             .map_or(Some(0), |(_, value)| value.trim().parse::<usize>().ok());
         match (status, length) {
-            (Some(status), Some(length)) if length <= ANSWER_BYTES_MAX => Ok(Some(Self {
+            (Some(status), Some(length)) if length <= RESPONSE_BYTES_MAX => Ok(Some(Self {
                 status,
                 bytes: at + 4,
                 end: at + 4 + length,
@@ -149,11 +149,11 @@ impl Head {
 
 /// Appends a POST request with a JSON body to `out`.
 pub(crate) fn post(out: &mut Vec<u8>, path: &str, body: &str) {
-    with_body(out, "POST", path, body);
+    append_request_with_body(out, "POST", path, body);
 }
 
 /// Appends a request with the given method and a JSON body to `out`.
-pub(crate) fn with_body(out: &mut Vec<u8>, method: &str, path: &str, body: &str) {
+pub(crate) fn append_request_with_body(out: &mut Vec<u8>, method: &str, path: &str, body: &str) {
     write!(
         out,
         "{method} {path} HTTP/1.1\r\nHost: bench\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
@@ -163,29 +163,29 @@ pub(crate) fn with_body(out: &mut Vec<u8>, method: &str, path: &str, body: &str)
 }
 
 /// Appends a request without a body to `out`.
-pub(crate) fn bare(out: &mut Vec<u8>, method: &str, path: &str) {
+pub(crate) fn append_request(out: &mut Vec<u8>, method: &str, path: &str) {
     write!(out, "{method} {path} HTTP/1.1\r\nHost: bench\r\n\r\n")
         .expect("writing to a Vec cannot fail");
 }
 
 /// Sends one request on a new connection, with the default timeout.
-pub(crate) async fn once(address: &str, request: &[u8]) -> Result<(u16, Vec<u8>), BenchError> {
-    within(ANSWER_MAX, address, request).await
+pub(crate) async fn send_once(address: &str, request: &[u8]) -> Result<(u16, Vec<u8>), BenchError> {
+    send_with_timeout(RESPONSE_TIMEOUT, address, request).await
 }
 
 /// Sends one request on a new connection, with the given timeout.
-pub(crate) async fn within(
+pub(crate) async fn send_with_timeout(
     answer_max: Duration,
     address: &str,
     request: &[u8],
 ) -> Result<(u16, Vec<u8>), BenchError> {
-    let asked = async {
+    let future = async {
         let mut connection = Connection::open(address).await?;
-        let answer = connection.call(request).await?;
-        Ok((answer.status, answer.body.to_vec()))
+        let response = connection.call(request).await?;
+        Ok((response.status, response.body.to_vec()))
     };
-    match tokio::time::timeout(answer_max, asked).await {
-        Ok(answer) => answer.map_err(BenchError::Http),
+    match tokio::time::timeout(answer_max, future).await {
+        Ok(response) => response.map_err(BenchError::Http),
         Err(_) => Err(BenchError::Late {
             what: "a response",
             waited: answer_max,
@@ -200,31 +200,36 @@ mod tests {
     #[test]
     fn header_is_parsed_only_when_complete() {
         let text = b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\nx: y\r\n\r\nabc";
-        let head = Head::of(text).unwrap().unwrap();
+        let head = ResponseHeader::of(text).unwrap().unwrap();
         assert_eq!(
             (head.status, &text[head.bytes..head.end]),
             (200, &b"abc"[..])
         );
         for cut in 0..head.bytes {
-            assert_eq!(Head::of(&text[..cut]).unwrap(), None);
+            assert_eq!(ResponseHeader::of(&text[..cut]).unwrap(), None);
         }
-        let bare = Head::of(b"HTTP/1.1 204 No\r\n\r\n").unwrap().unwrap();
-        assert_eq!((bare.status, bare.bytes), (204, bare.end));
+        let append_request = ResponseHeader::of(b"HTTP/1.1 204 No\r\n\r\n")
+            .unwrap()
+            .unwrap();
+        assert_eq!(
+            (append_request.status, append_request.bytes),
+            (204, append_request.end)
+        );
         for wrong in [
             &b"HTTP/1.1\r\n\r\n"[..],
             b"HTTP/1.1 200 OK\r\ncontent-length: x\r\n\r\n",
             b"HTTP/1.1 200 OK\r\ncontent-length: 99999999999\r\n\r\n",
             b"\xff\r\n\r\n",
         ] {
-            Head::of(wrong).unwrap_err();
+            ResponseHeader::of(wrong).unwrap_err();
         }
     }
 
     #[test]
     fn response_with_a_failed_statement_is_not_a_success() {
-        let answer = |status, body: &'static [u8]| Answer { status, body };
-        assert!(answer(200, b"{\"results\":[{}]}").is_done());
-        assert!(!answer(200, b"{\"results\":[{\"error\":\"x\"}]}").is_done());
-        assert!(!answer(503, b"").is_done());
+        let response = |status, body: &'static [u8]| Response { status, body };
+        assert!(response(200, b"{\"results\":[{}]}").is_success());
+        assert!(!response(200, b"{\"results\":[{\"error\":\"x\"}]}").is_success());
+        assert!(!response(503, b"").is_success());
     }
 }

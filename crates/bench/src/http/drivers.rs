@@ -5,7 +5,7 @@
 //! stream, executes the statement and closes the stream.
 
 use super::client::post;
-use super::load::{Form, connections, load};
+use super::load::{RequestBuilder, connections, load};
 use super::{HttpBench, REPLICATED, writes};
 use crate::plain::{self, CREATE, INSERT, SELECT, TEXT};
 use crate::store::READ;
@@ -44,7 +44,7 @@ pub(super) async fn drivers(bench: &HttpBench) -> Result<Report, BenchError> {
     nodes.execute(CREATE).await?;
     nodes.execute(&plain::fill()).await?;
     // Each pair holds the native request and the libSQL request.
-    let forms: [[Form<'_>; 2]; 2] = [[&writes::insert, &insert], [&own_select, &select]];
+    let forms: [[RequestBuilder<'_>; 2]; 2] = [[&writes::insert, &insert], [&own_select, &select]];
     let mut rates: [[Vec<f64>; 2]; 2] = Default::default();
     let mut clients = connections(nodes.http(nodes.leader().await?), CLIENTS).await?;
     for round in 0..bench.rounds {
@@ -53,8 +53,8 @@ pub(super) async fn drivers(bench: &HttpBench) -> Result<Report, BenchError> {
             for at in [round % 2, (round + 1) % 2] {
                 let clock = &*bench.env.clock;
                 let load = load(&nodes, clock, &mut clients, bench.slice, forms[at]).await?;
-                if load.refused > 0 {
-                    let what = format!("{} statements were rejected", load.refused);
+                if load.rejected > 0 {
+                    let what = format!("{} statements were rejected", load.rejected);
                     return Err(BenchError::Answer(what));
                 }
                 rates[at].push(load.slice.per_second());

@@ -14,23 +14,23 @@ const WRITERS: usize = 32;
 const HOLDERS: usize = 20;
 
 /// Time that a holder waits between its write and its COMMIT.
-const THOUGHT: Duration = Duration::from_millis(200);
+const THINK_TIME: Duration = Duration::from_millis(200);
 
 const P99_MS_MAX: f64 = 250.0;
 
 const ROWS: &str = "CREATE TABLE held (id INTEGER PRIMARY KEY, n INTEGER)";
 
 /// The request body that opens a holder's transaction.
-const OPENING: &str = r#"{"begin":"deferred","private":true}"#;
+const OPEN_REQUEST: &str = r#"{"begin":"deferred","private":true}"#;
 
-async fn asked(connection: &mut Connection, path: &str, body: &str) -> Result<String, BenchError> {
+async fn send(connection: &mut Connection, path: &str, body: &str) -> Result<String, BenchError> {
     let mut request = Vec::new();
     post(&mut request, path, body);
-    let answer = connection.call(&request).await.map_err(BenchError::Http)?;
-    if !matches!(answer.status, 200 | 201) || answer.body.starts_with(b"{\"error\"") {
-        return Err(answer.refused());
+    let response = connection.call(&request).await.map_err(BenchError::Http)?;
+    if !matches!(response.status, 200 | 201) || response.body.starts_with(b"{\"error\"") {
+        return Err(response.to_error());
     }
-    Ok(String::from_utf8_lossy(answer.body).into_owned())
+    Ok(String::from_utf8_lossy(response.body).into_owned())
 }
 
 /// Runs one holder until the deadline, and returns the number of committed transactions.
@@ -42,13 +42,13 @@ async fn hold(
 ) -> Result<f64, BenchError> {
     let mut held = 0.0;
     while bench.env.clock.now() < until {
-        let opened = asked(connection, "/v1/sessions", OPENING).await?;
+        let opened = send(connection, "/v1/sessions", OPEN_REQUEST).await?;
         let session = opened.split('"').nth(3).unwrap_or_default();
         let path = |what: &str| format!("/v1/sessions/{session}/{what}");
         let write = format!("[\"UPDATE held SET n = n + 1 WHERE id = {row}\"]");
-        asked(connection, &path("statements"), &write).await?;
-        tokio::time::sleep(THOUGHT).await;
-        asked(connection, &path("commit"), "").await?;
+        send(connection, &path("statements"), &write).await?;
+        tokio::time::sleep(THINK_TIME).await;
+        send(connection, &path("commit"), "").await?;
         held += 1.0;
     }
     Ok(held)
@@ -64,7 +64,7 @@ pub(super) async fn holders(bench: &HttpBench) -> Result<Report, BenchError> {
     let address = nodes.http(nodes.leader().await?);
     let mut writers = connections(address, WRITERS).await?;
     let mut holding = connections(address, HOLDERS).await?;
-    let (mut alone, mut beside, mut transactions) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut alone, mut with_holders, mut transactions) = (Vec::new(), Vec::new(), Vec::new());
     let clock = &*bench.env.clock;
     let p99_ms = |load: &Load| load.slice.times.p99.as_secs_f64() * 1000.0;
     let mut rates = Vec::new();
@@ -76,7 +76,7 @@ pub(super) async fn holders(bench: &HttpBench) -> Result<Report, BenchError> {
         let busy = load(&nodes, clock, &mut writers, bench.slice, &writes::insert);
         let (busy, held) = tokio::try_join!(busy, all)?;
         alone.push(p99_ms(&quiet));
-        beside.push(p99_ms(&busy));
+        with_holders.push(p99_ms(&busy));
         rates.push(busy.slice.per_second() / quiet.slice.per_second());
         transactions.push(held.iter().sum::<f64>() / busy.slice.took.as_secs_f64());
     }
@@ -84,14 +84,14 @@ pub(super) async fn holders(bench: &HttpBench) -> Result<Report, BenchError> {
     Ok(Report {
         title: format!(
             "{WRITERS} writers, with and without {HOLDERS} clients that each hold a transaction \
-             open for {THOUGHT:?}, {} mode",
+             open for {THINK_TIME:?}, {} mode",
             bench.mode
         ),
         rounds: bench.rounds,
         left_out: Vec::new(),
         rows: vec![
             Row::of("INSERT, no holders: p99", REPLICATED, "ms", &alone),
-            Row::of("INSERT with holders: p99", REPLICATED, "ms", &beside)
+            Row::of("INSERT with holders: p99", REPLICATED, "ms", &with_holders)
                 .target(Target::AtMost(P99_MS_MAX)),
             Row::of("rate with holders / without", REPLICATED, "x", &rates),
             Row::of(

@@ -4,8 +4,10 @@
 //! A gap starts at the last acknowledgement before the kill. The killed node is restarted and
 //! becomes ready before the next kill.
 
+use super::failover_clients::{
+    WriteProgress, verify_no_lost_writes, wait_for_writes, with_concurrent_writes,
+};
 use super::nodes::Nodes;
-use super::turning::{Told, nothing_lost, resumed, written_beside};
 use super::{HttpBench, REPLICATED};
 use crate::BenchError;
 use crate::plain::CREATE;
@@ -21,31 +23,32 @@ const LONGEST_MAX_S: f64 = 2.5;
 pub(super) async fn kills(bench: &HttpBench) -> Result<Report, BenchError> {
     let mut nodes = bench.nodes("kills", bench.sync_floor).await?;
     nodes.execute(CREATE).await?;
-    let told = Told::default();
+    let progress = WriteProgress::default();
     let addresses = nodes.all_http();
-    let killing = killer(bench, &mut nodes, &told);
-    let gaps = written_beside(&*bench.env.clock, &addresses, CLIENTS, &told, killing).await?;
-    nothing_lost(&nodes, told.acknowledged.get()).await?;
+    let killing = kill_repeatedly(bench, &mut nodes, &progress);
+    let gaps =
+        with_concurrent_writes(&*bench.env.clock, &addresses, CLIENTS, &progress, killing).await?;
+    verify_no_lost_writes(&nodes, progress.acknowledged.get()).await?;
     nodes.end().await?;
     Ok(report(bench, &gaps))
 }
 
 /// Kills the leader repeatedly, and returns the longest gap around each kill.
-async fn killer(
+async fn kill_repeatedly(
     bench: &HttpBench,
     nodes: &mut Nodes,
-    told: &Told,
+    progress: &WriteProgress,
 ) -> Result<Vec<Duration>, BenchError> {
     let mut gaps = Vec::new();
     for _ in 0..bench.kills {
-        resumed(told).await?;
+        wait_for_writes(progress).await?;
         let leader = nodes.leader().await?;
-        told.longest.set(Duration::ZERO);
+        progress.longest.set(Duration::ZERO);
         nodes.kill(leader).await?;
-        resumed(told).await?;
+        wait_for_writes(progress).await?;
         nodes.start_one(leader)?;
         nodes.ready(leader).await?;
-        gaps.push(told.longest.get());
+        gaps.push(progress.longest.get());
     }
     Ok(gaps)
 }

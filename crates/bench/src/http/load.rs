@@ -1,9 +1,9 @@
 //! The closed-loop load generator. All clients run on one thread, so that the load generator takes
 //! little CPU from the nodes.
 
-use super::client::{ANSWER_MAX, Connection};
+use super::client::{Connection, RESPONSE_TIMEOUT};
 use super::nodes::Nodes;
-use crate::slice::{Slice, Times};
+use crate::slice::{Latencies, Slice};
 use crate::{BenchError, cpu};
 use futures_util::future::try_join_all;
 use sqlrep_env::Clock;
@@ -11,25 +11,25 @@ use std::cell::Cell;
 use std::time::Duration;
 
 /// A function that writes the request with the given sequence number into an empty buffer.
-pub(crate) type Form<'a> = &'a dyn Fn(u64, &mut Vec<u8>);
+pub(crate) type RequestBuilder<'a> = &'a dyn Fn(u64, &mut Vec<u8>);
 
 /// The measurements of one slice of load.
 pub(crate) struct Load {
     /// Throughput and latency. The CPU time is that of the load generator only.
     pub(crate) slice: Slice,
     /// Number of failed requests. They do not count as operations.
-    pub(crate) refused: u64,
+    pub(crate) rejected: u64,
     /// CPU time of each node during the slice.
     pub(crate) nodes: Vec<Option<Duration>>,
 }
 
 impl Load {
     /// Returns `self` if every request succeeded, and an error otherwise.
-    pub(crate) fn unrefused(self) -> Result<Self, BenchError> {
-        match self.refused {
+    pub(crate) fn require_success(self) -> Result<Self, BenchError> {
+        match self.rejected {
             0 => Ok(self),
-            refused => Err(BenchError::Answer(format!(
-                "{refused} requests were rejected"
+            rejected => Err(BenchError::Answer(format!(
+                "{rejected} requests were rejected"
             ))),
         }
     }
@@ -61,22 +61,22 @@ pub(crate) async fn load(
     clock: &dyn Clock,
     connections: &mut [Connection],
     slice: Duration,
-    form: Form<'_>,
+    form: RequestBuilder<'_>,
 ) -> Result<Load, BenchError> {
     let next = Cell::new(0);
     let (nodes_before, cpu_before, began) = (nodes.cpu(), cpu::used(), clock.now());
     let client = |connection| one(clock, connection, began.after(slice), &next, form);
     let each = tokio::time::timeout(
-        slice + ANSWER_MAX,
+        slice + RESPONSE_TIMEOUT,
         try_join_all(connections.iter_mut().map(client)),
     );
     let each = each.await.map_err(|_| BenchError::Late {
         what: "the outstanding responses",
-        waited: ANSWER_MAX,
+        waited: RESPONSE_TIMEOUT,
     })??;
     let took = clock.now().since(began);
     let (cpu_after, nodes_after) = (cpu::used(), nodes.cpu());
-    let refused = each.iter().map(|(_, refused)| refused).sum();
+    let rejected = each.iter().map(|(_, rejected)| rejected).sum();
     let mut times: Vec<Duration> = each.into_iter().flat_map(|(times, _)| times).collect();
     let spent = |(after, before): (Duration, Duration)| after.saturating_sub(before);
     let nodes = nodes_after.into_iter().zip(nodes_before);
@@ -84,10 +84,10 @@ pub(crate) async fn load(
         slice: Slice {
             operations: count(times.len()),
             took,
-            times: Times::of(&mut times),
+            times: Latencies::of(&mut times),
             cpu: cpu_after.zip(cpu_before).map(spent),
         },
-        refused,
+        rejected,
         nodes: nodes
             .map(|(after, before)| after.zip(before).map(spent))
             .collect(),
@@ -105,22 +105,22 @@ async fn one(
     connection: &mut Connection,
     until: sqlrep_env::Moment,
     next: &Cell<u64>,
-    form: Form<'_>,
+    form: RequestBuilder<'_>,
 ) -> Result<(Vec<Duration>, u64), BenchError> {
-    let (mut request, mut times, mut refused) = (Vec::new(), Vec::new(), 0);
+    let (mut request, mut times, mut rejected) = (Vec::new(), Vec::new(), 0);
     let mut before = clock.now();
     while before < until {
         request.clear();
         form(next.replace(next.get() + 1), &mut request);
-        let answer = connection.call(&request).await.map_err(BenchError::Http)?;
-        let done = answer.is_done();
+        let response = connection.call(&request).await.map_err(BenchError::Http)?;
+        let done = response.is_success();
         let now = clock.now();
         if done {
             times.push(now.since(before));
         } else {
-            refused += 1;
+            rejected += 1;
         }
         before = now;
     }
-    Ok((times, refused))
+    Ok((times, rejected))
 }

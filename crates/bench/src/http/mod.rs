@@ -20,10 +20,11 @@
 //! The nodes and the load generator share the machine. Rates therefore depend on all of them
 //! together, whereas counters and node CPU times describe only the nodes.
 
-mod backed_up;
+mod backup;
 mod bulk;
 pub(crate) mod client;
 mod drivers;
+mod failover_clients;
 mod holders;
 mod kills;
 pub(crate) mod load;
@@ -32,7 +33,6 @@ mod reads;
 mod restart;
 pub(crate) mod rolling;
 mod secured;
-mod turning;
 mod writes;
 
 use crate::{BenchError, Report};
@@ -152,7 +152,7 @@ impl HttpBench {
             sync_floor,
             delay: None,
             flags,
-            apart: false,
+            separate_cpus: false,
         })
     }
 }
@@ -163,7 +163,11 @@ impl HttpBench {
 /// # Errors
 ///
 /// Fails if a node, the disk or plain SQLite fails, or if no round was stable.
-pub fn http(bench: &HttpBench, part: Part, told: &mut dyn FnMut(Report)) -> Result<(), BenchError> {
+pub fn http(
+    bench: &HttpBench,
+    part: Part,
+    on_result: &mut dyn FnMut(Report),
+) -> Result<(), BenchError> {
     let runtime = runtime()?;
     match part {
         Part::Writes => {
@@ -175,21 +179,21 @@ pub fn http(bench: &HttpBench, part: Part, told: &mut dyn FnMut(Report)) -> Resu
                 &one
             };
             for floor in floors {
-                told(writes::writes(bench, &runtime, *floor)?);
+                on_result(writes::writes(bench, &runtime, *floor)?);
             }
         }
-        Part::Bulk => told(runtime.block_on(bulk::bulk(bench))?),
-        Part::Reads => told(reads::reads(bench, &runtime)?),
-        Part::Secured => told(secured::secured(bench, &runtime)?),
-        Part::Backup => told(runtime.block_on(backed_up::backed_up(bench))?),
-        Part::Holders => told(runtime.block_on(holders::holders(bench))?),
-        Part::Drivers => told(runtime.block_on(drivers::drivers(bench))?),
-        Part::Kills => told(runtime.block_on(kills::kills(bench))?),
-        Part::Rolling => told(runtime.block_on(rolling::rolling(bench))?),
-        Part::Restart => told(runtime.block_on(restart::restart(bench))?),
+        Part::Bulk => on_result(runtime.block_on(bulk::bulk(bench))?),
+        Part::Reads => on_result(reads::reads(bench, &runtime)?),
+        Part::Secured => on_result(secured::secured(bench, &runtime)?),
+        Part::Backup => on_result(runtime.block_on(backup::backup(bench))?),
+        Part::Holders => on_result(runtime.block_on(holders::holders(bench))?),
+        Part::Drivers => on_result(runtime.block_on(drivers::drivers(bench))?),
+        Part::Kills => on_result(runtime.block_on(kills::kills(bench))?),
+        Part::Rolling => on_result(runtime.block_on(rolling::rolling(bench))?),
+        Part::Restart => on_result(runtime.block_on(restart::restart(bench))?),
         Part::Releases => {
             if let Some(other) = &bench.other {
-                told(comparison_notice(other));
+                on_result(comparison_notice(other));
             }
         }
     }

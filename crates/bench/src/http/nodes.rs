@@ -5,9 +5,9 @@
 //!
 //! Invariant 2: a node is restarted with the same command line that first started it.
 
-use super::client::{bare, once, post, with_body};
-use crate::wiring::{Addresses, Relays, wired};
-use crate::{BenchError, apart, cpu};
+use super::client::{append_request, append_request_with_body, post, send_once};
+use crate::network::{Addresses, Relays, allocate_addresses};
+use crate::{BenchError, affinity, cpu};
 use serde_json::Value;
 use sqlrep_env::{Clock, memory};
 use sqlrep_launcher::{NodeCommand, Process};
@@ -20,7 +20,7 @@ use std::time::Duration;
 pub(crate) const NODES: usize = 3;
 
 /// Timeout for nodes to become ready.
-pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
+pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Interval between two polls of a node.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -40,7 +40,7 @@ pub(crate) struct Cluster {
     /// Additional flags for each node.
     pub(crate) flags: Vec<String>,
     /// Whether the nodes and the load generator run on separate processors.
-    pub(crate) apart: bool,
+    pub(crate) separate_cpus: bool,
 }
 
 struct Node {
@@ -59,7 +59,7 @@ impl Nodes {
     /// Starts a new cluster in `folder` and waits until every node is ready.
     pub(crate) async fn start(cluster: Cluster) -> Result<Self, BenchError> {
         let size = cluster.size;
-        let (addresses, relays) = wired(size, cluster.delay)?;
+        let (addresses, relays) = allocate_addresses(size, cluster.delay)?;
         let node = |at| Node { at, running: None };
         let mut nodes = Self {
             cluster,
@@ -85,8 +85,8 @@ impl Nodes {
     pub(crate) fn start_one(&mut self, node: usize) -> Result<(), BenchError> {
         let mut command = self.command(node);
         let mut spawn = || Process::spawn(&mut command);
-        let started = match self.cluster.apart {
-            true => apart::on_half(apart::Half::Nodes, spawn).flatten(),
+        let started = match self.cluster.separate_cpus {
+            true => affinity::on_half(affinity::Half::Nodes, spawn).flatten(),
             false => spawn(),
         };
         self.nodes[node].running = Some(started.map_err(BenchError::Runtime)?);
@@ -135,7 +135,7 @@ impl Nodes {
 
     /// Kills nodes and restarts them immediately. Returns the time until the first of them is
     /// ready.
-    pub(crate) async fn revive(
+    pub(crate) async fn kill_and_restart(
         &mut self,
         clock: &dyn Clock,
         killed: &[usize],
@@ -169,7 +169,7 @@ impl Nodes {
 
     /// Adds a read replica with an empty disk, and waits until it has caught up.
     pub(crate) async fn learner(&mut self) -> Result<usize, BenchError> {
-        let (addresses, _) = wired(1, None)?;
+        let (addresses, _) = allocate_addresses(1, None)?;
         let node = |at| Node { at, running: None };
         self.nodes.extend(addresses.into_iter().map(node));
         let learner = self.nodes.len() - 1;
@@ -179,12 +179,12 @@ impl Nodes {
     }
 
     /// Removes a read replica from the cluster and deletes its data.
-    pub(crate) async fn dismiss(&mut self, learner: usize) -> Result<(), BenchError> {
+    pub(crate) async fn remove_learner(&mut self, learner: usize) -> Result<(), BenchError> {
         self.kill(learner).await?;
         let mut request = Vec::new();
         let body = format!("{{\"id\":\"{}\"}}", learner + 1);
-        with_body(&mut request, "DELETE", "/remove", &body);
-        let (status, body) = once(self.http(self.leader().await?), &request).await?;
+        append_request_with_body(&mut request, "DELETE", "/remove", &body);
+        let (status, body) = send_once(self.http(self.leader().await?), &request).await?;
         if status != 200 {
             let text = String::from_utf8_lossy(&body).into_owned();
             return Err(BenchError::Answer(text));
@@ -219,18 +219,18 @@ impl Nodes {
     /// Waits until a node serves linearizable reads.
     pub(crate) async fn ready(&mut self, node: usize) -> Result<(), BenchError> {
         let mut request = Vec::new();
-        bare(&mut request, "GET", "/readyz?sync&timeout=1s");
+        append_request(&mut request, "GET", "/readyz?sync&timeout=1s");
         let address = self.nodes[node].at.http.clone();
-        let asked = async {
+        let future = async {
             loop {
-                if matches!(once(&address, &request).await, Ok((200, _))) {
+                if matches!(send_once(&address, &request).await, Ok((200, _))) {
                     return Ok(());
                 }
                 self.alive(node)?;
                 tokio::time::sleep(PAUSE).await;
             }
         };
-        late("a node to become ready", asked).await
+        with_ready_timeout("a node to become ready", future).await
     }
 
     fn alive(&mut self, node: usize) -> Result<(), BenchError> {
@@ -248,7 +248,7 @@ impl Nodes {
 
     /// Waits for a leader and returns its index.
     pub(crate) async fn leader(&self) -> Result<usize, BenchError> {
-        let asked = async {
+        let future = async {
             loop {
                 for node in
                     (0..self.cluster.size).filter(|node| self.nodes[*node].running.is_some())
@@ -264,14 +264,14 @@ impl Nodes {
                 tokio::time::sleep(PAUSE).await;
             }
         };
-        late("a leader", asked).await
+        with_ready_timeout("a leader", future).await
     }
 
     /// Returns the field `sqlrep.<name>` of a node's status.
     pub(crate) async fn status(&self, node: usize, name: &str) -> Result<Value, BenchError> {
         let mut request = Vec::new();
-        bare(&mut request, "GET", &format!("/status?key=sqlrep.{name}"));
-        let (_, body) = once(self.http(node), &request).await?;
+        append_request(&mut request, "GET", &format!("/status?key=sqlrep.{name}"));
+        let (_, body) = send_once(self.http(node), &request).await?;
         let text = String::from_utf8_lossy(&body).into_owned();
         serde_json::from_slice(&body).map_err(|_| BenchError::Answer(text))
     }
@@ -311,7 +311,7 @@ impl Nodes {
     }
 
     /// Returns the peak resident memory of each initial member, in bytes.
-    pub(crate) fn most_resident(&self) -> Option<Vec<u64>> {
+    pub(crate) fn peak_resident(&self) -> Option<Vec<u64>> {
         let of = |node: &Node| memory::most_resident_of(node.running.as_ref()?.id());
         self.nodes[..self.cluster.size].iter().map(of).collect()
     }
@@ -324,7 +324,7 @@ impl Nodes {
 
     /// Executes idempotent SQL, retrying while the cluster is unavailable. A new cluster may still
     /// change its leader.
-    pub(crate) async fn settle(&self, sql: &str) -> Result<(), BenchError> {
+    pub(crate) async fn execute_with_retries(&self, sql: &str) -> Result<(), BenchError> {
         let tried = async {
             loop {
                 match self.execute(sql).await {
@@ -333,7 +333,7 @@ impl Nodes {
                 }
             }
         };
-        late("the cluster to accept writes", tried).await
+        with_ready_timeout("the cluster to accept writes", tried).await
     }
 
     /// Runs SQL without parameters on the leader.
@@ -341,34 +341,34 @@ impl Nodes {
         let mut request = Vec::new();
         let body = serde_json::json!([sql]).to_string();
         post(&mut request, "/db/execute", &body);
-        self.ask_leader(&request).await
+        self.send_to_leader(&request).await
     }
 
     /// Sends a request to the leader, and fails unless every statement succeeds.
-    pub(crate) async fn ask_leader(&self, request: &[u8]) -> Result<(), BenchError> {
-        let (status, body) = once(self.http(self.leader().await?), request).await?;
-        let answer = super::client::Answer {
+    pub(crate) async fn send_to_leader(&self, request: &[u8]) -> Result<(), BenchError> {
+        let (status, body) = send_once(self.http(self.leader().await?), request).await?;
+        let response = super::client::Response {
             status,
             body: &body,
         };
-        if answer.is_done() {
+        if response.is_success() {
             Ok(())
         } else {
-            Err(answer.refused())
+            Err(response.to_error())
         }
     }
 }
 
 /// Awaits a future with the readiness timeout. `what` names the awaited event in the error.
-pub(crate) async fn late<T>(
+pub(crate) async fn with_ready_timeout<T>(
     what: &'static str,
-    asked: impl Future<Output = Result<T, BenchError>>,
+    future: impl Future<Output = Result<T, BenchError>>,
 ) -> Result<T, BenchError> {
-    match tokio::time::timeout(READY_MAX, asked).await {
+    match tokio::time::timeout(READY_TIMEOUT, future).await {
         Ok(outcome) => outcome,
         Err(_) => Err(BenchError::Late {
             what,
-            waited: READY_MAX,
+            waited: READY_TIMEOUT,
         }),
     }
 }

@@ -10,8 +10,8 @@
 //! slices are similar, the leader did not change and no request was rejected.
 
 use super::HttpBench;
-use super::client::{Connection, bare, post};
-use super::load::{Form, Load, connections, load};
+use super::client::{Connection, append_request, post};
+use super::load::{Load, RequestBuilder, connections, load};
 use super::nodes::{NODES, Nodes};
 use crate::BenchError;
 use crate::plain::{self, CREATE, Ids, SELECT};
@@ -26,12 +26,12 @@ const CLIENTS: usize = 16;
 const PATH: &str = "/db/query";
 
 #[derive(Clone, Copy)]
-enum Ask {
+enum ReadKind {
     Empty,
     Level(&'static str),
 }
 
-impl Ask {
+impl ReadKind {
     async fn slice(
         self,
         bench: &HttpBench,
@@ -45,8 +45,8 @@ impl Ask {
             ids.set(next);
             post(out, &format!("{PATH}?level={level}"), &body);
         };
-        let form: Form<'_> = &|_, out| match self {
-            Self::Empty => bare(out, "OPTIONS", PATH),
+        let form: RequestBuilder<'_> = &|_, out| match self {
+            Self::Empty => append_request(out, "OPTIONS", PATH),
             Self::Level(level) => select(level, out),
         };
         load(nodes, &*bench.env.clock, connections, bench.slice, form).await
@@ -85,17 +85,17 @@ async fn round(bench: &HttpBench, nodes: &Nodes) -> Result<(Round, bool), BenchE
     let leader = side(bench, nodes, leads, &ON_LEADER).await?;
     let follower = side(bench, nodes, (leads + 1) % NODES, &ON_FOLLOWER).await?;
     let mut again = connections(nodes.http(leads), CLIENTS).await?;
-    let again = Ask::Empty.slice(bench, nodes, &mut again).await?;
+    let again = ReadKind::Empty.slice(bench, nodes, &mut again).await?;
     let empty = Probes([leader.empty.slice, again.slice]);
     let same = nodes.leader().await? == leads;
-    let refused = |side: &Side| side.levels.iter().map(|load| load.refused).sum::<u64>();
-    let steady = empty.are_steady() && same && refused(&leader) + refused(&follower) == 0;
+    let rejected = |side: &Side| side.levels.iter().map(|load| load.rejected).sum::<u64>();
+    let stable = empty.are_stable() && same && rejected(&leader) + rejected(&follower) == 0;
     let round = Round {
         leader,
         follower,
         empty,
     };
-    Ok((round, steady))
+    Ok((round, stable))
 }
 
 async fn side(
@@ -105,11 +105,13 @@ async fn side(
     levels: &[(&'static str, f64)],
 ) -> Result<Side, BenchError> {
     let mut connections = connections(nodes.http(node), CLIENTS).await?;
-    let empty = Ask::Empty.slice(bench, nodes, &mut connections).await?;
+    let empty = ReadKind::Empty
+        .slice(bench, nodes, &mut connections)
+        .await?;
     let mut loads = Vec::new();
     for (level, _) in levels {
-        let ask = Ask::Level(level);
-        loads.push(ask.slice(bench, nodes, &mut connections).await?);
+        let kind = ReadKind::Level(level);
+        loads.push(kind.slice(bench, nodes, &mut connections).await?);
     }
     Ok(Side {
         node,
@@ -163,7 +165,7 @@ fn level_rows(
 /// generator and the nodes share processors.
 fn cpu(rounds: &Rounds<Round>) -> Vec<Row> {
     let row = |name: &str, value: &dyn Fn(&Round) -> Option<f64>| {
-        rounds.row_if_told(name, READ, "us", value)
+        rounds.optional_row(name, READ, "us", value)
     };
     let mut rows = vec![row("CPU per empty answer, leader", &|round| {
         round.leader.empty.node_us(round.leader.node)

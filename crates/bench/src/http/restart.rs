@@ -30,11 +30,11 @@ pub(super) async fn restart(bench: &HttpBench) -> Result<Report, BenchError> {
     let mut nodes = bench.nodes("restart", bench.sync_floor).await?;
     nodes.execute(CREATE).await?;
     fill(&nodes, bench.database_bytes).await?;
-    let under_load = loaded(bench, &nodes).await?;
+    let under_load = run_load(bench, &nodes).await?;
     let follower = (nodes.leader().await? + 1) % NODES;
-    let one = restarted(bench, &mut nodes, &[follower]).await?;
-    loaded(bench, &nodes).await?;
-    let all = restarted(bench, &mut nodes, &[0, 1, 2]).await?;
+    let one = kill_and_measure(bench, &mut nodes, &[follower]).await?;
+    run_load(bench, &nodes).await?;
+    let all = kill_and_measure(bench, &mut nodes, &[0, 1, 2]).await?;
     let pages = nodes.metric(0, "store_pages").await?;
     nodes.end().await?;
     let row = |name: &str, unit, value| Row::of(name, REPLICATED, unit, &[value]);
@@ -59,12 +59,12 @@ pub(super) async fn restart(bench: &HttpBench) -> Result<Report, BenchError> {
 /// The nodes run with the default page size.
 const PAGE_BYTES: f64 = 4096.0;
 
-fn restart_rows(who: &str, restart: &Restart, judged: bool) -> [Row; 3] {
+fn restart_rows(who: &str, restart: &Restart, has_target: bool) -> [Row; 3] {
     let row =
         |what: &str, unit, value| Row::of(&format!("{who}: {what}"), REPLICATED, unit, &[value]);
     let ready = row("ready after", "s", restart.ready.as_secs_f64());
     [
-        if judged {
+        if has_target {
             ready.target(Target::AtMost(READY_MAX_S))
         } else {
             ready
@@ -88,7 +88,7 @@ async fn fill(nodes: &Nodes, bytes: u64) -> Result<(), BenchError> {
 }
 
 /// Runs the write load that precedes a kill, and returns its writes per second.
-async fn loaded(bench: &HttpBench, nodes: &Nodes) -> Result<f64, BenchError> {
+async fn run_load(bench: &HttpBench, nodes: &Nodes) -> Result<f64, BenchError> {
     let mut clients = connections(nodes.http(nodes.leader().await?), CLIENTS).await?;
     let clock = &*bench.env.clock;
     let load = load(
@@ -102,12 +102,12 @@ async fn loaded(bench: &HttpBench, nodes: &Nodes) -> Result<f64, BenchError> {
     Ok(load.slice.per_second())
 }
 
-async fn restarted(
+async fn kill_and_measure(
     bench: &HttpBench,
     nodes: &mut Nodes,
     killed: &[usize],
 ) -> Result<Restart, BenchError> {
-    let ready = nodes.revive(&*bench.env.clock, killed).await?;
+    let ready = nodes.kill_and_restart(&*bench.env.clock, killed).await?;
     let first = killed[0];
     Ok(Restart {
         ready,

@@ -12,11 +12,11 @@
 //! The differences are a few percent, which is less than a machine's speed drifts within a second.
 //! The variants therefore alternate many times within each slice.
 
-use super::client::{Connection, bare, once, post};
-use super::load::{Form, connections, load};
+use super::client::{Connection, append_request, post, send_once};
+use super::load::{RequestBuilder, connections, load};
 use super::nodes::Nodes;
 use super::{HttpBench, REPLICATED, writes};
-use crate::apart::{Half, on_half};
+use crate::affinity::{Half, on_half};
 use crate::plain::{self, CREATE};
 use crate::report::{Report, Row, Target};
 use crate::store::READ;
@@ -105,7 +105,7 @@ async fn measured(
     let header = files.header();
     let at_open = open.http(open.leader().await?);
     let at_guarded = guarded.http(guarded.leader().await?);
-    refuses_strangers(at_guarded).await?;
+    verify_authentication(at_guarded).await?;
     let mut ways = [
         (&open, connections(at_open, CLIENTS).await?),
         (&open, encrypted(files, at_open).await?),
@@ -113,8 +113,8 @@ async fn measured(
     ];
     let (mut inserts, mut selects) = (Vec::new(), Vec::new());
     for _ in 0..bench.rounds {
-        inserts.push(in_turns(bench, &mut ways, &writes::insert, &header).await?);
-        selects.push(in_turns(bench, &mut ways, &select, &header).await?);
+        inserts.push(run_interleaved(bench, &mut ways, &writes::insert, &header).await?);
+        selects.push(run_interleaved(bench, &mut ways, &select, &header).await?);
     }
     open.end().await?;
     guarded.end().await?;
@@ -156,13 +156,13 @@ async fn filled(
     header: &str,
 ) -> Result<Nodes, BenchError> {
     let mut cluster = bench.cluster(name, bench.sync_floor, flags)?;
-    cluster.apart = true;
+    cluster.separate_cpus = true;
     let nodes = Nodes::start(cluster).await?;
     let mut request = Vec::new();
     let body = serde_json::json!([CREATE, plain::fill()]).to_string();
     post(&mut request, "/db/execute", &body);
     with_header(&mut request, header);
-    nodes.ask_leader(&request).await?;
+    nodes.send_to_leader(&request).await?;
     Ok(nodes)
 }
 
@@ -172,10 +172,10 @@ fn select(number: u64, out: &mut Vec<u8>) {
 }
 
 /// Runs one slice of a workload, alternating between the three variants.
-async fn in_turns(
+async fn run_interleaved(
     bench: &HttpBench,
     ways: &mut [(&Nodes, Vec<Connection>); 3],
-    form: Form<'_>,
+    form: RequestBuilder<'_>,
     header: &str,
 ) -> Result<Rates, BenchError> {
     let form = |number: u64, out: &mut Vec<u8>| {
@@ -188,7 +188,7 @@ async fn in_turns(
         for way in [0, 1, 2].map(|way| (way + turn) % 3) {
             let (nodes, connections) = &mut ways[way];
             let load = load(nodes, clock, connections, bench.slice / TURNS, &form).await?;
-            rates[way] += load.unrefused()?.slice.per_second() / f64::from(TURNS);
+            rates[way] += load.require_success()?.slice.per_second() / f64::from(TURNS);
         }
     }
     Ok(rates)
@@ -214,10 +214,10 @@ async fn encrypted(files: &Files, address: &str) -> Result<Vec<Connection>, Benc
 
 /// Verifies that authentication is enforced. Otherwise the benchmark would not measure any password
 /// check.
-async fn refuses_strangers(address: &str) -> Result<(), BenchError> {
+async fn verify_authentication(address: &str) -> Result<(), BenchError> {
     let mut request = Vec::new();
-    bare(&mut request, "GET", "/db/query?q=SELECT%201");
-    match once(address, &request).await?.0 {
+    append_request(&mut request, "GET", "/db/query?q=SELECT%201");
+    match send_once(address, &request).await?.0 {
         401 => Ok(()),
         status => Err(BenchError::Answer(format!(
             "expected status 401 for a query without credentials, got {status}"

@@ -11,7 +11,7 @@ use crate::plain::{self, CREATE, TEXT};
 use crate::raw::{DURABILITY, Probes, Raw, WRITE_BYTES};
 use crate::report::{Report, Rounds, Row, Target};
 use crate::slice::Slice;
-use crate::{BenchError, floored};
+use crate::{BenchError, with_sync_floor};
 use sqlrep_disk::{RealDisk, SyncFloor};
 use std::io::Write;
 use std::time::Duration;
@@ -65,7 +65,7 @@ pub(super) fn writes(
     let name = format!("writes-{}", floor.unwrap_or_default().as_micros());
     let nodes = runtime.block_on(bench.nodes(&name, floor))?;
     runtime.block_on(nodes.execute(CREATE))?;
-    let disk = floored(RealDisk::open(&bench.folder)?, floor, &bench.env);
+    let disk = with_sync_floor(RealDisk::open(&bench.folder)?, floor, &bench.env);
     let mut raw = Raw::new(&*disk, WRITE_BYTES)?;
     let sqlite = plain::create(&bench.folder.join(format!("{name}.db")), "FULL")?;
     let sync_floor = floor.map(|lasts| SyncFloor::new(lasts, bench.env.clock.clone()));
@@ -87,7 +87,7 @@ pub(super) fn writes(
         let led = runtime.block_on(nodes.leader())? == leader;
         let plain = plain::writes(&sqlite, clock, slice, sync_floor.as_ref())?;
         let raw = Probes([first, raw.slice(clock, slice)?]);
-        let steady = raw.are_steady() && led && one.refused + many.refused == 0;
+        let stable = raw.are_stable() && led && one.rejected + many.rejected == 0;
         let round = Round {
             raw,
             one,
@@ -97,7 +97,7 @@ pub(super) fn writes(
             log_bytes,
             memory_mib: nodes.resident_mib(),
         };
-        Ok((round, steady))
+        Ok((round, stable))
     });
     runtime.block_on(nodes.end())?;
     Ok(report(bench, floor, rounds?))
@@ -153,7 +153,7 @@ fn report(bench: &HttpBench, floor: Option<Duration>, rounds: Rounds<Round>) -> 
         ratio.expect("the row was added above").target = Some(Target::AtLeast(12.0));
     }
     rows.extend(cpu(&rounds));
-    let memory = rounds.row_if_told("memory of a node", REPLICATED, "MiB", |round: &Round| {
+    let memory = rounds.optional_row("memory of a node", REPLICATED, "MiB", |round: &Round| {
         round.memory_mib
     });
     rows.extend(memory.map(|row| row.target(Target::AtMost(MEMORY_MIB_MAX))));
@@ -201,7 +201,7 @@ fn too_fast(rounds: &Rounds<Round>, plain: &dyn Fn(&Round) -> f64) -> Option<Str
 
 fn cpu(rounds: &Rounds<Round>) -> impl Iterator<Item = Row> {
     let own = |name, value: &dyn Fn(&Round) -> Option<f64>| {
-        rounds.row_if_told(name, REPLICATED, "us", value)
+        rounds.optional_row(name, REPLICATED, "us", value)
     };
     let nodes = own("64 clients: CPU per write, three nodes", &|round| {
         round.many.nodes_us()

@@ -20,7 +20,7 @@ pub(crate) struct Bar {
     pub(crate) parts: Vec<f64>,
     pub(crate) range: Option<(f64, f64)>,
     /// Text of the tooltip.
-    pub(crate) told: String,
+    pub(crate) tooltip: String,
 }
 
 impl Bar {
@@ -80,7 +80,7 @@ fn step(top: f64) -> f64 {
 }
 
 /// Returns the left edge and the width of each of `groups` groups.
-fn places(groups: usize) -> impl Iterator<Item = (f64, f64)> {
+fn group_positions(groups: usize) -> impl Iterator<Item = (f64, f64)> {
     let count = f64::from(u32::try_from(groups.max(1)).unwrap_or(u32::MAX));
     let width = (RIGHT - LEFT) / count;
     (0..groups).scan(LEFT, move |at, _| {
@@ -132,8 +132,8 @@ pub(crate) fn bars(title: &str, groups: &[Group], baseline: Option<(&str, f64)>)
             rule(&mut out, y(at), &round(at));
             at += step;
         }
-        for (group, (begins, width)) in groups.iter().zip(places(groups.len())) {
-            grouped(&mut out, group, begins, width, &y);
+        for (group, (begins, width)) in groups.iter().zip(group_positions(groups.len())) {
+            draw_group(&mut out, group, begins, width, &y);
         }
         if let Some((name, value)) = line {
             put!(
@@ -147,7 +147,7 @@ pub(crate) fn bars(title: &str, groups: &[Group], baseline: Option<(&str, f64)>)
     out + "</svg>"
 }
 
-fn grouped(out: &mut String, group: &Group, begins: f64, width: f64, y: &dyn Fn(f64) -> f64) {
+fn draw_group(out: &mut String, group: &Group, begins: f64, width: f64, y: &dyn Fn(f64) -> f64) {
     let bar_width = (width * 0.38).min(BAR_MAX);
     let middle = begins + width / 2.0;
     label(out, middle, &group.label);
@@ -157,13 +157,19 @@ fn grouped(out: &mut String, group: &Group, begins: f64, width: f64, y: &dyn Fn(
         .zip([("s", middle - bar_width - 1.0), ("p", middle + 1.0)])
     {
         if let Some(bar) = bar {
-            one(out, bar, class, (x, bar_width), y);
+            draw_bar(out, bar, class, (x, bar_width), y);
         }
     }
 }
 
-fn one(out: &mut String, bar: &Bar, class: &str, (x, width): (f64, f64), y: &dyn Fn(f64) -> f64) {
-    put!(out, "<g class=\"{class}\"><title>{}</title>", bar.told);
+fn draw_bar(
+    out: &mut String,
+    bar: &Bar,
+    class: &str,
+    (x, width): (f64, f64),
+    y: &dyn Fn(f64) -> f64,
+) {
+    put!(out, "<g class=\"{class}\"><title>{}</title>", bar.tooltip);
     let mut below = 0.0;
     for (at, part) in bar.parts.iter().enumerate() {
         let (from, to) = (y(below), y(below + part));
@@ -216,14 +222,14 @@ pub(crate) fn spans(title: &str, groups: &[(String, [Option<Span>; 2])]) -> Stri
             rule(&mut out, y(10_f64.powf(power)), &power_of_ten(power));
             power += 1.0;
         }
-        for ((name, spans), (begins, width)) in groups.iter().zip(places(groups.len())) {
+        for ((name, spans), (begins, width)) in groups.iter().zip(group_positions(groups.len())) {
             let middle = begins + width / 2.0;
             label(&mut out, middle, name);
             let bar = (width * 0.38).min(BAR_MAX);
             let sides = [("s", middle - bar - 1.0), ("p", middle + 1.0)];
             for (span, (class, x)) in spans.iter().zip(sides) {
                 if let Some(span) = span {
-                    spanned(&mut out, span, class, (x, bar), &y);
+                    draw_span(&mut out, span, class, (x, bar), &y);
                 }
             }
         }
@@ -240,7 +246,7 @@ fn power_of_ten(power: f64) -> String {
     }
 }
 
-fn spanned(
+fn draw_span(
     out: &mut String,
     span: &Span,
     class: &str,
@@ -281,8 +287,8 @@ mod tests {
         assert_eq!(brief(12_345.0), "12.3k");
         assert_eq!(brief(0.0123), "0.012");
         let axis = [30_000.0, 15.0, 2.5, 1.0, 150_000.0, 1_500_000.0, 0.5];
-        let said = ["30k", "15", "2.5", "1", "150k", "1.5M", "0.50"];
-        assert_eq!(axis.map(round), said);
+        let text = ["30k", "15", "2.5", "1", "150k", "1.5M", "0.50"];
+        assert_eq!(axis.map(round), text);
     }
 
     #[test]
@@ -291,7 +297,7 @@ mod tests {
             Some(Bar {
                 parts: vec![value],
                 range: Some((value / 2.0, value * 2.0)),
-                told: "x".to_owned(),
+                tooltip: "x".to_owned(),
             })
         };
         let group = Group {

@@ -1,34 +1,34 @@
 //! The interface to a three-node cluster under load, and the measurements of one slice.
 
-use super::work::Work;
+use super::workload::Workload;
 use crate::BenchError;
 use crate::slice::{Slice, micros};
 use sqlrep_node::Mode;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub(crate) struct Start {
+pub(crate) struct ClusterSpec {
     pub(crate) mode: Mode,
     /// An existing directory that only this cluster uses.
     pub(crate) folder: PathBuf,
     pub(crate) sync_floor: Option<Duration>,
     pub(crate) delay: Option<Duration>,
-    pub(crate) gathers: Gathers,
+    pub(crate) group_commit: GroupCommit,
 }
 
 /// Whether the leader batches requests into entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Gathers {
+pub(crate) enum GroupCommit {
     /// An entry holds all waiting requests.
-    AsUsual,
+    Enabled,
     /// An entry holds one request, and only one entry is in flight.
-    Nothing,
+    Disabled,
 }
 
 /// The parameters of one slice of load.
 #[derive(Clone, Copy)]
-pub(crate) struct Asked {
-    pub(crate) work: Work,
+pub(crate) struct LoadSpec {
+    pub(crate) work: Workload,
     /// Number of clients. Each keeps one request in flight.
     pub(crate) clients: usize,
     /// Number of the first job.
@@ -39,7 +39,7 @@ pub(crate) struct Asked {
 /// A three-node cluster that can be put under load.
 pub(crate) trait Cluster {
     /// Sends load to the leader, and samples all nodes before and after.
-    fn slice(&self, asked: Asked) -> Result<Measured, BenchError>;
+    fn slice(&self, spec: LoadSpec) -> Result<Measurement, BenchError>;
 
     fn end(self: Box<Self>) -> Result<(), BenchError>;
 }
@@ -56,10 +56,10 @@ pub(crate) type Counts = Vec<[f64; COUNTERS.len()]>;
 
 /// The measurements of one slice.
 #[derive(Clone, Debug)]
-pub(crate) struct Measured {
+pub(crate) struct Measurement {
     pub(crate) slice: Slice,
     /// Whether the leader stayed the same and rejected no request.
-    pub(crate) steady: bool,
+    pub(crate) stable: bool,
     /// CPU time of each process, the leader first. An embedded cluster has one value, for all nodes
     /// and the load generator together.
     pub(crate) cpu: Option<Vec<Duration>>,
@@ -70,13 +70,13 @@ pub(crate) struct Measured {
 }
 
 /// Returns the increase of each counter.
-pub(crate) fn grown(before: &Counts, after: &Counts) -> Counts {
+pub(crate) fn counter_deltas(before: &Counts, after: &Counts) -> Counts {
     let node =
         |(before, after): (&[f64; 3], &[f64; 3])| std::array::from_fn(|at| after[at] - before[at]);
     before.iter().zip(after).map(node).collect()
 }
 
-impl Measured {
+impl Measurement {
     fn each(&self, value: f64) -> f64 {
         value / self.slice.operations
     }
@@ -123,7 +123,7 @@ impl Measured {
     }
 
     /// Returns the number of requests per sync on the leader.
-    pub(crate) fn gathered(&self) -> f64 {
+    pub(crate) fn requests_per_sync(&self) -> f64 {
         self.slice.operations / self.counted[0][0]
     }
 }

@@ -1,8 +1,8 @@
 //! The results of one workload in one deployment: the figures of each mode and baseline, and the
 //! ratios of page mode to statement mode.
 
-use super::cluster::Measured;
-use super::{MODES, ModesBench, Place, Round, Work};
+use super::cluster::Measurement;
+use super::{Deployment, MODES, ModesBench, Round, Workload};
 use crate::http::REPLICATED;
 use crate::plain;
 use crate::raw::DURABILITY;
@@ -13,7 +13,7 @@ use std::fmt;
 
 /// Results of one mode or baseline.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Line {
+pub struct SubjectResult {
     /// The name of the mode or baseline.
     pub subject: String,
     /// Number of concurrent clients.
@@ -22,7 +22,7 @@ pub struct Line {
     pub figures: Vec<Row>,
 }
 
-impl Line {
+impl SubjectResult {
     /// Returns the figure with this name.
     #[must_use]
     pub fn figure(&self, name: &str) -> Option<&Row> {
@@ -55,9 +55,9 @@ impl Line {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Comparison {
     /// The deployment of the nodes.
-    pub place: Place,
+    pub place: Deployment,
     /// The workload.
-    pub work: Work,
+    pub work: Workload,
     /// A short description of the benchmark settings.
     pub conditions: String,
     /// Number of rounds included in the figures.
@@ -65,7 +65,7 @@ pub struct Comparison {
     /// Numbers of the discarded rounds.
     pub left_out: Vec<usize>,
     /// The results of the baselines, followed by those of both modes for each number of clients.
-    pub lines: Vec<Line>,
+    pub lines: Vec<SubjectResult>,
     /// The ratios of page mode to statement mode, with the targets that apply.
     pub rows: Vec<Row>,
 }
@@ -94,27 +94,27 @@ pub(super) mod name {
 type Figure = (
     &'static str,
     &'static str,
-    Box<dyn Fn(&Measured) -> Option<f64>>,
+    Box<dyn Fn(&Measurement) -> Option<f64>>,
 );
 
 fn figure(
     name: &'static str,
     unit: &'static str,
-    value: impl Fn(&Measured) -> Option<f64> + 'static,
+    value: impl Fn(&Measurement) -> Option<f64> + 'static,
 ) -> Figure {
     (name, unit, Box::new(value))
 }
 
 /// Returns the figures that are reported for a cluster.
-fn figures(place: Place) -> Vec<Figure> {
+fn figures(place: Deployment) -> Vec<Figure> {
     let mut all = vec![
         figure(name::RATE, "/s", |it| Some(it.per_second())),
         figure(name::P50, "us", |it| Some(it.slice.p50_us())),
         figure(name::P99, "us", |it| Some(micros(it.slice.times.p99))),
         figure(name::MAX, "us", |it| Some(micros(it.slice.times.max))),
-        figure(name::CPU, "us", Measured::cpu_us),
+        figure(name::CPU, "us", Measurement::cpu_us),
     ];
-    if place == Place::Http {
+    if place == Deployment::Http {
         for (at, name) in name::CPU_OF.into_iter().enumerate() {
             all.push(figure(name, "us", move |it| it.cpu_us_of(at)));
         }
@@ -125,7 +125,7 @@ fn figures(place: Place) -> Vec<Figure> {
         figure(name::WIRE, "B", |it| Some(it.wire_bytes())),
         figure(name::SYNCS, "", |it| Some(it.leader_syncs())),
         figure(name::SYNCS_ALL, "", |it| Some(it.all_syncs())),
-        figure(name::GATHERED, "", |it| Some(it.gathered())),
+        figure(name::GATHERED, "", |it| Some(it.requests_per_sync())),
     ]);
     for (at, name) in name::MEMORY.into_iter().enumerate() {
         all.push(figure(name, "MB", move |it| it.resident_mb_of(at)));
@@ -133,12 +133,18 @@ fn figures(place: Place) -> Vec<Figure> {
     all
 }
 
-fn mode_line(rounds: &Rounds<Round>, place: Place, at: usize, mode: usize, clients: usize) -> Line {
+fn mode_line(
+    rounds: &Rounds<Round>,
+    place: Deployment,
+    at: usize,
+    mode: usize,
+    clients: usize,
+) -> SubjectResult {
     let row = |(name, unit, value): Figure| {
         let of = |round: &Round| value(&round.cells[at][mode]).filter(|one| one.is_finite());
-        rounds.row_if_told(name, REPLICATED, unit, of)
+        rounds.optional_row(name, REPLICATED, unit, of)
     };
-    Line {
+    SubjectResult {
         subject: format!("{} mode", MODES[mode]),
         clients,
         figures: figures(place).into_iter().filter_map(row).collect(),
@@ -146,12 +152,12 @@ fn mode_line(rounds: &Rounds<Round>, place: Place, at: usize, mode: usize, clien
 }
 
 /// Returns the results of a baseline, which runs in this process without nodes.
-fn beside_line(
+fn baseline_line(
     rounds: &Rounds<Round>,
     subject: &str,
     durability: &'static str,
     slice: &dyn Fn(&Round) -> Slice,
-) -> Line {
+) -> SubjectResult {
     let row = |name, unit, value: &dyn Fn(&Slice) -> f64| {
         rounds.row(name, durability, unit, |round| value(&slice(round)))
     };
@@ -162,19 +168,19 @@ fn beside_line(
         row(name::MAX, "us", &|it| micros(it.times.max)),
     ];
     let cpu = |round: &Round| slice(round).cpu_us();
-    figures.extend(rounds.row_if_told(name::CPU, durability, "us", cpu));
-    Line {
+    figures.extend(rounds.optional_row(name::CPU, durability, "us", cpu));
+    SubjectResult {
         subject: subject.to_owned(),
         clients: 1,
         figures,
     }
 }
 
-fn lines(bench: &ModesBench, place: Place, rounds: &Rounds<Round>) -> Vec<Line> {
+fn lines(bench: &ModesBench, place: Deployment, rounds: &Rounds<Round>) -> Vec<SubjectResult> {
     let raw = &|round: &Round| round.raw.0[0];
     let mut lines = vec![
-        beside_line(rounds, "raw write and sync", DURABILITY, raw),
-        beside_line(rounds, plain::NAME, plain::SYNCED, &|round| round.plain),
+        baseline_line(rounds, "raw write and sync", DURABILITY, raw),
+        baseline_line(rounds, plain::NAME, plain::SYNCED, &|round| round.plain),
     ];
     for (at, clients) in bench.clients.iter().enumerate() {
         for mode in 0..MODES.len() {
@@ -185,7 +191,7 @@ fn lines(bench: &ModesBench, place: Place, rounds: &Rounds<Round>) -> Vec<Line> 
 }
 
 /// Formats a number of clients for display.
-pub(super) fn at_once(clients: usize) -> String {
+pub(super) fn format_clients(clients: usize) -> String {
     match clients {
         1 => "1 client".to_owned(),
         more => format!("{more} clients"),
@@ -193,29 +199,29 @@ pub(super) fn at_once(clients: usize) -> String {
 }
 
 /// A builder for the rows that compare both modes.
-struct Judged<'a> {
+struct RatioRows<'a> {
     rounds: &'a Rounds<Round>,
-    place: Place,
+    place: Deployment,
     /// Whether the targets apply. They do only for single-row INSERTs and UPDATEs.
     applies: bool,
 }
 
-impl Judged<'_> {
+impl RatioRows<'_> {
     /// Returns the ratio of page mode's figure to statement mode's, computed within each round.
     fn ratio(
         &self,
         what: &str,
         (at, clients): (usize, usize),
         target: Option<Target>,
-        value: &dyn Fn(&Measured) -> Option<f64>,
+        value: &dyn Fn(&Measurement) -> Option<f64>,
     ) -> Option<Row> {
-        let name = format!("page / statement: {what}, {}", at_once(clients));
+        let name = format!("page / statement: {what}, {}", format_clients(clients));
         let of = |round: &Round| {
             let [statement, page] = &round.cells[at];
             let ratio = value(page)? / value(statement)?;
             ratio.is_finite().then_some(ratio)
         };
-        let row = self.rounds.row_if_told(&name, REPLICATED, "x", of)?;
+        let row = self.rounds.optional_row(&name, REPLICATED, "x", of)?;
         Some(self.judged(row, target))
     }
 
@@ -229,10 +235,10 @@ impl Judged<'_> {
     fn rows(&self, at: usize, clients: usize) -> Vec<Row> {
         let (cell, many) = ((at, clients), clients == 64);
         let rate = match self.place {
-            Place::Http => 0.95,
-            Place::Embedded => 1.3,
+            Deployment::Http => 0.95,
+            Deployment::Embedded => 1.3,
         };
-        let cpu = many && self.place == Place::Http;
+        let cpu = many && self.place == Deployment::Http;
         let rows = [
             self.ratio(
                 "requests/s",
@@ -261,34 +267,44 @@ impl Judged<'_> {
             self.ratio("bytes between nodes", cell, None, &|it| {
                 Some(it.wire_bytes())
             }),
-            self.gathered(cell),
+            self.requests_per_sync(cell),
         ];
         rows.into_iter().flatten().collect()
     }
 
     /// Returns the group commit row: requests per sync on the leader.
-    fn gathered(&self, (at, clients): (usize, usize)) -> Option<Row> {
+    fn requests_per_sync(&self, (at, clients): (usize, usize)) -> Option<Row> {
         let least = match clients {
             64 => 16.0,
             256 => 48.0,
             _ => return None,
         };
-        let name = format!("page mode: requests per sync, leader, {}", at_once(clients));
-        let gathered = |round: &Round| {
-            let page = round.cells[at][1].gathered();
+        let name = format!(
+            "page mode: requests per sync, leader, {}",
+            format_clients(clients)
+        );
+        let requests_per_sync = |round: &Round| {
+            let page = round.cells[at][1].requests_per_sync();
             page.is_finite().then_some(page)
         };
-        let row = self.rounds.row_if_told(&name, REPLICATED, "", gathered)?;
+        let row = self
+            .rounds
+            .optional_row(&name, REPLICATED, "", requests_per_sync)?;
         Some(self.judged(row, Some(Target::AtLeast(least))))
     }
 }
 
 impl Comparison {
-    pub(super) fn of(bench: &ModesBench, place: Place, work: Work, rounds: &Rounds<Round>) -> Self {
-        let judged = Judged {
+    pub(super) fn of(
+        bench: &ModesBench,
+        place: Deployment,
+        work: Workload,
+        rounds: &Rounds<Round>,
+    ) -> Self {
+        let judged = RatioRows {
             rounds,
             place,
-            applies: matches!(work, Work::Insert | Work::Update),
+            applies: matches!(work, Workload::Insert | Workload::Update),
         };
         let clients = bench.clients.iter().enumerate();
         Self {
@@ -303,7 +319,7 @@ impl Comparison {
     }
 
     /// Returns an empty comparison for a workload without any stable round.
-    pub(super) fn unsteady(bench: &ModesBench, place: Place, work: Work) -> Self {
+    pub(super) fn unsteady(bench: &ModesBench, place: Deployment, work: Workload) -> Self {
         Self {
             place,
             work,
@@ -331,7 +347,7 @@ impl Comparison {
             "work": self.work.name(),
             "rounds": self.rounds,
             "left_out": self.left_out,
-            "subjects": self.lines.iter().map(Line::json).collect::<Vec<_>>(),
+            "subjects": self.lines.iter().map(SubjectResult::json).collect::<Vec<_>>(),
             "rows": self.rows.iter().map(Row::json).collect::<Vec<_>>(),
         })
     }

@@ -20,48 +20,50 @@
 pub(crate) mod chart;
 pub(crate) mod cluster;
 mod comparison;
-pub(crate) mod inside;
+pub(crate) mod embedded_cluster;
 pub(crate) mod page;
-mod served;
-pub(crate) mod work;
+mod process_cluster;
+pub(crate) mod workload;
 
-pub use comparison::{Comparison, Line};
+#[allow(deprecated, reason = "keeps the old names available")]
+pub use crate::deprecated::{Line, Place, Work};
+pub use comparison::{Comparison, SubjectResult};
 pub use page::page;
-pub use work::Work;
+pub use workload::Workload;
 
 use crate::plain;
 use crate::raw::{Probes, Raw, WRITE_BYTES};
 use crate::report::Rounds;
 use crate::slice::{Slice, measure};
-use crate::{BenchError, floored};
-use cluster::{Asked, Cluster, Gathers, Measured, Start};
-use inside::Inside;
-use served::Served;
+use crate::{BenchError, with_sync_floor};
+use cluster::{Cluster, ClusterSpec, GroupCommit, LoadSpec, Measurement};
+use embedded_cluster::EmbeddedCluster;
+use process_cluster::ProcessCluster;
 use sqlrep_disk::{RealDisk, SyncFloor};
 use sqlrep_env::Env;
 use sqlrep_node::Mode;
 use sqlrep_vfs::rusqlite::Connection;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use work::tables;
+use workload::tables;
 
 /// Both modes, in report order.
 pub(crate) const MODES: [Mode; 2] = [Mode::Statement, Mode::Page];
 
 /// Distance between the first job numbers of two slices. It exceeds the number of jobs in any
 /// slice.
-pub(crate) const JOBS_APART: u64 = 1 << 32;
+pub(crate) const JOB_NUMBER_STRIDE: u64 = 1 << 32;
 
 /// The way in which the nodes are deployed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum Deployment {
     /// Each node runs in a separate process.
     Http,
     /// All nodes run in this process.
     Embedded,
 }
 
-impl Place {
+impl Deployment {
     /// Both deployments, in report order.
     pub const ALL: [Self; 2] = [Self::Http, Self::Embedded];
 
@@ -101,9 +103,9 @@ pub struct ModesBench {
     /// Latency that a relay adds in each direction between nodes.
     pub delay: Option<Duration>,
     /// The deployments to measure.
-    pub places: Vec<Place>,
+    pub places: Vec<Deployment>,
     /// The workloads to measure.
-    pub works: Vec<Work>,
+    pub works: Vec<Workload>,
     /// The numbers of concurrent clients to measure, in ascending order.
     pub clients: Vec<usize>,
 }
@@ -121,38 +123,38 @@ impl ModesBench {
             slice: Duration::from_secs(1),
             sync_floor: None,
             delay: None,
-            places: Place::ALL.to_vec(),
-            works: Work::ALL.to_vec(),
+            places: Deployment::ALL.to_vec(),
+            works: Workload::ALL.to_vec(),
             clients: vec![1, 16, 64, 256],
         }
     }
 
-    fn cluster(&self, place: Place, mode: Mode) -> Result<Box<dyn Cluster>, BenchError> {
+    fn cluster(&self, place: Deployment, mode: Mode) -> Result<Box<dyn Cluster>, BenchError> {
         let folder = self.folder.join(format!("{}-{mode}", place.name()));
         std::fs::create_dir(&folder).map_err(BenchError::Runtime)?;
-        let start = Start {
+        let start = ClusterSpec {
             mode,
             folder,
             sync_floor: self.sync_floor,
             delay: self.delay,
-            gathers: Gathers::AsUsual,
+            group_commit: GroupCommit::Enabled,
         };
         Ok(match place {
-            Place::Http => Box::new(Served::start(&self.program, start, &self.env)?),
-            Place::Embedded => Box::new(Inside::start(&start, &self.env)?),
+            Deployment::Http => Box::new(ProcessCluster::start(&self.program, start, &self.env)?),
+            Deployment::Embedded => Box::new(EmbeddedCluster::start(&start, &self.env)?),
         })
     }
 
     /// Describes the settings, for use in titles.
     fn conditions(&self) -> String {
-        let mut said = format!("slices of {:?}", self.slice);
+        let mut text = format!("slices of {:?}", self.slice);
         if let Some(floor) = self.sync_floor {
-            said += &format!(", each sync at least {floor:?}");
+            text += &format!(", each sync at least {floor:?}");
         }
         if let Some(delay) = self.delay {
-            said += &format!(", {delay:?} more between nodes in each direction");
+            text += &format!(", {delay:?} more between nodes in each direction");
         }
-        said
+        text
     }
 }
 
@@ -161,19 +163,19 @@ pub(crate) struct Round {
     raw: Probes,
     plain: Slice,
     /// The results of both modes for each number of clients.
-    cells: Vec<[Measured; 2]>,
+    cells: Vec<[Measurement; 2]>,
 }
 
 /// The baselines.
-struct Beside {
+struct Baselines {
     raw: Raw,
     plain: Connection,
     floor: Option<SyncFloor>,
 }
 
-impl Beside {
-    fn open(bench: &ModesBench, place: Place) -> Result<Self, BenchError> {
-        let disk = floored(RealDisk::open(&bench.folder)?, bench.sync_floor, &bench.env);
+impl Baselines {
+    fn open(bench: &ModesBench, place: Deployment) -> Result<Self, BenchError> {
+        let disk = with_sync_floor(RealDisk::open(&bench.folder)?, bench.sync_floor, &bench.env);
         let path = bench.folder.join(format!("{}.db", place.name()));
         let clock = &bench.env.clock;
         Ok(Self {
@@ -186,7 +188,7 @@ impl Beside {
     }
 
     /// Measures plain SQLite with one client, because it supports only one writer.
-    fn plain(&self, bench: &ModesBench, work: Work, first: u64) -> Result<Slice, BenchError> {
+    fn plain(&self, bench: &ModesBench, work: Workload, first: u64) -> Result<Slice, BenchError> {
         let mut number = first;
         measure(&*bench.env.clock, bench.slice, || {
             let job = work.job(number);
@@ -214,30 +216,30 @@ fn filled(path: &Path) -> Result<Connection, BenchError> {
 /// # Errors
 ///
 /// Fails if a node, the disk or plain SQLite fails, or if no workload had a stable round.
-pub fn modes(bench: &ModesBench, told: &mut dyn FnMut(Comparison)) -> Result<(), BenchError> {
-    let mut steady = false;
+pub fn modes(bench: &ModesBench, on_result: &mut dyn FnMut(Comparison)) -> Result<(), BenchError> {
+    let mut stable = false;
     for place in &bench.places {
         let [first, second] = MODES;
         let clusters = [
             bench.cluster(*place, first)?,
             bench.cluster(*place, second)?,
         ];
-        let mut beside = Beside::open(bench, *place)?;
+        let mut baselines = Baselines::open(bench, *place)?;
         let mut next = 0;
         for work in &bench.works {
-            let rounds = rounds(bench, *work, &clusters, &mut beside, &mut next);
+            let rounds = rounds(bench, *work, &clusters, &mut baselines, &mut next);
             let compared = match rounds {
                 Err(BenchError::Unsteady { .. }) => Comparison::unsteady(bench, *place, *work),
                 rounds => Comparison::of(bench, *place, *work, &rounds?),
             };
-            steady |= compared.rounds > 0;
-            told(compared);
+            stable |= compared.rounds > 0;
+            on_result(compared);
         }
         for cluster in clusters {
             cluster.end()?;
         }
     }
-    if steady {
+    if stable {
         Ok(())
     } else {
         Err(BenchError::Unsteady {
@@ -248,43 +250,43 @@ pub fn modes(bench: &ModesBench, told: &mut dyn FnMut(Comparison)) -> Result<(),
 
 fn rounds(
     bench: &ModesBench,
-    work: Work,
+    work: Workload,
     clusters: &[Box<dyn Cluster>; 2],
-    beside: &mut Beside,
+    baselines: &mut Baselines,
     next: &mut u64,
 ) -> Result<Rounds<Round>, BenchError> {
     let mut page_first = false;
     Rounds::run(bench.rounds, || {
-        let first = beside.raw.slice(&*bench.env.clock, bench.slice)?;
+        let first = baselines.raw.slice(&*bench.env.clock, bench.slice)?;
         let mut cells = Vec::new();
         for clients in &bench.clients {
-            *next += JOBS_APART;
+            *next += JOB_NUMBER_STRIDE;
             page_first = !page_first;
-            let asked = Asked {
+            let spec = LoadSpec {
                 work,
                 clients: *clients,
                 first: *next,
                 slice: bench.slice,
             };
-            cells.push(both(clusters, asked, page_first)?);
+            cells.push(both(clusters, spec, page_first)?);
         }
-        *next += JOBS_APART;
-        let plain = beside.plain(bench, work, *next)?;
-        let raw = Probes([first, beside.raw.slice(&*bench.env.clock, bench.slice)?]);
-        let steady = raw.are_steady() && cells.iter().flatten().all(|cell| cell.steady);
-        Ok((Round { raw, plain, cells }, steady))
+        *next += JOB_NUMBER_STRIDE;
+        let plain = baselines.plain(bench, work, *next)?;
+        let raw = Probes([first, baselines.raw.slice(&*bench.env.clock, bench.slice)?]);
+        let stable = raw.are_stable() && cells.iter().flatten().all(|cell| cell.stable);
+        Ok((Round { raw, plain, cells }, stable))
     })
 }
 
 fn both(
     [statement, page]: &[Box<dyn Cluster>; 2],
-    asked: Asked,
+    spec: LoadSpec,
     page_first: bool,
-) -> Result<[Measured; 2], BenchError> {
+) -> Result<[Measurement; 2], BenchError> {
     if page_first {
-        let page = page.slice(asked)?;
-        Ok([statement.slice(asked)?, page])
+        let page = page.slice(spec)?;
+        Ok([statement.slice(spec)?, page])
     } else {
-        Ok([statement.slice(asked)?, page.slice(asked)?])
+        Ok([statement.slice(spec)?, page.slice(spec)?])
     }
 }

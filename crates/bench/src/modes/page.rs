@@ -5,8 +5,8 @@
 //! collapsed table of all figures.
 
 use super::chart::{Bar, Group, Span, bars, brief, spans};
-use super::comparison::{at_once, name};
-use super::{Comparison, Line, MODES, Place};
+use super::comparison::{format_clients, name};
+use super::{Comparison, Deployment, MODES, SubjectResult};
 use crate::plain;
 use crate::report::{Row, short};
 use std::fmt::Write;
@@ -44,7 +44,7 @@ pub fn page(comparisons: &[Comparison], about: &[String]) -> String {
     out.push_str(LEGEND);
     out.push_str("</header><main>");
     targets(&mut out, comparisons);
-    for place in Place::ALL {
+    for place in Deployment::ALL {
         let here: Vec<&Comparison> = comparisons
             .iter()
             .filter(|one| one.place == place)
@@ -100,7 +100,7 @@ fn targets(out: &mut String, comparisons: &[Comparison]) {
     );
     for one in comparisons {
         for row in judged(one) {
-            let (class, verdict) = match row.is_met() {
+            let (class, status_text) = match row.is_met() {
                 Some(true) => ("met", "met"),
                 Some(false) => ("missed", "missed"),
                 None => ("", "not applicable"),
@@ -109,7 +109,7 @@ fn targets(out: &mut String, comparisons: &[Comparison]) {
             put!(
                 out,
                 "<tr><td>{}</td><td>{}</td><td>{}</td><td class=\"n\">{} {}</td><td class=\"n\">{} to {}</td>\
-                 <td class=\"n\">{}</td><td><b class=\"{class}\">{verdict}</b></td></tr>",
+                 <td class=\"n\">{}</td><td><b class=\"{class}\">{status_text}</b></td></tr>",
                 one.work.title(),
                 one.place.name(),
                 row.name,
@@ -156,15 +156,15 @@ fn note(one: &Comparison) -> String {
     note
 }
 
-fn is_mode(line: &Line) -> bool {
+fn is_mode(line: &SubjectResult) -> bool {
     MODES
         .iter()
         .any(|mode| line.subject == format!("{mode} mode"))
 }
 
 /// Groups the results of both modes by number of clients.
-fn groups(one: &Comparison) -> Vec<(String, [Option<&Line>; 2])> {
-    let mut groups: Vec<(usize, [Option<&Line>; 2])> = Vec::new();
+fn groups(one: &Comparison) -> Vec<(String, [Option<&SubjectResult>; 2])> {
+    let mut groups: Vec<(usize, [Option<&SubjectResult>; 2])> = Vec::new();
     for line in one.lines.iter().filter(|line| is_mode(line)) {
         if groups
             .last()
@@ -177,7 +177,7 @@ fn groups(one: &Comparison) -> Vec<(String, [Option<&Line>; 2])> {
             sides[side] = Some(line);
         }
     }
-    let named = |(clients, sides): (usize, _)| (at_once(clients), sides);
+    let named = |(clients, sides): (usize, _)| (format_clients(clients), sides);
     groups.into_iter().map(named).collect()
 }
 
@@ -188,8 +188,8 @@ fn charts(out: &mut String, one: &Comparison) {
         Some((plain::NAME, row.median))
     };
     let by_node = match one.place {
-        Place::Http => &name::CPU_OF[..],
-        Place::Embedded => &[name::CPU][..],
+        Deployment::Http => &name::CPU_OF[..],
+        Deployment::Embedded => &[name::CPU][..],
     };
     chart(
         out,
@@ -232,24 +232,24 @@ fn chart(out: &mut String, title: &str, svg: &str) {
 
 /// Draws the given figures as stacked bars. A range is shown only if there is a single figure.
 fn bars_of(one: &Comparison, figures: &[&str], baseline: Option<(&str, f64)>) -> String {
-    let bar = |line: Option<&Line>| {
+    let bar = |line: Option<&SubjectResult>| {
         let line = line?;
         let rows: Vec<&Row> = figures
             .iter()
             .filter_map(|name| line.figure(name))
             .collect();
         let alone = (figures.len() == 1).then(|| rows.first().map(|row| row.range));
-        let told: Vec<String> = rows
+        let tooltip: Vec<String> = rows
             .iter()
             .map(|row| format!("{}: {} {}", row.name, short(row.median), row.unit))
             .collect();
         (!rows.is_empty()).then(|| Bar {
             parts: rows.iter().map(|row| row.median).collect(),
             range: alone.flatten(),
-            told: format!("{}, {}", line.subject, told.join(", ")),
+            tooltip: format!("{}, {}", line.subject, tooltip.join(", ")),
         })
     };
-    let group = |(label, sides): (String, [Option<&Line>; 2])| Group {
+    let group = |(label, sides): (String, [Option<&SubjectResult>; 2])| Group {
         label,
         bars: sides.map(bar),
     };
@@ -258,7 +258,7 @@ fn bars_of(one: &Comparison, figures: &[&str], baseline: Option<(&str, f64)>) ->
 }
 
 fn times(one: &Comparison) -> String {
-    let span = |line: Option<&Line>| {
+    let span = |line: Option<&SubjectResult>| {
         let ms = |name| Some(line?.figure(name)?.median / 1000.0);
         Some(Span {
             p50: ms(name::P50)?,

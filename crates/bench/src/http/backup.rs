@@ -20,7 +20,7 @@ fn durable(number: u64, out: &mut Vec<u8>) {
     post(out, "/db/execute?durable=backup", &body);
 }
 
-pub(super) async fn backed_up(bench: &HttpBench) -> Result<Report, BenchError> {
+pub(super) async fn backup(bench: &HttpBench) -> Result<Report, BenchError> {
     let place = format!("--backup={}", bench.folder.join("copy").display());
     let alone = bench.nodes("alone", bench.sync_floor).await?;
     let copied = bench.nodes_with("copied", bench.sync_floor, vec![place]);

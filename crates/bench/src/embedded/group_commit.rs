@@ -7,9 +7,9 @@
 
 use super::EmbeddedBench;
 use crate::http::REPLICATED;
-use crate::modes::cluster::{Asked, Cluster, Gathers, Measured, Start};
-use crate::modes::inside::Inside;
-use crate::modes::{JOBS_APART, Work};
+use crate::modes::cluster::{Cluster, ClusterSpec, GroupCommit, LoadSpec, Measurement};
+use crate::modes::embedded_cluster::EmbeddedCluster;
+use crate::modes::{JOB_NUMBER_STRIDE, Workload};
 use crate::report::{Rounds, Row, Target};
 use crate::{BenchError, Report};
 use std::time::Duration;
@@ -19,50 +19,54 @@ const FLOOR: Duration = Duration::from_millis(1);
 
 /// For each number of clients: the target speedup from group commit, and the target number of
 /// transactions per sync on the leader.
-const JUDGED: [(usize, f64, f64); 2] = [(64, 15.0, 16.0), (256, 40.0, 48.0)];
+const TARGETS: [(usize, f64, f64); 2] = [(64, 15.0, 16.0), (256, 40.0, 48.0)];
 
 /// The results for one number of clients, with group commit on and off.
 struct Pair {
-    on: Measured,
-    off: Measured,
+    on: Measurement,
+    off: Measurement,
 }
 
-type Round = [Pair; JUDGED.len()];
+type Round = [Pair; TARGETS.len()];
 
 struct Clusters {
-    on: Inside,
-    off: Inside,
+    on: EmbeddedCluster,
+    off: EmbeddedCluster,
     slice: Duration,
     /// Number of the next slice's first job.
     first: u64,
 }
 
 impl Clusters {
-    fn slice(&mut self, gathers: Gathers, clients: usize) -> Result<Measured, BenchError> {
-        let asked = Asked {
-            work: Work::Insert,
+    fn slice(
+        &mut self,
+        group_commit: GroupCommit,
+        clients: usize,
+    ) -> Result<Measurement, BenchError> {
+        let spec = LoadSpec {
+            work: Workload::Insert,
             clients,
             first: self.first,
             slice: self.slice,
         };
-        self.first += JOBS_APART;
-        match gathers {
-            Gathers::AsUsual => self.on.slice(asked),
-            Gathers::Nothing => self.off.slice(asked),
+        self.first += JOB_NUMBER_STRIDE;
+        match group_commit {
+            GroupCommit::Enabled => self.on.slice(spec),
+            GroupCommit::Disabled => self.off.slice(spec),
         }
     }
 
     fn round(&mut self) -> Result<(Round, bool), BenchError> {
-        let (few, many) = (JUDGED[0].0, JUDGED[1].0);
+        let (few, many) = (TARGETS[0].0, TARGETS[1].0);
         let first = Pair {
-            on: self.slice(Gathers::AsUsual, few)?,
-            off: self.slice(Gathers::Nothing, few)?,
+            on: self.slice(GroupCommit::Enabled, few)?,
+            off: self.slice(GroupCommit::Disabled, few)?,
         };
-        let off = self.slice(Gathers::Nothing, many)?;
-        let on = self.slice(Gathers::AsUsual, many)?;
+        let off = self.slice(GroupCommit::Disabled, many)?;
+        let on = self.slice(GroupCommit::Enabled, many)?;
         let round = [first, Pair { on, off }];
-        let steady = round.iter().all(|pair| pair.on.steady && pair.off.steady);
-        Ok((round, steady))
+        let stable = round.iter().all(|pair| pair.on.stable && pair.off.stable);
+        Ok((round, stable))
     }
 }
 
@@ -71,23 +75,23 @@ impl Clusters {
 /// # Errors
 ///
 /// Fails if the disk or a node fails, or if no round was stable.
-pub(super) fn gathering(bench: &EmbeddedBench) -> Result<Report, BenchError> {
+pub(super) fn group_commit(bench: &EmbeddedBench) -> Result<Report, BenchError> {
     let floor = bench.sync_floor.unwrap_or(FLOOR);
-    let cluster = |name: &str, gathers| {
+    let cluster = |name: &str, group_commit| {
         let folder = bench.folder.join(name);
         std::fs::create_dir(&folder).map_err(BenchError::Runtime)?;
-        let start = Start {
+        let start = ClusterSpec {
             mode: bench.mode,
             folder,
             sync_floor: Some(floor),
             delay: None,
-            gathers,
+            group_commit,
         };
-        Inside::start(&start, &bench.env)
+        EmbeddedCluster::start(&start, &bench.env)
     };
     let mut clusters = Clusters {
-        on: cluster("gathering", Gathers::AsUsual)?,
-        off: cluster("one-by-one", Gathers::Nothing)?,
+        on: cluster("gathering", GroupCommit::Enabled)?,
+        off: cluster("one-by-one", GroupCommit::Disabled)?,
         slice: bench.slice,
         first: 0,
     };
@@ -95,7 +99,7 @@ pub(super) fn gathering(bench: &EmbeddedBench) -> Result<Report, BenchError> {
     Box::new(clusters.on).end()?;
     Box::new(clusters.off).end()?;
     let rounds = rounds?;
-    let rows = (0..JUDGED.len()).flat_map(|at| rows(at, floor, &rounds));
+    let rows = (0..TARGETS.len()).flat_map(|at| rows(at, floor, &rounds));
     let title = format!(
         "group commit: one-row INSERTs, three nodes in this process, {} mode, slices of {:?}, \
          each sync at least {floor:?}; off means one request per entry and one entry in flight",
@@ -106,7 +110,7 @@ pub(super) fn gathering(bench: &EmbeddedBench) -> Result<Report, BenchError> {
 }
 
 fn rows(at: usize, floor: Duration, rounds: &Rounds<Round>) -> [Row; 4] {
-    let (clients, times, per_sync) = JUDGED[at];
+    let (clients, times, per_sync) = TARGETS[at];
     let row = |what: &str, unit, value: &dyn Fn(&Pair) -> f64| {
         let name = format!("{clients} clients: {what}");
         rounds.row(&name, REPLICATED, unit, |round| value(&round[at]))
@@ -124,7 +128,7 @@ fn rows(at: usize, floor: Duration, rounds: &Rounds<Round>) -> [Row; 4] {
         .target(Target::AtLeast(times))
         .unjudged(elsewhere),
         row("transactions per sync, leader", "", &|pair| {
-            pair.on.gathered()
+            pair.on.requests_per_sync()
         })
         .target(Target::AtLeast(per_sync)),
     ]

@@ -42,7 +42,7 @@ pub(crate) struct Addresses {
 }
 
 /// Allocates addresses for `nodes` nodes. If `delay` is set, also starts a relay for each node.
-pub(crate) fn wired(
+pub(crate) fn allocate_addresses(
     nodes: usize,
     delay: Option<Duration>,
 ) -> Result<(Vec<Addresses>, Option<Relays>), BenchError> {
@@ -140,10 +140,10 @@ type Due = (Instant, Vec<u8>);
 /// write half signals the end of the stream to the peer.
 async fn direction(from: OwnedReadHalf, to: OwnedWriteHalf, delay: Duration) {
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
-    tokio::join!(taken(from, sender, delay), given(receiver, to));
+    tokio::join!(read_chunks(from, sender, delay), write_chunks(receiver, to));
 }
 
-async fn taken(mut from: OwnedReadHalf, sender: mpsc::Sender<Due>, delay: Duration) {
+async fn read_chunks(mut from: OwnedReadHalf, sender: mpsc::Sender<Due>, delay: Duration) {
     loop {
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
         if !matches!(from.read_buf(&mut chunk).await, Ok(1..)) {
@@ -155,7 +155,7 @@ async fn taken(mut from: OwnedReadHalf, sender: mpsc::Sender<Due>, delay: Durati
     }
 }
 
-async fn given(mut receiver: mpsc::Receiver<Due>, mut to: OwnedWriteHalf) {
+async fn write_chunks(mut receiver: mpsc::Receiver<Due>, mut to: OwnedWriteHalf) {
     while let Some((due, chunk)) = receiver.recv().await {
         tokio::time::sleep_until(due).await;
         if to.write_all(&chunk).await.is_err() {
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     /// Sends bytes to an echo server, and returns the response and the elapsed time.
-    async fn echoed(address: &str, sent: &[u8]) -> (Vec<u8>, Duration) {
+    async fn echo_round_trip(address: &str, sent: &[u8]) -> (Vec<u8>, Duration) {
         let began = Instant::now();
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(sent).await.unwrap();
@@ -197,8 +197,8 @@ mod tests {
         let to = listener.local_addr().unwrap().to_string();
         let address = relays.relay(to, delay).unwrap();
         let sent: Vec<u8> = (0..3_000_000_u32).map(|at| (at % 251) as u8).collect();
-        let ((got, took), ()) =
-            runtime.block_on(async { tokio::join!(echoed(&address, &sent), echo(listener)) });
+        let ((got, took), ()) = runtime
+            .block_on(async { tokio::join!(echo_round_trip(&address, &sent), echo(listener)) });
         assert_eq!(got, sent);
         assert!(took >= 2 * delay, "{took:?}");
     }
@@ -208,11 +208,11 @@ mod tests {
         // The benchmarks call this function from inside a runtime.
         let runtime = crate::http::runtime().unwrap();
         let _entered = runtime.enter();
-        let (addresses, relays) = wired(3, None).unwrap();
+        let (addresses, relays) = allocate_addresses(3, None).unwrap();
         assert_eq!(addresses.len(), 3);
         assert!(addresses.iter().all(|node| node.raft == node.listens));
         assert!(relays.is_none());
-        let (delayed, relays) = wired(3, Some(Duration::ZERO)).unwrap();
+        let (delayed, relays) = allocate_addresses(3, Some(Duration::ZERO)).unwrap();
         assert!(delayed.iter().all(|node| node.raft != node.listens));
         drop(relays);
     }

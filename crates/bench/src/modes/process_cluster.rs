@@ -1,7 +1,9 @@
 //! A three-process cluster that receives load over HTTP from one thread of this process.
 
-use super::cluster::{Asked, COUNTERS, Cluster, Counts, Measured, Start, grown};
-use super::work::tables;
+use super::cluster::{
+    COUNTERS, Cluster, ClusterSpec, Counts, LoadSpec, Measurement, counter_deltas,
+};
+use super::workload::tables;
 use crate::BenchError;
 use crate::http::load::{connections, load};
 use crate::http::nodes::{self, NODES, Nodes};
@@ -10,15 +12,15 @@ use std::path::Path;
 use tokio::runtime::Runtime;
 
 /// The cluster, and the runtime of its load generator.
-pub(super) struct Served {
+pub(super) struct ProcessCluster {
     runtime: Runtime,
     nodes: Nodes,
     env: Env,
 }
 
-impl Served {
+impl ProcessCluster {
     /// Starts the cluster and creates the tables.
-    pub(super) fn start(program: &Path, start: Start, env: &Env) -> Result<Self, BenchError> {
+    pub(super) fn start(program: &Path, start: ClusterSpec, env: &Env) -> Result<Self, BenchError> {
         let runtime = crate::http::runtime()?;
         let cluster = nodes::Cluster {
             program: program.to_owned(),
@@ -28,12 +30,12 @@ impl Served {
             sync_floor: start.sync_floor,
             delay: start.delay,
             flags: Vec::new(),
-            apart: false,
+            separate_cpus: false,
         };
         let nodes = runtime.block_on(async {
             let nodes = Nodes::start(cluster).await?;
             for sql in tables() {
-                nodes.settle(&sql).await?;
+                nodes.execute_with_retries(&sql).await?;
             }
             Ok::<_, BenchError>(nodes)
         });
@@ -44,20 +46,20 @@ impl Served {
         })
     }
 
-    async fn loaded(&self, asked: Asked) -> Result<Measured, BenchError> {
+    async fn run_slice(&self, spec: LoadSpec) -> Result<Measurement, BenchError> {
         let nodes = &self.nodes;
         let leader = nodes.leader().await?;
-        let mut clients = connections(nodes.http(leader), asked.clients).await?;
-        let form = |number, out: &mut Vec<u8>| asked.work.job(asked.first + number).http(out);
+        let mut clients = connections(nodes.http(leader), spec.clients).await?;
+        let form = |number, out: &mut Vec<u8>| spec.work.job(spec.first + number).http(out);
         let before = self.counts(leader).await?;
         let clock = &*self.env.clock;
-        let load = load(nodes, clock, &mut clients, asked.slice, &form).await?;
-        let counted = grown(&before, &self.counts(leader).await?);
+        let load = load(nodes, clock, &mut clients, spec.slice, &form).await?;
+        let counted = counter_deltas(&before, &self.counts(leader).await?);
         let led = nodes.leader().await? == leader;
         let cpu: Option<Vec<_>> = load.nodes.iter().copied().collect();
-        Ok(Measured {
+        Ok(Measurement {
             slice: load.slice,
-            steady: led && load.refused == 0,
+            stable: led && load.rejected == 0,
             cpu: cpu.map(|all| from_leader(leader, all)),
             counted,
             resident: nodes.resident().map(|all| from_leader(leader, all)),
@@ -79,9 +81,9 @@ fn from_leader<T>(leader: usize, mut all: Vec<T>) -> Vec<T> {
     all
 }
 
-impl Cluster for Served {
-    fn slice(&self, asked: Asked) -> Result<Measured, BenchError> {
-        self.runtime.block_on(self.loaded(asked))
+impl Cluster for ProcessCluster {
+    fn slice(&self, spec: LoadSpec) -> Result<Measurement, BenchError> {
+        self.runtime.block_on(self.run_slice(spec))
     }
 
     fn end(self: Box<Self>) -> Result<(), BenchError> {

@@ -1,11 +1,13 @@
 //! A three-node cluster inside this process, without HTTP. The clients are tasks on the same
 //! threads as the nodes, as in an application that embeds sqlrep.
 
-use super::cluster::{Asked, COUNTERS, Cluster, Counts, Gathers, Measured, Start, grown};
-use super::work::{Job, tables};
-use crate::http::nodes::{NODES, READY_MAX, late};
-use crate::slice::{Slice, Times};
-use crate::wiring::{Addresses, Relays, wired};
+use super::cluster::{
+    COUNTERS, Cluster, ClusterSpec, Counts, GroupCommit, LoadSpec, Measurement, counter_deltas,
+};
+use super::workload::{Job, tables};
+use crate::http::nodes::{NODES, READY_TIMEOUT, with_ready_timeout};
+use crate::network::{Addresses, Relays, allocate_addresses};
+use crate::slice::{Latencies, Slice};
 use crate::{BenchError, cpu};
 use futures_util::future::try_join_all;
 use sqlrep_core::{ReadBound, ReadLevel, Retry};
@@ -23,26 +25,30 @@ use tokio::runtime::Runtime;
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// The nodes, and the runtime that they share with the clients.
-pub(crate) struct Inside {
+pub(crate) struct EmbeddedCluster {
     runtime: Runtime,
     nodes: Vec<Node>,
     env: Env,
     _relays: Option<Relays>,
 }
 
-impl Inside {
+impl EmbeddedCluster {
     /// Starts the cluster and creates the tables.
-    pub(crate) fn start(start: &Start, env: &Env) -> Result<Self, BenchError> {
+    pub(crate) fn start(start: &ClusterSpec, env: &Env) -> Result<Self, BenchError> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()
             .map_err(BenchError::Runtime)?;
-        let (addresses, relays) = wired(NODES, start.delay)?;
+        let (addresses, relays) = allocate_addresses(NODES, start.delay)?;
         let nodes = runtime.block_on(async {
-            let nodes = Box::pin(started(start, &addresses)).await?;
+            let nodes = Box::pin(start_nodes(start, &addresses)).await?;
             let database = nodes[0].database();
             for sql in tables() {
-                late("the cluster to accept writes", settled(&*database, &sql)).await?;
+                with_ready_timeout(
+                    "the cluster to accept writes",
+                    execute_with_retries(&*database, &sql),
+                )
+                .await?;
             }
             Ok::<_, BenchError>(nodes)
         });
@@ -55,7 +61,7 @@ impl Inside {
     }
 
     async fn leader(&self) -> Result<usize, BenchError> {
-        let looking = async {
+        let polling = async {
             loop {
                 let leads = |node: &Node| node.admin().role() == Role::Leader;
                 if let Some(leader) = self.nodes.iter().position(leads) {
@@ -64,35 +70,35 @@ impl Inside {
                 tokio::time::sleep(PAUSE).await;
             }
         };
-        late("a leader", looking).await
+        with_ready_timeout("a leader", polling).await
     }
 
     /// Sends load to the leader while `read` runs on the leader in a separate thread.
-    pub(crate) fn beside<T: Send + 'static>(
+    pub(crate) fn slice_with_reader<T: Send + 'static>(
         &self,
-        asked: Asked,
+        spec: LoadSpec,
         read: impl FnOnce(&mut LocalReader) -> Result<T, BenchError> + Send + 'static,
-    ) -> Result<(Measured, T), BenchError> {
+    ) -> Result<(Measurement, T), BenchError> {
         self.runtime.block_on(async {
             let leader = self.leader().await?;
             let mut reader = self.nodes[leader].reader();
             let read = tokio::task::spawn_blocking(move || read(&mut reader));
-            let measured = self.loaded(asked).await?;
+            let measured = self.run_slice(spec).await?;
             let read = read.await.expect("the reader thread panicked")?;
             Ok((measured, read))
         })
     }
 
-    async fn loaded(&self, asked: Asked) -> Result<Measured, BenchError> {
+    async fn run_slice(&self, spec: LoadSpec) -> Result<Measurement, BenchError> {
         let leader = self.leader().await?;
         let (before, cpu_before) = (self.counts(leader), cpu::used());
-        let (slice, refused) = self.clients(leader, asked).await?;
+        let (slice, rejected) = self.clients(leader, spec).await?;
         let cpu = cpu::used().zip(cpu_before);
-        let counted = grown(&before, &self.counts(leader));
+        let counted = counter_deltas(&before, &self.counts(leader));
         let led = self.leader().await? == leader;
-        Ok(Measured {
+        Ok(Measurement {
             slice,
-            steady: led && refused == 0,
+            stable: led && rejected == 0,
             cpu: cpu.map(|(after, before)| vec![after.saturating_sub(before)]),
             counted,
             resident: memory::resident_of(std::process::id()).map(|bytes| vec![bytes]),
@@ -101,28 +107,28 @@ impl Inside {
 
     /// Keeps one request per client in flight for one slice. Also returns the number of rejected
     /// requests.
-    async fn clients(&self, leader: usize, asked: Asked) -> Result<(Slice, u64), BenchError> {
-        let (clock, next) = (&self.env.clock, Arc::new(AtomicU64::new(asked.first)));
+    async fn clients(&self, leader: usize, spec: LoadSpec) -> Result<(Slice, u64), BenchError> {
+        let (clock, next) = (&self.env.clock, Arc::new(AtomicU64::new(spec.first)));
         let began = clock.now();
-        let until = began.after(asked.slice);
-        let clients = (0..asked.clients).map(|_| {
+        let until = began.after(spec.slice);
+        let clients = (0..spec.clients).map(|_| {
             let (database, next) = (self.nodes[leader].database(), next.clone());
-            tokio::spawn(client(database, clock.clone(), until, asked, next))
+            tokio::spawn(client(database, clock.clone(), until, spec, next))
         });
         let ended = try_join_all(clients).await;
         let each: Result<Vec<(Vec<Duration>, u64)>, BenchError> =
             ended.expect("a client task panicked").into_iter().collect();
         let took = clock.now().since(began);
         let each = each?;
-        let refused = each.iter().map(|(_, refused)| refused).sum();
+        let rejected = each.iter().map(|(_, rejected)| rejected).sum();
         let mut times: Vec<Duration> = each.into_iter().flat_map(|(times, _)| times).collect();
         let slice = Slice {
             operations: f64::from(u32::try_from(times.len()).unwrap_or(u32::MAX)),
             took,
-            times: Times::of(&mut times),
+            times: Latencies::of(&mut times),
             cpu: None,
         };
-        Ok((slice, refused))
+        Ok((slice, rejected))
     }
 
     fn counts(&self, leader: usize) -> Counts {
@@ -136,13 +142,16 @@ impl Inside {
     }
 }
 
-async fn started(start: &Start, addresses: &[Addresses]) -> Result<Vec<Node>, BenchError> {
+async fn start_nodes(
+    start: &ClusterSpec,
+    addresses: &[Addresses],
+) -> Result<Vec<Node>, BenchError> {
     let mut nodes = Vec::new();
     for (at, own) in addresses.iter().enumerate() {
         let mut options = NodeOptions::new(start.folder.join(format!("node-{}", at + 1)));
         options.mode = Some(start.mode);
         options.sync_floor = start.sync_floor;
-        if start.gathers == Gathers::Nothing {
+        if start.group_commit == GroupCommit::Disabled {
             (options.gather_requests_max, options.in_flight_entries_max) = (1, 1);
         }
         options.raft_address.clone_from(&own.listens);
@@ -152,7 +161,7 @@ async fn started(start: &Start, addresses: &[Addresses]) -> Result<Vec<Node>, Be
         nodes.push(Box::pin(Node::start(options)).await?);
     }
     for node in &nodes {
-        Box::pin(node.ready(READY_MAX)).await?;
+        Box::pin(node.ready(READY_TIMEOUT)).await?;
     }
     Ok(nodes)
 }
@@ -163,25 +172,25 @@ async fn client(
     database: Arc<dyn Database>,
     clock: Arc<dyn Clock>,
     until: Moment,
-    asked: Asked,
+    spec: LoadSpec,
     next: Arc<AtomicU64>,
 ) -> Result<(Vec<Duration>, u64), BenchError> {
-    let (mut times, mut refused, mut before) = (Vec::new(), 0, clock.now());
+    let (mut times, mut rejected, mut before) = (Vec::new(), 0, clock.now());
     while before < until {
-        let job = asked.work.job(next.fetch_add(1, Ordering::Relaxed));
+        let job = spec.work.job(next.fetch_add(1, Ordering::Relaxed));
         let done = run(&*database, job).await;
         let now = clock.now();
         match done {
             Ok(()) => times.push(now.since(before)),
             Err(BenchError::Write(_) | BenchError::Query(_)) => {
-                refused += 1;
+                rejected += 1;
                 tokio::task::yield_now().await;
             }
             Err(error) => return Err(error),
         }
         before = now;
     }
-    Ok((times, refused))
+    Ok((times, rejected))
 }
 
 async fn run(database: &dyn Database, job: Job) -> Result<(), BenchError> {
@@ -193,15 +202,15 @@ async fn run(database: &dyn Database, job: Job) -> Result<(), BenchError> {
         bound: ReadBound::default(),
         run_max: None,
     };
-    let answer = database.query(job.request(), options).await?;
-    match answer.reply.outcomes.first() {
+    let response = database.query(job.request(), options).await?;
+    match response.reply.outcomes.first() {
         Some(Outcome::Rows(rows)) if rows.values.len() == 1 => Ok(()),
         other => Err(BenchError::Answer(format!("{other:?}"))),
     }
 }
 
 /// Executes idempotent SQL, retrying while the cluster rejects it with a retryable error.
-async fn settled(database: &dyn Database, sql: &str) -> Result<(), BenchError> {
+async fn execute_with_retries(database: &dyn Database, sql: &str) -> Result<(), BenchError> {
     loop {
         match write(database, Request::execute(sql)).await {
             Err(BenchError::Write(error)) if error.retry() == Retry::Safe => {
@@ -214,9 +223,9 @@ async fn settled(database: &dyn Database, sql: &str) -> Result<(), BenchError> {
 
 async fn write(database: &dyn Database, request: Request) -> Result<(), BenchError> {
     let statements = request.statements.len();
-    let answer = database.execute(request, WriteOptions::default()).await?;
+    let response = database.execute(request, WriteOptions::default()).await?;
     let written = |outcome: &&Outcome| matches!(outcome, Outcome::Written(_));
-    let outcomes = &answer.reply.outcomes;
+    let outcomes = &response.reply.outcomes;
     if outcomes.iter().filter(written).count() == statements {
         Ok(())
     } else {
@@ -224,9 +233,9 @@ async fn write(database: &dyn Database, request: Request) -> Result<(), BenchErr
     }
 }
 
-impl Cluster for Inside {
-    fn slice(&self, asked: Asked) -> Result<Measured, BenchError> {
-        self.runtime.block_on(self.loaded(asked))
+impl Cluster for EmbeddedCluster {
+    fn slice(&self, spec: LoadSpec) -> Result<Measurement, BenchError> {
+        self.runtime.block_on(self.run_slice(spec))
     }
 
     fn end(self: Box<Self>) -> Result<(), BenchError> {

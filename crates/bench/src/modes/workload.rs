@@ -14,10 +14,10 @@ use sqlrep_vfs::rusqlite::{Connection, ToSql, params_from_iter};
 pub(crate) const ROWS: u64 = 100_000;
 
 /// The constant half of each text.
-const STEADY: &str = "a row as benchmarks have them, half of it as always";
+const CONSTANT_TEXT: &str = "a row as benchmarks have them, half of it as always";
 
 /// Length of the random half of each text.
-const DRAWN: usize = 100 - STEADY.len();
+const RANDOM_LEN: usize = 100 - CONSTANT_TEXT.len();
 
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
@@ -28,7 +28,7 @@ pub(crate) const SELECT: &str = "SELECT b FROM u WHERE id = ?";
 
 /// A benchmark workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
+pub enum Workload {
     /// Appends one row to a table.
     Insert,
     /// Inserts one row with a random key into an indexed table.
@@ -43,7 +43,7 @@ pub enum Work {
     Mixed,
 }
 
-impl Work {
+impl Workload {
     /// All workloads, in report order.
     pub const ALL: [Self; 6] = [
         Self::Insert,
@@ -81,14 +81,14 @@ impl Work {
     }
 
     pub(crate) fn job(self, number: u64) -> Job {
-        let (drawn, id) = (mixed(number), 1 + mixed(!number) % ROWS);
+        let (random, id) = (mixed(number), 1 + mixed(!number) % ROWS);
         let one = |sql, values| vec![(sql, values)];
-        let text = || Value::Text(text(drawn));
+        let text = || Value::Text(text(random));
         let statements = match self {
             Self::Insert => one(INSERT, vec![text()]),
-            Self::Index => one(INSERT_INDEXED, vec![integer(drawn >> 1), text()]),
-            Self::Small => inserts(drawn, 10),
-            Self::Bulk => inserts(drawn, 1000),
+            Self::Index => one(INSERT_INDEXED, vec![integer(random >> 1), text()]),
+            Self::Small => inserts(random, 10),
+            Self::Bulk => inserts(random, 1000),
             Self::Mixed if !number.is_multiple_of(10) => one(SELECT, vec![integer(id)]),
             Self::Update | Self::Mixed => one(UPDATE, vec![text(), integer(id)]),
         };
@@ -96,8 +96,8 @@ impl Work {
     }
 }
 
-fn inserts(drawn: u64, count: u64) -> Vec<(&'static str, Vec<Value>)> {
-    let row = |at| (INSERT, vec![Value::Text(text(mixed(drawn ^ at)))]);
+fn inserts(random: u64, count: u64) -> Vec<(&'static str, Vec<Value>)> {
+    let row = |at| (INSERT, vec![Value::Text(text(mixed(random ^ at)))]);
     (0..count).map(row).collect()
 }
 
@@ -111,7 +111,7 @@ pub(crate) fn tables() -> [String; 5] {
         "CREATE TABLE IF NOT EXISTS u (id INTEGER PRIMARY KEY, b TEXT)".to_owned(),
         format!(
             "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n WHERE x < {ROWS}) \
-             INSERT OR IGNORE INTO u SELECT x, '{STEADY}' || substr(hex(randomblob(25)), 1, {DRAWN}) FROM n"
+             INSERT OR IGNORE INTO u SELECT x, '{CONSTANT_TEXT}' || substr(hex(randomblob(25)), 1, {RANDOM_LEN}) FROM n"
         ),
     ]
 }
@@ -124,15 +124,15 @@ fn mixed(number: u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-fn text(mut drawn: u64) -> String {
-    let mut text = String::with_capacity(STEADY.len() + DRAWN);
-    text.push_str(STEADY);
-    for at in 0..DRAWN {
+fn text(mut random: u64) -> String {
+    let mut text = String::with_capacity(CONSTANT_TEXT.len() + RANDOM_LEN);
+    text.push_str(CONSTANT_TEXT);
+    for at in 0..RANDOM_LEN {
         if at % 10 == 9 {
-            drawn = mixed(drawn);
+            random = mixed(random);
         }
         let letter =
-            usize::try_from(drawn >> (at % 10 * 6) & 63).expect("the index is less than 64");
+            usize::try_from(random >> (at % 10 * 6) & 63).expect("the index is less than 64");
         text.push(char::from(LETTERS[letter]));
     }
     text
@@ -244,7 +244,7 @@ mod tests {
         let texts: BTreeSet<String> = (0..1000).map(|number| text(mixed(number))).collect();
         assert_eq!(texts.len(), 1000);
         assert!(texts.iter().all(|text| text.len() == 100));
-        assert!((48..=52).contains(&DRAWN));
+        assert!((48..=52).contains(&RANDOM_LEN));
     }
 
     #[test]
@@ -253,7 +253,7 @@ mod tests {
         for sql in tables() {
             sqlite.execute_batch(&sql).unwrap();
         }
-        for work in Work::ALL {
+        for work in Workload::ALL {
             for number in 0..20 {
                 let job = work.job(number);
                 job.plain(&sqlite).unwrap();
@@ -279,7 +279,7 @@ mod tests {
 
     #[test]
     fn one_in_ten_mixed_jobs_writes() {
-        let writes = (0..1000).filter(|number| !Work::Mixed.job(*number).reads());
+        let writes = (0..1000).filter(|number| !Workload::Mixed.job(*number).reads());
         assert_eq!(writes.count(), 100);
     }
 }

@@ -50,11 +50,11 @@ mod tests {
             all.expect("Linux reports the processor count").get()
         };
         let before = count();
-        let told = on_half(Half::Nodes, || Command::new("nproc").output())
+        let stdout = on_half(Half::Nodes, || Command::new("nproc").output())
             .flatten()
             .expect("failed to run nproc");
-        let told = String::from_utf8(told.stdout).expect("nproc prints ASCII");
-        assert_eq!(told.trim(), before.div_ceil(2).to_string());
+        let stdout = String::from_utf8(stdout.stdout).expect("nproc prints ASCII");
+        assert_eq!(stdout.trim(), before.div_ceil(2).to_string());
         assert_eq!(on_half(Half::Load, count).unwrap(), (before / 2).max(1));
         assert_eq!(count(), before);
     }

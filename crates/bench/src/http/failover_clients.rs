@@ -2,7 +2,7 @@
 //! client whose request fails moves to the next node. At the end, every acknowledged row must
 //! exist.
 
-use super::client::{Connection, once, post};
+use super::client::{Connection, post, send_once};
 use super::nodes::Nodes;
 use super::writes;
 use crate::BenchError;
@@ -16,17 +16,17 @@ use std::time::Duration;
 const WRITES_BETWEEN: u64 = 200;
 
 /// Timeout for a response, after which a client moves to the next node.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Delay after a repeated failure, and the interval at which progress is polled.
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// Timeout for writes to resume.
-const RESUME_MAX: Duration = Duration::from_secs(60);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The progress of the clients so far.
 #[derive(Default)]
-pub(super) struct Told {
+pub(super) struct WriteProgress {
     pub(super) acknowledged: Cell<u64>,
     last: Cell<Moment>,
     /// The longest period in which no client received an acknowledgement.
@@ -37,7 +37,7 @@ pub(super) struct Told {
     stop: Cell<bool>,
 }
 
-impl Told {
+impl WriteProgress {
     fn acknowledge(&self, now: Moment) {
         let gap = now.since(self.last.replace(now));
         self.longest.set(self.longest.get().max(gap));
@@ -46,48 +46,51 @@ impl Told {
 }
 
 /// Runs `work` while `count` clients write to the nodes at `addresses`.
-pub(super) async fn written_beside<T>(
+pub(super) async fn with_concurrent_writes<T>(
     clock: &dyn Clock,
     addresses: &[String],
     count: usize,
-    told: &Told,
+    progress: &WriteProgress,
     work: impl Future<Output = T>,
 ) -> T {
-    let clients = (0..count).map(|client| write(clock, addresses, client, told));
+    let clients = (0..count).map(|client| write(clock, addresses, client, progress));
     let work = async {
         let done = work.await;
-        told.stop.set(true);
+        progress.stop.set(true);
         done
     };
     tokio::join!(join_all(clients), work).1
 }
 
 /// Runs one client until it is stopped.
-async fn write(clock: &dyn Clock, addresses: &[String], client: usize, told: &Told) {
+async fn write(clock: &dyn Clock, addresses: &[String], client: usize, progress: &WriteProgress) {
     let (mut at, mut connection, mut request) = (client, None, Vec::new());
-    let mut turned = false;
-    while !told.stop.get() {
+    let mut failed_over = false;
+    while !progress.stop.get() {
         request.clear();
-        writes::insert(told.next.replace(told.next.get() + 1), &mut request);
+        writes::insert(progress.next.replace(progress.next.get() + 1), &mut request);
         let address = &addresses[at % addresses.len()];
-        let asked = tokio::time::timeout(PATIENCE, ask(address, &mut connection, &request));
-        if matches!(asked.await, Ok(Ok(true))) {
-            told.acknowledge(clock.now());
-            turned = false;
+        let attempt = tokio::time::timeout(
+            CLIENT_TIMEOUT,
+            send_write(address, &mut connection, &request),
+        );
+        if matches!(attempt.await, Ok(Ok(true))) {
+            progress.acknowledge(clock.now());
+            failed_over = false;
             continue;
         }
         // Timeouts and error responses are treated alike: only acknowledgements count.
         (at, connection) = (at + 1, None);
-        if turned {
-            told.errors.set(told.errors.get() + 1);
+        if failed_over {
+            progress.errors.set(progress.errors.get() + 1);
             tokio::time::sleep(PAUSE).await;
         }
-        turned = true;
+        failed_over = true;
     }
 }
 
 /// Sends a write, connecting first if necessary. Returns whether the write was acknowledged.
-async fn ask(
+async fn send_write(
     address: &str,
     connection: &mut Option<Connection>,
     request: &[u8],
@@ -97,33 +100,36 @@ async fn ask(
         None => Connection::open(address).await?,
     };
     let open = connection.insert(open);
-    Ok(open.call(request).await?.is_done())
+    Ok(open.call(request).await?.is_success())
 }
 
 /// Waits until another [`WRITES_BETWEEN`] writes are acknowledged.
-pub(super) async fn resumed(told: &Told) -> Result<(), BenchError> {
-    let enough = told.acknowledged.get() + WRITES_BETWEEN;
+pub(super) async fn wait_for_writes(progress: &WriteProgress) -> Result<(), BenchError> {
+    let enough = progress.acknowledged.get() + WRITES_BETWEEN;
     let wait = async {
-        while told.acknowledged.get() < enough {
+        while progress.acknowledged.get() < enough {
             tokio::time::sleep(PAUSE).await;
         }
     };
-    let waited = tokio::time::timeout(RESUME_MAX, wait).await;
+    let waited = tokio::time::timeout(RESUME_TIMEOUT, wait).await;
     waited.map_err(|_| BenchError::Late {
         what: "writes to resume",
-        waited: RESUME_MAX,
+        waited: RESUME_TIMEOUT,
     })
 }
 
-pub(super) async fn nothing_lost(nodes: &Nodes, acknowledged: u64) -> Result<(), BenchError> {
+pub(super) async fn verify_no_lost_writes(
+    nodes: &Nodes,
+    acknowledged: u64,
+) -> Result<(), BenchError> {
     let mut request = Vec::new();
     let body = "[\"SELECT count(*) FROM t\"]";
     post(&mut request, "/db/query?level=linearizable", body);
     let address = nodes.http(nodes.leader().await?);
-    let (_, body) = once(address, &request).await?;
+    let (_, body) = send_once(address, &request).await?;
     let text = || BenchError::Answer(String::from_utf8_lossy(&body).into_owned());
-    let answer: Value = serde_json::from_slice(&body).map_err(|_| text())?;
-    let found = answer["results"][0]["values"][0][0]
+    let response: Value = serde_json::from_slice(&body).map_err(|_| text())?;
+    let found = response["results"][0]["values"][0][0]
         .as_u64()
         .ok_or_else(text)?;
     if found < acknowledged {
@@ -141,11 +147,11 @@ mod tests {
 
     #[test]
     fn gap_is_the_time_between_consecutive_acknowledgements() {
-        let told = Told::default();
+        let progress = WriteProgress::default();
         for ms in [10, 30, 35] {
-            told.acknowledge(Moment(Duration::from_millis(ms)));
+            progress.acknowledge(Moment(Duration::from_millis(ms)));
         }
-        assert_eq!(told.longest.get(), Duration::from_millis(20));
-        assert_eq!(told.acknowledged.get(), 3);
+        assert_eq!(progress.longest.get(), Duration::from_millis(20));
+        assert_eq!(progress.acknowledged.get(), 3);
     }
 }
