@@ -191,7 +191,8 @@ fn poll<T>(
     }
 }
 
-#[cfg(all(test, unix))]
+#[cfg(test)]
+#[cfg(unix)]
 mod tests {
     use super::*;
     use crate::{Signal, free_addresses};

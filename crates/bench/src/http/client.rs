@@ -41,7 +41,7 @@ impl Response<'_> {
         self.status == 200 && !self.body.windows(error.len()).any(|part| part == error)
     }
 
-    pub(crate) fn to_error(&self) -> BenchError {
+    pub(crate) fn to_error(self) -> BenchError {
         let body = String::from_utf8_lossy(self.body);
         let what = format!("{}: {body}", self.status);
         match self.status {
