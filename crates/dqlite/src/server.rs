@@ -6,26 +6,21 @@ use crate::failure::code;
 use crate::{Dqlite, response};
 use socket2::{SockRef, TcpKeepalive};
 use sqlrep_access::begins_tls;
+use sqlrep_service::{ClientProtocol, Listener, ShutdownSignal};
+use std::borrow::Cow;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{oneshot, watch};
-use tokio::task::{JoinError, JoinHandle, JoinSet};
-use tokio::time::{sleep, timeout};
-
-/// How long accepting pauses after the machine refused it, for want of file descriptors perhaps.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+use tokio::time::timeout;
 
 /// Clients keep connections for as long as they like. Those of clients that have vanished are found so.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 
 /// A running server. Dropping it cuts all connections.
 pub struct Server {
-    local_addr: SocketAddr,
-    stop: oneshot::Sender<Duration>,
-    accepting: JoinHandle<()>,
+    listener: Listener,
 }
 
 impl Server {
@@ -36,84 +31,52 @@ impl Server {
     /// Outside a runtime.
     #[must_use]
     pub fn start(listener: TcpListener, served: Dqlite) -> Self {
-        let local_addr = listener
-            .local_addr()
-            .expect("a listener is bound to an address");
-        let (stop, stopped) = oneshot::channel();
         Self {
-            local_addr,
-            stop,
-            accepting: tokio::spawn(accept(listener, Arc::new(served), stopped)),
+            listener: Listener::start(listener, Arc::new(served)),
         }
     }
 
     /// Where it listens.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
-        self.local_addr
+        self.listener.local_addr()
     }
 
     /// Stops accepting, lets requests end for so long, then cuts what is left. Open transactions are taken back.
     pub async fn stop(self, drain_max: Duration) {
-        let Self {
-            stop, accepting, ..
-        } = self;
-        if stop.send(drain_max).is_err() {
-            tracing::warn!("the server for dqlite's clients had ended before it was stopped");
-        }
-        if let Err(error) = accepting.await {
-            tracing::error!(%error, "the server for dqlite's clients failed");
-        }
+        self.listener.stop(drain_max).await;
     }
 }
 
-async fn accept(
-    listener: TcpListener,
-    served: Arc<Dqlite>,
-    mut stopped: oneshot::Receiver<Duration>,
-) {
-    let mut connections = JoinSet::new();
-    let (drain, draining) = watch::channel(());
-    let drain_max = loop {
-        tokio::select! {
-            told = &mut stopped => break told.unwrap_or(Duration::ZERO),
-            Some(ended) = connections.join_next() => report(ended),
-            incoming = listener.accept() => match incoming {
-                Ok((stream, _)) if connections.len() < served.options.connections_max => {
-                    connections.spawn(serve(stream, served.clone(), draining.clone()));
-                }
-                Ok((stream, _)) => refuse(&stream),
-                Err(error) => {
-                    tracing::warn!(%error, "a connection can't be accepted");
-                    sleep(ACCEPT_PAUSE).await;
-                }
-            },
-        }
-    };
-    drop((listener, drain));
-    let ended = async { while connections.join_next().await.is_some() {} };
-    if timeout(drain_max, ended).await.is_err() {
-        let left = connections.len();
-        tracing::info!(left, "stopped before these requests were answered");
-    }
-    connections.shutdown().await;
-}
+impl ClientProtocol for Dqlite {
+    const NAME: &'static str = "dqlite";
 
-fn report(ended: Result<(), JoinError>) {
-    if let Err(error) = ended {
-        tracing::error!(%error, "the task of a connection failed");
+    /// The dqlite port has no per-address limits.
+    type Permit = ();
+
+    fn connections_max(&self) -> usize {
+        self.options.connections_max
+    }
+
+    fn admit(&self, _: IpAddr) -> Option<()> {
+        Some(())
+    }
+
+    fn rejection(&self) -> Cow<'static, [u8]> {
+        response::failure(code::BUSY, "too many connections").into()
+    }
+
+    fn serve(
+        self: Arc<Self>,
+        stream: TcpStream,
+        (): (),
+        draining: ShutdownSignal,
+    ) -> impl Future<Output = ()> + Send + 'static {
+        serve(stream, self, draining)
     }
 }
 
-/// The answer fits an empty send buffer; if it doesn't go, the close tells as much.
-fn refuse(stream: &TcpStream) {
-    let full = response::failure(code::BUSY, "too many connections");
-    if stream.try_write(&full).is_err() {
-        tracing::debug!("a connection above the limit is closed without an answer");
-    }
-}
-
-async fn serve(stream: TcpStream, served: Arc<Dqlite>, mut draining: watch::Receiver<()>) {
+async fn serve(stream: TcpStream, served: Arc<Dqlite>, mut draining: ShutdownSignal) {
     let keepalive = TcpKeepalive::new()
         .with_time(KEEPALIVE)
         .with_interval(KEEPALIVE);
@@ -123,11 +86,7 @@ async fn serve(stream: TcpStream, served: Arc<Dqlite>, mut draining: watch::Rece
     if let Err(error) = tuned {
         tracing::debug!(%error, "a client's socket can't be tuned");
     }
-    let stopping = async {
-        // It only ever ends.
-        draining.changed().await.ok();
-    };
-    let ended = talk(stream, &served, stopping).await;
+    let ended = talk(stream, &served, draining.wait()).await;
     if let Err(error) = ended {
         tracing::debug!(%error, "a connection ended");
     }

@@ -18,33 +18,25 @@ use crate::{Api, Options};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use sqlrep_service::Metric;
+use sqlrep_service::{ClientProtocol, Listener, Metric, ShutdownSignal};
+use std::borrow::Cow;
 use std::convert::Infallible;
-use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{oneshot, watch};
-use tokio::task::{JoinError, JoinHandle, JoinSet};
-use tokio::time::{sleep, timeout};
 
 /// Bytes of a request's head, and of what is read ahead.
 pub const HEAD_BYTES_MAX: usize = 64 << 10;
-
-/// How long accepting pauses after the machine refused it, for want of file descriptors perhaps.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: text/plain; charset=utf-8\r\nRetry-After: 1\r\n\
 X-Sqlrep-Outcome: refused\r\nContent-Length: 21\r\nConnection: close\r\n\r\ntoo many connections\n";
 
 /// A running server. Dropping it cuts all connections.
 pub struct Server {
-    local_addr: SocketAddr,
+    listener: Listener,
     front: Arc<Front>,
-    stop: oneshot::Sender<Duration>,
-    accepting: JoinHandle<()>,
 }
 
 impl Server {
@@ -70,22 +62,19 @@ impl Server {
         let local_addr = listener
             .local_addr()
             .expect("a listener is bound to an address");
-        let (stop, stopped) = oneshot::channel();
         let mut front = Front::new(api, local_addr);
         front.browsers = BrowserPolicy::new(&front.api.options, local_addr, hosts);
         let front = Arc::new(front);
         Self {
-            local_addr,
-            front: front.clone(),
-            stop,
-            accepting: tokio::spawn(accept(listener, front, stopped)),
+            listener: Listener::start(listener, front.clone()),
+            front,
         }
     }
 
     /// Where it listens.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
-        self.local_addr
+        self.listener.local_addr()
     }
 
     /// What `/metrics` tells.
@@ -102,88 +91,44 @@ impl Server {
     /// Stops accepting, lets requests end for so long, then cuts what is left. A write that is cut is ambiguous
     /// for its client, like any lost answer.
     pub async fn stop(self, drain_max: Duration) {
-        let Self {
-            stop, accepting, ..
-        } = self;
-        if stop.send(drain_max).is_err() {
-            tracing::warn!("the HTTP server had ended before it was stopped");
-        }
-        if let Err(error) = accepting.await {
-            tracing::error!(%error, "the HTTP server failed");
-        }
+        self.listener.stop(drain_max).await;
     }
 }
 
-async fn accept(
-    listener: TcpListener,
-    front: Arc<Front>,
-    mut stopped: oneshot::Receiver<Duration>,
-) {
-    let mut connections = JoinSet::new();
-    let (drain, draining) = watch::channel(());
-    let drain_max = loop {
-        tokio::select! {
-            told = &mut stopped => break told.unwrap_or(Duration::ZERO),
-            Some(ended) = connections.join_next() => report(ended),
-            incoming = listener.accept() => match incoming {
-                Ok((stream, from)) => {
-                    while let Some(ended) = connections.try_join_next() {
-                        report(ended);
-                    }
-                    let has_room = connections.len() < front.api.options.connections_max;
-                    let visit = has_room.then(|| front.callers.enter(from.ip())).flatten();
-                    match visit {
-                        Some(visit) => {
-                            connections.spawn(serve(stream, visit, front.clone(), draining.clone()));
-                        }
-                        None => refuse(&stream),
-                    }
-                }
-                Err(error) => pause(&error).await,
-            },
-        }
-    };
-    drop((listener, drain));
-    let ended = async { while connections.join_next().await.is_some() {} };
-    if timeout(drain_max, ended).await.is_err() {
-        tracing::info!(
-            left = connections.len(),
-            "stopped before these requests were answered"
-        );
-    }
-    connections.shutdown().await;
-}
+impl ClientProtocol for Front {
+    const NAME: &'static str = "HTTP";
 
-fn report(ended: Result<(), JoinError>) {
-    if let Err(error) = ended {
-        tracing::error!(%error, "the task of a connection failed");
+    type Permit = Visit;
+
+    fn connections_max(&self) -> usize {
+        self.api.options.connections_max
+    }
+
+    fn admit(&self, address: IpAddr) -> Option<Visit> {
+        self.callers.enter(address)
+    }
+
+    fn rejection(&self) -> Cow<'static, [u8]> {
+        FULL.into()
+    }
+
+    fn serve(
+        self: Arc<Self>,
+        stream: TcpStream,
+        visit: Visit,
+        draining: ShutdownSignal,
+    ) -> impl Future<Output = ()> + Send + 'static {
+        serve(stream, visit, self, draining)
     }
 }
 
-async fn pause(error: &io::Error) {
-    tracing::warn!(%error, "a connection can't be accepted");
-    sleep(ACCEPT_PAUSE).await;
-}
-
-/// The answer fits an empty send buffer; if it doesn't go, the close tells as much.
-fn refuse(stream: &TcpStream) {
-    if stream.try_write(FULL).is_err() {
-        tracing::debug!("a connection above the limit is closed without an answer");
-    }
-}
-
-async fn serve(
-    stream: TcpStream,
-    visit: Visit,
-    front: Arc<Front>,
-    mut draining: watch::Receiver<()>,
-) {
+async fn serve(stream: TcpStream, visit: Visit, front: Arc<Front>, mut draining: ShutdownSignal) {
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "answers may be delayed by Nagle's algorithm");
     }
     let opened = tokio::select! {
         opened = secured::open(stream, &front.api.options) => opened,
-        _ = draining.changed() => None,
+        () = draining.wait() => None,
     };
     match opened {
         Some(Opened::Plain(stream)) => answer(stream, visit, front, draining).await,
@@ -197,7 +142,7 @@ async fn answer(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     visit: Visit,
     front: Arc<Front>,
-    mut draining: watch::Receiver<()>,
+    mut draining: ShutdownSignal,
 ) {
     let io = TokioIo::new(Stall::new(stream, front.api.options.write_timeout));
     let builder = builder(&front.api.options);
@@ -214,7 +159,7 @@ async fn answer(
     let mut connection = std::pin::pin!(builder.serve_connection(io, service).with_upgrades());
     let ended = tokio::select! {
         ended = eagerly(connection.as_mut()) => ended,
-        _ = draining.changed() => {
+        () = draining.wait() => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }

@@ -13,8 +13,8 @@ use hyper::{HeaderMap, Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use sqlrep_access::Credentials;
 use sqlrep_hrana::{Answer, Door, Rights, accept_key, subprotocol};
+use sqlrep_service::ShutdownSignal;
 use std::sync::{Mutex, PoisonError};
-use tokio::sync::watch;
 
 /// A connection that becomes a WebSocket behind its last answer.
 #[derive(Default)]
@@ -72,20 +72,17 @@ impl Upgrade {
     }
 
     /// Talks on, if the connection has become a WebSocket, until the client or the server ends it.
-    pub(crate) async fn talk(&self, front: &Front, mut draining: watch::Receiver<()>) {
+    pub(crate) async fn talk(&self, front: &Front, mut draining: ShutdownSignal) {
         let upgrade = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(upgrade) = upgrade else {
             return;
         };
         match upgrade.await {
             Ok(socket) => {
-                let stopping = async move {
-                    // It never changes: it ends.
-                    draining.changed().await.ok();
-                };
-                let talk = front
-                    .hrana
-                    .converse(TokioIo::new(socket), &front.admission, stopping);
+                let talk =
+                    front
+                        .hrana
+                        .converse(TokioIo::new(socket), &front.admission, draining.wait());
                 talk.await;
             }
             Err(error) => tracing::debug!(%error, "a connection didn't become a WebSocket"),

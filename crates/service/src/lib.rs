@@ -15,7 +15,10 @@ mod admin;
 mod backup;
 mod database;
 mod files;
+mod listener;
 mod metrics;
+#[cfg(feature = "mock")]
+pub mod mock;
 mod session;
 
 pub use admin::{
@@ -25,6 +28,7 @@ pub use admin::{
 pub use backup::{AutoBackupStatus, BackupStatus};
 pub use database::{Answer, Database, Executed, QueryOptions, WriteOptions};
 pub use files::{Backup, BackupFormat, BackupOptions, FileError, LoadOptions, Loaded, Pieces};
+pub use listener::{ClientProtocol, Listener, ShutdownSignal};
 pub use metrics::{METRICS, Measured, Metric, RENAMED_METRICS, metric_help};
 pub use session::{
     CALLS_BYTES_MAX, CallNumber, CommitName, Committed, End, FoundCommit, NoSessionId,
