@@ -2,8 +2,7 @@
 //!
 //! Nodes trust each other: what a follower passes on isn't asked for again at the leader.
 
-use crate::front::{Call, Route};
-use hyper::Method;
+use crate::front::Call;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use sqlrep_access::{Admitted, Credentials, Permission, Users};
 use sqlrep_hrana::Rights;
@@ -16,34 +15,6 @@ pub(crate) struct Admission {
     users: Option<Arc<Users>>,
     /// Whether it was told that credentials are of no use here.
     told: AtomicBool,
-}
-
-/// What somebody needs who calls `route`. A session reads and writes.
-fn needs(route: Route, method: &Method) -> &'static [Permission] {
-    match route {
-        Route::Execute => &[Permission::Execute],
-        Route::Query | Route::Sql => &[Permission::Query],
-        // Who may only read may use libSQL's protocol for that: see `rights`.
-        Route::Hrana => &[Permission::Query],
-        Route::Request | Route::Sessions => &[Permission::Query, Permission::Execute],
-        Route::Backup => &[Permission::Backup],
-        Route::Load | Route::Boot => &[Permission::Load],
-        Route::Remove => &[Permission::Remove],
-        Route::Leader | Route::Promote | Route::Demote => &[Permission::LeaderOps],
-        Route::Settings if method == Method::POST => &[Permission::LeaderOps],
-        Route::Ready => &[Permission::Ready],
-        Route::Snapshot | Route::Reap => &[Permission::Snapshot],
-        Route::Console => &[Permission::Ui],
-        Route::Way(_) => &[],
-        Route::Status
-        | Route::Nodes
-        | Route::Metrics
-        | Route::Check
-        | Route::Settings
-        | Route::Licenses
-        | Route::Vars
-        | Route::NotBuilt(_) => &[Permission::Status],
-    }
 }
 
 impl Admission {
@@ -59,7 +30,12 @@ impl Admission {
         self.users.is_some()
     }
 
-    pub(crate) async fn admits(&self, call: &Call<'_>, route: Route, before: &Admitted) -> bool {
+    pub(crate) async fn admits(
+        &self,
+        call: &Call<'_>,
+        needs: &'static [Permission],
+        before: &Admitted,
+    ) -> bool {
         let header = call.headers.get(AUTHORIZATION);
         let Some(users) = &self.users else {
             if header.is_some() && !self.told.swap(true, Ordering::Relaxed) {
@@ -70,9 +46,7 @@ impl Admission {
             return true;
         };
         let header = header.map(HeaderValue::as_bytes).unwrap_or_default();
-        before
-            .allows(users, header, needs(route, call.method))
-            .await
+        before.allows(users, header, needs).await
     }
 
     /// What somebody may do through libSQL's protocol; none for one who may not even read.

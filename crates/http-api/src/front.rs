@@ -4,18 +4,16 @@ use crate::admission::Admission;
 use crate::browser::BrowserPolicy;
 use crate::callers::{Callers, Visit};
 use crate::options::{API_VERSION, RELEASE};
-use crate::outcome::{Refusal, Response, empty, plain, refused};
+use crate::outcome::{Refusal, Response, empty, refused};
 use crate::params::Params;
-use crate::queue::{self, Queue};
-use crate::{
-    Api, body, check, console, data, files, hrana, members, metrics, rewritten, sessions, settings,
-    status, upkeep, vars,
-};
+use crate::queue::Queue;
+use crate::routes::Route;
+use crate::{Api, hrana, metrics};
 use bytes::Bytes;
 use hyper::body::Body;
 use hyper::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
-    ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE, EXPECT, HeaderName, HeaderValue, WWW_AUTHENTICATE,
+    ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUTHENTICATE,
 };
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use sqlrep_env::Room;
@@ -39,105 +37,6 @@ const ALLOWED_WITH_USERS: &str = "Content-Type, Idempotency-Key, Idempotency-Ind
 
 /// The realm is rqlite's: browsers keep passwords by it.
 const ASKS: &str = "Basic realm=\"rqlite\"";
-
-/// What is built into the program, and under which licences; `cargo xtask licences` writes it.
-const LICENSES: &str = include_str!("../licenses.txt");
-
-/// An endpoint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Route {
-    Execute,
-    Query,
-    Request,
-    Backup,
-    Load,
-    Boot,
-    Sessions,
-    /// libSQL's protocol.
-    Hrana,
-    Status,
-    Nodes,
-    Leader,
-    Remove,
-    Promote,
-    Demote,
-    Ready,
-    Metrics,
-    Check,
-    Settings,
-    Sql,
-    Snapshot,
-    Reap,
-    Licenses,
-    Vars,
-    /// `/` and `/console`, which lead to the page.
-    Way(StatusCode),
-    Console,
-    /// One of rqlite's that this release hasn't.
-    NotBuilt(&'static str),
-}
-
-/// Paths that match by their begin.
-const PREFIXES: [(&str, Route); 13] = [
-    ("/console/", Route::Console),
-    ("/db/execute", Route::Execute),
-    ("/db/query", Route::Query),
-    ("/db/request", Route::Request),
-    ("/db/backup", Route::Backup),
-    ("/db/load", Route::Load),
-    ("/db/sql", Route::Sql),
-    (sessions::PATH, Route::Sessions),
-    ("/remove", Route::Remove),
-    ("/status", Route::Status),
-    ("/nodes", Route::Nodes),
-    ("/readyz", Route::Ready),
-    ("/debug/pprof", Route::NotBuilt("/debug/pprof")),
-];
-
-/// Paths that match as a whole.
-const EXACT: [(&str, Route); 13] = [
-    ("/", Route::Way(StatusCode::FOUND)),
-    ("/console", Route::Way(StatusCode::MOVED_PERMANENTLY)),
-    ("/leader", Route::Leader),
-    ("/metrics", Route::Metrics),
-    ("/v1/check", Route::Check),
-    ("/boot", Route::Boot),
-    ("/promote", Route::Promote),
-    ("/demote", Route::Demote),
-    ("/settings", Route::Settings),
-    ("/snapshot", Route::Snapshot),
-    ("/reap", Route::Reap),
-    ("/licenses", Route::Licenses),
-    ("/debug/vars", Route::Vars),
-];
-
-impl Route {
-    fn of(path: &str) -> Option<Self> {
-        let begins = PREFIXES.iter().find(|(begin, _)| path.starts_with(begin));
-        let equals = || EXACT.iter().find(|(whole, _)| path == *whole);
-        let hrana = || sqlrep_hrana::PATHS.contains(&path).then_some(Self::Hrana);
-        begins
-            .or_else(equals)
-            .map(|(_, route)| *route)
-            .or_else(hrana)
-    }
-
-    fn allows(self, method: &Method) -> bool {
-        match self {
-            Self::Promote | Self::Demote | Self::Snapshot | Self::Reap => method == Method::POST,
-            Self::Execute | Self::Request | Self::Load | Self::Boot => method == Method::POST,
-            Self::Sessions => method == Method::POST || method == Method::DELETE,
-            Self::Query | Self::Sql | Self::Leader | Self::Settings | Self::Hrana => {
-                method == Method::GET || method == Method::POST
-            }
-            Self::Remove => method == Method::DELETE,
-            Self::Status | Self::Nodes | Self::Ready | Self::Metrics => method == Method::GET,
-            Self::Check | Self::Backup | Self::Licenses => method == Method::GET,
-            Self::Console => method == Method::GET || method == Method::HEAD,
-            Self::Way(_) | Self::Vars | Self::NotBuilt(_) => true,
-        }
-    }
-}
 
 /// A request but for its body.
 pub(crate) struct Call<'a> {
@@ -249,61 +148,16 @@ impl Front {
         if !visit.may_ask() {
             return Err(Refusal::TooMany);
         }
-        let route = Route::of(call.path).ok_or(Refusal::NoSuchPath)?;
-        if route == Route::Hrana {
-            return Ok(Box::pin(hrana::answer(self, call, body, visit)).await);
-        }
-        if !self.admission.admits(call, route, &visit.admitted).await {
+        let route = Route::find(call.path).ok_or(Refusal::NoSuchPath)?;
+        if let Some(needs) = route.permissions(call.method)
+            && !self.admission.admits(call, needs, &visit.admitted).await
+        {
             return Err(Refusal::Unauthorized);
         }
-        if !route.allows(call.method) {
+        if !route.accepts(call.method) {
             return Err(Refusal::MethodNotAllowed);
         }
-        if let Route::NotBuilt(name) = route {
-            return Err(Refusal::NotBuilt(name));
-        }
-        if matches!(route, Route::Load | Route::Boot) {
-            return files::load(self, call, body, route == Route::Boot).await;
-        }
-        let mut share = self.bodies.share_within(&visit.bodies);
-        let body = if call.method == Method::GET {
-            Bytes::new()
-        } else {
-            let asks = call.headers.contains_key(EXPECT);
-            body::read(body, &self.api.options, &mut share, asks).await?
-        };
-        match route {
-            Route::Execute if call.params.has("queue") => {
-                queue::accept(self, call, &body, share).await
-            }
-            Route::Execute => data::execute(self, call, &body).await,
-            Route::Query => data::query(self, call, &body).await,
-            Route::Request => data::request(self, call, &body).await,
-            Route::Sessions => sessions::answer(self, call, &body).await,
-            Route::Status => Ok(status::answer(self, call)),
-            Route::Nodes => members::nodes(self, call).await,
-            Route::Leader if call.method == Method::GET => members::leader(self, call).await,
-            Route::Leader => members::step_down(self, call, &body).await,
-            Route::Remove => members::remove(self, call, &body).await,
-            Route::Promote => members::vote(self, call, &body, true).await,
-            Route::Demote => members::vote(self, call, &body, false).await,
-            Route::Ready => members::ready(self, call).await,
-            Route::Check => check::answer(self, call).await,
-            Route::Way(status) => Ok(console::way(status)),
-            Route::Console => console::answer(call),
-            Route::Sql => rewritten::answer(self, call, &body).await,
-            Route::Snapshot => upkeep::snapshot(self).await,
-            Route::Reap => upkeep::reap(self, call).await,
-            Route::Licenses => Ok(plain(StatusCode::OK, LICENSES.to_owned())),
-            Route::Vars => Ok(vars::answer(self, call)),
-            Route::Settings => settings::answer(self, call, &body).await,
-            Route::Backup => files::backup(self, call).await,
-            Route::Load | Route::Boot | Route::Hrana => {
-                unreachable!("they take their bodies by themselves")
-            }
-            Route::Metrics => Ok(metrics::answer(&self.measured())),
-            Route::NotBuilt(name) => Err(Refusal::NotBuilt(name)),
-        }
+        route.handle(self, call, body, visit).await
     }
 
     pub(crate) fn measured(&self) -> Vec<Metric> {

@@ -49,6 +49,7 @@ mod parse;
 mod queue;
 mod render;
 mod rewritten;
+mod routes;
 mod secured;
 mod server;
 mod sessions;
