@@ -1,6 +1,6 @@
 //! The whole protocol over a database that is one SQLite connection: JSON in, JSON out.
 
+mod fixture;
 mod http;
-mod mock;
 mod socket;
 mod transactions;

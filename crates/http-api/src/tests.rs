@@ -2,10 +2,10 @@
 
 mod admission;
 mod browser;
+mod fixture;
 mod hrana;
 mod keys;
 mod limits;
-mod mock;
 mod outcomes;
 mod parameters;
 mod queue;

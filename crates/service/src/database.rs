@@ -7,7 +7,7 @@ use sqlrep_sql::{Outcome, Reply, Request};
 use std::time::Duration;
 
 /// How a write is to be treated.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct WriteOptions {
     /// How long the caller waits. None: 30 s. A request still unproposed then is certainly not done.
     pub wait_max: Option<Duration>,
@@ -16,7 +16,7 @@ pub struct WriteOptions {
 }
 
 /// How a read is to be treated.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct QueryOptions {
     /// How fresh the answer has to be.
     pub level: ReadLevel,

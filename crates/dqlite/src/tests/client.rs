@@ -1,9 +1,10 @@
 //! A client that speaks bytes.
 
-use super::mock::Mock;
 use crate::wire::{HEAD_BYTES, Head, Writer};
 use crate::{Dqlite, Options};
+use sqlrep_core::NodeId;
 use sqlrep_env::Env;
+use sqlrep_service::mock::Mock;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
@@ -11,6 +12,22 @@ pub(super) struct Client(pub(super) DuplexStream);
 
 /// A number and a text of an answer, as most of them have.
 pub(super) type Told = (u8, u64, String);
+
+/// Returns a mock leader whose only peer is a read replica. Both nodes have a dqlite port.
+pub(super) fn mock_leader() -> Arc<Mock> {
+    mock_with_addresses(&[(1, "a:1"), (2, "b:2")])
+}
+
+/// Like [`mock_leader`], with the dqlite address of each node that has one.
+pub(super) fn mock_with_addresses(addresses: &[(u64, &str)]) -> Arc<Mock> {
+    let mut mock = Mock::with_sqlite();
+    mock.status_mut().members[1].voter = false;
+    for (node, address) in addresses {
+        let node = NodeId::new(*node).unwrap();
+        mock.dqlite_addresses.insert(node, (*address).to_owned());
+    }
+    Arc::new(mock)
+}
 
 pub(super) fn served(mock: &Arc<Mock>, options: Options) -> Arc<Dqlite> {
     let entropy = Env::inline(1).entropy;

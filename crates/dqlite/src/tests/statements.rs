@@ -1,7 +1,6 @@
 //! Statements outside of transactions, and what the protocol has around them.
 
-use super::client::{Client, served, told, word};
-use super::mock::Mock;
+use super::client::{Client, mock_leader, mock_with_addresses, served, told, word};
 use crate::Options;
 use tokio::io::AsyncReadExt;
 
@@ -11,7 +10,7 @@ fn failure(code: u64, text: &str) -> (u8, u64, String) {
 
 #[tokio::test]
 async fn statements_answer_with_counts_or_rows() {
-    let mut client = Client::open(&Mock::new()).await;
+    let mut client = Client::open(&mock_leader()).await;
     let made = client
         .exec("CREATE TABLE t (a INTEGER PRIMARY KEY, b BOOLEAN)")
         .await;
@@ -33,7 +32,7 @@ async fn statements_answer_with_counts_or_rows() {
 
 #[tokio::test]
 async fn errors_have_the_codes_and_texts_that_clients_know() {
-    let mut client = Client::open(&Mock::new()).await;
+    let mut client = Client::open(&mock_leader()).await;
     client.exec("CREATE TABLE t (a UNIQUE)").await;
     client.exec("INSERT INTO t VALUES (1)").await;
     for (sql, code, text) in [
@@ -70,7 +69,7 @@ async fn errors_have_the_codes_and_texts_that_clients_know() {
 
 #[tokio::test]
 async fn a_prepared_statement_runs_with_values_and_is_finalized() {
-    let mut client = Client::open(&Mock::new()).await;
+    let mut client = Client::open(&mock_leader()).await;
     client.exec("CREATE TABLE t (a, b)").await;
     let prepared = client.ask(4, |body| {
         body.word(0);
@@ -107,7 +106,7 @@ async fn a_prepared_statement_runs_with_values_and_is_finalized() {
 
 #[tokio::test]
 async fn a_client_that_has_enough_gets_no_further_parts() {
-    let mut client = Client::open(&Mock::new()).await;
+    let mut client = Client::open(&mock_leader()).await;
     let many = "WITH RECURSIVE n(a) AS (SELECT 1 UNION ALL SELECT a + 1 FROM n LIMIT 100000) SELECT a FROM n";
     let first = client.query(many).await;
     assert_eq!(first.last(), Some(&0xee));
@@ -129,7 +128,7 @@ async fn a_message_beyond_the_limit_is_refused_before_it_comes() {
         message_bytes_max: 1 << 10,
         ..Options::default()
     };
-    let mut client = Client::new(&served(&Mock::new(), options)).await;
+    let mut client = Client::new(&served(&mock_leader(), options)).await;
     client.send(&[0xff, 0xff, 0xff, 0xff, 8, 0, 0, 0]).await;
     let refused = told(&client.receive().await);
     assert_eq!(refused.1, 18);
@@ -139,7 +138,7 @@ async fn a_message_beyond_the_limit_is_refused_before_it_comes() {
 
 #[tokio::test]
 async fn another_protocol_is_told_so() {
-    let served = served(&Mock::new(), Options::default());
+    let served = served(&mock_leader(), Options::default());
     let told = told(&Client::saying(&served, *b"GET / HT").await.receive().await);
     assert_eq!(told.1, 1005);
     assert!(told.2.contains("isn't dqlite's protocol"), "{told:?}");
@@ -147,7 +146,7 @@ async fn another_protocol_is_told_so() {
 
 #[tokio::test]
 async fn a_follower_names_the_leader_and_serves_no_statement() {
-    let mock = Mock::new();
+    let mock = mock_leader();
     let served = served(&mock, Options::default());
     let mut client = Client::new(&served).await;
     assert_eq!(
@@ -169,7 +168,7 @@ async fn a_follower_names_the_leader_and_serves_no_statement() {
         [words[0], words[1], words[3], words[4], words[6]],
         [2, 1, 0, 2, 1]
     );
-    *mock.leader.lock().unwrap() = 0;
+    mock.set_leader(None);
     assert_eq!(
         told(&client.ask(0, |body| body.word(0)).await),
         (1, 0, String::new())
@@ -178,9 +177,8 @@ async fn a_follower_names_the_leader_and_serves_no_statement() {
 
 #[tokio::test]
 async fn a_follower_stands_in_for_a_leader_without_such_a_port() {
-    let mock = Mock::new();
-    *mock.leader.lock().unwrap() = 2;
-    *mock.other.lock().unwrap() = None;
+    let mock = mock_with_addresses(&[(1, "a:1")]);
+    mock.set_leader(Some(2));
     let mut client = Client::open(&mock).await;
     assert_eq!(
         told(&client.ask(0, |body| body.word(0)).await),

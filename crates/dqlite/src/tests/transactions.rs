@@ -1,7 +1,6 @@
 //! BEGIN, what stands behind it, and how it ends.
 
-use super::client::{Client, word};
-use super::mock::Mock;
+use super::client::{Client, mock_leader, word};
 use sqlrep_core::WriteError;
 use sqlrep_service::End;
 
@@ -12,7 +11,7 @@ async fn count(client: &mut Client) -> u64 {
 
 #[tokio::test]
 async fn a_transaction_is_all_or_nothing() {
-    let mut client = Client::open(&Mock::new()).await;
+    let mut client = Client::open(&mock_leader()).await;
     client.exec("CREATE TABLE t (a)").await;
     for (end, rows) in [("ROLLBACK", 0), ("COMMIT", 1)] {
         for sql in ["BEGIN", "INSERT INTO t VALUES (1)", end] {
@@ -24,11 +23,11 @@ async fn a_transaction_is_all_or_nothing() {
 
 #[tokio::test]
 async fn one_that_timed_out_fails_all_until_its_client_ends_it() {
-    let mock = Mock::new();
+    let mock = mock_leader();
     let mut client = Client::open(&mock).await;
     client.exec("CREATE TABLE t (a)").await;
     client.exec("BEGIN").await;
-    mock.end(End::Idle);
+    mock.sqlite().abort(End::Idle);
     for _ in 0..2 {
         let refused = client.exec("INSERT INTO t VALUES (1)").await;
         assert_eq!((refused.0, refused.1), (0, 516));
@@ -40,7 +39,7 @@ async fn one_that_timed_out_fails_all_until_its_client_ends_it() {
 
 #[tokio::test]
 async fn a_commit_tells_a_conflict_from_an_unknown_outcome() {
-    let mock = Mock::new();
+    let mock = mock_leader();
     let mut client = Client::open(&mock).await;
     let cause = "lost".to_owned();
     for (error, code) in [
@@ -48,7 +47,7 @@ async fn a_commit_tells_a_conflict_from_an_unknown_outcome() {
         (WriteError::Unknown { cause }, 10_506),
     ] {
         client.exec("BEGIN").await;
-        *mock.refuses.lock().unwrap() = Some(error);
+        mock.sqlite().commit_error = Some(error);
         // Clients send it again, and nothing may look like success then.
         for _ in 0..3 {
             assert_eq!(client.exec("COMMIT").await.1, code);
@@ -59,26 +58,26 @@ async fn a_commit_tells_a_conflict_from_an_unknown_outcome() {
 
 #[tokio::test]
 async fn a_lost_leadership_ends_what_was_open() {
-    let mock = Mock::new();
+    let mock = mock_leader();
     let mut client = Client::open(&mock).await;
     client.exec("CREATE TABLE t (a)").await;
     client.exec("BEGIN").await;
-    *mock.leader.lock().unwrap() = 2;
+    mock.set_leader(Some(2));
     assert_eq!(client.exec("INSERT INTO t VALUES (1)").await.1, 10_250);
-    assert!(!mock.is_busy());
-    *mock.leader.lock().unwrap() = 1;
+    assert!(!mock.sqlite().in_transaction());
+    mock.set_leader(Some(1));
     let slipped = client.exec("INSERT INTO t VALUES (1)").await;
     assert_eq!(slipped, (0, 12, "no database opened".to_owned()));
 }
 
 #[tokio::test]
 async fn a_client_that_goes_takes_its_transaction_along() {
-    let mock = Mock::new();
+    let mock = mock_leader();
     let mut client = Client::open(&mock).await;
     client.exec("BEGIN").await;
-    assert!(mock.is_busy());
+    assert!(mock.sqlite().in_transaction());
     drop(client);
-    while mock.is_busy() {
+    while mock.sqlite().in_transaction() {
         tokio::task::yield_now().await;
     }
 }

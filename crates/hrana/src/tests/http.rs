@@ -1,10 +1,11 @@
 //! What clients send and what they get, byte by byte where they look at bytes.
 
-use super::mock::{Asked, Mock, post, post_as};
+use super::fixture::{mock_node, post, post_as, serve};
 use crate::Rights;
 use serde_json::{Value, json};
 use sqlrep_core::{ClusterId, LogIndex, ReadLevel};
-use sqlrep_service::Role;
+use sqlrep_service::mock::{Call, Mock};
+use sqlrep_service::{Role, WriteOptions};
 
 fn execute(sql: &str, args: &Value) -> Value {
     json!({"type": "execute", "stmt": {"sql": sql, "args": args}})
@@ -14,7 +15,7 @@ fn execute(sql: &str, args: &Value) -> Value {
 async fn once(mock: &std::sync::Arc<Mock>, mut requests: Vec<Value>) -> Value {
     requests.push(json!({"type": "close"}));
     let (status, answer) = post(
-        &mock.served(),
+        &serve(mock),
         "/v2/pipeline",
         &json!({ "requests": requests }),
     )
@@ -25,7 +26,7 @@ async fn once(mock: &std::sync::Arc<Mock>, mut requests: Vec<Value>) -> Value {
 
 #[tokio::test]
 async fn a_statement_gives_columns_rows_and_counts() {
-    let mock = Mock::new(Role::Leader);
+    let mock = mock_node(Role::Leader);
     let made = execute(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, x Varchar(9), y REAL, z BLOB)",
         &json!([]),
@@ -85,7 +86,7 @@ async fn a_statement_gives_columns_rows_and_counts() {
 
 #[tokio::test]
 async fn errors_have_codes_and_end_nothing() {
-    let mock = Mock::new(Role::Leader);
+    let mock = mock_node(Role::Leader);
     let results = once(
         &mock,
         vec![
@@ -121,7 +122,7 @@ async fn errors_have_codes_and_end_nothing() {
 
 #[tokio::test]
 async fn what_makes_no_sense_ends_the_stream_with_a_text() {
-    let hrana = Mock::new(Role::Leader).served();
+    let hrana = serve(&mock_node(Role::Leader));
     for (path, body, code) in [
         (
             "/v2/pipeline",
@@ -184,7 +185,7 @@ pub(super) fn whole(statements: &[&str]) -> Value {
 
 #[tokio::test]
 async fn a_whole_transaction_is_one_request() {
-    let mock = Mock::new(Role::Leader);
+    let mock = mock_node(Role::Leader);
     let batch = whole(&[
         "CREATE TABLE t (x UNIQUE)",
         "INSERT INTO t VALUES (1) RETURNING x",
@@ -208,8 +209,8 @@ async fn a_whole_transaction_is_one_request() {
         ),
         (true, &Value::Null)
     );
-    let asked = mock.asked();
-    let [Asked::Write(request, None)] = &asked[..] else {
+    let asked = mock.take_calls();
+    let [Call::Write(request, WriteOptions { key: None, .. })] = &asked[..] else {
         panic!("{asked:?}");
     };
     assert!(request.transaction && request.statements.len() == 4);
@@ -243,7 +244,7 @@ async fn a_whole_transaction_is_one_request() {
 
 #[tokio::test]
 async fn a_cursor_tells_step_by_step() {
-    let mock = Mock::new(Role::Leader);
+    let mock = mock_node(Role::Leader);
     let steps = json!([
         {"stmt": {"sql": "SELECT 1 AS a UNION SELECT 2"}},
         {"stmt": {"sql": "SELEC"}},
@@ -251,7 +252,7 @@ async fn a_cursor_tells_step_by_step() {
         {"condition": {"type": "is_autocommit"}, "stmt": {"sql": "SELECT 4", "want_rows": false}},
     ]);
     let (_, lines) = post(
-        &mock.served(),
+        &serve(&mock),
         "/v3/cursor",
         &json!({"batch": {"steps": steps}}),
     )
@@ -282,7 +283,7 @@ async fn a_cursor_tells_step_by_step() {
 
 #[tokio::test]
 async fn a_statement_is_described_without_being_run() {
-    let mock = Mock::new(Role::Leader);
+    let mock = mock_node(Role::Leader);
     let describe = |sql: &str| json!({"type": "describe", "sql": sql});
     let results = once(
         &mock,
@@ -331,7 +332,7 @@ async fn a_read_sees_what_its_client_wrote() {
         (Role::Follower, ReadLevel::Linearizable),
         (Role::Learner, ReadLevel::None),
     ] {
-        let mock = Mock::new(role);
+        let mock = mock_node(role);
         once(
             &mock,
             vec![
@@ -340,12 +341,12 @@ async fn a_read_sees_what_its_client_wrote() {
             ],
         )
         .await;
-        let asked = mock.asked();
-        let Asked::Read(_, (asked, at_least)) = &asked[1] else {
+        let asked = mock.take_calls();
+        let Call::Read(_, options) = &asked[1] else {
             panic!("{asked:?}");
         };
         assert_eq!(
-            (*asked, *at_least),
+            (options.level, options.bound.at_least),
             (level, Some((ClusterId(0xc1), LogIndex(11))))
         );
     }
@@ -353,20 +354,20 @@ async fn a_read_sees_what_its_client_wrote() {
 
 #[tokio::test]
 async fn who_may_only_read_goes_the_way_of_reads() {
-    let mock = Mock::new(Role::Leader);
+    let mock = mock_node(Role::Leader);
     let requests = json!({"requests": [execute("DELETE FROM t", &json!([])), execute("BEGIN IMMEDIATE", &json!([])), {"type": "close"}]});
     let (status, _) = post_as(
-        &mock.served(),
+        &serve(&mock),
         "/v2/pipeline",
         &requests,
         Rights { write: false },
     )
     .await;
     assert_eq!(status, 200);
-    let asked = mock.asked();
-    assert!(matches!(asked[0], Asked::Read(..)), "{asked:?}");
+    let asked = mock.take_calls();
+    assert!(matches!(asked[0], Call::Read(..)), "{asked:?}");
     assert!(
-        matches!(&asked[1], Asked::Open(options) if options.begin == sqlrep_sql::Begin::Read),
+        matches!(&asked[1], Call::OpenPrivate(options) if options.begin == sqlrep_sql::Begin::Read),
         "{asked:?}"
     );
 }

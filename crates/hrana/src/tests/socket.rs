@@ -1,11 +1,12 @@
 //! The protocol over a WebSocket, with a client of its own at the other end of a pipe.
 
-use super::mock::{Asked, Mock};
+use super::fixture::{mock_node, serve};
 use crate::{Door, Hrana, Rights, subprotocol};
 use async_trait::async_trait;
 use futures_util::{SinkExt, StreamExt};
 use serde_json::{Value, json};
 use sqlrep_service::Role as NodeRole;
+use sqlrep_service::mock::{Call, Mock};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::DuplexStream;
@@ -57,7 +58,7 @@ impl Client {
 }
 
 async fn greeted(mock: &Arc<Mock>) -> Client {
-    let mut client = Client::new(Arc::new(mock.served())).await;
+    let mut client = Client::new(Arc::new(serve(mock))).await;
     client.say(&json!({"type": "hello"})).await;
     assert_eq!(client.hear().await, json!({"type": "hello_ok"}));
     client
@@ -66,7 +67,7 @@ async fn greeted(mock: &Arc<Mock>) -> Client {
 /// As JavaScript's client sends a call: all at once, the text closed before the stream gets to it.
 #[tokio::test]
 async fn requests_are_sent_without_waiting() {
-    let mut client = greeted(&Mock::new(NodeRole::Leader)).await;
+    let mut client = greeted(&mock_node(NodeRole::Leader)).await;
     for (id, request) in (0..).zip([
         json!({"type": "open_stream", "stream_id": 0}),
         json!({"type": "store_sql", "sql_id": 0, "sql": "SELECT 42"}),
@@ -98,7 +99,7 @@ async fn requests_are_sent_without_waiting() {
 
 #[tokio::test]
 async fn a_cursor_is_fetched_in_parts() {
-    let mut client = greeted(&Mock::new(NodeRole::Leader)).await;
+    let mut client = greeted(&mock_node(NodeRole::Leader)).await;
     let batch = json!({"steps": [{"stmt": {"sql": "VALUES (1), (2), (3)"}}]});
     client
         .ask(0, json!({"type": "open_stream", "stream_id": 1}))
@@ -138,7 +139,7 @@ async fn a_cursor_is_fetched_in_parts() {
 
 #[tokio::test]
 async fn who_isnt_known_is_told_so() {
-    let mut client = Client::new(Arc::new(Mock::new(NodeRole::Leader).served())).await;
+    let mut client = Client::new(Arc::new(serve(&mock_node(NodeRole::Leader)))).await;
     client.say(&json!({"type": "hello", "jwt": "wrong"})).await;
     let answer = client.hear().await;
     assert_eq!(
@@ -150,9 +151,9 @@ async fn who_isnt_known_is_told_so() {
 
 #[tokio::test]
 async fn what_breaks_the_protocol_closes_the_connection() {
-    let mock = Mock::new(NodeRole::Leader);
+    let mock = mock_node(NodeRole::Leader);
     let open = json!({"type": "request", "request_id": 0, "request": {"type": "open_stream", "stream_id": 0}});
-    let mut early = Client::new(Arc::new(mock.served())).await;
+    let mut early = Client::new(Arc::new(serve(&mock))).await;
     early.say(&open).await;
     assert_eq!(early.hear().await, 1008);
     for (message, code) in [
@@ -170,7 +171,7 @@ async fn what_breaks_the_protocol_closes_the_connection() {
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_is_gone_leaves_no_transaction() {
-    let mock = Mock::new(NodeRole::Leader);
+    let mock = mock_node(NodeRole::Leader);
     let mut client = greeted(&mock).await;
     client
         .ask(0, json!({"type": "open_stream", "stream_id": 0}))
@@ -186,8 +187,8 @@ async fn a_client_that_is_gone_leaves_no_transaction() {
     drop(client);
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(matches!(
-        mock.asked()[..],
-        [Asked::Open(_), Asked::Rollback]
+        mock.take_calls()[..],
+        [Call::OpenPrivate(_), Call::Rollback(_)]
     ));
 }
 
@@ -213,10 +214,10 @@ impl Door for Changing {
 
 #[tokio::test]
 async fn an_open_connection_follows_the_users_file() {
-    let mock = Mock::new(NodeRole::Leader);
+    let mock = mock_node(NodeRole::Leader);
     let users = Arc::new(Changing(Some(Rights { write: true }).into()));
     let (ours, theirs) = tokio::io::duplex(1 << 20);
-    let (hrana, door) = (mock.served(), users.clone());
+    let (hrana, door) = (serve(&mock), users.clone());
     tokio::spawn(async move { hrana.converse(theirs, &*door, std::future::pending()).await });
     let mut client = Client(WebSocketStream::from_raw_socket(ours, Role::Client, None).await);
     client.say(&json!({"type": "hello", "jwt": "ann:pw"})).await;
@@ -231,15 +232,15 @@ async fn an_open_connection_follows_the_users_file() {
     };
     client.ask(1, create("a")).await;
     client.hear().await;
-    assert!(matches!(mock.asked()[..], [Asked::Write(..)]));
+    assert!(matches!(mock.take_calls()[..], [Call::Write(..)]));
 
     *users.0.lock().unwrap() = Some(Rights { write: false });
     client.ask(2, create("b")).await;
     client.hear().await;
-    assert!(matches!(mock.asked()[..], [Asked::Read(..)]));
+    assert!(matches!(mock.take_calls()[..], [Call::Read(..)]));
 
     *users.0.lock().unwrap() = None;
     client.ask(3, create("c")).await;
     assert_eq!(client.hear().await, json!(1008), "closed for its policy");
-    assert_eq!(mock.asked(), []);
+    assert_eq!(mock.take_calls(), []);
 }

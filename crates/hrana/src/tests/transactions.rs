@@ -1,10 +1,11 @@
 //! Transactions over several requests, and what becomes of them.
 
+use super::fixture::{mock_node, post, post_as, serve};
 use super::http::whole;
-use super::mock::{Asked, Mock, post, post_as};
 use crate::{Hrana, Rights};
 use serde_json::{Value, json};
 use sqlrep_core::WriteError;
+use sqlrep_service::mock::{Call, Mock, session};
 use sqlrep_service::{End, Role};
 use sqlrep_sql::SqlError;
 use std::sync::Arc;
@@ -19,9 +20,9 @@ struct Client {
 
 impl Client {
     fn new() -> Self {
-        let mock = Mock::new(Role::Leader);
+        let mock = mock_node(Role::Leader);
         Self {
-            hrana: mock.served(),
+            hrana: serve(&mock),
             mock,
             baton: Value::Null,
             rights: Rights { write: true },
@@ -80,7 +81,7 @@ async fn a_transaction_goes_on_by_its_baton() {
     );
     assert!(!client.is_autocommit().await);
     // Another node knows nothing of the stream but what its baton says.
-    client.hrana = client.mock.served();
+    client.hrana = serve(&client.mock);
     assert_eq!(client.run("COMMIT").await, "");
     assert_eq!(client.count().await, "1");
 }
@@ -90,7 +91,7 @@ async fn nothing_slips_out_of_a_transaction_that_timed_out() {
     let mut client = client().await;
     for end in ["ROLLBACK", "COMMIT", "BEGIN"] {
         client.run("BEGIN IMMEDIATE").await;
-        client.mock.end(End::Idle);
+        client.mock.sqlite().abort(End::Idle);
         for _ in 0..2 {
             assert_eq!(
                 client.run("INSERT INTO t VALUES (1)").await,
@@ -116,7 +117,7 @@ async fn a_conflict_leaves_nothing_and_takes_its_rollback() {
     let mut client = client().await;
     client.run("BEGIN").await;
     client.run("INSERT INTO t VALUES (1)").await;
-    *client.mock.refuses.lock().unwrap() = Some(WriteError::Conflict);
+    client.mock.sqlite().commit_error = Some(WriteError::Conflict);
     let result = client
         .send(json!({"type": "execute", "stmt": {"sql": "COMMIT"}}))
         .await;
@@ -173,8 +174,8 @@ async fn a_commit_takes_open_savepoints_with_it() {
     }
     assert!(client.is_autocommit().await);
     assert_eq!(client.count().await, "1");
-    let asked = client.mock.asked();
-    let released = |asked: &Asked| matches!(asked, Asked::Run(request) if request.statements[0].sql == "RELEASE \"a b\"");
+    let asked = client.mock.take_calls();
+    let released = |asked: &Call| matches!(asked, Call::Run(_, request) if request.statements[0].sql == "RELEASE \"a b\"");
     assert!(asked.iter().any(released), "{asked:?}");
 }
 
@@ -182,19 +183,23 @@ async fn a_commit_takes_open_savepoints_with_it() {
 async fn a_switch_of_foreign_keys_goes_with_the_stream() {
     let mut client = client().await;
     client.run("PRAGMA foreign_keys=ON").await;
-    client.mock.asked();
+    client.mock.take_calls();
     client.run("DROP TABLE t").await;
     client.run("BEGIN").await;
     client.run("CREATE TABLE u (x)").await;
     client.run("ROLLBACK").await;
     client.run("PRAGMA foreign_keys=OFF").await;
     client.run("CREATE TABLE u (x)").await;
-    let texts = client.mock.asked().into_iter().map(|asked| match asked {
-        Asked::Write(request, _) | Asked::Run(request) => {
-            request.statements.into_iter().map(|one| one.sql).collect()
-        }
-        _ => Vec::new(),
-    });
+    let texts = client
+        .mock
+        .take_calls()
+        .into_iter()
+        .map(|asked| match asked {
+            Call::Write(request, _) | Call::Run(_, request) => {
+                request.statements.into_iter().map(|one| one.sql).collect()
+            }
+            _ => Vec::new(),
+        });
     let texts: Vec<Vec<String>> = texts.collect();
     let on = "PRAGMA foreign_keys=ON";
     assert_eq!(texts[0], [on, "DROP TABLE t"]);
@@ -211,7 +216,7 @@ async fn stored_texts_travel_in_the_baton() {
     client
         .send(json!({"type": "store_sql", "sql_id": 3, "sql": "SELECT 42"}))
         .await;
-    client.hrana = client.mock.served();
+    client.hrana = serve(&client.mock);
     let result = client
         .send(json!({"type": "execute", "stmt": {"sql_id": 3}}))
         .await;
@@ -225,14 +230,20 @@ async fn a_repeated_request_has_the_same_names() {
     let batch = json!({"type": "batch", "batch": whole(&["INSERT INTO t VALUES (1)"])});
     let insert = json!({"type": "execute", "stmt": {"sql": "INSERT INTO t VALUES (2)"}});
     let body = json!({"baton": client.baton, "requests": [batch, insert]});
-    client.mock.asked();
+    client.mock.take_calls();
     let mut names = Vec::new();
     for _ in 0..2 {
-        post(&client.mock.served(), "/v2/pipeline", &body).await;
-        names.extend(client.mock.asked().into_iter().map(|asked| match asked {
-            Asked::Write(_, key) => key.unwrap(),
-            other => panic!("{other:?}"),
-        }));
+        post(&serve(&client.mock), "/v2/pipeline", &body).await;
+        names.extend(
+            client
+                .mock
+                .take_calls()
+                .into_iter()
+                .map(|asked| match asked {
+                    Call::Write(_, options) => options.key.unwrap(),
+                    other => panic!("{other:?}"),
+                }),
+        );
     }
     assert_eq!((&names[0], &names[1]), (&names[2], &names[3]));
     assert_ne!(names[0], names[1]);
@@ -246,7 +257,7 @@ async fn a_repeated_request_of_a_transaction_is_answered_as_before() {
     let bad = json!({"type": "execute", "stmt": {"sql": "INSERT INTO t VALUES (1)"}});
     let body = json!({"baton": client.baton, "requests": [insert, bad]});
     let first = post(&client.hrana, "/v2/pipeline", &body).await;
-    let other = client.mock.served();
+    let other = serve(&client.mock);
     assert_eq!(post(&other, "/v2/pipeline", &body).await, first);
     client.baton = first.1["baton"].clone();
     assert_eq!(client.count().await, "1");
@@ -260,11 +271,11 @@ async fn a_repeated_request_of_a_transaction_is_answered_as_before() {
 /// A client that goes away before it has a baton leaves no transaction behind.
 #[tokio::test]
 async fn what_nobody_can_go_on_with_is_taken_back() {
-    let mock = Mock::new(Role::Leader);
+    let mock = mock_node(Role::Leader);
     let requests =
         json!([{"type": "execute", "stmt": {"sql": "BEGIN"}}, {"type": "store_sql", "sql_id": 1}]);
     let (status, _) = post(
-        &mock.served(),
+        &serve(&mock),
         "/v2/pipeline",
         &json!({ "requests": requests }),
     )
@@ -272,8 +283,8 @@ async fn what_nobody_can_go_on_with_is_taken_back() {
     assert_eq!(status, 400);
     tokio::task::yield_now().await;
     assert!(matches!(
-        mock.asked()[..],
-        [Asked::Open(_), Asked::Rollback]
+        mock.take_calls()[..],
+        [Call::OpenPrivate(_), Call::Rollback(_)]
     ));
 }
 
@@ -284,18 +295,18 @@ async fn a_baton_does_not_let_a_reader_write_or_commit() {
         assert_eq!(client.run(begin).await, "");
         assert_eq!(client.run("INSERT INTO t VALUES (1)").await, "");
         client.rights.write = false;
-        client.mock.asked();
+        client.mock.take_calls();
         for sql in [
             "INSERT INTO t VALUES (2)",
             "CREATE TABLE u (x)",
             "PRAGMA user_version = 1",
         ] {
             client.run(sql).await;
-            let asked = client.mock.asked();
-            assert!(matches!(asked[..], [Asked::Read(..)]), "{sql}: {asked:?}");
+            let asked = client.mock.take_calls();
+            assert!(matches!(asked[..], [Call::Read(..)]), "{sql}: {asked:?}");
         }
         assert_eq!(client.run(end).await, "SQLITE_READONLY");
-        assert!(!client.mock.asked().contains(&Asked::Commit));
+        assert!(!client.mock.take_calls().contains(&Call::Commit(session())));
         assert!(client.is_autocommit().await);
         assert_eq!(client.count().await, "0");
     }
@@ -314,8 +325,8 @@ async fn a_reader_still_reads_in_a_transaction_and_commits_it() {
     ] {
         assert_eq!(client.run(sql).await, "", "{sql}");
     }
-    let asked = client.mock.asked();
-    assert!(!asked.iter().any(|asked| matches!(asked, Asked::Read(..))));
+    let asked = client.mock.take_calls();
+    assert!(!asked.iter().any(|asked| matches!(asked, Call::Read(..))));
     assert!(client.is_autocommit().await);
 }
 
@@ -326,7 +337,7 @@ fn execute(sql: &str) -> Value {
 /// Sends `requests` with the client's baton, which it keeps, and returns their error codes.
 async fn error_codes(client: &Client, requests: &[Value]) -> Vec<String> {
     let body = json!({"baton": client.baton, "requests": requests});
-    let (_, answer) = post(&client.mock.served(), "/v2/pipeline", &body).await;
+    let (_, answer) = post(&serve(&client.mock), "/v2/pipeline", &body).await;
     let code = |result: &Value| {
         result["error"]["code"]
             .as_str()
@@ -380,9 +391,9 @@ async fn a_repetition_that_takes_another_path_uses_the_same_keys() {
     let requests = [batch, sequence, execute(last)];
     let mut attempts = Vec::new();
     for _ in 0..2 {
-        client.mock.asked();
+        client.mock.take_calls();
         error_codes(&client, &requests).await;
-        attempts.push(client.mock.asked());
+        attempts.push(client.mock.take_calls());
     }
     // The mock ignores keys, so both CREATE statements fail in the repetition.
     assert_eq!(
@@ -401,7 +412,7 @@ async fn nothing_runs_in_autocommit_after_the_server_rejects_the_largest_rowid()
         code: 2579,
         message: message.to_owned(),
     };
-    *client.mock.rejects.lock().unwrap() = Some((sql, error));
+    client.mock.sqlite().statement_error = Some((sql, error));
     client.run("BEGIN").await;
     assert_eq!(client.run(sql).await, "SQLITE_CONSTRAINT");
     assert_eq!(
@@ -415,7 +426,7 @@ async fn nothing_runs_in_autocommit_after_the_server_rejects_the_largest_rowid()
 #[tokio::test]
 async fn nothing_runs_in_autocommit_after_a_failed_begin_of_the_same_request() {
     let mut client = client().await;
-    *client.mock.unavailable.lock().unwrap() = Some(WriteError::Overloaded.into());
+    client.mock.sqlite().open_error = Some(WriteError::Overloaded.into());
     let requests = [
         "BEGIN",
         "INSERT INTO t VALUES (1)",
@@ -442,7 +453,7 @@ async fn an_insert_succeeds_even_if_the_query_for_its_rowid_fails() {
         code: 9,
         message: "not started".to_owned(),
     };
-    *client.mock.rejects.lock().unwrap() = Some(("SELECT last_insert_rowid()", error));
+    client.mock.sqlite().statement_error = Some(("SELECT last_insert_rowid()", error));
     for sql in [
         "INSERT INTO t VALUES (1) RETURNING x",
         "BEGIN",

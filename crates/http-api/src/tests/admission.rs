@@ -1,9 +1,10 @@
 //! Each endpoint for each permission: its status, and who is asked for a password.
 
-use super::mock::{Mock, Served};
+use super::fixture::Served;
 use crate::Options;
 use sqlrep_access::{Credentials, Users};
 use sqlrep_env::Env;
+use sqlrep_service::mock::Mock;
 use std::sync::Arc;
 
 /// One user for each of rqlite's permissions, called as that, whose password is `pw`.
@@ -68,11 +69,7 @@ pub(super) fn guarded() -> Served {
         users: Some(Arc::new(users)),
         ..Options::default()
     };
-    Mock {
-        options,
-        ..Mock::new()
-    }
-    .served()
+    Served::with_options(Mock::new(), options)
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,8 @@
 //! Requests that a foreign web page makes a browser send.
 
 use super::admission::guarded;
-use super::mock::Mock;
+use super::fixture::Serve;
+use sqlrep_service::mock::Mock;
 
 const PATHS: [&str; 9] = [
     "/db/execute",
@@ -17,7 +18,7 @@ const PATHS: [&str; 9] = [
 
 #[tokio::test]
 async fn no_endpoint_acts_on_a_foreign_origin_or_host() {
-    let served = Mock::new().served();
+    let served = Mock::new().serve();
     for host in ["127.0.0.1:4001", "example.com:4001"] {
         let headers = [("host", host), ("origin", "http://example.com:4001")];
         for path in PATHS {
@@ -26,7 +27,7 @@ async fn no_endpoint_acts_on_a_foreign_origin_or_host() {
             assert_eq!(came.header("x-sqlrep-outcome"), Some("refused"));
         }
     }
-    assert!(served.asked().is_empty(), "{:?}", served.asked());
+    assert!(served.calls().is_empty(), "{:?}", served.calls());
 }
 
 #[tokio::test]

@@ -1,8 +1,9 @@
 //! libSQL's protocol at the port for clients: who may do what, and refusals that its clients can show.
 
 use super::admission::guarded;
-use super::mock::{Asked, Mock, rows, text};
+use super::fixture::Serve;
 use serde_json::Value;
+use sqlrep_service::mock::{Call, Mock, rows, text};
 
 const SELECT: &str =
     r#"{"requests":[{"type":"execute","stmt":{"sql":"SELECT 1"}},{"type":"close"}]}"#;
@@ -11,7 +12,7 @@ const DELETE: &str =
 
 #[tokio::test]
 async fn an_answer_has_the_type_that_clients_compare() {
-    let served = Mock::reading(vec![rows(&["a:"], vec![vec![text("x")]])]).served();
+    let served = Mock::reading(vec![rows(&["a:"], vec![vec![text("x")]])]).serve();
     for path in ["/v2/pipeline", "/v3/pipeline"] {
         let came = served.send("POST", path, "", SELECT).await;
         assert_eq!(
@@ -69,9 +70,9 @@ async fn a_token_is_a_user_with_its_password() {
         "Ym90aDpwdw",
     ] {
         assert_eq!(status(token, SELECT).await.0, 200, "{token}");
-        served.mock.asked.lock().unwrap().clear();
+        served.mock.calls.lock().unwrap().clear();
         assert_eq!(status(token, DELETE).await.0, 200, "{token}");
-        let wrote = matches!(served.asked()[..], [Asked::Write(..)]);
+        let wrote = matches!(served.calls()[..], [Call::Write(..)]);
         assert_eq!(wrote, token != "query:pw", "{token}");
     }
 }

@@ -1,8 +1,9 @@
 //! Writes under an idempotency key.
 
-use super::mock::{Asked, Came, Mock, Served, answer, entry, written};
+use super::fixture::{Came, Serve, Served};
 use sqlrep_core::{EntryId, IdempotencyKey, LogIndex, WriteError};
 use sqlrep_service::Answer;
+use sqlrep_service::mock::{Call, Mock, answer, entry, written};
 
 async fn post(served: &Served, path: &str, headers: &[(&str, &str)]) -> Came {
     served.send_with("POST", path, headers, "[\"x\"]").await
@@ -25,11 +26,11 @@ async fn a_key_and_its_index_reach_the_database() {
         ),
     ] {
         for path in ["/db/execute", "/db/request"] {
-            let served = Mock::new().served();
+            let served = Mock::new().serve();
             let came = post(&served, path, &headers).await;
             assert_eq!(came.status, 200, "{headers:?}: {}", came.body);
-            let asked = served.asked();
-            let [Asked::Write(_, options)] = &asked[..] else {
+            let asked = served.calls();
+            let [Call::Write(_, options)] = &asked[..] else {
                 panic!("{asked:?}");
             };
             assert_eq!(options.key, expected);
@@ -40,15 +41,15 @@ async fn a_key_and_its_index_reach_the_database() {
 /// A request whose table is gone meanwhile only reads, as far as its text tells: with a key it is looked up all the same.
 #[tokio::test]
 async fn a_request_with_a_key_goes_through_the_log() {
-    let served = Mock::reading(vec![]).served();
+    let served = Mock::reading(vec![]).serve();
     post(&served, "/db/request", &[("Idempotency-Key", "k")]).await;
     post(&served, "/db/request", &[]).await;
     post(&served, "/db/query", &[("Idempotency-Key", "k")]).await;
-    let asked = served.asked();
+    let asked = served.calls();
     assert!(
         matches!(
             &asked[..],
-            [Asked::Write(..), Asked::Read(..), Asked::Read(..)]
+            [Call::Write(..), Call::Read(..), Call::Read(..)]
         ),
         "{asked:?}"
     );
@@ -78,12 +79,12 @@ async fn a_key_that_cannot_be_used_is_refused_and_nothing_is_written() {
             "is not a log index",
         ),
     ] {
-        let served = Mock::new().served();
+        let served = Mock::new().serve();
         let came = post(&served, "/db/execute", &headers).await;
         assert_eq!(came.status, 400, "{headers:?}");
         assert!(came.body.contains(says), "{headers:?}: {}", came.body);
         assert_eq!(came.header("x-sqlrep-outcome"), Some("refused"));
-        assert!(served.asked().is_empty());
+        assert!(served.calls().is_empty());
     }
 }
 
@@ -99,7 +100,7 @@ async fn a_retry_is_told_apart() {
         replayed: true,
         ..answer(vec![written(7, 1)])
     };
-    let served = replayed(Ok(first)).served();
+    let served = replayed(Ok(first)).serve();
     let came = post(&served, "/db/execute", &[("Idempotency-Key", "k")]).await;
     let body = r#"{"results":[{"last_insert_id":7,"rows_affected":1}],"replayed":true}"#;
     assert_eq!(came.body, body);
@@ -107,7 +108,7 @@ async fn a_retry_is_told_apart() {
     assert_eq!(came.header("x-sqlrep-index"), Some("42"));
 
     let at: EntryId = entry(42).unwrap();
-    let served = replayed(Err(WriteError::ReplyNotKept { at })).served();
+    let served = replayed(Err(WriteError::ReplyNotKept { at })).serve();
     let came = post(&served, "/db/execute", &[("Idempotency-Key", "k")]).await;
     let body = r#"{"results":[],"error":"done at index 42, reply not kept","replayed":true}"#;
     assert_eq!((came.status, &*came.body), (200, body));
@@ -136,7 +137,7 @@ async fn expired_and_reused_keys_have_answers_of_their_own() {
             write: Err(error),
             ..Mock::new()
         };
-        let came = post(&mock.served(), "/db/execute", &[("Idempotency-Key", "k")]).await;
+        let came = post(&mock.serve(), "/db/execute", &[("Idempotency-Key", "k")]).await;
         assert_eq!(came.status, status);
         assert_eq!(came.header("x-sqlrep-outcome"), Some(outcome));
         assert!(came.body.contains(says), "{}", came.body);

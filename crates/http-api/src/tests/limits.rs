@@ -1,7 +1,9 @@
 //! Bodies of any content and size.
 
-use super::mock::Mock;
+use super::fixture::{Serve, Served};
+use crate::Options;
 use proptest::prelude::*;
+use sqlrep_service::mock::Mock;
 
 fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread()
@@ -12,10 +14,12 @@ fn runtime() -> tokio::runtime::Runtime {
 
 #[tokio::test]
 async fn large_bodies_are_refused() {
-    let mut mock = Mock::new();
-    mock.options.body_bytes_max = 10;
-    mock.options.items_max = 2;
-    let served = mock.served();
+    let options = Options {
+        body_bytes_max: 10,
+        items_max: 2,
+        ..Options::default()
+    };
+    let served = Served::with_options(Mock::new(), options);
     let came = served.post("/db/execute", "[\"1234567\"]").await;
     assert_eq!(
         (came.status, came.body.as_str()),
@@ -43,7 +47,7 @@ proptest! {
         kind in prop::sample::select(vec!["", "application/json", "text/plain"]),
         body in ".{0,60}",
     ) {
-        let served = Mock::new().served();
+        let served = Mock::new().serve();
         let came = runtime().block_on(served.send(method, &format!("{path}?{query}"), kind, &body));
         prop_assert!(matches!(came.status, 200 | 301 | 400 | 404 | 405 | 500));
     }

@@ -1,8 +1,9 @@
 //! Every outcome's status, text and header.
 
-use super::mock::{Mock, answer, failed, node, written};
+use super::fixture::Serve;
 use sqlrep_core::{ClusterId, ReadError, Retry, WriteError};
-use sqlrep_service::{AdminError, Role};
+use sqlrep_service::AdminError;
+use sqlrep_service::mock::{Mock, answer, failed, written};
 use sqlrep_sql::Outcome;
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ async fn a_write_without_reply_tells_whether_it_may_have_happened() {
             write: Err(error.clone()),
             ..Mock::new()
         };
-        let came = mock.served().post("/db/execute", "[\"x\"]").await;
+        let came = mock.serve().post("/db/execute", "[\"x\"]").await;
         assert_eq!(came.status, status, "{error:?}");
         let ambiguous = error.retry() == Retry::Ambiguous;
         assert_eq!(ambiguous, came.status == 200);
@@ -105,7 +106,7 @@ async fn a_read_without_reply_may_be_sent_again() {
             read: Err(error.clone()),
             ..Mock::new()
         };
-        let came = mock.served().get("/db/query?q=x").await;
+        let came = mock.serve().get("/db/query?q=x").await;
         assert_eq!(came.status, status, "{error:?}");
         assert_eq!(came.header("x-sqlrep-outcome"), Some("refused"));
         if error == ReadError::Stale {
@@ -126,7 +127,7 @@ async fn a_reply_tells_whether_anything_was_done() {
         (vec![], "?transaction", "committed"),
     ] {
         let came = Mock::writing(outcomes)
-            .served()
+            .serve()
             .post(&format!("/db/execute{parameters}"), "[\"x\"]")
             .await;
         assert_eq!(came.header("x-sqlrep-outcome"), Some(expected));
@@ -134,9 +135,8 @@ async fn a_reply_tells_whether_anything_was_done() {
 }
 
 fn follower() -> Mock {
-    let mut mock = Mock::new();
-    mock.status.role = Role::Follower;
-    mock.leader = Some(node(2, true));
+    let mock = Mock::new();
+    mock.set_leader(Some(2));
     mock
 }
 
@@ -149,51 +149,45 @@ async fn redirect_goes_to_the_leader_with_the_query_unchanged() {
         ("DELETE", "/remove?redirect", "{\"id\":\"1\"}"),
         ("POST", "/leader?redirect", ""),
     ] {
-        let served = follower().served();
+        let served = follower().serve();
         let came = served.send(method, target, "", body).await;
         assert_eq!((came.status, came.body.as_str()), (301, ""), "{target}");
         assert_eq!(
             came.header("location"),
             Some(format!("http://n2:4001{target}").as_str())
         );
-        assert!(served.asked().is_empty());
+        assert!(served.calls().is_empty());
     }
     for (target, on) in [
         ("/db/query?q=x&redirect&level=none", follower()),
         ("/db/query?q=x", follower()),
         ("/db/query?q=x&redirect", Mock::new()),
     ] {
-        assert_eq!(on.served().get(target).await.status, 200, "{target}");
+        assert_eq!(on.serve().get(target).await.status, 200, "{target}");
     }
 }
 
 #[tokio::test]
 async fn redirect_to_nowhere_is_refused() {
-    let mut nobody = follower();
-    nobody.leader = None;
-    let came = nobody
-        .served()
-        .post("/db/execute?redirect", "[\"x\"]")
-        .await;
+    let nobody = follower();
+    nobody.status_mut().leader = None;
+    let came = nobody.serve().post("/db/execute?redirect", "[\"x\"]").await;
     assert_eq!(
         (came.status, came.body.as_str()),
         (503, "leader not found\n")
     );
-    let mut silent = follower();
-    silent.leader.as_mut().unwrap().http_address = None;
-    let came = silent
-        .served()
-        .post("/db/execute?redirect", "[\"x\"]")
-        .await;
+    let silent = follower();
+    silent.status_mut().leader.as_mut().unwrap().http_address = None;
+    let came = silent.serve().post("/db/execute?redirect", "[\"x\"]").await;
     assert_eq!(
         (came.status, came.body.as_str()),
         (500, "leader not found\n")
     );
-    let mut split = follower();
-    split.leader.as_mut().unwrap().http_address = Some("a\r\nb".into());
+    let split = follower();
+    split.status_mut().leader.as_mut().unwrap().http_address = Some("a\r\nb".into());
     assert_eq!(
         split
-            .served()
+            .serve()
             .post("/db/execute?redirect", "[\"x\"]")
             .await
             .status,
@@ -221,12 +215,12 @@ async fn administration_fails_with_rqlite_s_texts() {
             admin: Err(error),
             ..Mock::new()
         };
-        let came = mock.served().post("/leader", "{\"id\":\"9\"}").await;
+        let came = mock.serve().post("/leader", "{\"id\":\"9\"}").await;
         assert_eq!((came.status, came.body.as_str()), (status, text));
     }
-    let mut mock = Mock::new();
-    mock.leader = None;
-    let came = mock.served().get("/leader").await;
+    let mock = Mock::new();
+    mock.status_mut().leader = None;
+    let came = mock.serve().get("/leader").await;
     assert_eq!(
         (came.status, came.body.as_str()),
         (503, "leader not found\n")
@@ -240,7 +234,7 @@ async fn a_read_s_answer_has_no_outcome_of_a_write() {
         ..Mock::new()
     };
     assert_eq!(
-        mock.served()
+        mock.serve()
             .get("/db/query?q=x")
             .await
             .header("x-sqlrep-outcome"),
@@ -257,7 +251,7 @@ async fn a_comment_has_an_empty_result_at_its_place() {
             ..Mock::new()
         };
         let body = r#"["-- first", "INSERT", "", " /* and */ ; ", "INSERT", "--last"]"#;
-        mock.served().post(path, body).await.body
+        mock.serve().post(path, body).await.body
     };
     let both = || vec![written(1, 1), written(2, 1)];
     let [first, second] =

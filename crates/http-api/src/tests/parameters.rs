@@ -1,28 +1,30 @@
 //! What parameters and bodies ask of the database, and the order of checks before it is asked at all.
 
-use super::mock::{Asked, Mock, Served};
+use super::fixture::{Serve, Served};
+use crate::Options;
 use sqlrep_core::{ClusterId, LogIndex, NodeId, ReadLevel};
+use sqlrep_service::mock::{Call, Mock};
 use sqlrep_service::{QueryOptions, WriteOptions};
 use sqlrep_sql::{Request, Shape, Statement};
 use std::time::Duration;
 
 fn read(served: &Served) -> (Request, QueryOptions) {
-    match served.asked().pop() {
-        Some(Asked::Read(request, options)) => (request, options),
+    match served.calls().pop() {
+        Some(Call::Read(request, options)) => (request, options),
         other => panic!("a read, not {other:?}"),
     }
 }
 
 fn write(served: &Served) -> (Request, WriteOptions) {
-    match served.asked().pop() {
-        Some(Asked::Write(request, options)) => (request, options),
+    match served.calls().pop() {
+        Some(Call::Write(request, options)) => (request, options),
         other => panic!("a write, not {other:?}"),
     }
 }
 
 #[tokio::test]
 async fn a_write_is_one_request() {
-    let served = Mock::new().served();
+    let served = Mock::new().serve();
     let came = served
         .post(
             "/db/execute?transaction&timeout=2s&noparse&norwrandom&norwtime&qualify_columns",
@@ -50,7 +52,7 @@ async fn a_write_is_one_request() {
 
 #[tokio::test]
 async fn a_read_carries_its_level_and_bounds() {
-    let served = Mock::reading(vec![]).served();
+    let served = Mock::reading(vec![]).serve();
     served.get("/db/query?q=SELECT+1&level=Linearizable&linearizable_timeout=3s&timeout=9s&db_timeout=50ms&qualify_columns").await;
     let (request, options) = read(&served);
     assert_eq!(request.statements, [Statement::text("SELECT 1")]);
@@ -87,7 +89,7 @@ async fn a_read_carries_its_level_and_bounds() {
 /// Rule 43: an index that a read waits for names its cluster; the client's word for it counts.
 #[tokio::test]
 async fn an_index_is_asked_for_with_its_cluster() {
-    let served = Mock::reading(vec![]).served();
+    let served = Mock::reading(vec![]).serve();
     served.get("/db/query?q=x&level=none&min_index=7").await;
     assert_eq!(
         read(&served).1.bound.at_least,
@@ -104,14 +106,14 @@ async fn an_index_is_asked_for_with_its_cluster() {
 
 #[tokio::test]
 async fn a_request_reads_unless_something_writes() {
-    let served = Mock::reading(vec![]).served();
+    let served = Mock::reading(vec![]).serve();
     served.post("/db/request?level=strong", "[\"x\"]").await;
     let (request, options) = read(&served);
     assert_eq!(
         (request.shape, options.level),
         (Shape::Request, ReadLevel::Strong)
     );
-    let served = Mock::new().served();
+    let served = Mock::new().serve();
     served.post("/db/request?qualify_columns", "[\"x\"]").await;
     assert!(write(&served).0.qualify_columns);
     let came = served
@@ -125,7 +127,7 @@ async fn a_request_reads_unless_something_writes() {
 
 #[tokio::test]
 async fn checks_come_in_rqlite_s_order() {
-    let served = Mock::new().served();
+    let served = Mock::new().serve();
     for (method, target, status, body) in [
         ("OPTIONS", "/nowhere?timeout=x", 200, ""),
         (
@@ -180,14 +182,18 @@ async fn checks_come_in_rqlite_s_order() {
             assert_eq!(came.header("x-content-type-options"), Some("nosniff"));
         }
     }
-    assert!(served.asked().is_empty());
+    assert!(served.calls().is_empty());
 }
 
 #[tokio::test]
 async fn an_origin_is_allowed_by_name() {
-    let mut mock = Mock::new();
-    mock.options.allow_origin = Some("https://a".into());
-    let came = mock.served().send("OPTIONS", "/db/query", "", "").await;
+    let options = Options {
+        allow_origin: Some("https://a".into()),
+        ..Options::default()
+    };
+    let came = Served::with_options(Mock::new(), options)
+        .send("OPTIONS", "/db/query", "", "")
+        .await;
     assert_eq!(
         came.header("access-control-allow-origin"),
         Some("https://a")
@@ -196,7 +202,7 @@ async fn an_origin_is_allowed_by_name() {
 
 #[tokio::test]
 async fn members_are_named_in_the_body() {
-    let served = Mock::new().served();
+    let served = Mock::new().serve();
     let two = NodeId::new(2).unwrap();
     for (method, target, kind, body, status) in [
         ("DELETE", "/remove", "", r#"{"id":"2"}"#, 200),
@@ -222,9 +228,9 @@ async fn members_are_named_in_the_body() {
             "{target} {body}"
         );
     }
-    let asked = served.asked();
+    let asked = served.calls();
     assert!(
-        matches!(asked[..], [Asked::Remove(a), Asked::Remove(named), Asked::StepDown(Some(b)), Asked::StepDown(None), Asked::StepDown(None), Asked::StepDown(None)]
+        matches!(asked[..], [Call::Remove(a), Call::Remove(named), Call::StepDown(Some(b)), Call::StepDown(None), Call::StepDown(None), Call::StepDown(None)]
             if a == two && b == two && Some(named) == NodeId::called("nobody"))
     );
     let came = served.post("/leader", r#"{"id":""}"#).await;
@@ -233,12 +239,12 @@ async fn members_are_named_in_the_body() {
 
 #[tokio::test]
 async fn members_are_waited_for_as_long_as_asked() {
-    let served = Mock::new().served();
+    let served = Mock::new().serve();
     served.get("/nodes?timeout=5s&retries=2").await;
     served.get("/nodes").await;
     served.get("/readyz?sync").await;
-    let asked = served.asked();
+    let asked = served.calls();
     assert!(
-        matches!(asked[..], [Asked::Nodes(a), Asked::Nodes(b), Asked::Health(true)] if a.as_secs() == 5 && b.as_secs() == 30)
+        matches!(asked[..], [Call::Nodes(a), Call::Nodes(b), Call::Health(true)] if a.as_secs() == 5 && b.as_secs() == 30)
     );
 }

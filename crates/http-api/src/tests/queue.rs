@@ -1,15 +1,16 @@
 //! Queued writes: batches, order, waiting, what can't be done, and the end.
 
-use super::mock::{Asked, Mock, Served, answer, failed, written};
+use super::fixture::{Serve, Served};
 use sqlrep_core::{IdempotencyKey, LogIndex, WriteError};
 use sqlrep_service::Answer;
+use sqlrep_service::mock::{Call, Mock, answer, failed, written};
 use sqlrep_sql::{Outcome, SqlError};
 use std::sync::Mutex;
 use std::time::Duration;
 
-fn statements(asked: &[Asked]) -> Vec<Vec<String>> {
-    let write = |asked: &Asked| match asked {
-        Asked::Write(request, options) => {
+fn statements(asked: &[Call]) -> Vec<Vec<String>> {
+    let write = |asked: &Call| match asked {
+        Call::Write(request, options) => {
             assert!(options.key.is_some(), "it may be sent again");
             let sql = request.statements.iter().map(|one| one.sql.clone());
             Some(sql.collect())
@@ -21,7 +22,7 @@ fn statements(asked: &[Asked]) -> Vec<Vec<String>> {
 
 #[tokio::test(start_paused = true)]
 async fn writes_are_gathered_in_order_and_numbered() {
-    let served = Mock::new().served();
+    let served = Mock::new().serve();
     let mut numbers = Vec::new();
     for sql in ["INSERT 1", "INSERT 2", "PRAGMA x", "INSERT 3"] {
         let came = served
@@ -33,12 +34,12 @@ async fn writes_are_gathered_in_order_and_numbered() {
         numbers.push(answer["sequence_number"].as_u64().unwrap());
     }
     assert!(numbers.is_sorted_by(|one, next| one < next));
-    assert_eq!(statements(&served.asked()), Vec::<Vec<String>>::new());
+    assert_eq!(statements(&served.calls()), Vec::<Vec<String>>::new());
     // Who waits with nothing waits for what came before.
     let came = served.post("/db/execute?queue&wait", "").await;
     assert_eq!(came.status, 200, "{}", came.body);
     assert_eq!(
-        statements(&served.asked()),
+        statements(&served.calls()),
         [
             vec!["INSERT 1"],
             vec!["INSERT 2"],
@@ -56,7 +57,7 @@ async fn what_fails_is_counted_and_who_waits_is_told_of_refusals() {
         write: Ok(answer(vec![written(0, 0), failed("no such table: t")])),
         ..Mock::new()
     };
-    let served = mock.served();
+    let served = mock.serve();
     let came = served.post("/db/execute?queue&wait", r#"["INSERT"]"#).await;
     assert_eq!(came.status, 200, "{}", came.body);
     assert!(came.body.contains(r#""error":"no such table: t""#));
@@ -75,7 +76,7 @@ async fn what_fails_is_counted_and_who_waits_is_told_of_refusals() {
         ..Mock::new()
     };
     let came = refused
-        .served()
+        .serve()
         .post("/db/execute?queue&wait", r#"["INSERT"]"#)
         .await;
     assert_eq!(came.status, 400, "{}", came.body);
@@ -87,12 +88,12 @@ async fn while_there_is_no_leader_writes_wait_and_a_stop_ends_it() {
         write: Err(WriteError::NotLeader { leader: None }),
         ..Mock::new()
     };
-    let served = nobody.served();
+    let served = nobody.serve();
     let came = served
         .post("/db/execute?queue&wait&timeout=3s", r#"["INSERT"]"#)
         .await;
     assert_eq!(came.status, 408, "{}", came.body);
-    assert!(served.asked().len() > 3, "it is tried again");
+    assert!(served.calls().len() > 3, "it is tried again");
     served.close(Duration::from_secs(1)).await;
     let came = served.post("/db/execute?queue", r#"["INSERT"]"#).await;
     assert_eq!(came.status, 503);
@@ -104,16 +105,16 @@ fn scripted(results: impl IntoIterator<Item = Result<Answer, WriteError>>) -> Se
         script,
         ..Mock::new()
     }
-    .served()
+    .serve()
 }
 
 /// The first statement and the key of every attempt.
 fn attempts(served: &Served) -> (Vec<String>, Vec<IdempotencyKey>) {
     let attempt = |asked| match asked {
-        Asked::Write(request, options) => Some((request.statements[0].sql.clone(), options.key?)),
+        Call::Write(request, options) => Some((request.statements[0].sql.clone(), options.key?)),
         _ => None,
     };
-    served.asked().into_iter().filter_map(attempt).unzip()
+    served.calls().into_iter().filter_map(attempt).unzip()
 }
 
 fn unknown() -> Result<Answer, WriteError> {
@@ -130,8 +131,8 @@ async fn a_request_keeps_its_key_and_transaction() {
     );
     let came = served.send_with("POST", target, &key, r#"["A","B"]"#).await;
     assert_eq!(came.header("x-sqlrep-outcome"), Some("failed"));
-    let [Asked::Write(request, options)] = &served.asked()[..] else {
-        panic!("{:?}", served.asked());
+    let [Call::Write(request, options)] = &served.calls()[..] else {
+        panic!("{:?}", served.calls());
     };
     assert!(request.transaction);
     assert_eq!(options.key, IdempotencyKey::new("k").ok());
@@ -139,7 +140,7 @@ async fn a_request_keeps_its_key_and_transaction() {
 
 #[tokio::test(start_paused = true)]
 async fn an_invalid_request_is_rejected_before_it_is_acknowledged() {
-    let served = Mock::new().served();
+    let served = Mock::new().serve();
     let too_many = serde_json::to_string(&vec!["A"; 1001]).unwrap();
     assert_eq!(
         served.post("/db/execute?queue", &too_many).await.status,
@@ -151,7 +152,7 @@ async fn an_invalid_request_is_rejected_before_it_is_acknowledged() {
         .await;
     assert_eq!(came.status, 400);
     served.post("/db/execute?queue&wait", "").await;
-    assert!(served.asked().is_empty());
+    assert!(served.calls().is_empty());
 }
 
 #[tokio::test(start_paused = true)]

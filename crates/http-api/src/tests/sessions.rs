@@ -1,7 +1,8 @@
 //! Sessions over HTTP: paths, bodies, status codes.
 
-use super::mock::{Asked, Came, Mock, Served, failed, rows, session, written};
+use super::fixture::{Came, Serve, Served};
 use sqlrep_core::{LogIndex, ReadError, ReadLevel, WriteError};
+use sqlrep_service::mock::{Call, Mock, failed, rows, session, written};
 use sqlrep_service::{End, SessionError};
 use sqlrep_sql::{Begin, Reply, Shape, SqlError, Value};
 use std::time::Duration;
@@ -16,7 +17,7 @@ async fn delete(served: &Served, target: &str) -> Came {
 
 #[tokio::test]
 async fn a_session_is_opened_as_its_body_says() {
-    let served = Mock::new().served();
+    let served = Mock::new().serve();
     let came = served.post("/v1/sessions", "").await;
     let token = "2-000000000000000000000000000000ab";
     assert_eq!(came.status, 201);
@@ -28,11 +29,11 @@ async fn a_session_is_opened_as_its_body_says() {
     );
     let body = r#"{"private":true}"#;
     assert_eq!(served.post("/v1/sessions", body).await.status, 201);
-    let asked = served.asked();
+    let asked = served.calls();
     let [
-        Asked::Open(plain),
-        Asked::Open(full),
-        Asked::OpenPrivate(private),
+        Call::Open(plain),
+        Call::Open(full),
+        Call::OpenPrivate(private),
     ] = &asked[..]
     else {
         panic!("{asked:?}");
@@ -58,7 +59,7 @@ async fn a_session_is_opened_as_its_body_says() {
 
 #[tokio::test]
 async fn a_bad_body_is_told_what_it_may_be() {
-    let served = Mock::new().served();
+    let served = Mock::new().serve();
     for (body, says) in [
         ("{", "invalid JSON body"),
         ("[]", "has to be an object"),
@@ -75,7 +76,7 @@ async fn a_bad_body_is_told_what_it_may_be() {
         assert_eq!(came.status, 400, "{body}");
         assert!(came.body.contains(says), "{body}: {}", came.body);
     }
-    assert!(served.asked().is_empty());
+    assert!(served.calls().is_empty());
 }
 
 #[tokio::test]
@@ -89,7 +90,7 @@ async fn statements_come_and_go_as_those_of_a_request() {
         session: Ok(Reply { outcomes }),
         ..Mock::new()
     }
-    .served();
+    .serve();
     let body = r#"[["INSERT INTO t VALUES (?)", 1], "SELECT a FROM t", "SELECT * FROM u"]"#;
     let came = served
         .post(&path("/statements?qualify_columns"), body)
@@ -101,8 +102,8 @@ async fn statements_come_and_go_as_those_of_a_request() {
          {\"columns\":[\"a\"],\"types\":[\"integer\"],\"values\":[[1]]},\
          {\"error\":\"no such table: u\"}]}"
     );
-    let asked = served.asked();
-    let [Asked::Run(of, request)] = &asked[..] else {
+    let asked = served.calls();
+    let [Call::Run(of, request)] = &asked[..] else {
         panic!("{asked:?}");
     };
     assert_eq!((*of, request.shape), (session(), Shape::Request));
@@ -115,7 +116,7 @@ async fn statements_come_and_go_as_those_of_a_request() {
 
 #[tokio::test]
 async fn a_transaction_ends_by_commit_rollback_or_delete() {
-    let served = Mock::new().served();
+    let served = Mock::new().serve();
     let came = served.post(&path("/commit"), "").await;
     assert_eq!(
         (came.status, came.body.as_str()),
@@ -127,18 +128,18 @@ async fn a_transaction_ends_by_commit_rollback_or_delete() {
     assert_eq!((came.status, came.body.as_str()), (200, "{}"));
     let came = delete(&served, &path("")).await;
     assert_eq!((came.status, came.body.as_str()), (204, ""));
-    let asked = served.asked();
+    let asked = served.calls();
     let expected = [
-        matches!(asked[0], Asked::Commit(of) if of == session()),
-        matches!(asked[1], Asked::Rollback(of) if of == session()),
-        matches!(asked[2], Asked::Rollback(_)),
+        matches!(asked[0], Call::Commit(of) if of == session()),
+        matches!(asked[1], Call::Rollback(of) if of == session()),
+        matches!(asked[2], Call::Rollback(_)),
     ];
     assert_eq!(expected, [true; 3]);
 }
 
 #[tokio::test]
 async fn other_paths_and_methods_are_refused() {
-    let served = Mock::new().served();
+    let served = Mock::new().serve();
     let token = session().token();
     for (method, target, status) in [
         ("GET", "/v1/sessions".to_owned(), 405),
@@ -153,7 +154,7 @@ async fn other_paths_and_methods_are_refused() {
         let came = served.send(method, &target, "", "").await;
         assert_eq!(came.status, status, "{method} {target}");
     }
-    assert!(served.asked().is_empty());
+    assert!(served.calls().is_empty());
 }
 
 fn errors() -> Vec<(SessionError, u16, &'static str)> {
@@ -208,7 +209,7 @@ async fn every_error_has_its_status() {
             session: Err(error.clone()),
             ..Mock::new()
         }
-        .served();
+        .serve();
         let all = [
             served.post("/v1/sessions", "").await,
             served.post(&path("/statements"), "[\"x\"]").await,
@@ -245,7 +246,7 @@ async fn a_statement_that_may_have_kept_changes_is_not_reported_as_failed() {
             ..Mock::reading(vec![schema])
         };
         let came = mock
-            .served()
+            .serve()
             .post(&path("/statements"), &format!("[\"{sql}\"]"))
             .await;
         assert_eq!(came.header("x-sqlrep-outcome"), outcome, "{sql}");

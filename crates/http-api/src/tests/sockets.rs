@@ -1,7 +1,8 @@
 //! A real server on a loopback socket, spoken to by hand.
 
-use super::mock::{Mock, rows, text, written};
-use crate::Server;
+use super::fixture::api;
+use crate::{Options, Server};
+use sqlrep_service::mock::{Mock, rows, text, written};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,8 +17,12 @@ const DEADLINE: Duration = Duration::from_secs(20);
 const INSERTED: &str = r#"{"results":[{"last_insert_id":1,"rows_affected":1}]}"#;
 
 async fn start(mock: Mock) -> (Arc<Mock>, Server) {
+    start_with(mock, Options::default()).await
+}
+
+async fn start_with(mock: Mock, options: Options) -> (Arc<Mock>, Server) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (mock, api) = mock.api();
+    let (mock, api) = api(mock, options);
     (mock, Server::start(listener, api))
 }
 
@@ -115,17 +120,20 @@ async fn a_body_may_come_in_pieces() {
     client.send("POST /db/execute HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\n[\"a\r\n").await;
     client.send("4\r\nbc\"]\r\n0\r\n\r\n").await;
     assert_eq!(client.answer().await.1, INSERTED);
-    let asked = format!("{:?}", mock.asked.lock().unwrap());
+    let asked = format!("{:?}", mock.calls.lock().unwrap());
     assert!(asked.contains("\"abc\""), "{asked}");
 }
 
 #[tokio::test]
 async fn slow_and_large_requests_are_cut() {
-    let mut mock = Mock::new();
-    mock.options.body_bytes_max = 100;
-    mock.options.header_timeout = Duration::from_millis(200);
-    mock.options.body_timeout = Duration::from_millis(100);
-    let (mock, server) = start(mock).await;
+    let mock = Mock::new();
+    let options = Options {
+        body_bytes_max: 100,
+        header_timeout: Duration::from_millis(200),
+        body_timeout: Duration::from_millis(100),
+        ..Options::default()
+    };
+    let (mock, server) = start_with(mock, options).await;
     let mut head = Client::to(&server).await;
     head.send("POST /db/exec").await;
     let mut body = Client::to(&server).await;
@@ -144,14 +152,17 @@ async fn slow_and_large_requests_are_cut() {
     assert_eq!(chunks.answer().await.0, "HTTP/1.1 413 Payload Too Large");
     head.closed().await;
     assert!(idle.closed().await);
-    assert!(mock.asked.lock().unwrap().is_empty());
+    assert!(mock.calls.lock().unwrap().is_empty());
 }
 
 #[tokio::test]
 async fn connections_above_the_limit_are_refused() {
-    let mut mock = Mock::new();
-    mock.options.connections_max = 1;
-    let (_, server) = start(mock).await;
+    let mock = Mock::new();
+    let options = Options {
+        connections_max: 1,
+        ..Options::default()
+    };
+    let (_, server) = start_with(mock, options).await;
     let mut first = Client::to(&server).await;
     first.execute("[\"x\"]").await;
     assert_eq!(first.answer().await.1, INSERTED);
@@ -197,10 +208,13 @@ async fn answers(server: &Server) -> bool {
 #[tokio::test]
 async fn a_client_that_doesn_t_read_is_cut() {
     let large = rows(&["a:text"], vec![vec![text(&"x".repeat(32 << 20))]]);
-    let mut mock = Mock::reading(vec![large]);
-    mock.options.connections_max = 1;
-    mock.options.write_timeout = Duration::from_millis(100);
-    let (mock, server) = start(mock).await;
+    let mock = Mock::reading(vec![large]);
+    let options = Options {
+        connections_max: 1,
+        write_timeout: Duration::from_millis(100),
+        ..Options::default()
+    };
+    let (mock, server) = start_with(mock, options).await;
     let mut deaf = Client::to(&server).await;
     deaf.send("GET /db/query?q=x HTTP/1.1\r\nHost: a\r\n\r\n")
         .await;
@@ -231,7 +245,7 @@ async fn who_is_gone_ends_its_request() {
 
 async fn until_inside(mock: &Mock, calls: usize) {
     let inside = async {
-        while mock.inside.load(Ordering::Acquire) != calls {
+        while mock.in_flight.load(Ordering::Acquire) != calls {
             tokio::task::yield_now().await;
         }
     };
@@ -243,9 +257,12 @@ async fn until_inside(mock: &Mock, calls: usize) {
 async fn bodies_of_all_clients_have_a_bound() {
     let gate = Arc::new(Semaphore::new(0));
     let mut mock = Mock::new();
-    mock.options.bodies_bytes_max = 100;
+    let options = Options {
+        bodies_bytes_max: 100,
+        ..Options::default()
+    };
     mock.gate = Some(gate.clone());
-    let (mock, server) = start(mock).await;
+    let (mock, server) = start_with(mock, options).await;
     let large = format!("[\"{}\"]", "x".repeat(60));
     let mut first = Client::to(&server).await;
     first.execute(&large).await;
@@ -273,9 +290,12 @@ async fn bodies_of_all_clients_have_a_bound() {
 async fn large_answers_of_all_clients_have_a_bound() {
     let large = || rows(&["a:text"], vec![vec![text(&"x".repeat(32 << 20))]]);
     let mut mock = Mock::reading(vec![large()]);
-    mock.write = Ok(super::mock::answer(vec![large()]));
-    mock.options.answers_bytes_max = 40 << 20;
-    let (mock, server) = start(mock).await;
+    mock.write = Ok(sqlrep_service::mock::answer(vec![large()]));
+    let options = Options {
+        answers_bytes_max: 40 << 20,
+        ..Options::default()
+    };
+    let (mock, server) = start_with(mock, options).await;
     let mut deaf = Client::to(&server).await;
     deaf.send("GET /db/query?q=x HTTP/1.1\r\nHost: a\r\n\r\n")
         .await;
@@ -324,7 +344,7 @@ async fn a_head_without_end_is_refused() {
 
 async fn until_asked(mock: &Mock) {
     let asked = async {
-        while mock.asked.lock().unwrap().is_empty() {
+        while mock.calls.lock().unwrap().is_empty() {
             tokio::task::yield_now().await;
         }
     };

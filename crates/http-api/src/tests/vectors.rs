@@ -1,7 +1,8 @@
 //! Exact bodies, most of them from rqlite's own tests.
 
-use super::mock::{Mock, answer, entry, failed, node, rows, text, written};
-use sqlrep_service::{Answer, Role};
+use super::fixture::Serve;
+use sqlrep_service::Answer;
+use sqlrep_service::mock::{Call, Mock, answer, entry, failed, node, rows, text, written};
 use sqlrep_sql::{Outcome, Value};
 use std::time::Duration;
 
@@ -78,7 +79,7 @@ async fn writes_have_rqlite_s_bodies() {
         ),
     ] {
         let came = Mock::writing(outcomes)
-            .served()
+            .serve()
             .post(&format!("/db/execute{parameters}"), "[\"x\"]")
             .await;
         assert_eq!((came.status, came.body.as_str()), (200, body));
@@ -133,7 +134,7 @@ async fn reads_have_rqlite_s_bodies() {
         ),
     ] {
         let came = Mock::reading(outcomes)
-            .served()
+            .serve()
             .get(&format!("/db/query?q=x{parameters}"))
             .await;
         assert_eq!((came.status, came.body.as_str()), (200, body));
@@ -217,13 +218,13 @@ async fn values_show_by_class_and_declared_type() {
     ] {
         let column = format!("c:{declared}");
         let outcomes = vec![rows(&[&column], vec![vec![value]])];
-        let came = Mock::reading(outcomes).served().get("/db/query?q=x").await;
+        let came = Mock::reading(outcomes).serve().get("/db/query?q=x").await;
         let expected = format!(r#"{{"results":[{{"columns":["c"],"types":[{shown}]]}}]}}"#);
         assert_eq!(came.body, expected);
     }
     let both = vec![rows(&["c:blob"], vec![vec![text("fiona")], vec![blob()]])];
     let came = Mock::reading(both)
-        .served()
+        .serve()
         .get("/db/query?q=x&blob_array")
         .await;
     assert!(
@@ -242,7 +243,7 @@ async fn timings_index_and_server_are_told_when_asked() {
         }),
         ..Mock::new()
     };
-    let served = mock.served();
+    let served = mock.serve();
     let came = served.post("/db/execute?raft_index", "[\"x\"]").await;
     assert!(
         came.body.ends_with(r#"],"raft_index":42}"#),
@@ -262,7 +263,7 @@ async fn timings_index_and_server_are_told_when_asked() {
         "{}",
         came.body
     );
-    let came = Mock::reading(vec![]).served().get("/db/query").await;
+    let came = Mock::reading(vec![]).serve().get("/db/query").await;
     assert_eq!(came.header("x-rqlite-served-by"), Some("n1:4001"));
 }
 
@@ -272,7 +273,7 @@ async fn qualified_columns_carry_their_table() {
         unreachable!()
     };
     found.tables = Some(vec![Some("foo".into()), None]);
-    let served = Mock::reading(vec![Outcome::Rows(found)]).served();
+    let served = Mock::reading(vec![Outcome::Rows(found)]).serve();
     let came = served.get("/db/query?q=x&qualify_columns").await;
     assert!(
         came.body.contains(r#""columns":["foo.id","name"]"#),
@@ -292,14 +293,14 @@ async fn qualified_columns_carry_their_table() {
 
 #[tokio::test]
 async fn nodes_come_in_two_forms() {
-    let mut mock = Mock::new();
+    let mock = Mock::new();
     let mut gone = node(3, false);
     (gone.reachable, gone.http_address, gone.version, gone.took) = (false, None, None, None);
     gone.error = Some("connection refused".into());
     let mut learner = node(10, false);
     learner.voter = false;
-    mock.status.members = vec![gone, learner, node(1, true)];
-    let served = mock.served();
+    mock.status_mut().members = vec![gone, learner, node(1, true)];
+    let served = mock.serve();
     let one = r#"{"id":"1","api_addr":"http://n1:4001","addr":"n1:4002","version":"v10.2.7","voter":true,"reachable":true,"leader":true,"time":0.0015,"time_s":"1.5ms"}"#;
     let three = r#"{"id":"3","addr":"n3:4002","version":"","voter":true,"reachable":false,"leader":false,"error":"connection refused"}"#;
     let came = served.get("/nodes").await;
@@ -317,7 +318,7 @@ async fn ready_tells_each_point() {
     let lines = |health: fn(&mut sqlrep_service::Health)| {
         let mut mock = Mock::new();
         health(&mut mock.health);
-        mock.served()
+        mock.serve()
     };
     for (served, status, body) in [
         (
@@ -367,7 +368,7 @@ async fn ready_tells_each_point() {
 
 #[tokio::test]
 async fn status_has_what_clients_read() {
-    let served = Mock::new().served();
+    let served = Mock::new().serve();
     let whole: serde_json::Value = serde_json::from_str(&served.get("/status").await.body).unwrap();
     assert_eq!(whole["store"]["leader"]["node_id"], "1");
     assert_eq!(whole["store"]["leader"]["addr"], "n1:4002");
@@ -417,10 +418,10 @@ async fn status_has_what_clients_read() {
         "{}"
     );
 
-    let mut mock = Mock::new();
-    (mock.status.leader, mock.status.role) = (None, Role::Follower);
-    mock.status.last_contact = Some(Duration::from_millis(12));
-    let served = mock.served();
+    let mock = Mock::new();
+    mock.set_leader(None);
+    mock.status_mut().last_contact = Some(Duration::from_millis(12));
+    let served = mock.serve();
     assert_eq!(
         served.get("/status?key=store.leader").await.body,
         r#"{"node_id":"","addr":""}"#
@@ -433,7 +434,7 @@ async fn status_has_what_clients_read() {
 
 #[tokio::test]
 async fn metrics_are_prometheus_text() {
-    let came = Mock::new().served().get("/metrics").await;
+    let came = Mock::new().serve().get("/metrics").await;
     for line in [
         "sqlrep_raft_state{state=\"leader\"} 1\n",
         "sqlrep_raft_state{state=\"follower\"} 0\n",
@@ -454,7 +455,7 @@ async fn metrics_are_prometheus_text() {
 
 #[tokio::test]
 async fn a_check_tells_what_is_known_of_each_node() {
-    let served = Mock::new().served();
+    let served = Mock::new().serve();
     let came = served.get("/v1/check?timeout=3s").await;
     assert_eq!(came.status, 200);
     let told: serde_json::Value = serde_json::from_str(&came.body).unwrap();
@@ -462,10 +463,8 @@ async fn a_check_tells_what_is_known_of_each_node() {
         told.to_string(),
         r#"{"index":11,"equal":null,"nodes":[{"id":"1","checksum":"00000000000000c5","in_service":true},{"id":"2","checksum":null,"in_service":null}]}"#
     );
-    let asked = served.asked();
-    assert!(
-        matches!(asked[..], [super::mock::Asked::Compare(wait)] if wait == Duration::from_secs(3))
-    );
+    let asked = served.calls();
+    assert!(matches!(asked[..], [Call::Compare(wait)] if wait == Duration::from_secs(3)));
     assert_eq!(served.post("/v1/check", "").await.status, 405);
     assert_eq!(served.get("/v1/checks").await.status, 404);
 }
