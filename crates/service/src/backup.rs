@@ -1,25 +1,26 @@
-//! How a cluster's continuous backup stands.
+//! Status of the cluster's continuous backup and of scheduled backups.
 
 use serde::{Deserialize, Serialize};
 use sqlrep_core::LogIndex;
 
-/// What a node knows of it. Times are in milliseconds, since 1970 where they name a moment.
+/// A node's view of the continuous backup. Timestamps are in milliseconds since the Unix epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupStatus {
-    /// Where it is, without secrets.
+    /// Backup destination, with secrets redacted.
     pub place: String,
-    /// The last log entry that is stored, with all before it; none as long as nothing is.
+    /// Index up to which all log entries are backed up. `None` if nothing is backed up yet.
     #[serde(rename = "backed_up_index")]
     pub index: Option<LogIndex>,
-    /// When something was last stored.
+    /// Time of the last successful upload.
     pub stored_unix_ms: Option<u64>,
-    /// For how long something that this node has applied is missing; 0 if nothing is.
+    /// Backup lag: how long a change that this node has applied has been missing from the backup. 0
+    /// if the backup is up to date.
     pub behind_ms: u64,
-    /// The last log entry whose state was read back and proved right.
+    /// Log index of the most recent state that was read back from the backup and verified.
     pub proven_index: Option<LogIndex>,
-    /// When that was.
+    /// Time of that verification.
     pub proven_unix_ms: Option<u64>,
-    /// Why nothing is stored now; none while all is well.
+    /// Error that currently prevents uploads. `None` while the backup is healthy.
     pub failing: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Reading and writing.
+//! The [`Database`] trait for queries and writes, with its options and responses.
 
 use crate::{Session, SessionError, SessionOptions, Sessions};
 use async_trait::async_trait;
@@ -6,28 +6,30 @@ use sqlrep_core::{EntryId, IdempotencyKey, ReadBound, ReadError, ReadLevel, Writ
 use sqlrep_sql::{Outcome, Reply, Request};
 use std::time::Duration;
 
-/// How a write is to be treated.
+/// Options for a write.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct WriteOptions {
-    /// How long the caller waits. None: 30 s. A request still unproposed then is certainly not done.
+    /// Timeout for the write. `None` means 30 s. A request that has not been proposed when the
+    /// timeout expires is guaranteed not to be executed.
     pub wait_max: Option<Duration>,
-    /// Makes a repetition of the request known again: it is done once, and answered alike.
+    /// Idempotency key. Requests with the same key are executed once and get the same response.
     pub key: Option<IdempotencyKey>,
 }
 
-/// How a read is to be treated.
+/// Options for a query.
 #[derive(Clone, Debug, PartialEq)]
 pub struct QueryOptions {
-    /// How fresh the answer has to be.
+    /// Read consistency level.
     pub level: ReadLevel,
-    /// How old what it shows may be.
+    /// Limits on the staleness of the data.
     pub bound: ReadBound,
-    /// How long its SQL may run. None: no limit but the node's.
+    /// Maximum execution time of the SQL. With `None`, only the node's own limit applies.
     pub run_max: Option<Duration>,
 }
 
 impl QueryOptions {
-    /// Strict, on any node, with the limits of the node.
+    /// Returns options for a linearizable read, which any node can serve, with the node's default
+    /// limits.
     #[must_use]
     pub fn linearizable() -> Self {
         Self {
@@ -38,16 +40,18 @@ impl QueryOptions {
     }
 }
 
-/// A reply and where it stands.
+/// The response to a query or a write: the SQL results and their position in the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answer {
     /// One outcome per statement.
     pub reply: Reply,
-    /// The entry that holds the write, or a read's barrier; none for a local read.
+    /// Log entry that contains the write, or the barrier entry of a strong read. `None` for a local
+    /// read.
     pub entry: Option<EntryId>,
-    /// Raft address of the leader that answered, if this node forwarded.
+    /// Raft address of the leader that served the request, if this node forwarded it.
     pub served_by: Option<String>,
-    /// Whether an earlier request under the same key did it: `entry` is where that stands.
+    /// Whether this is the stored response to an earlier request with the same idempotency key. If
+    /// so, `entry` is the entry of that earlier request.
     pub replayed: bool,
 }
 
@@ -77,14 +81,16 @@ impl Executed {
     }
 }
 
-/// A database of this cluster, whatever node and mode. Forwards to the leader where that is needed.
+/// The cluster's database, accessible from any node and in either replication mode. Requests are
+/// forwarded to the leader when necessary.
 #[async_trait]
 pub trait Database: Sessions {
-    /// Replicates a request and answers once it is committed and applied.
+    /// Replicates a request and returns after it is committed and applied.
     ///
     /// # Errors
     ///
-    /// [`WriteError`]; its `retry` tells whether the write may have happened. An SQL error is an outcome in the answer.
+    /// Returns a [`WriteError`], whose `retry` method indicates whether the write may have taken
+    /// effect. SQL errors are not returned here; they are outcomes in the response.
     async fn execute(&self, request: Request, options: WriteOptions) -> Result<Answer, WriteError>;
 
     /// Like [`execute`](Self::execute), and also reports whether the request failed without effect.
@@ -131,21 +137,21 @@ pub trait Database: Sessions {
         Ok(())
     }
 
-    /// Runs statements that only read; one that would write is an outcome of its own.
+    /// Runs read-only statements. A statement that attempts to write gets an error outcome.
     ///
     /// # Errors
     ///
-    /// [`ReadError`].
+    /// Returns a [`ReadError`] if the node can't serve the read.
     async fn query(&self, request: Request, options: QueryOptions) -> Result<Answer, ReadError>;
 
-    /// Whether every statement only reads. A statement that doesn't even prepare counts as reading: its
-    /// error is the same either way.
+    /// Returns whether every statement is read-only. A statement that fails to prepare counts as
+    /// read-only, because it fails with the same error on the read path and the write path.
     async fn is_read_only(&self, request: &Request) -> bool;
 
-    /// Opens an interactive transaction for one user.
+    /// Opens an interactive transaction that is owned by the returned handle.
     ///
     /// # Errors
     ///
-    /// As [`Sessions::open`].
+    /// See [`Sessions::open`].
     async fn begin(&self, options: SessionOptions) -> Result<Box<dyn Session>, SessionError>;
 }

@@ -1,22 +1,23 @@
-//! Whole databases as files, in and out.
+//! Types for backing up and loading a whole database as a file.
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use sqlrep_core::{LogIndex, Retry};
 use std::time::Duration;
 
-/// A file on its way, piece by piece.
+/// A file that is transferred as a stream of chunks.
 #[async_trait]
 pub trait Pieces: Send {
-    /// The next piece; none at the end of the whole file.
+    /// Returns the next chunk, or `None` at the end of the file.
     ///
     /// # Errors
     ///
-    /// Why the rest doesn't come: what came is no file.
+    /// Returns the reason why the stream failed. The chunks received so far are an incomplete file
+    /// and must be discarded.
     async fn next(&mut self) -> Result<Option<Bytes>, String>;
 }
 
-/// How a backup is written.
+/// File format of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BackupFormat {
     /// A SQLite file.
@@ -26,82 +27,86 @@ pub enum BackupFormat {
     Sql,
 }
 
-/// What a backup is to be.
+/// Options for a backup.
 #[derive(Clone, Debug)]
 pub struct BackupOptions {
-    /// Its format.
+    /// File format.
     pub format: BackupFormat,
-    /// These tables alone, as SQL; empty: all.
+    /// Tables to include in an SQL dump. An empty list includes all tables.
     pub tables: Vec<String>,
-    /// Without free pages, its rows in order; only for [`BackupFormat::Sqlite`].
+    /// Whether to vacuum the copy, which removes free pages and defragments it. Only for
+    /// [`BackupFormat::Sqlite`].
     pub vacuum: bool,
-    /// Packed by gzip.
+    /// Whether to compress the file with gzip.
     pub compress: bool,
-    /// This node's own state, whoever leads; else all that was acknowledged before the call is in it.
+    /// Whether to back up this node's local state without contacting the leader. Otherwise the
+    /// backup contains every write that was acknowledged before the call.
     pub local: bool,
-    /// How long to wait for that.
+    /// Maximum time to wait for this node to apply those writes.
     pub wait_max: Duration,
 }
 
-/// One committed state of the database.
+/// A backup of one committed state of the database.
 pub struct Backup {
-    /// The entry that it shows.
+    /// Index of the last log entry that the backup includes.
     pub index: LogIndex,
-    /// Its length, if that is known before it is written.
+    /// Size of the file in bytes, if it is known in advance.
     pub bytes: Option<u64>,
-    /// The file.
+    /// Contents of the file.
     pub pieces: Box<dyn Pieces>,
 }
 
-/// What may be loaded, and when.
+/// Restrictions on loading a database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LoadOptions {
-    /// Only a SQLite file, no SQL text.
+    /// Accept only a SQLite file, and reject SQL text.
     pub only_file: bool,
-    /// Only where nothing was ever written.
+    /// Load only if the database has never been written to.
     pub only_if_empty: bool,
 }
 
-/// A database that was loaded.
+/// The result of a successful load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Loaded {
-    /// The entry since which it is there.
+    /// Index of the log entry at which the loaded data became visible.
     pub index: LogIndex,
-    /// Statements that were run; none for a SQLite file, which has replaced what was there.
+    /// Number of statements executed. `None` for a SQLite file, which replaces the database.
     pub statements: Option<u64>,
 }
 
-/// Why a database wasn't written or loaded.
+/// An error from backing up or loading a database.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FileError {
-    /// The file or what is asked for makes no sense; where and why.
+    /// The file or the options are invalid. The message gives the location and the reason.
     #[error("{0}")]
     Input(String),
-    /// A statement of the text can't be run; in which line, and why. Nothing of it is kept.
+    /// A statement in the SQL text failed, and the load was rolled back. The message gives the line
+    /// and the reason.
     #[error("{0}")]
     Statement(String),
-    /// Somebody else loads one through this node.
-    #[error("another database is being loaded; try again when that is done")]
+    /// Another load is in progress on this node.
+    #[error("another database is being loaded; retry when that load has finished")]
     Busy,
-    /// Nobody leads, or this node serves nothing.
+    /// There is no leader, or this node is out of service.
     #[error("leader not found")]
     NoLeader,
-    /// Text is added to what is there, and that has changed meanwhile.
+    /// The database was modified while SQL text was being loaded into it.
     #[error(
-        "the database was written to while the text was loaded, and nothing of the text was kept; load it while nobody writes"
+        "the database was written to while the SQL text was being loaded, so the load was rolled \
+         back; retry when there are no other writes"
     )]
     Conflict,
-    /// Nothing has changed.
+    /// The operation failed without changing the database.
     #[error("{0}")]
     Failed(String),
-    /// It isn't known whether it was done.
-    #[error("it isn't known whether the database was loaded: {0}")]
+    /// The load may or may not have taken effect.
+    #[error("the outcome of the database load is unknown: {0}")]
     Unknown(String),
 }
 
 impl FileError {
-    /// Whether the same call may be made again.
+    /// Returns whether the call can be retried.
     #[must_use]
     pub const fn retry(&self) -> Retry {
         match self {

@@ -1,14 +1,19 @@
-//! What every protocol front speaks to: HTTP, libSQL's protocol, later dqlite's, the shell and embedders.
-//! Knows outcomes and SQL; no mode, no Raft message, no status code.
+//! The interface between a node and its client protocols: rqlite's HTTP API, libSQL's Hrana,
+//! dqlite's wire protocol, and applications that embed a node.
 //!
 //! ```text
-//!   front ──► Database::execute ──► this node's Raft core ──► the leader ──► log, quorum ──► reply
-//!         ──► Database::query   ──► leave to read (level) ──► a reader connection of this node
-//!         ──► Sessions          ──► the node that owns the session ──► one transaction, statement by statement
-//!         ──► Admin             ──► status, members, leadership, whole databases in and out
+//!   protocol ─► Database::execute ─► local Raft core ─► leader ─► log, quorum ─► response
+//!            ─► Database::query   ─► consistency check ─► a local read connection
+//!            ─► Sessions          ─► the node that owns the session ─► one transaction
+//!            ─► Admin             ─► status, membership, leadership, backup and load
 //! ```
 //!
-//! All traits are object-safe. It doesn't run anything.
+//! These four traits are object-safe, and the `node` crate implements them. They deal in SQL
+//! requests and outcomes, and are independent of the replication mode, Raft messages and protocol
+//! status codes.
+//!
+//! The crate also provides [`Listener`], the TCP accept loop that the protocols share, and a mock
+//! of the traits behind the `mock` feature.
 #![forbid(unsafe_code)]
 
 mod admin;

@@ -1,119 +1,122 @@
-//! The series of `/metrics`, each with what it means. A test compares `docs/monitoring.md` with them.
+//! The metrics that `/metrics` exports, with their help texts. A test checks that
+//! `docs/monitoring.md` lists the same metrics.
 
 use crate::Histogram;
 
-/// A series as a node has it now.
+/// The current value of one time series.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Metric {
-    /// Its name, without the prefix `sqlrep_`.
+    /// Metric name, without the `sqlrep_` prefix.
     pub name: String,
-    /// What tells it from others of its name: a key and a value.
+    /// Label key and value that distinguish this series from others with the same name.
     pub label: Option<(&'static str, &'static str)>,
-    /// What was measured.
+    /// Current value.
     pub value: Measured,
 }
 
 impl Metric {
-    /// What it means, as [`metric_help`] says.
+    /// Returns the metric's help text. See [`metric_help`].
     #[must_use]
     pub fn help(&self) -> Option<String> {
         metric_help(&self.name)
     }
 }
 
-/// What a series holds.
+/// The value of a metric.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Measured {
-    /// A state of the moment.
+    /// A gauge: a value that can go up and down.
     Gauge(f64),
-    /// Counted since the node started.
+    /// A counter, which starts at zero when the node starts.
     Total(f64),
-    /// How long something took.
+    /// A histogram of durations.
     Times(Histogram),
 }
 
-/// Series by name, without the prefix `sqlrep_`.
+/// Name and help text of each metric. The names omit the `sqlrep_` prefix.
 #[rustfmt::skip]
 pub const METRICS: [(&str, &str); 76] = [
-    ("raft_state", "1 for this node's role, 0 for the others"),
-    ("raft_term", "Raft term"),
-    ("raft_voter", "1 if this node votes"),
-    ("raft_members", "Members of the cluster, read replicas included"),
-    ("raft_last_log_index", "Last entry of this node's log"),
-    ("raft_commit_index", "Last entry that is known to be committed"),
-    ("raft_applied_index", "Last entry that is applied to the database"),
-    ("raft_durable_index", "Last entry in the database file: a restart replays what follows it"),
-    ("raft_purged_index", "Last entry that was deleted from the log"),
-    ("raft_log_bytes", "Bytes of the log's files"),
-    ("raft_last_contact_seconds", "Time since the leader was last heard; 0 on the leader"),
-    ("database_pages", "Pages of the database"),
-    ("database_page_bytes", "Bytes of a page"),
-    ("database_version_bytes", "Memory taken by pages that are newer than the database file"),
-    ("memory_bytes", "Memory that this node's process takes"),
+    ("raft_state", "1 for this node's Raft role, 0 for the other roles"),
+    ("raft_term", "Current Raft term"),
+    ("raft_voter", "1 if this node is a voter"),
+    ("raft_members", "Number of cluster members, including read replicas"),
+    ("raft_last_log_index", "Index of the last entry in this node's log"),
+    ("raft_commit_index", "Index of the last entry known to be committed"),
+    ("raft_applied_index", "Index of the last entry applied to the database"),
+    ("raft_durable_index", "Index of the last entry checkpointed to the database file; a restart replays later \
+         entries"),
+    ("raft_purged_index", "Index of the last entry deleted from the log"),
+    ("raft_log_bytes", "Size of the Raft log files in bytes"),
+    ("raft_last_contact_seconds", "Time since the last contact with the leader; 0 on the leader"),
+    ("database_pages", "Number of pages in the database"),
+    ("database_page_bytes", "Database page size in bytes"),
+    ("database_version_bytes", "Memory used by pages that have not been checkpointed to the database file"),
+    ("memory_bytes", "Resident memory of this node's process"),
     ("uptime_seconds", "Time since this node started"),
-    ("write_seconds", "Time that clients' writes took on this node, forwarded ones included"),
-    ("query_seconds", "Time that clients' queries took on this node"),
-    ("log_sync_seconds", "Time to make a batch of the log durable; every write waits for one"),
-    ("checkpoint_seconds", "Time that checkpoints took from their first step to the last"),
-    ("state_machine_channel_entries", "Committed entries that wait to be applied"),
-    ("state_machine_channel_max", "Committed entries that may wait to be applied"),
-    ("proposer_waiting_requests", "Writes that wait for a place in the log"),
-    ("proposer_in_flight_entries", "Proposed entries that aren't applied yet"),
+    ("write_seconds", "Latency of client writes on this node, including forwarded writes"),
+    ("query_seconds", "Latency of client queries on this node"),
+    ("log_sync_seconds", "Time to write and sync one batch of log entries; every write waits for a sync"),
+    ("checkpoint_seconds", "Duration of checkpoints from start to finish"),
+    ("state_machine_channel_entries", "Committed entries waiting to be applied"),
+    ("state_machine_channel_max", "Maximum number of committed entries that can wait to be applied"),
+    ("proposer_waiting_requests", "Writes waiting to be proposed"),
+    ("proposer_in_flight_entries", "Entries that have been proposed but not yet applied"),
     ("proposed_entries_total", "Entries proposed by this node as the leader"),
     ("proposed_requests_total", "Writes in the entries proposed by this node"),
-    ("batch_requests_max", "Most writes in one entry"),
-    ("read_index_rounds_total", "Rounds that confirmed a leader for waiting reads"),
-    ("lease_rounds_total", "Rounds in which Raft was asked for the leader's lease"),
-    ("readers_waiting_requests", "Queries that wait for a connection"),
-    ("readers_busy", "Connections that run a query"),
-    ("sessions_open", "Interactive transactions on this node"),
-    ("sessions_opened_total", "Interactive transactions begun on this node"),
+    ("batch_requests_max", "Largest number of writes batched into one entry"),
+    ("read_index_rounds_total", "Read-index rounds that confirmed the leader for linearizable reads"),
+    ("lease_rounds_total", "Requests to Raft to confirm the leader lease"),
+    ("readers_waiting_requests", "Queries waiting for a read connection"),
+    ("readers_busy", "Read connections that are running a query"),
+    ("sessions_open", "Interactive transactions open on this node"),
+    ("sessions_opened_total", "Interactive transactions opened on this node"),
     ("sessions_ended_*_total", "Interactive transactions that ended, by reason"),
-    ("store_version_bytes", "Memory taken by page versions, up to --version-memory"),
-    ("store_spill_bytes", "Bytes of page versions that were moved to disk, up to --spill-limit"),
-    ("store_pins", "Versions held by readers, sessions and snapshots"),
-    ("store_pages", "Pages of the newest version"),
-    ("checkpoint_due_bytes", "Bytes that the next checkpoint writes"),
-    ("checkpoint_due_entries", "Entries that the next checkpoint makes durable"),
+    ("store_version_bytes", "Memory used by page versions, limited by --version-memory"),
+    ("store_spill_bytes", "Bytes of page versions spilled to disk, limited by --spill-limit"),
+    ("store_pins", "Database versions pinned by readers, sessions and snapshots"),
+    ("store_pages", "Number of pages in the newest database version"),
+    ("checkpoint_due_bytes", "Bytes that the next checkpoint will write"),
+    ("checkpoint_due_entries", "Log entries that the next checkpoint will cover"),
     ("checkpoints_total", "Checkpoints completed"),
-    ("checkpoint_failures_total", "Checkpoints that failed and are tried again"),
+    ("checkpoint_failures_total", "Failed checkpoint attempts; a failed checkpoint is retried"),
     ("checkpoint_pages_total", "Pages written by checkpoints"),
-    ("checkpoint_bytes_written_total", "Bytes written by checkpoints, to all files"),
-    ("checksum_mismatches_total", "Entries whose recorded checksum differs from this node's database"),
-    ("internal_errors_total", "Statements that failed by an error of the server's own; nothing of them was done"),
-    ("divergence_checks_total", "Comparisons of this node's database with the other nodes'"),
-    ("state_repairs_total", "Times that this node's database was replaced by the leader's"),
+    ("checkpoint_bytes_written_total", "Bytes written to all files by checkpoints"),
+    ("checksum_mismatches_total", "Log entries whose checksum did not match this node's database"),
+    ("internal_errors_total", "Statements that failed with an internal server error and had no effect"),
+    ("divergence_checks_total", "Comparisons of this node's database checksum with those of the other nodes"),
+    ("state_repairs_total", "Repairs that replaced this node's database with a copy from the leader"),
     ("snapshot_sent_bytes_total", "Bytes of snapshots and repairs sent to other nodes"),
-    ("snapshot_skipped_pages_total", "Pages that weren't sent because the receiver had them"),
-    ("snapshot_resumes_total", "Snapshots that went on over a new connection"),
-    ("out_of_service", "1 while this node answers nothing, because its database can't be trusted"),
-    ("suspected", "1 while this node's database is compared with the other nodes'"),
-    ("disk_full", "1 while there is no space for new log entries"),
-    ("log_bytes", "Bytes of the log's files"),
-    ("log_syncs_total", "Syncs of the log"),
+    ("snapshot_skipped_pages_total", "Snapshot pages that were skipped because the receiver already had them"),
+    ("snapshot_resumes_total", "Snapshot transfers that resumed on a new connection"),
+    ("out_of_service", "1 while this node rejects all requests because its database is quarantined"),
+    ("suspected", "1 while this node is checking whether its database has diverged from the other nodes"),
+    ("disk_full", "1 while there is no disk space for new log entries"),
+    ("log_bytes", "Size of the Raft log files in bytes; the same as sqlrep_raft_log_bytes"),
+    ("log_syncs_total", "Number of times that the log was synced to disk"),
     ("log_written_bytes_total", "Bytes written to the log"),
     ("log_entries_total", "Entries written to the log"),
-    ("log_sync_last_seconds", "Time that the last sync of the log took"),
-    ("replayed_entries", "Entries that the last start applied from the log"),
-    ("replayed_bytes", "Bytes of log that the last start applied"),
-    ("load_pages", "Pages of the database that is being loaded through this node; 0 if none is"),
-    ("load_replicated_pages", "Of these, pages that are in the log"),
-    ("links", "Open connections with other nodes"),
+    ("log_sync_last_seconds", "Duration of the most recent log sync"),
+    ("replayed_entries", "Log entries replayed at the last startup"),
+    ("replayed_bytes", "Bytes of the log replayed at the last startup"),
+    ("load_pages", "Total pages of the database being loaded through this node; 0 if no load is in progress"),
+    ("load_replicated_pages", "Pages of the database being loaded that have been replicated so far"),
+    ("links", "Open connections to other nodes"),
     ("links_in_bytes_total", "Bytes received from other nodes"),
     ("links_out_bytes_total", "Bytes sent to other nodes"),
-    ("mirror_applied_index", "Last entry that the file of --mirror shows"),
-    ("mirror_failing", "1 while the file of --mirror can't be written; the log has why"),
-    ("backup_index", "Last log entry that the backup of --backup has, with all before it"),
-    ("backup_age_seconds", "Time since something was last stored in the backup"),
-    ("backup_behind_seconds", "For how long the backup has lacked something that this node has applied; 0 if it has everything"),
-    ("backup_proof_age_seconds", "Time since the backup was last read back and proved right"),
-    ("backup_failing", "1 while nothing can be stored in the backup; the log has why"),
-    ("auto_backup_failing", "1 on the leader while uploads of --auto-backup fail or are refused; /status has the cause"),
-    ("queue_waiting_requests", "Requests with `queue` that this node has taken and not written yet"),
-    ("queue_failures_total", "Statements and requests with `queue` that failed; the log names their errors"),
+    ("mirror_applied_index", "Index of the last entry applied to the --mirror file"),
+    ("mirror_failing", "1 while writes to the --mirror file are failing; the node logs the cause"),
+    ("backup_index", "Log index up to which the continuous backup (--backup) is complete"),
+    ("backup_age_seconds", "Time since the last upload to the continuous backup"),
+    ("backup_behind_seconds", "Time for which the backup has lagged behind this node; 0 if it is up to date"),
+    ("backup_proof_age_seconds", "Time since the backup was last read back and verified"),
+    ("backup_failing", "1 while uploads to the continuous backup are failing; the node logs the cause"),
+    ("auto_backup_failing", "1 on the leader while --auto-backup uploads are failing or rejected; /status shows the \
+         cause"),
+    ("queue_waiting_requests", "Queued write requests that this node has accepted but not yet executed"),
+    ("queue_failures_total", "Queued statements and requests that failed; the node logs their errors"),
 ];
 
-/// Series that have a better name since, which comes second. Both are sent.
+/// Renamed metrics, as pairs of the deprecated name and the current name. Both names are exported.
 pub const RENAMED_METRICS: [(&str, &str); 5] = [
     ("gathered_requests_max", "batch_requests_max"),
     ("read_rounds_total", "read_index_rounds_total"),
@@ -125,7 +128,7 @@ pub const RENAMED_METRICS: [(&str, &str); 5] = [
     ("in_doubt", "suspected"),
 ];
 
-/// What a series means, as `/metrics` says; none for one that isn't ours.
+/// Returns the help text that `/metrics` shows for a metric, or `None` if the name is unknown.
 #[must_use]
 pub fn metric_help(name: &str) -> Option<String> {
     if let Some((_, now)) = RENAMED_METRICS.iter().find(|(old, _)| *old == name) {
@@ -144,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_in_the_documentation_is_this_one() {
+    fn documentation_lists_the_same_metrics() {
         let page = include_str!("../../../docs/monitoring.md");
         let row = |(name, help): &(&str, &str)| format!("| `sqlrep_{name}` | {help} |");
         let rows: Vec<String> = METRICS.iter().map(row).collect();
@@ -156,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn alerts_and_dashboard_ask_for_series_that_there_are() {
+    fn alerts_and_dashboard_use_existing_metrics() {
         let alerts = include_str!("../../../deploy/alerts.yaml");
         let dashboard = include_str!("../../../deploy/grafana.json");
         for (file, least) in [(alerts, 8), (dashboard, 12)] {
@@ -169,10 +172,13 @@ mod tests {
                     .iter()
                     .find_map(|end| name.strip_suffix(end))
                     .unwrap_or(name);
-                assert!(metric_help(series).is_some(), "there is no sqlrep_{name}");
+                assert!(
+                    metric_help(series).is_some(),
+                    "unknown metric sqlrep_{name}"
+                );
                 seen += 1;
             }
-            assert!(seen >= least, "only {seen}");
+            assert!(seen >= least, "found only {seen} metric references");
         }
     }
 }

@@ -1,8 +1,9 @@
-//! Interactive transactions: one of them with its name, how it ends, and what its calls answer.
+//! Interactive transactions, called sessions: their ids, options, errors and traits.
 //!
-//! A session is one transaction. It lives on one node, in page mode on the leader if it may write, under a name that tells which one that
-//! is and that nobody can guess; whoever has the name may use it through any node. Once it is over, every call says so and why: nothing slips into
-//! a transaction of its own.
+//! A session is one transaction and lives on one node. In page mode, a session that locks the
+//! writer lives on the leader. The session id names that node and contains an unguessable secret,
+//! and any client that has the id can use the session through any node. After a session ends, every
+//! further call fails with the reason, so a statement never runs in autocommit mode by accident.
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
@@ -12,16 +13,18 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// How long a session may idle, if it doesn't say.
+/// Default idle timeout of a session.
 pub const SESSION_IDLE: Duration = Duration::from_secs(5);
 
-/// How long a session may last, if it doesn't say.
+/// Default limit on the total duration of a session.
 pub const SESSION_TOTAL: Duration = Duration::from_secs(30);
 
-/// The longest that a session may ask for, of both: it holds a version of the database.
+/// Upper limit for both the idle timeout and the total duration. It is needed because an open
+/// session pins a version of the database.
 pub const SESSION_MAX: Duration = Duration::from_secs(3600);
 
-/// A session's name. Shown and logged shortened; [`token`](Self::token) is what a client gets.
+/// A session id. `Display` and `Debug` truncate the secret so that ids can be logged;
+/// [`token`](Self::token) returns the full form for clients.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId {
     owner: NodeId,
@@ -29,19 +32,20 @@ pub struct SessionId {
 }
 
 impl SessionId {
-    /// `secret` are bits that nobody can guess.
+    /// Creates a session id. `secret` must be unguessable.
     #[must_use]
     pub const fn new(owner: NodeId, secret: u128) -> Self {
         Self { owner, secret }
     }
 
-    /// The node that it lives on.
+    /// Returns the node that the session lives on.
     #[must_use]
     pub const fn owner(self) -> NodeId {
         self.owner
     }
 
-    /// Owner, a hyphen, and 32 digits of base 16: all that is needed to use it.
+    /// Returns the full id: the owner, a hyphen, and the secret as 32 hexadecimal digits. The token
+    /// alone grants access to the session.
     #[must_use]
     pub fn token(self) -> String {
         format!("{}-{:032x}", self.owner.get(), self.secret)
@@ -50,7 +54,7 @@ impl SessionId {
 
 impl fmt::Display for SessionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // 24 bits tell sessions apart in a log and help nobody to guess the rest.
+        // 24 bits are enough to distinguish sessions in a log, and don't help to guess the rest.
         write!(f, "{}-{:06x}…", self.owner, self.secret >> 104)
     }
 }
@@ -61,9 +65,9 @@ impl fmt::Debug for SessionId {
     }
 }
 
-/// A text that is no session's name.
+/// The error returned when a string is not a valid session id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("that is no session's name: it has a node id, a hyphen and 32 digits of base 16")]
+#[error("invalid session id: expected a node id, a hyphen and 32 hexadecimal digits")]
 pub struct NoSessionId;
 
 impl FromStr for SessionId {
@@ -82,32 +86,33 @@ impl FromStr for SessionId {
             .ok_or(NoSessionId)?;
         let secret = u128::from_str_radix(digits, 16).map_err(|_| NoSessionId)?;
         let id = Self { owner, secret };
-        // One session has one name: no leading zeros, no sign.
+        // Accept only the canonical form, without leading zeros or a sign.
         (id.token() == text).then_some(id).ok_or(NoSessionId)
     }
 }
 
-/// How long a page-mode session waits in line for the writer, at most.
+/// Maximum time that a page-mode session waits for the write lock.
 pub const WRITER_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// How a session is opened.
+/// Options for opening a session.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SessionOptions {
-    /// How the transaction begins.
+    /// Transaction type.
     pub begin: Begin,
-    /// How fresh the version is that it begins on, unless it begins as a page-mode writer: then it is the newest. A node that doesn't
-    /// lead reads at level linearizable where weak is asked for, since the session stays there.
+    /// Consistency level of the snapshot that the transaction starts from. A page-mode session that
+    /// starts as a writer always uses the newest state. On a follower, `weak` is upgraded to
+    /// `linearizable`, because the session stays on that node.
     pub level: ReadLevel,
-    /// Bounds on its age and index.
+    /// Limits on the snapshot's staleness and minimum log index.
     pub bound: ReadBound,
-    /// How long it may wait for its client's next call, at most [`SESSION_MAX`].
+    /// Idle timeout between two calls, at most [`SESSION_MAX`].
     pub idle_max: Duration,
-    /// How long it may last until its COMMIT begins, at most [`SESSION_MAX`].
+    /// Maximum duration until the COMMIT begins, at most [`SESSION_MAX`].
     pub total_max: Duration,
 }
 
 impl SessionOptions {
-    /// Strict, with the default limits.
+    /// Returns options for a linearizable transaction with the default timeouts.
     #[must_use]
     pub fn new(begin: Begin) -> Self {
         Self {
@@ -120,34 +125,35 @@ impl SessionOptions {
     }
 }
 
-/// Why a session's transaction is over.
+/// The reason why a session's transaction ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum End {
-    /// The client took it back.
+    /// The client rolled the transaction back.
     RolledBack,
-    /// It was committed; at this entry if it wrote.
+    /// The transaction was committed. Holds the index of its log entry if it wrote anything.
     Committed(Option<LogIndex>),
-    /// Its client didn't say anything for as long as it may idle.
+    /// The idle timeout expired.
     Idle,
-    /// It lasted as long as it may.
+    /// The limit on the total duration was reached.
     Total,
-    /// The leadership that it was computed in has ended.
+    /// The leader that was executing the transaction lost its leadership.
     LeaderChanged,
-    /// Its node was stopped.
+    /// The session's node shut down.
     NodeStopped,
-    /// A statement rolled it back, or met a bound of the server that can't take back one statement alone.
+    /// A statement rolled the transaction back, or hit a server limit that doesn't allow rolling
+    /// back only that statement.
     Statement,
-    /// Its node couldn't go on with it; says why.
+    /// The session's node could not continue the transaction, for the given reason.
     Failed(String),
-    /// Its COMMIT was refused: it certainly isn't done.
+    /// The COMMIT was rejected and definitely had no effect.
     Refused(WriteError),
-    /// Its COMMIT may have been done, or may still be.
+    /// The COMMIT may have taken effect, or may still do so.
     Unknown(String),
 }
 
 impl End {
-    /// One word, as metrics and clients know it.
+    /// Returns the identifier of this reason that metrics and error messages use.
     #[must_use]
     pub const fn word(&self) -> &'static str {
         match self {
@@ -164,7 +170,7 @@ impl End {
         }
     }
 
-    /// Every word.
+    /// All identifiers that [`word`](Self::word) returns.
     pub const WORDS: [&'static str; 10] = [
         "rolled_back",
         "committed",
@@ -178,7 +184,7 @@ impl End {
         "unknown",
     ];
 
-    /// Whether the transaction may be run again, in another session.
+    /// Returns whether the transaction can be retried in a new session.
     #[must_use]
     pub const fn retry(&self) -> Retry {
         match self {
@@ -195,8 +201,8 @@ impl fmt::Display for End {
             Self::RolledBack => f.write_str("it was rolled back"),
             Self::Committed(None) => f.write_str("it was committed"),
             Self::Committed(Some(index)) => write!(f, "it was committed at index {index}"),
-            Self::Idle => f.write_str("rolled back: it was idle for too long (idle_ms)"),
-            Self::Total => f.write_str("rolled back: it lasted too long (total_ms)"),
+            Self::Idle => f.write_str("rolled back: idle timeout exceeded (idle_ms)"),
+            Self::Total => f.write_str("rolled back: maximum duration exceeded (total_ms)"),
             Self::LeaderChanged => f.write_str("rolled back: the leader changed"),
             Self::NodeStopped => f.write_str("rolled back: its node stopped"),
             Self::Statement => f.write_str("rolled back by one of its statements"),
@@ -207,73 +213,80 @@ impl fmt::Display for End {
     }
 }
 
-/// Which call of a session it is, for a client that may make the same one again because its answer was lost.
+/// Identifies a call within a session, so that a client can retry the call if its response is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CallNumber {
-    /// Counts up. Answers are kept until a call of a higher turn comes.
+    /// Increasing request number. Replies are stored until a call with a higher `turn` arrives.
     pub turn: u64,
-    /// Counts up within a turn, from zero.
+    /// Position of the call within its request, starting at zero.
     pub call: u32,
 }
 
-/// Bytes of answers that a session keeps for calls that are made again.
+/// Maximum total size of the replies that a session stores for retried calls.
 pub const CALLS_BYTES_MAX: usize = 1 << 20;
 
-/// Why a session's call has no answer. Sent between nodes, so it is data.
+/// An error from a session call. It is serializable because calls are forwarded between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionError {
-    /// No session of that name was ever known, or it has been over for so long that it is forgotten.
+    /// The session never existed, or ended so long ago that it has been forgotten.
     #[error("no such session")]
     NotFound,
-    /// The transaction is over.
+    /// The transaction has ended.
     #[error("the transaction is over ({}): {_0}", _0.word())]
     Ended(End),
-    /// A write in a session that reads; it wasn't run, nor what came with it.
+    /// A read-only session received a write. No statement of the call was executed.
     #[error("a read transaction can't become a writer; begin a deferred or immediate one")]
     ReadOnly,
-    /// SQLite refused the COMMIT, a deferred constraint perhaps; the transaction is still open.
+    /// SQLite rejected the COMMIT, for example because of a deferred constraint. The transaction is
+    /// still open.
     #[error("not committed, the transaction is still open: {0}")]
     Open(SqlError),
-    /// So many sessions are open on this node.
-    #[error("{limit} sessions are open on this node, no more may be; end one, or try another node")]
+    /// The node has reached its limit on open sessions.
+    #[error(
+        "this node has reached its limit of {limit} open sessions; end a session, or try another \
+         node"
+    )]
     Full {
         /// The node's limit.
         limit: usize,
     },
-    /// More than one transaction may hold; nothing of the call was run, the transaction is still open.
-    #[error("the transaction would have more than {limit} {what}; nothing of this call was run")]
+    /// The call would exceed a size limit of the transaction. The call was not executed, and the
+    /// transaction is still open.
+    #[error("the transaction would have more than {limit} {what}; the call was not executed")]
     TooLong {
-        /// What there is too much of.
+        /// Name of the limited quantity.
         what: String,
-        /// How many.
+        /// Maximum allowed amount.
         limit: u64,
     },
-    /// The session's node can't be reached: nothing of the call was run.
+    /// The session's node is unreachable. The call was not executed.
     #[error("the session's node can't be reached: {0}")]
     Unreachable(String),
-    /// The error of a write.
+    /// A write failed.
     #[error(transparent)]
     Write(#[from] WriteError),
-    /// The version to begin on couldn't be had.
+    /// The snapshot to start the transaction from was unavailable.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// A deferred transaction's first write came when what it had read wasn't the newest version any more; nothing of the call was
-    /// run, the transaction is still open and reads its version. SQLite's `SQLITE_BUSY_SNAPSHOT`; page mode.
+    /// A deferred transaction tried to write after its snapshot had become outdated. The call was
+    /// not executed, and the transaction can still read its snapshot. This corresponds to SQLite's
+    /// `SQLITE_BUSY_SNAPSHOT`, and occurs only in page mode.
     #[error(
-        "a read transaction can't become a writer: the database has changed since it began to read; roll it back and begin again, immediate \
-         if it is going to write"
+        "a read transaction can't become a writer: the database has changed since it began to \
+         read; roll back and retry, using an immediate transaction for writes"
     )]
     Outdated,
-    /// This call was made before, and what it gave isn't there any more. It wasn't run again.
+    /// The call is a retry, but its reply is no longer stored. The call was not executed again.
     #[error(
-        "this call was run before, and its answer wasn't kept; roll the transaction back and begin again"
+        "this call was already executed, but its response is no longer available; roll back the \
+         transaction and retry it"
     )]
     ReplyNotKept,
 }
 
 impl SessionError {
-    /// Whether the transaction may be run again, in another session if this one is over.
+    /// Returns whether the transaction can be retried, in a new session if this one has ended.
     #[must_use]
     pub const fn retry(&self) -> Retry {
         match self {
@@ -290,12 +303,13 @@ impl SessionError {
     }
 }
 
-/// A COMMIT that is done.
+/// The result of a successful COMMIT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Committed {
-    /// Where the log stood: the entry that holds the writes, or the version that was read where nothing was written.
+    /// Index of the log entry that contains the writes. If the transaction wrote nothing, the index
+    /// of the snapshot that it read.
     pub at: LogIndex,
-    /// Whether there is such an entry.
+    /// Whether the transaction wrote a log entry.
     pub wrote: bool,
 }
 
@@ -318,42 +332,48 @@ pub enum FoundCommit {
     Absent(CommitName),
 }
 
-/// The sessions of a cluster, by name: for protocols whose clients keep it between calls.
+/// Access to the cluster's sessions by id, for protocols whose clients keep the id between calls.
 #[async_trait]
 pub trait Sessions: Send + Sync {
-    /// Opens one on this node; in page mode one that may write on the leader, which an immediate one waits in line for.
+    /// Opens a session on this node. In page mode, a session that may write is opened on the
+    /// leader, and an immediate session waits there for the write lock.
     ///
     /// # Errors
     ///
-    /// [`SessionError`]: too many are open, or the version isn't to be had. [`WriteError::NotLeader`] without a leader,
-    /// [`WriteError::Expired`] if the wait for the writer took longer than [`WRITER_WAIT_MAX`] or the session's total.
+    /// Fails if too many sessions are open or the snapshot is unavailable. Returns
+    /// [`WriteError::NotLeader`] if there is no leader, and [`WriteError::Expired`] if the wait for
+    /// the write lock exceeds [`WRITER_WAIT_MAX`] or the session's total duration.
     async fn open(&self, options: SessionOptions) -> Result<SessionId, SessionError>;
 
-    /// Opens one on this node that keeps nobody waiting, however long it thinks: what it writes is its own until its COMMIT, which is refused
-    /// with [`WriteError::Conflict`] if what it was shown has changed since. In statement mode every session is so.
+    /// Opens an optimistic session on this node, which never blocks other writers. Its writes are
+    /// private until COMMIT, and the COMMIT fails with [`WriteError::Conflict`] if the results that
+    /// the session saw have changed. In statement mode, all sessions work this way.
     ///
     /// # Errors
     ///
-    /// As [`open`](Self::open); it waits in no line.
+    /// See [`open`](Self::open), except that this method never waits for the write lock.
     async fn open_private(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
         self.open(options).await
     }
 
-    /// Runs statements in it. An SQL error is an outcome, and leaves the transaction open as in SQLite. What the request says of
-    /// transaction and shape doesn't count: rows are answered where there are columns.
+    /// Runs statements in a session. As in SQLite, an SQL error is an outcome and leaves the
+    /// transaction open. The request's `transaction` and `shape` are ignored: every statement that
+    /// has result columns returns rows.
     ///
     /// # Errors
     ///
-    /// [`SessionError`]. [`WriteError::Unknown`] where the answer was lost on its way: the transaction may have gone on.
-    /// [`WriteError::Expired`] at a deferred session's first write: its turn didn't come, it goes on as a reader.
+    /// Returns a [`SessionError`]. [`WriteError::Unknown`] means that the response was lost and the
+    /// statements may have been executed. [`WriteError::Expired`] means that the first write of a
+    /// deferred session timed out waiting for the write lock; the session can still read.
     async fn run(&self, session: SessionId, request: Request) -> Result<Reply, SessionError>;
 
-    /// Runs statements once, however often the call is made: again it answers what it gave, also through another node.
+    /// Runs statements at most once per call number. A retry returns the stored reply, even if it
+    /// arrives through another node.
     ///
     /// # Errors
     ///
-    /// As [`run`](Self::run); [`SessionError::ReplyNotKept`] behind a call of a higher turn, and behind more than [`CALLS_BYTES_MAX`] of
-    /// answers.
+    /// See [`run`](Self::run). A retry fails with [`SessionError::ReplyNotKept`] after a call with
+    /// a higher `turn`, or if the stored replies exceeded [`CALLS_BYTES_MAX`].
     async fn run_once(
         &self,
         session: SessionId,
@@ -364,19 +384,22 @@ pub trait Sessions: Send + Sync {
         self.run(session, request).await
     }
 
-    /// Commits.
+    /// Commits the transaction.
     ///
     /// # Errors
     ///
-    /// [`SessionError`]: [`WriteError::Conflict`] if what it was shown has changed since (a private one).
+    /// Returns a [`SessionError`]. A private session fails with [`WriteError::Conflict`] if the
+    /// results that it saw have changed.
     async fn commit(&self, session: SessionId) -> Result<Committed, SessionError>;
 
-    /// Commits once, however often the call is made, and finds out what became of it, if the answer is lost or the session's node is.
+    /// Commits the transaction at most once, so that the call can be retried. If the response is
+    /// lost or the session's node fails, this method determines the outcome.
     ///
     /// # Errors
     ///
-    /// As [`commit`](Self::commit); [`End::Committed`] if that is known of an earlier call, or only from the log; [`End::Unknown`] only if
-    /// nobody leads for long.
+    /// See [`commit`](Self::commit). Returns [`End::Committed`] if an earlier call committed the
+    /// transaction, or if the commit is known only from the log. Returns [`End::Unknown`] only if
+    /// the cluster has no leader for a long time.
     async fn commit_once(&self, session: SessionId) -> Result<Committed, SessionError> {
         self.commit(session).await
     }
@@ -394,7 +417,8 @@ pub trait Sessions: Send + Sync {
     ///
     /// # Errors
     ///
-    /// As there; [`End::Committed`] also if another session committed under `name`.
+    /// See [`commit_once`](Self::commit_once). Also returns [`End::Committed`] if another session
+    /// committed under `name`.
     async fn commit_named(
         &self,
         session: SessionId,
@@ -403,36 +427,36 @@ pub trait Sessions: Send + Sync {
         self.commit_once(session).await
     }
 
-    /// Takes it back; no error if that has happened already.
+    /// Rolls back the transaction. Succeeds if it was already rolled back.
     ///
     /// # Errors
     ///
-    /// [`SessionError::Ended`] if it was committed, or may have been.
+    /// Returns [`SessionError::Ended`] if the transaction was committed or may have been.
     async fn rollback(&self, session: SessionId) -> Result<(), SessionError>;
 }
 
-/// A session in the hand of its only user. Dropping it rolls back.
+/// An exclusive handle to a session. Dropping the handle rolls back the transaction.
 #[async_trait]
 pub trait Session: Send {
-    /// Runs statements; see [`Sessions::run`].
+    /// Runs statements in the transaction.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// See [`Sessions::run`].
     async fn run(&mut self, request: Request) -> Result<Reply, SessionError>;
 
-    /// Commits; see [`Sessions::commit`].
+    /// Commits the transaction.
     ///
     /// # Errors
     ///
-    /// As there; it is still open only behind [`SessionError::Open`].
+    /// See [`Sessions::commit`]. The transaction remains open only after [`SessionError::Open`].
     async fn commit(&mut self) -> Result<Committed, SessionError>;
 
-    /// Takes it back; see [`Sessions::rollback`].
+    /// Rolls back the transaction.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// See [`Sessions::rollback`].
     async fn rollback(&mut self) -> Result<(), SessionError>;
 }
 
@@ -445,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_comes_back_and_has_one_form() {
+    fn session_id_round_trips_and_has_one_canonical_form() {
         for id in [id(0, 0), id(7, u128::MAX), id(u64::MAX, 0xabc)] {
             assert_eq!(id.token().parse(), Ok(id));
         }
@@ -466,13 +490,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_logged_isnt_enough_to_use_it() {
+    fn logged_session_id_omits_most_of_the_secret() {
         let id = id(3, 0x1234_5678_9abc_def0_1234_5678_9abc_def0);
         assert_eq!(format!("{id} {id:?}"), "3-123456… 3-123456…");
     }
 
     #[test]
-    fn every_end_has_a_word_and_a_verdict() {
+    fn every_end_reason_has_an_identifier_and_a_retry_class() {
         let ends = [
             End::RolledBack,
             End::Committed(None),
