@@ -1,4 +1,4 @@
-//! Certificates and keys as PEM files hold them.
+//! Reads certificates and private keys from PEM files.
 
 use crate::{AccessError, text};
 use rustls::RootCertStore;
@@ -13,7 +13,7 @@ fn refused(path: &Path, what: &str) -> AccessError {
     }
 }
 
-/// All certificates of a file, at least one.
+/// Reads all certificates in a file, which must contain at least one.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, AccessError> {
     let pem = text::read(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
@@ -21,9 +21,9 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
         Ok(found) if !found.is_empty() => Ok(found),
         Ok(_) => Err(refused(
             path,
-            "there is no certificate in it; it takes PEM, which begins with -----BEGIN CERTIFICATE-----",
+            "no certificate found; expected PEM that begins with -----BEGIN CERTIFICATE-----",
         )),
-        Err(_) => Err(refused(path, "a certificate in it is damaged")),
+        Err(_) => Err(refused(path, "the file contains a malformed certificate")),
     }
 }
 
@@ -32,25 +32,27 @@ pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, AccessError> {
     if pem.contains("ENCRYPTED") {
         return Err(refused(
             path,
-            "the key is encrypted; write it without a passphrase, as `openssl pkey -in FILE` does",
+            "the key is encrypted; remove its passphrase, for example with `openssl pkey -in \
+             FILE`",
         ));
     }
     PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| {
         refused(
             path,
-            "there is no private key in it; it takes PEM, as -----BEGIN PRIVATE KEY-----",
+            "no private key found; expected PEM such as -----BEGIN PRIVATE KEY-----",
         )
     })
 }
 
-/// What certificates are signed by: those of the machine where no file is named.
+/// Builds a root store from `known`, plus the operating system's trusted certificates if `machine`
+/// is set.
 pub(crate) fn roots(known: &[CertificateDer<'static>], machine: bool) -> RootCertStore {
     let mut roots = RootCertStore::empty();
     let machine = match machine {
         true => rustls_native_certs::load_native_certs().certs,
         false => Vec::new(),
     };
-    // Old ones that can't sign anything any more are left out, as browsers do.
+    // Skip old root certificates that can't be parsed, as browsers do.
     roots.add_parsable_certificates(known.iter().cloned().chain(machine));
     roots
 }

@@ -1,36 +1,36 @@
-//! Why a file about access can't be used.
+//! Errors from loading certificates, keys, secrets and users.
 
 use sqlrep_env::Retry;
 use std::io;
 use std::path::PathBuf;
 
-/// Every error of this crate. It never quotes a file's content.
+/// The error type of this crate. Its messages never contain secrets from a file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AccessError {
-    /// The file can't be read.
-    #[error("can't read {}: {source}", path.display())]
+    /// A file could not be read.
+    #[error("failed to read {}: {source}", path.display())]
     File {
-        /// Which one.
+        /// Path of the file.
         path: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// It was read, and isn't what it should be.
+    /// A file's content is invalid.
     #[error("{}: {what}", path.display())]
     Content {
-        /// Which one.
+        /// Path of the file.
         path: PathBuf,
-        /// What is wrong, and what to do.
+        /// Description of the problem and how to fix it.
         what: String,
     },
-    /// The files are well, and don't fit together.
+    /// The files are valid individually, but no TLS configuration can be built from them.
     #[error("{0}")]
     Tls(String),
 }
 
 impl AccessError {
-    /// Whether the same may work later.
+    /// Returns whether a retry may succeed.
     #[must_use]
     pub const fn retry(&self) -> Retry {
         match self {

@@ -1,18 +1,21 @@
-//! Who may talk to a node: TLS with certificates from files, and users with rqlite's permissions.
+//! Access control for a node: TLS with certificates from files, and user authentication with
+//! rqlite's permissions.
 //!
 //! ```text
-//!   certificate, key, authorities or a secret ──► Watched ──► Acceptor, Connector ──► TLS on both ports and in the shell
-//!   users and permissions (JSON)  ──► Watched ──► Users: allows(credentials, permission)
+//!   certificate, key and CA, or a shared secret ─► Acceptor, Connector ─► TLS on any port
+//!   users and permissions (JSON)                ─► Users               ─► authorization
 //! ```
 //!
-//! # What always holds
+//! # Invariants
 //!
-//! 1. A file that changes is read again within a second. One that can't be used leaves what was there before in force, and is told of in
-//!    the log.
-//! 2. No secret stands in an error, a log line or a `Debug` text.
-//! 3. Passwords are compared in constant time. Whoever is refused waits as long for the wrong password as for the wrong user.
+//! 1. A file that changes is reloaded within a second. If the new content is invalid, the previous
+//!    configuration stays in effect and a warning is logged.
+//! 2. No secret appears in an error, a log line or `Debug` output.
+//! 3. Passwords are compared in constant time. A rejection takes the same time for a wrong password
+//!    as for an unknown user.
 //!
-//! It doesn't know which port or request needs what; whoever listens does.
+//! The servers that use this crate decide which ports require TLS and which permissions a request
+//! needs.
 #![forbid(unsafe_code)]
 
 mod certificates;

@@ -1,13 +1,16 @@
-//! A secret that all nodes have, instead of certificates.
+//! TLS between nodes based on a shared secret instead of certificate files.
 //!
-//! A key for signatures follows from it, the same on every node, and each shows a certificate that it signed with that key. Whoever shows the
-//! same public key has the secret. Anybody who connects sees that public key and can try secrets against it: so short ones are refused, and each
-//! try costs what a password's does.
+//! Every node derives the same signing key from the secret, and presents a certificate signed with
+//! that key. A peer that authenticates with the same public key must know the secret. Anyone who
+//! connects can see the public key and guess secrets offline, so short secrets are rejected, and
+//! the key is derived with a password hash that makes each guess expensive.
 //!
-//! A file may hold two secrets while the nodes get another one: the first is shown, both are taken. Its certificate is signed by the second one's
-//! key, so that nodes which have only that one take it, too.
+//! During a rotation the file holds two secrets, the new one first, and both are accepted. The node
+//! presents the new key in a certificate signed by the old key, so nodes that have only the old
+//! secret accept it too.
 //!
-//! Invariant: how the key follows from the secret never changes, or nodes of two releases wouldn't know each other.
+//! Invariant: the key derivation never changes. Otherwise nodes of different releases could not
+//! authenticate each other.
 
 use crate::tls::Shown;
 use crate::{AccessError, text};
@@ -16,20 +19,20 @@ use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use std::path::Path;
 
-/// Fewer can be guessed.
+/// Minimum length of a secret. Shorter secrets can be guessed.
 const CHARACTERS_MIN: usize = 16;
 
-/// The new one and the old one.
+/// Maximum number of secrets in a file: the new one and the old one.
 const SECRETS_MAX: usize = 2;
 
 const SALT: &[u8] = b"sqlrep node secret 1";
 
-/// What stands before the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410).
+/// The prefix that precedes the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410).
 const PKCS8_HEAD: [u8; 16] = [
     0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20,
 ];
 
-/// Certificate and key that follow from the secrets in this file.
+/// Derives a certificate and a private key from the secrets in a file.
 pub(crate) fn shown(path: &Path) -> Result<Shown, AccessError> {
     let text = text::read(path)?;
     let secrets: Vec<&str> = lines(&text).map_err(|what| AccessError::Content {
@@ -40,7 +43,7 @@ pub(crate) fn shown(path: &Path) -> Result<Shown, AccessError> {
     let mut holders = made.collect::<Result<Vec<_>, _>>()?;
     let own = holders.iter().map(|holder| holder.signs(holder));
     let secrets = own.collect::<Result<Vec<_>, _>>()?;
-    let signer = holders.pop().expect("at least one line");
+    let signer = holders.pop().expect("the file has at least one secret");
     let (certificate, key) = match holders.pop() {
         None => (secrets[0].clone(), signer.der),
         Some(first) => (signer.signs(&first)?, first.der),
@@ -52,26 +55,28 @@ pub(crate) fn shown(path: &Path) -> Result<Shown, AccessError> {
     })
 }
 
-/// The secrets of a file, one a line.
+/// Parses and validates the secrets in a file, one per line.
 fn lines(text: &str) -> Result<Vec<&str>, String> {
     let lines = text.lines().map(str::trim);
     let secrets: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
     if secrets.len() > SECRETS_MAX {
         return Err(format!(
-            "it has {} lines; it takes the secret, and below it the one that was there before",
+            "the file has {} lines; expected the secret, optionally followed by the previous \
+             secret",
             secrets.len()
         ));
     }
     let is_short = |secret: &&str| secret.chars().count() < CHARACTERS_MIN;
     if secrets.is_empty() || secrets.iter().any(is_short) {
         return Err(format!(
-            "a secret has {CHARACTERS_MIN} characters at least; `openssl rand -hex 32` makes one"
+            "a secret must have at least {CHARACTERS_MIN} characters; generate one with `openssl \
+             rand -hex 32`"
         ));
     }
     Ok(secrets)
 }
 
-/// Whoever has a secret.
+/// The key pair derived from one secret.
 struct Holder {
     pair: KeyPair,
     der: PrivatePkcs8KeyDer<'static>,
@@ -79,7 +84,9 @@ struct Holder {
 }
 
 fn unfit(error: impl std::fmt::Display) -> AccessError {
-    AccessError::Tls(format!("no certificate can be made of the secret: {error}"))
+    AccessError::Tls(format!(
+        "failed to derive a certificate from the secret: {error}"
+    ))
 }
 
 impl Holder {
@@ -96,7 +103,7 @@ impl Holder {
         })
     }
 
-    /// A certificate for the key of `other`, or for its own.
+    /// Issues a certificate for the key of `other`, which may be this key itself.
     fn signs(&self, other: &Self) -> Result<CertificateDer<'static>, AccessError> {
         let issuer = Issuer::from_params(&self.params, &self.pair);
         let signed = other.params.signed_by(&other.pair, &issuer);
@@ -116,9 +123,9 @@ fn key(secret: &str) -> Result<Vec<u8>, argon2::Error> {
 mod tests {
     use super::*;
 
-    /// `docs/formats.md`, "The key of a secret".
+    /// Checks the key derivation that `docs/formats.md` specifies.
     #[test]
-    fn the_key_of_a_secret_stays_what_it_is() {
+    fn key_derivation_is_stable() {
         let key = key("0123456789abcdef").unwrap();
         let digits: String = key[PKCS8_HEAD.len()..]
             .iter()

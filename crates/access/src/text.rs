@@ -1,21 +1,21 @@
-//! Small text files as people save them: UTF-8 or UTF-16, with or without a byte-order mark.
+//! Reads small text files in UTF-8, or in UTF-16 with a byte-order mark.
 
 use crate::AccessError;
 use std::io::Read;
 use std::path::Path;
 
-/// Certificates, keys and users are far smaller.
+/// Size limit for certificate, key and users files, far above their normal size.
 const BYTES_MAX: u64 = 16 << 20;
 
 pub(crate) fn read(path: &Path) -> Result<String, AccessError> {
     read_text(path, BYTES_MAX)
 }
 
-/// The text of a file of at most so many bytes, without its byte-order mark.
+/// Reads a text file of at most `bytes_max` bytes and removes its byte-order mark.
 ///
 /// # Errors
 ///
-/// It can't be read, is longer, or is no text.
+/// Fails if the file can't be read, is too large, or is not valid UTF-8 or UTF-16.
 pub fn read_text(path: &Path, bytes_max: u64) -> Result<String, AccessError> {
     let failed = |source| AccessError::File {
         path: path.to_owned(),
@@ -32,9 +32,9 @@ pub fn read_text(path: &Path, bytes_max: u64) -> Result<String, AccessError> {
     };
     if bytes.len() as u64 > bytes_max {
         let mib = bytes_max >> 20;
-        return Err(content(format!("it is longer than {mib} MiB")));
+        return Err(content(format!("the file is larger than {mib} MiB")));
     }
-    decoded(bytes).ok_or_else(|| content("it is no text in UTF-8 or UTF-16".to_owned()))
+    decoded(bytes).ok_or_else(|| content("the file is not valid UTF-8 or UTF-16 text".to_owned()))
 }
 
 fn decoded(bytes: Vec<u8>) -> Option<String> {
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_read_however_it_was_saved() {
+    fn decodes_utf8_and_utf16() {
         let wide = |mark: [u8; 2], unit: fn(u16) -> [u8; 2]| {
             let units = "é\r\n".encode_utf16().flat_map(unit);
             mark.into_iter().chain(units).collect::<Vec<u8>>()

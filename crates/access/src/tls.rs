@@ -1,4 +1,5 @@
-//! TLS of both sides, with certificates that are read again when their files change. Connections there are go on with what they began with.
+//! TLS for servers and clients. Certificates are reloaded when their files change, which doesn't
+//! affect established connections.
 
 use crate::trust::Judge;
 use crate::watched::Watched;
@@ -12,35 +13,37 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
-/// The only protocol that is spoken over HTTPS.
+/// The only ALPN protocol that the server offers.
 const HTTP: &[u8] = b"http/1.1";
 
-/// Whether a connection whose first byte this is speaks TLS: it begins with a record of the handshake.
+/// Returns whether the first byte of a connection starts a TLS handshake record.
 #[must_use]
 pub const fn begins_tls(first: u8) -> bool {
     first == 0x16
 }
 
-/// What this side shows, and the key that proves that it is its own.
+/// The source of this endpoint's certificate and private key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Identity {
-    /// Two PEM files.
+    /// A certificate file and a key file, both in PEM format.
     Files {
-        /// The certificate, with what signs it behind it.
+        /// Path of the certificate chain, with the leaf certificate first.
         certificate: PathBuf,
-        /// Its key.
+        /// Path of the private key.
         key: PathBuf,
     },
-    /// A file with a secret that all nodes have: both follow from it. While they get another one, the old one stands in a second line.
+    /// A file with a secret shared by all nodes, from which the certificate and the key are
+    /// derived. During a rotation, the second line holds the previous secret.
     Secret(PathBuf),
 }
 
-/// An [`Identity`] with its files read.
+/// An [`Identity`] that has been loaded from its files.
 pub(crate) struct Shown {
-    /// The certificate, with what signs it behind it.
+    /// The certificate chain, with the leaf certificate first.
     pub(crate) chain: Vec<CertificateDer<'static>>,
     pub(crate) key: PrivateKeyDer<'static>,
-    /// A certificate for each secret. Whoever has such a key, or is signed by it, has the secret. None where there is no secret.
+    /// A self-signed certificate for each shared secret, or empty if there is no secret. A peer
+    /// knows a secret if it has one of these keys or a certificate signed by one.
     pub(crate) secrets: Vec<CertificateDer<'static>>,
 }
 
@@ -67,24 +70,25 @@ impl Identity {
         match self {
             Self::Files { certificate, key } => AccessError::Content {
                 path: certificate.clone(),
-                what: format!("it doesn't go with the key in {}: {error}", key.display()),
+                what: format!(
+                    "the certificate doesn't match the key in {}: {error}",
+                    key.display()
+                ),
             },
             Self::Secret(_) => unfit(error),
         }
     }
 }
 
-/// ring needs a C compiler and seconds; what rustls would rather have takes minutes, for key exchanges that quantum computers can't undo.
-#[expect(
-    deprecated,
-    reason = "it is older, not weaker against today's machines"
-)]
+/// Returns the cryptography provider. `ring` builds in seconds with just a C compiler. The provider
+/// that rustls prefers adds post-quantum key exchange, but takes minutes to build.
+#[expect(deprecated, reason = "ring lacks only post-quantum key exchange")]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
 fn unfit(error: impl std::fmt::Display) -> AccessError {
-    AccessError::Tls(format!("TLS can't be set up: {error}"))
+    AccessError::Tls(format!("failed to set up TLS: {error}"))
 }
 
 fn watched_files(own: Option<&Identity>, trust: Option<&Trust>) -> Vec<PathBuf> {
@@ -93,12 +97,12 @@ fn watched_files(own: Option<&Identity>, trust: Option<&Trust>) -> Vec<PathBuf> 
     own.chain(trusted).collect()
 }
 
-/// TLS at a port for clients.
+/// TLS configuration of a client-facing port.
 #[derive(Clone)]
 pub struct Tls {
-    /// Does the handshakes.
+    /// Performs the server side of handshakes.
     pub acceptor: Arc<Acceptor>,
-    /// Serves clients without TLS too, while they are switched over.
+    /// Whether plaintext connections are accepted too, for use while clients migrate to TLS.
     pub plain_too: bool,
 }
 
@@ -110,7 +114,7 @@ impl std::fmt::Debug for Tls {
     }
 }
 
-/// The side that is called.
+/// The server side of TLS.
 pub struct Acceptor(Watched<ServerConfig>);
 
 impl std::fmt::Debug for Acceptor {
@@ -120,22 +124,23 @@ impl std::fmt::Debug for Acceptor {
 }
 
 impl Acceptor {
-    /// Shows the certificate of `own`. With `clients`, whoever calls needs one that it trusts.
+    /// Creates an acceptor that presents the certificate of `own`. If `clients` is set, every
+    /// client must present a certificate that it trusts (mutual TLS).
     ///
     /// # Errors
     ///
-    /// A file can't be read, or the files don't fit together.
+    /// Fails if a file can't be read or is invalid, or if the certificate doesn't match the key.
     pub fn new(own: Identity, clients: Option<Trust>) -> Result<Self, AccessError> {
         let files = watched_files(Some(&own), clients.as_ref());
         let made = move || accepting(&own, clients.as_ref());
         Watched::new(files, made).map(Self)
     }
 
-    /// Does the handshake with a caller.
+    /// Performs the handshake with a client.
     ///
     /// # Errors
     ///
-    /// The caller speaks something else, isn't trusted, or hangs up.
+    /// Fails if the client doesn't use TLS, isn't trusted, or disconnects.
     pub async fn accept<S>(&self, stream: S) -> io::Result<server::TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -166,7 +171,7 @@ fn accepting(own: &Identity, clients: Option<&Trust>) -> Result<ServerConfig, Ac
     Ok(config)
 }
 
-/// The side that calls.
+/// The client side of TLS.
 pub struct Connector {
     config: Watched<ClientConfig>,
     server_name: Option<ServerName<'static>>,
@@ -179,11 +184,13 @@ impl std::fmt::Debug for Connector {
 }
 
 impl Connector {
-    /// Takes whom `trust` says, and shows the certificate of `own` to whoever asks for one.
+    /// Creates a connector that verifies servers according to `trust`. It presents the certificate
+    /// of `own` to servers that request one.
     ///
     /// # Errors
     ///
-    /// A file can't be read, the files don't fit together, or the server's name is none.
+    /// Fails if a file can't be read or is invalid, the certificate doesn't match the key, or the
+    /// server name is invalid.
     pub fn new(trust: Trust, own: Option<Identity>) -> Result<Self, AccessError> {
         let server_name = trust.server_name.as_deref().map(name).transpose()?;
         let files = watched_files(own.as_ref(), Some(&trust));
@@ -194,11 +201,12 @@ impl Connector {
         })
     }
 
-    /// Does the handshake with the one at `host`, whose certificate has that name unless another is required.
+    /// Performs the handshake with the server at `host`. The server's certificate must be valid for
+    /// `host`, or for [`Trust::server_name`] if that is set.
     ///
     /// # Errors
     ///
-    /// It speaks something else, isn't trusted, or hangs up.
+    /// Fails if the server doesn't use TLS, isn't trusted, or disconnects.
     pub async fn connect<S>(&self, host: &str, stream: S) -> io::Result<client::TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -207,11 +215,11 @@ impl Connector {
         self.shake(host, config, stream).await
     }
 
-    /// The same for a protocol that the called side has to agree to, by its name in ALPN.
+    /// Like [`connect`](Self::connect), and negotiates `protocol` through ALPN.
     ///
     /// # Errors
     ///
-    /// As [`connect`](Self::connect), or it doesn't agree.
+    /// See [`connect`](Self::connect). Also fails if the server rejects the protocol.
     pub async fn connect_for<S>(
         &self,
         protocol: &[u8],
@@ -242,18 +250,21 @@ impl Connector {
         TlsConnector::from(config).connect(called, stream).await
     }
 
-    /// For clients that do the handshake themselves.
+    /// Returns the current configuration, for clients that perform the handshake themselves.
     #[must_use]
     pub fn config(&self) -> Arc<ClientConfig> {
         self.config.get()
     }
 }
 
-/// A host's name or IP address, in brackets or not.
+/// Parses a host name or an IP address, which may be in brackets.
 fn name(host: &str) -> Result<ServerName<'static>, AccessError> {
     let bare = host.trim_matches(['[', ']']).to_owned();
-    ServerName::try_from(bare)
-        .map_err(|_| AccessError::Tls(format!("{host:?} can be no name in a certificate")))
+    ServerName::try_from(bare).map_err(|_| {
+        AccessError::Tls(format!(
+            "invalid TLS server name {host:?}: expected a DNS name or an IP address"
+        ))
+    })
 }
 
 fn calling(trust: &Trust, own: Option<&Identity>) -> Result<ClientConfig, AccessError> {

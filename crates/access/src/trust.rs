@@ -1,10 +1,14 @@
-//! Whose certificates are taken.
+//! Verification of peer certificates.
 //!
-//! A certificate is taken if it is signed by an authority, or if it is one of the named authorities itself: what `openssl req -x509` makes
-//! signs itself and is used as both. Whoever shows the public key of this node's own certificate has the same key, and needs no other name; nor
-//! does whoever shows a key that one of this node's secrets makes or signs.
+//! A certificate is accepted if a trusted certificate authority (CA) signed it, or if it is itself
+//! one of the configured CA certificates. The latter supports the self-signed certificates of
+//! `openssl req -x509`, which serve as both.
 //!
-//! Nodes call each other both ways with one certificate each, so that a caller's may be one for servers.
+//! A certificate is also accepted, regardless of its host name, if it has this node's own public
+//! key, or a key that is derived from or signed by one of this node's shared secrets.
+//!
+//! Each node uses one certificate for both incoming and outgoing connections, so a server
+//! certificate is accepted from a client too.
 
 use crate::tls::Shown;
 use crate::{AccessError, certificates};
@@ -23,30 +27,33 @@ use std::sync::Arc;
 use x509_cert::Certificate;
 use x509_cert::der::{Decode, Encode};
 
-/// Which certificates of others are taken.
+/// Policy for accepting peer certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trust {
-    /// File with the authorities that sign them. None: those that the machine trusts for who is called, and nobody for who calls, but
-    /// whoever has this node's own certificate.
+    /// File of trusted CA certificates. With `None`, servers are verified against the operating
+    /// system's CAs, and a client must present this node's own certificate.
     pub authorities: Option<PathBuf>,
-    /// Takes any certificate: encrypted, but anybody may be at the other end.
+    /// Accept any certificate. The connection is encrypted, but the peer is not authenticated.
     pub any: bool,
-    /// The name that a called node's certificate must carry. None: the host that was called.
+    /// The name that a server's certificate must be valid for. `None` uses the host that is
+    /// connected to.
     pub server_name: Option<String>,
-    /// The common name that its subject must have.
+    /// The common name that the certificate's subject must have.
     pub common_name: Option<String>,
 }
 
-/// [`Trust`] with its files read.
+/// A certificate verifier that implements a [`Trust`] policy.
 #[derive(Debug)]
 pub(crate) struct Judge {
     named: Vec<CertificateDer<'static>>,
-    /// This side's public keys: its certificate's, and those of its secrets.
+    /// This endpoint's own public keys: that of its certificate, and those derived from its
+    /// secrets.
     own: Vec<Vec<u8>>,
-    /// What its secrets sign is as good as its own.
+    /// Certificates of the shared secrets. A certificate signed by one of them is trusted like this
+    /// node's own.
     secrets: RootCertStore,
     roots: Arc<RootCertStore>,
-    /// Judges certificates for clients; none where there is no authority.
+    /// Standard verifier for client certificates. `None` if no CA is configured.
     clients: Option<Arc<dyn ClientCertVerifier>>,
     any: bool,
     common_name: Option<String>,
@@ -61,7 +68,7 @@ fn read(certificate: &CertificateDer<'_>) -> Result<Certificate, Error> {
     Certificate::from_der(certificate).map_err(|_| refused(CertificateError::BadEncoding))
 }
 
-/// As it stands in the certificate.
+/// Returns the certificate's DER-encoded `SubjectPublicKeyInfo`.
 fn public_key(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
     let read = read(certificate).ok()?;
     read.tbs_certificate()
@@ -70,7 +77,8 @@ fn public_key(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
         .ok()
 }
 
-/// The chain doesn't tell that where a certificate is trusted by itself.
+/// Checks a certificate's validity period. A directly trusted certificate skips chain verification,
+/// which normally does this.
 fn is_of_today(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
     let read = read(certificate)?;
     let validity = read.tbs_certificate().validity();
@@ -136,7 +144,7 @@ impl Judge {
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)
     }
 
-    /// Whether it is signed by somebody who is trusted, or is trusted itself.
+    /// Checks that a certificate is signed by a trusted CA or is directly trusted.
     fn is_signed(
         &self,
         certificate: &CertificateDer<'_>,
@@ -165,7 +173,7 @@ impl Judge {
     }
 }
 
-/// What both sides check alike.
+/// Implements the signature checks that the client and server verifiers share.
 macro_rules! signatures {
     () => {
         fn verify_tls12_signature(

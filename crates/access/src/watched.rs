@@ -1,10 +1,11 @@
-//! Something that is made of files, and made anew when one of them has changed.
+//! A value that is built from files and rebuilt when one of them changes.
 //!
-//! Whoever asks for it looks, at most once a second; there is no task and no timer. While the files don't fit together, as in the moment
-//! between a new certificate and its key, what was made before stays.
+//! The files are checked on access, at most once per second, so no background task or timer is
+//! needed. While the files are inconsistent, such as between the updates of a certificate and its
+//! key, the previous value stays in effect.
 //!
-//! A secret's key takes as long to make as a password's hash. So whoever runs on a thread that others wait for asks by
-//! [`current`](Watched::current).
+//! Deriving a key from a secret is as slow as hashing a password. Async code should therefore use
+//! [`current`](Watched::current), which doesn't block its thread.
 
 use crate::AccessError;
 use std::path::{Path, PathBuf};
@@ -12,10 +13,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
-/// Between two looks.
+/// Minimum interval between checks for changed files.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// When a file was written, and its size; none while it isn't there.
+/// A file's modification time and size, or `None` if the file doesn't exist.
 type Stamp = Option<(SystemTime, u64)>;
 
 type Make<T> = Box<dyn Fn() -> Result<T, AccessError> + Send + Sync>;
@@ -30,10 +31,10 @@ struct Inner<T> {
 
 struct State<T> {
     made: Arc<T>,
-    /// The files that it was made of.
+    /// The stamps of the files when the value was built.
     of: Vec<Stamp>,
     looked: Instant,
-    /// Why the present files can't be used; told once.
+    /// The last reload error, remembered so that it is logged only once.
     complaint: String,
 }
 
@@ -54,7 +55,7 @@ impl<T> Watched<T> {
             .into_iter()
             .map(|file| file.as_ref().to_owned())
             .collect();
-        // Taken before they are read: what changes meanwhile is noticed.
+        // Take the stamps before reading the files, so that a concurrent change is detected later.
         let of = stamps(&files);
         let state = State {
             made: Arc::new(make()?),
@@ -73,7 +74,7 @@ impl<T> Watched<T> {
         self.0.get()
     }
 
-    /// As [`get`](Self::get), but the files are looked at, and what follows is made, on a thread for what takes long.
+    /// Like [`get`](Self::get), but checks and reloads the files on the blocking thread pool.
     pub(crate) async fn current(&self) -> Arc<T>
     where
         T: Send + Sync + 'static,
@@ -83,18 +84,18 @@ impl<T> Watched<T> {
         }
         let inner = self.0.clone();
         let looked = tokio::task::spawn_blocking(move || inner.get()).await;
-        // Its maker panicked, or the runtime ends: what was there before stays.
+        // If the reload panicked or the runtime is shutting down, keep the previous value.
         looked.unwrap_or_else(|_| self.0.state().made.clone())
     }
 }
 
 impl<T> Inner<T> {
     fn state(&self) -> MutexGuard<'_, State<T>> {
-        // A maker that panicked has changed nothing.
+        // Poisoning is harmless: a reload that panics hasn't modified the state.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Unless it is time to look, or somebody does.
+    /// Returns the cached value, unless a check is due or in progress.
     fn at_hand(&self) -> Option<Arc<T>> {
         let state = match self.state.try_lock() {
             Ok(state) => state,
@@ -120,14 +121,14 @@ impl<T> Inner<T> {
         let file = self.files.first().map(|file| file.display().to_string());
         match (self.make)() {
             Ok(made) => {
-                tracing::info!(file, "a changed file is in force");
+                tracing::info!(file, "reloaded a changed file");
                 (state.made, state.of) = (Arc::new(made), now);
                 state.complaint.clear();
             }
             Err(error) => {
                 let complaint = error.to_string();
                 if complaint != state.complaint {
-                    tracing::warn!(file, error = %complaint, "a changed file can't be used, what was there before stays");
+                    tracing::warn!(file, error = %complaint, "failed to reload a changed file; keeping the previous configuration");
                     state.complaint = complaint;
                 }
             }
@@ -140,7 +141,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_changed_file_counts_and_a_bad_one_doesnt() {
+    async fn changed_file_is_reloaded_unless_invalid() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let path = file.path().to_owned();
         std::fs::write(&path, "1").unwrap();
@@ -148,7 +149,7 @@ mod tests {
             let path = path.clone();
             move || {
                 let text = crate::text::read(&path)?;
-                let wrong = |_| AccessError::Tls("no number".to_owned());
+                let wrong = |_| AccessError::Tls("not a number".to_owned());
                 text.parse::<u32>().map_err(wrong)
             }
         };

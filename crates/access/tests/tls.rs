@@ -1,8 +1,5 @@
-//! Both sides with the certificates that people make: signed by an authority, or by themselves.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
+//! TLS handshakes with CA-signed certificates, self-signed certificates and shared secrets.
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -49,7 +46,7 @@ impl Files {
         }
     }
 
-    /// A certificate for servers, as most authorities sign them now.
+    /// Issues a certificate for server authentication only, as most CAs do.
     fn signed(&self, name: &str, issuer: &Issuer) -> Identity {
         let (mut params, key) = (params(name), KeyPair::generate().unwrap());
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
@@ -65,7 +62,7 @@ fn trusting(authorities: &Path) -> Trust {
     }
 }
 
-/// What a byte in each direction comes to.
+/// Performs a handshake and exchanges one byte in each direction.
 async fn talk(acceptor: &Acceptor, connector: &Connector, host: &str) -> Result<(), String> {
     let (near, far) = duplex(1 << 16);
     let called = async {
@@ -89,7 +86,7 @@ async fn talk(acceptor: &Acceptor, connector: &Connector, host: &str) -> Result<
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_signed_by_an_authority_is_taken_under_its_name_alone() {
+async fn ca_signed_certificate_is_accepted_only_for_its_name() {
     let (files, issuer) = (Files::new(), authority());
     let root = files.write("root.pem", &issuer.pem());
     let server = files.signed("server", &issuer);
@@ -115,7 +112,7 @@ async fn who_is_signed_by_an_authority_is_taken_under_its_name_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn callers_need_a_certificate_where_that_is_asked_for() {
+async fn mutual_tls_requires_a_trusted_client_certificate() {
     let (files, issuer) = (Files::new(), authority());
     let root = files.write("root.pem", &issuer.pem());
     let acceptor = |common_name: Option<&str>| {
@@ -139,7 +136,7 @@ async fn callers_need_a_certificate_where_that_is_asked_for() {
     }
 }
 
-/// `openssl req -x509` makes an authority that all nodes use as their own certificate.
+/// `openssl req -x509` creates a CA certificate, which all nodes can use as their own.
 #[tokio::test(start_paused = true)]
 async fn one_self_signed_certificate_serves_all_nodes() {
     let (files, issuer) = (Files::new(), authority());
@@ -153,7 +150,7 @@ async fn one_self_signed_certificate_serves_all_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_renewed_certificate_is_shown_and_bad_files_are_named() {
+async fn renewed_certificate_is_reloaded_and_invalid_files_are_reported() {
     let (files, issuer) = (Files::new(), authority());
     let root = files.write("root.pem", &issuer.pem());
     let own = files.signed("server", &issuer);
@@ -176,10 +173,10 @@ async fn a_renewed_certificate_is_shown_and_bad_files_are_named() {
     };
     let (good, key) = (issuer.pem(), issuer.key().serialize_pem());
     let crlf = |text: &str| format!("\u{feff}{}", text.replace('\n', "\r\n"));
-    assert!(wrong("", &key).contains("no certificate in it"));
-    assert!(wrong(&good, &good).contains("no private key in it"));
+    assert!(wrong("", &key).contains("no certificate found"));
+    assert!(wrong(&good, &good).contains("no private key found"));
     let other = KeyPair::generate().unwrap().serialize_pem();
-    assert!(wrong(&good, &other).contains("doesn't go with the key"));
+    assert!(wrong(&good, &other).contains("doesn't match the key"));
     let identity = Identity::Files {
         certificate: files.write("dos.pem", &crlf(&good)),
         key: files.write("dos.key", &crlf(&key)),
@@ -187,9 +184,9 @@ async fn a_renewed_certificate_is_shown_and_bad_files_are_named() {
     assert!(Acceptor::new(identity, None).is_ok());
 }
 
-/// Each node may have any of two neighbouring files at any time.
+/// During a rotation, any two nodes may be one step apart.
 #[tokio::test(start_paused = true)]
-async fn nodes_know_each_other_while_they_get_another_secret() {
+async fn nodes_authenticate_each_other_during_secret_rotation() {
     let files = Files::new();
     let (old, new) = ("correct horse battery", "staple by heart and hand");
     let [before, both, after, stranger] = [
@@ -220,9 +217,9 @@ async fn nodes_know_each_other_while_they_get_another_secret() {
     }
 }
 
-/// Nodes that have one secret know each other, and nobody else.
+/// Nodes with the same secret accept each other and reject all other peers.
 #[tokio::test(start_paused = true)]
-async fn a_secret_does_for_certificates() {
+async fn shared_secret_replaces_certificates() {
     let files = Files::new();
     let sides = |name: &str, secret: &str| {
         let own = Identity::Secret(files.write(name, secret));

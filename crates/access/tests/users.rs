@@ -1,4 +1,4 @@
-//! Who may do what, with hashed and with plain passwords.
+//! Authentication and authorization with hashed and plaintext passwords.
 
 use sqlrep_access::{Credentials, Permission, Users, hashed};
 use sqlrep_env::Env;
@@ -14,7 +14,7 @@ async fn may(users: &Users, pair: &str, permission: Permission) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn passwords_are_recognized_hashed_or_not() {
+async fn hashed_and_plaintext_passwords_are_verified() {
     let env = Env::real();
     let file = tempfile::NamedTempFile::new().unwrap();
     let write = |password: &str| {
@@ -42,9 +42,9 @@ async fn passwords_are_recognized_hashed_or_not() {
     assert!(!may(&users, "ann:first", Permission::Query).await);
 }
 
-/// Nobody learns from the time whether a user exists, or has the password and not the permission.
+/// The response time doesn't reveal whether the user, the password or the permission was wrong.
 #[tokio::test(start_paused = true)]
-async fn every_refusal_takes_as_long() {
+async fn every_rejection_takes_the_minimum_time() {
     let env = Env::real();
     let file = tempfile::NamedTempFile::new().unwrap();
     let hash = hashed("right", &*env.entropy);
@@ -80,7 +80,7 @@ fn credentials_are_read_from_a_header_and_never_shown() {
 }
 
 #[test]
-fn a_token_is_a_pair_in_any_base64_or_as_it_is() {
+fn token_is_plain_text_or_any_base64() {
     for token in ["é?:>a", "w6k/Oj5h", "w6k_Oj5h"] {
         assert_eq!(Credentials::of_token(token), who("é?:>a"), "{token}");
     }
@@ -92,9 +92,9 @@ fn a_token_is_a_pair_in_any_base64_or_as_it_is() {
     }
 }
 
-/// Who may do one thing and not the other is told so in one call, at once.
+/// A missing optional permission is reported without the rejection delay.
 #[tokio::test(start_paused = true)]
-async fn what_more_somebody_may_do_is_told() {
+async fn optional_permissions_are_reported() {
     let env = Env::real();
     let file = tempfile::NamedTempFile::new().unwrap();
     let text = r#"[{"username":"ann","password":"a","perms":["query"]}, {"username":"bob","password":"b","perms":["all"]},
@@ -124,7 +124,7 @@ async fn what_more_somebody_may_do_is_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_connection_was_allowed_opens_nothing_else_to_it() {
+async fn cached_authorization_does_not_apply_to_other_requests() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let text = r#"[{"username":"ann","password":"pw","perms":["query"]}]"#;
     std::fs::write(&file, text).unwrap();

@@ -1,19 +1,21 @@
-//! What a connection was last allowed: most send the same header for the same thing again and again.
+//! Caches a connection's last successful authorization. Most connections repeat the same
+//! credentials for the same kind of request.
 //!
-//! Invariant: a verdict is used again only for the same header, the same permissions and the same reading of the file of users. Refusals
-//! aren't kept.
+//! Invariant: a cached decision is reused only for the same header, the same permissions and the
+//! same version of the users file. Rejections aren't cached.
 
 use super::book::Book;
 use super::{Credentials, Permission, Users};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use subtle::ConstantTimeEq;
 
-/// One connection's last request that was allowed.
+/// The last successful authorization on one connection.
 #[derive(Default)]
 pub struct Admitted(Mutex<Option<Verdict>>);
 
 struct Verdict {
-    /// Keeps its address from being that of a later one.
+    /// The version of the users file. The weak reference keeps a later version from reusing its
+    /// address.
     book: Weak<Book>,
     header: Box<[u8]>,
     needs: &'static [Permission],
@@ -21,15 +23,17 @@ struct Verdict {
 
 impl Admitted {
     fn last(&self) -> MutexGuard<'_, Option<Verdict>> {
-        // One value, set at once.
+        // Poisoning is harmless: the value is replaced in a single assignment.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether who sends this header `Authorization` may do all of `needs`, as [`Users::allow`] has it.
+    /// Returns whether the credentials in an `Authorization` header grant all of `needs`. This is a
+    /// cached form of [`Users::allow`].
     pub async fn allows(&self, users: &Users, header: &[u8], needs: &'static [Permission]) -> bool {
         let book = Arc::downgrade(&users.book.get());
         let is_same = |last: &Verdict| {
-            // A proxy sends the requests of many people over one connection.
+            // Compare in constant time, because a proxy sends the requests of many users over one
+            // connection.
             let is_same_header: bool = last.header.ct_eq(header).into();
             is_same_header && last.needs == needs && last.book.ptr_eq(&book)
         };

@@ -1,4 +1,4 @@
-//! The file of users: who there is, and what each may do.
+//! The users file: user names, passwords and permissions.
 
 use crate::{AccessError, text};
 use argon2::PasswordHash;
@@ -7,39 +7,39 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// Everybody, named or not.
+/// The user name whose permissions apply to all clients, including anonymous ones.
 const EVERYBODY: &str = "*";
 
-/// What somebody may do, by rqlite's names.
+/// A permission, as defined by rqlite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Permission {
-    /// Everything.
+    /// All permissions.
     All,
-    /// To let a node in.
+    /// Join the cluster as any kind of node.
     Join,
-    /// To let a read replica in.
+    /// Join the cluster as a read replica.
     JoinReadOnly,
-    /// The same under its newer name.
+    /// The newer name of [`JoinReadOnly`](Self::JoinReadOnly).
     JoinReadReplica,
-    /// To remove a node.
+    /// Remove a node.
     Remove,
-    /// To write.
+    /// Write to the database.
     Execute,
-    /// To read.
+    /// Read from the database.
     Query,
-    /// To see how nodes are.
+    /// Read node status and metrics.
     Status,
-    /// To see whether a node is ready.
+    /// Check whether a node is ready.
     Ready,
-    /// To take the whole database out.
+    /// Download a backup of the database.
     Backup,
-    /// To put a whole database in.
+    /// Load a whole database.
     Load,
-    /// To have the log shortened.
+    /// Trigger a checkpoint, which compacts the log.
     Snapshot,
-    /// To change who leads and votes.
+    /// Transfer leadership, promote and demote members, and change cluster settings.
     LeaderOps,
-    /// To see the page for people.
+    /// Open the web console.
     Ui,
 }
 
@@ -78,7 +78,7 @@ struct Entry {
 }
 
 pub(super) struct User {
-    /// Hashed or not.
+    /// An Argon2 hash or a plaintext password.
     pub(super) password: String,
     may: BTreeSet<Permission>,
 }
@@ -127,9 +127,10 @@ impl Book {
 
     fn parse(text: &str) -> Result<Self, String> {
         let entries: Vec<Entry> = serde_json::from_str(text).map_err(|error| {
-            // The parser's own text may quote a password.
+            // Omit the parser's message, which may quote a password.
             format!(
-                "line {}, column {}: it has to be a list such as [{{\"username\": \"ann\", \"password\": \"…\", \"perms\": [\"query\"]}}]",
+                "line {}, column {}: invalid users file; expected a list such as \
+                 [{{\"username\": \"ann\", \"password\": \"…\", \"perms\": [\"query\"]}}]",
                 error.line(),
                 error.column()
             )
@@ -140,33 +141,35 @@ impl Book {
             if entry.password.starts_with("$argon2") && PasswordHash::new(&entry.password).is_err()
             {
                 return Err(format!(
-                    "the hashed password of {name:?} is damaged; make it again with `sqlrep password`"
+                    "the password hash of user {name:?} is invalid; generate a new one with \
+                     `sqlrep password`"
                 ));
             }
             let may = entry.perms.iter().map(|word| {
                 Permission::of(word).ok_or_else(|| {
                     let all = Permission::NAMES.map(|(known, _)| known).join(", ");
                     format!(
-                        "{name:?} has the permission {word:?}, which there isn't; there are {all}"
+                        "user {name:?} has the unknown permission {word:?}; valid permissions \
+                         are {all}"
                     )
                 })
             });
             let may = may.collect::<Result<_, String>>()?;
             let password = entry.password;
             if users.insert(name.clone(), User { password, may }).is_some() {
-                return Err(format!("{name:?} stands there twice; keep one"));
+                return Err(format!("user {name:?} is listed twice"));
             }
         }
         let key = derive_key(&users);
         Ok(Self { users, key })
     }
 
-    /// Whether everybody may do this.
+    /// Returns whether all clients have this permission.
     pub(super) fn gives_all(&self, need: Permission) -> bool {
         self.gives(EVERYBODY, need)
     }
 
-    /// Whether `user`, who was recognized, may do this.
+    /// Returns whether the authenticated `user` has this permission.
     pub(super) fn gives(&self, user: &str, need: Permission) -> bool {
         let has = |name: &str| {
             let user = self.users.get(name);
@@ -179,7 +182,8 @@ impl Book {
         self.users.get(name).filter(|_| name != EVERYBODY)
     }
 
-    /// Any hashed password: whoever isn't known is checked against it, so that this takes as long.
+    /// Returns an arbitrary password hash. An unknown user's password is checked against it, so
+    /// that the timing doesn't reveal whether a user exists.
     pub(super) fn some_hash(&self) -> Option<&str> {
         let passwords = self.users.values().map(|user| user.password.as_str());
         passwords
@@ -193,18 +197,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wrong_is_told_without_a_secret() {
+    fn errors_describe_the_problem_without_secrets() {
         for (text, says) in [
             ("{}", "line 1, column 0"),
             (r#"[{"username":"a","password":12345}]"#, "column 33"),
             (r#"[{"username":"a","pasword":"hush"}]"#, "line 1"),
             (
                 r#"[{"username":"a","password":"hush","perms":["write"]}]"#,
-                "\"write\", which there isn't; there are all, join",
+                "unknown permission \"write\"; valid permissions are all, join",
             ),
             (
                 r#"[{"username":"a","password":"hush"},{"username":"a"}]"#,
-                "\"a\" stands there twice",
+                "\"a\" is listed twice",
             ),
             (
                 r#"[{"username":"a","password":"$argon2id$hush"}]"#,
@@ -212,7 +216,7 @@ mod tests {
             ),
         ] {
             let Err(error) = Book::parse(text) else {
-                panic!("{text} was taken");
+                panic!("{text} should have been rejected");
             };
             assert!(error.contains(says), "{text}: {error}");
             assert!(
@@ -251,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn permissions_are_those_of_the_user_and_of_everybody() {
+    fn user_has_own_and_wildcard_permissions() {
         let text = r#"[{"username":"root","password":"x","perms":["all"]},
             {"username":"ann","password":"x","perms":["query"]}, {"username":"*","perms":["ready"]}]"#;
         let book = Book::parse(text).unwrap();
@@ -259,6 +263,9 @@ mod tests {
         assert!(book.gives("ann", Permission::Query) && book.gives("ann", Permission::Ready));
         assert!(!book.gives("ann", Permission::Execute) && !book.gives("bob", Permission::Query));
         assert!(book.gives_all(Permission::Ready) && !book.gives_all(Permission::Status));
-        assert!(book.user("*").is_none(), "nobody is called everybody");
+        assert!(
+            book.user("*").is_none(),
+            "the wildcard is not a user that can log in"
+        );
     }
 }

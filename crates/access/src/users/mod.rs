@@ -1,14 +1,15 @@
-//! Users and what they may do, from a file as rqlite reads it.
+//! Authentication and authorization of users, from a file in rqlite's format.
 //!
 //! ```json
 //! [{"username": "ann", "password": "$argon2id$v=19$…", "perms": ["query", "status"]},
 //!  {"username": "*", "perms": ["ready"]}]
 //! ```
 //!
-//! `*` is everybody, also who names no user. A password stands there hashed, as [`hashed`] makes it, or as it is.
+//! The permissions of `*` apply to all clients, including anonymous ones. A password is stored
+//! either in plain text or as a hash from [`hashed`].
 //!
-//! A hashed password costs tens of milliseconds and 19 MiB to check: few are checked at once, and one that was right is recognized by a
-//! keyed digest that lives in this process alone.
+//! Verifying a hash takes tens of milliseconds and 19 MiB. Concurrent verifications are therefore
+//! limited, and a verified password is cached as an HMAC whose key exists only in this process.
 
 mod admitted;
 mod book;
@@ -33,7 +34,8 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Tokens are made with any tool: in either alphabet, padded or not.
+/// Base64 decoders for tokens. Users encode tokens with arbitrary tools, so both alphabets are
+/// accepted, with or without padding.
 const TOKENS: [GeneralPurpose; 2] = {
     let any = GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
     [
@@ -42,10 +44,10 @@ const TOKENS: [GeneralPurpose; 2] = {
     ]
 };
 
-/// Whoever named a user and is refused waits this long, whatever was wrong.
+/// Minimum time to reject credentials, whatever the reason for the rejection.
 const REFUSAL: Duration = Duration::from_millis(200);
 
-/// Who somebody says to be.
+/// A user name and a password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
     user: String,
@@ -59,7 +61,7 @@ impl std::fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// From a header `Authorization: Basic …` (RFC 7617).
+    /// Parses the value of an `Authorization: Basic …` header (RFC 7617).
     #[must_use]
     pub fn of_header(value: &[u8]) -> Option<Self> {
         let (scheme, encoded) = std::str::from_utf8(value).ok()?.split_once(' ')?;
@@ -70,7 +72,7 @@ impl Credentials {
         Self::of_pair(&text)
     }
 
-    /// From `user:password`.
+    /// Parses `user:password`.
     #[must_use]
     pub fn of_pair(text: &str) -> Option<Self> {
         let (user, password) = text.split_once(':')?;
@@ -80,7 +82,8 @@ impl Credentials {
         })
     }
 
-    /// From a header `Authorization: Bearer …` with a [token](Self::of_token) (RFC 6750).
+    /// Parses the value of an `Authorization: Bearer …` header (RFC 6750) that contains a
+    /// [token](Self::of_token).
     #[must_use]
     pub fn of_bearer(value: &[u8]) -> Option<Self> {
         let (scheme, token) = std::str::from_utf8(value).ok()?.split_once(' ')?;
@@ -88,27 +91,28 @@ impl Credentials {
         is_bearer.then(|| Self::of_token(token.trim()))?
     }
 
-    /// From what a program sends that knows tokens and no users: `user:password`, as it is or in base64.
+    /// Parses a token from a client that supports only tokens. The token is `user:password`, in
+    /// plain text or base64.
     #[must_use]
     pub fn of_token(token: &str) -> Option<Self> {
         let decoded = || TOKENS.iter().find_map(|form| form.decode(token).ok());
         Self::of_pair(token).or_else(|| Self::of_pair(std::str::from_utf8(&decoded()?).ok()?))
     }
 
-    /// As `user:password`.
+    /// Returns the credentials as `user:password`.
     #[must_use]
     pub fn pair(&self) -> String {
         format!("{}:{}", self.user, self.password)
     }
 
-    /// As a header tells them.
+    /// Returns the credentials as the value of a Basic `Authorization` header.
     #[must_use]
     pub fn header(&self) -> String {
         format!("Basic {}", STANDARD.encode(self.pair()))
     }
 }
 
-/// The users of a file.
+/// The users and permissions defined in a file.
 pub struct Users {
     book: Watched<Book>,
     checked: Checked,
@@ -121,11 +125,11 @@ impl std::fmt::Debug for Users {
 }
 
 impl Users {
-    /// Reads them, and reads them again when the file changes.
+    /// Loads a users file, which is reloaded whenever it changes.
     ///
     /// # Errors
     ///
-    /// The file can't be read, or isn't what it should be.
+    /// Fails if the file can't be read or is invalid.
     pub fn read(path: &Path, entropy: &dyn Entropy) -> Result<Self, AccessError> {
         let file = path.to_owned();
         Ok(Self {
@@ -134,7 +138,8 @@ impl Users {
         })
     }
 
-    /// What a node shows that joins a cluster as this user: the password as it stands in the file, hashed or not.
+    /// Returns the credentials that a node presents to join a cluster as user `name`. The password
+    /// is the value stored in the file, even if that is a hash.
     #[must_use]
     pub fn pass(&self, name: &str) -> Option<Credentials> {
         let password = self.book.get().user(name)?.password.clone();
@@ -144,8 +149,8 @@ impl Users {
         })
     }
 
-    /// A proof that this node has exactly these users, passwords and permissions. It is valid only
-    /// for `audience`, so its receiver can't present it elsewhere.
+    /// Returns a proof that this node has exactly these users, passwords and permissions. The proof
+    /// is valid only for `audience`, so its receiver can't present it elsewhere.
     #[must_use]
     pub fn prove(&self, audience: &[u8]) -> Vec<u8> {
         hmac::sign(&self.book.get().key, audience).as_ref().to_vec()
@@ -157,10 +162,11 @@ impl Users {
         hmac::verify(&self.book.get().key, audience, proof).is_ok()
     }
 
-    /// Whether a node may join that shows this, as a voter or a read replica. Where passwords are hashed, its file has the same hash.
+    /// Returns whether a node with these credentials may join as a voter or as a read replica. The
+    /// password may be the stored hash itself, which the joining node has in its own users file.
     pub async fn admit(&self, who: Option<&Credentials>, voter: bool) -> bool {
         let book = self.book.get();
-        // Each of them is enough.
+        // Any one of these permissions is sufficient.
         let needs: &[Permission] = match voter {
             true => &[Permission::Join],
             false => &[
@@ -183,12 +189,13 @@ impl Users {
         admitted
     }
 
-    /// Whether somebody may do all of this; everybody may do nothing.
+    /// Returns whether the client has all permissions in `needs`. An empty list is always allowed.
     pub async fn allow(&self, who: Option<&Credentials>, needs: &[Permission]) -> bool {
         self.allowed(who, needs, &[]).await.is_some()
     }
 
-    /// Which of `more` somebody may do who may do all of `needs`; none for one who may not.
+    /// Returns the subset of the optional permissions `more` that the client has, or `None` if the
+    /// client lacks any permission in `needs`.
     pub async fn allowed(
         &self,
         who: Option<&Credentials>,

@@ -1,4 +1,5 @@
-//! Whether a password is right: compared in constant time, hashed once.
+//! Password hashing and constant-time verification, with a cache that avoids hashing a correct
+//! password again.
 
 use super::book::Book;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier};
@@ -9,27 +10,27 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use tokio::sync::Semaphore;
 
-/// Passwords that are hashed at the same time, each for 19 MiB.
+/// Maximum number of concurrent hash verifications, each of which takes 19 MiB.
 const HASHED_AT_ONCE: usize = 2;
 
-/// A password as it may stand in the file of users: Argon2id with the parameters that OWASP recommends.
+/// Hashes a password for the users file, using Argon2id with the parameters that OWASP recommends.
 ///
 /// # Panics
 ///
-/// Never: any bytes can be hashed.
+/// Never panics in practice, because any password can be hashed.
 #[must_use]
 pub fn hashed(password: &str, entropy: &dyn Entropy) -> String {
     let salt = [entropy.next(), entropy.next()].map(u64::to_le_bytes);
     let hash: PasswordHash = Argon2::default()
         .hash_password_with_salt(password.as_bytes(), salt.as_flattened())
-        .expect("any password has a hash with 16 bytes of salt");
+        .expect("hashing with a 16-byte salt can't fail");
     hash.to_string()
 }
 
-/// Passwords that were right.
+/// Verifies passwords and caches the correct ones.
 pub(super) struct Checked {
     key: hmac::Key,
-    /// By user: a digest of what stood in the file and what was told.
+    /// For each user, an HMAC of the stored hash and the password that matched it.
     right: Mutex<BTreeMap<String, hmac::Tag>>,
     room: Semaphore,
 }
@@ -44,7 +45,7 @@ impl Checked {
         }
     }
 
-    /// Whether this is what stands in the file for `user`.
+    /// Returns whether `password` equals the value stored for `user`, without hashing it.
     pub(super) fn is_shown(&self, book: &Book, user: &str, password: &str) -> bool {
         let known = book.user(user);
         let stored = known.map_or("", |user| user.password.as_str());
@@ -56,7 +57,8 @@ impl Checked {
         hmac::verify(&self.key, password.as_bytes(), expected.as_ref()).is_ok()
     }
 
-    /// Whether `user` has this password. It takes as long where there is no such user.
+    /// Returns whether `password` is correct for `user`. The check takes as long if the user
+    /// doesn't exist.
     pub(super) async fn is_right(&self, book: &Book, user: &str, password: &str) -> bool {
         let known = book.user(user);
         let stored = known.map(|user| user.password.as_str());
@@ -69,7 +71,8 @@ impl Checked {
             return true;
         }
         let _room = self.room.acquire().await;
-        // Others may have asked the same while this one waited, as all connections of a client do at once.
+        // Another task may have verified the same password during the wait, which is common when a
+        // client opens many connections at once.
         if known.is_some() && self.was_right(user, &both) {
             return true;
         }
@@ -82,7 +85,7 @@ impl Checked {
     }
 
     fn right(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, hmac::Tag>> {
-        // Plain values only; nothing under this lock can panic half way.
+        // Poisoning is harmless: no update under this lock can panic halfway.
         self.right.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
