@@ -1,9 +1,10 @@
-//! What a client asks for, read from JSON.
+//! Hrana request types and their deserialization from JSON.
 //!
-//! Objects have all fields that any kind of them has, each optional: then nothing is kept twice while the kind isn't known, fields that
-//! nobody knows are passed over, and null means the same as nothing, as clients count on.
+//! Each struct has the fields of all its variants, as optional fields. This avoids buffering an
+//! object until its type is known, skips unknown fields, and treats null like an absent field,
+//! which clients rely on.
 //!
-//! Invariant: a body is looked through for how many objects it has before any is made.
+//! Invariant: the objects in a body are counted before any of them is allocated.
 
 use crate::HranaError;
 use base64::Engine;
@@ -15,20 +16,20 @@ use sqlrep_core::LogIndex;
 use sqlrep_sql::Value;
 use std::fmt;
 
-/// Some clients pad, some don't.
+/// Base64 decoder with optional padding, because only some clients pad.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// A body of `/v2/pipeline` and `/v3/pipeline`.
+/// The body of a request to `/v2/pipeline` or `/v3/pipeline`.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Pipeline {
     pub(crate) baton: Option<String>,
     pub(crate) requests: Vec<Asked>,
 }
 
-/// A body of `/v3/cursor`, `/v1/execute` and `/v1/batch`.
+/// The body of a request to `/v3/cursor`, `/v1/execute` or `/v1/batch`.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Single {
     pub(crate) baton: Option<String>,
@@ -36,7 +37,7 @@ pub(crate) struct Single {
     pub(crate) batch: Option<Batch>,
 }
 
-/// What kind of request.
+/// The type of a stream request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Kind {
@@ -65,7 +66,7 @@ impl Kind {
     }
 }
 
-/// One request of a stream.
+/// One request on a stream.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Asked {
     #[serde(rename = "type")]
@@ -93,7 +94,7 @@ pub(crate) struct NamedArg {
     pub(crate) value: Sent,
 }
 
-/// Statements, each under a condition.
+/// A list of statements, each with an optional condition.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct Batch {
     pub(crate) steps: Vec<BatchStep>,
@@ -106,13 +107,13 @@ pub(crate) struct BatchStep {
     pub(crate) stmt: Stmt,
 }
 
-/// Whether a step runs.
+/// A condition that determines whether a batch step runs.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "AnyCondition")]
 pub(crate) enum Condition {
-    /// This step ran without an error.
+    /// The step with this index succeeded.
     Ok(usize),
-    /// This step ran into an error.
+    /// The step with this index failed.
     Error(usize),
     Not(Box<Self>),
     And(Vec<Self>),
@@ -145,12 +146,14 @@ impl TryFrom<AnyCondition> for Condition {
 
     fn try_from(any: AnyCondition) -> Result<Self, &'static str> {
         let step = any.step.and_then(|step| usize::try_from(step).ok());
-        let step = step.ok_or("the condition has no step");
-        let conds = any.conds.ok_or("the condition has no conds");
+        let step = step.ok_or("missing field `step` in the condition");
+        let conds = any.conds.ok_or("missing field `conds` in the condition");
         Ok(match any.kind {
             ConditionKind::Ok => Self::Ok(step?),
             ConditionKind::Error => Self::Error(step?),
-            ConditionKind::Not => Self::Not(any.cond.ok_or("the condition has no cond")?),
+            ConditionKind::Not => {
+                Self::Not(any.cond.ok_or("missing field `cond` in the condition")?)
+            }
             ConditionKind::And => Self::And(conds?),
             ConditionKind::Or => Self::Or(conds?),
             ConditionKind::IsAutocommit => Self::IsAutocommit,
@@ -158,7 +161,7 @@ impl TryFrom<AnyCondition> for Condition {
     }
 }
 
-/// A value as it was sent. A `float` stays one, also where it looks like a whole number.
+/// A value in Hrana's JSON encoding. A `float` remains a float even if it has no fractional part.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(try_from = "AnyValue")]
 pub(crate) struct Sent(pub(crate) Value);
@@ -190,25 +193,25 @@ impl TryFrom<AnyValue> for Sent {
             (ValueKind::Integer, Some(Scalar::Integer(number)), _) => Value::Integer(number),
             (ValueKind::Integer, Some(Scalar::Text(digits)), _) => {
                 let number = digits.parse();
-                Value::Integer(
-                    number.map_err(|_| "an integer has to be a text of digits, within 64 bits")?,
-                )
+                Value::Integer(number.map_err(
+                    |_| "invalid integer: expected a string of digits that fits in 64 bits",
+                )?)
             }
             (ValueKind::Float, Some(Scalar::Float(number)), _) => Value::Real(number),
-            #[expect(clippy::cast_precision_loss, reason = "JSON has one kind of number")]
+            #[expect(clippy::cast_precision_loss, reason = "JSON has a single number type")]
             (ValueKind::Float, Some(Scalar::Integer(number)), _) => Value::Real(number as f64),
             (ValueKind::Text, Some(Scalar::Text(text)), _) => Value::Text(text),
             (ValueKind::Blob, _, Some(text)) => {
                 let bytes = BASE64.decode(text.trim_end_matches('='));
-                Value::Blob(bytes.map_err(|_| "a blob isn't base64")?)
+                Value::Blob(bytes.map_err(|_| "invalid blob: expected base64")?)
             }
-            _ => return Err("a value doesn't fit its type"),
+            _ => return Err("a value doesn't match its type"),
         };
         Ok(Self(value))
     }
 }
 
-/// A text or a number.
+/// A JSON string or number.
 enum Scalar {
     Text(String),
     Integer(i64),
@@ -221,7 +224,7 @@ impl<'de> Deserialize<'de> for Scalar {
         impl Visitor<'_> for Any {
             type Value = Scalar;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a text or a number")
+                f.write_str("a string or a number")
             }
             fn visit_str<E: Error>(self, text: &str) -> Result<Scalar, E> {
                 Ok(Scalar::Text(text.to_owned()))
@@ -234,7 +237,7 @@ impl<'de> Deserialize<'de> for Scalar {
             }
             #[expect(
                 clippy::cast_precision_loss,
-                reason = "beyond 64 bits a number is a float"
+                reason = "a number outside the i64 range is treated as a float"
             )]
             fn visit_u64<E: Error>(self, number: u64) -> Result<Scalar, E> {
                 let small = i64::try_from(number).map(Scalar::Integer);
@@ -248,7 +251,8 @@ impl<'de> Deserialize<'de> for Scalar {
     }
 }
 
-/// `replication_index`: a log index that the client was told. A text, or a number with older clients.
+/// The `replication_index` field: a log index from an earlier response. It is a string, or a number
+/// in older clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "Scalar")]
 pub(crate) struct Seen(pub(crate) LogIndex);
@@ -266,31 +270,33 @@ impl TryFrom<Scalar> for Seen {
         index
             .map(LogIndex)
             .map(Self)
-            .ok_or("replication_index is no log index")
+            .ok_or("replication_index is not a valid log index")
     }
 }
 
-/// Reads a body.
+/// Parses a request body.
 ///
 /// # Errors
 ///
-/// It has too many objects, or isn't what it should be.
+/// Fails if the body is invalid or contains more than `items_max` objects.
 pub(crate) fn read<T: DeserializeOwned>(body: &[u8], items_max: usize) -> Result<T, HranaError> {
     if objects(body) > items_max {
         return Err(HranaError::Protocol {
             code: "REQUEST_TOO_LARGE",
             message: format!(
-                "the request has more than {items_max} statements, values and conditions; split it"
+                "the request has more than {items_max} statements, values and conditions; split \
+                 it into smaller requests"
             ),
         });
     }
     serde_json::from_slice(body).map_err(|error| HranaError::Protocol {
         code: "REQUEST_INVALID",
-        message: format!("the request can't be read: {error}"),
+        message: format!("invalid request: {error}"),
     })
 }
 
-/// How many objects and arrays begin outside of strings. Each takes a few hundred bytes at most once it is read.
+/// Counts the objects and arrays in a JSON text. Each takes at most a few hundred bytes once
+/// parsed.
 fn objects(body: &[u8]) -> usize {
     let (mut count, mut quoted, mut escaped) = (0, false, false);
     for byte in body {
@@ -316,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_what_their_type_says() {
+    fn values_are_parsed_by_their_type() {
         for (json, expected) in [
             (r#"{"type":"null"}"#, Value::Null),
             (
@@ -349,8 +355,8 @@ mod tests {
                 r#"{"type":"integer","value":"9223372036854775808"}"#,
                 "64 bits",
             ),
-            (r#"{"type":"integer","value":1.5}"#, "doesn't fit"),
-            (r#"{"type":"float","value":null}"#, "doesn't fit"),
+            (r#"{"type":"integer","value":1.5}"#, "doesn't match"),
+            (r#"{"type":"float","value":null}"#, "doesn't match"),
             (r#"{"type":"blob","base64":"?"}"#, "base64"),
             (r#"{"type":"date","value":"x"}"#, "unknown variant"),
         ] {
@@ -360,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn null_is_the_same_as_nothing() {
+    fn null_is_treated_as_an_absent_field() {
         let json = br#"{"baton":null,"requests":[{"type":"execute","stmt":{"sql":"x","sql_id":null,"args":null,"want_rows":null,
             "replication_index":null}},{"type":"batch","batch":{"steps":[{"condition":null,"stmt":{"sql_id":0,"replication_index":7}}]}}]}"#;
         let pipeline: Pipeline = read(json, 100).unwrap();
@@ -371,17 +377,17 @@ mod tests {
     }
 
     #[test]
-    fn too_many_objects_are_refused_before_they_are_made() {
+    fn too_many_objects_are_rejected_before_parsing() {
         assert_eq!(objects(br#"{"a":"{[\"{","b":[{}]}"#), 3);
         let body = format!(r#"{{"requests":[{}]}}"#, "{},".repeat(1000));
         let Err(HranaError::Protocol { code, .. }) = read::<Pipeline>(body.as_bytes(), 100) else {
-            panic!("it was read");
+            panic!("the request should have been rejected");
         };
         assert_eq!(code, "REQUEST_TOO_LARGE");
     }
 
     #[test]
-    fn conditions_may_be_deep_but_not_without_end() {
+    fn nesting_depth_of_conditions_is_limited() {
         let deep = |levels: usize| {
             let (open, close) = (
                 r#"{"type":"not","cond":"#.repeat(levels),
@@ -399,7 +405,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(7), ..ProptestConfig::default() })]
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..64), words in prop::collection::vec(prop::sample::select(WORDS), 0..24)) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..64), words in prop::collection::vec(prop::sample::select(WORDS), 0..24)) {
             let _read = read::<Pipeline>(&bytes, 1000);
             let text = words.concat();
             let _read = read::<Pipeline>(text.as_bytes(), 1000);

@@ -1,4 +1,5 @@
-//! Statements in a row, each under a condition that looks at what the ones before it gave.
+//! Execution of batches: sequences of statements whose conditions depend on the results of earlier
+//! steps.
 
 use crate::HranaError;
 use crate::ask::{Batch, BatchStep, Condition};
@@ -6,7 +7,8 @@ use crate::result::Step;
 use crate::stream::Stream;
 
 impl Condition {
-    /// Whether it holds after the steps that `gave` tells of. A step that was skipped is neither a success nor an error.
+    /// Evaluates the condition against the results of the earlier steps. A skipped step counts as
+    /// neither a success nor an error.
     fn holds(&self, gave: &[Step], is_autocommit: bool) -> bool {
         let holds = |one: &Self| one.holds(gave, is_autocommit);
         match self {
@@ -19,7 +21,7 @@ impl Condition {
         }
     }
 
-    /// Whether it names steps before this one only.
+    /// Returns whether the condition refers only to steps before `from`.
     fn looks_back(&self, from: usize) -> bool {
         match self {
             Self::Ok(step) | Self::Error(step) => *step < from,
@@ -39,17 +41,18 @@ fn check(steps: &[BatchStep]) -> Result<(), HranaError> {
         None => Ok(()),
         Some(at) => Err(HranaError::protocol(
             "CONDITION_INVALID",
-            format!("the condition of step {at} names a step that doesn't stand before it"),
+            format!("the condition of step {at} refers to a step that doesn't precede it"),
         )),
     }
 }
 
 impl Stream<'_> {
-    /// What became of each step. One that fails doesn't end the batch; conditions do.
+    /// Runs a batch and returns the result of each step. A failed step doesn't stop the batch; only
+    /// conditions skip later steps.
     ///
     /// # Errors
     ///
-    /// [`HranaError::Protocol`], where the batch makes no sense.
+    /// Returns [`HranaError::Protocol`] if the batch is invalid.
     pub(crate) async fn batch(&mut self, batch: Batch) -> Result<Vec<Step>, HranaError> {
         let mut steps = batch.steps;
         check(&steps)?;
@@ -86,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conditions_hold_as_the_protocol_says() {
+    fn conditions_are_evaluated_as_specified() {
         let gave = [
             Step::Done(Box::default()),
             Step::Failed(HranaError::sqlite(1, "x")),

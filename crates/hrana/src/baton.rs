@@ -1,7 +1,8 @@
-//! What a stream has between two requests, and the text that it travels in.
+//! The state that a stream keeps between requests, and its encoding as a baton.
 //!
-//! A baton holds no secret but the name of an open transaction, which nobody can guess. Whoever changes one changes his own stream: what he
-//! may do is asked for each request anew.
+//! Batons aren't signed. The only secret in a baton is the unguessable id of its open transaction.
+//! A client that tampers with a baton affects only its own stream, because permissions are checked
+//! on every request.
 
 use crate::temporary::Temporary;
 use crate::{HranaError, Limits};
@@ -13,25 +14,28 @@ use sqlrep_service::SessionId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A stream at rest.
+/// The state of a stream between two requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Rest {
-    /// Names the stream, for idempotency keys.
+    /// Stream id, which idempotency keys are derived from.
     pub(crate) name: (u64, u64),
-    /// Requests so far: each has a baton of its own.
+    /// Number of requests so far, which makes each baton unique.
     pub(crate) turn: u64,
-    /// The transaction, open or over, until the client ends it.
+    /// The current transaction. It remains set until the client ends it, even if the cluster has
+    /// already aborted it.
     pub(crate) transaction: Option<Transaction>,
-    /// A COMMIT has failed for good: the ROLLBACK that clients send then is none too many.
+    /// Whether a failure has just ended the transaction. Clients then send a ROLLBACK, which must
+    /// succeed.
     pub(crate) undone: bool,
-    /// The last entry that it wrote, or was told of.
+    /// The newest log entry that the stream wrote, or that the client passed as
+    /// `replication_index`.
     pub(crate) seen: Option<(ClusterId, LogIndex)>,
-    /// What `PRAGMA foreign_keys` was set to.
+    /// The stream's `PRAGMA foreign_keys` setting, if it differs from the cluster's.
     pub(crate) foreign_keys: Option<bool>,
-    /// Texts by `sql_id`.
+    /// Stored SQL texts by `sql_id`.
     pub(crate) texts: Texts,
-    /// Of a client that stays connected: it has no baton.
+    /// TEMP tables. Only persistent connections have them, and those don't use batons.
     #[serde(skip)]
     pub(crate) temporary: Temporary,
 }
@@ -41,26 +45,28 @@ pub(crate) struct Rest {
 pub(crate) struct Transaction {
     #[serde(with = "token")]
     pub(crate) session: SessionId,
-    /// Those that are open.
+    /// Names of the open savepoints, outermost first.
     pub(crate) savepoints: Vec<String>,
-    /// Whether the first of them has begun it: then it ends with that one.
+    /// Whether a SAVEPOINT began the transaction. If so, releasing that savepoint commits it.
     pub(crate) nested: bool,
-    /// Nothing was sent to it yet: its first statement has to find what the connection has beside the database.
+    /// Whether no statement has been sent yet. The connection's foreign key setting and TEMP tables
+    /// must be restored before the first statement.
     #[serde(default)]
     pub(crate) fresh: bool,
-    /// TEMP tables may have changed.
+    /// Whether TEMP tables may have changed.
     #[serde(default)]
     pub(crate) temporary: bool,
     /// Whether a statement that may write was sent. A client can change its baton, so this only
     /// selects an error message and never grants a permission.
     #[serde(default)]
     pub(crate) wrote: bool,
-    /// Where an earlier attempt of the request that began the transaction has committed it.
+    /// Log index of the commit, if the request that began this transaction is a retry and its
+    /// earlier attempt already committed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) committed: Option<LogIndex>,
 }
 
-/// Texts that a client keeps here. A copy of them shares the texts.
+/// SQL texts stored with `store_sql`. Clones share the strings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "BTreeMap<i32, String>", into = "BTreeMap<i32, String>")]
 pub(crate) struct Texts(BTreeMap<i32, Arc<str>>);
@@ -87,27 +93,31 @@ impl Texts {
         self.0.get(&id).map(|text| &**text)
     }
 
+    /// Stores `sql` under `id`.
+    ///
     /// # Errors
     ///
-    /// The id is taken, or there is no room.
+    /// Fails if the id is in use or a limit would be exceeded.
     pub(crate) fn keep(&mut self, id: i32, sql: String, limits: &Limits) -> Result<(), HranaError> {
         if self.0.contains_key(&id) {
             return Err(HranaError::protocol(
                 "SQL_ID_USED",
-                format!("sql_id {id} is taken; close it first"),
+                format!("sql_id {id} is already in use; close it first"),
             ));
         }
         if self.0.len() >= limits.texts_max {
             let most = limits.texts_max;
             return Err(HranaError::request(
                 "SQL_STORE_TOO_MANY",
-                format!("{most} texts are stored, no more may be"),
+                format!("the limit of {most} stored SQL texts has been reached"),
             ));
         }
         if self.bytes() + sql.len() > limits.texts_bytes_max {
             let most = limits.texts_bytes_max;
-            let text =
-                format!("the stored texts would have more than {most} bytes; send this one as sql");
+            let text = format!(
+                "the stored SQL texts would exceed the limit of {most} bytes; send this \
+                     statement in the sql field instead"
+            );
             return Err(HranaError::request("SQL_STORE_TOO_LARGE", text));
         }
         self.0.insert(id, sql.into());
@@ -124,23 +134,31 @@ impl Texts {
 }
 
 impl Rest {
-    /// The text for the client.
+    /// Encodes the state as a baton for the client.
     pub(crate) fn baton(&self) -> String {
-        let json = serde_json::to_vec(self).expect("it is numbers and texts");
+        let json =
+            serde_json::to_vec(self).expect("the stream state contains only numbers and strings");
         URL_SAFE_NO_PAD.encode(json)
     }
 
+    /// Decodes the state from a baton.
+    ///
     /// # Errors
     ///
-    /// The text is no baton of ours.
+    /// Fails if the baton is malformed.
     pub(crate) fn of_baton(baton: &str) -> Result<Self, HranaError> {
         let json = URL_SAFE_NO_PAD.decode(baton).ok();
         let rest = json.and_then(|json| serde_json::from_slice(&json).ok());
-        rest.ok_or_else(|| HranaError::protocol("BATON_INVALID", "that is no baton of this server"))
+        rest.ok_or_else(|| {
+            HranaError::protocol(
+                "BATON_INVALID",
+                "invalid baton: it was not issued by this server",
+            )
+        })
     }
 }
 
-/// A session by the text that clients have for it.
+/// Serializes a session id as its token.
 mod token {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
@@ -194,14 +212,14 @@ mod tests {
     }
 
     #[test]
-    fn a_baton_comes_back() {
+    fn baton_round_trips() {
         for rest in [Rest::default(), full()] {
             assert_eq!(Rest::of_baton(&rest.baton()), Ok(rest));
         }
     }
 
     #[test]
-    fn stored_texts_have_bounds() {
+    fn stored_sql_is_limited() {
         let limits = Limits {
             texts_max: 2,
             texts_bytes_max: 10,
@@ -226,7 +244,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(7), ..ProptestConfig::default() })]
 
         #[test]
-        fn any_baton_is_read_without_a_panic(text in "\\PC{0,40}", at in 0_usize..200, with in "[A-Za-z0-9_-]") {
+        fn arbitrary_baton_does_not_panic(text in "\\PC{0,40}", at in 0_usize..200, with in "[A-Za-z0-9_-]") {
             let _read = Rest::of_baton(&text);
             let mut baton = full().baton();
             let at = at % baton.len();

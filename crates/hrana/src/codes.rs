@@ -1,6 +1,6 @@
-//! SQLite's result codes by name (<https://sqlite.org/rescode.html>).
+//! Names of SQLite's result codes (<https://sqlite.org/rescode.html>).
 
-/// The name of the primary code: the lowest byte.
+/// Returns the name of the primary result code, which is the low byte of `code`.
 pub(crate) fn primary(code: i32) -> &'static str {
     match code & 0xff {
         1 => "SQLITE_ERROR",
@@ -31,7 +31,8 @@ pub(crate) fn primary(code: i32) -> &'static str {
     }
 }
 
-/// The name of an extended code, of those that statements can meet; else that of its primary one.
+/// Returns the name of an extended result code. Only the codes that statements can return are
+/// listed; others fall back to the primary name.
 pub(crate) fn extended(code: i32) -> &'static str {
     match code {
         257 => "SQLITE_ERROR_MISSING_COLLSEQ",
@@ -63,7 +64,7 @@ pub(crate) fn extended(code: i32) -> &'static str {
     }
 }
 
-/// What a conflict is to SQLite.
+/// The SQLite result code that represents a transaction conflict.
 pub(crate) const BUSY_SNAPSHOT: i32 = 517;
 
 #[cfg(test)]
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_extended_name_begins_with_its_primary_one() {
+    fn extended_name_starts_with_the_primary_name() {
         for code in 0..4096 {
             let (short, long) = (primary(code), extended(code));
             assert!(long.starts_with(short), "{code}: {short}, {long}");

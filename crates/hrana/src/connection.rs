@@ -1,4 +1,4 @@
-//! A stream for another protocol whose clients stay connected: one connection of SQLite's, with its open transaction.
+//! An emulated SQLite connection for other protocols whose clients stay connected, such as dqlite.
 
 use crate::parameters::names;
 use crate::result::Column;
@@ -7,24 +7,24 @@ use crate::text::{self, Kind};
 use crate::{Hrana, HranaError, Rights};
 use sqlrep_sql::{Parameter, Statement, Value};
 
-/// One connection. Dropping it takes its transaction back.
+/// An emulated SQLite connection. Dropping it rolls back its open transaction.
 pub struct Connection<'a> {
     stream: Stream<'a>,
 }
 
-/// What a statement gave.
+/// The result of one statement.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Ran {
-    /// None where it answers with no rows.
+    /// Result columns. Empty if the statement doesn't return rows.
     pub columns: Vec<Column>,
-    /// As long as `columns` each.
+    /// Result rows, each with one value per column.
     pub rows: Vec<Vec<Value>>,
-    /// None where it is no statement that changes rows.
+    /// Change counts. `None` unless the statement is an INSERT, REPLACE, UPDATE or DELETE.
     pub counted: Option<Counted>,
 }
 
 impl Ran {
-    /// Bytes of its rows in memory.
+    /// Returns the size of the rows in memory.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let value = |value: &Value| size_of::<Value>() + value.heap_bytes();
@@ -32,28 +32,30 @@ impl Ran {
     }
 }
 
-/// Counts of a statement that changes rows.
+/// The change counts of a statement that modifies rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counted {
-    /// Of the last row that it inserted.
+    /// Rowid of the last inserted row.
     pub rowid: Option<i64>,
-    /// Rows that it changed.
+    /// Number of rows changed.
     pub rows: u64,
 }
 
-/// The statements of a text, without those that are nothing but comments; each is a part of the text.
+/// Splits `sql` into statements, skipping those that contain only comments. Each item is a slice of
+/// `sql`.
 pub fn statements(sql: &str) -> impl Iterator<Item = &str> {
     text::statements(sql)
 }
 
-/// How many parameters a statement has.
+/// Returns the number of parameters in a statement.
 #[must_use]
 pub fn parameters(sql: &str) -> usize {
     names(sql).len()
 }
 
 impl Hrana {
-    /// Begins a connection that may write. `foreign_keys`: whether they are enforced until it says otherwise.
+    /// Opens a connection with write permission. `foreign_keys` is the initial value of
+    /// `PRAGMA foreign_keys`.
     #[must_use]
     pub fn connect(&self, foreign_keys: bool) -> Connection<'_> {
         let mut stream = Stream::staying(self, Rights { write: true });
@@ -63,11 +65,11 @@ impl Hrana {
 }
 
 impl Connection<'_> {
-    /// Runs one statement. Parameters without a value are NULL.
+    /// Runs one statement. Parameters without a value are bound to NULL.
     ///
     /// # Errors
     ///
-    /// [`HranaError`]; the connection goes on.
+    /// Returns the statement's error. The connection remains usable.
     pub async fn run(&mut self, sql: &str, mut values: Vec<Value>) -> Result<Ran, HranaError> {
         self.stream.room = self.stream.hrana.limits.rows_bytes_max;
         self.stream.begin_failed = false;
@@ -90,40 +92,42 @@ impl Connection<'_> {
         })
     }
 
-    /// Whether one statement compiles, as things stand.
+    /// Checks that a statement compiles against the current schema.
     ///
     /// # Errors
     ///
-    /// It doesn't, or that can't be told now.
+    /// Fails if the statement doesn't compile or the database is unavailable.
     pub async fn compile(&mut self, sql: &str) -> Result<(), HranaError> {
         self.stream.describe(sql).await.map(drop)
     }
 
-    /// Whether it may only read from now on.
+    /// Makes the connection read-only, or writable again.
     ///
     /// # Errors
     ///
-    /// A transaction is open: it stays what it was begun as.
+    /// Fails inside a transaction, whose access mode is fixed when it begins.
     pub fn set_read_only(&mut self, read_only: bool) -> Result<(), HranaError> {
         if !self.stream.is_autocommit() {
-            let text = "query_only can't be changed within a transaction; end it first";
+            let text =
+                "query_only can't be changed within a transaction; commit or roll back first";
             return Err(HranaError::sqlite(crate::run::ERROR, text));
         }
         self.stream.rights.write = !read_only;
         Ok(())
     }
 
-    /// Whether no transaction is open, nor over without its client having ended it.
+    /// Returns whether the connection is in autocommit mode. A transaction that the cluster has
+    /// aborted counts as open until the client ends it.
     #[must_use]
     pub const fn is_autocommit(&self) -> bool {
         self.stream.is_autocommit()
     }
 
-    /// Takes the open transaction back, if there is one, and forgets TEMP tables.
+    /// Rolls back any open transaction and drops all TEMP tables.
     pub async fn reset(&mut self) {
         if !self.stream.is_autocommit() {
             let ended = self.stream.roll_back().await;
-            tracing::debug!(?ended, "a connection was reset within its transaction");
+            tracing::debug!(?ended, "connection reset; rolled back its open transaction");
         }
         self.stream.rest.temporary = crate::temporary::Temporary::default();
     }

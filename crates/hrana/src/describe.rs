@@ -1,13 +1,14 @@
-//! What a statement would give, without running it.
+//! The `describe` request: reports a statement's parameters and columns without running it.
 //!
-//! SQLite is asked in SQL, where the stream stands: so a table counts that its open transaction has just made.
+//! The columns are determined by running a probe query on the stream, so tables that its open
+//! transaction has just created are visible.
 //!
-//! | statement | columns |
+//! | statement | source of the columns |
 //! | --- | --- |
-//! | SELECT, VALUES | of a query around it that takes no row |
-//! | … RETURNING | of a query of those columns that takes no row |
-//! | EXPLAIN, a pragma that asks | its own |
-//! | others | none; EXPLAIN tells whether it compiles |
+//! | SELECT, VALUES | the statement as a subquery with `LIMIT 0` |
+//! | … RETURNING | a SELECT of the returned columns with `LIMIT 0` |
+//! | EXPLAIN, a pragma that reads | the statement itself |
+//! | others | no columns; EXPLAIN checks that the statement compiles |
 
 use crate::HranaError;
 use crate::parameters::names;
@@ -22,7 +23,7 @@ impl Stream<'_> {
     ///
     /// # Errors
     ///
-    /// It doesn't compile.
+    /// Fails if the statement doesn't compile.
     pub(crate) async fn describe(&mut self, sql: &str) -> Result<Description, HranaError> {
         let sql = only(sql)?.trim_end_matches(';');
         let kind = Kind::of(sql);
@@ -55,7 +56,7 @@ impl Stream<'_> {
         })
     }
 
-    /// Runs what only reads.
+    /// Runs a read-only probe query.
     async fn look(&mut self, sql: String, parameters: Vec<Parameter>) -> Result<Done, HranaError> {
         let statement = Statement { sql, parameters };
         if !self.is_autocommit() {
@@ -78,7 +79,8 @@ impl Stream<'_> {
         done(&Kind::Explain, &mut answer.reply.outcomes.into_iter())
     }
 
-    /// RETURNING may name nothing but the table that is changed.
+    /// Returns the columns of a RETURNING clause. The clause can refer only to the modified table,
+    /// so a SELECT on that table has the same columns.
     async fn returned(&mut self, sql: &str) -> Result<Vec<Column>, HranaError> {
         let Some(query) = returning(sql) else {
             return Ok(Vec::new());
@@ -88,7 +90,7 @@ impl Stream<'_> {
     }
 }
 
-/// A query around another one gives its columns different names, `a` and `a:1`; by itself it gives `a` twice.
+/// Restores duplicate column names. In a subquery, SQLite renames a second column `a` to `a:1`.
 fn plain(mut columns: Vec<Column>) -> Vec<Column> {
     for at in 1..columns.len() {
         let (before, rest) = columns.split_at_mut(at);
@@ -102,7 +104,7 @@ fn plain(mut columns: Vec<Column>) -> Vec<Column> {
     columns
 }
 
-/// A query with the columns that a statement returns.
+/// Builds a SELECT with the same columns as the statement's RETURNING clause.
 fn returning(sql: &str) -> Option<String> {
     let all: Vec<&str> = tokens(sql).collect();
     let is = |token: &&str, word: &str| token.eq_ignore_ascii_case(word);
@@ -116,7 +118,7 @@ fn returning(sql: &str) -> Option<String> {
             None => behind("DELETE")? + 1,
         },
     };
-    // UPDATE OR REPLACE.
+    // Skip a conflict clause, as in UPDATE OR REPLACE.
     if all.get(table).is_some_and(|token| is(token, "OR")) {
         table += 2;
     }
@@ -128,7 +130,7 @@ fn returning(sql: &str) -> Option<String> {
     if all.get(table + 1).is_some_and(|token| is(token, "AS")) {
         name = format!("{name} AS {}", all.get(table + 2)?);
     }
-    // The text itself: between its signs nothing may be put.
+    // Slice the original text, because joining the tokens would split operators such as `||`.
     let from = all.get(columns)?.as_ptr().addr() - sql.as_ptr().addr();
     let columns = &sql[from..];
     Some(format!("SELECT {columns}\nFROM {name} LIMIT 0"))
@@ -140,7 +142,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn returned_columns_are_those_of_the_table() {
+    fn returning_clause_becomes_a_select_on_the_table() {
         for (sql, query) in [
             (
                 "INSERT INTO t(a) VALUES (1) RETURNING *",
@@ -164,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_stand_twice_are_told_twice() {
+    fn duplicate_column_names_are_restored() {
         let column = |name: &str| Column {
             name: name.to_owned(),
             declared: None,
@@ -178,7 +180,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(7), ..ProptestConfig::default() })]
 
         #[test]
-        fn any_text_is_looked_through_without_a_panic(sql in "(INSERT|INTO|UPDATE|DELETE|FROM|OR|AS|\\.|RETURNING| |a|\\PC){0,16}") {
+        fn arbitrary_sql_does_not_panic(sql in "(INSERT|INTO|UPDATE|DELETE|FROM|OR|AS|\\.|RETURNING| |a|\\PC){0,16}") {
             let _query = returning(&sql);
         }
     }

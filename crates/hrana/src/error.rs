@@ -1,14 +1,14 @@
-//! Why a request failed, with the code that clients look at.
+//! Request errors and the error codes that clients match on.
 //!
-//! | what | code |
+//! | situation | code |
 //! | --- | --- |
-//! | SQLite refused it, or a rule of this server | SQLite's own |
-//! | certainly not done, may be sent again | `SQLITE_BUSY` |
-//! | what a transaction was shown has changed: not done, may be run again as a whole | `SQLITE_BUSY`, extended `SQLITE_BUSY_SNAPSHOT` |
-//! | it isn't known whether it was done | `OUTCOME_UNKNOWN` |
-//! | the transaction is over, and taken back | `TRANSACTION_TIMEOUT`, `TRANSACTION_CLOSED` |
-//! | the same, and it was committed | `TRANSACTION_COMMITTED` |
-//! | the request makes no sense | one of its own |
+//! | SQLite or a server rule rejected the statement | SQLite's result code |
+//! | not executed, can be retried | `SQLITE_BUSY` |
+//! | transaction conflict, can be retried as a whole | `SQLITE_BUSY` (`SQLITE_BUSY_SNAPSHOT`) |
+//! | may or may not have been executed | `OUTCOME_UNKNOWN` |
+//! | the transaction was rolled back | `TRANSACTION_TIMEOUT`, `TRANSACTION_CLOSED` |
+//! | the transaction was already committed | `TRANSACTION_COMMITTED` |
+//! | the request is invalid | a code specific to the problem |
 
 use crate::codes;
 use sqlrep_core::{ReadError, Retry, WriteError};
@@ -20,36 +20,36 @@ const READONLY: i32 = 8;
 const FULL: i32 = 13;
 const TOOBIG: i32 = 18;
 
-/// Why a request failed.
+/// An error from a Hrana request.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HranaError {
-    /// SQLite's answer, or a rule of this server that has one of SQLite's codes.
+    /// An error from SQLite, or from a server rule that uses a SQLite result code.
     #[error("SQLite error: {_0}")]
     Sql(#[from] SqlError),
-    /// A write that wasn't done, or perhaps was.
+    /// A write was rejected, or its outcome is unknown.
     #[error(transparent)]
     Write(#[from] WriteError),
-    /// A read that can't be served.
+    /// A read could not be served.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// A call of an open transaction.
+    /// A call in an interactive transaction failed.
     #[error(transparent)]
     Session(SessionError),
-    /// A statement or request that makes no sense. The stream goes on.
+    /// A statement or request is invalid. The stream remains usable.
     #[error("{message}")]
     Request {
-        /// For programs.
+        /// Machine-readable error code.
         code: &'static str,
-        /// For people.
+        /// Human-readable description.
         message: String,
     },
-    /// The client doesn't keep to the protocol. The stream ends.
+    /// The client violated the protocol. The stream is closed.
     #[error("{message}")]
     Protocol {
-        /// For programs.
+        /// Machine-readable error code.
         code: &'static str,
-        /// For people.
+        /// Human-readable description.
         message: String,
     },
 }
@@ -65,14 +65,14 @@ impl From<SessionError> for HranaError {
     }
 }
 
-/// A code of SQLite's, or a word of the protocol.
+/// A SQLite result code or a Hrana error code.
 enum Code {
     Sqlite(i32),
     Word(&'static str),
 }
 
 impl HranaError {
-    /// An error as SQLite itself would have it.
+    /// Creates an error with a SQLite result code.
     pub(crate) fn sqlite(code: i32, message: &str) -> Self {
         let message = message.to_owned();
         Self::Sql(SqlError { code, message })
@@ -88,7 +88,7 @@ impl HranaError {
         Self::Protocol { code, message }
     }
 
-    /// Whether the same request may be sent again.
+    /// Returns whether the request can be retried.
     #[must_use]
     pub const fn retry(&self) -> Retry {
         match self {
@@ -99,7 +99,7 @@ impl HranaError {
         }
     }
 
-    /// Whether it ends the stream.
+    /// Returns whether the error closes the stream.
     pub(crate) const fn is_fatal(&self) -> bool {
         matches!(self, Self::Protocol { .. })
     }
@@ -115,7 +115,8 @@ impl HranaError {
         }
     }
 
-    /// What clients compare: SQLite's primary code by name, or a word of the protocol.
+    /// Returns the code that clients match on: the name of SQLite's primary result code, or a Hrana
+    /// error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self.known() {
@@ -124,7 +125,8 @@ impl HranaError {
         }
     }
 
-    /// SQLite's extended code, as a number and by name; none for what SQLite has no code for.
+    /// Returns the number and name of SQLite's extended result code, or `None` if the error has no
+    /// SQLite equivalent.
     #[must_use]
     pub fn extended_code(&self) -> Option<(i32, &'static str)> {
         match self.known() {
@@ -167,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_find_the_codes_that_they_know() {
+    fn errors_map_to_the_codes_that_clients_expect() {
         let text = || "why".to_owned();
         for (error, code, extended) in [
             (

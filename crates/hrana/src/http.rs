@@ -1,13 +1,14 @@
-//! The protocol over HTTP: a stream goes on from request to request by its baton.
+//! Hrana over HTTP, where a baton carries a stream from one request to the next.
 //!
-//! | path | body | answer |
+//! | path | request | response |
 //! | --- | --- | --- |
-//! | `/v2/pipeline`, `/v3/pipeline` | baton, requests | baton, one result for each |
-//! | `/v3/cursor` | baton, batch | lines: baton, then what the steps gave |
-//! | `/v1/execute`, `/v1/batch` | one of them | its result |
-//! | `/v1`, `/v2`, `/v3` | none | that there is this version |
+//! | `/v2/pipeline`, `/v3/pipeline` | baton, requests | baton, one result per request |
+//! | `/v3/cursor` | baton, batch | JSON lines: the baton, then the step results |
+//! | `/v1/execute`, `/v1/batch` | a statement or a batch | its result |
+//! | `/v1`, `/v2`, `/v3` | empty | confirms that the version is supported |
 //!
-//! Whoever serves this sends its `Content-Type` as it is, without a charset: clients compare the whole of it.
+//! The HTTP server must send the content type unchanged, without adding a charset, because clients
+//! compare the whole header.
 
 use crate::ask::{Asked, Batch, Kind, Pipeline, Single, read};
 use crate::baton::Rest;
@@ -17,7 +18,7 @@ use crate::{Hrana, HranaError, Rights, offload, render};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
-/// Where it is served.
+/// The HTTP paths of the protocol.
 pub const PATHS: [&str; 8] = [
     "/v1",
     "/v1/execute",
@@ -31,19 +32,19 @@ pub const PATHS: [&str; 8] = [
 
 const JSON: &str = "application/json";
 
-/// What goes back.
+/// A response for the HTTP server to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// HTTP's: 200 or 400. A statement that fails is an answer like others.
+    /// HTTP status code. A failed statement in a pipeline or batch is a normal result, with status 200.
     pub status: u16,
-    /// Its `Content-Type`.
+    /// Value of the `Content-Type` header.
     pub content_type: &'static str,
-    /// Its body.
+    /// Response body.
     pub body: Bytes,
 }
 
 impl Answer {
-    /// For a client whose token isn't known, or may not read.
+    /// Returns the 401 response for a client whose token is invalid or lacks read permission.
     #[must_use]
     pub fn unknown() -> Self {
         Self {
@@ -53,7 +54,8 @@ impl Answer {
         }
     }
 
-    /// For a request that isn't let in, or is too large to be read: clients show the text.
+    /// Returns the response for a request that was rejected before execution, for example because
+    /// it is too large. Clients display `message`.
     #[must_use]
     pub fn refused(status: u16, code: &'static str, message: &str) -> Self {
         Self {
@@ -64,7 +66,7 @@ impl Answer {
     }
 }
 
-/// The answer of a stream, with the baton for what comes next.
+/// Ends the stream's current request and renders the response with the next baton.
 async fn ended(
     stream: Stream<'_>,
     write: impl FnOnce(Option<&str>) -> Vec<u8> + Send + 'static,
@@ -74,14 +76,15 @@ async fn ended(
     offload(bytes, move || write(baton.as_deref())).await.into()
 }
 
-/// Two halves of 128 bits.
+/// Splits a 128-bit number into its high and low halves.
 fn halves(number: u128) -> (u64, u64) {
     let low = |number: u128| u64::try_from(number & u128::from(u64::MAX)).unwrap_or_default();
     (low(number >> 64), low(number))
 }
 
 impl Hrana {
-    /// Answers a request for one of [`PATHS`]. `key` is what its client says that it will repeat it under, if it does.
+    /// Handles a request to one of [`PATHS`]. `key` is the request's `Idempotency-Key` header, if
+    /// any.
     pub async fn answer(
         &self,
         path: &str,
@@ -111,7 +114,7 @@ impl Hrana {
         }
     }
 
-    /// Where a stream goes on, or begins.
+    /// Restores a stream's state from its baton, or creates the state of a new stream.
     fn rest(&self, baton: Option<&str>, key: Option<&str>) -> Result<Rest, HranaError> {
         let name = match (baton, key) {
             (Some(baton), _) => return Rest::of_baton(baton),
@@ -124,7 +127,7 @@ impl Hrana {
         })
     }
 
-    /// The stream that a request belongs to.
+    /// Returns the stream that a request belongs to.
     fn stream<'a>(
         &'a self,
         body: &'a [u8],
@@ -151,7 +154,7 @@ impl Hrana {
             if let Err(error) = &gave
                 && error.is_fatal()
             {
-                // Clients take no answer but 200 for one that has a baton.
+                // Clients read a baton only from a 200 response, so the stream can't be resumed.
                 stream.close().await;
                 return Err(error.clone());
             }
@@ -179,7 +182,7 @@ impl Hrana {
         Ok(ended(stream, move |baton| render::cursor(&steps, baton)).await)
     }
 
-    /// A stream for one request.
+    /// Handles a version 1 request, which runs on a single-use stream.
     async fn single(
         &self,
         path: &str,
@@ -208,7 +211,10 @@ impl Hrana {
 }
 
 fn lacks(what: &str) -> HranaError {
-    HranaError::protocol("REQUEST_INVALID", format!("the request has no {what}"))
+    HranaError::protocol(
+        "REQUEST_INVALID",
+        format!("missing field `{what}` in the request"),
+    )
 }
 
 fn of_batch(batch: Batch) -> Asked {

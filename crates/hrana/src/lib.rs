@@ -1,26 +1,30 @@
-//! libSQL's protocol, Hrana 1 to 3 in JSON, over [`sqlrep_service::Database`], so that libSQL's drivers work unchanged
-//! (<https://github.com/tursodatabase/libsql/tree/main/docs>).
+//! libSQL's Hrana protocol, versions 1 to 3 with JSON encoding, on top of
+//! [`sqlrep_service::Database`]. libSQL's drivers work unchanged. The protocol is specified at
+//! <https://github.com/tursodatabase/libsql/tree/main/docs>.
 //!
 //! ```text
-//!   body, or message ─► ask: what the client wants ─► Stream: one connection of SQLite's, as the client sees it
-//!                                           │ no transaction open: Database::query, Database::execute
-//!                                           │ a whole transaction in one batch: one request, all or nothing
-//!                                           │ BEGIN … COMMIT over several calls: Sessions, on whatever node it lives
-//!   the same ◄─ render ◄────────────────────────┘
+//!   HTTP body or WebSocket message ─► request ─► Stream (an emulated SQLite connection)
+//!       │ autocommit statement:              Database::query or Database::execute
+//!       │ whole transaction in one batch:    one atomic request
+//!       │ transaction over several requests: Sessions, on any node
+//!       └─► render ─► HTTP body or WebSocket message
 //! ```
 //!
-//! # What always holds
+//! # Invariants
 //!
-//! 1. What a stream has between two requests of HTTP travels in its baton: no node keeps anything for it but an open transaction. So a
-//!    stream without one never expires, and any node goes on with it.
-//! 2. A transaction that ended without its client fails every further statement until the client ends it too. Nothing slips out of it.
-//! 3. A request that comes again under its baton, to any node, writes nothing twice.
-//! 4. TEMP tables of a client that stays connected stay with it, though each transaction has its own (`temporary`).
-//! 5. Bytes of a client never panic, and take memory only within [`Limits`].
+//! 1. Between HTTP requests, a stream's state travels in its baton, and nodes store only its open
+//!    transaction. A stream without a transaction therefore never expires, and any node can resume
+//!    a stream.
+//! 2. If the cluster aborts a transaction, all further statements fail until the client ends the
+//!    transaction too. No statement runs in autocommit mode by accident.
+//! 3. A request that is retried with the same baton, on any node, writes nothing twice.
+//! 4. TEMP tables last as long as a persistent connection, although the cluster keeps them only
+//!    within a transaction (see `temp_tables`).
+//! 5. Client input never causes a panic, and memory use stays within [`Limits`].
 //!
-//! What a stream does isn't libSQL's alone: [`Connection`] is one for other protocols.
+//! [`Connection`] makes the emulated SQLite connection available to other protocols.
 //!
-//! It doesn't know sockets, HTTP's headers, users, or the mode.
+//! The crate is independent of sockets, HTTP headers, users and the replication mode.
 #![forbid(unsafe_code)]
 
 mod ask;
@@ -58,18 +62,20 @@ use sqlrep_env::Entropy;
 use sqlrep_service::{Admin, Database};
 use std::sync::Arc;
 
-/// What one client may take.
+/// Resource limits for one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Statements, values and conditions of one request together, since each takes more memory than it takes in a body.
+    /// Maximum number of statements, values and conditions in one request. They take more memory
+    /// once parsed than in the body.
     pub items_max: usize,
-    /// Bytes of all rows that one request answers with.
+    /// Maximum total size of the rows in one response.
     pub rows_bytes_max: usize,
-    /// Bytes of a WebSocket's message.
+    /// Maximum size of a WebSocket message.
     pub message_bytes_max: usize,
-    /// Texts that a stream keeps (`store_sql`).
+    /// Maximum number of SQL texts that a stream can store with `store_sql`.
     pub texts_max: usize,
-    /// Bytes of them together: over HTTP they travel with each request. TEMP tables of a client that stays connected may take as many.
+    /// Maximum total size of the stored SQL texts, which travel with every HTTP request. The same
+    /// limit applies to the TEMP tables of a persistent connection.
     pub texts_bytes_max: usize,
 }
 
@@ -85,14 +91,14 @@ impl Default for Limits {
     }
 }
 
-/// What a client may do; that it may read is known before it comes here.
+/// A client's permissions. The caller must already have verified that the client may read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rights {
-    /// Whether it may write.
+    /// Whether the client may write.
     pub write: bool,
 }
 
-/// The protocol of one node.
+/// A node's handler for the Hrana protocol.
 pub struct Hrana {
     database: Arc<dyn Database>,
     admin: Arc<dyn Admin>,
@@ -101,7 +107,7 @@ pub struct Hrana {
 }
 
 impl Hrana {
-    /// Over a database; `entropy` names streams.
+    /// Creates a handler for `database`. `entropy` is used to generate stream ids.
     #[must_use]
     pub fn new(
         database: Arc<dyn Database>,

@@ -1,13 +1,14 @@
 //! Moves the encoding and decoding of large messages off the threads that serve clients.
 //!
-//! Converting the largest result to JSON takes hundreds of milliseconds. A few of those at once would
-//! occupy every thread of the runtime, and health checks would wait. The HTTP API uses this too.
+//! Converting the largest result to JSON takes hundreds of milliseconds. A few such conversions at
+//! once would occupy every runtime thread and delay health checks. The HTTP API uses this module
+//! too.
 
 use std::sync::LazyLock;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
 
-/// Work on at least this many bytes is offloaded. Less takes about a millisecond at most.
+/// Minimum data size for which work is offloaded. Smaller data takes at most about a millisecond.
 pub const OFFLOAD_BYTES_MIN: usize = 256 << 10;
 
 /// One permit per processor: more conversions at once would only use more memory.

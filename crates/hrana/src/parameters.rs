@@ -1,13 +1,14 @@
-//! The parameters of a statement, numbered as SQLite numbers them (<https://sqlite.org/lang_expr.html#varparam>), and the values for them.
+//! Finds a statement's parameters, numbered as in SQLite
+//! (<https://sqlite.org/lang_expr.html#varparam>), and matches the arguments to them.
 
 use crate::HranaError;
 use crate::ask::{NamedArg, Sent, Stmt};
 use sqlrep_sql::{Parameter, tokens};
 
-/// SQLite's own limit (`SQLITE_MAX_VARIABLE_NUMBER`).
+/// Largest parameter number that SQLite allows (`SQLITE_MAX_VARIABLE_NUMBER`).
 const NUMBER_MAX: usize = 32_766;
 
-/// The name of each parameter, with its sign; none where the text has none for it.
+/// Returns the name of each parameter including its prefix, or `None` for an unnamed parameter.
 pub(crate) fn names(sql: &str) -> Vec<Option<String>> {
     let mut names: Vec<Option<String>> = Vec::new();
     let mut tokens = tokens(sql).peekable();
@@ -37,12 +38,12 @@ pub(crate) fn names(sql: &str) -> Vec<Option<String>> {
     names
 }
 
-/// A name without its sign.
+/// Removes the prefix character from a parameter name.
 fn bare(name: &str) -> &str {
     name.strip_prefix([':', '@', '$', '?']).unwrap_or(name)
 }
 
-/// Takes the values of a statement, as [`sqlrep_sql::Statement`] has them.
+/// Moves the arguments out of `stmt` and converts them for [`sqlrep_sql::Statement`].
 pub(crate) fn take(stmt: &mut Stmt) -> Vec<Parameter> {
     let args = stmt.args.take().unwrap_or_default();
     let named = stmt.named_args.take().unwrap_or_default();
@@ -55,11 +56,11 @@ pub(crate) fn take(stmt: &mut Stmt) -> Vec<Parameter> {
     positional.chain(named).collect()
 }
 
-/// Looks whether each parameter has a value.
+/// Checks that the arguments match the parameters.
 ///
 /// # Errors
 ///
-/// One has none, or there are more values than parameters.
+/// Fails if a parameter has no value, or if there are more values than parameters.
 pub(crate) fn check(sql: &str, stmt: &Stmt) -> Result<(), HranaError> {
     let args = stmt.args.as_deref().unwrap_or_default();
     let named = stmt.named_args.as_deref().unwrap_or_default();
@@ -95,7 +96,7 @@ fn fit(names: &[Option<String>], args: &[Sent], named: &[NamedArg]) -> Result<()
     if taken < args.len() {
         let (given, known) = (args.len(), names.len());
         return Err(invalid(format!(
-            "{given} values by position, and {known} parameters"
+            "got {given} positional values for {known} parameters"
         )));
     }
     Ok(())
@@ -144,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn each_parameter_has_its_value() {
+    fn every_parameter_needs_exactly_one_value() {
         assert_eq!(bind("SELECT ?2, ?3, ?1", 3, &[]), Ok(3));
         assert_eq!(bind("SELECT ?3, ?1", 3, &[]), Ok(3));
         assert_eq!(bind("SELECT :b, :a, ?1", 0, &["a", ":b"]), Ok(2));
@@ -156,13 +157,13 @@ mod tests {
                 "SELECT ?",
                 2,
                 &[][..],
-                "2 values by position, and 1 parameters",
+                "2 positional values for 1 parameters",
             ),
             (
                 "SELECT 1",
                 1,
                 &[][..],
-                "1 values by position, and 0 parameters",
+                "1 positional values for 0 parameters",
             ),
         ] {
             let error = bind(sql, args, named).unwrap_err();
@@ -174,7 +175,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(7), ..ProptestConfig::default() })]
 
         #[test]
-        fn any_text_has_a_bounded_number_of_them(sql in "(\\?|[0-9]{1,6}|:|@|\\$|a| |,|'|\\PC){0,16}") {
+        fn parameter_count_is_bounded_for_arbitrary_sql(sql in "(\\?|[0-9]{1,6}|:|@|\\$|a| |,|'|\\PC){0,16}") {
             prop_assert!(names(&sql).len() <= NUMBER_MAX + sql.len());
         }
     }

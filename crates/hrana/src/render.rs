@@ -1,4 +1,4 @@
-//! Answers as JSON, written straight into the body.
+//! Renders responses as JSON, directly into the output buffer.
 
 use crate::HranaError;
 use crate::result::{Column, Description, Done, Step};
@@ -9,13 +9,13 @@ use serde::Serialize;
 use sqlrep_sql::Value;
 use std::io::Write;
 
-/// What anything of serde's is in JSON.
+/// Writes a serializable value as JSON.
 fn json(out: &mut Vec<u8>, value: &(impl Serialize + ?Sized)) {
-    serde_json::to_writer(out, value).expect("memory takes any text and number");
+    serde_json::to_writer(out, value).expect("strings and numbers are always serializable");
 }
 
 fn text(out: &mut Vec<u8>, text: impl std::fmt::Display) {
-    write!(out, "{text}").expect("memory takes any bytes");
+    write!(out, "{text}").expect("writing to a Vec can't fail");
 }
 
 fn list<T>(out: &mut Vec<u8>, items: impl IntoIterator<Item = T>, write: impl Fn(&mut Vec<u8>, T)) {
@@ -29,8 +29,8 @@ fn list<T>(out: &mut Vec<u8>, items: impl IntoIterator<Item = T>, write: impl Fn
     out.push(b']');
 }
 
-/// Integers are texts: a reader's numbers may have 53 bits. Infinity is a number that is too large for any reader's, as JSON has no word for
-/// it.
+/// Writes a value. Integers are written as strings, because a JSON parser may have only 53 bits of
+/// precision. JSON has no infinity, so it is written as a number that overflows when parsed.
 fn value(out: &mut Vec<u8>, value: &Value) {
     match value {
         Value::Null => out.extend_from_slice(b"{\"type\":\"null\"}"),
@@ -72,7 +72,7 @@ fn columns(out: &mut Vec<u8>, columns: &[Column]) {
     });
 }
 
-/// Rows that were changed, and the last one's id.
+/// Writes the number of affected rows and the last inserted rowid.
 fn counts(out: &mut Vec<u8>, done: &Done) {
     text(
         out,
@@ -105,7 +105,7 @@ fn fields(out: &mut Vec<u8>, error: &HranaError) {
     let extended = error.extended_code();
     let mut message = error.to_string();
     if let Some((crate::codes::BUSY_SNAPSHOT, name)) = extended {
-        // Its primary code says less, and is all that some clients show.
+        // Some clients show only the primary code, which doesn't identify a conflict.
         message = format!("{message} ({name})");
     }
     out.extend_from_slice(b"\"message\":");
@@ -125,7 +125,8 @@ fn error(out: &mut Vec<u8>, error: &HranaError) {
     out.push(b'}');
 }
 
-/// The body of a request that is refused. Some clients look for `error`, others for `message`.
+/// Renders the body of a rejected request. Some clients read `error` and others `message`, so both
+/// are included.
 pub(crate) fn refusal(refused: &HranaError) -> Vec<u8> {
     let mut out = b"{".to_vec();
     fields(&mut out, refused);
@@ -166,7 +167,7 @@ fn description(out: &mut Vec<u8>, description: &Description) {
     );
 }
 
-/// What a request gave, as the field `result`, or another one.
+/// Writes the fields that are specific to the response type, usually `result`.
 fn gave(out: &mut Vec<u8>, gave: &Gave) {
     match gave {
         Gave::Execute(gave) => {
@@ -193,14 +194,14 @@ fn gave(out: &mut Vec<u8>, gave: &Gave) {
     }
 }
 
-/// The answer to a request of this kind, without its envelope.
+/// Writes a response object of type `kind`, without its envelope.
 fn response(out: &mut Vec<u8>, kind: &str, given: &Gave) {
     text(out, format_args!("{{\"type\":\"{kind}\""));
     gave(out, given);
     out.push(b'}');
 }
 
-/// The answer to a request over a WebSocket.
+/// Renders the response to a WebSocket request.
 pub(crate) fn reply(request: i32, kind: &str, given: &Result<Gave, HranaError>) -> Vec<u8> {
     let mut out = Vec::new();
     match given {
@@ -223,7 +224,7 @@ pub(crate) fn reply(request: i32, kind: &str, given: &Result<Gave, HranaError>) 
     out
 }
 
-/// The answer to a client that isn't let in.
+/// Renders the `hello_error` message for a client that failed to authenticate.
 pub(crate) fn unknown(refused: &HranaError) -> Vec<u8> {
     let mut out = b"{\"type\":\"hello_error\",\"error\":".to_vec();
     error(&mut out, refused);
@@ -231,7 +232,7 @@ pub(crate) fn unknown(refused: &HranaError) -> Vec<u8> {
     out
 }
 
-/// One result of a pipeline.
+/// Writes one result of a pipeline.
 fn result(out: &mut Vec<u8>, kind: &str, given: &Result<Gave, HranaError>) {
     match given {
         Ok(given) => {
@@ -246,14 +247,14 @@ fn result(out: &mut Vec<u8>, kind: &str, given: &Result<Gave, HranaError>) {
     out.push(b'}');
 }
 
-/// What a client goes on with.
+/// Opens the response object and writes the baton for the client's next request.
 fn baton(out: &mut Vec<u8>, baton: Option<&str>) {
     out.extend_from_slice(b"{\"baton\":");
     json(out, &baton);
     out.extend_from_slice(b",\"base_url\":null");
 }
 
-/// The results of a pipeline, each with the kind of its request.
+/// Renders a pipeline response. Each result is paired with the type of its request.
 pub(crate) fn pipeline(
     results: &[(&str, Result<Gave, HranaError>)],
     next: Option<&str>,
@@ -268,7 +269,7 @@ pub(crate) fn pipeline(
     out
 }
 
-/// The lines of a cursor.
+/// Renders a cursor response as JSON lines.
 pub(crate) fn cursor(steps: &[Step], next: Option<&str>) -> Vec<u8> {
     let mut out = Vec::new();
     baton(&mut out, next);
@@ -280,17 +281,17 @@ pub(crate) fn cursor(steps: &[Step], next: Option<&str>) -> Vec<u8> {
     out
 }
 
-/// The answer to a request without a stream.
+/// Renders the response to a version 1 request.
 pub(crate) fn single(given: &Gave) -> Vec<u8> {
     let mut out = Vec::new();
     gave(&mut out, given);
-    // Its first sign is the comma before the field.
+    // Replace the comma that precedes the first field.
     out[0] = b'{';
     out.push(b'}');
     out
 }
 
-/// What the steps of a batch gave, as entries of a cursor.
+/// Renders the results of a batch as cursor entries.
 pub(crate) fn entries(all: &[Step]) -> Vec<Vec<u8>> {
     let mut entries = Vec::new();
     let mut entry = |write: &dyn Fn(&mut Vec<u8>)| {
@@ -338,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_written_as_clients_read_them() {
+    fn values_use_the_hrana_encoding() {
         for (one, expected) in [
             (Value::Null, r#"{"type":"null"}"#),
             (
@@ -364,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_conflict_says_its_name() {
+    fn conflict_message_includes_the_extended_code() {
         let conflict = refusal(&sqlrep_core::WriteError::Conflict.into());
         let conflict: serde_json::Value = serde_json::from_slice(&conflict).unwrap();
         assert_eq!(conflict["code"], "SQLITE_BUSY");

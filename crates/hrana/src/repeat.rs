@@ -1,15 +1,16 @@
-//! Repeated requests. A client that loses a response may send the same HTTP request again, with
-//! the same baton or `Idempotency-Key`, to any node; the repetition must write nothing twice.
+//! Deduplication of retried requests. A client that loses a response may send the same HTTP request
+//! again, with the same baton or `Idempotency-Key`, to any node. The retry must write nothing
+//! twice.
 //!
-//! Every statement is identified by its stream, the request's turn and its position in the request.
-//! Skipped statements have positions too, so a repetition that takes another path through the
+//! Every statement is identified by its stream, the request number (`turn`) and its position in the
+//! request. Skipped statements have positions too, so a retry that takes another path through the
 //! request still uses the same identifiers.
 //!
-//! | statement | protected by |
+//! | statement | deduplicated by |
 //! | --- | --- |
 //! | a write outside a transaction | an idempotency key |
-//! | in a transaction of an earlier request | a call number of its session |
-//! | in a transaction that began in this request | the name of its COMMIT: the repetition has a new session |
+//! | in a transaction from an earlier request | a call number in the session |
+//! | in a transaction begun by this request | a named COMMIT, because the retry opens a new session |
 
 use crate::HranaError;
 use crate::stream::Stream;
@@ -18,9 +19,9 @@ use sqlrep_service::{CallNumber, CommitName, FoundCommit};
 use std::sync::OnceLock;
 use xxhash_rust::xxh3::xxh3_128;
 
-/// The state of a request that may be a repetition, or may be repeated.
+/// The state of a request that may be a retry, or may be retried.
 pub(super) struct Repeatable<'a> {
-    /// A log index that all repetitions know.
+    /// A log index that is the same for all attempts, because it comes from the baton.
     known: Option<LogIndex>,
     body: &'a [u8],
     /// Whether the stream had stored texts when the request began.
@@ -32,7 +33,7 @@ pub(super) struct Repeatable<'a> {
     commit: Commit,
 }
 
-/// How the COMMIT of the newest transaction is identified.
+/// The way in which the COMMIT of the newest transaction is identified.
 enum Commit {
     /// By its session: the transaction began in an earlier request.
     BySession,
@@ -53,8 +54,9 @@ impl<'a> Repeatable<'a> {
         }
     }
 
-    /// Saves the lookup for the usual request that only begins a transaction. A false positive
-    /// costs that lookup and nothing else; `\u00` covers letters that JSON escapes.
+    /// Returns the hash of the body, or `None` if the request can't contain a COMMIT. That saves a
+    /// commit lookup for the common request that only begins a transaction. A false positive costs
+    /// only that lookup. `\u00` covers letters that are escaped in JSON.
     fn digest(&self) -> Option<u128> {
         let contains = |word: &str| {
             let mut windows = self.body.windows(word.len());
@@ -77,13 +79,13 @@ impl Stream<'_> {
         }
     }
 
-    /// The current statement's call number within a session.
+    /// Returns the current statement's call number within a session.
     pub(super) fn number(&self) -> Option<CallNumber> {
         let (turn, call) = (self.rest.turn, self.repeatable.as_ref()?.position);
         Some(CallNumber { turn, call })
     }
 
-    /// The current statement's idempotency key outside a transaction.
+    /// Returns the current statement's idempotency key, for use outside a transaction.
     pub(super) fn key(&self) -> Option<IdempotencyKey> {
         let CallNumber { turn, call } = self.number()?;
         let (first, second) = self.rest.name;
@@ -114,7 +116,7 @@ impl Stream<'_> {
         let Some(digest) = request.digest() else {
             return Ok(None);
         };
-        // With the digest, a different request under the same baton isn't mistaken for a repetition.
+        // The digest keeps a different request with the same baton from being mistaken for a retry.
         let ((first, second), turn) = (self.rest.name, self.rest.turn);
         let name = format!("{first:x}.{second:x}.{turn:x}.{position:x}.{digest:x}");
         let found = self
@@ -136,7 +138,7 @@ impl Stream<'_> {
         }
     }
 
-    /// Whether this request repeats a transaction that its earlier attempt has committed.
+    /// Returns whether this request is a retry whose earlier attempt committed the transaction.
     pub(super) fn repeats_commit(&self) -> bool {
         let commit = self.repeatable.as_ref().map(|request| &request.commit);
         matches!(commit, Some(Commit::Named(FoundCommit::Committed(_))))

@@ -1,30 +1,30 @@
-//! What a statement gave, as a client is told.
+//! Statement results in the form that is reported to clients.
 
 use crate::HranaError;
 use sqlrep_core::LogIndex;
 use sqlrep_sql::{Rows, Value};
 use std::time::Duration;
 
-/// A statement that ran.
+/// The result of a successful statement.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Done {
     pub(crate) columns: Vec<Column>,
     pub(crate) rows: Vec<Vec<Value>>,
-    /// Rows that it changed itself.
+    /// Number of rows that the statement changed directly.
     pub(crate) affected: u64,
-    /// Of the last row that it inserted.
+    /// Rowid of the last inserted row.
     pub(crate) rowid: Option<i64>,
-    /// Where it stands in the log.
+    /// Index of the log entry that contains the statement.
     pub(crate) at: Option<LogIndex>,
     pub(crate) took: Duration,
 }
 
-/// A column of an answer.
+/// A result column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Column {
-    /// Its name.
+    /// Column name.
     pub name: String,
-    /// What it is declared as, in upper case; none for an expression.
+    /// Declared type in upper case, or `None` for an expression.
     pub declared: Option<String>,
 }
 
@@ -33,7 +33,8 @@ impl Done {
         let types = rows.types.into_iter().chain(std::iter::repeat(None));
         let column = |(name, declared): (String, Option<String>)| Column {
             name,
-            // Drivers choose by it what a value becomes, and look for the words that people write.
+            // Drivers convert values by declared type, and expect the conventional upper-case
+            // names.
             declared: declared.map(|text| text.to_ascii_uppercase()),
         };
         Self {
@@ -44,17 +45,17 @@ impl Done {
         }
     }
 
-    /// Bytes of its rows in memory.
+    /// Returns the size of the rows in memory.
     pub(crate) fn bytes(&self) -> usize {
         let value = |value: &Value| size_of::<Value>() + value.heap_bytes();
         self.rows.iter().flatten().map(value).sum()
     }
 }
 
-/// What became of a step of a batch.
+/// The result of a batch step.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Step {
-    /// Its condition didn't hold.
+    /// The step's condition was false.
     Skipped,
     Done(Box<Done>),
     Failed(HranaError),
@@ -69,10 +70,10 @@ impl Step {
     }
 }
 
-/// What a statement would give.
+/// The response to a `describe` request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Description {
-    /// The parameters' names.
+    /// Parameter names. `None` for an unnamed parameter.
     pub(crate) parameters: Vec<Option<String>>,
     pub(crate) columns: Vec<Column>,
     pub(crate) explains: bool,

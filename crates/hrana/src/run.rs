@@ -1,4 +1,5 @@
-//! One statement: outside of a transaction it is a request of its own.
+//! Execution of a single statement. Outside a transaction, each statement is its own database
+//! request.
 
 use crate::HranaError;
 use crate::ask::Stmt;
@@ -9,22 +10,23 @@ use crate::text::{Change, Kind, only};
 use sqlrep_service::WriteOptions;
 use sqlrep_sql::{Begin, Outcome, Request, Rows, Shape, Statement, Value, tokens};
 
-/// Stands behind an INSERT that answers with rows, as its answer has no room for the rowid.
+/// Query that is appended to an INSERT with RETURNING, because a result with rows has no rowid
+/// field.
 const ROWID: &str = "SELECT last_insert_rowid()";
 
-/// SQLite's code for what has none of its own.
+/// `SQLITE_ERROR`, the generic result code.
 pub(super) const ERROR: i32 = 1;
 
-/// What is sent for a statement: its text, and what has to stand around it.
+/// The statements to send to the database: the client's statements plus auxiliary ones.
 #[derive(Debug, Default)]
 pub(super) struct Sending {
     pub(super) statements: Vec<Statement>,
-    /// Whether the switch of foreign keys stands first.
+    /// Whether the first statement is an added `PRAGMA foreign_keys`.
     switched: bool,
 }
 
 impl Sending {
-    /// `foreign_keys`: what they are to be for what follows.
+    /// Starts a list, with a pragma that applies the `foreign_keys` override if there is one.
     pub(super) fn new(foreign_keys: Option<bool>) -> Self {
         let switch = foreign_keys.map(switch);
         Self {
@@ -40,7 +42,8 @@ impl Sending {
         }
     }
 
-    /// Takes the outcome of the switch off. One that refused all that stands behind it belongs to the first statement.
+    /// Removes the outcome of the added pragma. If that outcome is an error, the whole request was
+    /// rejected, and the error is attributed to the client's first statement.
     pub(super) fn strip(&self, outcomes: Vec<Outcome>) -> std::vec::IntoIter<Outcome> {
         let mut outcomes = outcomes.into_iter();
         if self.switched && !matches!(outcomes.as_slice().first(), Some(Outcome::Failed(_))) {
@@ -50,7 +53,7 @@ impl Sending {
     }
 }
 
-/// The switch as a statement.
+/// Returns the statement that enables or disables foreign keys.
 pub(super) fn switch(on: bool) -> Statement {
     Statement::text(format!(
         "PRAGMA foreign_keys={}",
@@ -68,7 +71,7 @@ const fn asks_rowid(kind: &Kind) -> bool {
     )
 }
 
-/// What the next outcomes say of a statement of this kind.
+/// Consumes the outcomes that belong to one statement and converts them to its result.
 pub(super) fn done(
     kind: &Kind,
     outcomes: &mut impl Iterator<Item = Outcome>,
@@ -83,7 +86,7 @@ pub(super) fn done(
         Some(Outcome::Rows(rows)) => {
             let mut done = Done::of_rows(rows);
             if change.is_some() {
-                // One for each row that was changed.
+                // RETURNING yields one row per changed row.
                 done.affected = done.rows.len() as u64;
             }
             done
@@ -107,8 +110,8 @@ pub(super) fn done(
     Ok(done)
 }
 
-/// Like [`done`] for a statement that was sent on its own. It has taken effect even if the query for
-/// its rowid fails, so that failure only leaves the rowid out.
+/// Like [`done`], for a statement that was sent on its own. The statement has taken effect even if
+/// the query for its rowid fails, so that failure only omits the rowid.
 pub(super) fn done_alone(
     kind: &Kind,
     outcomes: impl Iterator<Item = Outcome>,
@@ -138,7 +141,8 @@ impl Stream<'_> {
     ///
     /// # Errors
     ///
-    /// [`HranaError::Protocol`] ends the stream, all others are answers.
+    /// [`HranaError::Protocol`] closes the stream. All other errors are returned to the client as
+    /// the statement's result.
     pub(crate) async fn execute(&mut self, stmt: Stmt) -> Result<Done, HranaError> {
         let result = self.execute_current(stmt).await;
         self.advance(1);
@@ -156,7 +160,8 @@ impl Stream<'_> {
         self.fitting(done, stmt.want_rows)
     }
 
-    /// What the client wants of it, if there is room for that.
+    /// Drops the rows if the client doesn't want them, and charges the remaining rows to the
+    /// response's size limit.
     pub(super) fn fitting(
         &mut self,
         mut done: Done,
@@ -168,7 +173,10 @@ impl Stream<'_> {
         let left = self.room.checked_sub(done.bytes());
         self.room = left.ok_or_else(|| {
             let most = self.hrana.limits.rows_bytes_max;
-            let text = format!("the statement ran, but one answer has no room for more than {most} bytes of rows; ask for less at a time");
+            let text = format!(
+                "the statement was executed, but its rows exceed the response limit of {most} \
+                 bytes; request fewer rows"
+            );
             HranaError::request("RESPONSE_TOO_LARGE", text)
         })?;
         Ok(done)
@@ -223,14 +231,15 @@ impl Stream<'_> {
         self.within(kind, statement).await
     }
 
-    /// Holds for this stream. What the cluster does anyway needs no word.
+    /// Sets `foreign_keys` for this stream. No override is stored if the value matches the
+    /// cluster's setting.
     pub(crate) fn set_foreign_keys(&mut self, on: bool) {
         let settings = self.hrana.admin.status().settings;
         let enforces = settings.get("foreign_keys").map(|value| value == "true");
         self.rest.foreign_keys = Some(on).filter(|_| enforces != Some(on));
     }
 
-    /// As a request of its own.
+    /// Runs a statement in autocommit mode, as its own database request.
     pub(super) async fn alone(
         &mut self,
         kind: &Kind,
@@ -268,7 +277,8 @@ impl Stream<'_> {
         Ok(Done { at, ..done })
     }
 
-    /// Whether it goes the way of a read. What a client sends that may not write goes that way too, and is refused there if it would.
+    /// Returns whether a request takes the read path. All requests of a read-only client do, and
+    /// the read path rejects any write among them.
     pub(super) async fn reads(
         &self,
         certainly: bool,
@@ -276,7 +286,7 @@ impl Stream<'_> {
         request: &Request,
     ) -> bool {
         let writes = self.rights.write;
-        // A repeated schema change may not compile any more, and must still find its key.
+        // A retried schema change may no longer compile, but must still be looked up by its key.
         let certainly_not = certainly_not
             || (self.repeatable.is_some() && request.statements.iter().any(changes_schema));
         !writes || certainly || (!certainly_not && self.hrana.database.is_read_only(request).await)
@@ -296,7 +306,7 @@ fn changes_schema(statement: &Statement) -> bool {
     ["CREATE", "DROP", "ALTER"].iter().any(is_first)
 }
 
-/// To `PRAGMA foreign_keys`, where the stream has a setting of its own.
+/// Returns the result of `PRAGMA foreign_keys` for a stream that overrides the setting.
 fn answered(on: bool) -> Done {
     Done {
         columns: vec![Column {

@@ -1,6 +1,6 @@
-//! The protocol over a WebSocket (RFC 6455): frames in and out, who the client is, and when the connection ends.
+//! Hrana over WebSocket (RFC 6455): framing, authentication, keepalive and closing.
 //!
-//! Whoever serves it has answered the upgrade, with [`accept_key`] and [`subprotocol`].
+//! The HTTP server completes the upgrade first, using [`accept_key`] and [`subprotocol`].
 
 use crate::ask::read;
 use crate::talk::{Said, SaidKind, Talk};
@@ -15,42 +15,43 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Bytes, Error, Message};
 
-/// Newest first.
+/// Supported subprotocols, newest first.
 const SUBPROTOCOLS: [&str; 3] = ["hrana3", "hrana2", "hrana1"];
 
-/// Bytes that are read and written at once.
+/// Size of the read buffer and of the write buffer.
 const BUFFER_BYTES: usize = 16 << 10;
 
-/// Between two questions whether the client is still there.
+/// Interval between keepalive pings.
 const PING_EVERY: Duration = Duration::from_secs(30);
 
-/// A client that has said nothing for so long, not even that it is there, is gone.
+/// Time without any frame from the client, including pongs, after which the connection is closed.
 const SILENCE_MAX: Duration = Duration::from_secs(90);
 
-/// How long the client may take to close its side.
+/// Timeout for the client's part of the closing handshake.
 const FAREWELL_MAX: Duration = Duration::from_secs(1);
 
-/// Bytes of a close frame's reason.
+/// Maximum length of the reason in a close frame.
 const REASON_BYTES_MAX: usize = 120;
 
-/// Who may come in.
+/// Authenticates WebSocket clients.
 #[async_trait::async_trait]
 pub trait Door: Send + Sync {
-    /// What the client with this token may do; none if it may not even read. Called for every request.
+    /// Returns the rights that `token` grants, or `None` if it doesn't allow reading. Called for
+    /// every request.
     async fn rights(&self, token: Option<&str>) -> Option<Rights>;
 }
 
-/// What a server answers to `Sec-WebSocket-Key`.
+/// Computes the `Sec-WebSocket-Accept` value for a `Sec-WebSocket-Key`.
 #[must_use]
 pub fn accept_key(key: &[u8]) -> String {
     derive_accept_key(key)
 }
 
-/// The version that is spoken with a client that offers these (`Sec-WebSocket-Protocol`).
+/// Selects the newest supported protocol version from a `Sec-WebSocket-Protocol` header.
 ///
 /// # Errors
 ///
-/// None of them is known here.
+/// Fails if none of the offered versions is supported.
 pub fn subprotocol(offered: &str) -> Result<&'static str, HranaError> {
     let offers = |known: &&str| {
         offered
@@ -61,16 +62,18 @@ pub fn subprotocol(offered: &str) -> Result<&'static str, HranaError> {
     known.ok_or_else(|| {
         HranaError::protocol(
             "VERSION_UNKNOWN",
-            "this server speaks hrana3, hrana2 and hrana1, in JSON",
+            "unsupported subprotocol: this server supports hrana3, hrana2 and hrana1 with JSON \
+             encoding",
         )
     })
 }
 
-/// For whoever isn't let in, over HTTP too.
+/// Returns the authentication error, which is used for both WebSocket and HTTP.
 pub(crate) fn unknown() -> HranaError {
     HranaError::request(
         "AUTH_FAILED",
-        "the token isn't known, or its user may not read; a token is user:password, as it is or in base64",
+        "authentication failed: the token is invalid or its user lacks the query permission; a \
+         token is user:password, in plain text or base64",
     )
 }
 
@@ -93,12 +96,12 @@ impl Login {
     }
 }
 
-/// Why a connection ends.
+/// The reason why a connection ends.
 enum End {
-    /// The client has closed it, or is gone.
+    /// The client closed the connection or stopped responding.
     Gone,
     Close(CloseCode, String),
-    /// It isn't let in, and told so.
+    /// Authentication failed. The client gets a `hello_error` message.
     Refused(HranaError),
 }
 
@@ -109,7 +112,8 @@ impl From<HranaError> for End {
 }
 
 impl Hrana {
-    /// Talks with a client until one of them ends it, or `stopping` does. Open transactions are taken back then.
+    /// Serves a WebSocket until either side closes it or `stopping` completes. Open transactions
+    /// are then rolled back.
     pub async fn converse<S>(
         &self,
         socket: S,
@@ -126,7 +130,7 @@ impl Hrana {
         let mut socket = WebSocketStream::from_raw_socket(socket, Role::Server, Some(config)).await;
         let end = tokio::select! {
             end = self.talk(&mut socket, door) => end,
-            () = stopping => End::Close(CloseCode::Away, "the node is stopping".to_owned()),
+            () = stopping => End::Close(CloseCode::Away, "the node is shutting down".to_owned()),
         };
         let (code, mut reason) = match end {
             End::Gone => return,
@@ -137,13 +141,13 @@ impl Hrana {
                 (CloseCode::Policy, error.to_string())
             }
         };
-        tracing::debug!(%code, reason, "a WebSocket is closed");
+        tracing::debug!(%code, reason, "closing a WebSocket");
         reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
         let frame = CloseFrame {
             code,
             reason: reason.into(),
         };
-        // The client may be gone already.
+        // The client may have disconnected already.
         if socket.close(Some(frame)).await.is_ok() {
             let answered = async { while let Some(Ok(_)) = socket.next().await {} };
             timeout(FAREWELL_MAX, answered).await.ok();
@@ -184,7 +188,10 @@ impl Hrana {
                 Ok(Some(answer)) => match String::from_utf8(answer) {
                     Ok(text) => socket.send(Message::text(text)).await,
                     Err(_) => {
-                        return End::Close(CloseCode::Error, "an answer isn't text".to_owned());
+                        return End::Close(
+                            CloseCode::Error,
+                            "internal error: the response is not valid UTF-8".to_owned(),
+                        );
                     }
                 },
                 Ok(None) => Ok(()),
@@ -206,7 +213,7 @@ impl Hrana {
         let text = match message {
             Message::Text(text) => text,
             Message::Binary(_) => {
-                let text = "this server speaks JSON, in text frames";
+                let text = "binary frames are not supported; send JSON in text frames";
                 return Err(End::Close(CloseCode::Unsupported, text.to_owned()));
             }
             Message::Close(_) => return Err(End::Gone),
@@ -230,7 +237,7 @@ impl Hrana {
             }
             _ => Err(HranaError::protocol(
                 "REQUEST_INVALID",
-                "a request needs request_id and request",
+                "a request message requires the fields request_id and request",
             )
             .into()),
         }

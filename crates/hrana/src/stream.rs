@@ -1,6 +1,7 @@
-//! A stream: one connection of SQLite's, as its client sees it.
+//! A Hrana stream, which behaves like one SQLite connection.
 //!
-//! Invariant: a stream that is dropped with a transaction takes it back, unless its client may ask again for what it did.
+//! Invariant: dropping a stream rolls back its open transaction, unless the client may retry the
+//! current request.
 
 use crate::ask::{Asked, Kind, Seen};
 use crate::baton::{Rest, Texts};
@@ -10,47 +11,48 @@ use crate::{Hrana, HranaError, Rights};
 use sqlrep_core::{EntryId, LogIndex, ReadBound, ReadLevel};
 use sqlrep_service::{End, QueryOptions, Role, SessionError};
 
-/// One stream at work.
+/// A stream while it executes requests.
 pub(crate) struct Stream<'a> {
     pub(super) hrana: &'a Hrana,
     pub(super) rights: Rights,
     pub(super) rest: Rest,
-    /// What its writes of this turn are known by, if the same request may come again.
+    /// Deduplication state, if the client may retry the current request.
     pub(super) repeatable: Option<Repeatable<'a>>,
-    /// A BEGIN of the current request failed, and the client can't know that yet.
+    /// Whether a BEGIN in the current request failed, which the client can't know yet.
     pub(super) begin_failed: bool,
-    /// Bytes that rows may still take.
+    /// Number of row bytes that the current response may still contain.
     pub(super) room: usize,
     closed: bool,
-    /// Its client stays connected, and has TEMP tables as long as that.
+    /// Whether the client has a persistent connection, and can therefore keep TEMP tables.
     pub(super) stays: bool,
 }
 
-/// What a request of a stream gave.
+/// The response to a stream request.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Gave {
     Execute(Box<Done>),
     Batch(Vec<Step>),
     Describe(Description),
     Autocommit(bool),
-    /// What a cursor had to tell, and whether that is all.
+    /// Entries fetched from a cursor, and whether the cursor is exhausted.
     Entries {
         entries: Vec<Vec<u8>>,
         done: bool,
     },
-    /// Nothing but that it was done.
+    /// Success without a result.
     Nothing,
 }
 
 impl<'a> Stream<'a> {
-    /// Goes on from where it rested. `body` is that of the request, if the client may repeat it.
+    /// Resumes a stream from its saved state. `body` is the request body, if the client may retry
+    /// the request.
     pub(crate) fn new(
         hrana: &'a Hrana,
         rights: Rights,
         rest: Rest,
         body: Option<&'a [u8]>,
     ) -> Self {
-        // An index of another cluster, before a recovery perhaps, says nothing here.
+        // An index from another cluster, for example from before a recovery, is meaningless here.
         let cluster = hrana.admin.cluster();
         let own = rest.seen.filter(|(known, _)| *known == cluster);
         let known = own.map(|(_, index)| index);
@@ -67,7 +69,7 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// The stream of a client that stays connected.
+    /// Creates a stream for a persistent connection.
     pub(crate) fn staying(hrana: &'a Hrana, rights: Rights) -> Self {
         let mut stream = Self::new(hrana, rights, Rest::default(), None);
         stream.stays = true;
@@ -79,7 +81,8 @@ impl<'a> Stream<'a> {
         self.hrana.limits.rows_bytes_max - self.room
     }
 
-    /// Another request of a client that stays connected: its rows have room again, and the texts are those of its connection.
+    /// Starts the next request on a persistent connection: resets the response size limit, and
+    /// applies the connection's current rights and stored SQL.
     pub(crate) fn enter(&mut self, rights: Rights, texts: Texts) {
         self.rights = rights;
         self.begin_failed = false;
@@ -87,18 +90,19 @@ impl<'a> Stream<'a> {
         self.room = self.hrana.limits.rows_bytes_max;
     }
 
-    /// What the next request begins with; none if the client has closed it.
+    /// Returns the state for the next request, or `None` if the client closed the stream.
     pub(crate) fn leave(mut self) -> Option<Rest> {
         let mut rest = std::mem::take(&mut self.rest);
         rest.turn += 1;
         (!self.closed).then_some(rest)
     }
 
-    /// Does what one request asks for.
+    /// Executes one stream request.
     ///
     /// # Errors
     ///
-    /// [`HranaError::Protocol`] ends the stream, all others are answers.
+    /// [`HranaError::Protocol`] closes the stream. All other errors are returned to the client as
+    /// the request's result.
     pub(crate) async fn answer(&mut self, asked: Asked) -> Result<Gave, HranaError> {
         if self.closed {
             return Err(HranaError::protocol(
@@ -107,7 +111,10 @@ impl<'a> Stream<'a> {
             ));
         }
         let lacks = |what: &str| {
-            let text = format!("a request of type {} needs {what}", asked.kind.word());
+            let text = format!(
+                "a request of type {} requires the field {what}",
+                asked.kind.word()
+            );
             HranaError::protocol("REQUEST_INVALID", text)
         };
         match asked.kind {
@@ -147,44 +154,44 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Ends it, and what it has open.
+    /// Closes the stream and rolls back its open transaction.
     pub(crate) async fn close(&mut self) {
         if self.rest.transaction.is_some() {
             let ended = self.roll_back().await;
-            tracing::debug!(?ended, "a stream was closed within its transaction");
+            tracing::debug!(?ended, "stream closed; rolled back its open transaction");
         }
         self.closed = true;
     }
 
-    /// Whether each statement commits by itself.
+    /// Returns whether the stream is in autocommit mode.
     pub(crate) const fn is_autocommit(&self) -> bool {
         self.rest.transaction.is_none()
     }
 
-    /// The text that a request names.
+    /// Returns a request's SQL, which is given either inline or by id.
     pub(super) fn text(&self, sql: Option<String>, id: Option<i32>) -> Result<String, HranaError> {
         match (sql, id) {
             (Some(sql), None) => Ok(sql),
             (None, Some(id)) => self.stored(id).map(str::to_owned),
             _ => Err(HranaError::protocol(
                 "REQUEST_INVALID",
-                "a statement needs either sql or sql_id",
+                "a statement requires exactly one of sql and sql_id",
             )),
         }
     }
 
-    /// A text that the client has stored.
+    /// Returns the SQL that the client stored under `id`.
     pub(super) fn stored(&self, id: i32) -> Result<&str, HranaError> {
         let text = self.rest.texts.get(id);
         text.ok_or_else(|| {
             HranaError::protocol(
                 "SQL_ID_UNKNOWN",
-                format!("there is no stored text with sql_id {id}"),
+                format!("no SQL text is stored with sql_id {id}"),
             )
         })
     }
 
-    /// Runs statement by statement, up to the first error.
+    /// Runs the statements in `sql` one at a time, stopping at the first error.
     async fn sequence(&mut self, sql: &str) -> Result<(), HranaError> {
         let mut statements = crate::text::statements(sql);
         while let Some(statement) = statements.next() {
@@ -207,7 +214,7 @@ impl<'a> Stream<'a> {
         Ok(())
     }
 
-    /// From here on reads show at least this entry.
+    /// Records that later reads must reflect at least the log entry at `index`.
     pub(super) fn saw(&mut self, index: LogIndex) {
         let cluster = self.hrana.admin.cluster();
         let newest = match self.rest.seen {
@@ -228,9 +235,11 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Reads show all that was committed before them, on any node with a vote: the leader asks nobody, a follower asks for the
-    /// leader's index only and reads by itself. A read replica shows what it has, which is what it is for, and at least what this
-    /// stream has seen.
+    /// Returns the consistency level for this node's role.
+    ///
+    /// On a voter, a read sees every earlier commit: the leader relies on its lease, and a follower
+    /// fetches the leader's commit index and then reads locally. A read replica serves its local
+    /// state, which is at least as new as anything that this stream has seen.
     pub(super) fn level(&self) -> ReadLevel {
         match self.hrana.admin.role() {
             Role::Leader => ReadLevel::Weak,
@@ -261,16 +270,17 @@ impl Drop for Stream<'_> {
         let Some(transaction) = self.rest.transaction.take() else {
             return;
         };
-        // Its client has the baton still, and idles it out if it doesn't come again.
+        // The client still has the baton and may retry. If it doesn't, the idle timeout ends the
+        // transaction.
         if self.repeatable.is_some() {
             return;
         }
-        // Without a runtime the transaction ends when it has idled for long enough.
+        // Without a runtime, the idle timeout ends the transaction.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             let database = self.hrana.database.clone();
             runtime.spawn(async move {
                 let ended = database.rollback(transaction.session).await;
-                tracing::debug!(session = %transaction.session, ?ended, "its client is gone");
+                tracing::debug!(session = %transaction.session, ?ended, "client disconnected; rolled back its transaction");
             });
         }
     }

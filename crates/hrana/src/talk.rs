@@ -1,11 +1,13 @@
-//! What is said on one WebSocket: streams side by side, each with its requests in a line.
+//! The state of one WebSocket connection: concurrent streams, each with its own request queue.
 //!
 //! ```text
-//!   message ─► hello: who is it ─► request ─► the line of its stream ─► at work, one request a stream ─► reply
+//!   message ─► authentication ─► the stream's queue ─► execution, one per stream ─► response
 //! ```
 //!
-//! Invariant 1: requests of one stream run in the order in which they came; no stream waits for another one.
-//! Invariant 2: a text by `sql_id` is the one that was stored when the request came.
+//! Invariants:
+//!
+//! 1. The requests of one stream run in arrival order, and no stream waits for another.
+//! 2. An `sql_id` refers to the SQL text that was stored when the request arrived.
 
 use crate::ask::{Asked, Batch, Kind, Stmt};
 use crate::baton::Texts;
@@ -16,22 +18,22 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::Deserialize;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Streams of one connection.
+/// Maximum number of open streams per connection.
 const STREAMS_MAX: usize = 256;
 
-/// Requests of one connection that have no answer yet; then no more are read.
+/// Maximum number of pending requests per connection. At the limit, no more messages are read.
 const REQUESTS_MAX: usize = 1024;
 
-/// Bytes of what all cursors of one connection still have to tell.
+/// Maximum total size of the entries buffered by a connection's cursors.
 const CURSORS_BYTES_MAX: usize = 64 << 20;
 
-/// Bytes of what one answer takes from a cursor, but for its last entry.
+/// Size at which a fetch stops adding entries. The last entry may exceed it.
 const FETCH_BYTES_MAX: usize = 1 << 20;
 
-/// Entries of one answer, if the client doesn't say.
+/// Number of entries per fetch if the client sends no `max_count`.
 const FETCH_MAX: u32 = 1000;
 
-/// A message of the client's.
+/// A message from the client.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Said {
     #[serde(rename = "type")]
@@ -84,7 +86,7 @@ impl WantedKind {
     }
 }
 
-/// A request.
+/// The request in a client message.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Wanted {
     #[serde(rename = "type")]
@@ -98,7 +100,7 @@ pub(crate) struct Wanted {
     sql_id: Option<i32>,
 }
 
-/// What a stream is to do.
+/// An operation for a stream to perform.
 enum Work {
     Ask(Asked),
     OpenCursor(Batch),
@@ -113,48 +115,48 @@ struct Job {
     texts: Texts,
     rights: Rights,
     work: Work,
-    /// Of its message.
+    /// Size of the request message.
     bytes: usize,
 }
 
-/// A stream with what its cursor still has to tell.
+/// A stream and the unfetched entries of its cursor.
 struct Seat<'a> {
     stream: Stream<'a>,
     entries: Option<VecDeque<Vec<u8>>>,
-    /// Bytes of them, when the cursor was opened.
+    /// Total size of the entries when the cursor was opened.
     bytes: usize,
 }
 
-/// A stream's line.
+/// A stream and its queued requests.
 struct Line<'a> {
-    /// None while it is at work.
+    /// `None` while the stream is executing a request.
     seat: Option<Seat<'a>>,
     waiting: VecDeque<Job>,
 }
 
-/// A request that is done.
+/// A completed request.
 struct Ended<'a> {
     request: i32,
     kind: WantedKind,
-    /// Of its message.
+    /// Size of the request message.
     bytes: usize,
     stream: i32,
-    /// None: it was closed.
+    /// `None` if the request closed the stream.
     seat: Option<Seat<'a>>,
     reply: Result<Vec<u8>, HranaError>,
 }
 
-/// One connection.
+/// The state of one WebSocket connection.
 pub(crate) struct Talk<'a> {
     hrana: &'a Hrana,
-    /// None before the client has said who it is.
+    /// `None` until the client has sent `hello`.
     rights: Option<Rights>,
     texts: Texts,
     lines: BTreeMap<i32, Line<'a>>,
-    /// The stream of each open cursor.
+    /// Maps each open cursor to its stream.
     cursors: BTreeMap<i32, i32>,
     running: FuturesUnordered<BoxFuture<'a, Ended<'a>>>,
-    /// Requests without an answer, and the bytes of their messages.
+    /// Number of pending requests. `bytes` is the total size of their messages.
     open: usize,
     bytes: usize,
 }
@@ -177,30 +179,34 @@ impl<'a> Talk<'a> {
         }
     }
 
-    /// The client has said who it is; from here on it may do this.
+    /// Sets the rights that apply to subsequent requests.
     pub(crate) const fn enter(&mut self, rights: Rights) {
         self.rights = Some(rights);
     }
 
-    /// Whether the next message may come.
+    /// Returns whether the connection can accept another message.
     pub(crate) const fn has_room(&self) -> bool {
         self.open < REQUESTS_MAX && self.bytes < self.hrana.limits.message_bytes_max
     }
 
-    /// Takes a request in, from a message of so many bytes. What can be answered at once is.
+    /// Accepts a request whose message was `bytes` long. Returns the response if it is available
+    /// immediately, or `None` if the request was queued.
     ///
     /// # Errors
     ///
-    /// The client doesn't keep to the protocol: the connection ends.
+    /// Fails on a protocol violation, which closes the connection.
     pub(crate) fn take(
         &mut self,
         request: i32,
         wanted: Wanted,
         bytes: usize,
     ) -> Result<Option<Vec<u8>>, HranaError> {
-        let rights = self
-            .rights
-            .ok_or_else(|| bad("REQUEST_INVALID", "a request came before hello"))?;
+        let rights = self.rights.ok_or_else(|| {
+            bad(
+                "REQUEST_INVALID",
+                "received a request before the hello message",
+            )
+        })?;
         let kind = wanted.kind;
         let at_once = match kind {
             WantedKind::StoreSql | WantedKind::CloseSql => self.store(wanted),
@@ -253,11 +259,12 @@ impl<'a> Talk<'a> {
         if self.lines.contains_key(&id) {
             return Err(bad(
                 "STREAM_ID_USED",
-                format!("stream {id} is open already"),
+                format!("stream {id} is already open"),
             ));
         }
         if self.lines.len() >= STREAMS_MAX {
-            let text = format!("{STREAMS_MAX} streams are open on this connection, no more may be");
+            let text =
+                format!("this connection has reached its limit of {STREAMS_MAX} open streams");
             return Err(HranaError::request("STREAM_TOO_MANY", text));
         }
         let stream = Stream::staying(self.hrana, rights);
@@ -271,7 +278,8 @@ impl<'a> Talk<'a> {
         Ok(Gave::Nothing)
     }
 
-    /// What is to be done, by which stream; none if that isn't open.
+    /// Returns the stream that a request is for and the operation to perform, or `None` if the
+    /// stream isn't open.
     fn work(&mut self, wanted: Wanted) -> Result<Option<(i32, Work)>, HranaError> {
         let Wanted { kind, .. } = wanted;
         let cursor = || wanted.cursor_id.ok_or_else(|| lacks(kind, "cursor_id"));
@@ -305,7 +313,7 @@ impl<'a> Talk<'a> {
                 if self.cursors.insert(id, stream).is_some() {
                     return Err(bad(
                         "CURSOR_ID_USED",
-                        format!("cursor {id} is open already"),
+                        format!("cursor {id} is already open"),
                     ));
                 }
                 Work::OpenCursor(wanted.batch.ok_or_else(|| lacks(kind, "batch"))?)
@@ -318,7 +326,7 @@ impl<'a> Talk<'a> {
         Ok(Some((stream, work)))
     }
 
-    /// Lets a stream begin with what waits for it, unless it is at work.
+    /// Starts a stream's next queued request, unless the stream is busy.
     fn go_on(&mut self, id: i32) {
         let Some(line) = self.lines.get_mut(&id) else {
             return;
@@ -334,11 +342,11 @@ impl<'a> Talk<'a> {
         }
     }
 
-    /// The next answer; never, while nothing is at work.
+    /// Waits for the next response. Never completes while no request is running.
     ///
     /// # Errors
     ///
-    /// The client doesn't keep to the protocol: the connection ends.
+    /// Fails on a protocol violation, which closes the connection.
     pub(crate) async fn next(&mut self) -> Result<Vec<u8>, HranaError> {
         let Some(mut ended) = self.running.next().await else {
             return std::future::pending().await;
@@ -351,7 +359,8 @@ impl<'a> Talk<'a> {
             seat.entries = None;
             seat.bytes = 0;
             let text = format!(
-                "the cursors of this connection have more than {CURSORS_BYTES_MAX} bytes to tell; fetch them, or ask for less"
+                "the cursors of this connection exceed the limit of {CURSORS_BYTES_MAX} buffered \
+                 bytes; fetch their entries, or request fewer rows"
             );
             let full = HranaError::request("RESPONSE_TOO_LARGE", text);
             ended.reply = Ok(reply(ended.request, ended.kind, &Err(full)));
@@ -384,7 +393,10 @@ impl<'a> Talk<'a> {
 fn lacks(kind: WantedKind, what: &str) -> HranaError {
     bad(
         "REQUEST_INVALID",
-        format!("a request of type {} needs {what}", kind.word()),
+        format!(
+            "a request of type {} requires the field {what}",
+            kind.word()
+        ),
     )
 }
 

@@ -1,15 +1,19 @@
-//! TEMP tables of a client that stays connected. The cluster has none that outlive a transaction, so they are read before its COMMIT, and made
-//! anew before the first statement of the next one.
+//! TEMP tables of persistent connections.
+//!
+//! The cluster keeps TEMP tables only within a transaction. To make them last longer, this module
+//! dumps them as SQL before each COMMIT, and recreates them before the first statement of the next
+//! transaction.
 //!
 //! ```text
-//!   COMMIT ─► schema and rows of TEMP, as SQL ─► [Temporary] ─► the next transaction's first statement
-//!   ROLLBACK ─► as they were before it
+//!   COMMIT   ─► dump the TEMP schema and rows ─► replay in the next transaction
+//!   ROLLBACK ─► keep the previous dump
 //! ```
 //!
-//! While there are some, a statement outside of a transaction has one of its own. What takes more than a stream's texts may
-//! (`texts_bytes_max`) ends with its transaction.
+//! While TEMP tables exist, each autocommit statement is wrapped in its own transaction. If the
+//! dump exceeds `texts_bytes_max`, the TEMP tables are dropped when their transaction ends.
 //!
-//! It doesn't keep them over HTTP, where a request may come again: a stream's state has to fit into its baton there.
+//! Streams over HTTP don't keep TEMP tables, because a request may be retried and all of the
+//! stream's state must fit in the baton.
 
 use crate::HranaError;
 use crate::result::Done;
@@ -19,20 +23,21 @@ use sqlrep_core::WriteError;
 use sqlrep_service::SessionId;
 use sqlrep_sql::{Begin, Outcome, Statement, Value, makes_temporary};
 
-/// Rows of one TEMP table that are kept.
+/// Maximum number of rows in a TEMP table that is preserved.
 const ROWS_MAX: usize = 10_000;
 
-/// How often a statement by itself is run where others change what it reads.
+/// Maximum number of attempts for a wrapped autocommit statement that conflicts with other writers.
 const ATTEMPTS: usize = 8;
 
-/// Tables with their columns first, then what stands on them.
+/// Lists the TEMP schema: first the tables with their columns, then the objects that depend on
+/// them.
 const SCHEMA: &str = "SELECT s.type AS kind, s.name AS name, s.sql AS text, c.name AS of \
     FROM sqlite_temp_schema AS s \
     LEFT JOIN pragma_table_xinfo(CASE s.type WHEN 'table' THEN s.name END, 'temp') AS c ON c.hidden = 0 \
     WHERE s.sql IS NOT NULL AND s.name NOT LIKE 'sqlite\\_%' ESCAPE '\\' \
     ORDER BY s.type <> 'table', s.rowid, c.cid";
 
-/// The statements that make them.
+/// The SQL statements that recreate a connection's TEMP objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Temporary(Vec<String>);
 
@@ -50,7 +55,7 @@ impl Temporary {
 #[derive(Debug, PartialEq, Eq)]
 struct Object {
     sql: String,
-    /// Of a table: its name, and the columns that have a value of their own.
+    /// For a table, its name and its stored, non-generated columns.
     table: Option<(String, Vec<String>)>,
 }
 
@@ -58,7 +63,9 @@ fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// SQLite keeps the text without the word TEMP. An index needs none, its table is found; nor does a name with `temp.` before it.
+/// Returns the SQL that recreates a TEMP object. SQLite removes the TEMP keyword from the stored
+/// SQL, so it is added back. An index doesn't need the keyword, because it follows its table, and
+/// neither does a name qualified with `temp.`.
 fn remade(kind: &str, sql: &str) -> String {
     match sql.strip_prefix("CREATE ") {
         Some(rest) if kind != "index" && !makes_temporary(sql) => format!("CREATE TEMP {rest}"),
@@ -93,7 +100,8 @@ fn objects(rows: Vec<Vec<Value>>) -> Vec<Object> {
     all
 }
 
-/// Each row as it stands behind VALUES. `quote` ends a text at its first NUL.
+/// Returns a query that formats each row as a VALUES tuple. `quote` truncates a string at its first
+/// NUL, so such a string is dumped as a BLOB.
 fn rows_of(table: &str, columns: &[String]) -> String {
     let literal = |column: &String| {
         let column = quoted(column);
@@ -109,19 +117,20 @@ fn rows_of(table: &str, columns: &[String]) -> String {
 }
 
 impl Stream<'_> {
-    /// Whether it has TEMP tables that its next statement may see.
+    /// Returns whether the stream has TEMP tables that its next statement may use.
     pub(super) const fn has_temporary(&self) -> bool {
         self.rights.write && !self.rest.temporary.is_empty()
     }
 
-    /// Whether a statement outside of a transaction has to do with them.
+    /// Returns whether an autocommit statement may use or create TEMP tables.
     pub(super) fn needs_temporary(&self, kind: &Kind, sql: &str) -> bool {
         let apart = matches!(kind, Kind::Vacuum | Kind::Pragma { sets: true });
         let makes = || *kind == Kind::Other && self.rights.write && makes_temporary(sql);
         self.stays && !apart && (self.has_temporary() || makes())
     }
 
-    /// A statement of the open transaction is about to run.
+    /// Records whether a statement that is about to run in the open transaction may change TEMP
+    /// tables.
     pub(super) fn note_temporary(&mut self, kind: &Kind, sql: &str) {
         let changes =
             matches!(kind, Kind::Change(_) | Kind::Other) && self.needs_temporary(kind, sql);
@@ -130,7 +139,7 @@ impl Stream<'_> {
         }
     }
 
-    /// What the next transaction has to begin with; none: what this one began with.
+    /// Dumps the TEMP tables for the next transaction. Returns `None` if they haven't changed.
     pub(super) async fn read_temporary(&mut self, session: SessionId) -> Option<Temporary> {
         let changed = self.rest.transaction.as_ref()?.temporary;
         if !changed {
@@ -138,7 +147,8 @@ impl Stream<'_> {
         }
         let read = self.all_temporary(session).await;
         if read.is_none() {
-            tracing::debug!(%session, "TEMP tables end with their transaction: they are too large to be kept");
+            tracing::debug!(%session, "dropping TEMP tables at the end of the transaction: they are too large to \
+                 preserve");
         }
         Some(read.unwrap_or_default())
     }
@@ -182,7 +192,8 @@ impl Stream<'_> {
         }
     }
 
-    /// Runs a statement outside of a transaction in one of its own.
+    /// Runs an autocommit statement in its own transaction, so that TEMP tables are available to
+    /// it.
     pub(super) async fn apart(
         &mut self,
         kind: &Kind,
@@ -200,7 +211,10 @@ impl Stream<'_> {
             let ran = self.once(begin, kind, statement.clone()).await;
             if self.rest.transaction.is_some() {
                 let ended = self.roll_back().await;
-                tracing::debug!(?ended, "a statement by itself wasn't done");
+                tracing::debug!(
+                    ?ended,
+                    "rolled back the implicit transaction of a failed statement"
+                );
             }
             (self.rest.undone, self.begin_failed) = (false, false);
             match ran {
@@ -228,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_are_made_anew_where_they_were() {
+    fn objects_are_recreated_in_the_temp_schema() {
         let text = |text: &str| Value::Text(text.into());
         let row = |kind, name, sql, column: Option<&str>| {
             vec![

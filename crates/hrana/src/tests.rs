@@ -1,4 +1,5 @@
-//! The whole protocol over a database that is one SQLite connection: JSON in, JSON out.
+//! Tests of the whole protocol, from JSON request to JSON response, against a mock backed by
+//! SQLite.
 
 mod fixture;
 mod http;

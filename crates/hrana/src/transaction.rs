@@ -1,7 +1,8 @@
-//! BEGIN, what stands behind it, COMMIT and ROLLBACK: a session of the cluster's, on whatever node it lives.
+//! Interactive transactions. Each maps to a cluster session, which may live on any node.
 //!
-//! Invariant: once the cluster has ended a transaction, statements fail until the client has ended it as well, by COMMIT, ROLLBACK or
-//! another BEGIN. Only where one of its own statements asked SQLite to roll back (`OR ROLLBACK`) the next one stands alone, as in SQLite.
+//! Invariant: after the cluster aborts a transaction, statements fail until the client ends it too,
+//! with COMMIT, ROLLBACK or a new BEGIN. The exception is a rollback that the client's own
+//! statement requested (`OR ROLLBACK`): as in SQLite, the stream then returns to autocommit mode.
 
 use crate::HranaError;
 use crate::baton::Transaction;
@@ -14,10 +15,10 @@ use sqlrep_service::{CallNumber, End, SessionError, SessionId, SessionOptions};
 use sqlrep_sql::{Begin, Outcome, Request, Shape, SqlError, Statement};
 use std::time::Duration;
 
-/// How long a transaction may wait for its client: a writer of page mode keeps others waiting meanwhile.
+/// Idle timeout of a transaction. It is short because a page-mode writer blocks other writers.
 pub(crate) const IDLE_MAX: Duration = Duration::from_secs(10);
 
-/// How long a transaction may last.
+/// Maximum duration of a transaction.
 pub(crate) const TOTAL_MAX: Duration = Duration::from_secs(300);
 
 const READONLY: i32 = 8;
@@ -40,7 +41,8 @@ fn request(statements: Vec<Statement>) -> Request {
 }
 
 impl Stream<'_> {
-    /// `nested`: it is begun by a savepoint, and ends with it.
+    /// Begins a transaction. `nested` means that a SAVEPOINT begins it, and that releasing the
+    /// savepoint commits it.
     pub(super) async fn begin(&mut self, begin: Begin, nested: bool) -> Result<(), HranaError> {
         if let Some(transaction) = &self.rest.transaction
             && (transaction.committed.is_some() || self.ended(transaction.session).await.is_none())
@@ -69,7 +71,8 @@ impl Stream<'_> {
             idle_max: IDLE_MAX,
             total_max: TOTAL_MAX,
         };
-        // As in SQLite: who asks for the writer at the beginning waits for it, and has no conflict. Who may only think keeps nobody waiting.
+        // As in SQLite, an immediate transaction waits for the write lock and then can't conflict.
+        // Other transactions are optimistic and block no writer.
         let database = &self.hrana.database;
         let session = match begin {
             Begin::Immediate => database.open(options).await?,
@@ -88,13 +91,15 @@ impl Stream<'_> {
         Ok(())
     }
 
-    /// Where an earlier attempt of the same request has committed the open transaction.
+    /// Returns the commit index if an earlier attempt of this request committed the open
+    /// transaction.
     fn committed_earlier(&self) -> Option<LogIndex> {
         self.rest.transaction.as_ref()?.committed
     }
 
-    /// What the connection has beside the database comes before the first statement, not with BEGIN: as in SQLite, that one shows no state of
-    /// the database yet.
+    /// Restores the connection's foreign key setting and TEMP tables in a new session. This happens
+    /// before the first statement rather than at BEGIN, because in SQLite a BEGIN doesn't read the
+    /// database yet.
     async fn furnish(&mut self, session: SessionId) -> Result<(), HranaError> {
         if !self.rest.transaction.as_ref().is_some_and(|one| one.fresh) {
             return Ok(());
@@ -117,20 +122,21 @@ impl Stream<'_> {
         Ok(())
     }
 
-    /// It can't begin as it should: a TEMP trigger's table is gone, perhaps. The next one begins without TEMP tables.
+    /// Rolls back a transaction whose connection state couldn't be restored, for example because a
+    /// TEMP trigger's table was dropped. The next transaction starts without TEMP tables.
     async fn unfurnished(&mut self, session: SessionId, error: &SqlError) -> HranaError {
         let ended = self.hrana.database.rollback(session).await;
-        tracing::debug!(%session, ?ended, "a transaction couldn't begin");
+        tracing::debug!(%session, ?ended, "failed to restore the connection state in a new transaction");
         let lost = !std::mem::take(&mut self.rest.temporary).is_empty();
         let what = if lost {
-            "the connection's TEMP tables can't be made anew, and are gone"
+            "failed to recreate the connection's TEMP tables, so they were dropped"
         } else {
-            "the transaction can't begin"
+            "failed to begin the transaction"
         };
         HranaError::sqlite(error.code, &format!("{what}: {}", error.message))
     }
 
-    /// Why a transaction is over; none if it isn't.
+    /// Returns the reason why a session has ended, or `None` if it is still open.
     async fn ended(&self, session: SessionId) -> Option<SessionError> {
         let asked = self.hrana.database.run(session, Request::default()).await;
         let over = |error: &SessionError| {
@@ -142,7 +148,7 @@ impl Stream<'_> {
         asked.err().filter(over)
     }
 
-    /// Runs statements of the server's own, which a repeated request may run again.
+    /// Runs internal statements, which are safe to run again when a request is retried.
     pub(super) async fn call(
         &mut self,
         session: SessionId,
@@ -172,7 +178,8 @@ impl Stream<'_> {
         Ok(reply.outcomes)
     }
 
-    /// A statement has failed, and may have ended the transaction.
+    /// Returns to autocommit mode if a failed statement rolled back the transaction through
+    /// `OR ROLLBACK`.
     async fn look_after(&mut self, session: SessionId, error: &SqlError) {
         // Any other error that ends the transaction is the server's decision, not the client's.
         let asked = error.is_constraint_violation();
@@ -181,8 +188,10 @@ impl Stream<'_> {
         }
     }
 
-    /// The open transaction's. It stays in `rest` until its end is answered: a stream that is dropped before that takes it back, which does
-    /// nothing behind a COMMIT.
+    /// Returns the session of the open transaction.
+    ///
+    /// The session stays in `rest` until its COMMIT or ROLLBACK returns. If the stream is dropped
+    /// before that, it rolls the session back, which has no effect after a COMMIT.
     fn session(&self) -> Option<SessionId> {
         self.rest.transaction.as_ref().map(|open| open.session)
     }
@@ -196,7 +205,8 @@ impl Stream<'_> {
         self.within_numbered(kind, statement, self.number()).await
     }
 
-    /// Without a `number`, a repeated request runs the statement again.
+    /// Runs a statement in the open transaction. Without a `number`, a retried request runs the
+    /// statement again.
     pub(super) async fn within_numbered(
         &mut self,
         kind: &Kind,
@@ -213,7 +223,7 @@ impl Stream<'_> {
         {
             transaction.committed = Some(at);
             let ended = self.hrana.database.rollback(session).await;
-            tracing::debug!(%session, ?ended, "closed the session of a repeated transaction");
+            tracing::debug!(%session, ?ended, "closed the session of a retried transaction that was already committed");
         }
         if let Some(at) = self.committed_earlier() {
             return match self.follow(kind) {
@@ -264,13 +274,13 @@ impl Stream<'_> {
         let ended = self.ended(session).await;
         self.roll_back().await?;
         let error = match ended {
-            // A repeated COMMIT finds the rollback of its first attempt.
+            // A retried COMMIT finds the transaction rolled back by its first attempt.
             None | Some(SessionError::Ended(End::RolledBack)) if !wrote => {
                 return Ok(Done::default());
             }
             None => HranaError::sqlite(
                 READONLY,
-                "the transaction was rolled back: the user doesn't have the permission execute",
+                "the transaction was rolled back: the user doesn't have the execute permission",
             ),
             Some(error) => error.into(),
         };
@@ -278,7 +288,7 @@ impl Stream<'_> {
         Err(error)
     }
 
-    /// Follows the savepoints. Whether the transaction ends with this statement.
+    /// Updates the list of open savepoints. Returns whether the statement ends the transaction.
     fn follow(&mut self, kind: &Kind) -> bool {
         let Some(Transaction {
             savepoints, nested, ..
@@ -303,7 +313,8 @@ impl Stream<'_> {
         false
     }
 
-    /// COMMIT takes what is within open savepoints too, in SQLite; here they have to be released before.
+    /// Releases all open savepoints. SQLite's COMMIT does that implicitly, but a session requires
+    /// it before the commit.
     async fn release(&mut self) -> Result<(), HranaError> {
         let open = self.rest.transaction.as_ref();
         let Some((session, first)) =
@@ -318,7 +329,8 @@ impl Stream<'_> {
         done(&Kind::Other, &mut released.into_iter()).map(drop)
     }
 
-    /// Ends it. Whatever comes of it, but for an error that leaves it open in SQLite too, the client has done its part.
+    /// Commits the transaction. The stream returns to autocommit mode whatever the outcome, except
+    /// after an error that also leaves the transaction open in SQLite.
     pub(super) async fn commit(&mut self) -> Result<Done, HranaError> {
         if let Some(at) = self.committed_earlier() {
             self.rest.transaction = None;
@@ -328,10 +340,13 @@ impl Stream<'_> {
                 ..Done::default()
             });
         }
-        // One that is over tells below what became of it.
+        // Ignore other errors: if the session has ended, the commit below reports why.
         if let Err(error @ HranaError::Sql(_)) = self.release().await {
             let ended = self.roll_back().await;
-            tracing::debug!(?ended, "a transaction ended before its COMMIT");
+            tracing::debug!(
+                ?ended,
+                "failed to release savepoints before COMMIT; rolled back the transaction"
+            );
             self.rest.undone = true;
             return Err(error);
         }
@@ -355,7 +370,7 @@ impl Stream<'_> {
         self.rest.transaction = None;
         let at = match committed {
             Ok(committed) => committed.wrote.then_some(committed.at),
-            // The answer to an earlier COMMIT was lost.
+            // An earlier COMMIT succeeded, but its response was lost.
             Err(SessionError::Ended(End::Committed(at))) => at,
             Err(SessionError::Write(WriteError::ReplyNotKept { at })) => Some(at.index),
             Err(error) => {
@@ -373,7 +388,8 @@ impl Stream<'_> {
         })
     }
 
-    /// Takes it back. What has ended otherwise, or can't be reached, is taken back too, but for what was committed.
+    /// Rolls back the transaction. This also succeeds if the session has already ended or is
+    /// unreachable, unless it was or may have been committed.
     pub(super) async fn roll_back(&mut self) -> Result<(), HranaError> {
         let undone = std::mem::take(&mut self.rest.undone);
         let Some(session) = self.session() else {
@@ -390,7 +406,7 @@ impl Stream<'_> {
                 Err(error.into())
             }
             ended => {
-                tracing::debug!(%session, ?ended, "rolled back");
+                tracing::debug!(%session, ?ended, "rolled back a transaction");
                 Ok(())
             }
         }

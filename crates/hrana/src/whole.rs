@@ -1,8 +1,9 @@
-//! A transaction that is all in one batch: BEGIN, statements that each follow the one before, COMMIT, and ROLLBACK if that wasn't reached. So
-//! drivers send what is to happen as a whole.
+//! Fast path for a batch that contains a whole transaction: BEGIN, statements that each depend on
+//! the success of the previous one, COMMIT, and a conditional ROLLBACK. Drivers send atomic batches
+//! in this form.
 //!
-//! It becomes one request: one entry of the log. No transaction stays open for it, no other writer waits, nothing conflicts, and it may
-//! come again without being done twice.
+//! Such a batch becomes one request in one log entry. It needs no session, blocks no other writer,
+//! can't conflict, and is safe to retry.
 
 use crate::HranaError;
 use crate::ask::{BatchStep, Condition, Stmt};
@@ -14,16 +15,18 @@ use crate::text::{Kind, only};
 use sqlrep_core::EntryId;
 use sqlrep_sql::{Begin, Outcome, Request, Shape, Statement, tokens};
 
-/// Bytes of texts that are put into one request. Stored ones may stand in it thousands of times.
+/// Maximum total size of the SQL in one request. A small batch can refer to a stored SQL text
+/// thousands of times.
 const TEXTS_BYTES_MAX: usize = 256 << 20;
 
-/// What stands between BEGIN and COMMIT.
+/// The transaction type, and the kinds of the statements between BEGIN and COMMIT.
 pub(super) struct Whole {
     begin: Begin,
     kinds: Vec<Kind>,
 }
 
-/// Whether it says no more than that the step before ran, and that the transaction is still open.
+/// Returns whether `condition` requires only that step `before` succeeded and, optionally, that the
+/// transaction is still open.
 fn follows(condition: Option<&Condition>, before: usize) -> bool {
     let open = Condition::Not(Box::new(Condition::IsAutocommit));
     match condition {
@@ -49,7 +52,8 @@ impl Stream<'_> {
         }
     }
 
-    /// The transaction that begins with this step; none if there isn't one, or not all of it. Then step by step is right.
+    /// Recognizes a whole transaction that starts at step `at`. Returns `None` if the steps don't
+    /// match the pattern and must run one at a time.
     pub(super) fn whole(&self, steps: &[BatchStep], at: usize) -> Option<Whole> {
         let first = self.sql(&steps[at].stmt)?;
         let begins = tokens(first)
@@ -81,7 +85,7 @@ impl Stream<'_> {
                 let guarded = rolls_back && unless(last.condition.as_ref(), place);
                 return guarded.then_some(Whole { begin, kinds });
             }
-            // A savepoint may be left open by COMMIT in SQLite, and not in one request.
+            // SQLite allows a COMMIT with open savepoints, but a single request doesn't.
             if kind.is_control() || matches!(kind, Kind::Vacuum | Kind::Savepoint(_)) {
                 return None;
             }
@@ -90,7 +94,8 @@ impl Stream<'_> {
         None
     }
 
-    /// What became of each step from BEGIN to COMMIT.
+    /// Runs the transaction as one request, and returns a result for each step from BEGIN to
+    /// COMMIT.
     pub(super) async fn run_whole(
         &mut self,
         steps: &mut [BatchStep],
@@ -183,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_step_follows_the_one_before_it() {
+    fn recognizes_conditions_on_the_previous_step() {
         let ok = Condition::Ok(3);
         let open = Condition::Not(Box::new(Condition::IsAutocommit));
         assert!(follows(Some(&ok), 3));

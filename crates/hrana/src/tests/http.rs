@@ -1,4 +1,4 @@
-//! What clients send and what they get, byte by byte where they look at bytes.
+//! Requests and responses of Hrana over HTTP.
 
 use super::fixture::{mock_node, post, post_as, serve};
 use crate::Rights;
@@ -11,7 +11,7 @@ fn execute(sql: &str, args: &Value) -> Value {
     json!({"type": "execute", "stmt": {"sql": sql, "args": args}})
 }
 
-/// The results of one pipeline that closes its stream.
+/// Runs `requests` in one pipeline that closes its stream, and returns the results.
 async fn once(mock: &std::sync::Arc<Mock>, mut requests: Vec<Value>) -> Value {
     requests.push(json!({"type": "close"}));
     let (status, answer) = post(
@@ -25,7 +25,7 @@ async fn once(mock: &std::sync::Arc<Mock>, mut requests: Vec<Value>) -> Value {
 }
 
 #[tokio::test]
-async fn a_statement_gives_columns_rows_and_counts() {
+async fn statement_returns_columns_rows_and_counts() {
     let mock = mock_node(Role::Leader);
     let made = execute(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, x Varchar(9), y REAL, z BLOB)",
@@ -85,7 +85,7 @@ async fn a_statement_gives_columns_rows_and_counts() {
 }
 
 #[tokio::test]
-async fn errors_have_codes_and_end_nothing() {
+async fn statement_errors_have_codes_and_keep_the_stream_open() {
     let mock = mock_node(Role::Leader);
     let results = once(
         &mock,
@@ -121,7 +121,7 @@ async fn errors_have_codes_and_end_nothing() {
 }
 
 #[tokio::test]
-async fn what_makes_no_sense_ends_the_stream_with_a_text() {
+async fn protocol_errors_close_the_stream_with_a_message() {
     let hrana = serve(&mock_node(Role::Leader));
     for (path, body, code) in [
         (
@@ -170,7 +170,7 @@ async fn what_makes_no_sense_ends_the_stream_with_a_text() {
     }
 }
 
-/// The batch of `client.batch()` in JavaScript.
+/// Builds the batch that `client.batch()` sends in the JavaScript driver.
 pub(super) fn whole(statements: &[&str]) -> Value {
     let step = |sql: &str, condition: Value| json!({"stmt": {"sql": sql}, "condition": condition});
     let ok = |step: usize| json!({"type": "ok", "step": step});
@@ -243,7 +243,7 @@ async fn a_whole_transaction_is_one_request() {
 }
 
 #[tokio::test]
-async fn a_cursor_tells_step_by_step() {
+async fn cursor_reports_each_step() {
     let mock = mock_node(Role::Leader);
     let steps = json!([
         {"stmt": {"sql": "SELECT 1 AS a UNION SELECT 2"}},
@@ -324,7 +324,8 @@ async fn a_statement_is_described_without_being_run() {
     assert_eq!(result(6)["rows"][0][0]["value"], "0");
 }
 
-/// Reads show all that was committed; on a read replica at least what the stream has written.
+/// A read on a voter sees all commits. A read on a read replica sees at least the stream's own
+/// writes.
 #[tokio::test]
 async fn a_read_sees_what_its_client_wrote() {
     for (role, level) in [
@@ -353,7 +354,7 @@ async fn a_read_sees_what_its_client_wrote() {
 }
 
 #[tokio::test]
-async fn who_may_only_read_goes_the_way_of_reads() {
+async fn read_only_client_always_takes_the_read_path() {
     let mock = mock_node(Role::Leader);
     let requests = json!({"requests": [execute("DELETE FROM t", &json!([])), execute("BEGIN IMMEDIATE", &json!([])), {"type": "close"}]});
     let (status, _) = post_as(

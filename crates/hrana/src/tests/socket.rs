@@ -1,4 +1,4 @@
-//! The protocol over a WebSocket, with a client of its own at the other end of a pipe.
+//! Hrana over WebSocket, with a test client on an in-memory pipe.
 
 use super::fixture::{mock_node, serve};
 use crate::{Door, Hrana, Rights, subprotocol};
@@ -44,7 +44,7 @@ impl Client {
             .await;
     }
 
-    /// The next message; the code of a close frame.
+    /// Returns the next message, or the status code of a close frame.
     async fn hear(&mut self) -> Value {
         loop {
             match self.0.next().await {
@@ -64,9 +64,10 @@ async fn greeted(mock: &Arc<Mock>) -> Client {
     client
 }
 
-/// As JavaScript's client sends a call: all at once, the text closed before the stream gets to it.
+/// The JavaScript driver pipelines its requests, and closes the stored SQL before the stream has
+/// run it.
 #[tokio::test]
-async fn requests_are_sent_without_waiting() {
+async fn requests_can_be_pipelined() {
     let mut client = greeted(&mock_node(NodeRole::Leader)).await;
     for (id, request) in (0..).zip([
         json!({"type": "open_stream", "stream_id": 0}),
@@ -138,7 +139,7 @@ async fn a_cursor_is_fetched_in_parts() {
 }
 
 #[tokio::test]
-async fn who_isnt_known_is_told_so() {
+async fn invalid_token_gets_hello_error() {
     let mut client = Client::new(Arc::new(serve(&mock_node(NodeRole::Leader)))).await;
     client.say(&json!({"type": "hello", "jwt": "wrong"})).await;
     let answer = client.hear().await;
@@ -150,7 +151,7 @@ async fn who_isnt_known_is_told_so() {
 }
 
 #[tokio::test]
-async fn what_breaks_the_protocol_closes_the_connection() {
+async fn protocol_violation_closes_the_connection() {
     let mock = mock_node(NodeRole::Leader);
     let open = json!({"type": "request", "request_id": 0, "request": {"type": "open_stream", "stream_id": 0}});
     let mut early = Client::new(Arc::new(serve(&mock))).await;
@@ -170,7 +171,7 @@ async fn what_breaks_the_protocol_closes_the_connection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_is_gone_leaves_no_transaction() {
+async fn disconnect_rolls_back_the_transaction() {
     let mock = mock_node(NodeRole::Leader);
     let mut client = greeted(&mock).await;
     client
@@ -193,7 +194,7 @@ async fn a_client_that_is_gone_leaves_no_transaction() {
 }
 
 #[test]
-fn the_newest_version_is_spoken() {
+fn newest_supported_version_is_selected() {
     assert_eq!(subprotocol("hrana2, hrana1").ok(), Some("hrana2"));
     assert_eq!(
         subprotocol("hrana3-protobuf,HRANA3,hrana2").ok(),
@@ -202,7 +203,7 @@ fn the_newest_version_is_spoken() {
     assert!(subprotocol("chat").is_err());
 }
 
-/// A users file that changes.
+/// An authenticator whose users can change, like a users file that is edited.
 struct Changing(std::sync::Mutex<Option<Rights>>);
 
 #[async_trait]
@@ -241,6 +242,10 @@ async fn an_open_connection_follows_the_users_file() {
 
     *users.0.lock().unwrap() = None;
     client.ask(3, create("c")).await;
-    assert_eq!(client.hear().await, json!(1008), "closed for its policy");
+    assert_eq!(
+        client.hear().await,
+        json!(1008),
+        "expected a close for policy violation"
+    );
     assert_eq!(mock.take_calls(), []);
 }

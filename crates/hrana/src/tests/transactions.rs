@@ -1,4 +1,4 @@
-//! Transactions over several requests, and what becomes of them.
+//! Transactions that span several requests, including retries and aborts.
 
 use super::fixture::{mock_node, post, post_as, serve};
 use super::http::whole;
@@ -37,7 +37,7 @@ impl Client {
         answer["results"][0].clone()
     }
 
-    /// The code of its error, or nothing.
+    /// Runs `sql` and returns its error code, or an empty string on success.
     async fn run(&mut self, sql: &str) -> String {
         let result = self
             .send(json!({"type": "execute", "stmt": {"sql": sql}}))
@@ -68,7 +68,7 @@ async fn client() -> Client {
 }
 
 #[tokio::test]
-async fn a_transaction_goes_on_by_its_baton() {
+async fn baton_carries_a_transaction_across_requests() {
     let mut client = client().await;
     assert!(client.is_autocommit().await);
     assert_eq!(client.run("COMMIT").await, "SQLITE_ERROR");
@@ -80,14 +80,14 @@ async fn a_transaction_goes_on_by_its_baton() {
         "SQLITE_CONSTRAINT"
     );
     assert!(!client.is_autocommit().await);
-    // Another node knows nothing of the stream but what its baton says.
+    // Switch to another node, which knows the stream only from its baton.
     client.hrana = serve(&client.mock);
     assert_eq!(client.run("COMMIT").await, "");
     assert_eq!(client.count().await, "1");
 }
 
 #[tokio::test]
-async fn nothing_slips_out_of_a_transaction_that_timed_out() {
+async fn statements_fail_after_a_transaction_times_out() {
     let mut client = client().await;
     for end in ["ROLLBACK", "COMMIT", "BEGIN"] {
         client.run("BEGIN IMMEDIATE").await;
@@ -113,7 +113,7 @@ async fn nothing_slips_out_of_a_transaction_that_timed_out() {
 }
 
 #[tokio::test]
-async fn a_conflict_leaves_nothing_and_takes_its_rollback() {
+async fn conflict_discards_writes_and_accepts_one_rollback() {
     let mut client = client().await;
     client.run("BEGIN").await;
     client.run("INSERT INTO t VALUES (1)").await;
@@ -129,7 +129,7 @@ async fn a_conflict_leaves_nothing_and_takes_its_rollback() {
 }
 
 #[tokio::test]
-async fn a_statement_that_asks_for_it_rolls_all_back() {
+async fn or_rollback_returns_to_autocommit() {
     let mut client = client().await;
     client.run("INSERT INTO t VALUES (1)").await;
     client.run("BEGIN").await;
@@ -159,9 +159,9 @@ async fn a_savepoint_begins_and_ends_a_transaction() {
     assert_eq!(client.count().await, "1");
 }
 
-/// Drizzle never releases one that it has rolled back to.
+/// Drizzle never releases a savepoint that it has rolled back to.
 #[tokio::test]
-async fn a_commit_takes_open_savepoints_with_it() {
+async fn commit_releases_open_savepoints() {
     let mut client = client().await;
     for sql in [
         "BEGIN",
@@ -180,7 +180,7 @@ async fn a_commit_takes_open_savepoints_with_it() {
 }
 
 #[tokio::test]
-async fn a_switch_of_foreign_keys_goes_with_the_stream() {
+async fn foreign_keys_setting_persists_in_the_stream() {
     let mut client = client().await;
     client.run("PRAGMA foreign_keys=ON").await;
     client.mock.take_calls();
@@ -223,9 +223,9 @@ async fn stored_texts_travel_in_the_baton() {
     assert_eq!(result["response"]["result"]["rows"][0][0]["value"], "42");
 }
 
-/// An answer was lost: the same request comes again, to any node.
+/// After a lost response, the client may send the same request again to any node.
 #[tokio::test]
-async fn a_repeated_request_has_the_same_names() {
+async fn retried_request_uses_the_same_idempotency_keys() {
     let client = client().await;
     let batch = json!({"type": "batch", "batch": whole(&["INSERT INTO t VALUES (1)"])});
     let insert = json!({"type": "execute", "stmt": {"sql": "INSERT INTO t VALUES (2)"}});
@@ -250,7 +250,7 @@ async fn a_repeated_request_has_the_same_names() {
 }
 
 #[tokio::test]
-async fn a_repeated_request_of_a_transaction_is_answered_as_before() {
+async fn retried_request_in_a_transaction_gets_the_same_response() {
     let mut client = client().await;
     client.run("BEGIN").await;
     let insert = json!({"type": "execute", "stmt": {"sql": "INSERT INTO t VALUES (1)"}});
@@ -268,9 +268,10 @@ async fn a_repeated_request_of_a_transaction_is_answered_as_before() {
     }
 }
 
-/// A client that goes away before it has a baton leaves no transaction behind.
+/// A client that never received a baton can't resume its transaction, so the transaction is rolled
+/// back.
 #[tokio::test]
-async fn what_nobody_can_go_on_with_is_taken_back() {
+async fn transaction_without_a_baton_is_rolled_back() {
     let mock = mock_node(Role::Leader);
     let requests =
         json!([{"type": "execute", "stmt": {"sql": "BEGIN"}}, {"type": "store_sql", "sql_id": 1}]);
@@ -373,7 +374,7 @@ async fn a_repeated_request_with_a_whole_transaction_commits_once() {
         );
         assert_eq!(error_codes(&client, &requests).await, repeated);
         assert_eq!(client.count().await, "1");
-        // With the next baton it is a new request.
+        // With the next baton, the same body is a new request.
         error_codes(&client, &requests).await;
         assert_eq!(client.count().await, "2");
     }
@@ -395,7 +396,7 @@ async fn a_repetition_that_takes_another_path_uses_the_same_keys() {
         error_codes(&client, &requests).await;
         attempts.push(client.mock.take_calls());
     }
-    // The mock ignores keys, so both CREATE statements fail in the repetition.
+    // The mock ignores keys, so both CREATE statements fail in the retry.
     assert_eq!(
         attempts[1],
         [0, 2, 4].map(|index| attempts[0][index].clone())
@@ -406,8 +407,7 @@ async fn a_repetition_that_takes_another_path_uses_the_same_keys() {
 async fn nothing_runs_in_autocommit_after_the_server_rejects_the_largest_rowid() {
     let mut client = client().await;
     let sql = "INSERT INTO t (rowid) VALUES (9223372036854775807)";
-    let message =
-        "rowid 9223372036854775807 isn't allowed: behind it SQLite would choose rowids at random";
+    let message = "rowid 9223372036854775807 isn't allowed";
     let error = SqlError {
         code: 2579,
         message: message.to_owned(),
