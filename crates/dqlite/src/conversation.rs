@@ -1,5 +1,5 @@
-//! One connection: requests in, answers out, one after the other. While an answer of many parts goes out, the client may say that it has
-//! enough.
+//! The request loop of one connection. Requests are handled one at a time, but the client can
+//! interrupt a response that consists of several messages.
 
 use crate::Dqlite;
 use crate::failure::{Failure, code};
@@ -13,7 +13,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, split};
 use tokio::time::timeout;
 
-/// What a connection begins with, now and before 1.0.
+/// Protocol versions that a client sends first: the current one, and the one from before dqlite
+/// 1.0.
 const VERSION: u64 = 1;
 const VERSION_BEFORE: u64 = 0x8610_4dd7_6043_3fe5;
 
@@ -35,7 +36,7 @@ impl<W: AsyncWrite + Unpin> Output<W> {
         self.send(&failure).await
     }
 
-    /// The files, as they are read.
+    /// Sends a DUMP response, streaming the database file as it is read.
     async fn dump(&mut self, around: response::Dump, mut backup: Backup) -> io::Result<()> {
         self.send(&around.before).await?;
         while let Some(piece) = backup.pieces.next().await.map_err(io::Error::other)? {
@@ -45,7 +46,7 @@ impl<W: AsyncWrite + Unpin> Output<W> {
     }
 }
 
-/// Rows, until all are sent or the client has enough.
+/// Sends rows until all are sent or the client interrupts.
 async fn rows<R, W>(input: &mut Input<R>, output: &mut Output<W>, parts: Parts) -> Result<(), End>
 where
     R: AsyncRead + Unpin,
@@ -62,7 +63,8 @@ where
 }
 
 impl Dqlite {
-    /// Talks with a client until it goes, or `stopping` ends; then the request that runs is still answered.
+    /// Serves a client until it disconnects or `stopping` completes. A request in flight at
+    /// shutdown still gets its response.
     pub(crate) async fn converse<S>(
         &self,
         stream: S,
@@ -82,7 +84,8 @@ impl Dqlite {
             VERSION_BEFORE => false,
             other => {
                 let text = format!(
-                    "this isn't dqlite's protocol, or a version that nobody knows: {other:#x}"
+                    "unsupported protocol version {other:#x}: this port serves the dqlite \
+                     protocol"
                 );
                 return output.fail(&Failure::new(code::PARSE, text)).await;
             }
@@ -102,7 +105,7 @@ impl Dqlite {
         }
     }
 
-    /// One request and its answer.
+    /// Reads one request and sends its response.
     async fn exchange<R, W>(
         &self,
         talk: &mut Talk<'_>,

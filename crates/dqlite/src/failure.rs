@@ -1,21 +1,21 @@
-//! Why a request failed, with the code that dqlite's clients look at.
+//! Request errors and the error codes that dqlite clients match on.
 //!
-//! | what | code |
+//! | situation | code |
 //! | --- | --- |
-//! | SQLite refused it, or a rule of this server | SQLite's extended one |
-//! | certainly not done, another node leads | 10250 |
-//! | certainly not done, may be sent again here | 5 |
-//! | what a transaction was shown has changed: not done, may be run again as a whole | 517 |
-//! | it isn't known whether it was done | 10506 |
-//! | the transaction was rolled back without its client | 516 |
-//! | the message makes no sense | 1005 |
+//! | SQLite or a server rule rejected the statement | SQLite's extended result code |
+//! | not executed, because this node is not the leader | 10250 |
+//! | not executed, can be retried on this node | 5 |
+//! | transaction conflict, can be retried as a whole | 517 |
+//! | may or may not have been executed | 10506 |
+//! | the cluster rolled back the transaction | 516 |
+//! | the message is invalid | 1005 |
 
 use crate::request::Unreadable;
 use sqlrep_core::{ReadError, Retry, WriteError};
 use sqlrep_hrana::HranaError;
 use sqlrep_service::{AdminError, End, SessionError};
 
-/// SQLite's codes (<https://sqlite.org/rescode.html>), and dqlite's own.
+/// SQLite's result codes (<https://sqlite.org/rescode.html>) and dqlite's additions.
 pub(crate) mod code {
     pub(crate) const ERROR: u64 = 1;
     pub(crate) const BUSY: u64 = 5;
@@ -34,7 +34,7 @@ pub(crate) mod code {
     pub(crate) const PARSE: u64 = 1005;
 }
 
-/// What a client is told.
+/// An error as it is sent to the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) code: u64,
@@ -111,7 +111,7 @@ const fn of_read(error: &ReadError) -> u64 {
     match error {
         ReadError::Overloaded | ReadError::Stale => code::BUSY,
         ReadError::Failed { .. } => code::IO,
-        // Another node may answer.
+        // This code makes the client try another node, which may be able to serve the read.
         _ => code::NOT_LEADER,
     }
 }

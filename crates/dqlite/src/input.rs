@@ -1,4 +1,4 @@
-//! Messages as they come in: bounded, and never slower than a limit once they have begun.
+//! Reads messages from a client, enforcing size limits and a minimum transfer rate.
 
 use crate::Options;
 use crate::failure::{Failure, code};
@@ -12,26 +12,27 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::time::timeout;
 
-/// So much has to move within the limit.
+/// Number of bytes that must be transferred within `stall_max`.
 pub(crate) const PROGRESS_BYTES: usize = 256 << 10;
 
-/// Smaller messages aren't counted: what bounds them is the number of connections.
+/// Messages up to this size aren't charged to the memory budget. The connection limit bounds their
+/// total size.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 
-/// A message of a client.
+/// A message from a client.
 pub(crate) struct Message {
     pub(crate) head: Head,
     pub(crate) body: Vec<u8>,
-    /// Given back with it.
+    /// Memory reserved for the body, released on drop.
     _share: Share,
 }
 
-/// Why there is no further message.
+/// The reason why no more messages can be read.
 #[derive(Debug)]
 pub(crate) enum End {
-    /// The client has closed the connection, is gone, or stands still.
+    /// The client disconnected or timed out.
     Gone(io::Error),
-    /// It is told why.
+    /// The message was rejected. The failure is sent to the client before the connection closes.
     Refused(Failure),
 }
 
@@ -43,7 +44,7 @@ impl From<io::Error> for End {
 
 pub(crate) struct Input<R> {
     reader: BufReader<R>,
-    /// Was read while an answer went out.
+    /// A message that was read while a response was being sent.
     ahead: Option<Message>,
     message_bytes_max: usize,
     stall_max: Duration,
@@ -66,14 +67,14 @@ impl<R: AsyncRead + Unpin> Input<R> {
         read.map_err(io::Error::from)?.map(drop)
     }
 
-    /// The word that a connection begins with.
+    /// Reads the protocol version, which is the first word of a connection.
     pub(crate) async fn version(&mut self) -> io::Result<u64> {
         let mut word = [0; 8];
         self.exactly(&mut word).await?;
         Ok(u64::from_le_bytes(word))
     }
 
-    /// Returns once there is something to read, or nothing will come any more. May be dropped.
+    /// Waits until data is available, or fails if the connection closes. Cancel safe.
     pub(crate) async fn waiting(&mut self) -> io::Result<()> {
         if self.ahead.is_some() {
             return Ok(());
@@ -84,16 +85,16 @@ impl<R: AsyncRead + Unpin> Input<R> {
         }
     }
 
-    /// Returns once the client is gone. May be dropped.
+    /// Waits until the client disconnects. Cancel safe.
     pub(crate) async fn gone(&mut self) -> io::Error {
         match self.waiting().await {
             Err(error) => error,
-            // What it has sent meanwhile is read later, and the end behind that, too.
+            // The client sent more data. That data, and any disconnect after it, is handled later.
             Ok(()) => std::future::pending().await,
         }
     }
 
-    /// The next message.
+    /// Reads the next message.
     pub(crate) async fn message(&mut self) -> Result<Message, End> {
         if let Some(message) = self.ahead.take() {
             return Ok(message);
@@ -104,12 +105,12 @@ impl<R: AsyncRead + Unpin> Input<R> {
         let bytes = usize::try_from(head.body_bytes).unwrap_or(usize::MAX);
         if bytes > self.message_bytes_max {
             let most = self.message_bytes_max;
-            let text = format!("the message has {bytes} bytes, the limit is {most}");
+            let text = format!("message too large: it has {bytes} bytes, and the limit is {most}");
             return Err(End::Refused(Failure::new(code::TOO_BIG, text)));
         }
         let mut share = self.traffic.share();
         if bytes > SMALL_BYTES_MAX && !share.grow(bytes) {
-            let text = "too many large messages are under way; try again later";
+            let text = "too many large messages are in flight; try again later";
             return Err(End::Refused(Failure::new(code::BUSY, text)));
         }
         let mut body = Vec::new();
@@ -125,7 +126,8 @@ impl<R: AsyncRead + Unpin> Input<R> {
         })
     }
 
-    /// Whether the client has asked to stop what it is being sent. Doesn't wait for it.
+    /// Returns whether the client has sent an INTERRUPT. Returns `false` immediately if no message
+    /// has started to arrive.
     pub(crate) async fn interrupted(&mut self) -> Result<bool, End> {
         if self.ahead.is_some() {
             return Ok(false);

@@ -1,27 +1,32 @@
-//! dqlite's protocol over [`sqlrep_service::Database`], on a port of its own, so that dqlite's clients work unchanged: a Go `database/sql`
-//! database, a Python DB-API database (<https://canonical.com/dqlite/docs/reference/wire-protocol>).
+//! The [dqlite wire protocol](https://canonical.com/dqlite/docs/reference/wire-protocol) on top of
+//! [`sqlrep_service::Database`], served on its own port. dqlite's clients, such as its Go
+//! `database/sql` and Python DB-API drivers, work unchanged.
 //!
 //! ```text
-//!   socket ─► server ─► conversation: messages in and out ─► request ─► Talk ─► hrana::Connection: one connection of SQLite's
-//!                                                                        └────► members: who leads, roles, a dump
-//!                                                            response ◄── rows in parts, counts, failures
+//!   socket ─► server ─► connection ─► request ─► handler ─► hrana::Connection (statements)
+//!                           ▲                       │  └──► members (leader, roles, dumps)
+//!                           └────── response ◄──────┘
 //! ```
 //!
-//! # Who serves
+//! # Leader discovery
 //!
-//! Clients look for the leader and stay with it, and some of them count on it that no other node says to be one. So the leader serves
-//! statements, and others tell where it is: nodes ask each other for the addresses of these ports when somebody wants to know them, and keep
-//! nothing of it in the log. Where the leader has no such port, as long as not all nodes were started with one, the node that is asked
-//! serves in its place, through it.
+//! Clients look for the leader and stay connected to it, and some rely on only one node claiming to
+//! be the leader. The leader therefore serves statements, and the other nodes return its address.
+//! Nodes query each other for their dqlite addresses on demand; the addresses aren't stored in the
+//! log. If the leader was started without a dqlite port, the node that a client contacts acts as
+//! the leader and forwards the client's statements.
 //!
-//! # What always holds
+//! # Invariants
 //!
-//! 1. A transaction that ended without its client fails every further statement until the client ends it too.
-//! 2. What certainly wasn't done and what may have been have different codes (`failure`).
-//! 3. Bytes of a client never panic, and take memory only within [`Options`].
-//! 4. A client that goes away ends its request and its transaction.
+//! 1. If the cluster aborts a transaction, all further statements fail until the client ends the
+//!    transaction too.
+//! 2. A rejected request and a request with an unknown outcome have different error codes (see
+//!    `failure`).
+//! 3. Client input never causes a panic, and memory use stays within the limits in [`Options`].
+//! 4. A disconnect cancels the client's request and rolls back its transaction.
 //!
-//! There is one database: every name opens it. The protocol knows no users; who may connect is decided by TLS.
+//! There is only one database, and any name opens it. The protocol has no authentication, so TLS
+//! client certificates are the only access control.
 #![forbid(unsafe_code)]
 
 mod conversation;
@@ -50,24 +55,26 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-/// Limits by name.
+/// TLS settings and limits of the dqlite server.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// TLS. Default none: everything travels in the clear.
+    /// TLS configuration. The default, `None`, serves unencrypted connections.
     pub tls: Option<Tls>,
-    /// Connections at once; the next one is told so and closed. Default 4096; more takes file descriptors.
+    /// Maximum number of concurrent connections. Further connections get an error and are closed.
+    /// Each connection uses a file descriptor. Default: 4096.
     pub connections_max: usize,
-    /// Bytes of a message. Default 64 MiB, what the clients themselves allow.
+    /// Maximum size of a message. Default: 64 MiB, the limit in dqlite's own clients.
     pub message_bytes_max: usize,
-    /// Bytes of the rows of one answer. Default 64 MiB.
+    /// Maximum size of the rows in one response. Default: 64 MiB.
     pub rows_bytes_max: usize,
-    /// Bytes of all messages and rows that are under way. Default 192 MiB.
+    /// Maximum total size of all messages and rows in flight. Default: 192 MiB.
     pub traffic_bytes_max: usize,
-    /// Statements that a connection may have prepared. Default 4096.
+    /// Maximum number of prepared statements per connection. Default: 4096.
     pub statements_max: usize,
-    /// Bytes of their texts together. Default 16 MiB.
+    /// Maximum total size of a connection's prepared statements. Default: 16 MiB.
     pub statements_bytes_max: usize,
-    /// How long a message may stand still, either way: 256 KiB of it, or its rest, go in this time. Default 30 s.
+    /// Time within which the next 256 KiB of a message, or its remainder, must be transferred in
+    /// either direction. Default: 30 s.
     pub stall_max: Duration,
 }
 
@@ -86,21 +93,21 @@ impl Default for Options {
     }
 }
 
-/// The protocol of one node.
+/// A node's handler for the dqlite protocol.
 pub struct Dqlite {
     sqlite: Hrana,
     admin: Arc<dyn Admin>,
     names: Names,
-    /// What WEIGHT has set; other programs choose leaders by it.
+    /// The value set by the WEIGHT request, which cluster management tools use to choose leaders.
     weight: AtomicU64,
-    /// Where members were last known to serve dqlite's clients.
+    /// The last known dqlite address of each member.
     known: members::Known,
     traffic: Arc<Room>,
     options: Options,
 }
 
 impl Dqlite {
-    /// Over a database.
+    /// Creates a handler for `database`.
     #[must_use]
     pub fn new(
         database: Arc<dyn Database>,

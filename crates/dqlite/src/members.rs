@@ -1,4 +1,4 @@
-//! Who belongs to the cluster, who leads it, and changes of both.
+//! Cluster requests: leader discovery, membership changes, leadership transfer and dumps.
 
 use crate::failure::{Failure, code};
 use crate::request::VOTER;
@@ -11,23 +11,26 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// How long a member may take to tell its address.
+/// Timeout for querying a member's dqlite address.
 const ASKED_MAX: Duration = Duration::from_secs(1);
 
-/// How long a change of members may take.
+/// Timeout for a membership change.
 const CHANGE_MAX: Duration = Duration::from_secs(30);
 
-/// A member that follows without a vote.
+/// dqlite's roles for members that don't vote.
 const STAND_BY: u64 = 1;
 const SPARE: u64 = 2;
 
-/// Addresses by member, for those that can't be asked now.
+/// The last known address of each member, used when the member is unreachable.
 #[derive(Debug, Default)]
 pub(crate) struct Known(Mutex<BTreeMap<NodeId, String>>);
 
 impl Known {
     fn told(&self, status: &Status, node: NodeId, address: Option<&String>) {
-        let mut known = self.0.lock().expect("nobody panics with it");
+        let mut known = self
+            .0
+            .lock()
+            .expect("no code panics while holding this lock");
         known.retain(|node, _| status.members.iter().any(|member| member.id == *node));
         match address {
             Some(address) => known.insert(node, address.clone()),
@@ -36,15 +39,18 @@ impl Known {
     }
 
     fn get(&self, node: NodeId) -> Option<String> {
-        let known = self.0.lock().expect("nobody panics with it");
+        let known = self
+            .0
+            .lock()
+            .expect("no code panics while holding this lock");
         known.get(&node).cloned()
     }
 }
 
-/// Where statements are served.
+/// The node that serves statements to dqlite clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Leader {
-    /// By this node.
+    /// This node serves statements.
     Here {
         id: u64,
         address: String,
@@ -53,7 +59,7 @@ pub(crate) enum Leader {
         id: u64,
         address: String,
     },
-    /// Nobody is known to lead, or it can't be asked.
+    /// No leader is known, or the leader is unreachable.
     Unknown,
 }
 
@@ -62,7 +68,7 @@ impl Dqlite {
         self.admin.role() == Role::Leader
     }
 
-    /// Where a member serves dqlite's clients: asked, else as it was last known.
+    /// Queries a member's dqlite address, falling back to the last known address.
     async fn address(&self, status: &Status, node: NodeId) -> Result<Option<String>, Failure> {
         match self.admin.dqlite_address(node, ASKED_MAX).await {
             Ok(address) => {
@@ -86,7 +92,7 @@ impl Dqlite {
                 }
                 Ok(None) => {}
                 Err(error) => {
-                    tracing::debug!(?error, "the leader can't be asked for its address");
+                    tracing::debug!(?error, "failed to query the leader's dqlite address");
                     return Leader::Unknown;
                 }
             }
@@ -98,7 +104,7 @@ impl Dqlite {
         }
     }
 
-    /// All members that dqlite's clients can reach.
+    /// Returns all members with a known dqlite address.
     pub(crate) async fn servers(&self) -> Vec<Server> {
         let status = &self.admin.status();
         let asked = status.members.iter().map(|member| async move {
@@ -114,14 +120,21 @@ impl Dqlite {
 
     fn member(&self, node: u64) -> Result<NodeId, Failure> {
         let known = |id: &NodeId| self.admin.status().members.iter().any(|one| one.id == *id);
-        let unknown = || Failure::new(code::ERROR, format!("no node {node} in the cluster"));
+        let unknown = || {
+            Failure::new(
+                code::ERROR,
+                format!("node {node} is not a member of the cluster"),
+            )
+        };
         NodeId::new(node).filter(known).ok_or_else(unknown)
     }
 
-    /// A spare member of dqlite's has no data; here it is a read replica as a stand-by is.
+    /// Assigns a role to a member. Both stand-by and spare map to a read replica, although a spare
+    /// node in dqlite holds no data.
     pub(crate) async fn assign(&self, node: u64, role: u64) -> Result<(), Failure> {
         if !(VOTER..=SPARE).contains(&role) {
-            let text = format!("there is no role {role}; 0 votes, 1 and 2 don't");
+            let text =
+                format!("invalid role {role}: expected 0 (voter), 1 (stand-by) or 2 (spare)");
             return Err(Failure::new(code::ERROR, text));
         }
         let node = self.member(node)?;
@@ -133,7 +146,7 @@ impl Dqlite {
         Ok(self.admin.remove(node, CHANGE_MAX).await?)
     }
 
-    /// To a member, or to whom the leader chooses (0).
+    /// Transfers leadership to `node`. If `node` is 0, the leader chooses its successor.
     pub(crate) async fn transfer(&self, node: u64) -> Result<(), Failure> {
         let node = match node {
             0 => None,
@@ -142,7 +155,7 @@ impl Dqlite {
         Ok(self.admin.step_down(node, CHANGE_MAX).await?)
     }
 
-    /// This node's state as a file, and its length.
+    /// Returns this node's database as a SQLite file, and the file's size.
     pub(crate) async fn dump(&self, name: &str) -> Result<(Backup, u64), Failure> {
         if name.len() > names::BYTES_MAX || !self.names.knows(name) {
             return Err(Failure::new(code::NO_DATABASE, "database does not exists"));
@@ -157,7 +170,7 @@ impl Dqlite {
         };
         let failed = |error: FileError| Failure::new(code::IO, error.to_string());
         let backup = self.admin.backup(options).await.map_err(failed)?;
-        let unknown = || Failure::new(code::IO, "the database's length isn't known");
+        let unknown = || Failure::new(code::IO, "failed to dump the database: its size is unknown");
         let bytes = backup.bytes.ok_or_else(unknown)?;
         Ok((backup, bytes))
     }

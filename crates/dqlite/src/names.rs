@@ -1,13 +1,13 @@
-//! The names under which clients have opened the database since this node started. A DUMP of another one is a slip of the pen, and is
-//! refused as dqlite does.
+//! Tracks the database names that clients have opened since this node started. A DUMP of any other
+//! name is probably a typo, and is rejected as it is in dqlite.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-/// Longer names are none.
+/// Maximum length of a database name.
 pub(crate) const BYTES_MAX: usize = 512;
 
-/// As many are remembered; with more, every name counts as known.
+/// Maximum number of names that are tracked. At the limit, every name counts as known.
 const NAMES_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
@@ -15,15 +15,22 @@ pub(crate) struct Names(Mutex<BTreeSet<String>>);
 
 impl Names {
     pub(crate) fn add(&self, name: &str) {
-        let mut names = self.0.lock().expect("nobody panics with it");
+        let mut names = self
+            .0
+            .lock()
+            .expect("no code panics while holding this lock");
         if names.len() < NAMES_MAX && !names.contains(name) {
             names.insert(name.to_owned());
         }
     }
 
-    /// As long as nobody has opened any, all are.
+    /// Returns whether a client has opened `name`. Until the first name is opened, every name
+    /// counts as known.
     pub(crate) fn knows(&self, name: &str) -> bool {
-        let names = self.0.lock().expect("nobody panics with it");
+        let names = self
+            .0
+            .lock()
+            .expect("no code panics while holding this lock");
         names.is_empty() || names.len() >= NAMES_MAX || names.contains(name)
     }
 }

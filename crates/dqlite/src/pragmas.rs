@@ -1,8 +1,8 @@
-//! Pragmas that dqlite refuses, and what a connection keeps of them by itself.
+//! Classifies the pragmas that dqlite rejects, and those that the connection handles itself.
 
 use sqlrep_sql::tokens;
 
-/// Those that may not even be asked for.
+/// Pragmas that can be neither read nor set.
 const NEVER: [&str; 4] = [
     "wal_checkpoint",
     "busy_timeout",
@@ -10,7 +10,7 @@ const NEVER: [&str; 4] = [
     "locking_mode",
 ];
 
-/// Those that may be asked for.
+/// Pragmas that can be read but not set.
 const NOT_SET: [&str; 4] = [
     "journal_mode",
     "page_size",
@@ -18,13 +18,14 @@ const NOT_SET: [&str; 4] = [
     "synchronous",
 ];
 
-/// What matters of a pragma here.
+/// The special handling that a statement needs as a pragma.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pragma {
     Refused,
-    /// `query_only`, with a value or as a question: a state of the connection.
+    /// `query_only`, which is connection state. Holds the new value, or `None` if the pragma is
+    /// read.
     QueryOnly(Option<bool>),
-    /// Any other, or none at all.
+    /// Any other pragma, or a statement that is not a pragma.
     Other,
 }
 
@@ -63,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_dqlite_refuses_is_refused() {
+    fn rejects_the_same_pragmas_as_dqlite() {
         for sql in [
             "PRAGMA journal_mode = WAL",
             "pragma main.synchronous(OFF)",

@@ -1,4 +1,4 @@
-//! The statements that a connection has prepared, by number.
+//! A connection's prepared statements, indexed by id.
 
 use crate::Options;
 use crate::failure::{Failure, code};
@@ -6,20 +6,21 @@ use std::sync::Arc;
 
 #[derive(Debug, Default)]
 pub(crate) struct Prepared {
-    /// A number that is free is used again, the lowest one first.
+    /// SQL by statement id. The lowest free id is reused first.
     texts: Vec<Option<Arc<str>>>,
     bytes: usize,
 }
 
 impl Prepared {
-    /// Keeps a statement and answers its number.
+    /// Stores a statement and returns its id.
     pub(crate) fn keep(&mut self, sql: &str, options: &Options) -> Result<u32, Failure> {
         let free = self.texts.iter().position(Option::is_none);
         let place = free.unwrap_or(self.texts.len());
         let (most, bytes_max) = (options.statements_max, options.statements_bytes_max);
         if place >= most || self.bytes + sql.len() > bytes_max {
             let text = format!(
-                "a connection may have {most} prepared statements of {bytes_max} bytes together; finalize some"
+                "prepared statement limit reached ({most} statements or {bytes_max} bytes per \
+                 connection); finalize unused statements"
             );
             return Err(Failure::new(code::NO_MEMORY, text));
         }
@@ -28,7 +29,7 @@ impl Prepared {
         }
         self.texts[place] = Some(sql.into());
         self.bytes += sql.len();
-        Ok(u32::try_from(place).expect("there are fewer"))
+        Ok(u32::try_from(place).expect("the statement limit fits in 32 bits"))
     }
 
     pub(crate) fn get(&self, number: u32) -> Result<Arc<str>, Failure> {
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_used_again_and_bounded() {
+    fn ids_are_reused_and_limits_are_enforced() {
         let options = Options {
             statements_max: 2,
             statements_bytes_max: 4,

@@ -1,9 +1,9 @@
-//! What a client asks for.
+//! Request types and their decoding.
 
 use crate::wire::{Counted, Fields, Head, Malformed};
 use sqlrep_sql::Value;
 
-/// One request.
+/// A decoded request.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Request {
     Leader,
@@ -14,17 +14,17 @@ pub(crate) enum Request {
     Prepare {
         database: u64,
         sql: String,
-        /// Whether there may be more statements behind the first.
+        /// Whether the SQL may contain more statements after the first.
         takes_tail: bool,
     },
-    /// EXEC and QUERY.
+    /// EXEC or QUERY, which run a prepared statement.
     Run {
         database: u64,
         statement: u32,
         values: Vec<Value>,
         wants: Wants,
     },
-    /// `EXEC_SQL` and `QUERY_SQL`.
+    /// `EXEC_SQL` or `QUERY_SQL`, which run SQL text.
     RunSql {
         database: u64,
         sql: String,
@@ -57,29 +57,30 @@ pub(crate) enum Request {
     Weight(u64),
 }
 
-/// What a statement is to answer with.
+/// The kind of result that the client expects from a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wants {
     Counts,
     Rows,
 }
 
-/// Why a request isn't one. The connection goes on.
+/// An error from decoding a request. The connection remains usable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unreadable {
-    /// Also what turns the connection into one between dqlite's own nodes.
+    /// The request type is unknown or unsupported. This includes CONNECT, which dqlite nodes use to
+    /// talk to each other.
     #[error("unrecognized request type")]
     Kind,
     #[error("unrecognized schema version")]
     Schema {
-        /// Whether the request is about statements: they have a code of their own for it.
+        /// Whether the request concerns a statement. dqlite uses a different error code for those.
         of_statement: bool,
     },
     #[error(transparent)]
     Malformed(#[from] Malformed),
 }
 
-/// Number of the request that stops an answer.
+/// Type code of the request that interrupts a response.
 pub(crate) const INTERRUPT: u8 = 10;
 
 const PREPARE: u8 = 4;
@@ -88,11 +89,11 @@ const QUERY: u8 = 6;
 const EXEC_SQL: u8 = 8;
 const QUERY_SQL: u8 = 9;
 
-/// The role of a member that votes.
+/// dqlite's role for a voting member.
 pub(crate) const VOTER: u64 = 0;
 
 impl Request {
-    /// Reads the body behind a head.
+    /// Decodes a request from its header and body.
     pub(crate) fn read(head: Head, body: &[u8]) -> Result<Self, Unreadable> {
         let of_statement = matches!(head.kind, PREPARE | EXEC | QUERY | EXEC_SQL | QUERY_SQL);
         let newest = u8::from(of_statement);
@@ -148,7 +149,7 @@ impl Request {
             12 => Self::Add,
             13 => Self::Assign {
                 node: fields.word("node")?,
-                // It once was the request for a vote, and had no role.
+                // ASSIGN replaced the older PROMOTE request, which has no role field.
                 role: match fields.is_empty() {
                     true => VOTER,
                     false => fields.word("role")?,
@@ -171,7 +172,7 @@ impl Request {
         })
     }
 
-    /// Whether only the leader answers it.
+    /// Returns whether only the leader can serve the request.
     pub(crate) const fn needs_leader(&self) -> bool {
         matches!(
             self,
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_of_clients_are_understood() {
+    fn decodes_requests_from_real_clients() {
         let open = b"test\0\0\0\0\0\0\0\0\0\0\0\0volatile\0\0\0\0\0\0\0\0";
         let name = "test".to_owned();
         assert_eq!(read(3, 0, open), Ok(Request::Open { name }));
@@ -228,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_knows_is_refused_by_kind() {
+    fn unknown_types_and_schemas_are_rejected() {
         for kind in [2, 11, 20, 255] {
             assert_eq!(read(kind, 0, &[0; 8]), Err(Unreadable::Kind), "{kind}");
         }
@@ -242,7 +243,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(7), ..ProptestConfig::default() })]
 
         #[test]
-        fn any_message_is_read_without_a_panic(kind in 0..22_u8, schema in 0..3_u8, body in proptest::collection::vec(any::<u8>(), 0..64)) {
+        fn arbitrary_message_does_not_panic(kind in 0..22_u8, schema in 0..3_u8, body in proptest::collection::vec(any::<u8>(), 0..64)) {
             let _read = read(kind, schema, &body);
         }
     }

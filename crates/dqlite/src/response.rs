@@ -1,16 +1,16 @@
-//! What a client gets.
+//! Encoding of response messages.
 
 use crate::wire::{Writer, code};
 use sqlrep_hrana::Column;
 use sqlrep_sql::Value;
 
-/// A part of a result is sent once it has so many bytes.
+/// Size at which a message of rows is completed and the next one is started.
 const PART_BYTES: usize = 64 << 10;
 
 const DONE: u64 = u64::MAX;
 const MORE: u64 = 0xeeee_eeee_eeee_eeee;
 
-/// An error, with SQLite's extended code or one of dqlite's own.
+/// Encodes an error with a SQLite extended result code or a dqlite error code.
 pub(crate) fn failure(code: u64, message: &str) -> Vec<u8> {
     let mut writer = Writer::new(0, 0);
     writer.word(code);
@@ -18,7 +18,8 @@ pub(crate) fn failure(code: u64, message: &str) -> Vec<u8> {
     writer.end()
 }
 
-/// Who leads; none: nobody is known to. Before 1.0 it had no id.
+/// Encodes the leader's id and address, or empty values if no leader is known. The protocol before
+/// dqlite 1.0 has no id field.
 pub(crate) fn server(leader: Option<(u64, &str)>, has_id: bool) -> Vec<u8> {
     let (id, address) = leader.unwrap_or_default();
     let mut writer = Writer::new(1, 0);
@@ -29,12 +30,13 @@ pub(crate) fn server(leader: Option<(u64, &str)>, has_id: bool) -> Vec<u8> {
     writer.end()
 }
 
-/// To a client that says who it is, with the longest time between two heartbeats, which nobody sends any more.
+/// Encodes the response to a client registration. It contains the heartbeat timeout, although
+/// current clients send no heartbeats.
 pub(crate) fn welcome() -> Vec<u8> {
     words(2, 0, &[15_000])
 }
 
-/// A member as clients see it.
+/// A cluster member as it is reported to clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Server {
     pub(crate) id: u64,
@@ -55,12 +57,13 @@ pub(crate) fn servers(servers: &[Server], roles: bool) -> Vec<u8> {
     writer.end()
 }
 
-/// The database is open; it is always number 0.
+/// Encodes the response to OPEN. The database id is always 0.
 pub(crate) fn opened() -> Vec<u8> {
     words(4, 0, &[0])
 }
 
-/// A prepared statement; `tail`: where the next one begins, for a client that asked.
+/// Encodes the response to PREPARE. `tail` is the offset of the next statement, if the client asked
+/// for it.
 pub(crate) fn prepared(id: u32, parameters: u64, tail: Option<u64>) -> Vec<u8> {
     let mut writer = Writer::new(5, tail.is_some().into());
     writer.pair(0, id);
@@ -71,7 +74,7 @@ pub(crate) fn prepared(id: u32, parameters: u64, tail: Option<u64>) -> Vec<u8> {
     writer.end()
 }
 
-/// Counts of the last statement that had any.
+/// The last inserted rowid and the row count of the most recent statement that changed rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) rowid: i64,
@@ -86,7 +89,7 @@ pub(crate) fn done() -> Vec<u8> {
     words(8, 0, &[0])
 }
 
-/// The failure domain and weight of a node.
+/// Encodes a node's failure domain and weight.
 pub(crate) fn described(weight: u64) -> Vec<u8> {
     words(10, 0, &[0, weight])
 }
@@ -97,15 +100,16 @@ fn words(kind: u8, schema: u8, words: &[u64]) -> Vec<u8> {
     writer.end()
 }
 
-/// What a DUMP answers with, around the database itself.
+/// The parts of a DUMP response that precede and follow the database file.
 pub(crate) struct Dump {
-    /// The number of files, the first one's name and its length.
+    /// The message header, the number of files, and the name and size of the database file.
     pub(crate) before: Vec<u8>,
-    /// A second file that holds nothing: all of the log is in the database.
+    /// The second file: an empty WAL, because the database file contains all changes.
     pub(crate) after: Vec<u8>,
 }
 
-/// None: there is no message that large.
+/// Encodes the framing for a database file of `bytes` bytes. Returns `None` if the file is too
+/// large for one message.
 pub(crate) fn dump(name: &str, bytes: u64) -> Option<Dump> {
     let mut first = Writer::new(9, 0);
     first.word(2);
@@ -127,7 +131,7 @@ pub(crate) fn dump(name: &str, bytes: u64) -> Option<Dump> {
     Some(Dump { before, after })
 }
 
-/// Rows on their way out, in parts that each name the columns anew.
+/// An iterator that encodes rows as a series of messages. Each message repeats the column names.
 pub(crate) struct Parts {
     columns: Vec<Column>,
     rows: std::iter::Peekable<std::vec::IntoIter<Vec<Value>>>,
@@ -189,7 +193,8 @@ fn write_row(writer: &mut Writer, columns: &[Column], row: &[Value]) {
     }
 }
 
-/// Times and truth values are told by what their column is declared as, where what is stored can be one.
+/// Returns a value's wire type. The column's declared type marks times and booleans, if the stored
+/// value is compatible with that type.
 fn kind(value: &Value, declared: Option<&str>) -> u8 {
     let is_time = matches!(declared, Some("DATETIME" | "DATE" | "TIMESTAMP"));
     match value {
@@ -215,9 +220,9 @@ mod tests {
         }
     }
 
-    /// Bytes that the original sends.
+    /// The expected bytes are those that dqlite sends.
     #[test]
-    fn answers_have_the_bytes_of_the_original() {
+    fn responses_match_dqlite_byte_for_byte() {
         assert_eq!(welcome(), b"\x01\0\0\0\x02\0\0\0\x98\x3a\0\0\0\0\0\0");
         let counts = Counts { rowid: 1, rows: 1 };
         assert_eq!(
@@ -234,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_result_comes_in_parts_that_each_have_a_row() {
+    fn long_result_is_split_into_nonempty_messages() {
         let row = || vec![Value::Text("x".repeat(PART_BYTES / 2))];
         let parts = Parts::new(vec![column("x", None)], (0..5).map(|_| row()).collect());
         let ends: Vec<u8> = parts.map(|part| part[part.len() - 1]).collect();
@@ -243,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_column_s_declared_type_tells_times_and_truths() {
+    fn declared_type_selects_time_and_boolean_types() {
         for (value, declared, expected) in [
             (Value::Integer(1), "DATETIME", code::UNIXTIME),
             (Value::Text(String::new()), "DATE", code::ISO8601),
@@ -262,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn types_stand_in_half_bytes_the_first_one_lowest() {
+    fn types_are_packed_into_nibbles_lowest_first() {
         let mut writer = Writer::new(7, 0);
         let columns: Vec<_> = (0..17).map(|_| column("x", None)).collect();
         let mut row = vec![Value::Null; 17];
@@ -279,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dump_has_the_database_and_an_empty_log() {
+    fn dump_contains_the_database_and_an_empty_wal() {
         let dump = dump("app", 4096).unwrap();
         let words = u32::from_le_bytes(dump.before[..4].try_into().unwrap());
         let body = dump.before.len() - 8 + 4096 + dump.after.len();

@@ -1,6 +1,6 @@
-//! The listening socket: connections, their limits, and the way out.
+//! The dqlite server: socket options and TLS for each accepted connection.
 //!
-//! One task accepts; each connection is a task of its own. Invariant: after [`Server::stop`] returns, no request of this server runs.
+//! Invariant: after [`Server::stop`] returns, no request is running.
 
 use crate::failure::code;
 use crate::{Dqlite, response};
@@ -15,20 +15,21 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-/// Clients keep connections for as long as they like. Those of clients that have vanished are found so.
+/// TCP keepalive interval. Connections have no idle timeout, so keepalive is what detects dead
+/// clients.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 
-/// A running server. Dropping it cuts all connections.
+/// A running dqlite server. Dropping it closes all connections immediately.
 pub struct Server {
     listener: Listener,
 }
 
 impl Server {
-    /// Serves on a bound socket, from inside a tokio runtime.
+    /// Starts serving on a bound socket.
     ///
     /// # Panics
     ///
-    /// Outside a runtime.
+    /// Panics if called outside a tokio runtime.
     #[must_use]
     pub fn start(listener: TcpListener, served: Dqlite) -> Self {
         Self {
@@ -36,13 +37,14 @@ impl Server {
         }
     }
 
-    /// Where it listens.
+    /// Returns the address that the server listens on.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.listener.local_addr()
     }
 
-    /// Stops accepting, lets requests end for so long, then cuts what is left. Open transactions are taken back.
+    /// Stops accepting connections, waits up to `drain_max` for requests in flight, and then aborts
+    /// the rest. Open transactions are rolled back.
     pub async fn stop(self, drain_max: Duration) {
         self.listener.stop(drain_max).await;
     }
@@ -84,11 +86,11 @@ async fn serve(stream: TcpStream, served: Arc<Dqlite>, mut draining: ShutdownSig
         .set_nodelay(true)
         .and_then(|()| SockRef::from(&stream).set_tcp_keepalive(&keepalive));
     if let Err(error) = tuned {
-        tracing::debug!(%error, "a client's socket can't be tuned");
+        tracing::debug!(%error, "failed to set socket options on a dqlite connection");
     }
     let ended = talk(stream, &served, draining.wait()).await;
     if let Err(error) = ended {
-        tracing::debug!(%error, "a connection ended");
+        tracing::debug!(%error, "dqlite connection closed");
     }
 }
 
@@ -110,7 +112,7 @@ async fn talk(
     if tls.plain_too {
         return served.converse(stream, stopping).await;
     }
-    let text = "this port speaks TLS; give the client a dial function that does";
+    let text = "this port requires TLS; configure the client with a TLS dial function";
     stream.try_write(&response::failure(code::AUTH, text))?;
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! One client's connection, from request to answer: a connection of SQLite's and what dqlite keeps beside it.
+//! Handles the requests of one connection, using an emulated SQLite connection and the additional
+//! state that dqlite keeps per client.
 
 use crate::failure::{Failure, code};
 use crate::members::Leader;
@@ -13,31 +14,32 @@ use sqlrep_service::Backup;
 use sqlrep_sql::{Value, tokens};
 use std::sync::atomic::Ordering;
 
-/// What goes to the client.
+/// A response to send to the client.
 pub(crate) enum Answer {
     Whole(Vec<u8>),
-    /// One message after the other; their rows count until all are sent.
+    /// Rows, sent as a series of messages. Their memory stays reserved until all are sent.
     Rows(Parts, Share),
     Dump(response::Dump, Backup),
 }
 
-/// Its database is number 0, once it is open.
+/// Id of the connection's only database.
 const DATABASE: u64 = 0;
 
 pub(crate) struct Talk<'a> {
     served: &'a Dqlite,
     sqlite: Connection<'a>,
     is_open: bool,
-    /// Whether this node serves though another one leads, which has no port for it.
+    /// Whether this node acts as the leader, because the real leader has no dqlite port.
     stands_in: bool,
     prepared: Prepared,
     counts: Counts,
-    /// Why the last COMMIT has failed for good. Clients send it again where the code is one of `SQLITE_BUSY`'s, and take "no transaction is
-    /// active" for success.
+    /// The error of the last COMMIT, if it ended the transaction. Clients retry a COMMIT after
+    /// `SQLITE_BUSY` and treat "no transaction is active" as success, so a retry must get the same
+    /// error.
     uncommitted: Option<Failure>,
-    /// What `PRAGMA query_only` has set.
+    /// The value of `PRAGMA query_only`.
     query_only: bool,
-    /// Whether the client knows ids of nodes: it is of 1.0 or later.
+    /// Whether the client's protocol version has node ids, as dqlite 1.0 and later do.
     knows_ids: bool,
 }
 
@@ -66,7 +68,9 @@ impl<'a> Talk<'a> {
         })
     }
 
-    /// Whether statements are served here. If not, what the client had open ends: it would never know what became of it.
+    /// Returns whether this node serves statements. If it doesn't, the client's transaction is
+    /// rolled back and its database is closed, because the client could never learn the
+    /// transaction's outcome.
     async fn serves(&mut self, request: &Request) -> bool {
         if self.served.leads() {
             return true;
@@ -125,10 +129,12 @@ impl<'a> Talk<'a> {
                 self.prepared.drop(statement)?;
                 response::done()
             }
-            // Nothing runs: whoever runs something looks for it himself.
+            // No query is running. While rows are being sent, the connection loop handles
+            // interrupts itself.
             Request::Interrupt => response::done(),
             Request::Add => {
-                let text = "a node adds itself: start it with --join and the address of a member";
+                let text = "adding a node through the dqlite protocol is not supported: start the new \
+                     node with --join and the address of a member";
                 return Err(Failure::new(code::ERROR, text));
             }
             Request::Assign { node, role } => {
@@ -145,7 +151,12 @@ impl<'a> Talk<'a> {
             }
             Request::Dump { name } => {
                 let (backup, bytes) = served.dump(&name).await?;
-                let large = || Failure::new(code::TOO_BIG, "no message has room for the database");
+                let large = || {
+                    Failure::new(
+                        code::TOO_BIG,
+                        "the database is too large for a dqlite dump message",
+                    )
+                };
                 let around = response::dump(&name, bytes).ok_or_else(large)?;
                 return Ok(Answer::Dump(around, backup));
             }
@@ -165,7 +176,10 @@ impl<'a> Talk<'a> {
             return Err(Failure::new(code::BUSY, text));
         }
         if name.len() > names::BYTES_MAX {
-            let text = format!("a database's name has up to {} bytes", names::BYTES_MAX);
+            let text = format!(
+                "the database name is longer than {} bytes",
+                names::BYTES_MAX
+            );
             return Err(Failure::new(code::ERROR, text));
         }
         self.served.names.add(name);
@@ -206,7 +220,8 @@ impl<'a> Talk<'a> {
             let ran = self.statement(only, values).await?;
             return self.rows(ran);
         }
-        // A look in advance costs little, and nothing is half done for want of a place for a value.
+        // Check the number of values first, so that a mismatch doesn't leave the statements half
+        // executed.
         if !values.is_empty() {
             check_count(statements(sql).map(parameters).sum(), &values)?;
         }
@@ -261,7 +276,7 @@ impl<'a> Talk<'a> {
     }
 }
 
-/// The first statement of a text, which has to be the only one unless the client takes the tail.
+/// Returns the first statement of `sql`, which must be the only one unless `takes_tail` is set.
 fn first(sql: &str, takes_tail: bool) -> Result<&str, Failure> {
     let mut all = statements(sql);
     let first = all
@@ -280,7 +295,7 @@ fn commits(sql: &str) -> bool {
         .any(|word| word.eq_ignore_ascii_case(first))
 }
 
-/// What a pragma answers with that asks for a switch.
+/// Returns the result of reading a boolean pragma.
 fn answered(pragma: &str, on: bool) -> Ran {
     Ran {
         columns: vec![Column {

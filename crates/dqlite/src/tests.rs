@@ -1,4 +1,4 @@
-//! Whole conversations over a mock of the cluster.
+//! Tests of whole client connections against a mock cluster.
 
 mod client;
 mod statements;

@@ -1,13 +1,15 @@
-//! Words, texts and values, as they stand in a message: all numbers little endian, each field on a border of 8 bytes.
+//! Encoding and decoding of message fields. Numbers are little-endian, and fields are aligned to 8
+//! bytes.
 //!
-//! Invariant: whatever the bytes are, reading them never panics and takes no more memory than they have, by a constant factor.
+//! Invariant: decoding arbitrary bytes never panics, and allocates memory at most proportional to
+//! the size of the input.
 
 use sqlrep_sql::Value;
 
-/// Everything is padded to so many bytes.
+/// Size of a word. Every field is padded to a multiple of this size.
 pub(crate) const WORD_BYTES: usize = 8;
 
-/// The codes of types (<https://canonical.com/dqlite/docs/reference/wire-protocol>).
+/// Value type codes (<https://canonical.com/dqlite/docs/reference/wire-protocol>).
 pub(crate) mod code {
     pub(crate) const INTEGER: u8 = 1;
     pub(crate) const FLOAT: u8 = 2;
@@ -19,18 +21,18 @@ pub(crate) mod code {
     pub(crate) const BOOLEAN: u8 = 11;
 }
 
-/// Why a message can't be read.
+/// An error from decoding a message body.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
-    #[error("the message ends within its {0}")]
+    #[error("the message is truncated in its {0} field")]
     Cut(&'static str),
-    #[error("the {0} isn't UTF-8")]
+    #[error("the {0} is not valid UTF-8")]
     Text(&'static str),
-    #[error("a parameter has the type {0}; known are 1 to 5, 10 and 11")]
+    #[error("invalid parameter type {0}: expected 1 to 5, 10 or 11")]
     Type(u8),
 }
 
-/// Takes a message's fields, one after the other.
+/// Reads the fields of a message in order.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fields<'m> {
     left: &'m [u8],
@@ -45,7 +47,7 @@ impl<'m> Fields<'m> {
         self.left.is_empty()
     }
 
-    /// The next bytes, and the padding behind them.
+    /// Consumes `bytes` bytes and the padding after them.
     fn padded(&mut self, bytes: usize, what: &'static str) -> Result<&'m [u8], Malformed> {
         let whole = bytes.checked_next_multiple_of(WORD_BYTES);
         let taken = whole.and_then(|whole| self.left.split_at_checked(whole));
@@ -60,10 +62,13 @@ impl<'m> Fields<'m> {
         Ok(u64::from_le_bytes(*word))
     }
 
-    /// Two numbers in one word.
+    /// Reads a word that holds two 32-bit numbers.
     pub(crate) fn pair(&mut self, what: &'static str) -> Result<(u32, u32), Malformed> {
         let word = self.word(what)?;
-        #[expect(clippy::cast_possible_truncation, reason = "the halves of a word")]
+        #[expect(
+            clippy::cast_possible_truncation,
+            reason = "splits a word into its halves"
+        )]
         Ok((word as u32, (word >> 32) as u32))
     }
 
@@ -79,7 +84,8 @@ impl<'m> Fields<'m> {
         self.padded(bytes.map_err(|_| Malformed::Cut(what))?, what)
     }
 
-    /// The parameters of a statement, which end the message. None may have no word at all, or one of zeros.
+    /// Reads a statement's parameters, which are the last field of the message. An empty list is
+    /// either absent or a word of zeros.
     pub(crate) fn parameters(mut self, counted_by: Counted) -> Result<Vec<Value>, Malformed> {
         const WHAT: &str = "parameters";
         if self.is_empty() {
@@ -91,7 +97,7 @@ impl<'m> Fields<'m> {
         let count = usize::try_from(u32::from_le_bytes(digits)).unwrap_or(usize::MAX);
         let header = self.padded(width.saturating_add(count), WHAT)?;
         let types = &header[width..];
-        // Each value has a word at least: so the count can't ask for more than the message has.
+        // Each value takes at least one word, so the message size bounds the allocation.
         if count > self.left.len() / WORD_BYTES {
             return Err(Malformed::Cut(WHAT));
         }
@@ -115,10 +121,10 @@ impl<'m> Fields<'m> {
     }
 }
 
-/// How wide the number of parameters is.
+/// The width of the parameter count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Counted {
-    /// Up to 255 of them.
+    /// One byte, for up to 255 parameters.
     Byte,
     Word,
 }
@@ -132,13 +138,13 @@ impl Counted {
     }
 }
 
-/// Bytes of a message's head.
+/// Size of a message header.
 pub(crate) const HEAD_BYTES: usize = 8;
 
-/// What a message begins with.
+/// A message header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
-    /// Of what follows.
+    /// Size of the message body.
     pub(crate) body_bytes: u64,
     pub(crate) kind: u8,
     pub(crate) schema: u8,
@@ -154,7 +160,7 @@ impl Head {
         }
     }
 
-    /// None: the protocol has no message that large.
+    /// Encodes the header. Returns `None` if the body is too large for the protocol.
     pub(crate) fn written(self) -> Option<[u8; HEAD_BYTES]> {
         let words = u32::try_from(self.body_bytes / WORD_BYTES as u64).ok()?;
         let [a, b, c, d] = words.to_le_bytes();
@@ -162,7 +168,7 @@ impl Head {
     }
 }
 
-/// A message in the making.
+/// Builds a message.
 #[derive(Debug)]
 pub(crate) struct Writer {
     kind: u8,
@@ -201,7 +207,8 @@ impl Writer {
         self.raw(&second.to_le_bytes());
     }
 
-    /// A text ends with its first NUL: the protocol has no place for what stands behind it.
+    /// Writes a NUL-terminated string. The protocol can't represent an embedded NUL, so the string
+    /// is truncated there.
     pub(crate) fn text(&mut self, text: &str) {
         let text = text.split('\0').next().unwrap_or_default();
         self.raw(text.as_bytes());
@@ -215,7 +222,7 @@ impl Writer {
         self.pad();
     }
 
-    /// The message.
+    /// Fills in the header and returns the complete message.
     pub(crate) fn end(mut self) -> Vec<u8> {
         let head = Head {
             body_bytes: (self.bytes.len() - HEAD_BYTES) as u64,
@@ -224,7 +231,7 @@ impl Writer {
         };
         let head = head
             .written()
-            .expect("what is held in memory has less than 32 GiB");
+            .expect("a message in memory is smaller than 32 GiB");
         self.bytes[..HEAD_BYTES].copy_from_slice(&head);
         self.bytes
     }
@@ -243,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_fill_whole_words() {
+    fn strings_are_padded_to_whole_words() {
         for (text, bytes) in [("", 8), ("1234567", 8), ("12345678", 16)] {
             let mut writer = Writer::new(0, 0);
             writer.text(text);
@@ -254,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_of_both_counts_are_read() {
+    fn parameters_are_decoded_with_both_count_widths() {
         let mut short = vec![6, 1, 2, 3, 4, 5, 11, 0];
         let mut long = vec![6, 0, 0, 0, 1, 2, 3, 4, 5, 11, 0, 0, 0, 0, 0, 0];
         for bytes in [&mut short, &mut long] {
@@ -285,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_message_says_where() {
+    fn truncated_message_error_names_the_field() {
         let cut = Err(Malformed::Cut("parameters"));
         assert_eq!(
             Fields::new(&[3, 1, 1, 1, 0, 0, 0, 0, 1]).parameters(Counted::Byte),
@@ -313,7 +320,7 @@ mod tests {
         #![proptest_config(config())]
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+        fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
             for counted in [Counted::Byte, Counted::Word] {
                 if let Ok(values) = Fields::new(&bytes).parameters(counted) {
                     prop_assert!(values.len() <= bytes.len());
@@ -324,7 +331,7 @@ mod tests {
         }
 
         #[test]
-        fn a_head_comes_back(words in any::<u32>(), kind in any::<u8>(), schema in any::<u8>()) {
+        fn header_round_trips(words in any::<u32>(), kind in any::<u8>(), schema in any::<u8>()) {
             let head = Head { body_bytes: u64::from(words) * 8, kind, schema };
             prop_assert_eq!(head.written().map(Head::read), Some(head));
         }

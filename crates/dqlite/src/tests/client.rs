@@ -1,4 +1,4 @@
-//! A client that speaks bytes.
+//! A minimal dqlite client for tests.
 
 use crate::wire::{HEAD_BYTES, Head, Writer};
 use crate::{Dqlite, Options};
@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 pub(super) struct Client(pub(super) DuplexStream);
 
-/// A number and a text of an answer, as most of them have.
+/// The type, first word and text of a response, which is enough to check most responses.
 pub(super) type Told = (u8, u64, String);
 
 /// Returns a mock leader whose only peer is a read replica. Both nodes have a dqlite port.
@@ -35,12 +35,12 @@ pub(super) fn served(mock: &Arc<Mock>, options: Options) -> Arc<Dqlite> {
 }
 
 impl Client {
-    /// Connected, with nothing open.
+    /// Connects without opening a database.
     pub(super) async fn new(served: &Arc<Dqlite>) -> Self {
         Self::saying(served, 1_u64.to_le_bytes()).await
     }
 
-    /// Begins with these bytes.
+    /// Connects and sends `first` as the protocol version.
     pub(super) async fn saying(served: &Arc<Dqlite>, first: [u8; 8]) -> Self {
         let (mut near, far) = duplex(16 << 10);
         let served = served.clone();
@@ -49,7 +49,7 @@ impl Client {
         Self(near)
     }
 
-    /// Connected to a mock, with a database open.
+    /// Connects to a mock and opens a database.
     pub(super) async fn open(mock: &Arc<Mock>) -> Self {
         let mut client = Self::new(&served(mock, Options::default())).await;
         let opened = client
@@ -63,7 +63,7 @@ impl Client {
         self.0.write_all(message).await.unwrap();
     }
 
-    /// The kind of a message, and its body.
+    /// Reads a message and returns its type byte followed by its body.
     pub(super) async fn receive(&mut self) -> Vec<u8> {
         let mut head = [0; HEAD_BYTES];
         self.0.read_exact(&mut head).await.unwrap();
@@ -80,7 +80,7 @@ impl Client {
         self.receive().await
     }
 
-    /// Its answer as numbers: a result's rowid and count, or the code of a failure and its text.
+    /// Executes `sql`. The summary holds the last inserted rowid, or the error code and message.
     pub(super) async fn exec(&mut self, sql: &str) -> Told {
         let answer = self.ask(8, |body| {
             body.word(0);

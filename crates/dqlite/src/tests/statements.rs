@@ -1,4 +1,4 @@
-//! Statements outside of transactions, and what the protocol has around them.
+//! Autocommit statements, protocol errors and leader discovery.
 
 use super::client::{Client, mock_leader, mock_with_addresses, served, told, word};
 use crate::Options;
@@ -9,7 +9,7 @@ fn failure(code: u64, text: &str) -> (u8, u64, String) {
 }
 
 #[tokio::test]
-async fn statements_answer_with_counts_or_rows() {
+async fn statements_return_counts_or_rows() {
     let mut client = Client::open(&mock_leader()).await;
     let made = client
         .exec("CREATE TABLE t (a INTEGER PRIMARY KEY, b BOOLEAN)")
@@ -18,7 +18,8 @@ async fn statements_answer_with_counts_or_rows() {
     let several = "INSERT INTO t VALUES (7, 1); INSERT INTO t VALUES (8, NULL); -- no more";
     assert_eq!(client.exec(several).await.1, 8);
     let rows = client.query("SELECT b, a FROM t ORDER BY a").await;
-    // Two columns, their names, then each row: a word of types and one for each value.
+    // The response has the column count, the two names, and for each row a word of types and one
+    // word per value.
     let words: Vec<u64> = (0..10).map(|at| word(&rows, at)).collect();
     assert_eq!(words[0], 2);
     assert_eq!(words[3..], [0x1b, 1, 7, 0x15, 0, 8, u64::MAX]);
@@ -31,7 +32,7 @@ async fn statements_answer_with_counts_or_rows() {
 }
 
 #[tokio::test]
-async fn errors_have_the_codes_and_texts_that_clients_know() {
+async fn errors_use_dqlite_codes_and_messages() {
     let mut client = Client::open(&mock_leader()).await;
     client.exec("CREATE TABLE t (a UNIQUE)").await;
     client.exec("INSERT INTO t VALUES (1)").await;
@@ -64,7 +65,10 @@ async fn errors_have_the_codes_and_texts_that_clients_know() {
     let heartbeat = client.ask(2, |body| body.word(0)).await;
     assert_eq!(told(&heartbeat), failure(1005, "unrecognized request type"));
     let cut = client.ask(8, |body| body.word(0)).await;
-    assert_eq!(told(&cut), failure(1005, "the message ends within its SQL"));
+    assert_eq!(
+        told(&cut),
+        failure(1005, "the message is truncated in its SQL field")
+    );
 }
 
 #[tokio::test]
@@ -105,7 +109,7 @@ async fn a_prepared_statement_runs_with_values_and_is_finalized() {
 }
 
 #[tokio::test]
-async fn a_client_that_has_enough_gets_no_further_parts() {
+async fn interrupt_stops_a_long_result() {
     let mut client = Client::open(&mock_leader()).await;
     let many = "WITH RECURSIVE n(a) AS (SELECT 1 UNION ALL SELECT a + 1 FROM n LIMIT 100000) SELECT a FROM n";
     let first = client.query(many).await;
@@ -117,13 +121,13 @@ async fn a_client_that_has_enough_gets_no_further_parts() {
         answer = client.receive().await;
     }
     assert_eq!(answer[0], 8);
-    assert!(parts < 5, "{parts} parts came all the same");
+    assert!(parts < 5, "received {parts} messages despite the interrupt");
     assert_eq!(client.ask(10, |body| body.word(0)).await[0], 8);
     assert_eq!(client.query("SELECT 1").await[0], 7);
 }
 
 #[tokio::test]
-async fn a_message_beyond_the_limit_is_refused_before_it_comes() {
+async fn oversized_message_is_rejected_before_its_body_arrives() {
     let options = Options {
         message_bytes_max: 1 << 10,
         ..Options::default()
@@ -137,11 +141,11 @@ async fn a_message_beyond_the_limit_is_refused_before_it_comes() {
 }
 
 #[tokio::test]
-async fn another_protocol_is_told_so() {
+async fn unknown_protocol_is_rejected_with_a_message() {
     let served = served(&mock_leader(), Options::default());
     let told = told(&Client::saying(&served, *b"GET / HT").await.receive().await);
     assert_eq!(told.1, 1005);
-    assert!(told.2.contains("isn't dqlite's protocol"), "{told:?}");
+    assert!(told.2.contains("unsupported protocol version"), "{told:?}");
 }
 
 #[tokio::test]
@@ -176,7 +180,7 @@ async fn a_follower_names_the_leader_and_serves_no_statement() {
 }
 
 #[tokio::test]
-async fn a_follower_stands_in_for_a_leader_without_such_a_port() {
+async fn follower_serves_clients_if_the_leader_has_no_dqlite_port() {
     let mock = mock_with_addresses(&[(1, "a:1")]);
     mock.set_leader(Some(2));
     let mut client = Client::open(&mock).await;

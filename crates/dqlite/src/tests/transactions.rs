@@ -1,4 +1,4 @@
-//! BEGIN, what stands behind it, and how it ends.
+//! Interactive transactions: commit, rollback, timeouts, conflicts and failover.
 
 use super::client::{Client, mock_leader, word};
 use sqlrep_core::WriteError;
@@ -22,7 +22,7 @@ async fn a_transaction_is_all_or_nothing() {
 }
 
 #[tokio::test]
-async fn one_that_timed_out_fails_all_until_its_client_ends_it() {
+async fn statements_fail_after_a_timeout_until_the_client_rolls_back() {
     let mock = mock_leader();
     let mut client = Client::open(&mock).await;
     client.exec("CREATE TABLE t (a)").await;
@@ -38,7 +38,7 @@ async fn one_that_timed_out_fails_all_until_its_client_ends_it() {
 }
 
 #[tokio::test]
-async fn a_commit_tells_a_conflict_from_an_unknown_outcome() {
+async fn commit_distinguishes_a_conflict_from_an_unknown_outcome() {
     let mock = mock_leader();
     let mut client = Client::open(&mock).await;
     let cause = "lost".to_owned();
@@ -48,7 +48,7 @@ async fn a_commit_tells_a_conflict_from_an_unknown_outcome() {
     ] {
         client.exec("BEGIN").await;
         mock.sqlite().commit_error = Some(error);
-        // Clients send it again, and nothing may look like success then.
+        // Clients retry the COMMIT, and no retry may look like a success.
         for _ in 0..3 {
             assert_eq!(client.exec("COMMIT").await.1, code);
         }
@@ -57,7 +57,7 @@ async fn a_commit_tells_a_conflict_from_an_unknown_outcome() {
 }
 
 #[tokio::test]
-async fn a_lost_leadership_ends_what_was_open() {
+async fn losing_leadership_rolls_back_and_closes_the_database() {
     let mock = mock_leader();
     let mut client = Client::open(&mock).await;
     client.exec("CREATE TABLE t (a)").await;
@@ -71,7 +71,7 @@ async fn a_lost_leadership_ends_what_was_open() {
 }
 
 #[tokio::test]
-async fn a_client_that_goes_takes_its_transaction_along() {
+async fn disconnect_rolls_back_the_transaction() {
     let mock = mock_leader();
     let mut client = Client::open(&mock).await;
     client.exec("BEGIN").await;
