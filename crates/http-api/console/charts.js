@@ -1,64 +1,64 @@
 // @ts-check
-// What this node does, as lines over the last minutes.
+// Line charts of this node's activity over the last few minutes.
 
 import { metrics } from "./node.js";
 import { at, element } from "./page.js";
 
-/** Points of a line. */
+/** Number of samples in a chart. */
 const POINTS = 120;
 
 const SVG = "http://www.w3.org/2000/svg";
 
-/** @typedef {Map<string, number>} Numbers */
+/** @typedef {Map<string, number>} Metrics */
 
 /**
- * What grew of a counter, for each second.
+ * Returns a function that computes a counter's increase per second.
  * @param {string} name
  */
-const rate = (name) => (/** @type {Numbers} */ now, /** @type {Numbers} */ before, /** @type {number} */ seconds) =>
+const rate = (name) => (/** @type {Metrics} */ now, /** @type {Metrics} */ before, /** @type {number} */ seconds) =>
   ((now.get(name) ?? 0) - (before.get(name) ?? 0)) / seconds;
 
 /**
- * The mean of what was observed since, in ms.
+ * Returns a function that computes a histogram's mean between two samples, in milliseconds.
  * @param {string} name
  */
-const mean = (name) => (/** @type {Numbers} */ now, /** @type {Numbers} */ before) => {
-  const grown = (/** @type {string} */ part) => (now.get(`${name}_${part}`) ?? 0) - (before.get(`${name}_${part}`) ?? 0);
-  const count = grown("count");
-  return count > 0 ? (grown("sum") / count) * 1000 : 0;
+const mean = (name) => (/** @type {Metrics} */ now, /** @type {Metrics} */ before) => {
+  const increase = (/** @type {string} */ part) => (now.get(`${name}_${part}`) ?? 0) - (before.get(`${name}_${part}`) ?? 0);
+  const count = increase("count");
+  return count > 0 ? (increase("sum") / count) * 1000 : 0;
 };
 
-/** @type {{ title: string, unit: string, value: (now: Numbers, before: Numbers, seconds: number) => number }[]} */
+/** @type {{ title: string, unit: string, value: (now: Metrics, before: Metrics, seconds: number) => number }[]} */
 const CHARTS = [
   { title: "Writes", unit: "/s", value: rate("write_seconds_count") },
   { title: "Reads", unit: "/s", value: rate("query_seconds_count") },
-  { title: "A write takes", unit: "ms", value: mean("write_seconds") },
-  { title: "A read takes", unit: "ms", value: mean("query_seconds") },
-  { title: "A sync of the log takes", unit: "ms", value: mean("log_sync_seconds") },
+  { title: "Write latency", unit: "ms", value: mean("write_seconds") },
+  { title: "Read latency", unit: "ms", value: mean("query_seconds") },
+  { title: "Log sync latency", unit: "ms", value: mean("log_sync_seconds") },
   {
-    title: "Database and log on disk",
+    title: "Database and log size",
     unit: "MB",
     value: (now) =>
       ((now.get("database_pages") ?? 0) * (now.get("database_page_bytes") ?? 0) + (now.get("raft_log_bytes") ?? 0)) / 1e6,
   },
 ];
 
-/** A number in a few digits. @param {number} value */
-function short(value) {
+/** Formats a number with about three significant digits. @param {number} value */
+function formatNumber(value) {
   return value >= 100 ? Math.round(value).toLocaleString("en") : value.toFixed(value >= 10 ? 1 : 2);
 }
 
-/** One line and its newest value. @param {string} title @param {string} unit */
+/** Creates a line chart that shows its latest value. @param {string} title @param {string} unit */
 function chart(title, unit) {
   const line = document.createElementNS(SVG, "polyline");
-  const picture = document.createElementNS(SVG, "svg");
-  picture.setAttribute("viewBox", `0 0 ${POINTS - 1} 100`);
-  picture.setAttribute("preserveAspectRatio", "none");
-  picture.setAttribute("aria-hidden", "true");
-  picture.append(line);
+  const svg = document.createElementNS(SVG, "svg");
+  svg.setAttribute("viewBox", `0 0 ${POINTS - 1} 100`);
+  svg.setAttribute("preserveAspectRatio", "none");
+  svg.setAttribute("aria-hidden", "true");
+  svg.append(line);
   const newest = element("strong", "–");
   const figure = element("figure", [element("figcaption", [`${title}: `, newest, ` ${unit}`])]);
-  figure.prepend(picture);
+  figure.prepend(svg);
   /** @type {number[]} */
   const values = [];
   return {
@@ -69,27 +69,27 @@ function chart(title, unit) {
       if (values.length > POINTS) values.shift();
       const top = Math.max(...values, 1e-9);
       const left = POINTS - values.length;
-      const points = values.map((one, at) => `${left + at},${100 - (one / top) * 95}`);
+      const points = values.map((sample, index) => `${left + index},${100 - (sample / top) * 95}`);
       line.setAttribute("points", points.join(" "));
-      newest.textContent = short(value);
+      newest.textContent = formatNumber(value);
     },
   };
 }
 
-const drawn = CHARTS.map(({ title, unit }) => chart(title, unit));
-/** @type {{ numbers: Numbers, at: number } | undefined} */
+const charts = CHARTS.map(({ title, unit }) => chart(title, unit));
+/** @type {{ metrics: Metrics, at: number } | undefined} */
 let before;
 
-export function begin() {
-  at("charts", HTMLDivElement).append(...drawn.map(({ figure }) => figure));
+export function init() {
+  at("charts", HTMLDivElement).append(...charts.map(({ figure }) => figure));
 }
 
 export async function update() {
-  const now = { numbers: await metrics(), at: performance.now() };
+  const now = { metrics: await metrics(), at: performance.now() };
   if (before !== undefined) {
     const seconds = Math.max((now.at - before.at) / 1000, 0.001);
     for (const [index, { value }] of CHARTS.entries()) {
-      drawn[index]?.add(value(now.numbers, before.numbers, seconds));
+      charts[index]?.add(value(now.metrics, before.metrics, seconds));
     }
   }
   before = now;

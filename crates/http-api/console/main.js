@@ -1,23 +1,23 @@
 // @ts-check
-// The console: everything on it comes from the node that serves it.
+// Entry point of the console. All data comes from the node that serves the page.
 
 import * as charts from "./charts.js";
 import * as cluster from "./cluster.js";
 import * as sql from "./sql.js";
 
-const LOOK_INTERVAL_MS = 2000;
+const POLL_INTERVAL_MS = 2000;
 
-async function look() {
+async function poll() {
   try {
-    // Nobody sees a page in the background.
-    if (!document.hidden) await Promise.all([cluster.show(), charts.update()]);
+    // Skip polling while the tab is in the background.
+    if (!document.hidden) await Promise.all([cluster.update(), charts.update()]);
   } catch (error) {
     console.warn(error);
   }
-  setTimeout(look, LOOK_INTERVAL_MS);
+  setTimeout(poll, POLL_INTERVAL_MS);
 }
 
-sql.begin();
-charts.begin();
-void sql.schema();
-void look();
+sql.init();
+charts.init();
+void sql.updateSchema();
+void poll();

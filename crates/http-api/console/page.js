@@ -1,27 +1,27 @@
 // @ts-check
-// Elements with text in them. Users' text is only ever text here: nothing of it is read as HTML.
+// DOM helpers. User data is always inserted as text and never parsed as HTML.
 
 /**
  * @param {string} name
- * @param {string | (Node | string)[]} [inside]
- * @param {string} [kind]
+ * @param {string | (Node | string)[]} [children]
+ * @param {string} [className]
  */
-export function element(name, inside = [], kind = "") {
-  const made = document.createElement(name);
-  made.append(...(typeof inside === "string" ? [inside] : inside));
-  if (kind !== "") made.className = kind;
-  return made;
+export function element(name, children = [], className = "") {
+  const created = document.createElement(name);
+  created.append(...(typeof children === "string" ? [children] : children));
+  if (className !== "") created.className = className;
+  return created;
 }
 
 /**
- * The element of the page with this id.
+ * Returns the element with this id, and checks its type.
  * @template {HTMLElement} T
  * @param {string} id
  * @param {new () => T} type
  */
 export function at(id, type) {
   const found = document.getElementById(id);
-  if (!(found instanceof type)) throw new Error(`the page has no ${id}`);
+  if (!(found instanceof type)) throw new Error(`element #${id} not found`);
   return found;
 }
 
@@ -39,8 +39,8 @@ function cell(value) {
 export function table(columns, rows) {
   const head = element("tr", columns.map((column) => element("th", column)));
   const body = rows.map((row) => element("tr", row.map(cell)));
-  const whole = element("table", [element("thead", [head]), element("tbody", body)]);
-  const around = element("div", [whole], "scroll");
-  around.tabIndex = 0;
-  return around;
+  const tableElement = element("table", [element("thead", [head]), element("tbody", body)]);
+  const wrapper = element("div", [tableElement], "scroll");
+  wrapper.tabIndex = 0;
+  return wrapper;
 }

@@ -1,6 +1,7 @@
-//! Who may call which endpoint, by rqlite's permissions.
+//! Authentication and authorization of requests, using rqlite's permissions.
 //!
-//! Nodes trust each other: what a follower passes on isn't asked for again at the leader.
+//! Nodes trust each other: the leader doesn't authorize a request again after a follower has
+//! forwarded it.
 
 use crate::front::Call;
 use hyper::header::{AUTHORIZATION, HeaderValue};
@@ -9,11 +10,11 @@ use sqlrep_hrana::Rights;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Guards the endpoints of one node.
+/// Checks requests against the node's users.
 pub(crate) struct Admission {
-    /// None: everybody may do everything.
+    /// `None` if authentication is disabled, in which case all requests are allowed.
     users: Option<Arc<Users>>,
-    /// Whether it was told that credentials are of no use here.
+    /// Whether the warning about credentials sent without `--auth` has been logged.
     told: AtomicBool,
 }
 
@@ -25,7 +26,7 @@ impl Admission {
         }
     }
 
-    /// Whether anybody is asked who he is.
+    /// Returns whether authentication is enabled.
     pub(crate) fn asks(&self) -> bool {
         self.users.is_some()
     }
@@ -40,7 +41,8 @@ impl Admission {
         let Some(users) = &self.users else {
             if header.is_some() && !self.told.swap(true, Ordering::Relaxed) {
                 tracing::warn!(
-                    "a client sent credentials, and this node has no --auth: everybody may do everything"
+                    "a client sent credentials, but this node has no --auth: authentication is \
+                     disabled and all requests are allowed"
                 );
             }
             return true;
@@ -49,7 +51,7 @@ impl Admission {
         before.allows(users, header, needs).await
     }
 
-    /// What somebody may do through libSQL's protocol; none for one who may not even read.
+    /// Returns a user's rights for the libSQL protocol, or `None` if the user may not read.
     pub(crate) async fn rights(&self, who: Option<&Credentials>) -> Option<Rights> {
         let Some(users) = &self.users else {
             return Some(Rights { write: true });

@@ -1,4 +1,4 @@
-//! A request's body: at most so many bytes, which keep coming.
+//! Reads a request body into memory, enforcing size limits and a minimum transfer rate.
 
 use crate::Options;
 use crate::outcome::Refusal;
@@ -10,19 +10,23 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// What a body's failure is.
+/// An error from the underlying body stream.
 type Broken = Box<dyn std::error::Error + Send + Sync>;
 
-/// How much of a body that is refused is taken in and dropped, so that its client comes to read the answer.
+/// Maximum number of bytes of a rejected body that are read and discarded. Many clients don't read
+/// the response until they have sent the whole body.
 const DROPPED_BYTES_MAX: usize = 1 << 30;
 
-/// Less than this within the time for a body is standing still.
+/// Minimum number of bytes that must arrive within the body timeout.
 const PROGRESS_BYTES: usize = 256 << 10;
 
-/// Reads it all. A body in one piece, the usual case, isn't copied. What has arrived counts in `share`; what is announced
-/// doesn't, or a few slow clients could keep all others out.
+/// Reads the whole body. A body that arrives in one chunk, which is the usual case, isn't copied.
 ///
-/// `asks`: the client waits to be told that it may send, and is told by the answer that it may not.
+/// Only the bytes received are charged to `share`, not the declared length. Otherwise a few slow
+/// clients could exhaust the memory budget.
+///
+/// If `expects_continue` is set, the client sent `Expect: 100-continue` and waits before it sends
+/// the body, so a rejected body isn't drained.
 pub(crate) async fn read<B>(
     body: B,
     options: &Options,
@@ -47,18 +51,18 @@ where
         Err(Refusal::BodyTooLarge { .. } | Refusal::BodiesFull)
     );
     if refused && !asks {
-        // Nothing of it is held any more, and whatever comes of the rest the answer is the same.
+        // The buffered data has been dropped. Errors while draining don't change the response.
         share.give_back();
         while sent.came < DROPPED_BYTES_MAX && matches!(sent.next().await, Ok(Some(_))) {}
     }
     read
 }
 
-/// A body on its way in.
+/// A request body that is being received.
 struct Sent<'a, B> {
     body: Pin<&'a mut B>,
     announced: usize,
-    /// Within this time [`PROGRESS_BYTES`] come, or the rest.
+    /// Time within which [`PROGRESS_BYTES`], or the rest of the body, must arrive.
     idle_max: Duration,
     until: Instant,
     came: usize,
@@ -70,7 +74,7 @@ where
     B: Body<Data = Bytes>,
     B::Error: Into<Broken>,
 {
-    /// The next piece; none at its end.
+    /// Returns the next chunk, or `None` at the end of the body.
     async fn next(&mut self) -> Result<Option<Bytes>, Refusal> {
         loop {
             let frame = timeout_at(self.until, self.body.frame()).await;

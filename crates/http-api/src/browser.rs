@@ -1,13 +1,14 @@
-//! Protection against web pages that call a node through the browser of whoever visits them.
+//! Protection against malicious web pages that send requests to a node through a visitor's browser.
 //!
-//! - A page of another origin can send a POST or open a WebSocket without a CORS preflight, and
-//!   the browser adds the credentials of a console user. So a foreign `Origin` is rejected.
-//! - A page can point its own DNS name at 127.0.0.1 (DNS rebinding) and then has the node's origin.
-//!   A loopback node without users relies on being unreachable, so it accepts a browser only under
-//!   a host name that no stranger controls. Other nodes don't check `Host`: they are reached under
-//!   names that they don't know.
+//! - Cross-site request forgery: a page from another origin can send a POST or open a WebSocket
+//!   without a CORS preflight, and the browser adds the credentials of a console user. Requests
+//!   with a foreign `Origin` are therefore rejected.
+//! - DNS rebinding: a page can point its own DNS name at 127.0.0.1 and thereby share the node's
+//!   origin. A loopback node without authentication relies on being unreachable, so it accepts
+//!   browsers only under host names that an attacker can't control. Other nodes don't check `Host`,
+//!   because they can't know all the names under which they are reached.
 //!
-//! Clients that aren't browsers send no `Origin` and are served under any name.
+//! Clients other than browsers send no `Origin` and are accepted under any host name.
 
 use crate::Options;
 use crate::outcome::{OUTCOME, Response, plain};
@@ -27,7 +28,8 @@ const FOREIGN_HOST: &str = "request rejected: a node on a loopback address witho
 /// The origins and host names under which browsers may call this node.
 pub(crate) struct BrowserPolicy {
     origin: Option<String>,
-    /// Names besides `localhost` and IP addresses. `None` if `Host` isn't checked.
+    /// Allowed host names in addition to `localhost` and IP addresses. `None` if `Host` isn't
+    /// checked.
     hosts: Option<Vec<String>>,
 }
 
@@ -73,7 +75,8 @@ impl BrowserPolicy {
     }
 }
 
-/// A header that isn't ASCII matches nothing.
+/// Returns the header value as a string. A non-ASCII value becomes empty, so that it matches
+/// nothing.
 fn text(value: &HeaderValue) -> &str {
     value.to_str().unwrap_or_default()
 }
@@ -91,10 +94,11 @@ fn is_same_origin(origin: &str, host: &str) -> bool {
     !host.is_empty() && authority.eq_ignore_ascii_case(host)
 }
 
-/// A same-origin GET has no `Origin`, and over plain HTTP no `Sec-Fetch-Site` either.
+/// Returns whether the request comes from a browser. The user agent is checked too, because a
+/// same-origin GET has no `Origin`, and over plain HTTP no `Sec-Fetch-Site` either.
 fn is_browser(headers: &HeaderMap) -> bool {
     let agent = headers.get(USER_AGENT).map_or("", text);
-    // PowerShell is the one common HTTP client that also calls itself Mozilla.
+    // PowerShell is the only common non-browser client whose user agent starts with Mozilla.
     (agent.starts_with("Mozilla/") && !agent.contains("PowerShell/"))
         || [ORIGIN, REFERER, SEC_FETCH_SITE]
             .iter()
@@ -202,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn other_clients_and_other_nodes_use_any_name() {
+    fn host_is_not_checked_for_non_browsers_or_non_loopback_nodes() {
         let local = policy("[::1]:1", None, &[]);
         for header in [
             ("user-agent", "curl/8.5.0"),

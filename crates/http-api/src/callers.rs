@@ -1,6 +1,8 @@
-//! What one address may take of a node, so that no client keeps the others out: connections, requests a second, bytes of bodies.
+//! Per-address limits on connections, request rate and request body memory, which keep one client
+//! from starving the others.
 //!
-//! An IPv6 client has a whole network of addresses, so that its first 64 bits count. Who is behind one address with others shares its limits.
+//! IPv6 addresses are grouped by their /64 prefix, because one client usually controls a whole
+//! network. Clients behind the same NAT or proxy share their limits.
 
 use sqlrep_access::Admitted;
 use sqlrep_env::Room;
@@ -10,40 +12,42 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Addresses that are remembered without a connection.
+/// Number of tracked addresses above which those without an open connection are evicted.
 const IDLE_MAX: usize = 4096;
 
-/// What counts together: requests of one second may come at once.
+/// Burst size of the rate limiter: a client may send this much time's worth of requests at once.
 const BURST: Duration = Duration::from_secs(1);
 
-/// What one address may take.
+/// Limits that apply to each client IP address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CallerLimits {
-    /// Connections at once. None: three quarters of all, and all from this machine, where proxies run.
+    /// Maximum number of concurrent connections. `None` allows three quarters of the server's
+    /// limit, or the whole limit for a loopback address, which may be a local proxy.
     pub connections_max: Option<usize>,
-    /// Requests a second, as a mean; as many may come at once. None: any.
+    /// Maximum average request rate, which is also the burst size. `None` means unlimited.
     pub requests_per_second: Option<u32>,
-    /// Bytes of bodies under way. None: as many as all together.
+    /// Maximum total size of the request bodies in flight. With `None`, only the server-wide limit
+    /// applies.
     pub bodies_bytes_max: Option<usize>,
 }
 
 struct Caller {
     connections: usize,
     bodies: Arc<Room>,
-    /// Requests that it may send now, and when that was.
+    /// Token bucket: the number of available requests, and the time of its last update.
     allowance: (f64, Instant),
 }
 
-/// All addresses that call.
+/// Tracks the resource usage of each client address.
 pub(crate) struct Callers {
     limits: CallerLimits,
-    /// From this machine, and from any other.
+    /// Connection limits for a loopback address and for any other address.
     connections_max: [usize; 2],
     bodies_bytes_max: usize,
     known: Mutex<BTreeMap<IpAddr, Caller>>,
 }
 
-/// One connection's part of what its address takes.
+/// The state of one connection. It holds one of its address's connection slots until it is dropped.
 pub(crate) struct Visit {
     callers: Arc<Callers>,
     address: IpAddr,
@@ -78,11 +82,11 @@ impl Callers {
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<IpAddr, Caller>> {
-        // Plain values only; nothing under this lock can panic half way.
+        // Poisoning is harmless: no update under this lock can panic halfway.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets a connection in, unless its address has too many.
+    /// Admits a connection, or returns `None` if its address has reached the connection limit.
     pub(crate) fn enter(self: &Arc<Self>, address: IpAddr) -> Option<Visit> {
         let address = counted(address);
         let mut known = self.known();
@@ -113,7 +117,8 @@ impl Callers {
 }
 
 impl Visit {
-    /// Whether its address may send one more request now.
+    /// Counts one request against the address's rate limit. Returns `false` if the limit is
+    /// exceeded.
     pub(crate) fn may_ask(&self) -> bool {
         let Some(rate) = self.callers.limits.requests_per_second else {
             return true;
@@ -149,7 +154,7 @@ mod tests {
     const OTHER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));
 
     #[test]
-    fn one_address_leaves_room_for_others() {
+    fn one_address_cannot_use_all_connections() {
         let callers = Callers::new(CallerLimits::default(), 8, 100);
         let first: Vec<Visit> = std::iter::from_fn(|| callers.enter(ONE)).collect();
         assert_eq!(first.len(), 6);
@@ -159,7 +164,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn requests_come_at_a_rate() {
+    async fn requests_are_rate_limited_per_address() {
         let limits = CallerLimits {
             requests_per_second: Some(10),
             ..CallerLimits::default()
@@ -176,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_one_network_are_one() {
+    fn ipv6_addresses_in_one_network_share_limits() {
         let address = |text: &str| counted(text.parse().unwrap());
         assert_eq!(address("2001:db8::1"), address("2001:db8::ffff:0:0:2"));
         assert_ne!(address("2001:db8::1"), address("2001:db8:1::1"));

@@ -1,11 +1,12 @@
-//! `/v1/check`, our own: whether all replicas are equal at one log index.
+//! `/v1/check`, a sqlrep extension: compares the database checksums of all nodes at one log index.
 //!
 //! ```text
-//!   {"index":4711,"equal":true,"nodes":[{"id":"1","checksum":"00112233445566ff","in_service":true},…]}
+//! {"index":4711,"equal":true,"nodes":[{"id":"1","checksum":"00112233445566ff","in_service":true}]}
 //! ```
 //!
-//! What isn't known is null: `checksum` of a node that didn't answer or keeps none of that index any more, `in_service` of
-//! one that didn't answer, and `equal` while nobody differs but somebody isn't known.
+//! Unknown values are null. `checksum` is null if the node didn't respond or no longer has a
+//! checksum for that index, and `in_service` is null if it didn't respond. `equal` is null if the
+//! known checksums match but at least one is unknown.
 
 use crate::front::{Call, Front};
 use crate::outcome::{Refusal, Response, json};

@@ -1,4 +1,5 @@
-//! `/console/`: a page to look at a node, from the program itself. It asks no other host, and no text of users is read as HTML.
+//! `/console/`: the web console, which is embedded in the binary. It contacts no other host and
+//! never interprets user data as HTML.
 
 use crate::front::Call;
 use crate::outcome::{Refusal, Response, empty, file};
@@ -9,11 +10,11 @@ const HTML: &str = "text/html; charset=utf-8";
 const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// What a browser may load for the page, and from where.
+/// Content Security Policy, which restricts the console to resources from this node.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// Its files, by the path behind `/console/`.
+/// The console's files: path relative to `/console/`, content type and content.
 const FILES: [(&str, &str, &str); 8] = [
     ("", HTML, include_str!("../console/index.html")),
     ("console.css", CSS, include_str!("../console/console.css")),
@@ -38,7 +39,7 @@ pub(crate) fn answer(call: &Call<'_>) -> Result<Response, Refusal> {
     Ok(response)
 }
 
-/// Leads people who type the address alone to the page.
+/// Returns a redirect to the console, for users who enter only the node's address.
 pub(crate) fn way(status: StatusCode) -> Response {
     let mut response = empty(status);
     let place = HeaderValue::from_static("/console/");

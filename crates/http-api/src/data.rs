@@ -1,4 +1,5 @@
-//! `/db/execute`, `/db/query` and `/db/request`: a body becomes a request, its reply becomes JSON.
+//! `/db/execute`, `/db/query` and `/db/request`: parses the body, runs the statements and renders
+//! the results as JSON.
 
 use crate::durable;
 use crate::front::{Call, Front, tell_index};
@@ -16,7 +17,7 @@ use sqlrep_service::{Answer, QueryOptions, WriteOptions};
 use sqlrep_sql::{Outcome, Reply, Request, Shape, Statement, Value};
 use tokio::time::Instant;
 
-/// Always through the log.
+/// Handles `/db/execute`, which always takes the write path.
 pub(crate) async fn execute(
     front: &Front,
     call: &Call<'_>,
@@ -33,7 +34,7 @@ pub(crate) async fn execute(
     .await
 }
 
-/// Never writes.
+/// Handles `/db/query`, which never writes.
 pub(crate) async fn query(
     front: &Front,
     call: &Call<'_>,
@@ -54,7 +55,9 @@ pub(crate) async fn query(
     .await
 }
 
-/// Through the log if anything writes, or there is a key: a statement that was done under it may not even prepare any more.
+/// Handles `/db/request`, which takes the write path if any statement writes or the request has an
+/// idempotency key. A retried statement may no longer prepare, and would then be mistaken for a
+/// read.
 pub(crate) async fn request(
     front: &Front,
     call: &Call<'_>,
@@ -143,15 +146,17 @@ async fn write(
     Ok(response)
 }
 
-/// It is done, and there is no room to say what it gave.
+/// Returns the error for a request that was executed, but whose response exceeds the memory limit.
 pub(crate) fn untold() -> Refusal {
-    let cause = "it was done, but too many bytes of answers are under way to tell its rows";
+    let cause =
+        "the request was executed, but its results were dropped: response memory limit reached";
     Refusal::Write(WriteError::Unknown {
         cause: cause.to_owned(),
     })
 }
 
-/// Leadership may have moved on since the redirect was decided.
+/// Converts a write error. The leader may have changed since the redirect check, so that check is
+/// repeated after a `NotLeader` error.
 async fn refused_write(front: &Front, call: &Call<'_>, error: WriteError) -> Refusal {
     let moved = matches!(error, WriteError::NotLeader { .. });
     moved_or(front, call, moved, error.into()).await
@@ -216,7 +221,7 @@ pub(crate) fn query_options(front: &Front, call: &Call<'_>) -> QueryOptions {
     }
 }
 
-/// How results look.
+/// Returns the output format that the query parameters select.
 pub(crate) fn format(call: &Call<'_>, read: bool) -> Format {
     let params = &call.params;
     Format {
@@ -258,7 +263,8 @@ pub(crate) async fn respond(
     Some(json_as_is(hold(&front.answers, body)?))
 }
 
-/// None if there is no room for it. `error` is of the request as a whole, whose results stand all the same.
+/// Builds the HTTP response, or returns `None` if the response memory limit is reached. `error` is
+/// a request-level error that is reported alongside the valid results.
 async fn answered(
     front: &Front,
     call: &Call<'_>,

@@ -1,21 +1,21 @@
-//! Dates as rqlite renders them: what stands in a column declared `date`, `datetime` or `timestamp` comes out as
-//! RFC 3339, in UTC unless the text names an offset.
+//! Date formatting compatible with rqlite. A value in a column declared as `date`, `datetime` or
+//! `timestamp` is rendered as RFC 3339, in UTC unless the value specifies an offset.
 //!
-//! Texts are read by the nine layouts of rqlite's SQLite driver; hours may have one digit, seconds a fraction in
-//! whatever layout, as in Go. It computes nothing with time zones.
+//! Strings are parsed with the nine layouts of rqlite's SQLite driver. As in Go, the hour may have
+//! one digit, and the seconds may have a fraction in any layout. No time zone conversion is done.
 
 use jiff::SignedDuration;
 use jiff::civil::DateTime;
 use std::io::Write;
 use std::str::FromStr;
 
-/// What a text that is no date shows as: Go's zero time.
+/// Output for a string that is not a valid date: Go's zero time.
 const ZERO: &[u8] = b"\"0001-01-01T00:00:00Z\"";
 
-/// Above this size an integer counts milliseconds, else seconds.
+/// Largest magnitude that is interpreted as seconds. Larger integers are milliseconds.
 const SECONDS_MAX: u64 = 1_000_000_000_000;
 
-/// Writes the date of a text, with quotes.
+/// Parses `text` as a date and writes it as a JSON string.
 pub(crate) fn text(out: &mut Vec<u8>, text: &str) {
     match parse(text.strip_suffix('Z').unwrap_or(text)) {
         Some((at, offset)) => write(out, at, offset),
@@ -23,7 +23,8 @@ pub(crate) fn text(out: &mut Vec<u8>, text: &str) {
     }
 }
 
-/// Writes the date of an integer, with quotes. One beyond the year 9999, which RFC 3339 can't name, stays a number.
+/// Writes a Unix timestamp as a JSON date string. A timestamp after the year 9999, which RFC 3339
+/// can't represent, is written as a number.
 pub(crate) fn integer(out: &mut Vec<u8>, number: i64) {
     let since_1970 = match number.unsigned_abs() {
         0..=SECONDS_MAX => SignedDuration::from_secs(number),
@@ -35,20 +36,20 @@ pub(crate) fn integer(out: &mut Vec<u8>, number: i64) {
     }
 }
 
-/// The date of a moment, without quotes; empty beyond the year 9999.
+/// Formats a Unix timestamp without quotes. Returns an empty string after the year 9999.
 pub(crate) fn rfc3339(unix_ms: u64) -> String {
     let millis = i64::try_from(unix_ms).unwrap_or(i64::MAX);
     let at = utc(SignedDuration::from_millis(millis));
     at.map_or(String::new(), |at| format!("{at}Z"))
 }
 
-/// None before the year 0 and beyond 9999.
+/// Converts a Unix time to a date. Returns `None` outside the years 0 to 9999.
 fn utc(since_1970: SignedDuration) -> Option<DateTime> {
     let at = DateTime::constant(1970, 1, 1, 0, 0, 0, 0).checked_add(since_1970);
     at.ok().filter(|at| at.year() >= 0)
 }
 
-/// A date, and minutes east of UTC.
+/// Parses a date, and returns it with its offset in minutes east of UTC.
 fn parse(text: &str) -> Option<(DateTime, i32)> {
     let mut rest = text;
     let (year, month) = (fixed(&mut rest, 4)?, punctuated(&mut rest, '-')?);
@@ -84,10 +85,10 @@ fn write(out: &mut Vec<u8>, at: DateTime, offset: i32) {
         0 => write!(out, "\"{at}Z\""),
         _ => write!(out, "\"{at}{sign}{hours:02}:{minutes:02}\""),
     };
-    written.expect("memory takes any bytes");
+    written.expect("writing to a Vec can't fail");
 }
 
-/// Exactly so many digits.
+/// Consumes a number with exactly `digits` digits.
 fn fixed<T: FromStr>(rest: &mut &str, digits: usize) -> Option<T> {
     let (number, behind) = rest.split_at_checked(digits)?;
     *rest = behind;
@@ -95,13 +96,14 @@ fn fixed<T: FromStr>(rest: &mut &str, digits: usize) -> Option<T> {
     is_number.then(|| number.parse().ok())?
 }
 
-/// A separator and two digits.
+/// Consumes a separator and a two-digit number.
 fn punctuated<T: FromStr>(rest: &mut &str, separator: char) -> Option<T> {
     *rest = rest.strip_prefix(separator)?;
     fixed(rest, 2)
 }
 
-/// Nanoseconds of a fraction, if one follows; more than nine digits are cut off.
+/// Consumes an optional fraction of a second and returns it in nanoseconds, truncated to nine
+/// digits.
 fn fraction(rest: &mut &str) -> i32 {
     let Some(behind) = rest.strip_prefix(['.', ',']) else {
         return 0;
@@ -113,7 +115,7 @@ fn fraction(rest: &mut &str) -> i32 {
     let (digits, behind) = behind.split_at(count);
     *rest = behind;
     let digits = format!("{digits:0<9}");
-    digits[..9].parse().expect("nine digits")
+    digits[..9].parse().expect("nine digits fit in an i32")
 }
 
 #[cfg(test)]
@@ -127,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_read_by_nine_layouts() {
+    fn strings_are_parsed_with_the_nine_layouts() {
         for (from, to) in [
             ("2004-02-14", "2004-02-14T00:00:00Z"),
             ("2004-02-14 07:15:00", "2004-02-14T07:15:00Z"),
@@ -178,7 +180,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_text_and_number_shows(from in ".*", number in proptest::num::i64::ANY) {
+        fn any_string_or_integer_can_be_rendered(from in ".*", number in proptest::num::i64::ANY) {
             proptest::prop_assert!(shown(|out| text(out, &from)).ends_with('"'));
             proptest::prop_assert!(!shown(|out| integer(out, number)).is_empty());
         }

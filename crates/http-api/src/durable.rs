@@ -1,6 +1,7 @@
-//! `durable=backup`: the answer to a write waits until the cluster's continuous backup has it, too.
+//! `durable=backup`: delays the response to a write until the write is in the continuous backup.
 //!
-//! What is late there is committed all the same: its answer has the results, and a top-level `error` that says so.
+//! If the wait times out, the write is still committed. The response then contains the results and
+//! a top-level `error` that reports the timeout.
 
 use crate::front::{Call, Front};
 use crate::outcome::{Refusal, Response};
@@ -10,13 +11,15 @@ use sqlrep_service::NO_BACKUP;
 
 const BACKED_UP: HeaderName = HeaderName::from_static("x-sqlrep-backed-up-index");
 
-/// Whether a write is to be in the backup. Where there is none it is refused before anything is done.
+/// Returns whether the request must wait for the backup. If the cluster has no continuous backup,
+/// such a request is rejected before it is executed.
 pub(crate) fn is_asked(front: &Front, call: &Call<'_>) -> Result<bool, Refusal> {
     if !call.params.has("durable") {
         return Ok(false);
     }
     if call.params.has("queue") {
-        let text = "a queued write is answered before it is done: leave out queue, or durable";
+        let text = "queue and durable can't be combined, because a queued write is acknowledged before \
+             it is executed";
         return Err(Refusal::BadRequest(text.to_owned()));
     }
     match front.api.admin.status().backup {
@@ -25,7 +28,8 @@ pub(crate) fn is_asked(front: &Front, call: &Call<'_>) -> Result<bool, Refusal> 
     }
 }
 
-/// Waits for it, as long as `timeout` says; why it isn't there then. Without an index everything that this node has applied is meant.
+/// Waits up to the request's `timeout` for the backup to include `index`, which defaults to this
+/// node's applied index. Returns an error message if the wait fails.
 pub(crate) async fn missing(
     front: &Front,
     call: &Call<'_>,
@@ -39,7 +43,7 @@ pub(crate) async fn missing(
     Some(format!("committed, but not in the backup yet: {why}"))
 }
 
-/// Tells how much of the log the backup has.
+/// Adds the header that reports the last backed-up log index.
 pub(crate) fn tell(front: &Front, response: &mut Response) {
     if let Some(index) = front.api.admin.backed_up_index() {
         let index = HeaderValue::from(u64::from(index));

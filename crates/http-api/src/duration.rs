@@ -15,7 +15,7 @@ pub fn parse(text: &str) -> Option<Duration> {
     (duration <= limit).then_some(if negative { Duration::ZERO } else { duration })
 }
 
-/// `1m30.5s`, `12.345ms`, `0s`.
+/// Formats a duration as Go does, for example `1m30.5s`, `12.345ms` or `0s`.
 pub(crate) fn text(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     let scaled = |unit: u128, name: &str| format!("{}{name}", decimal(nanos, unit));
@@ -36,7 +36,7 @@ pub(crate) fn text(duration: Duration) -> String {
     }
 }
 
-/// `number / unit` without trailing zeros; `unit` is a power of ten.
+/// Formats `number / unit` without trailing zeros. `unit` must be a power of ten.
 fn decimal(number: u128, unit: u128) -> String {
     let places = unit.ilog10() as usize;
     let fraction = format!("{:0places$}", number % unit);
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn go_s_durations_are_read() {
+    fn parses_go_durations() {
         for (text, nanos) in [
             ("0", 0),
             ("+0", 0),
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn go_s_durations_are_printed() {
+    fn formats_go_durations() {
         for (nanos, expected) in [
             (0, "0s"),
             (1, "1ns"),

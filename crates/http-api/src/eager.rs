@@ -1,10 +1,13 @@
-//! A connection that wakes itself goes on at once.
+//! Polls a connection's future again immediately when it wakes itself.
 //!
-//! hyper hands a request's body to its handler through a channel, both ends of which are in the connection's task. tokio takes a task that
-//! is woken while it runs for one that yields: it queues it, and wakes another thread to steal it. That costs more than a point read.
+//! hyper passes a request body to its handler through a channel whose two ends are in the same
+//! task. tokio treats a task that is woken while it runs as having yielded: it queues the task and
+//! wakes another thread to steal it. That costs more than a primary key lookup.
 //!
-//! Invariant 1: no wake is lost: it leads to another poll here, or is passed on to the task.
-//! Invariant 2: a future that always wakes itself gives way after [`POLLS_MAX`] polls.
+//! Invariants:
+//!
+//! 1. No wakeup is lost. It either causes another poll here or is forwarded to the task.
+//! 2. A future that keeps waking itself yields after [`POLLS_MAX`] polls.
 
 use futures_util::task::AtomicWaker;
 use std::future::poll_fn;
@@ -13,14 +16,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
-/// One for the request, one for the wake by its body.
+/// Maximum number of consecutive polls: one for the request and one for the wakeup from its body.
 const POLLS_MAX: usize = 2;
 
 /// Bits of [`Relay::state`].
 const POLLING: u8 = 1;
 const WOKEN: u8 = 2;
 
-/// Stands between a future and its task's waker.
+/// A waker that intercepts wakeups during a poll and forwards all others to the task.
 #[derive(Default)]
 struct Relay {
     state: AtomicU8,
@@ -39,7 +42,7 @@ impl Wake for Relay {
     }
 }
 
-/// Runs `future` to its end.
+/// Runs `future` to completion, polling it again without rescheduling when it wakes itself.
 pub(crate) async fn eagerly<F: Future>(mut future: Pin<&mut F>) -> F::Output {
     let relay = Arc::new(Relay::default());
     let waker = Waker::from(relay.clone());
@@ -86,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn its_task_hears_only_of_a_future_that_keeps_waking_itself() {
+    fn task_is_woken_only_if_the_future_keeps_waking_itself() {
         for (own_wakes, expected) in [(0, (1, 0)), (1, (2, 0)), (1000, (POLLS_MAX, 1))] {
             let (task, polls) = (Arc::<Task>::default(), Cell::new(0));
             let future = pin!(poll_fn(|context| {
@@ -101,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn each_wake_from_outside_reaches_its_task() {
+    fn every_external_wakeup_reaches_the_task() {
         let task = Arc::<Task>::default();
         let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
         let future = pin!(async { [receiver.recv().await, receiver.recv().await] });

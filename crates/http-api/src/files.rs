@@ -1,7 +1,8 @@
-//! `/db/backup`, `/db/load` and `/boot`: whole databases, streamed in both directions.
+//! `/db/backup`, `/db/load` and `/boot`: streaming download and upload of a whole database.
 //!
-//! A backup that breaks ends its connection before the end that was announced, so that no client takes it for a whole one. An upload
-//! isn't held in memory: it has no limit of its own but the node's disk.
+//! If a backup fails midway, the connection is closed before the end of the body, so a client can't
+//! mistake a truncated backup for a complete one. An upload isn't buffered in memory, so only the
+//! node's disk space limits its size.
 
 use crate::front::{Call, Front, tell_cluster, tell_index};
 use crate::outcome::{Answered, OUTCOME, Refusal, Response, empty, json};
@@ -18,10 +19,10 @@ use std::pin::Pin;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// A request's body as a file.
+/// Adapts a request body to a stream of chunks.
 struct Sent<B> {
     body: Pin<Box<B>>,
-    /// The longest time without a byte.
+    /// Maximum time to wait for the next chunk.
     idle_max: Duration,
 }
 
@@ -34,11 +35,12 @@ where
     async fn next(&mut self) -> Result<Option<Bytes>, String> {
         loop {
             let frame = timeout(self.idle_max, self.body.frame()).await;
-            let frame = frame.map_err(|_| "the body didn't go on in time".to_owned())?;
+            let frame = frame.map_err(|_| "timed out reading the request body".to_owned())?;
             let Some(frame) = frame else {
                 return Ok(None);
             };
-            let broken = |error: B::Error| format!("the body is broken: {}", error.into());
+            let broken =
+                |error: B::Error| format!("failed to read the request body: {}", error.into());
             if let Ok(piece) = frame.map_err(broken)?.into_data() {
                 return Ok(Some(piece));
             }
@@ -88,7 +90,8 @@ pub(crate) async fn backup(front: &Front, call: &Call<'_>) -> Result<Response, R
     Ok(response)
 }
 
-/// Loads what comes. `only_file`: `/boot`, which takes no SQL text and answers nothing.
+/// Loads the request body into the database. `only_file` is set for `/boot`, which accepts only
+/// SQLite files and returns an empty body.
 pub(crate) async fn load<B>(
     front: &Front,
     call: &Call<'_>,

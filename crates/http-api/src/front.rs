@@ -1,4 +1,6 @@
-//! What every request goes through, in rqlite's order: headers, origin, OPTIONS, parameters, route, user, method, then the endpoint.
+//! The request pipeline. As in rqlite, a request is checked in this order: origin, OPTIONS, query
+//! parameters, route, authorization and method. The route's handler runs after that, and every
+//! response gets the common headers.
 
 use crate::admission::Admission;
 use crate::browser::BrowserPolicy;
@@ -29,16 +31,16 @@ const SERVED_BY: HeaderName = HeaderName::from_static("x-rqlite-served-by");
 const INDEX: HeaderName = HeaderName::from_static("x-sqlrep-index");
 const CLUSTER: HeaderName = HeaderName::from_static("x-sqlrep-cluster");
 
-/// What pages of another origin may send.
+/// Request headers that cross-origin pages may send.
 const ALLOWED_HEADERS: &str = "Content-Type, Idempotency-Key, Idempotency-Index";
 
-/// The same where users are asked who they are.
+/// Request headers that cross-origin pages may send when authentication is enabled.
 const ALLOWED_WITH_USERS: &str = "Content-Type, Idempotency-Key, Idempotency-Index, Authorization";
 
-/// The realm is rqlite's: browsers keep passwords by it.
+/// Value of `WWW-Authenticate`. The realm is rqlite's, because browsers store passwords by realm.
 const ASKS: &str = "Basic realm=\"rqlite\"";
 
-/// A request but for its body.
+/// An HTTP request without its body.
 pub(crate) struct Call<'a> {
     pub(crate) method: &'a Method,
     pub(crate) path: &'a str,
@@ -59,7 +61,7 @@ impl Call<'_> {
     }
 }
 
-/// One node's front.
+/// Dispatches requests to their handlers, and holds the state that the handlers share.
 pub(crate) struct Front {
     pub(crate) api: Api,
     pub(crate) local_addr: SocketAddr,
@@ -68,11 +70,11 @@ pub(crate) struct Front {
     pub(crate) queue: Queue,
     pub(crate) callers: Arc<Callers>,
     pub(crate) hrana: Hrana,
-    /// Of bodies on their way in.
+    /// Memory budget for request bodies.
     pub(crate) bodies: Arc<Room>,
-    /// Of large answers on their way out.
+    /// Memory budget for large responses that are being sent.
     pub(crate) answers: Arc<Room>,
-    /// This node's address for clients, as it advertises it.
+    /// This node's advertised HTTP address.
     served_by: Option<HeaderValue>,
     allow_origin: Option<HeaderValue>,
 }
@@ -181,7 +183,8 @@ impl Front {
         }
     }
 
-    /// Tells who answered: this node by its address for clients, or the leader by its address for members.
+    /// Sets `X-Rqlite-Served-By` to the leader's Raft address if the request was forwarded, or else
+    /// to this node's HTTP address.
     pub(crate) fn served_by(&self, response: &mut Response, leader: Option<&str>) {
         let value = match leader {
             Some(address) => HeaderValue::from_str(address).ok(),
@@ -192,14 +195,15 @@ impl Front {
         }
     }
 
-    /// How long members are waited for.
+    /// Returns the timeout for operations that wait for other nodes.
     pub(crate) fn members_timeout(&self, call: &Call<'_>) -> Duration {
         call.params
             .duration("timeout")
             .unwrap_or(self.api.options.members_timeout)
     }
 
-    /// With `redirect`, refuses with the leader's address unless this node leads.
+    /// Fails with a redirect to the leader if the request has the `redirect` parameter and this
+    /// node is not the leader.
     pub(crate) async fn redirect(&self, call: &Call<'_>) -> Result<(), Refusal> {
         if !call.params.has("redirect") || self.api.admin.role() == Role::Leader {
             return Ok(());
@@ -215,7 +219,8 @@ impl Front {
         )))
     }
 
-    /// How clients reach the nodes, of which one has TLS if all have.
+    /// Returns the URL scheme for any node's HTTP address. This assumes that all nodes use TLS if
+    /// this node does.
     pub(crate) fn scheme(&self) -> &'static str {
         match self.api.options.tls {
             Some(_) => "https://",
@@ -224,14 +229,14 @@ impl Front {
     }
 }
 
-/// Tells a log index that a later `min_index` may name.
+/// Sets `X-Sqlrep-Index`, which a client can pass as `min_index` in a later read.
 pub(crate) fn tell_index(response: &mut Response, index: u64) {
     response
         .headers_mut()
         .insert(INDEX, HeaderValue::from(index));
 }
 
-/// Tells which cluster an index belongs to.
+/// Sets `X-Sqlrep-Cluster`, which identifies the cluster that the log index belongs to.
 pub(crate) fn tell_cluster(response: &mut Response, cluster: sqlrep_core::ClusterId) {
     if let Ok(value) = HeaderValue::from_str(&cluster.to_string()) {
         response.headers_mut().insert(CLUSTER, value);

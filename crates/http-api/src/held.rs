@@ -1,13 +1,14 @@
-//! Large answers on their way out, counted in the room that all clients together have.
+//! Charges large responses to the memory budget that all clients share until they have been sent.
 
 use bytes::Bytes;
 use sqlrep_env::{Room, Share};
 use std::sync::Arc;
 
-/// Answers up to this size aren't counted: what bounds them is the number of connections.
+/// Responses up to this size aren't charged. The connection limit bounds their total size.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 
-/// The same bytes, counted until the last copy of them is dropped; none if there is no room.
+/// Reserves memory for a response body until the last reference to the returned bytes is dropped.
+/// Returns `None` if the budget is exhausted.
 pub(crate) fn hold(room: &Arc<Room>, answer: Vec<u8>) -> Option<Bytes> {
     if answer.len() <= SMALL_BYTES_MAX {
         return Some(answer.into());
@@ -20,8 +21,8 @@ pub(crate) fn hold(room: &Arc<Room>, answer: Vec<u8>) -> Option<Bytes> {
 
 struct Held {
     answer: Vec<u8>,
-    /// Given back with the answer.
-    #[expect(dead_code, reason = "it is kept for its drop")]
+    /// Released when the body is dropped.
+    #[expect(dead_code, reason = "held only to be released on drop")]
     share: Share,
 }
 
@@ -36,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_answer_counts_until_it_is_gone_and_a_small_one_never() {
+    fn only_large_responses_are_charged_and_only_until_dropped() {
         let large = SMALL_BYTES_MAX + 1;
         let room = Room::new(large);
         let first = hold(&room, vec![7; large]).unwrap();

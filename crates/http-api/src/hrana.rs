@@ -1,6 +1,8 @@
-//! libSQL's protocol ([`sqlrep_hrana`]) at the port for clients: who asks, the body in, the answer out.
+//! Serves libSQL's Hrana protocol ([`sqlrep_hrana`]) over HTTP: authenticates the client, reads the
+//! body and sends the response.
 //!
-//! Refusals are JSON here, with the status that they have everywhere: libSQL's clients show the text of nothing else.
+//! Errors have the same status codes as on other routes, but their bodies are JSON, because libSQL
+//! clients display only JSON error messages.
 
 use crate::Api;
 use crate::body;
@@ -17,10 +19,11 @@ use sqlrep_hrana::{Answer, Hrana, Limits};
 
 const KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// What an object of a body takes in memory, in items of [`Options`](crate::Options).
+/// Memory cost of one JSON object, in the units of
+/// [`Options::items_max`](crate::Options::items_max).
 const ITEMS_PER_OBJECT: usize = 4;
 
-/// The protocol over this database.
+/// Creates the Hrana protocol handler for the API's database.
 pub(crate) fn new(api: &Api) -> Hrana {
     let limits = Limits {
         items_max: api.options.items_max / ITEMS_PER_OBJECT,
@@ -46,7 +49,8 @@ where
     match hold(&front.answers, answer.body.into()) {
         Some(body) => with_body(status, body, answer.content_type),
         None => {
-            let text = "the request was done, but too many bytes of answers are under way to tell what it gave; ask for less at a time";
+            let text = "the request was executed, but its results were dropped: response memory limit \
+                 reached; request fewer rows";
             let answer = Answer::refused(400, "RESPONSE_TOO_LARGE", text);
             with_body(StatusCode::BAD_REQUEST, answer.body, answer.content_type)
         }
@@ -56,7 +60,10 @@ where
 fn refused(refusal: &Refusal) -> Answer {
     let (code, text) = match refusal {
         Refusal::Unauthorized => return Answer::unknown(),
-        Refusal::MethodNotAllowed => ("REQUEST_INVALID", "this path takes POST".to_owned()),
+        Refusal::MethodNotAllowed => (
+            "REQUEST_INVALID",
+            "method not allowed: this path requires POST".to_owned(),
+        ),
         other => ("REQUEST_REFUSED", other.to_string()),
     };
     Answer::refused(refusal.status().as_u16(), code, &text)
@@ -81,7 +88,7 @@ where
         .rights(who.as_ref())
         .await
         .ok_or(Refusal::Unauthorized)?;
-    // `/v2` asks whether there is this version.
+    // A path such as `/v2` is a probe for support of that protocol version.
     let asks = call.path.matches('/').count() == 1;
     if call.method != Method::POST && !(asks && call.method == Method::GET) {
         return Err(Refusal::MethodNotAllowed);
@@ -90,8 +97,8 @@ where
     let waits = call.headers.contains_key(EXPECT);
     let body = body::read(body, &front.api.options, &mut share, waits).await?;
     let key = call.headers.get(KEY).map(HeaderValue::to_str);
-    let key = key
-        .transpose()
-        .map_err(|_| Refusal::BadRequest("Idempotency-Key isn't printable ASCII".to_owned()))?;
+    let key = key.transpose().map_err(|_| {
+        Refusal::BadRequest("invalid Idempotency-Key: expected printable ASCII".to_owned())
+    })?;
     Ok(front.hrana.answer(call.path, &body, key, rights).await)
 }

@@ -1,10 +1,11 @@
-//! Statements of which SQLite makes nothing: comments, white space. They have no outcome, and clients count on one result a statement.
+//! Results for statements that contain only comments or whitespace. SQLite produces no outcome for
+//! them, but clients expect one result per statement.
 //!
-//! An empty text has none, as with rqlite.
+//! As in rqlite, an empty string gets no result.
 
 use sqlrep_sql::{Outcome, Reply, Request, Written, tokens};
 
-/// Where such statements stand in a request.
+/// The positions of a request's empty statements.
 pub(crate) struct Idle {
     places: Vec<usize>,
     transaction: bool,
@@ -21,7 +22,8 @@ impl Idle {
         }
     }
 
-    /// Gives each an outcome of its own. What stands behind the error that ended a transaction has none, as everything there.
+    /// Inserts an empty result for each empty statement. Like any other statement, an empty
+    /// statement gets no result if it follows the error that aborted a transaction.
     pub(crate) fn tell(&self, reply: &mut Reply) {
         let outcomes = &mut reply.outcomes;
         for place in &self.places {

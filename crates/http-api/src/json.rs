@@ -1,19 +1,18 @@
-//! JSON as Go's standard library writes it, straight into a byte buffer: what rqlite's clients get byte for byte.
-//!
-//! It doesn't build values and doesn't read: reading is `parse`.
+//! Writes JSON directly into a byte buffer. The output is identical to that of Go's standard
+//! library, so clients receive the same bytes as from rqlite.
 
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use std::io::Write;
 
-/// A string with its quotes. `<`, `>`, `&`, U+2028 and U+2029 are escaped, as Go does for the sake of HTML.
+/// Writes a quoted string. Like Go, it escapes `<`, `>`, `&`, U+2028 and U+2029 for HTML safety.
 pub(crate) fn string(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
     escaped(out, text);
     out.push(b'"');
 }
 
-/// Bytes shown as text: each byte that is part of no UTF-8 character becomes U+FFFD.
+/// Writes bytes as a string, replacing each byte of invalid UTF-8 with U+FFFD.
 pub(crate) fn bytes_as_text(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
     for chunk in bytes.utf8_chunks() {
@@ -43,7 +42,7 @@ fn escaped(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(&bytes[from..]);
 }
 
-/// Bytes of the character at the front if it must be escaped, else 0.
+/// Returns the length in bytes of the first character if it must be escaped, or else 0.
 fn special(bytes: &[u8]) -> usize {
     match bytes[0] {
         0..=0x1f | b'"' | b'\\' | b'<' | b'>' | b'&' => 1,
@@ -72,13 +71,16 @@ fn escape(out: &mut Vec<u8>, character: &[u8]) {
     }
 }
 
-/// A whole number.
+/// Writes an integer.
 pub(crate) fn integer(out: &mut Vec<u8>, number: impl std::fmt::Display) {
-    write!(out, "{number}").expect("memory takes any bytes");
+    write!(out, "{number}").expect("writing to a Vec can't fail");
 }
 
-/// The shortest text that reads back as the same number; an exponent below 1e-6 and from 1e21 on. Infinity, which
-/// JSON has no word for, is written as SQLite writes it, and reads back as infinity where the reader's numbers have one.
+/// Writes the shortest representation that parses back to the same number, with an exponent for
+/// magnitudes below 1e-6 or at least 1e21.
+///
+/// JSON has no infinity, so it is written as SQLite writes it: as a literal that overflows to
+/// infinity when it is parsed.
 pub(crate) fn float(out: &mut Vec<u8>, number: f64) {
     let size = number.abs();
     let plain = size == 0.0 || (1e-6..1e21).contains(&size);
@@ -89,21 +91,22 @@ pub(crate) fn float(out: &mut Vec<u8>, number: f64) {
         () if plain => integer(out, number),
         () if size >= 1.0 => {
             let from = out.len();
-            write!(out, "{number:e}").expect("memory takes any bytes");
+            write!(out, "{number:e}").expect("writing to a Vec can't fail");
             if let Some(at) = out[from..].iter().position(|&byte| byte == b'e') {
                 out.insert(from + at + 1, b'+');
             }
         }
-        () => write!(out, "{number:e}").expect("memory takes any bytes"),
+        () => write!(out, "{number:e}").expect("writing to a Vec can't fail"),
     }
 }
 
-/// Standard base64 with padding, with quotes.
+/// Writes bytes as a quoted string in standard base64 with padding.
 pub(crate) fn base64(out: &mut Vec<u8>, bytes: &[u8]) {
-    write!(out, "\"{}\"", Base64Display::new(bytes, &STANDARD)).expect("memory takes any bytes");
+    write!(out, "\"{}\"", Base64Display::new(bytes, &STANDARD))
+        .expect("writing to a Vec can't fail");
 }
 
-/// `[1,2,3]`.
+/// Writes bytes as an array of numbers, such as `[1,2,3]`.
 pub(crate) fn byte_array(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'[');
     for (at, byte) in bytes.iter().enumerate() {
@@ -115,7 +118,8 @@ pub(crate) fn byte_array(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b']');
 }
 
-/// Compact JSON of ours with line breaks and four spaces a level; empty arrays and objects stay as they are.
+/// Pretty-prints compact JSON with four spaces per level. Empty arrays and objects stay on one
+/// line.
 pub(crate) fn indented(compact: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(compact.len() * 2);
     let mut depth = 0;
@@ -166,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn floats_are_go_s() {
+    fn floats_are_formatted_as_in_go() {
         for (number, text) in [
             (0.0, "0"),
             (-0.0, "-0"),
@@ -192,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_are_escaped_like_go_s() {
+    fn strings_are_escaped_as_in_go() {
         let text = "a\"b\\c\n\r\t\u{8}\u{c}\u{1}\u{7f}<>&\u{2028}\u{2029}\u{202a}\u{e4}";
         assert_eq!(
             written(|out| string(out, text)),
@@ -220,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn pretty_is_four_spaces_a_level() {
+    fn pretty_printing_indents_by_four_spaces() {
         let compact = br#"{"results":[{"a":"x,{\"[:","b":[]},{}],"n":[1,2]}"#;
         let pretty = "{\n    \"results\": [\n        {\n            \"a\": \"x,{\\\"[:\",\n            \"b\": []\n        },\n        {}\n    ],\n    \"n\": [\n        1,\n        2\n    ]\n}";
         assert_eq!(String::from_utf8(indented(compact)).unwrap(), pretty);
@@ -228,7 +232,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn what_is_written_reads_back(text in ".*", bits in proptest::num::u64::ANY) {
+        fn strings_and_floats_round_trip(text in ".*", bits in proptest::num::u64::ANY) {
             let line = written(|out| string(out, &text));
             proptest::prop_assert_eq!(serde_json::from_str::<String>(&line).unwrap(), text);
             let number = f64::from_bits(bits);

@@ -1,24 +1,37 @@
-//! rqlite's HTTP API over [`sqlrep_service::Database`] and [`Admin`](sqlrep_service::Admin), so that rqlite's clients work unchanged.
+//! An rqlite-compatible HTTP API on top of [`sqlrep_service::Database`] and
+//! [`Admin`](sqlrep_service::Admin). rqlite's clients work unchanged, and libSQL's drivers are
+//! served on the same port.
 //!
 //! ```text
-//!   socket ──► server ──► front: OPTIONS, parameters, route, user, method ──► data, queue, sessions, members, files, status, metrics
-//!                                                                         │ parse: body to statements
-//!                                                                         ▼
-//!                               outcome: status code and header ◄── Database, Admin ──► render: reply to JSON
+//!   socket ─► server ─► router ─► routes ─► handler ─► Database, Admin ─► response
 //! ```
 //!
-//! # What always holds
+//! | module | purpose |
+//! | --- | --- |
+//! | `server` | connections, TLS, write timeouts and WebSocket upgrades |
+//! | `router`, `routes` | the checks that every request goes through, and the route table |
+//! | `access` | authentication, browser protection and per-address limits |
+//! | `request` | query parameters, bodies and idempotency keys |
+//! | `sql` | handlers that run SQL: queries, writes, queued writes, sessions and Hrana |
+//! | `admin` | handlers for membership, settings, checkpoints, backup and load |
+//! | `monitoring` | handlers for status, metrics, checksum comparison and the web console |
+//! | `response` | status codes, error responses and the rendering of results |
+//! | `format` | JSON, dates and durations, formatted as in Go |
 //!
-//! 1. Status codes are chosen in `outcome` alone. What may have happened, or may still, is never a 5xx,
-//!    because clients send again on 5xx: it is 200 with a top-level `error`.
-//! 2. Bytes of a client never panic, and take memory only within [`Options`], also those of all clients together.
-//! 3. No client holds a connection for ever by being slow: heads, bodies and answers that stand still have limits.
-//! 4. A client that goes away ends its request: what waits for it is dropped, and so withdrawn.
+//! # Invariants
 //!
-//! libSQL's drivers are served at the same port (`hrana`).
+//! 1. Only the `response` module maps errors to status codes. A write whose outcome is unknown gets
+//!    200 with a top-level `error`, never a 5xx, because clients retry on 5xx.
+//! 2. Client input never causes a panic. Memory use stays within the limits in [`Options`], both
+//!    per request and across all clients.
+//! 3. A slow client can't hold a connection forever: reading headers, reading bodies and writing
+//!    responses all have timeouts.
+//! 4. When a client disconnects, its request's future is dropped, which cancels the work that is
+//!    still waiting.
 //!
-//! It doesn't know the mode, and keeps nothing between requests but what is queued. Where it differs from rqlite
-//! is listed, with the reason, in `docs/compatibility.md`.
+//! The crate is independent of the replication mode, and the write queue holds the only request
+//! data that outlives a request. `docs/compatibility.md` lists and explains the differences from
+//! rqlite.
 #![forbid(unsafe_code)]
 
 mod admission;

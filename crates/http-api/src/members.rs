@@ -1,4 +1,5 @@
-//! `/nodes`, `/leader`, `/remove` and `/readyz`.
+//! Membership, leadership and readiness: `/nodes`, `/leader`, `/remove`, `/promote`, `/demote` and
+//! `/readyz`.
 
 use crate::front::{Call, Front, tell_cluster, tell_index};
 use crate::outcome::{Refusal, Response, empty, json, plain};
@@ -8,7 +9,8 @@ use sqlrep_core::NodeId;
 use sqlrep_service::{AdminError, Health, NodeStatus};
 use std::collections::BTreeMap;
 
-/// Members, as an object by id or, with `ver=2`, as a list; voters only unless `nonvoters`.
+/// Lists the members as an object keyed by id, or as an array with `ver=2`. Read replicas are
+/// included only with `nonvoters`.
 pub(crate) async fn nodes(front: &Front, call: &Call<'_>) -> Result<Response, Refusal> {
     let all = front.api.admin.nodes(front.members_timeout(call)).await;
     let nodes: BTreeMap<String, NodeStatus> = all
@@ -70,7 +72,7 @@ fn node(out: &mut Vec<u8>, node: &NodeStatus, scheme: &str) {
     out.push(b'}');
 }
 
-/// Who leads.
+/// Handles `GET /leader`, which describes the current leader.
 pub(crate) async fn leader(front: &Front, call: &Call<'_>) -> Result<Response, Refusal> {
     let leader = front.api.admin.leader(front.members_timeout(call)).await;
     let mut out = Vec::new();
@@ -78,14 +80,15 @@ pub(crate) async fn leader(front: &Front, call: &Call<'_>) -> Result<Response, R
     Ok(json(out, call.pretty()))
 }
 
-/// Hands leadership over. Whether with `wait` or not, the answer tells whether it was done.
+/// Transfers leadership. The response always reports the outcome, with or without rqlite's `wait`
+/// parameter.
 pub(crate) async fn step_down(
     front: &Front,
     call: &Call<'_>,
     body: &[u8],
 ) -> Result<Response, Refusal> {
     front.redirect(call).await?;
-    // As in rqlite, any other body asks for nobody in particular.
+    // As in rqlite, any other body lets the leader choose its successor.
     let named = match call.content_type() {
         b"application/json" => node_named(body).ok(),
         _ => None,
@@ -108,7 +111,7 @@ pub(crate) async fn step_down(
     Ok(done_here(front))
 }
 
-/// Takes a member out; a name that no member can have is none.
+/// Removes a member. An invalid node id is treated like a node that is already absent.
 pub(crate) async fn remove(
     front: &Front,
     call: &Call<'_>,
@@ -130,7 +133,7 @@ pub(crate) async fn remove(
     Ok(done_here(front))
 }
 
-/// Gives a member a vote, or takes it.
+/// Promotes a member to voter, or demotes it to read replica.
 pub(crate) async fn vote(
     front: &Front,
     call: &Call<'_>,
@@ -159,7 +162,7 @@ fn done_here(front: &Front) -> Response {
     response
 }
 
-/// `{"id":"…"}` and nothing else.
+/// Parses a body of the form `{"id":"…"}`. Additional fields are rejected.
 fn node_named(body: &[u8]) -> Result<String, Refusal> {
     let mut fields: BTreeMap<String, String> =
         serde_json::from_slice(body).map_err(|_| Refusal::BadRequestSilent)?;
@@ -169,8 +172,8 @@ fn node_named(body: &[u8]) -> Result<String, Refusal> {
     }
 }
 
-/// Whether this node can serve, point by point. The index that a client may name as `min_index` is in a header, since
-/// clients compare the lines.
+/// Handles `/readyz`, which reports each readiness check on its own line. The applied index, for
+/// use as `min_index`, goes in a header because clients compare the body with rqlite's.
 pub(crate) async fn ready(front: &Front, call: &Call<'_>) -> Result<Response, Refusal> {
     let mut lines = vec!["[+]node ok".to_owned()];
     let ready = if call.params.has("noleader") {
@@ -204,7 +207,8 @@ pub(crate) async fn ready(front: &Front, call: &Call<'_>) -> Result<Response, Re
     Ok(response)
 }
 
-/// Lines up to the first point that isn't right, and its line.
+/// Appends a line for each check that passes. Stops at the first failed check and returns its line
+/// as the error.
 fn points(health: &Health, lines: &mut Vec<String>) -> Result<(), String> {
     if !health.leader {
         return Err("[+]leader does not exist".to_owned());

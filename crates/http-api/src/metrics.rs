@@ -1,7 +1,8 @@
-//! `/metrics`: Prometheus' text format (<https://prometheus.io/docs/instrumenting/exposition_formats/>).
+//! `/metrics` in the [Prometheus text
+//! format](https://prometheus.io/docs/instrumenting/exposition_formats/).
 //!
-//! A name that ends in `_total` is a counter, any other a gauge. Names begin with `sqlrep_`; characters that
-//! Prometheus doesn't allow become `_`.
+//! A metric whose name ends in `_total` is a counter, and any other scalar metric is a gauge. Names
+//! get the prefix `sqlrep_`, and characters that Prometheus doesn't allow are replaced with `_`.
 
 use crate::outcome::{Response, plain};
 use hyper::StatusCode;
@@ -18,7 +19,7 @@ const ROLES: [(Role, &str); 5] = [
     (Role::Shutdown, "shutdown"),
 ];
 
-/// All that is known of a node. `queued`: writes in the queue, and what failed of them.
+/// Collects all metrics of a node. `queued` holds the write queue's length and its failure count.
 pub(crate) fn measured(status: &Status, queued: [u64; 2]) -> Vec<Metric> {
     let mut all = All(Vec::with_capacity(128));
     for (role, name) in ROLES {
@@ -63,7 +64,7 @@ pub(crate) fn measured(status: &Status, queued: [u64; 2]) -> Vec<Metric> {
     all.0
 }
 
-/// Exact for whatever is counted here: up to 2^53.
+/// Converts a count to a float, which is exact up to 2^53.
 const fn number(count: u64) -> f64 {
     count as f64
 }
@@ -89,7 +90,7 @@ impl All {
         }
     }
 
-    /// Its name tells what kind it is.
+    /// Adds a counter or a gauge, depending on the name's suffix.
     fn named(&mut self, name: &str, value: f64) {
         let name = name.strip_prefix("sqlrep_").unwrap_or(name);
         let allowed = |c: char| {
@@ -137,13 +138,14 @@ impl Text {
             Measured::Times(_) => "histogram",
         };
         if let Some(help) = metric.help() {
-            writeln!(self.0, "# HELP sqlrep_{name} {help}").expect("memory takes any text");
+            writeln!(self.0, "# HELP sqlrep_{name} {help}")
+                .expect("writing to a String can't fail");
         }
-        writeln!(self.0, "# TYPE sqlrep_{name} {kind}").expect("memory takes any text");
+        writeln!(self.0, "# TYPE sqlrep_{name} {kind}").expect("writing to a String can't fail");
     }
 
     fn line(&mut self, name: &str, value: impl std::fmt::Display) {
-        writeln!(self.0, "sqlrep_{name} {value}").expect("memory takes any text");
+        writeln!(self.0, "sqlrep_{name} {value}").expect("writing to a String can't fail");
     }
 
     fn metric(&mut self, metric: &Metric) {

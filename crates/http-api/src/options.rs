@@ -1,4 +1,4 @@
-//! What the server is given: the database, its administration, and limits by name.
+//! Configuration of the HTTP server.
 
 use crate::{CallerLimits, QueueOptions, Tls};
 use sqlrep_access::Users;
@@ -6,50 +6,62 @@ use sqlrep_service::{Admin, Database};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The release of rqlite whose API this is, as `X-Rqlite-Version` tells; clients choose by it what they send.
+/// The rqlite version whose API is implemented. It is sent as `X-Rqlite-Version`, which clients use
+/// to select features.
 pub(crate) const API_VERSION: &str = "v10.2.7";
 
-/// Our own release.
+/// The sqlrep version.
 pub(crate) const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
-/// Limits and headers.
+/// Security settings, limits and timeouts of the HTTP server.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// `Access-Control-Allow-Origin`. Default none: browsers of other origins are kept out.
+    /// Value of `Access-Control-Allow-Origin`. The default, `None`, rejects cross-origin browser
+    /// requests.
     pub allow_origin: Option<String>,
-    /// TLS. Default none: everything travels in the clear.
+    /// TLS configuration. The default, `None`, serves unencrypted HTTP.
     pub tls: Option<Tls>,
-    /// Who may do what. Default none: everybody everything.
+    /// Users and their permissions. The default, `None`, disables authentication.
     pub users: Option<Arc<Users>>,
-    /// How long a write waits whose client names no `timeout`. Default none: as long as the node waits by itself, 30 s.
+    /// Timeout for a write that has no `timeout` parameter. The default, `None`, uses the node's
+    /// timeout of 30 s.
     pub apply_timeout: Option<Duration>,
-    /// How writes with `queue` are gathered.
+    /// Batching options for writes with the `queue` parameter.
     pub queue: QueueOptions,
-    /// Bytes of a body. Default 192 MiB: the 128 of the largest request that a cluster takes by default, written as JSON.
+    /// Maximum size of one request body. Default: 192 MiB, which fits the JSON encoding of the
+    /// largest request that a cluster accepts by default (128 MiB).
     pub body_bytes_max: usize,
-    /// Bytes of the bodies of all requests that are under way; more are answered 429. Default 192 MiB, one of the largest or 24 of 8 MiB;
-    /// more lets more bulk loads run side by side.
+    /// Maximum total size of all request bodies in flight. Requests beyond the limit get 429.
+    /// Default: 192 MiB, which fits one maximum-size body or 24 bodies of 8 MiB. A higher limit
+    /// allows more concurrent bulk loads.
     pub bodies_bytes_max: usize,
-    /// Bytes of all answers above 64 KiB that clients haven't taken yet; a query's answer that doesn't fit is 429. Default 192 MiB,
-    /// a few of the largest.
+    /// Maximum total size of the responses larger than 64 KiB that clients haven't read yet. A
+    /// query whose response doesn't fit gets 429. Default: 192 MiB, which fits a few maximum-size
+    /// responses.
     pub answers_bytes_max: usize,
-    /// Bytes of both together. Default 192 MiB.
+    /// Maximum combined size of request bodies and responses. Default: 192 MiB.
     pub traffic_bytes_max: usize,
-    /// Statements and parameters of one request together, since each takes more memory than it takes in a body.
-    /// Default 4,194,304, about 250 MiB; less bounds memory tighter and refuses bulk loads earlier.
+    /// Maximum number of statements plus parameters in one request. They take more memory once
+    /// parsed than in the body. Default: 4,194,304, or about 250 MiB. A lower limit saves memory
+    /// but rejects smaller bulk loads.
     pub items_max: usize,
-    /// Connections at once; the next one is answered 503. Default 4096; more takes file descriptors.
+    /// Maximum number of concurrent connections. Further connections get 503. Each connection uses
+    /// a file descriptor. Default: 4096.
     pub connections_max: usize,
-    /// What one address may take of all this.
+    /// Limits for each client address.
     pub caller: CallerLimits,
-    /// How long a request's head may take, and how long a connection may idle before it. Default 120 s, longer than
-    /// clients keep idle connections, so that they close first and never find one closed under a request.
+    /// Timeout for receiving a request's headers, including the idle time before the request. The
+    /// default of 120 s is longer than the idle timeouts of common clients, so that the client
+    /// closes first and never sends a request on a closing connection.
     pub header_timeout: Duration,
-    /// How long a request's body may stand still: 256 KiB of it, or its rest, come in this time. Default 30 s.
+    /// Time within which the next 256 KiB of a request body, or its remainder, must arrive.
+    /// Default: 30 s.
     pub body_timeout: Duration,
-    /// How long an answer may stand still because its client doesn't read: it takes 256 KiB in this time, or is cut. Default 30 s.
+    /// Time within which a client must read the next 256 KiB of a response before its connection is
+    /// closed. Default: 30 s.
     pub write_timeout: Duration,
-    /// How long members are waited for where the client names no `timeout`. Default 30 s.
+    /// Timeout for operations that wait for other nodes, if the request has no `timeout` parameter.
+    /// Default: 30 s.
     pub members_timeout: Duration,
 }
 
@@ -76,13 +88,13 @@ impl Default for Options {
     }
 }
 
-/// What is served.
+/// The services that the HTTP server exposes, and its options.
 #[derive(Clone)]
 pub struct Api {
-    /// Reads and writes.
+    /// Executes queries and writes.
     pub database: Arc<dyn Database>,
-    /// Members and status.
+    /// Provides status and cluster administration.
     pub admin: Arc<dyn Admin>,
-    /// Limits.
+    /// Server options.
     pub options: Options,
 }

@@ -1,18 +1,20 @@
-//! Which status code, header and text an outcome has. Nowhere else is one chosen.
+//! Builds responses, and maps every outcome to its status code, headers and message.
 //!
 //! | outcome | status | `X-Sqlrep-Outcome` |
 //! | --- | --- | --- |
-//! | a write's reply; in it, SQL errors by statement | 200 | `committed`; `failed` if nothing of it was done |
-//! | a request under a known key was done before; what it answered wasn't kept | 200 with a top-level `error` | `committed` |
-//! | it isn't known whether a write was done | 200 with a top-level `error` | `unknown` |
-//! | certainly not done, may be sent again | 503, 429 or 408; 200 for a stale read | `refused` |
-//! | what a transaction was shown has changed: certainly not done, may be run again as a whole | 409 | `refused` |
-//! | certainly not done, would be refused again | 400, 409, 413, or 422 for a key of another request | `refused` |
-//! | no session of that name; one whose transaction is over, with the reason | 404; 410 | `refused`; `committed` or `unknown` as its COMMIT was |
-//! | done elsewhere | 301 | `refused` |
+//! | write executed; SQL errors are in the results | 200 | `committed`; `failed` if no effect |
+//! | retried write whose response wasn't stored | 200 with `error` | `committed` |
+//! | write may or may not have been executed | 200 with `error` | `unknown` |
+//! | not executed, can be retried | 503, 429, 408; 200 if stale | `refused` |
+//! | transaction conflict, can be retried as a whole | 409 | `refused` |
+//! | not executed, a retry would fail too | 400, 409, 413 | `refused` |
+//! | idempotency key belongs to another request | 422 | `refused` |
+//! | unknown session | 404 | `refused` |
+//! | session has ended | 410 | `refused`, `committed` or `unknown` |
+//! | redirect to the leader | 301 | `refused` |
 //!
-//! Invariant: what is ambiguous by its `retry` is never a 5xx for a statement, since clients send again on 5xx. Calls
-//! of `Admin` may be repeated without harm, so theirs are 500 as in rqlite.
+//! Invariant: a statement with an ambiguous outcome never gets a 5xx, because clients retry on 5xx.
+//! `Admin` calls are safe to repeat, so their errors are 500, as in rqlite.
 
 use crate::front::tell_index;
 use crate::{json, render};
@@ -25,71 +27,72 @@ use sqlrep_core::{ReadError, Retry, WriteError};
 use sqlrep_service::{AdminError, End, FileError, SessionError};
 use std::io;
 
-/// An answer in one piece, or one that is written piece by piece.
+/// A response body, either buffered or streamed.
 pub(crate) type Answered = Either<Full<Bytes>, UnsyncBoxBody<Bytes, io::Error>>;
 
-/// What goes back.
+/// An HTTP response.
 pub(crate) type Response = hyper::Response<Answered>;
 
-/// Tells what became of a request.
+/// Header that reports whether a request took effect.
 pub(crate) const OUTCOME: HeaderName = HeaderName::from_static("x-sqlrep-outcome");
 
 const NOSNIFF: HeaderName = HeaderName::from_static("x-content-type-options");
 
-/// Why a request has no reply.
+/// An error that prevents a request from returning results.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub(crate) enum Refusal {
-    /// Parameters or body make no sense.
+    /// The parameters or the body are invalid.
     #[error("{0}")]
     BadRequest(String),
-    /// As before, where rqlite says nothing.
+    /// A bad request for which rqlite sends no message.
     #[error("")]
     BadRequestSilent,
     #[error("")]
     NoSuchPath,
-    /// An endpoint of rqlite that this release hasn't.
+    /// An rqlite endpoint that sqlrep doesn't implement.
     #[error("{0} is not available in this release of sqlrep")]
     NotBuilt(&'static str),
-    /// Who asks isn't known, or may not do this; which of the two isn't told.
+    /// Authentication failed or a permission is missing. The response doesn't reveal which.
     #[error("")]
     Unauthorized,
-    /// Not for this path.
+    /// The route doesn't accept the request's method.
     #[error("")]
     MethodNotAllowed,
-    /// Too many bytes.
+    /// The body exceeds the size limit.
     #[error(
-        "the body is longer than {limit} bytes, the limit of a request; /db/load takes files of any size"
+        "the request body is longer than the limit of {limit} bytes; use /db/load for files of \
+         any size"
     )]
     BodyTooLarge { limit: usize },
-    /// Of one address.
-    #[error("too many requests a second from this address; try again later")]
+    /// The client's address exceeded its request rate limit.
+    #[error("rate limit exceeded: too many requests per second from this address; try again later")]
     TooMany,
-    /// The bodies of all clients together.
-    #[error("too many bytes of requests are under way; try again later")]
+    /// The memory budget for request bodies is exhausted.
+    #[error("too many bytes of requests are in flight; try again later")]
     BodiesFull,
-    /// The answers of all clients together, for a query.
-    #[error("too many bytes of answers are under way; try again later, or ask for less at a time")]
+    /// A query's response doesn't fit in the memory budget for responses.
+    #[error("response memory limit reached; try again later, or request fewer rows")]
     AnswersFull,
-    /// Too many statements and parameters.
+    /// The request has too many statements and parameters.
     #[error("more than {limit} statements and parameters")]
     TooManyItems { limit: usize },
-    /// The body took too long.
-    #[error("the body didn't arrive in time")]
+    /// The body arrived too slowly.
+    #[error("timed out reading the request body")]
     BodyTimeout,
-    /// A queued write that somebody waits for.
-    #[error("the queued write isn't done yet; it will be")]
+    /// The wait for a queued write timed out.
+    #[error("timed out waiting for the queued write; it is still queued and will be executed")]
     QueueTimeout,
-    /// The body ended before its end.
-    #[error("the body is broken: {0}")]
+    /// The body was truncated or malformed.
+    #[error("failed to read the request body: {0}")]
     BodyBroken(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The client wants to talk to the leader, which is there.
+    /// The client asked to be redirected to the leader, which is at this URL.
     #[error("the leader is at {0}")]
     Elsewhere(String),
-    /// Nobody leads.
+    /// The cluster has no leader.
     #[error("leader not found")]
     NoLeader,
-    /// Somebody leads, and nobody knows where its clients go.
+    /// The cluster has a leader, but its HTTP address is unknown.
     #[error("leader not found")]
     LeaderUnreachable,
     #[error(transparent)]
@@ -100,11 +103,11 @@ pub(crate) enum Refusal {
     Session(SessionError),
     #[error(transparent)]
     File(#[from] FileError),
-    /// A call of `Admin`, named for the text.
+    /// An `Admin` call failed. `call` names the operation in the message.
     #[error("{call}: {source}")]
     Admin {
         call: &'static str,
-        /// Why it failed.
+        /// The cause of the failure.
         source: AdminError,
     },
 }
@@ -120,7 +123,7 @@ impl From<SessionError> for Refusal {
 }
 
 impl Refusal {
-    /// Whether the same request may be sent again.
+    /// Returns whether the request can be retried.
     pub(crate) fn retry(&self) -> Retry {
         match self {
             Self::Write(error) => error.retry(),
@@ -215,7 +218,7 @@ fn of_admin(error: &AdminError) -> StatusCode {
     }
 }
 
-/// The answer to a refused request.
+/// Builds the response for an error.
 pub(crate) fn refused(refusal: &Refusal, pretty: bool) -> Response {
     let status = refusal.status();
     let mut response = match refusal {
@@ -260,12 +263,14 @@ pub(crate) fn refused(refusal: &Refusal, pretty: bool) -> Response {
     response
 }
 
-/// The outcome of a write that has a reply; `failed` means that it changed nothing.
+/// Returns the `X-Sqlrep-Outcome` value for a write that was executed. `failed` means that the
+/// write changed nothing.
 pub(crate) fn of_write_effect(failed: bool) -> HeaderValue {
     HeaderValue::from_static(if failed { "failed" } else { "committed" })
 }
 
-/// Of an answer to a user's write; a map that grows sorts them all in again.
+/// Number of headers in the response to an authenticated write. Reserving them in advance avoids
+/// rehashing the header map.
 const HEADERS_USUAL: usize = 12;
 
 pub(crate) fn with_body(status: StatusCode, body: Bytes, content_type: &'static str) -> Response {
@@ -277,14 +282,14 @@ pub(crate) fn with_body(status: StatusCode, body: Bytes, content_type: &'static 
     response
 }
 
-/// Nothing but a status.
+/// Builds a response without a body.
 pub(crate) fn empty(status: StatusCode) -> Response {
     let mut response = Response::new(Either::Left(Full::default()));
     *response.status_mut() = status;
     response
 }
 
-/// A text as Go's `http.Error` sends it.
+/// Builds a plain-text error response, as Go's `http.Error` does.
 fn text(status: StatusCode, message: &str) -> Response {
     let mut response = plain(status, format!("{message}\n"));
     response
@@ -297,7 +302,7 @@ pub(crate) fn plain(status: StatusCode, text: String) -> Response {
     with_body(status, text.into(), "text/plain; charset=utf-8")
 }
 
-/// A part of a page.
+/// Builds the response for a static file of the console.
 pub(crate) fn file(text: &'static str, content_type: &'static str) -> Response {
     let mut response = with_body(
         StatusCode::OK,
@@ -314,7 +319,7 @@ pub(crate) fn json(compact: Vec<u8>, pretty: bool) -> Response {
     json_as_is(laid_out(compact, pretty).into())
 }
 
-/// JSON as the client wants to see it.
+/// Indents compact JSON if the client asked for `pretty`.
 pub(crate) fn laid_out(compact: Vec<u8>, pretty: bool) -> Vec<u8> {
     if pretty {
         json::indented(&compact)
@@ -323,12 +328,13 @@ pub(crate) fn laid_out(compact: Vec<u8>, pretty: bool) -> Vec<u8> {
     }
 }
 
-/// JSON that is laid out.
+/// Builds a response from JSON that is already formatted.
 pub(crate) fn json_as_is(body: Bytes) -> Response {
     with_body(StatusCode::OK, body, "application/json; charset=utf-8")
 }
 
-/// An address that isn't fit for a header can't be followed either.
+/// Builds a redirect. A location that is not a valid header value is treated as an unreachable
+/// leader.
 fn redirect(status: StatusCode, location: &str) -> Response {
     let Ok(location) = HeaderValue::from_str(location) else {
         return refused(&Refusal::LeaderUnreachable, false);

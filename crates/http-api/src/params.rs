@@ -1,5 +1,6 @@
-//! The query string, read as rqlite reads it: names are case-sensitive, the first of a repeated name counts, presence
-//! switches a flag on whatever its value, and a bad value is refused before anything else is looked at.
+//! Parses the query string as rqlite does. Names are case-sensitive, the first of several values
+//! wins, and a flag is enabled by its presence regardless of its value. Invalid values are rejected
+//! before the request is routed.
 
 use crate::duration;
 use sqlrep_core::{ClusterId, LogIndex, ReadLevel};
@@ -9,14 +10,14 @@ use std::time::Duration;
 const DURATIONS: [&str; 4] = ["timeout", "freshness", "db_timeout", "linearizable_timeout"];
 const INTEGERS: [&str; 2] = ["retries", "trailing_logs"];
 
-/// Parameters of a request.
+/// The query parameters of a request.
 #[derive(Debug, Default)]
 pub(crate) struct Params<'a> {
     pairs: Vec<(Cow<'a, str>, Cow<'a, str>)>,
 }
 
 impl<'a> Params<'a> {
-    /// Reads and checks; the error is the text for the client.
+    /// Parses and validates a query string. The error is the message for the client.
     pub(crate) fn parse(raw: &'a str) -> Result<Self, String> {
         let mut params = Self::default();
         for piece in raw.split('&').filter(|piece| !piece.is_empty()) {
@@ -57,7 +58,7 @@ impl<'a> Params<'a> {
             .get("durable")
             .is_some_and(|where_to| where_to != "backup")
         {
-            return Err("durable is not backup".to_owned());
+            return Err("invalid value for durable: expected backup".to_owned());
         }
         if self.get("q") == Some("") {
             return Err("query parameter not set".to_owned());
@@ -71,25 +72,26 @@ impl<'a> Params<'a> {
         Ok(())
     }
 
-    /// The first value of that name.
+    /// Returns the first value of a parameter.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         let found = self.pairs.iter().find(|(known, _)| known == name)?;
         Some(&found.1)
     }
 
-    /// Whether it is there at all.
+    /// Returns whether a parameter is present.
     pub(crate) fn has(&self, name: &str) -> bool {
         self.get(name).is_some()
     }
 
-    /// None if it isn't given or is zero, which rqlite's clients send for "no limit".
+    /// Returns a duration parameter, or `None` if it is absent or zero. rqlite's clients send zero
+    /// to mean "no limit".
     pub(crate) fn duration(&self, name: &str) -> Option<Duration> {
         self.get(name)
             .and_then(duration::parse)
             .filter(|duration| !duration.is_zero())
     }
 
-    /// `level`; weak where it is missing or unknown, as in rqlite.
+    /// Returns the read consistency level. As in rqlite, a missing or unknown level means weak.
     pub(crate) fn level(&self) -> ReadLevel {
         let text = self.get("level").unwrap_or_default();
         let is = |name: &str| text.eq_ignore_ascii_case(name);
@@ -102,13 +104,14 @@ impl<'a> Params<'a> {
         }
     }
 
-    /// `min_index`: our own.
+    /// Returns `min_index`, a sqlrep extension.
     pub(crate) fn min_index(&self) -> Option<LogIndex> {
         let number: u64 = self.get("min_index")?.parse().ok()?;
         (number <= i64::MAX.cast_unsigned()).then_some(LogIndex(number))
     }
 
-    /// `cluster`: the cluster that `min_index` was learnt from, sixteen hexadecimal digits; our own.
+    /// Returns `cluster`, a sqlrep extension: the id of the cluster that `min_index` refers to, as
+    /// 16 hexadecimal digits.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
         let text = self.get("cluster")?;
         let hexadecimal = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -117,7 +120,7 @@ impl<'a> Params<'a> {
     }
 }
 
-/// Percent and plus decoding. Bytes that are no UTF-8 become U+FFFD.
+/// Decodes percent escapes and `+`. Invalid UTF-8 is replaced with U+FFFD.
 fn unescape(text: &str) -> Result<Cow<'_, str>, String> {
     if !text.bytes().any(|byte| byte == b'%' || byte == b'+') {
         return Ok(Cow::Borrowed(text));
@@ -153,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_decoded_and_the_first_one_counts() {
+    fn values_are_decoded_and_the_first_value_wins() {
         let params = Params::parse("q=SELECT+%31&q=2&pretty&level=NONE&&x=%C3%A4").unwrap();
         assert_eq!(params.get("q"), Some("SELECT 1"));
         assert!(params.has("pretty") && !params.has("Pretty"));
@@ -162,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_values_are_refused_with_rqlite_s_texts() {
+    fn invalid_values_are_rejected_with_rqlite_messages() {
         for (raw, text) in [
             ("freshness_strict", "freshness_strict requires freshness"),
             ("timeout=5", "timeout is not a valid duration"),
@@ -175,7 +178,7 @@ mod tests {
             ("retries=one", "retries is not a valid integer"),
             ("trailing_logs=1.5", "trailing_logs is not a valid integer"),
             ("q=", "query parameter not set"),
-            ("durable=disk", "durable is not backup"),
+            ("durable=disk", "invalid value for durable: expected backup"),
             ("a;b", "invalid semicolon separator in query"),
             ("a=%zz", "invalid URL escape \"%zz\""),
             ("a=%4", "invalid URL escape \"%4\""),
@@ -193,7 +196,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_text_is_read_or_refused(raw in ".*") {
+        fn arbitrary_query_string_does_not_panic(raw in ".*") {
             if let Ok(params) = Params::parse(&raw) {
                 params.level();
             }

@@ -1,27 +1,29 @@
-//! A request's JSON body, read straight into statements.
+//! Parses a JSON request body directly into statements, without an intermediate JSON tree.
 //!
-//! An array of statements, each a string or `[sql, parameter, …]`, in any mixture; an object among the parameters
-//! holds named ones. Nothing is built but the statements. Invariants:
+//! The body is an array whose elements are either strings or arrays of the form
+//! `[sql, parameter, …]`. An object among the parameters holds named parameters. Any bytes after
+//! the outer array are ignored.
 //!
-//! 1. The error is that of reading the whole value first and looking at its meaning then, as rqlite does: broken JSON
-//!    anywhere in the value counts before a wrong shape.
-//! 2. Nesting takes one byte of memory a level, never a stack frame, and ends at [`DEPTH_MAX`].
-//! 3. Statements and parameters together are at most `items_max`.
+//! Invariants:
 //!
-//! Bytes behind the array are ignored.
+//! 1. As in rqlite, a JSON syntax error anywhere in the body takes precedence over an error in its
+//!    structure.
+//! 2. The parser doesn't recurse on nested input. Each level costs one byte, up to [`DEPTH_MAX`]
+//!    levels.
+//! 3. The number of statements plus parameters is at most `items_max`.
 
 use crate::outcome::Refusal;
 use sqlrep_sql::{Parameter, Statement, Value};
 use std::collections::BTreeMap;
 
-/// Arrays and objects in each other; the limit of Go's decoder.
+/// Maximum nesting depth of arrays and objects, the same as in Go's decoder.
 const DEPTH_MAX: usize = 10_000;
 
-/// Why reading stopped.
+/// The reason why parsing failed.
 enum Stop {
-    /// It is no JSON.
+    /// The body is not valid JSON.
     Syntax,
-    /// It may be JSON, and isn't what is asked for.
+    /// The body may be valid JSON, but is not a valid request.
     Meaning(Refusal),
 }
 
@@ -96,7 +98,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// What stands at the next place that isn't white space.
+    /// Skips whitespace and returns the next byte without consuming it.
     fn ahead(&mut self) -> Result<u8, Stop> {
         self.space();
         self.peek().ok_or(Stop::Syntax)
@@ -128,7 +130,7 @@ impl<'a> Reader<'a> {
         Ok(statements)
     }
 
-    /// Runs `each` at the begin of every element of the array or object that begins here.
+    /// Calls `each` at the start of every element of the array or object at the current position.
     fn elements(
         &mut self,
         close: u8,
@@ -151,7 +153,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// `likely`: so many parameters it has, if it is like the one before.
+    /// Parses one statement. `likely` is the previous statement's parameter count, used as a
+    /// capacity hint.
     fn statement(&mut self, likely: usize) -> Result<Statement, Stop> {
         match self.ahead()? {
             b'"' => self.string().map(Statement::text),
@@ -180,7 +183,7 @@ impl<'a> Reader<'a> {
         Ok(Statement { sql, parameters })
     }
 
-    /// An object of named parameters; of a repeated name the last value counts.
+    /// Parses an object of named parameters. If a name is repeated, the last value wins.
     fn named(&mut self, parameters: &mut Vec<Parameter>) -> Result<(), Stop> {
         let mut named = BTreeMap::new();
         self.elements(b'}', |reader| {
@@ -231,8 +234,11 @@ impl<'a> Reader<'a> {
     fn blob(&mut self) -> Result<Vec<u8>, Stop> {
         let mut blob = Vec::new();
         self.elements(b']', |reader| {
-            let unsupported =
-                || meaning("unsupported type: an array with other elements than 0 to 255");
+            let unsupported = || {
+                meaning(
+                    "unsupported type: an array parameter may contain only integers from 0 to 255",
+                )
+            };
             if !matches!(reader.peek(), Some(b'-' | b'0'..=b'9')) {
                 return Err(unsupported());
             }
@@ -247,7 +253,8 @@ impl<'a> Reader<'a> {
         Ok(blob)
     }
 
-    /// An integer if it has neither fraction nor exponent and fits 64 bits, else a double.
+    /// Parses a number as an integer if it has no fraction or exponent and fits in 64 bits, or else
+    /// as a double.
     fn number(&mut self) -> Result<Value, Stop> {
         let text = self.number_text()?;
         if let Ok(number) = text.parse() {
@@ -287,7 +294,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Bytes up to the next quote, backslash or control character.
+    /// Consumes the bytes up to the next quote, backslash or control character.
     fn run(&mut self) -> &'a [u8] {
         let rest = &self.bytes[self.at..];
         let ends = |byte: &u8| *byte == b'"' || *byte == b'\\' || *byte < 0x20;
@@ -338,7 +345,8 @@ impl<'a> Reader<'a> {
         Ok(unit)
     }
 
-    /// The character of a UTF-16 unit and, if it is half of one, of the unit that follows; a lone half is U+FFFD.
+    /// Decodes a UTF-16 code unit, consuming the following escape if the two form a surrogate pair.
+    /// A lone surrogate becomes U+FFFD.
     fn character(&mut self, high: u32) -> char {
         let here = self.at;
         if (0xd800..0xdc00).contains(&high)
@@ -353,7 +361,7 @@ impl<'a> Reader<'a> {
         char::from_u32(high).unwrap_or(char::REPLACEMENT_CHARACTER)
     }
 
-    /// Passes over any value.
+    /// Skips one JSON value of any type, checking its syntax.
     fn skip(&mut self) -> Result<(), Stop> {
         let mut open: Vec<u8> = Vec::new();
         loop {
@@ -382,7 +390,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Passes over a value without parts, or over the begin of one with parts. Whether it was a whole value.
+    /// Skips a scalar, an empty container, or the opening of a non-empty container. Returns whether
+    /// a complete value was skipped.
     fn skip_one(&mut self, open: &mut Vec<u8>) -> Result<bool, Stop> {
         match self.ahead()? {
             b'"' => drop(self.string()?),
@@ -407,17 +416,19 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The first quote, backslash or control character of eight bytes, looked at together.
+/// Returns the position of the first quote, backslash or control character in `word`, testing all
+/// eight bytes at once.
 fn end_in(word: [u8; 8]) -> Option<usize> {
     let each = |byte: u8| u64::from_le_bytes([byte; 8]);
-    // A byte below the limit borrows, which sets its top bit. Only bytes behind such a one can be marked wrongly.
+    // Subtracting from a byte below the limit borrows, which sets its top bit. False positives can
+    // only occur after a true match, so the first match is correct.
     let below = |word: u64, limit: u8| word.wrapping_sub(each(limit)) & !word & each(0x80);
     let word = u64::from_le_bytes(word);
     let found = below(word, 0x20) | below(word ^ each(b'"'), 1) | below(word ^ each(b'\\'), 1);
     (found != 0).then(|| found.trailing_zeros() as usize / 8)
 }
 
-/// Appends bytes; each one that is part of no UTF-8 character becomes U+FFFD.
+/// Appends bytes to `text`, replacing each byte of invalid UTF-8 with U+FFFD.
 fn push_bytes(text: &mut String, bytes: &[u8]) {
     if let Ok(valid) = std::str::from_utf8(bytes) {
         return text.push_str(valid);
@@ -428,7 +439,8 @@ fn push_bytes(text: &mut String, bytes: &[u8]) {
     }
 }
 
-/// `X'…'` with valid hexadecimal digits inside is a BLOB.
+/// Converts a string of the form `X'…'` with valid hexadecimal digits to a BLOB, and any other
+/// string to text.
 fn text_or_blob(text: String) -> Value {
     let inside = text
         .trim()
@@ -478,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_ends_at_the_first_special_byte_wherever_that_is() {
+    fn scan_stops_at_the_first_special_byte_in_any_position() {
         let ends = |byte: &u8| matches!(byte, 0..0x20 | b'"' | b'\\');
         for around in [b' ', b'#', b']', 0x80, 0xff, b'"'] {
             for (byte, at) in (0..=255).flat_map(|byte| (0..19).map(move |at| (byte, at))) {
@@ -491,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_may_be_mixed_and_what_follows_is_ignored() {
+    fn statement_forms_can_be_mixed_and_trailing_bytes_are_ignored() {
         let found = parsed(" [ \"A\" , [\"B\", 1, {\"n\":2,\"m\":3}, \"x\"], [\"C\"] ] trailing");
         let parameters = vec![
             Positional(Value::Integer(1)),
@@ -549,7 +561,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_have_rqlite_s_texts() {
+    fn errors_use_rqlite_messages() {
         for body in [
             "",
             " ",
@@ -616,12 +628,12 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn arbitrary_bytes_are_read_or_refused(body in proptest::collection::vec(proptest::num::u8::ANY, 0..200)) {
+        fn arbitrary_bytes_do_not_panic(body in proptest::collection::vec(proptest::num::u8::ANY, 0..200)) {
             let _outcome = statements(&body, 50);
         }
 
         #[test]
-        fn arbitrary_pieces_of_json_are_refused_like_a_strict_reader(
+        fn syntax_errors_agree_with_a_strict_parser(
             pieces in proptest::collection::vec(proptest::sample::select(vec![
                 "[", "]", "{", "}", ",", ":", "\"a\"", "1", "-", ".5", "e3", "null", "true", " ", "\"\\u00e4\"", "[\"s\",",
             ]), 0..12)
@@ -629,7 +641,8 @@ mod tests {
             let body = pieces.concat();
             let strict = serde_json::from_str::<serde_json::Value>(&body);
             match statements(body.as_bytes(), 50) {
-                // What follows the first value is ignored here, so only success of the strict reader tells something.
+                // This parser ignores trailing bytes, so the results are comparable only if the
+                // strict parser succeeds.
                 Err(refusal) if refusal.to_string() == "invalid JSON body" => proptest::prop_assert!(strict.is_err(), "{}", body),
                 Ok(found) if strict.is_ok() => proptest::prop_assert_eq!(strict.unwrap().as_array().map(Vec::len), Some(found.len())),
                 _ => {}

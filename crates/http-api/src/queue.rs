@@ -34,21 +34,22 @@ use tokio::time::{Instant, timeout, timeout_at};
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// Bytes of bodies in one batch; a larger one goes alone.
+/// Maximum total body size of one batch. A larger request forms its own batch.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// Requests in one batch, whatever is configured: a batch's short-lived idempotency keys must be a
-/// small part of those that the cluster remembers.
+/// Hard limit on the number of requests in one batch. A batch's short-lived idempotency keys must
+/// be a small fraction of the keys that the cluster remembers.
 const BATCH_REQUESTS_MAX: usize = 4096;
 
-/// How writes are queued.
+/// Options for queued writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueOptions {
-    /// Requests that fit; further ones wait. Default 1024, as rqlite's.
+    /// Capacity of the queue in requests. Further requests wait for a free slot. Default: 1024, as
+    /// in rqlite.
     pub requests_max: usize,
-    /// Requests in one batch. Default 128.
+    /// Maximum number of requests in one batch. Default: 128.
     pub batch_requests_max: usize,
-    /// How long a batch waits for more. Default 50 ms.
+    /// Maximum time to wait for more requests before a batch is written. Default: 50 ms.
     pub gather_max: Duration,
     /// Whether each request is a transaction, as if it had the `transaction` parameter. Default false.
     pub transaction: bool,
@@ -65,21 +66,21 @@ impl Default for QueueOptions {
     }
 }
 
-/// One request on its way.
+/// A queued request.
 struct Queued {
     number: u64,
     request: Request,
     /// The client's `Idempotency-Key`.
     key: Option<IdempotencyKey>,
     bytes: usize,
-    /// Its body's part of what all clients may hold.
+    /// Memory reserved for the request body, released on drop.
     _share: Share,
-    /// Who waits for it.
+    /// Channel to the client, if it waits for the result.
     done: Option<oneshot::Sender<Result<Completion, WriteError>>>,
 }
 
 enum State {
-    /// Nothing was queued yet.
+    /// Nothing has been queued yet, so the writer task hasn't started.
     Idle,
     Running(mpsc::Sender<Queued>, JoinHandle<()>),
     Closed,
@@ -91,18 +92,20 @@ struct Counts {
     failed: AtomicU64,
 }
 
-/// The queue of one node.
+/// A node's write queue.
 pub(crate) struct Queue {
     database: Arc<dyn Database>,
     options: QueueOptions,
     state: Mutex<State>,
-    /// The next number. They begin with the start of the node, so that they grow from process to process.
+    /// The most recent sequence number. It is initialized from the node's start time, so that the
+    /// numbers keep increasing across restarts.
     next: Mutex<u64>,
     counts: Arc<Counts>,
     pub(crate) name: u64,
 }
 
-/// Tells the batches of this process from those of any other in their keys.
+/// Returns a random number that distinguishes this process's idempotency keys from those of other
+/// processes.
 fn drawn() -> u64 {
     RandomState::new().build_hasher().finish()
 }
@@ -120,11 +123,11 @@ impl Queue {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Plain values only; nothing under this lock can panic half way.
+        // Poisoning is harmless: no update under this lock can panic halfway.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Where requests go; the first one starts the queue's task.
+    /// Returns the queue's sender, starting the writer task on first use.
     fn sender(&self, admin: &Arc<dyn Admin>) -> Result<mpsc::Sender<Queued>, WriteError> {
         let mut state = self.state();
         if let State::Idle = *state {
@@ -145,7 +148,7 @@ impl Queue {
         }
     }
 
-    /// Takes nothing more, and writes what is there; gives up after `wait_max`.
+    /// Stops accepting requests and writes the queued ones. Gives up after `wait_max`.
     pub(crate) async fn close(&self, wait_max: Duration) {
         let before = std::mem::replace(&mut *self.state(), State::Closed);
         let State::Running(sender, mut task) = before else {
@@ -155,10 +158,7 @@ impl Queue {
         if timeout(wait_max, &mut task).await.is_err() {
             task.abort();
             let lost = self.counts.waiting.load(Ordering::Relaxed);
-            tracing::warn!(
-                lost,
-                "queued writes couldn't be written before this node stopped"
-            );
+            tracing::warn!(lost, "failed to flush the write queue before shutdown");
         }
     }
 
@@ -172,13 +172,13 @@ impl Queue {
         }})
     }
 
-    /// Requests that wait, and statements that failed.
+    /// Returns the number of queued requests and the number of failures.
     pub(crate) fn counts(&self) -> [u64; 2] {
         [&self.counts.waiting, &self.counts.failed].map(|count| count.load(Ordering::Relaxed))
     }
 }
 
-/// Queues a write.
+/// Handles `/db/execute?queue`.
 pub(crate) async fn accept(
     front: &Front,
     call: &Call<'_>,
@@ -188,7 +188,7 @@ pub(crate) async fn accept(
     durable::is_asked(front, call)?;
     let waits = call.params.has("wait");
     let statements = match parse::statements(body, front.api.options.items_max) {
-        // Who waits may send nothing: it waits for what is there.
+        // An empty body with `wait` waits for the requests that are already queued.
         Err(Refusal::BadRequest(_)) if waits && body.trim_ascii().is_empty() => Vec::new(),
         parsed => parsed?,
     };
@@ -247,7 +247,7 @@ fn leader_is_known(front: &Front) -> bool {
     admin.role() == Role::Leader || admin.status().leader.is_some()
 }
 
-/// The task that empties the queue.
+/// The task that drains the queue.
 struct Writer {
     database: Arc<dyn Database>,
     admin: Arc<dyn Admin>,
@@ -273,7 +273,8 @@ impl Writer {
         }
     }
 
-    /// Adds to a batch what fits. One that has come and doesn't fit begins the next batch.
+    /// Adds queued requests to `batch` until it is full or the batching delay expires. Returns a
+    /// request that was received but didn't fit, which starts the next batch.
     async fn gather(
         &self,
         batch: &mut Vec<Queued>,
@@ -297,7 +298,7 @@ impl Writer {
         None
     }
 
-    /// Returns when every request has a result.
+    /// Writes a batch, retrying until every request has a result.
     async fn write(&mut self, requests: Vec<Queued>) {
         let mut batch = Batch::new(requests, self.name, self.known_index());
         let mut pause = PAUSE_MIN;
@@ -328,7 +329,7 @@ impl Writer {
         }
     }
 
-    /// A log index that precedes every future attempt.
+    /// Returns a log index that precedes every future attempt.
     fn known_index(&self) -> LogIndex {
         let applied = self.admin.status().log.applied;
         applied.map_or(self.committed, |entry| entry.index.max(self.committed))

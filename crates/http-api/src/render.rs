@@ -1,41 +1,43 @@
-//! A reply as JSON, as rqlite's clients read it: written straight into the body, nothing built in between.
+//! Renders a reply in rqlite's JSON format, directly into the response body.
 //!
-//! How a value shows follows from its storage class and from the declared type of its column. A column without one is
-//! named after its first row's value.
+//! A value's representation depends on its storage class and on the declared type of its column. A
+//! column without a declared type reports the type of its value in the first row.
 
 use crate::{date, json};
 use sqlrep_sql::{Outcome, Reply, Rows, SqlError, Value, Written};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What the client asked for.
+/// Output options from the query parameters.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Format {
-    /// Rows as objects.
+    /// Render rows as objects instead of arrays.
     pub(crate) associative: bool,
     pub(crate) blob_array: bool,
-    /// How long things took.
+    /// Include execution times.
     pub(crate) timings: bool,
-    /// SQLite's codes beside error texts: our own.
+    /// Include SQLite's result code with each error, a sqlrep extension.
     pub(crate) codes: bool,
-    /// Whether this is the answer of a read, whose associative errors have rows too.
+    /// Whether this is the response to a read. In the associative format, a read's errors have an
+    /// empty `rows` field.
     pub(crate) read: bool,
 }
 
-/// What stands beside the results.
+/// The top-level fields other than `results`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Envelope<'a> {
-    /// How long the request took.
+    /// Total duration of the request.
     pub(crate) took: Option<Duration>,
-    /// Where it stands in the log.
+    /// Index of the request's log entry.
     pub(crate) raft_index: Option<u64>,
-    /// Whether an earlier request did it: our own.
+    /// Whether the results are those of an earlier request with the same idempotency key, a sqlrep
+    /// extension.
     pub(crate) replayed: bool,
-    /// What went wrong though the results stand.
+    /// A request-level error that doesn't invalidate the results.
     pub(crate) error: Option<&'a str>,
 }
 
-/// The whole body.
+/// Renders the complete response body.
 pub(crate) fn reply(reply: &Reply, format: Format, envelope: Envelope<'_>) -> Vec<u8> {
     let mut out = Vec::with_capacity(128);
     out.extend_from_slice(b"{\"results\":[");
@@ -71,7 +73,7 @@ pub(crate) fn reply(reply: &Reply, format: Format, envelope: Envelope<'_>) -> Ve
 
 const REPLAYED: &[u8] = b",\"replayed\":true";
 
-/// The body of a request that was done before and whose results weren't kept.
+/// Renders the response to a retried request whose original results weren't stored.
 pub(crate) fn not_kept(text: &str) -> Vec<u8> {
     let mut out = error(text);
     out.pop();
@@ -80,7 +82,7 @@ pub(crate) fn not_kept(text: &str) -> Vec<u8> {
     out
 }
 
-/// The body of a request that gave no results.
+/// Renders the response to a request that failed without results.
 pub(crate) fn error(text: &str) -> Vec<u8> {
     let mut out = b"{\"results\":[],\"error\":".to_vec();
     json::string(&mut out, text);
@@ -88,7 +90,7 @@ pub(crate) fn error(text: &str) -> Vec<u8> {
     out
 }
 
-/// A comma before every field but an object's first.
+/// Writes a field name, preceded by a comma unless it is the object's first field.
 fn name(out: &mut Vec<u8>, name: &[u8]) {
     if out.last() != Some(&b'{') {
         out.push(b',');
@@ -172,7 +174,8 @@ fn rows(out: &mut Vec<u8>, rows: &Rows, format: Format) {
     out.push(b'}');
 }
 
-/// Keys in the order of their bytes; of columns with one name the last counts.
+/// Renders rows as objects with keys in byte order. If several columns have the same name, the last
+/// one wins.
 fn associative(out: &mut Vec<u8>, rows: &Rows, format: Format) {
     let columns = Columns::of(rows);
     let order: BTreeMap<String, usize> = (0..rows.columns.len())
@@ -254,7 +257,8 @@ impl<'a> Columns<'a> {
             .map_or_else(|| column.clone(), |table| format!("{table}.{column}"))
     }
 
-    /// The declared type; without one, what the first row shows. A BLOB shows as text there.
+    /// Returns the declared type, or else the type of the value in the first row. In the latter
+    /// case a BLOB is reported as text.
     fn type_of(&self, at: usize) -> &'a str {
         let declared = self.declared(at);
         if !declared.is_empty() {
@@ -269,15 +273,15 @@ impl<'a> Columns<'a> {
     }
 }
 
-/// What a declared type changes.
+/// The effect of a column's declared type on how its values are rendered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// Integers are true or false.
+    /// Integers are rendered as `true` or `false`.
     Boolean,
-    /// Integers and texts are dates.
+    /// Integers and strings are rendered as dates.
     Date,
     Text,
-    /// Nothing.
+    /// Values are rendered by storage class alone.
     Other,
 }
 

@@ -1,5 +1,8 @@
-//! `/db/sql`: what would go into the log for each statement. That is the statement itself: time and randomness are told to every node beside
-//! it. What SQLite can't read is an error.
+//! `/db/sql`: shows how each statement would be rewritten before replication.
+//!
+//! Unlike rqlite, sqlrep never rewrites SQL, because it replicates the time and the random seed
+//! alongside the statement. The endpoint therefore returns each statement unchanged, or its syntax
+//! error.
 
 use crate::front::{Call, Front};
 use crate::outcome::{Refusal, Response, json};
@@ -10,7 +13,7 @@ use sqlrep_core::{ReadBound, ReadLevel};
 use sqlrep_service::QueryOptions;
 use sqlrep_sql::{Outcome, Request, Shape, Statement};
 
-/// How SQLite's parser says that a text is no SQL. A table that isn't there is no such error.
+/// Fragments of SQLite's parser errors. Other errors, such as a missing table, aren't reported.
 const UNREADABLE: [&str; 3] = ["syntax error", "unrecognized token", "incomplete input"];
 
 pub(crate) async fn answer(

@@ -1,4 +1,4 @@
-//! TLS on the port for clients. The first byte of a connection tells whether it is that.
+//! TLS on the HTTP port. The first byte of a connection shows whether the client uses TLS.
 
 use crate::Options;
 use sqlrep_access::begins_tls;
@@ -9,20 +9,20 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 
-/// How long a client may take for its part of the handshake.
+/// Timeout for the TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
-/// What Go's server, and so rqlite, says.
+/// Response to a plaintext request on a TLS port, identical to that of Go's server and thus rqlite.
 const NO_TLS: &[u8] =
     b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
 
-/// A connection that may send its first request.
+/// A connection that is ready for its first request.
 pub(crate) enum Opened {
     Plain(TcpStream),
     Encrypted(Box<TlsStream<TcpStream>>),
 }
 
-/// Does what comes before the first request. None: there won't be one.
+/// Performs the TLS handshake if TLS is enabled. Returns `None` if the connection must be closed.
 pub(crate) async fn open(stream: TcpStream, options: &Options) -> Option<Opened> {
     let Some(tls) = &options.tls else {
         return Some(Opened::Plain(stream));
@@ -39,7 +39,7 @@ pub(crate) async fn open(stream: TcpStream, options: &Options) -> Option<Opened>
     match accepted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
         Ok(stream) => Some(Opened::Encrypted(Box::new(stream))),
         Err(error) => {
-            tracing::info!(%error, "a client's TLS handshake failed");
+            tracing::info!(%error, "TLS handshake with a client failed");
             None
         }
     }
@@ -50,7 +50,7 @@ async fn plain(mut stream: TcpStream, is_served: bool) -> Option<Opened> {
         return Some(Opened::Plain(stream));
     }
     if let Err(error) = stream.write_all(NO_TLS).await {
-        tracing::debug!(%error, "a client without TLS is gone");
+        tracing::debug!(%error, "failed to send the rejection to a plaintext client");
     }
     None
 }

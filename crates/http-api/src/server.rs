@@ -1,11 +1,13 @@
-//! The listening socket: connections, their limits, and the way out.
+//! The HTTP server, which serves each connection in its own task.
 //!
-//! One task accepts; each connection is a task of its own. A connection above the limit is answered 503 and closed
-//! without being read. Invariants:
+//! A connection that exceeds a connection limit gets 503 and is closed without being read.
 //!
-//! 1. A connection that is idle, or slow with a request's head, is closed after `header_timeout`.
-//! 2. One whose client doesn't read is closed after the answer stood still for `write_timeout`.
-//! 3. After [`Server::stop`] returns, no request of this server runs, and no WebSocket is open.
+//! Invariants:
+//!
+//! 1. A connection that is idle, or slow to send its request headers, is closed after
+//!    `header_timeout`.
+//! 2. A connection whose client stops reading the response is closed after `write_timeout`.
+//! 3. After [`Server::stop`] returns, no request is running and no WebSocket is open.
 
 use crate::browser::BrowserPolicy;
 use crate::callers::Visit;
@@ -27,41 +29,41 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Bytes of a request's head, and of what is read ahead.
+/// Maximum size of a request line and its headers, which is also the size of the read buffer.
 pub const HEAD_BYTES_MAX: usize = 64 << 10;
 
 const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: text/plain; charset=utf-8\r\nRetry-After: 1\r\n\
 X-Sqlrep-Outcome: refused\r\nContent-Length: 21\r\nConnection: close\r\n\r\ntoo many connections\n";
 
-/// A running server. Dropping it cuts all connections.
+/// A running HTTP server. Dropping it closes all connections immediately.
 pub struct Server {
     listener: Listener,
     front: Arc<Front>,
 }
 
 impl Server {
-    /// Serves on a bound socket, from inside a tokio runtime.
+    /// Starts serving on a bound socket.
     ///
     /// # Panics
     ///
-    /// Outside a runtime.
+    /// Panics if called outside a tokio runtime.
     #[must_use]
     pub fn start(listener: TcpListener, api: Api) -> Self {
         Self::start_with_hosts(listener, api, &[])
     }
 
-    /// Like [`start`](Self::start), with further host names for browsers. A server on a loopback
-    /// address without users otherwise serves browsers only as `localhost` or by IP address.
-    /// `*` allows all names.
+    /// Like [`start`](Self::start), with additional host names that browsers may use. By default, a
+    /// server on a loopback address without authentication accepts browsers only as `localhost` or
+    /// by IP address. `*` allows all names.
     ///
     /// # Panics
     ///
-    /// Outside a runtime.
+    /// Panics if called outside a tokio runtime.
     #[must_use]
     pub fn start_with_hosts(listener: TcpListener, api: Api, hosts: &[String]) -> Self {
         let local_addr = listener
             .local_addr()
-            .expect("a listener is bound to an address");
+            .expect("a bound socket has a local address");
         let mut front = Front::new(api, local_addr);
         front.browsers = BrowserPolicy::new(&front.api.options, local_addr, hosts);
         let front = Arc::new(front);
@@ -71,25 +73,27 @@ impl Server {
         }
     }
 
-    /// Where it listens.
+    /// Returns the address that the server listens on.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.listener.local_addr()
     }
 
-    /// What `/metrics` tells.
+    /// Returns the metrics that `/metrics` exports.
     #[must_use]
     pub fn measured(&self) -> Vec<Metric> {
         self.front.measured()
     }
 
-    /// Takes no queued writes any more, and writes those there are; gives up after `wait_max`. To be called while the node can still write.
+    /// Stops accepting queued writes and flushes the queue, giving up after `wait_max`. Call this
+    /// while the node can still write.
     pub async fn end_queue(&self, wait_max: Duration) {
         self.front.queue.close(wait_max).await;
     }
 
-    /// Stops accepting, lets requests end for so long, then cuts what is left. A write that is cut is ambiguous
-    /// for its client, like any lost answer.
+    /// Stops accepting connections, waits up to `drain_max` for requests in flight, and then aborts
+    /// the rest. The outcome of an aborted write is unknown to its client, as with any lost
+    /// response.
     pub async fn stop(self, drain_max: Duration) {
         self.listener.stop(drain_max).await;
     }
@@ -124,7 +128,7 @@ impl ClientProtocol for Front {
 
 async fn serve(stream: TcpStream, visit: Visit, front: Arc<Front>, mut draining: ShutdownSignal) {
     if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, "answers may be delayed by Nagle's algorithm");
+        tracing::debug!(%error, "failed to set TCP_NODELAY; responses may be delayed");
     }
     let opened = tokio::select! {
         opened = secured::open(stream, &front.api.options) => opened,
@@ -137,7 +141,7 @@ async fn serve(stream: TcpStream, visit: Visit, front: Arc<Front>, mut draining:
     }
 }
 
-/// Answers one request after the other.
+/// Serves the requests of one connection in sequence.
 async fn answer(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     visit: Visit,
@@ -166,7 +170,7 @@ async fn answer(
     };
     match ended {
         Ok(()) => Box::pin(upgrade.talk(&front, draining)).await,
-        Err(error) => tracing::debug!(%error, "a connection failed"),
+        Err(error) => tracing::debug!(%error, "HTTP connection failed"),
     }
 }
 

@@ -1,14 +1,15 @@
-//! `/v1/sessions`: interactive transactions. A session's path is its name; any node takes it.
+//! `/v1/sessions`: interactive transactions. The path contains the session id, and any node accepts
+//! requests for any session.
 //!
-//! | call | answer |
+//! | request | response |
 //! | --- | --- |
 //! | `POST /v1/sessions` | 201 `{"session":"…"}` |
-//! | `POST /v1/sessions/{s}/statements`, body as `/db/request` | as `/db/request` |
+//! | `POST /v1/sessions/{s}/statements` | same body and response as `/db/request` |
 //! | `POST /v1/sessions/{s}/commit` | `{"raft_index":N}` |
 //! | `POST /v1/sessions/{s}/rollback` | `{}` |
-//! | `DELETE /v1/sessions/{s}` | 204, whatever has become of the session but a COMMIT |
+//! | `DELETE /v1/sessions/{s}` | 204, unless the session was or may have been committed |
 //!
-//! It keeps nothing between calls: sessions live in [`Sessions`](sqlrep_service::Sessions).
+//! This module is stateless. The sessions are kept by [`Sessions`](sqlrep_service::Sessions).
 
 use crate::data;
 use crate::durable;
@@ -26,7 +27,7 @@ use sqlrep_sql::{Begin, Outcome, Reply, Request, Shape, uses_fail};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Where they are.
+/// Path prefix of the session endpoints.
 pub(crate) const PATH: &str = "/v1/sessions";
 
 enum Asked {
@@ -126,7 +127,8 @@ async fn run(
 ) -> Result<Response, Refusal> {
     let started = Instant::now();
     if call.params.has("transaction") {
-        let text = "a session's statements are one transaction already; leave out transaction, use SAVEPOINT";
+        let text = "the transaction parameter is not allowed in a session, which is already a \
+             transaction; use SAVEPOINT instead";
         return Err(Refusal::BadRequest(text.to_owned()));
     }
     let request = Request {
@@ -147,7 +149,8 @@ async fn run(
     let failed = reply.all_failed() && is_atomic && !may_keep_changes(front, &reply).await;
     let bytes = data::reply_bytes(&reply);
     let render = move || render::reply(&reply, format, envelope);
-    // What was run stays run: the client has to end the transaction, as it doesn't know what it saw.
+    // If the response is dropped, the statements have still been executed. The client must then end
+    // the transaction, because it hasn't seen their results.
     let mut response = data::respond(front, call, bytes, render)
         .await
         .ok_or_else(data::untold)?;
@@ -157,7 +160,8 @@ async fn run(
     Ok(response)
 }
 
-/// Whether the schema's conflict resolution may have kept changes of a statement that failed.
+/// Returns whether an `ON CONFLICT FAIL` clause in the schema may have kept some changes of a
+/// failed statement.
 async fn may_keep_changes(front: &Front, reply: &Reply) -> bool {
     let violates = |outcome: &Outcome| matches!(outcome, Outcome::Failed(error) if error.is_constraint_violation());
     if !reply.outcomes.iter().any(violates) {
@@ -180,12 +184,13 @@ async fn may_keep_changes(front: &Front, reply: &Reply) -> bool {
     })
 }
 
-/// What the body says, and whether the session is to keep nobody waiting.
+/// Parses the session options from the body. Also returns whether the session is private
+/// (optimistic).
 fn options(front: &Front, call: &Call<'_>, body: &[u8]) -> Result<(SessionOptions, bool), Refusal> {
     let fields = fields(body)?;
     let named = |name: &str| fields.get(name).filter(|value| !value.is_null());
     let read = data::query_options(front, call);
-    let not_bool = || bad("private has to be true or false");
+    let not_bool = || bad("private must be true or false");
     let is_private = named("private").map_or(Ok(false), |it| it.as_bool().ok_or_else(not_bool))?;
     let options = SessionOptions {
         begin: named("begin").map_or(Ok(Begin::Deferred), begin)?,
@@ -201,7 +206,7 @@ fn bad(text: impl Into<String>) -> Refusal {
     Refusal::BadRequest(text.into())
 }
 
-/// The body's object; an empty body is one without fields.
+/// Parses the body as a JSON object. An empty body is treated as an empty object.
 fn fields(body: &[u8]) -> Result<Map<String, Value>, Refusal> {
     const NAMES: [&str; 5] = ["begin", "level", "idle_ms", "total_ms", "private"];
     if body.iter().all(u8::is_ascii_whitespace) {
@@ -211,13 +216,13 @@ fn fields(body: &[u8]) -> Result<Map<String, Value>, Refusal> {
     let Value::Object(fields) = read.map_err(|error| bad(format!("invalid JSON body: {error}")))?
     else {
         return Err(bad(
-            "the body has to be an object, as {\"begin\":\"deferred\"}",
+            "the body must be an object, such as {\"begin\":\"deferred\"}",
         ));
     };
     match fields.keys().find(|name| !NAMES.contains(&name.as_str())) {
         None => Ok(fields),
         Some(_) => Err(bad(format!(
-            "the body has a field that isn't known; known are {}",
+            "unknown field in the body; valid fields are {}",
             NAMES.join(", ")
         ))),
     }
@@ -228,9 +233,7 @@ fn begin(value: &Value) -> Result<Begin, Refusal> {
         Some("deferred") => Ok(Begin::Deferred),
         Some("immediate") => Ok(Begin::Immediate),
         Some("read") => Ok(Begin::Read),
-        _ => Err(bad(
-            "begin has to be \"deferred\", \"immediate\" or \"read\"",
-        )),
+        _ => Err(bad("begin must be \"deferred\", \"immediate\" or \"read\"")),
     }
 }
 
@@ -242,17 +245,18 @@ fn level(value: &Value) -> Result<ReadLevel, Refusal> {
         Some("strong") => Ok(ReadLevel::Strong),
         Some("auto") => Ok(ReadLevel::Auto),
         _ => Err(bad(
-            "level has to be \"none\", \"weak\", \"linearizable\", \"strong\" or \"auto\"",
+            "level must be \"none\", \"weak\", \"linearizable\", \"strong\" or \"auto\"",
         )),
     }
 }
 
 fn millis(name: &str, value: &Value) -> Result<Duration, Refusal> {
-    let max = u64::try_from(SESSION_MAX.as_millis()).expect("an hour fits 64 bits");
+    let max =
+        u64::try_from(SESSION_MAX.as_millis()).expect("an hour in milliseconds fits in 64 bits");
     match value.as_u64() {
         Some(millis) if (1..=max).contains(&millis) => Ok(Duration::from_millis(millis)),
         _ => Err(bad(format!(
-            "{name} has to be a whole number of milliseconds, 1 to {max}"
+            "{name} must be a whole number of milliseconds from 1 to {max}"
         ))),
     }
 }

@@ -1,4 +1,4 @@
-//! `/settings`: what is equal on all nodes, and its limits changed.
+//! `/settings`: reads the replicated cluster settings and changes their limits.
 
 use crate::front::{Call, Front};
 use crate::outcome::{Refusal, Response, json};
@@ -6,7 +6,7 @@ use hyper::Method;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// All settings by name; with `POST` those in the body have changed before.
+/// Returns all settings by name. A POST first applies the changes in its body.
 pub(crate) async fn answer(
     front: &Front,
     call: &Call<'_>,
@@ -27,10 +27,11 @@ pub(crate) async fn answer(
     Ok(json(text.into_bytes(), call.pretty()))
 }
 
-/// An object of names with numbers, texts, true or false.
+/// Parses a JSON object whose values are numbers, strings or booleans.
 fn values(body: &[u8]) -> Result<BTreeMap<String, String>, Refusal> {
     let wrong = || {
-        let text = "give an object of settings, such as {\"sql_bytes_max\": 1000000}";
+        let text =
+            "invalid body: expected an object of settings, such as {\"sql_bytes_max\": 1000000}";
         Refusal::BadRequest(text.to_owned())
     };
     let fields: BTreeMap<String, Value> = serde_json::from_slice(body).map_err(|_| wrong())?;

@@ -1,7 +1,8 @@
-//! A socket that gives up when its peer doesn't read.
+//! A stream wrapper that fails writes when the peer reads too slowly.
 //!
-//! Invariant: once a write or a flush finds no room, [`PROGRESS_BYTES`] are accepted, or everything is flushed, within `limit`, or it
-//! fails: a client that takes a byte now and then can't keep an answer in memory for ever. Reading has no limit here.
+//! Invariant: once a write or a flush blocks, the stream must accept [`PROGRESS_BYTES`] or complete
+//! a flush within `limit`, or the operation fails. A client that reads a byte now and then
+//! therefore can't keep a response in memory forever. Reads have no timeout here.
 
 use std::io::{Error, ErrorKind, IoSlice, Result};
 use std::pin::Pin;
@@ -10,15 +11,15 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-/// Less than this within the limit is standing still.
+/// Minimum number of bytes that must be written within the timeout.
 const PROGRESS_BYTES: usize = 256 << 10;
 
 pub(crate) struct Stall<S> {
     stream: S,
     limit: Duration,
-    /// Runs since there was no room.
+    /// Timer that starts when a write first blocks.
     waiting: Option<Pin<Box<Sleep>>>,
-    /// Bytes accepted since.
+    /// Number of bytes written since the timer started.
     accepted: usize,
 }
 
@@ -49,7 +50,8 @@ impl<S> Stall<S> {
         self.stands(cx)
     }
 
-    /// TLS takes the end of an answer into a buffer of its own, and waits for room only here.
+    /// Applies the timeout to a flush or a shutdown. TLS buffers the end of a response, so these
+    /// may be the only operations that block.
     fn judge_end(&mut self, cx: &mut Context<'_>, ended: Poll<Result<()>>) -> Poll<Result<()>> {
         if ended.is_pending() {
             return self.stands(cx);
@@ -58,14 +60,19 @@ impl<S> Stall<S> {
         ended
     }
 
-    /// There is no room: fails once that has lasted for the limit.
+    /// Handles a blocked operation: starts the timer if necessary, and fails when it expires.
     fn stands<T>(&mut self, cx: &mut Context<'_>) -> Poll<Result<T>> {
         let limit = self.limit;
         if self.waiting.is_none() {
             self.accepted = 0;
         }
         let waiting = self.waiting.get_or_insert_with(|| Box::pin(sleep(limit)));
-        let stalled = || Error::new(ErrorKind::TimedOut, "the client doesn't read its answer");
+        let stalled = || {
+            Error::new(
+                ErrorKind::TimedOut,
+                "timed out waiting for the client to read the response",
+            )
+        };
         waiting.as_mut().poll(cx).map(|()| Err(stalled()))
     }
 }
@@ -121,7 +128,7 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_secs(30);
 
-    /// What becomes of a megabyte whose reader takes so many bytes five times in the limit.
+    /// Writes 1 MiB to a peer that reads `bytes` bytes five times per timeout period.
     async fn served(bytes: usize) -> Result<()> {
         let (near, mut far) = duplex(1 << 10);
         tokio::spawn(async move {
@@ -136,18 +143,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_reader_is_served_as_long_as_it_takes_enough() {
+    async fn slow_reader_above_the_minimum_rate_is_served() {
         served(64 << 10).await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_reader_that_takes_a_byte_now_and_then_is_cut() {
+    async fn reader_below_the_minimum_rate_times_out() {
         let error = served(1).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::TimedOut);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_reader_that_leaves_the_end_in_a_buffer_below_is_cut() {
+    async fn blocked_flush_or_shutdown_times_out() {
         for closes in [false, true] {
             let (near, _far) = duplex(1 << 10);
             let mut stall = Stall::new(tokio::io::BufWriter::new(near), LIMIT);
@@ -163,9 +170,9 @@ mod tests {
         }
     }
 
-    /// Answers far apart, each flushed, start the time anew.
+    /// Each completed flush resets the timer, however far apart the responses are.
     #[tokio::test(start_paused = true)]
-    async fn what_was_flushed_counts_no_more() {
+    async fn flush_resets_the_timeout() {
         let (near, mut far) = duplex(1 << 10);
         tokio::spawn(async move {
             let mut taken = [0; 100];

@@ -1,5 +1,6 @@
-//! `/status`: what a node tells about itself, under the names that rqlite's clients look for; what is ours alone
-//! stands under `sqlrep`. It never waits, and answers from the first connection on.
+//! `/status`: the node's status, with the field names that rqlite's clients expect. Fields specific
+//! to sqlrep are under `sqlrep`. The endpoint never blocks, and works as soon as the node accepts
+//! connections.
 
 use crate::front::{Call, Front};
 use crate::options::{API_VERSION, RELEASE};
@@ -21,7 +22,7 @@ pub(crate) fn answer(front: &Front, call: &Call<'_>) -> Response {
             .unwrap_or_else(|| json!({})),
         None => whole,
     };
-    let compact = serde_json::to_vec(&wanted).expect("values of ours are JSON");
+    let compact = serde_json::to_vec(&wanted).expect("a JSON value is always serializable");
     json(compact, call.pretty())
 }
 
@@ -68,7 +69,7 @@ fn whole(front: &Front, status: &Status) -> Value {
     whole
 }
 
-/// What an operator should change though everything works.
+/// Returns warnings about a configuration that works, but that the operator should change.
 fn warnings(status: &Status) -> Vec<&'static str> {
     let voters = status.members.iter().filter(|member| member.voter).count();
     if voters != 2 {
@@ -77,7 +78,8 @@ fn warnings(status: &Status) -> Vec<&'static str> {
     vec![sqlrep_service::TWO_VOTERS]
 }
 
-/// How far each member's log is, by id, as the leader knows it; nothing on the others.
+/// Returns each member's replicated log index by id. The map is empty unless this node is the
+/// leader.
 fn positions(status: &Status) -> BTreeMap<String, u64> {
     let position = |member: &NodeStatus| Some((member.id.to_string(), member.matched?.into()));
     status.members.iter().filter_map(position).collect()
@@ -124,7 +126,7 @@ fn raft(status: &Status) -> Value {
     })
 }
 
-/// The members as rqlite prints them: Go's text of a slice of structs.
+/// Formats the members as rqlite does, in Go's notation for a slice of structs.
 fn configuration(status: &Status) -> String {
     let member = |member: &NodeStatus| {
         let (suffrage, id, address) = (suffrage(member.voter), member.id, &member.raft_address);
@@ -138,7 +140,8 @@ fn suffrage(voter: bool) -> &'static str {
     if voter { "Voter" } else { "Nonvoter" }
 }
 
-/// What a restart begins from, named as rqlite names snapshots, by term and index; none before the first checkpoint.
+/// Returns the last checkpoint, named by term and index like an rqlite snapshot. The list is empty
+/// before the first checkpoint.
 fn snapshots(status: &Status) -> Vec<String> {
     let durable = status.log.durable.iter();
     durable
@@ -146,7 +149,8 @@ fn snapshots(status: &Status) -> Vec<String> {
         .collect()
 }
 
-/// Bytes for people, cut off behind the second digit or the point: `82 B`, `4.0 kB`, `33 MB`.
+/// Formats a size for humans, such as `82 B`, `4.0 kB` or `33 MB`. The value is truncated, with one
+/// decimal if it is below 10.
 fn friendly(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     let (mut divisor, mut unit) = (1, 0);
@@ -241,7 +245,7 @@ fn own(status: &Status, tls: Option<&Tls>) -> Value {
         "out_of_service": status.out_of_service,
         "in_doubt": status.in_doubt,
         "suspected": status.in_doubt,
-        "disk_full": full.then_some("no entries are accepted until there is space for the log"),
+        "disk_full": full.then_some("the disk is full: no log entries are accepted until space is freed"),
         "checksum": format!("{:016x}", status.sqlite.checksum),
         "page_bytes": status.sqlite.page_bytes,
         "pages": status.sqlite.pages,
@@ -254,7 +258,7 @@ fn own(status: &Status, tls: Option<&Tls>) -> Value {
     })
 }
 
-/// Whether a port speaks TLS, and whether also without.
+/// Returns a port's TLS mode. `optional` means that plaintext connections are accepted too.
 fn tls_of(plain_too: Option<bool>) -> &'static str {
     match plain_too {
         None => "off",
@@ -268,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_told_in_few_digits() {
+    fn sizes_are_formatted_for_humans() {
         for (bytes, text) in [
             (0, "0 B"),
             (999, "999 B"),

@@ -1,4 +1,5 @@
-//! The whole front against a database of fixed answers: requests in, bytes and what was asked of the database out.
+//! Tests of the whole API against a mock database. They check the responses and the calls that
+//! reach the database.
 
 mod admission;
 mod browser;

@@ -1,4 +1,5 @@
-//! WebSockets at the port for clients, for libSQL's protocol: the answer to the upgrade, and who may do what.
+//! WebSocket upgrades on the HTTP port for libSQL's Hrana protocol, and authentication of WebSocket
+//! clients.
 
 use crate::admission::Admission;
 use crate::front::Front;
@@ -16,7 +17,7 @@ use sqlrep_hrana::{Answer, Door, Rights, accept_key, subprotocol};
 use sqlrep_service::ShutdownSignal;
 use std::sync::{Mutex, PoisonError};
 
-/// A connection that becomes a WebSocket behind its last answer.
+/// A connection's pending WebSocket upgrade, which takes effect after its last HTTP response.
 #[derive(Default)]
 pub(crate) struct Upgrade(Mutex<Option<OnUpgrade>>);
 
@@ -25,7 +26,7 @@ fn text<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
 }
 
 impl Upgrade {
-    /// The answer to a request for a WebSocket; none for any other one.
+    /// Returns the response to a WebSocket upgrade request, or `None` for any other request.
     pub(crate) fn answer<B>(&self, front: &Front, request: &mut Request<B>) -> Option<Response> {
         let headers = request.headers();
         let asks =
@@ -71,7 +72,8 @@ impl Upgrade {
         Some(response)
     }
 
-    /// Talks on, if the connection has become a WebSocket, until the client or the server ends it.
+    /// If the connection was upgraded, serves the WebSocket until the client closes it or the
+    /// server shuts down.
     pub(crate) async fn talk(&self, front: &Front, mut draining: ShutdownSignal) {
         let upgrade = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(upgrade) = upgrade else {
@@ -85,7 +87,7 @@ impl Upgrade {
                         .converse(TokioIo::new(socket), &front.admission, draining.wait());
                 talk.await;
             }
-            Err(error) => tracing::debug!(%error, "a connection didn't become a WebSocket"),
+            Err(error) => tracing::debug!(%error, "WebSocket upgrade failed"),
         }
     }
 }

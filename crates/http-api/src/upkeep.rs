@@ -1,11 +1,13 @@
-//! `/snapshot` and `/reap`: what rqlite's operators do to shorten a log. sqlrep does it by itself; asked for, it does it now.
+//! `/snapshot` and `/reap`, which rqlite operators use to compact the log. sqlrep checkpoints
+//! automatically, and these endpoints trigger a checkpoint immediately.
 
 use crate::front::{Call, Front};
 use crate::outcome::{Refusal, Response, empty, json};
 use hyper::StatusCode;
 use serde_json::json;
 
-/// Writes this node's state into its database file, behind which the log can be cut. 204 if it is there already.
+/// Checkpoints this node's database so that the log can be truncated. Returns 204 if there was
+/// nothing to checkpoint.
 pub(crate) async fn snapshot(front: &Front) -> Result<Response, Refusal> {
     Ok(empty(match checkpoint(front, "snapshot").await? {
         true => StatusCode::OK,
@@ -13,7 +15,8 @@ pub(crate) async fn snapshot(front: &Front) -> Result<Response, Refusal> {
     }))
 }
 
-/// The same, in numbers: there is one snapshot, the database file, which is never out of date enough to be removed.
+/// Like [`snapshot`], but returns rqlite's counters. `snapshots_reaped` is always 0, because the
+/// database file is the only snapshot.
 pub(crate) async fn reap(front: &Front, call: &Call<'_>) -> Result<Response, Refusal> {
     let done = checkpoint(front, "reap").await?;
     let mut answer = json!({ "snapshots_reaped": 0, "wals_checkpointed": u8::from(done) })

@@ -1,4 +1,5 @@
-//! `/debug/vars`: counters under the names of rqlite's expvar maps, where sqlrep counts the same. Everything else is in `/metrics`.
+//! `/debug/vars`: the counters that have an equivalent in rqlite, under rqlite's expvar names. All
+//! other metrics are in `/metrics`.
 
 use crate::front::{Call, Front};
 use crate::outcome::{Response, json};
@@ -17,7 +18,7 @@ pub(crate) fn answer(front: &Front, call: &Call<'_>) -> Response {
     json(text, call.pretty())
 }
 
-/// Observations of a latency: how often something was done.
+/// Returns the number of observations in a latency histogram.
 fn times(status: &Status, name: &str) -> u64 {
     let histogram = status.histograms.get(name);
     histogram
@@ -49,7 +50,8 @@ fn all(front: &Front, status: &Status) -> Value {
 }
 
 /// Hides the whole value of a command-line argument that may hold a secret: a URL with a user or
-/// with parameters, or JSON. This crate doesn't know the binary's flags, so it goes by syntax.
+/// with parameters, or JSON. This crate doesn't know the binary's flags, so it goes by syntax. That
+/// makes it stricter than the backup crate's `redact_url`, which knows that its input is a URL.
 fn hide_secret(argument: &str) -> String {
     const MARKS: [char; 3] = ['@', '?', '{'];
     if !argument.contains(MARKS) {

@@ -61,7 +61,9 @@ impl Batch {
             let is_empty = queued.request.statements.is_empty();
             let key = queued.key.clone().unwrap_or_else(|| {
                 let key = IdempotencyKey::new(&format!("queue-{name:x}-{:x}", queued.number));
-                let key = key.expect("it is short and printable").known_at(known);
+                let key = key
+                    .expect("a generated key is short and printable")
+                    .known_at(known);
                 if has_long_lived {
                     return key.short_lived();
                 }
@@ -79,18 +81,19 @@ impl Batch {
         Self(requests.into_iter().map(pending).collect())
     }
 
-    /// Removes the first request if it has a result. Results are reported in order, so a client
-    /// that waits knows that all earlier requests are finished too.
+    /// Removes the first request if it has a result. Results are reported in order, so a waiting
+    /// client knows that all earlier requests are finished too.
     pub(super) fn pop_finished(&mut self) -> Option<(Queued, Result<Completion, WriteError>)> {
         let result = self.0.front_mut()?.result.take()?;
         Some((self.0.pop_front()?.queued, result))
     }
 
-    /// The writes of the next attempt; empty if all requests have a result.
+    /// Returns the writes for the next attempt, or an empty list if all requests have a result.
     pub(super) fn next_attempt(&self) -> Vec<(Request, IdempotencyKey)> {
         let mut writes = Vec::new();
         for pending in self.0.iter().filter(|pending| pending.result.is_none()) {
-            // A request that the leader fails on takes its whole log entry down, so it goes alone.
+            // A request that makes the leader fail takes its whole log entry with it, so it is sent
+            // alone.
             let goes_alone = pending.leader_failures > 0;
             if writes.is_empty() || !goes_alone {
                 writes.push((pending.queued.request.clone(), pending.key.clone()));
@@ -106,7 +109,7 @@ impl Batch {
     ///
     /// # Errors
     ///
-    /// Why the attempt made no progress; the next attempt should wait.
+    /// Fails if the attempt made no progress. The caller should back off before it retries.
     pub(super) fn record(
         &mut self,
         results: Vec<Result<Executed, WriteError>>,
@@ -120,7 +123,8 @@ impl Batch {
             let Some(result) = results.next() else {
                 continue;
             };
-            // Requests run in order: if this one ran only now, no earlier attempt ran a later one.
+            // Requests run in order. If this request ran for the first time, no earlier attempt can
+            // have run any later request.
             never_ran |= result.as_ref().is_ok_and(|done| !done.answer.replayed);
             match pending.record(result, &known) {
                 Ok(()) => progress = true,

@@ -1,4 +1,4 @@
-//! Each endpoint for each permission: its status, and who is asked for a password.
+//! Authorization of each endpoint with each permission.
 
 use super::fixture::Served;
 use crate::Options;
@@ -7,7 +7,7 @@ use sqlrep_env::Env;
 use sqlrep_service::mock::Mock;
 use std::sync::Arc;
 
-/// One user for each of rqlite's permissions, called as that, whose password is `pw`.
+/// rqlite's permissions. Each has a test user of the same name with the password `pw`.
 const PERMISSIONS: [&str; 14] = [
     "all",
     "join",
@@ -25,7 +25,7 @@ const PERMISSIONS: [&str; 14] = [
     "ui",
 ];
 
-/// Method and path, and the permissions that it takes, all of them.
+/// Method, path and required permissions of each endpoint.
 const ENDPOINTS: [(&str, &str, &[&str]); 24] = [
     ("POST", "/db/execute", &["execute"]),
     ("POST", "/db/query", &["query"]),
@@ -73,7 +73,7 @@ pub(super) fn guarded() -> Served {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_endpoint_takes_its_permissions_and_no_others() {
+async fn each_endpoint_requires_exactly_its_permissions() {
     let served = guarded();
     for (method, target, needs) in ENDPOINTS {
         let status = async |who: Option<&str>| {
@@ -103,7 +103,7 @@ async fn each_endpoint_takes_its_permissions_and_no_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_comes_before_the_user_and_after_is_as_in_rqlite() {
+async fn authorization_is_ordered_among_the_checks_as_in_rqlite() {
     let served = guarded();
     for (method, target, status) in [
         ("OPTIONS", "/db/execute", 200),

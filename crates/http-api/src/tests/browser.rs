@@ -1,4 +1,4 @@
-//! Requests that a foreign web page makes a browser send.
+//! Cross-origin and DNS rebinding requests from browsers.
 
 use super::admission::guarded;
 use super::fixture::Serve;
@@ -17,7 +17,7 @@ const PATHS: [&str; 9] = [
 ];
 
 #[tokio::test]
-async fn no_endpoint_acts_on_a_foreign_origin_or_host() {
+async fn every_endpoint_rejects_a_foreign_origin_or_host() {
     let served = Mock::new().serve();
     for host in ["127.0.0.1:4001", "example.com:4001"] {
         let headers = [("host", host), ("origin", "http://example.com:4001")];
@@ -34,7 +34,7 @@ async fn no_endpoint_acts_on_a_foreign_origin_or_host() {
 async fn a_node_with_users_checks_the_origin_but_not_the_host() {
     let served = guarded();
     for (origin, status) in [("http://example.com", 200), ("http://example.org", 403)] {
-        // all:pw
+        // The credentials `all:pw` in base64.
         let user = ("authorization", "Basic YWxsOnB3");
         let headers = [("host", "example.com"), ("origin", origin), user];
         let came = served.send_with("GET", "/status", &headers, "").await;

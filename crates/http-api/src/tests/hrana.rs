@@ -1,4 +1,4 @@
-//! libSQL's protocol at the port for clients: who may do what, and refusals that its clients can show.
+//! Hrana over the HTTP port: routing, content types and authorization.
 
 use super::admission::guarded;
 use super::fixture::Serve;
@@ -11,7 +11,7 @@ const DELETE: &str =
     r#"{"requests":[{"type":"execute","stmt":{"sql":"DELETE FROM t"}},{"type":"close"}]}"#;
 
 #[tokio::test]
-async fn an_answer_has_the_type_that_clients_compare() {
+async fn responses_have_the_exact_content_type_that_clients_expect() {
     let served = Mock::reading(vec![rows(&["a:"], vec![vec![text("x")]])]).serve();
     for path in ["/v2/pipeline", "/v3/pipeline"] {
         let came = served.send("POST", path, "", SELECT).await;
@@ -43,7 +43,7 @@ async fn an_answer_has_the_type_that_clients_compare() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_token_is_a_user_with_its_password() {
+async fn token_authenticates_as_user_and_password() {
     let served = guarded();
     let status = async |token: &str, body: &str| {
         let token = format!("Bearer {token}");
@@ -61,7 +61,7 @@ async fn a_token_is_a_user_with_its_password() {
     for token in ["", "None", "both:wrong", "both", "execute:pw", "status:pw"] {
         assert_eq!(status(token, SELECT).await, refused, "{token}");
     }
-    // The last two are `both:pw` in base64, with and without its padding.
+    // The last two tokens are `both:pw` in base64, with and without padding.
     for token in [
         "both:pw",
         "all:pw",

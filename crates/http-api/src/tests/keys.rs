@@ -1,4 +1,4 @@
-//! Writes under an idempotency key.
+//! Writes with an idempotency key.
 
 use super::fixture::{Came, Serve, Served};
 use sqlrep_core::{EntryId, IdempotencyKey, LogIndex, WriteError};
@@ -38,7 +38,8 @@ async fn a_key_and_its_index_reach_the_database() {
     }
 }
 
-/// A request whose table is gone meanwhile only reads, as far as its text tells: with a key it is looked up all the same.
+/// A retried write looks read-only if its table has been dropped since. Its key must be looked up
+/// anyway.
 #[tokio::test]
 async fn a_request_with_a_key_goes_through_the_log() {
     let served = Mock::reading(vec![]).serve();
@@ -56,7 +57,7 @@ async fn a_request_with_a_key_goes_through_the_log() {
 }
 
 #[tokio::test]
-async fn a_key_that_cannot_be_used_is_refused_and_nothing_is_written() {
+async fn invalid_key_is_rejected_without_writing() {
     let long = "x".repeat(65);
     let key = ("Idempotency-Key", "k");
     for (headers, says) in [
@@ -88,9 +89,10 @@ async fn a_key_that_cannot_be_used_is_refused_and_nothing_is_written() {
     }
 }
 
-/// Rule 29: a retry's answer is the first one and says so; a reply that wasn't kept is told by its index.
+/// Rule 29: a retry gets the original response, marked as replayed. If that response wasn't stored,
+/// the retry gets its log index.
 #[tokio::test]
-async fn a_retry_is_told_apart() {
+async fn retry_is_marked_as_replayed() {
     let replayed = |write| Mock {
         write,
         ..Mock::new()
@@ -116,9 +118,10 @@ async fn a_retry_is_told_apart() {
     assert_eq!(came.header("x-sqlrep-index"), Some("42"));
 }
 
-/// Rule 28: expired is unknown, and another request under the key is certainly not done.
+/// Rule 28: the outcome for an expired key is unknown, and a different request with the same key is
+/// definitely not executed.
 #[tokio::test]
-async fn expired_and_reused_keys_have_answers_of_their_own() {
+async fn expired_and_reused_keys_get_distinct_responses() {
     for (error, status, outcome, says) in [
         (
             WriteError::KeyExpired,

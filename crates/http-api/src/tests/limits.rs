@@ -1,4 +1,4 @@
-//! Bodies of any content and size.
+//! Request bodies that are too large or have arbitrary content.
 
 use super::fixture::{Serve, Served};
 use crate::Options;
@@ -13,7 +13,7 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 #[tokio::test]
-async fn large_bodies_are_refused() {
+async fn large_bodies_are_rejected() {
     let options = Options {
         body_bytes_max: 10,
         items_max: 2,
@@ -25,7 +25,8 @@ async fn large_bodies_are_refused() {
         (came.status, came.body.as_str()),
         (
             413,
-            "the body is longer than 10 bytes, the limit of a request; /db/load takes files of any size\n"
+            "the request body is longer than the limit of 10 bytes; use /db/load for files of \
+             any size\n"
         )
     );
     let came = served.post("/db/execute", "[\"123456\"]").await;
@@ -33,14 +34,17 @@ async fn large_bodies_are_refused() {
     let came = served.post("/db/execute", "[[\"a\",1]]").await;
     assert_eq!(came.status, 200);
     let came = served.post("/db/execute", "[[\"\",1,2]").await;
-    assert_eq!(came.status, 400, "broken JSON counts first");
+    assert_eq!(
+        came.status, 400,
+        "a syntax error takes precedence over the item limit"
+    );
     let came = served.post("/db/execute", "[\"\",\"\",\"\"]").await;
     assert_eq!(came.status, 413);
 }
 
 proptest! {
     #[test]
-    fn any_request_is_answered(
+    fn arbitrary_request_gets_a_response(
         method in prop::sample::select(vec!["GET", "POST", "DELETE", "OPTIONS", "PATCH"]),
         path in prop::sample::select(vec!["/db/execute", "/db/query", "/db/request", "/leader", "/remove", "/status", "/nodes", "/readyz", "/x"]),
         query in "[a-z_%=&0-9+;]{0,30}",

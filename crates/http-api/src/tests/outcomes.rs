@@ -1,4 +1,4 @@
-//! Every outcome's status, text and header.
+//! The status code, body and headers of each outcome.
 
 use super::fixture::Serve;
 use sqlrep_core::{ClusterId, ReadError, Retry, WriteError};
@@ -52,9 +52,10 @@ fn write_errors() -> Vec<(WriteError, u16)> {
     ]
 }
 
-/// What may have happened is never a 5xx, and what certainly hasn't is never a 200.
+/// A write that may have been executed never gets a 5xx, and one that was definitely rejected never
+/// gets 200.
 #[tokio::test]
-async fn a_write_without_reply_tells_whether_it_may_have_happened() {
+async fn write_error_reports_whether_the_outcome_is_unknown() {
     for (error, status) in write_errors() {
         let mock = Mock {
             write: Err(error.clone()),
@@ -81,7 +82,7 @@ async fn a_write_without_reply_tells_whether_it_may_have_happened() {
 }
 
 #[tokio::test]
-async fn a_read_without_reply_may_be_sent_again() {
+async fn read_errors_are_reported_as_refused() {
     for (error, status) in [
         (ReadError::NotLeader { leader: None }, 503),
         (ReadError::Stale, 200),
@@ -116,7 +117,7 @@ async fn a_read_without_reply_may_be_sent_again() {
 }
 
 #[tokio::test]
-async fn a_reply_tells_whether_anything_was_done() {
+async fn outcome_header_reports_whether_a_write_had_an_effect() {
     let both = || -> Vec<Outcome> { vec![written(1, 1), failed("x")] };
     for (outcomes, parameters, expected) in [
         (vec![written(1, 1)], "", "committed"),
@@ -168,7 +169,7 @@ async fn redirect_goes_to_the_leader_with_the_query_unchanged() {
 }
 
 #[tokio::test]
-async fn redirect_to_nowhere_is_refused() {
+async fn redirect_fails_without_a_usable_leader_address() {
     let nobody = follower();
     nobody.status_mut().leader = None;
     let came = nobody.serve().post("/db/execute?redirect", "[\"x\"]").await;
@@ -196,7 +197,7 @@ async fn redirect_to_nowhere_is_refused() {
 }
 
 #[tokio::test]
-async fn administration_fails_with_rqlite_s_texts() {
+async fn admin_errors_use_rqlite_messages() {
     for (error, status, text) in [
         (AdminError::NoLeader, 503, "leader not found\n"),
         (
@@ -228,7 +229,7 @@ async fn administration_fails_with_rqlite_s_texts() {
 }
 
 #[tokio::test]
-async fn a_read_s_answer_has_no_outcome_of_a_write() {
+async fn read_response_has_no_outcome_header() {
     let mock = Mock {
         read: Ok(answer(vec![failed("x")])),
         ..Mock::new()
@@ -242,9 +243,9 @@ async fn a_read_s_answer_has_no_outcome_of_a_write() {
     );
 }
 
-/// As with rqlite: one result a statement, `{}` for what is only a comment.
+/// As in rqlite, each statement has one result, which is `{}` for a comment.
 #[tokio::test]
-async fn a_comment_has_an_empty_result_at_its_place() {
+async fn comment_gets_an_empty_result_in_its_position() {
     let ask = async |outcomes: Vec<Outcome>, path: &str| {
         let mock = Mock {
             write: Ok(answer(outcomes)),
@@ -260,7 +261,7 @@ async fn a_comment_has_an_empty_result_at_its_place() {
         ask(both(), "/db/execute").await,
         format!(r#"{{"results":[{{}},{first},{{}},{second},{{}}]}}"#)
     );
-    // Nothing behind the error that ended a transaction has a result.
+    // Statements after the error that aborted a transaction have no result.
     let ended = vec![failed("no")];
     assert_eq!(
         ask(ended, "/db/execute?transaction").await,

@@ -1,4 +1,5 @@
-//! What parameters and bodies ask of the database, and the order of checks before it is asked at all.
+//! Translation of parameters and bodies into database calls, and the order of the checks that
+//! precede those calls.
 
 use super::fixture::{Serve, Served};
 use crate::Options;
@@ -11,14 +12,14 @@ use std::time::Duration;
 fn read(served: &Served) -> (Request, QueryOptions) {
     match served.calls().pop() {
         Some(Call::Read(request, options)) => (request, options),
-        other => panic!("a read, not {other:?}"),
+        other => panic!("expected a read, got {other:?}"),
     }
 }
 
 fn write(served: &Served) -> (Request, WriteOptions) {
     match served.calls().pop() {
         Some(Call::Write(request, options)) => (request, options),
-        other => panic!("a write, not {other:?}"),
+        other => panic!("expected a write, got {other:?}"),
     }
 }
 
@@ -86,9 +87,10 @@ async fn a_read_carries_its_level_and_bounds() {
     );
 }
 
-/// Rule 43: an index that a read waits for names its cluster; the client's word for it counts.
+/// Rule 43: the index that a read waits for is qualified by a cluster id. An id from the client
+/// overrides the node's own.
 #[tokio::test]
-async fn an_index_is_asked_for_with_its_cluster() {
+async fn min_index_is_qualified_by_its_cluster() {
     let served = Mock::reading(vec![]).serve();
     served.get("/db/query?q=x&level=none&min_index=7").await;
     assert_eq!(
@@ -126,7 +128,7 @@ async fn a_request_reads_unless_something_writes() {
 }
 
 #[tokio::test]
-async fn checks_come_in_rqlite_s_order() {
+async fn checks_run_in_the_same_order_as_in_rqlite() {
     let served = Mock::new().serve();
     for (method, target, status, body) in [
         ("OPTIONS", "/nowhere?timeout=x", 200, ""),
@@ -186,7 +188,7 @@ async fn checks_come_in_rqlite_s_order() {
 }
 
 #[tokio::test]
-async fn an_origin_is_allowed_by_name() {
+async fn configured_origin_is_allowed() {
     let options = Options {
         allow_origin: Some("https://a".into()),
         ..Options::default()
@@ -238,7 +240,7 @@ async fn members_are_named_in_the_body() {
 }
 
 #[tokio::test]
-async fn members_are_waited_for_as_long_as_asked() {
+async fn timeout_parameter_limits_the_wait_for_members() {
     let served = Mock::new().serve();
     served.get("/nodes?timeout=5s&retries=2").await;
     served.get("/nodes").await;

@@ -1,4 +1,4 @@
-//! Queued writes: batches, order, waiting, what can't be done, and the end.
+//! Queued writes: batching, ordering, `wait`, failures and shutdown.
 
 use super::fixture::{Serve, Served};
 use sqlrep_core::{IdempotencyKey, LogIndex, WriteError};
@@ -11,7 +11,10 @@ use std::time::Duration;
 fn statements(asked: &[Call]) -> Vec<Vec<String>> {
     let write = |asked: &Call| match asked {
         Call::Write(request, options) => {
-            assert!(options.key.is_some(), "it may be sent again");
+            assert!(
+                options.key.is_some(),
+                "a queued write needs a key so that it can be retried"
+            );
             let sql = request.statements.iter().map(|one| one.sql.clone());
             Some(sql.collect())
         }
@@ -21,7 +24,7 @@ fn statements(asked: &[Call]) -> Vec<Vec<String>> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_are_gathered_in_order_and_numbered() {
+async fn writes_are_batched_in_order_and_numbered() {
     let served = Mock::new().serve();
     let mut numbers = Vec::new();
     for sql in ["INSERT 1", "INSERT 2", "PRAGMA x", "INSERT 3"] {
@@ -35,7 +38,7 @@ async fn writes_are_gathered_in_order_and_numbered() {
     }
     assert!(numbers.is_sorted_by(|one, next| one < next));
     assert_eq!(statements(&served.calls()), Vec::<Vec<String>>::new());
-    // Who waits with nothing waits for what came before.
+    // An empty body with `wait` waits for the earlier requests.
     let came = served.post("/db/execute?queue&wait", "").await;
     assert_eq!(came.status, 200, "{}", came.body);
     assert_eq!(
@@ -52,7 +55,7 @@ async fn writes_are_gathered_in_order_and_numbered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_fails_is_counted_and_who_waits_is_told_of_refusals() {
+async fn failures_are_counted_and_reported_to_a_waiting_client() {
     let mock = Mock {
         write: Ok(answer(vec![written(0, 0), failed("no such table: t")])),
         ..Mock::new()
@@ -83,7 +86,7 @@ async fn what_fails_is_counted_and_who_waits_is_told_of_refusals() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn while_there_is_no_leader_writes_wait_and_a_stop_ends_it() {
+async fn writes_are_retried_without_a_leader_until_shutdown() {
     let nobody = Mock {
         write: Err(WriteError::NotLeader { leader: None }),
         ..Mock::new()
@@ -93,7 +96,10 @@ async fn while_there_is_no_leader_writes_wait_and_a_stop_ends_it() {
         .post("/db/execute?queue&wait&timeout=3s", r#"["INSERT"]"#)
         .await;
     assert_eq!(came.status, 408, "{}", came.body);
-    assert!(served.calls().len() > 3, "it is tried again");
+    assert!(
+        served.calls().len() > 3,
+        "the write should have been retried"
+    );
     served.close(Duration::from_secs(1)).await;
     let came = served.post("/db/execute?queue", r#"["INSERT"]"#).await;
     assert_eq!(came.status, 503);
@@ -108,7 +114,7 @@ fn scripted(results: impl IntoIterator<Item = Result<Answer, WriteError>>) -> Se
     .serve()
 }
 
-/// The first statement and the key of every attempt.
+/// Returns the first statement and the key of every attempt.
 fn attempts(served: &Served) -> (Vec<String>, Vec<IdempotencyKey>) {
     let attempt = |asked| match asked {
         Call::Write(request, options) => Some((request.statements[0].sql.clone(), options.key?)),
@@ -118,7 +124,7 @@ fn attempts(served: &Served) -> (Vec<String>, Vec<IdempotencyKey>) {
 }
 
 fn unknown() -> Result<Answer, WriteError> {
-    let cause = "the link ended".to_owned();
+    let cause = "connection closed".to_owned();
     Err(WriteError::Unknown { cause })
 }
 

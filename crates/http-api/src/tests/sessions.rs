@@ -16,7 +16,7 @@ async fn delete(served: &Served, target: &str) -> Came {
 }
 
 #[tokio::test]
-async fn a_session_is_opened_as_its_body_says() {
+async fn session_is_opened_with_the_options_in_the_body() {
     let served = Mock::new().serve();
     let came = served.post("/v1/sessions", "").await;
     let token = "2-000000000000000000000000000000ab";
@@ -58,19 +58,22 @@ async fn a_session_is_opened_as_its_body_says() {
 }
 
 #[tokio::test]
-async fn a_bad_body_is_told_what_it_may_be() {
+async fn invalid_options_are_rejected_with_the_valid_values() {
     let served = Mock::new().serve();
     for (body, says) in [
         ("{", "invalid JSON body"),
-        ("[]", "has to be an object"),
+        ("[]", "must be an object"),
         (r#"{"begin":"exclusive"}"#, "deferred"),
         (r#"{"private":1}"#, "true or false"),
         (r#"{"level":"high"}"#, "linearizable"),
-        (r#"{"idle_ms":0}"#, "idle_ms has to be"),
-        (r#"{"idle_ms":-1}"#, "idle_ms has to be"),
+        (r#"{"idle_ms":0}"#, "idle_ms must be"),
+        (r#"{"idle_ms":-1}"#, "idle_ms must be"),
         (r#"{"total_ms":3600001}"#, "1 to 3600000"),
         (r#"{"total_ms":"5s"}"#, "milliseconds"),
-        (r#"{"ttl":1}"#, "known are begin, level, idle_ms, total_ms"),
+        (
+            r#"{"ttl":1}"#,
+            "valid fields are begin, level, idle_ms, total_ms",
+        ),
     ] {
         let came = served.post("/v1/sessions", body).await;
         assert_eq!(came.status, 400, "{body}");
@@ -80,7 +83,7 @@ async fn a_bad_body_is_told_what_it_may_be() {
 }
 
 #[tokio::test]
-async fn statements_come_and_go_as_those_of_a_request() {
+async fn session_statements_use_the_format_of_db_request() {
     let outcomes = vec![
         written(3, 1),
         rows(&["a:integer"], vec![vec![Value::Integer(1)]]),
@@ -138,7 +141,7 @@ async fn a_transaction_ends_by_commit_rollback_or_delete() {
 }
 
 #[tokio::test]
-async fn other_paths_and_methods_are_refused() {
+async fn other_paths_and_methods_are_rejected() {
     let served = Mock::new().serve();
     let token = session().token();
     for (method, target, status) in [
@@ -201,7 +204,7 @@ fn errors() -> Vec<(SessionError, u16, &'static str)> {
     ]
 }
 
-/// Rule 41: each way to have no answer has its code; what may have happened is never a 5xx.
+/// Rule 41: each session error has its own status code, and an unknown outcome is never a 5xx.
 #[tokio::test]
 async fn every_error_has_its_status() {
     for (error, status, outcome) in errors() {

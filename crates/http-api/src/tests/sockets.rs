@@ -1,4 +1,4 @@
-//! A real server on a loopback socket, spoken to by hand.
+//! Tests of a real server on a loopback socket, with hand-written HTTP requests.
 
 use super::fixture::api;
 use crate::{Options, Server};
@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// Longer than anything here takes.
+/// Timeout that no passing test comes close to.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 const INSERTED: &str = r#"{"results":[{"last_insert_id":1,"rows_affected":1}]}"#;
@@ -48,7 +48,7 @@ impl Client {
         .await;
     }
 
-    /// Status line and body of the next answer.
+    /// Reads the next response and returns its status line and body.
     async fn answer(&mut self) -> (String, String) {
         let found = timeout(DEADLINE, async {
             loop {
@@ -58,18 +58,18 @@ impl Client {
                     return (found.0, found.1);
                 }
                 let read = self.0.read_buf(&mut self.1).await.unwrap();
-                assert!(read > 0, "closed after {text:?}");
+                assert!(read > 0, "connection closed after {text:?}");
             }
         });
-        found.await.expect("an answer in time")
+        found.await.expect("timed out waiting for a response")
     }
 
-    /// Waits until the server closes; whether it was without another byte.
+    /// Waits for the server to close the connection. Returns whether it sent no more data.
     async fn closed(&mut self) -> bool {
         let mut rest = Vec::new();
         match timeout(DEADLINE, self.0.read_to_end(&mut rest))
             .await
-            .expect("a close in time")
+            .expect("timed out waiting for the connection to close")
         {
             Ok(read) => read == 0,
             Err(error) => error.kind() == std::io::ErrorKind::ConnectionReset,
@@ -114,7 +114,7 @@ async fn a_connection_serves_many_requests() {
 }
 
 #[tokio::test]
-async fn a_body_may_come_in_pieces() {
+async fn chunked_body_is_accepted() {
     let (mock, server) = start(Mock::new()).await;
     let mut client = Client::to(&server).await;
     client.send("POST /db/execute HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\n[\"a\r\n").await;
@@ -125,7 +125,7 @@ async fn a_body_may_come_in_pieces() {
 }
 
 #[tokio::test]
-async fn slow_and_large_requests_are_cut() {
+async fn slow_and_large_requests_are_aborted() {
     let mock = Mock::new();
     let options = Options {
         body_bytes_max: 100,
@@ -156,7 +156,7 @@ async fn slow_and_large_requests_are_cut() {
 }
 
 #[tokio::test]
-async fn connections_above_the_limit_are_refused() {
+async fn connections_above_the_limit_are_rejected() {
     let mock = Mock::new();
     let options = Options {
         connections_max: 1,
@@ -180,7 +180,7 @@ async fn connections_above_the_limit_are_refused() {
 }
 
 #[tokio::test]
-async fn garbage_is_refused_and_harms_nobody() {
+async fn malformed_requests_do_not_affect_other_clients() {
     let (_, server) = start(Mock::new()).await;
     for garbage in ["\u{1}\u{2} \r\n\r\n", "GET / HTTP/9.9\r\n\r\n", "\r\n\u{0}"] {
         let mut client = Client::to(&server).await;
@@ -195,7 +195,8 @@ async fn garbage_is_refused_and_harms_nobody() {
     assert_eq!(other.answer().await.1, INSERTED);
 }
 
-/// Whether a new connection is served; one above the limit may be reset before it reads its refusal.
+/// Returns whether a new connection is served. A connection above the limit may be reset before it
+/// reads its 503.
 async fn answers(server: &Server) -> bool {
     let mut stream = TcpStream::connect(server.local_addr()).await.unwrap();
     let sent = stream
@@ -206,7 +207,7 @@ async fn answers(server: &Server) -> bool {
 }
 
 #[tokio::test]
-async fn a_client_that_doesn_t_read_is_cut() {
+async fn client_that_does_not_read_is_disconnected() {
     let large = rows(&["a:text"], vec![vec![text(&"x".repeat(32 << 20))]]);
     let mock = Mock::reading(vec![large]);
     let options = Options {
@@ -222,12 +223,12 @@ async fn a_client_that_doesn_t_read_is_cut() {
     let free = async { while !answers(&server).await {} };
     timeout(DEADLINE, free)
         .await
-        .expect("its place is free in time");
+        .expect("timed out waiting for the connection slot to be freed");
 }
 
-/// A client that is gone ends its call of the database, which withdraws what waits there.
+/// A disconnect drops the database call, which cancels a request that is still waiting.
 #[tokio::test]
-async fn who_is_gone_ends_its_request() {
+async fn disconnect_cancels_the_request() {
     let mut mock = Mock::new();
     mock.gate = Some(Arc::new(Semaphore::new(0)));
     let (mock, server) = start(mock).await;
@@ -249,12 +250,15 @@ async fn until_inside(mock: &Mock, calls: usize) {
             tokio::task::yield_now().await;
         }
     };
-    timeout(DEADLINE, inside).await.expect("in time");
+    timeout(DEADLINE, inside)
+        .await
+        .expect("timed out waiting for the expected number of calls in flight");
 }
 
-/// All bodies together have a bound: what doesn't fit is told at once, and room is there again when others have gone.
+/// A body that exceeds the shared budget is rejected immediately, and the budget is released when
+/// other requests finish.
 #[tokio::test]
-async fn bodies_of_all_clients_have_a_bound() {
+async fn total_size_of_request_bodies_is_limited() {
     let gate = Arc::new(Semaphore::new(0));
     let mut mock = Mock::new();
     let options = Options {
@@ -285,9 +289,10 @@ async fn bodies_of_all_clients_have_a_bound() {
     assert_eq!(again.answer().await.1, INSERTED);
 }
 
-/// So do large answers that clients don't take: a query's is refused, a write's is unknown.
+/// When unread responses exhaust the budget, a query is rejected and a write is reported as having
+/// an unknown outcome.
 #[tokio::test]
-async fn large_answers_of_all_clients_have_a_bound() {
+async fn total_size_of_large_responses_is_limited() {
     let large = || rows(&["a:text"], vec![vec![text(&"x".repeat(32 << 20))]]);
     let mut mock = Mock::reading(vec![large()]);
     mock.write = Ok(sqlrep_service::mock::answer(vec![large()]));
@@ -302,7 +307,7 @@ async fn large_answers_of_all_clients_have_a_bound() {
     until_asked(&mock).await;
     let mut other = Client::to(&server).await;
     let (status, body) = loop {
-        // Until the first answer is rendered, and stands still.
+        // Retry until the first client's response has been rendered and holds the budget.
         let query = "GET /db/query?q=x HTTP/1.1\r\nHost: a\r\n\r\n";
         other.send(query).await;
         let (status, body) = other.answer().await;
@@ -311,11 +316,11 @@ async fn large_answers_of_all_clients_have_a_bound() {
         }
     };
     assert_eq!(status, "HTTP/1.1 429 Too Many Requests");
-    assert!(body.contains("too many bytes of answers"), "{body}");
+    assert!(body.contains("response memory limit reached"), "{body}");
     other.execute("[\"x\"]").await;
     let (status, body) = other.answer().await;
     assert_eq!(status, "HTTP/1.1 200 OK");
-    assert!(body.contains("it was done, but"), "{body}");
+    assert!(body.contains("the request was executed, but"), "{body}");
     drop(deaf);
     let served = async {
         loop {
@@ -327,11 +332,13 @@ async fn large_answers_of_all_clients_have_a_bound() {
             }
         }
     };
-    timeout(DEADLINE, served).await.expect("room in time");
+    timeout(DEADLINE, served)
+        .await
+        .expect("timed out waiting for the response budget to be released");
 }
 
 #[tokio::test]
-async fn a_head_without_end_is_refused() {
+async fn oversized_headers_are_rejected() {
     let (_, server) = start(Mock::new()).await;
     let mut client = Client::to(&server).await;
     let filler = "a".repeat(66 << 10);
@@ -350,11 +357,11 @@ async fn until_asked(mock: &Mock) {
     };
     timeout(DEADLINE, asked)
         .await
-        .expect("the database is asked in time");
+        .expect("timed out waiting for a database call");
 }
 
 #[tokio::test]
-async fn stopping_lets_requests_end() {
+async fn shutdown_lets_requests_finish() {
     let gate = Arc::new(Semaphore::new(0));
     let mut mock = Mock::writing(vec![written(1, 1)]);
     mock.gate = Some(gate.clone());
@@ -367,7 +374,7 @@ async fn stopping_lets_requests_end() {
     let refused = async { while TcpStream::connect(address).await.is_ok() {} };
     timeout(DEADLINE, refused)
         .await
-        .expect("nothing is accepted any more");
+        .expect("timed out waiting for the listener to close");
     gate.add_permits(1);
     assert_eq!(client.answer().await.1, INSERTED);
     assert!(client.closed().await);
@@ -375,7 +382,7 @@ async fn stopping_lets_requests_end() {
 }
 
 #[tokio::test]
-async fn stopping_cuts_what_doesn_t_end() {
+async fn shutdown_aborts_requests_after_the_drain_timeout() {
     let mut mock = Mock::new();
     mock.gate = Some(Arc::new(Semaphore::new(0)));
     let (mock, server) = start(mock).await;
@@ -389,6 +396,6 @@ async fn stopping_cuts_what_doesn_t_end() {
     assert_eq!(
         Arc::strong_count(&mock),
         1,
-        "nothing holds the database any more"
+        "the server should have released the database"
     );
 }

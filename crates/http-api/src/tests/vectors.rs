@@ -1,4 +1,4 @@
-//! Exact bodies, most of them from rqlite's own tests.
+//! Byte-exact response bodies, most of them based on rqlite's own tests.
 
 use super::fixture::Serve;
 use sqlrep_service::Answer;
@@ -18,7 +18,7 @@ fn nobody() -> Outcome {
 }
 
 #[tokio::test]
-async fn writes_have_rqlite_s_bodies() {
+async fn write_responses_match_rqlite() {
     for (outcomes, parameters, body) in [
         (vec![written(0, 0)], "", r#"{"results":[{}]}"#),
         (
@@ -91,7 +91,7 @@ async fn writes_have_rqlite_s_bodies() {
 }
 
 #[tokio::test]
-async fn reads_have_rqlite_s_bodies() {
+async fn read_responses_match_rqlite() {
     for (outcomes, parameters, body) in [
         (
             vec![fiona()],
@@ -143,7 +143,7 @@ async fn reads_have_rqlite_s_bodies() {
 }
 
 #[tokio::test]
-async fn values_show_by_class_and_declared_type() {
+async fn values_are_rendered_by_storage_class_and_declared_type() {
     let blob = || Value::Blob(vec![0xde, 0xad, 0xbe, 0xef]);
     for (declared, value, shown) in [
         ("", Value::Integer(60), r#""integer"],"values":[[60"#),
@@ -234,7 +234,7 @@ async fn values_show_by_class_and_declared_type() {
 }
 
 #[tokio::test]
-async fn timings_index_and_server_are_told_when_asked() {
+async fn timings_index_and_serving_node_are_reported() {
     let mock = Mock {
         write: Ok(Answer {
             entry: entry(42),
@@ -292,7 +292,7 @@ async fn qualified_columns_carry_their_table() {
 }
 
 #[tokio::test]
-async fn nodes_come_in_two_forms() {
+async fn nodes_are_listed_in_both_formats() {
     let mock = Mock::new();
     let mut gone = node(3, false);
     (gone.reachable, gone.http_address, gone.version, gone.took) = (false, None, None, None);
@@ -314,7 +314,7 @@ async fn nodes_come_in_two_forms() {
 }
 
 #[tokio::test]
-async fn ready_tells_each_point() {
+async fn readyz_reports_each_check() {
     let lines = |health: fn(&mut sqlrep_service::Health)| {
         let mut mock = Mock::new();
         health(&mut mock.health);
@@ -367,7 +367,7 @@ async fn ready_tells_each_point() {
 }
 
 #[tokio::test]
-async fn status_has_what_clients_read() {
+async fn status_has_the_fields_that_clients_read() {
     let served = Mock::new().serve();
     let whole: serde_json::Value = serde_json::from_str(&served.get("/status").await.body).unwrap();
     assert_eq!(whole["store"]["leader"]["node_id"], "1");
@@ -454,7 +454,7 @@ async fn metrics_are_prometheus_text() {
 }
 
 #[tokio::test]
-async fn a_check_tells_what_is_known_of_each_node() {
+async fn check_reports_the_known_state_of_each_node() {
     let served = Mock::new().serve();
     let came = served.get("/v1/check?timeout=3s").await;
     assert_eq!(came.status, 200);
