@@ -6,7 +6,9 @@ use crate::response::Server;
 use crate::{Dqlite, names};
 use futures_util::future::join_all;
 use sqlrep_core::NodeId;
-use sqlrep_service::{Backup, BackupFormat, BackupOptions, FileError, Role, Status};
+use sqlrep_service::{
+    Backup, BackupFormat, BackupOptions, ClientProtocol, FileError, Role, Status,
+};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -70,7 +72,11 @@ impl Dqlite {
 
     /// Queries a member's dqlite address, falling back to the last known address.
     async fn address(&self, status: &Status, node: NodeId) -> Result<Option<String>, Failure> {
-        match self.admin.dqlite_address(node, ASKED_MAX).await {
+        match self
+            .admin
+            .advertised_address(node, Self::NAME, ASKED_MAX)
+            .await
+        {
             Ok(address) => {
                 self.known.told(status, node, address.as_ref());
                 Ok(address)

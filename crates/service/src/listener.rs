@@ -20,7 +20,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A client protocol that a [`Listener`] can serve.
 pub trait ClientProtocol: Send + Sync + 'static {
-    /// Name of the protocol in log messages.
+    /// Name of the protocol, as used in log messages and for the nodes' advertised addresses.
     const NAME: &'static str;
 
     /// State that an admitted connection holds until it closes, such as its slot in a per-address

@@ -371,12 +371,14 @@ impl Admin for Mock {
         self.status_mut().leader.clone()
     }
 
-    async fn dqlite_address(
+    async fn advertised_address(
         &self,
         node: NodeId,
+        protocol: &str,
         _: Duration,
     ) -> Result<Option<String>, AdminError> {
-        Ok(self.dqlite_addresses.get(&node).cloned())
+        let address = self.dqlite_addresses.get(&node);
+        Ok(address.filter(|_| protocol == "dqlite").cloned())
     }
 
     async fn compare(&self, wait_max: Duration) -> Comparison {
