@@ -1,4 +1,5 @@
-//! What a statement's first words tell: whether it begins or ends a transaction, changes rows, or only reads. The schema decides the rest.
+//! Classifies a statement by its leading keywords: transaction control, data change, or read.
+//! Whether any other statement writes depends on the schema.
 
 use crate::HranaError;
 use sqlrep_lexer::{Pragma, StatementKind, classify, tokens, unquote};
@@ -6,7 +7,7 @@ use sqlrep_sql::Begin;
 
 pub(crate) use sqlrep_lexer::statements;
 
-/// What has to be known of a statement before it runs.
+/// The properties of a statement that must be known before it runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Begin(Begin),
@@ -15,17 +16,17 @@ pub(crate) enum Kind {
     Savepoint(String),
     Release(String),
     RollbackTo(String),
-    /// `PRAGMA foreign_keys`, with a value or as a question.
+    /// `PRAGMA foreign_keys`. Holds the new value, or `None` if the pragma is read.
     ForeignKeys(Option<bool>),
     /// INSERT, REPLACE, UPDATE or DELETE.
     Change(Change),
-    /// SELECT, VALUES.
+    /// SELECT or VALUES.
     Select,
     Explain,
     Pragma {
         sets: bool,
     },
-    /// Stands in no transaction.
+    /// VACUUM, which can't run inside a transaction.
     Vacuum,
     Other,
 }
@@ -33,19 +34,19 @@ pub(crate) enum Kind {
 /// A statement that changes rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Change {
-    /// It has a `last_insert_rowid`.
+    /// Whether the statement inserts rows, and therefore has a `last_insert_rowid`.
     pub(crate) inserts: bool,
-    /// It answers with rows.
+    /// Whether the statement has a RETURNING clause.
     pub(crate) returns: bool,
 }
 
-/// The one statement of a text.
+/// Returns the only statement in `sql`.
 ///
 /// # Errors
 ///
-/// There is none, or more than one.
+/// Fails if `sql` contains no statement or more than one.
 pub(crate) fn only(sql: &str) -> Result<&str, HranaError> {
-    // Most texts: nothing in them can end a first statement.
+    // Fast path: without a semicolon there can't be a second statement.
     if !sql.contains(';') && tokens(sql).next().is_some() {
         return Ok(sql);
     }
@@ -87,18 +88,18 @@ impl Kind {
         }
     }
 
-    /// Whether it certainly writes nothing but what a session needs.
+    /// Returns whether the statement is known to be read-only from its text alone.
     pub(crate) const fn only_reads(&self) -> bool {
         matches!(self, Self::Select | Self::Explain)
     }
 
-    /// Whether it begins or ends a transaction.
+    /// Returns whether the statement begins or ends a transaction.
     pub(crate) const fn is_control(&self) -> bool {
         matches!(self, Self::Begin(_) | Self::Commit | Self::Rollback)
     }
 }
 
-/// DEFERRED unless it says otherwise. READONLY is libSQL's own.
+/// Parses the transaction type, which defaults to DEFERRED. READONLY is a libSQL extension.
 fn begin<'a>(words: impl Iterator<Item = &'a str>) -> Begin {
     let known = |word: &str| match word.to_ascii_uppercase().as_str() {
         "IMMEDIATE" | "EXCLUSIVE" => Some(Begin::Immediate),
@@ -108,7 +109,7 @@ fn begin<'a>(words: impl Iterator<Item = &'a str>) -> Begin {
     words.take(2).find_map(known).unwrap_or(Begin::Deferred)
 }
 
-/// The word SAVEPOINT may stand before the name.
+/// Parses a savepoint name, which may be preceded by the keyword SAVEPOINT.
 fn savepoint<'a>(words: impl Iterator<Item = &'a str>) -> String {
     let mut words = words.peekable();
     let first = words.next().unwrap_or_default();
@@ -152,7 +153,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn first_words_tell_the_kind() {
+    fn leading_keywords_determine_the_kind() {
         let change = |inserts, returns| Kind::Change(Change { inserts, returns });
         let name = |name: &str| name.to_owned();
         for (sql, kind) in [
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_has_one_statement_or_is_refused() {
+    fn sql_must_contain_exactly_one_statement() {
         assert_eq!(only(" SELECT 1; -- x").ok(), Some(" SELECT 1;"));
         let trigger = "CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT 1; END;";
         assert_eq!(only(trigger).ok(), Some(trigger));
@@ -212,7 +213,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(7), ..ProptestConfig::default() })]
 
         #[test]
-        fn any_text_is_read_without_a_panic(sql in "(BEGIN|;|WITH|PRAGMA|ROLLBACK|TO|SAVEPOINT|=|\\(|\\)| |'|\"|\\PC){0,12}") {
+        fn arbitrary_sql_does_not_panic(sql in "(BEGIN|;|WITH|PRAGMA|ROLLBACK|TO|SAVEPOINT|=|\\(|\\)| |'|\"|\\PC){0,12}") {
             let _one = only(&sql);
             let _kind = Kind::of(&sql);
         }
