@@ -1,7 +1,8 @@
-//! Litestream's configuration file.
+//! Parses Litestream's configuration file.
 //!
-//! Variables stand in it as `$NAME` or `${NAME}`. They are filled into values once the file is read, so that a password may hold any
-//! character. What restoring doesn't need is checked only for replicating.
+//! Environment variables are written as `$NAME` or `${NAME}`. They are expanded in values after the
+//! file is parsed, so a password may contain any character. Unsupported settings that don't affect
+//! a restore are rejected only for replication.
 
 use super::settings::Settings;
 use super::yaml::{self, Node};
@@ -13,7 +14,7 @@ use sqlrep_env::{expand_variables, parse_duration};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Settings of the whole file that change nothing here.
+/// Top-level settings that are accepted but have no effect.
 const IDLE: [&str; 6] = [
     "logging",
     "l0-retention-check-interval",
@@ -23,22 +24,22 @@ const IDLE: [&str; 6] = [
     "verify-compaction",
 ];
 
-/// What sqlrep doesn't do, with the reason.
+/// Settings that sqlrep doesn't support, each with a hint for the error message.
 const REFUSED: [(&str, &str); 8] = [
-    ("addr", "there are no metrics of replicas"),
-    ("mcp-addr", "there is no MCP server"),
-    ("socket", "there is no control socket"),
-    ("heartbeat-url", "there are no heartbeats"),
-    ("heartbeat-interval", "there are no heartbeats"),
-    ("dir", "name each database by its path"),
-    ("pattern", "name each database by its path"),
+    ("addr", "sqlrep replicate has no metrics endpoint"),
+    ("mcp-addr", "sqlrep has no MCP server"),
+    ("socket", "sqlrep has no control socket"),
+    ("heartbeat-url", "sqlrep doesn't send heartbeat requests"),
+    ("heartbeat-interval", "sqlrep doesn't send heartbeat requests"),
+    ("dir", "list each database by its path"),
+    ("pattern", "list each database by its path"),
     (
         "restore-if-db-not-exists",
-        "run `sqlrep restore -if-db-not-exists -if-replica-exists` before",
+        "run `sqlrep restore -if-db-not-exists -if-replica-exists` first",
     ),
 ];
 
-/// Settings of a database that change nothing here.
+/// Per-database settings that are accepted but have no effect.
 const IDLE_OF_DATABASE: [&str; 8] = [
     "meta-path",
     "busy-timeout",
@@ -50,44 +51,44 @@ const IDLE_OF_DATABASE: [&str; 8] = [
     "watch",
 ];
 
-/// Settings of a replica that say how often it is written, or change nothing here.
+/// Per-replica settings that are accepted but have no effect.
 const IDLE_OF_REPLICA: [&str; 3] = ["name", "max-sync-ltx-files", "validation-interval"];
 
-/// A database with its replica.
+/// A configured database and its backup settings.
 #[derive(Clone, Debug)]
 pub struct Database {
-    /// Its file.
+    /// Path of the database file.
     pub path: PathBuf,
-    /// Where its replica is.
+    /// The backup destination.
     pub place: Place,
-    /// How long changes may wait for others; none if it isn't said.
+    /// Interval over which changes are batched, or `None` if it isn't configured.
     pub sync_interval: Option<Duration>,
-    /// When files are merged and removed.
+    /// The compaction schedule and retention policy.
     pub levels: Levels,
 }
 
-/// What a file says.
+/// The contents of a configuration file.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
-    /// The databases, in the file's order.
+    /// The databases, in the order of the file.
     pub databases: Vec<Database>,
-    /// A program to run while they are replicated.
+    /// A command to run while the databases are replicated.
     pub exec: Option<String>,
-    /// Why it can't be replicated by this file.
+    /// The error for the first setting that replication doesn't support.
     refused: Option<String>,
 }
 
 impl Config {
-    /// Reads the text of a file. `variables` tells environment variables.
+    /// Parses the text of a configuration file. `variables` looks up environment variables.
     ///
     /// # Errors
     ///
-    /// It is no configuration, or has a setting that nobody knows.
+    /// Fails if the text is not a valid configuration or contains an unknown setting.
     pub fn parse(text: &str, variables: Variables<'_>) -> Result<Self, BackupError> {
         let file = match yaml::parse(text)? {
             None => Vec::new(),
             Some(Node::Map(file)) => file,
-            Some(_) => return Err(settings("the configuration is a list of names with values")),
+            Some(_) => return Err(settings("invalid configuration: expected a mapping of names to values")),
         };
         let mut reading = Reading {
             variables,
@@ -109,17 +110,17 @@ impl Config {
         Ok(reading.config)
     }
 
-    /// The database at `path`.
+    /// Returns the configured database at `path`.
     #[must_use]
     pub fn database(&self, path: &Path) -> Option<&Database> {
         self.databases.iter().find(|database| database.path == path)
     }
 
-    /// Whether all that the file wants for replicating is done here.
+    /// Checks that replication supports every setting in the file.
     ///
     /// # Errors
     ///
-    /// The first setting that isn't.
+    /// Returns an error that names the first unsupported setting.
     pub fn check(&self) -> Result<(), BackupError> {
         match &self.refused {
             Some(what) => Err(settings(what.clone())),
@@ -131,7 +132,7 @@ impl Config {
 struct Reading<'a> {
     variables: Variables<'a>,
     config: Config,
-    /// For every replica.
+    /// Global defaults for every destination.
     defaults: Settings,
     levels: Levels,
 }
@@ -150,7 +151,8 @@ impl Reading<'_> {
         Ok(())
     }
 
-    /// Settings of levels, which the whole file and a single database may have.
+    /// Applies a top-level compaction or retention setting. Returns false if `name` is not such a
+    /// setting.
     fn level(&mut self, name: &str, node: &Node) -> Result<bool, BackupError> {
         let mut levels = self.levels.clone();
         let known = self.put_level(&mut levels, name, node)?;
@@ -164,9 +166,9 @@ impl Reading<'_> {
                 let interval = |node| self.time("levels", "interval", node);
                 let intervals: Option<Vec<Duration>> =
                     nodes.iter().map(interval).collect::<Result<_, _>>()?;
-                levels.merge = intervals.ok_or_else(|| settings("levels: each has an interval"))?;
+                levels.merge = intervals.ok_or_else(|| settings("levels: each level needs an interval"))?;
                 if levels.merge.len() > 8 {
-                    return Err(settings("levels: there are at most 8"));
+                    return Err(settings("levels: at most 8 levels are supported"));
                 }
             }
             ("snapshot", node) => {
@@ -185,7 +187,7 @@ impl Reading<'_> {
                         Node::Text(text) if name == "enabled" => {
                             let enabled = boolean(&self.filled(text));
                             levels.delete = enabled
-                                .ok_or_else(|| settings("retention: enabled is true or false"))?;
+                                .ok_or_else(|| settings("retention: enabled must be true or false"))?;
                         }
                         _ => return Err(unknown(&format!("retention: {name}"))),
                     }
@@ -196,24 +198,24 @@ impl Reading<'_> {
         Ok(true)
     }
 
-    /// The length of time under `name` in a map.
+    /// Parses the duration under the key `name` in a map.
     fn time(&self, outer: &str, name: &str, node: &Node) -> Result<Option<Duration>, BackupError> {
         let Node::Map(nodes) = node else {
-            return Err(settings(format!("{outer} is a list of names with values")));
+            return Err(settings(format!("{outer} must be a mapping of names to values")));
         };
         match nodes.iter().find(|(known, _)| known == name) {
             Some((_, Node::Text(text))) => Ok(Some(self.duration(outer, text)?)),
-            Some(_) => Err(settings(format!("{outer}: {name} is text"))),
+            Some(_) => Err(settings(format!("{outer}: {name} must be a single value"))),
             None => Ok(None),
         }
     }
 
     fn duration(&self, name: &str, text: &str) -> Result<Duration, BackupError> {
         parse_duration(&self.filled(text))
-            .map_err(|_| settings(format!("{name} is a time such as 30s, 5m or 24h")))
+            .map_err(|_| settings(format!("invalid duration for {name}: expected a value such as 30s, 5m or 24h")))
     }
 
-    /// Notes what replicating would have to do and can't.
+    /// Returns whether `name` is an unsupported setting, and records it for [`Config::check`].
     fn refuses(&mut self, name: &str) -> bool {
         let refused = REFUSED.iter().find(|(refused, _)| *refused == name);
         if let Some((name, why)) = refused {
@@ -237,13 +239,14 @@ impl Reading<'_> {
                 "path" => path = Some(at_home(&self.text(&name, node)?, self.variables)),
                 "replica" => replicas.push(node),
                 "replicas" => replicas.extend(list(&name, node)?),
-                // How often the log is looked at: here that is told by the file itself.
+                // The WAL polling interval is unused, because changes are detected through file
+                // system notifications.
                 "monitor-interval" => {}
                 _ => return Err(unknown(&format!("dbs: {name}"))),
             }
         }
         let Some(path) = path else {
-            // A folder of databases, which has been noted.
+            // An entry with `dir` instead of `path` was already recorded as unsupported.
             return if self.config.refused.is_some() {
                 Ok(())
             } else {
@@ -257,13 +260,13 @@ impl Reading<'_> {
         }
         let replica = match <[Node; 1]>::try_from(replicas) {
             Ok([replica]) => map("replica", replica)?,
-            Err(replicas) if replicas.is_empty() => return Err(named("it has no replica")),
-            Err(_) => return Err(named("it has several replicas; one is supported")),
+            Err(replicas) if replicas.is_empty() => return Err(named("no replica is configured")),
+            Err(_) => return Err(named("several replicas are configured, but only one is supported")),
         };
         let mut replica = self.replica(replica)?;
         let sync_interval = match replica.take("sync-interval") {
             Some(text) => Some(
-                parse_duration(&text).map_err(|_| named("sync-interval is a time such as 1s"))?,
+                parse_duration(&text).map_err(|_| named("invalid sync-interval: expected a duration such as 1s"))?,
             ),
             None => None,
         };
@@ -285,7 +288,7 @@ impl Reading<'_> {
         }
         if let Some(url) = own.take("url") {
             if own.take("path").is_some() {
-                return Err(settings("a replica has a url or a path, not both"));
+                return Err(settings("a replica must have either a url or a path, not both"));
             }
             own.fill(url::settings_of(&url)?);
         }
@@ -299,11 +302,11 @@ impl Reading<'_> {
             _ if REFUSED.iter().any(|(refused, _)| *refused == name) || name == "age" => {
                 Ok("set".to_owned())
             }
-            _ => Err(settings(format!("{name} is text"))),
+            _ => Err(settings(format!("{name} must be a single value"))),
         }
     }
 
-    /// Puts variables in; one that isn't set is empty.
+    /// Expands environment variables. An unset variable expands to the empty string.
     fn filled(&self, text: &str) -> String {
         expand_variables(text, |name| match name {
             "PID" => Some(std::process::id().to_string()),
@@ -312,12 +315,12 @@ impl Reading<'_> {
     }
 }
 
-/// A retention of zero turns deletion off.
+/// Maps a retention of zero, which disables deletion, to an unlimited duration.
 fn forever_if_zero(keep: Duration) -> Duration {
     if keep.is_zero() { Duration::MAX } else { keep }
 }
 
-/// A boolean as YAML 1.1 writes it, which Litestream reads. An empty value is the default, true.
+/// Parses a YAML 1.1 boolean, as Litestream does. An empty value means the default, true.
 fn boolean(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "y" | "on" | "" | "~" | "null" => Some(true),
@@ -327,19 +330,19 @@ fn boolean(text: &str) -> Option<bool> {
 }
 
 fn unknown(name: &str) -> BackupError {
-    settings(format!("nobody knows the setting {name}"))
+    settings(format!("unknown setting {name}"))
 }
 
 fn list(name: &str, node: Node) -> Result<Vec<Node>, BackupError> {
     match node {
         Node::List(nodes) => Ok(nodes),
-        _ => Err(settings(format!("{name} is a list"))),
+        _ => Err(settings(format!("{name} must be a list"))),
     }
 }
 
 fn map(name: &str, node: Node) -> Result<Vec<(String, Node)>, BackupError> {
     match node {
         Node::Map(nodes) => Ok(nodes),
-        _ => Err(settings(format!("{name} is a list of names with values"))),
+        _ => Err(settings(format!("{name} must be a mapping of names to values"))),
     }
 }

@@ -169,7 +169,7 @@ fn invalid_configuration_is_rejected_with_a_specific_error() {
         ),
         ("snapshot: {interval: soon}", "24h"),
         ("secret: hush\n  x: [", "line 2"),
-        ("dbs: hush", "dbs is a list"),
+        ("dbs: hush", "dbs must be a list"),
     ] {
         let error = Config::parse(text, &variables)
             .map(|_| ())
