@@ -16,13 +16,13 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 /// Name of the lease file. Litestream's library uses the same name.
-const NOTE: &str = "lock.json";
+const LEASE_FILE: &str = "lock.json";
 
 /// Time after which a lease expires unless it is renewed.
-const HOLDS: Duration = Duration::from_secs(30);
+const LEASE_DURATION: Duration = Duration::from_secs(30);
 
 /// Delay before a failed renewal is retried.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// An acquired write lease.
 pub struct Lease {
@@ -51,13 +51,13 @@ impl fmt::Debug for Lease {
 
 /// The contents of the lease file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Held {
+struct LeaseRecord {
     owner: String,
     generation: u64,
     until_ms: i64,
 }
 
-impl Held {
+impl LeaseRecord {
     /// Parses the lease file. Returns `None` if it is malformed.
     fn parse(text: &[u8]) -> Option<Self> {
         let note: Value = serde_json::from_slice(text).ok()?;
@@ -99,20 +99,20 @@ impl Lease {
             generation: 0,
             tenure: watch::Sender::default(),
         };
-        if let Some(held) = lease.held().await? {
-            lease.generation = held.generation;
-            if held.owner == lease.owner {
-                lease.hold().await?;
+        if let Some(record) = lease.read_record().await? {
+            lease.generation = record.generation;
+            if record.owner == lease.owner {
+                lease.write_record().await?;
                 return Ok(lease);
             }
-            let left = u64::try_from(held.until_ms - lease.now_ms()).unwrap_or_default();
+            let left = u64::try_from(record.until_ms - lease.now_ms()).unwrap_or_default();
             // The other host's clock may differ from ours, so never wait longer than a full lease.
-            tokio::time::sleep(Duration::from_millis(left).min(HOLDS)).await;
-            if lease.held().await?.is_some_and(|now| now != held) {
-                return Err(lease.taken(&held));
+            tokio::time::sleep(Duration::from_millis(left).min(LEASE_DURATION)).await;
+            if lease.read_record().await?.is_some_and(|now| now != record) {
+                return Err(lease.conflict_error(&record));
             }
         }
-        lease.hold().await?;
+        lease.write_record().await?;
         Ok(lease)
     }
 
@@ -123,9 +123,9 @@ impl Lease {
     /// Returns [`BackupError::Taken`] if another writer has acquired the lease, or an error if a
     /// request to the destination fails.
     pub async fn renew(&mut self) -> Result<(), BackupError> {
-        match self.held().await? {
-            Some(held) if held.owner != self.owner => Err(self.taken(&held)),
-            _ => self.hold().await,
+        match self.read_record().await? {
+            Some(record) if record.owner != self.owner => Err(self.conflict_error(&record)),
+            _ => self.write_record().await,
         }
     }
 
@@ -143,10 +143,10 @@ impl Lease {
                     Ok(()) => Self::RENEW,
                     Err(error) if error.retry() == Retry::Useless => return Err(error),
                     Err(error) => {
-                        if delay != RETRY {
+                        if delay != RETRY_DELAY {
                             tracing::warn!(%error, "failed to renew the backup lease; retrying");
                         }
-                        RETRY
+                        RETRY_DELAY
                     }
                 };
             }
@@ -160,10 +160,10 @@ impl Lease {
         }
     }
 
-    async fn hold(&mut self) -> Result<(), BackupError> {
+    async fn write_record(&mut self) -> Result<(), BackupError> {
         self.generation += 1;
-        let holds_ms = i64::try_from(HOLDS.as_millis()).unwrap_or_default();
-        let until_ms = self.now_ms() + holds_ms;
+        let duration_ms = i64::try_from(LEASE_DURATION.as_millis()).unwrap_or_default();
+        let until_ms = self.now_ms() + duration_ms;
         let until = Timestamp::from_millisecond(until_ms).unwrap_or(Timestamp::UNIX_EPOCH);
         let note = json!({
             "generation": self.generation,
@@ -171,7 +171,7 @@ impl Lease {
             "owner": self.owner,
         });
         let note = note.to_string().into();
-        self.store.set_note(NOTE, Some(note)).await?;
+        self.store.set_note(LEASE_FILE, Some(note)).await?;
         let now_ms = self.now_ms();
         self.tenure.send_modify(|tenure| {
             tenure.number += u64::from(now_ms >= tenure.until_ms);
@@ -186,21 +186,23 @@ impl Lease {
     ///
     /// Fails if a request to the destination fails. The lease then expires by itself.
     pub async fn end(self) -> Result<(), BackupError> {
-        match self.held().await? {
-            Some(held) if held.owner == self.owner => self.store.set_note(NOTE, None).await,
+        match self.read_record().await? {
+            Some(record) if record.owner == self.owner => {
+                self.store.set_note(LEASE_FILE, None).await
+            }
             _ => Ok(()),
         }
     }
 
-    async fn held(&self) -> Result<Option<Held>, BackupError> {
-        let note = self.store.note(NOTE).await?;
-        Ok(note.and_then(|text| Held::parse(&text)))
+    async fn read_record(&self) -> Result<Option<LeaseRecord>, BackupError> {
+        let note = self.store.note(LEASE_FILE).await?;
+        Ok(note.and_then(|text| LeaseRecord::parse(&text)))
     }
 
-    fn taken(&self, held: &Held) -> BackupError {
+    fn conflict_error(&self, record: &LeaseRecord) -> BackupError {
         BackupError::Taken {
             place: self.store.name(),
-            what: format!("{} holds the lease", held.owner),
+            what: format!("{} holds the lease", record.owner),
         }
     }
 

@@ -4,7 +4,7 @@
 use crate::error::BackupError;
 use crate::monitor::verify;
 use crate::plan::listed_header;
-use crate::store::{FileId, Level, Store, Stored};
+use crate::store::{FileId, Level, Store, StoredFile};
 use crate::writer;
 use sqlrep_ltx::Txid;
 use std::cmp::Reverse;
@@ -70,7 +70,7 @@ pub async fn compact(store: &Arc<dyn Store>, level: Level) -> Result<usize, Back
             files.remove(0);
         }
     }
-    let mut files = uncovered(files);
+    let mut files = remove_contained(files);
     let mut merged = 0;
     while merged < files.len() {
         // Never merge across a gap: the files after it continue from a newer snapshot.
@@ -93,7 +93,7 @@ pub async fn compact(store: &Arc<dyn Store>, level: Level) -> Result<usize, Back
 /// a file; otherwise it would block its level forever.
 async fn find_superseded_damage(
     store: &Arc<dyn Store>,
-    files: &[Stored],
+    files: &[StoredFile],
 ) -> Result<Option<FileId>, BackupError> {
     let snapshots = store.list(Level::SNAPSHOTS).await?;
     let newest = snapshots.last().map(|file| file.id.max).unwrap_or_default();
@@ -109,14 +109,14 @@ async fn find_superseded_damage(
 /// Removes each file whose transaction range is contained in that of another file. The result is
 /// sorted by both first and last transaction. Ranges can overlap when two nodes of a cluster have
 /// uploaded files.
-fn uncovered(mut files: Vec<Stored>) -> Vec<Stored> {
+fn remove_contained(mut files: Vec<StoredFile>) -> Vec<StoredFile> {
     files.sort_unstable_by_key(|file| (file.id.max, Reverse(file.id.min)));
     let mut first = Txid(u64::MAX);
-    let mut kept: Vec<Stored> = files.into_iter().rev().collect();
+    let mut kept: Vec<StoredFile> = files.into_iter().rev().collect();
     kept.retain(|file| {
-        let is_more = file.id.min < first;
+        let extends_range = file.id.min < first;
         first = first.min(file.id.min);
-        is_more
+        extends_range
     });
     kept.reverse();
     kept
@@ -125,7 +125,7 @@ fn uncovered(mut files: Vec<Stored>) -> Vec<Stored> {
 async fn merge(
     store: &Arc<dyn Store>,
     level: Level,
-    files: Vec<Stored>,
+    files: Vec<StoredFile>,
 ) -> Result<(), BackupError> {
     let (Some(first), Some(newest)) = (files.first(), files.last()) else {
         return Ok(());
@@ -173,10 +173,10 @@ pub async fn expire(store: &dyn Store, levels: &Levels, now_ms: i64) -> Result<u
 /// snapshot from before the window: every state up to the next snapshot is restored from it.
 async fn expired_snapshots<'a>(
     store: &dyn Store,
-    snapshots: &'a [Stored],
+    snapshots: &'a [StoredFile],
     keep: Duration,
     now_ms: i64,
-) -> Result<&'a [Stored], BackupError> {
+) -> Result<&'a [StoredFile], BackupError> {
     for (position, base) in snapshots.iter().enumerate().skip(1).rev() {
         if !is_older(base.unix_ms, keep, now_ms) {
             continue;
@@ -197,7 +197,7 @@ async fn expired_snapshots<'a>(
 /// whatever its age, because the next writer continues from it.
 async fn old_changes(
     store: &dyn Store,
-    snapshots: &[Stored],
+    snapshots: &[StoredFile],
     levels: &Levels,
     now_ms: i64,
 ) -> Result<Vec<FileId>, BackupError> {
@@ -206,7 +206,7 @@ async fn old_changes(
     // No restore inside the retention window needs a file from before this snapshot.
     let base = snapshots.first();
     let base = base.filter(|base| is_older(base.unix_ms, levels.keep, now_ms));
-    let is_replaced = |file: &&Stored| {
+    let is_replaced = |file: &&StoredFile| {
         let max = file.id.max;
         let next = merged.partition_point(|merged| merged.id.max < max);
         merged.get(next).is_some_and(|next| next.id.min <= max)

@@ -22,43 +22,45 @@
 #![forbid(unsafe_code)]
 
 mod blocking;
+mod compactor;
+mod deprecated;
+#[cfg(feature = "places")]
+mod destination;
 mod error;
+#[cfg(feature = "places")]
+mod full_backup;
 mod lease;
 mod levels;
 mod log_index;
 mod monitor;
 mod owner;
-#[cfg(feature = "places")]
-mod place;
 mod plan;
-mod proof;
 mod reader;
 mod redact;
 mod restore;
-#[cfg(feature = "places")]
-mod single;
 mod sqlite;
 mod stamp;
 mod store;
-mod upkeep;
+mod verify;
 mod writer;
 
+pub use compactor::Compactor;
+pub use deprecated::*;
+#[cfg(feature = "places")]
+pub use destination::{Config, Database, Destination, Secret};
 pub use error::BackupError;
+#[cfg(feature = "places")]
+pub use full_backup::{FullBackup, Marker};
 pub use lease::{Lease, LeaseGuard};
 pub use levels::{Levels, compact, expire, is_due};
 pub use monitor::{Damage, Monitor};
 pub use owner::{Grant, Owner, Provenance};
-#[cfg(feature = "places")]
-pub use place::{Config, Database, Place, Secret};
-pub use plan::{Goal, Plan, known};
-pub use proof::{Unproven, read_back};
+pub use plan::{Goal, Plan, list_files};
 pub use redact::redact_url;
 pub use restore::{Restored, restore};
-#[cfg(feature = "places")]
-pub use single::{Marker, Single};
-pub use sqlite::{Replicating, replicate};
+pub use sqlite::{ReplicateOptions, replicate};
 pub use sqlrep_ltx::{Header, PageSize, Txid, Wal};
-pub use stamp::{Stamp, stamp_at, stamped};
-pub use store::{Content, ContentWriter, FileId, Level, Store, Stored};
-pub use upkeep::Upkeep;
+pub use stamp::{Stamp, newest_stamp, stamp_at};
+pub use store::{Content, ContentWriter, FileId, Level, Store, StoredFile};
+pub use verify::{VerifyError, read_back};
 pub use writer::{Origin, PageSource, Writer};

@@ -5,7 +5,7 @@
 
 use crate::error::BackupError;
 use crate::plan::{Goal, listed_header};
-use crate::stamp::{Stamp, stamped};
+use crate::stamp::{Stamp, newest_stamp};
 use crate::store::{Level, Store};
 use sqlrep_ltx::Txid;
 
@@ -20,7 +20,7 @@ impl Goal {
         let unknown = |why: &str| BackupError::Unknown {
             what: format!("{}: {why}", store.name()),
         };
-        let Some((newest, last)) = stamped(store).await? else {
+        let Some((newest, last)) = newest_stamp(store).await? else {
             return Err(unknown(
                 "this backup was not written by a cluster; use --txid instead",
             ));

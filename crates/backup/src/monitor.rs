@@ -5,10 +5,10 @@
 //! have changed since the previous check.
 
 use crate::error::BackupError;
-use crate::plan::{Plan, header, known};
-use crate::reader::{FAST, Reader, blamed};
+use crate::plan::{Plan, header, list_files};
+use crate::reader::{Reader, SEQUENTIAL, classify_read_error};
 use crate::restore::check_name;
-use crate::store::{FileId, Store, Stored};
+use crate::store::{FileId, Store, StoredFile};
 use sqlrep_ltx::{Decoder, HEADER_BYTES, LtxError, TRAILER_BYTES, Txid};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -63,7 +63,7 @@ impl fmt::Display for Damage {
 pub struct Monitor {
     store: Arc<dyn Store>,
     /// The verified files of the latest plan, with the size and time that they had then.
-    verified: BTreeMap<FileId, Stored>,
+    verified: BTreeMap<FileId, StoredFile>,
     /// The highest transaction in the latest listing.
     pub(crate) newest: Txid,
 }
@@ -96,10 +96,10 @@ impl Monitor {
         &mut self,
         stored: Txid,
         depth: usize,
-    ) -> Result<(Vec<Stored>, Option<Damage>), BackupError> {
+    ) -> Result<(Vec<StoredFile>, Option<Damage>), BackupError> {
         let mut attempts = 0;
         loop {
-            let files = known(&*self.store).await?;
+            let files = list_files(&*self.store).await?;
             let damage = self.find_damage(&files, stored, depth).await?;
             attempts += 1;
             if damage.is_none() || attempts == ATTEMPTS {
@@ -110,7 +110,7 @@ impl Monitor {
 
     async fn find_damage(
         &mut self,
-        files: &[Stored],
+        files: &[StoredFile],
         stored: Txid,
         depth: usize,
     ) -> Result<Option<Damage>, BackupError> {
@@ -161,8 +161,8 @@ impl Monitor {
 }
 
 /// Reads a file in full and verifies its checksum.
-pub(crate) async fn verify(store: &Arc<dyn Store>, file: Stored) -> Result<(), BackupError> {
-    let reader = Reader::start(store.clone(), file, FAST);
+pub(crate) async fn verify(store: &Arc<dyn Store>, file: StoredFile) -> Result<(), BackupError> {
+    let reader = Reader::start(store.clone(), file, SEQUENTIAL);
     let read = crate::blocking::spawn(store.is_inline(), move || {
         let mut decoder = Decoder::new(reader)?;
         check_name(file.id, decoder.header())?;
@@ -173,12 +173,14 @@ pub(crate) async fn verify(store: &Arc<dyn Store>, file: Stored) -> Result<(), B
     let read = read.await.map_err(|error| BackupError::Source {
         source: error.into(),
     })?;
-    read.map_err(|error| blamed(&format_args!("{} of {}", file.id, store.name()), error))
+    read.map_err(|error| {
+        classify_read_error(&format_args!("{} of {}", file.id, store.name()), error)
+    })
 }
 
 /// Verifies the header of a large file, and that the file isn't truncated: the length of the page
 /// index, which precedes the trailer, must lead back to the marker that ends the pages.
-async fn verify_ends(store: &dyn Store, file: Stored) -> Result<(), BackupError> {
+async fn verify_ends(store: &dyn Store, file: StoredFile) -> Result<(), BackupError> {
     const END_OF_PAGES: [u8; 6] = [0; 6];
     let truncated = || BackupError::Damaged {
         file: format!("{} of {}", file.id, store.name()),
@@ -202,7 +204,7 @@ async fn verify_ends(store: &dyn Store, file: Stored) -> Result<(), BackupError>
 #[cfg(all(test, feature = "places"))]
 mod tests {
     use super::*;
-    use crate::store::{Folder, Level};
+    use crate::store::{DirectoryStore, Level};
     use sqlrep_ltx::{Encoder, Header, PageSize};
 
     #[tokio::test]
@@ -213,7 +215,7 @@ mod tests {
         encoder.page(2, &[2; 512]).unwrap();
         let bytes = encoder.finish().unwrap();
         let directory = tempfile::tempdir().unwrap();
-        let store = Folder::new(directory.path().to_owned());
+        let store = DirectoryStore::new(directory.path().to_owned());
         let id = FileId {
             level: Level::SNAPSHOTS,
             min: Txid(1),

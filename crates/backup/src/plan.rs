@@ -11,12 +11,12 @@
 use crate::error::BackupError;
 use crate::restore::check_name;
 use crate::stamp::Stamp;
-use crate::store::{FileId, Level, Store, Stored};
+use crate::store::{FileId, Level, Store, StoredFile};
 use sqlrep_ltx::{HEADER_BYTES, Header, Txid};
 use std::sync::Arc;
 
 /// Fixed cost of the request for one file, expressed as an equivalent number of bytes.
-const FILE_BYTES: u64 = 64 << 10;
+const REQUEST_COST_BYTES: u64 = 64 << 10;
 
 /// The state of the database to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub enum Goal {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// The files in the order in which they are applied. The sequence has no gaps.
-    pub files: Vec<Stored>,
+    pub files: Vec<StoredFile>,
     /// The transaction that the restored database ends with.
     pub txid: Txid,
 }
@@ -45,7 +45,7 @@ pub struct Plan {
 /// # Errors
 ///
 /// Fails if a request to the destination fails.
-pub async fn known(store: &dyn Store) -> Result<Vec<Stored>, BackupError> {
+pub async fn list_files(store: &dyn Store) -> Result<Vec<StoredFile>, BackupError> {
     let lists = Level::all().map(|level| store.list(level));
     let lists = futures_util::future::try_join_all(lists).await?;
     Ok(lists.concat())
@@ -54,7 +54,7 @@ pub async fn known(store: &dyn Store) -> Result<Vec<Stored>, BackupError> {
 /// Returns the file that ends with the newest transaction, or `None` if the backup is empty. The
 /// lowest level is preferred, because the header of a level 0 file records its origin.
 pub(crate) async fn newest(store: &dyn Store) -> Result<Option<FileId>, BackupError> {
-    let files = known(store).await?;
+    let files = list_files(store).await?;
     let ids = files.into_iter().map(|file| file.id);
     Ok(ids.max_by_key(|id| (id.max, std::cmp::Reverse(id.level))))
 }
@@ -67,7 +67,7 @@ impl Plan {
     /// Fails if the backup can't reach `goal`, or if a request to the destination fails.
     pub async fn find(store: &Arc<dyn Store>, goal: Goal) -> Result<Self, BackupError> {
         let store = &**store;
-        let files = known(store).await?;
+        let files = list_files(store).await?;
         let Some(newest) = files.iter().map(|file| file.id.max).max() else {
             let place = store.name();
             return Err(match store.find_unsupported().await? {
@@ -85,7 +85,7 @@ impl Plan {
                 return Err(unknown(store, what));
             }
             Goal::Txid(txid) | Goal::Until(txid) => (up_to(txid).copied().collect(), Some(txid)),
-            Goal::Before(unix_ms) => (before(store, &files, unix_ms).await?, None),
+            Goal::Before(unix_ms) => (files_before(store, &files, unix_ms).await?, None),
         };
         let plan = Self::longest(&usable);
         if plan.txid > Txid(0) && Some(plan.txid) == limit {
@@ -97,8 +97,12 @@ impl Plan {
             check_continued(store, &files, plan.txid).await?;
         }
         let what = match limit {
-            None if plan.files.is_empty() => "the backup contains nothing from before that time".to_owned(),
-            Some(txid) if plan.files.is_empty() => format!("the backup contains nothing from before transaction {txid}"),
+            None if plan.files.is_empty() => {
+                "the backup contains nothing from before that time".to_owned()
+            }
+            Some(txid) if plan.files.is_empty() => {
+                format!("the backup contains nothing from before transaction {txid}")
+            }
             Some(txid) if goal == Goal::Txid(txid) => format!(
                 "transaction {txid} was merged with later transactions and can't be restored by \
                  itself; the closest earlier transaction is {}",
@@ -110,7 +114,7 @@ impl Plan {
     }
 
     /// Plans a restore of the newest transaction in `files`, the listing of `store`.
-    pub(crate) fn newest(store: &dyn Store, files: &[Stored]) -> Result<Self, BackupError> {
+    pub(crate) fn newest(store: &dyn Store, files: &[StoredFile]) -> Result<Self, BackupError> {
         let plan = Self::longest(files);
         let later = files.iter().filter(|file| file.id.max > plan.txid);
         match later.map(|file| file.id.min).min() {
@@ -121,14 +125,14 @@ impl Plan {
 
     /// Returns the plan for the highest transaction that `files` can reach. The plan is empty if no
     /// file starts at transaction 1.
-    fn longest(files: &[Stored]) -> Self {
+    fn longest(files: &[StoredFile]) -> Self {
         let snapshots = files.iter().filter(|file| is_snapshot(file.id));
         let base = snapshots.map(|file| file.id).max();
         let mut files = files.to_vec();
         files.retain(|file| base.is_none_or(|base| file.id == base || file.id.max > base.max));
-        let ways = Ways::of(&files);
-        let txid = ways.last();
-        let files = ways.to(txid).unwrap_or_default();
+        let paths = Paths::of(&files);
+        let txid = paths.last();
+        let files = paths.to(txid).unwrap_or_default();
         Self { files, txid }
     }
 }
@@ -155,7 +159,7 @@ fn missing(store: &dyn Store, last: Txid, next: Txid) -> BackupError {
 /// Verifies that no file is lost or unreadable directly after transaction `last`.
 async fn check_continued(
     store: &dyn Store,
-    files: &[Stored],
+    files: &[StoredFile],
     last: Txid,
 ) -> Result<(), BackupError> {
     let later = files.iter().filter(|file| file.id.max > last);
@@ -172,7 +176,7 @@ async fn check_continued(
         listed_header(store, next).await?;
         // Each level expires from its oldest file on. If a lower level still has the file that
         // ends with `last`, the file after it has not expired but is lost.
-        let is_finer = |file: &&Stored| file.id.level < next.id.level;
+        let is_finer = |file: &&StoredFile| file.id.level < next.id.level;
         if !files
             .iter()
             .filter(is_finer)
@@ -196,11 +200,11 @@ async fn check_continued(
 
 /// Returns the files whose last transaction is older than `unix_ms`, according to their headers.
 /// Times ascend with transactions, so a binary search of each level is enough.
-async fn before(
+async fn files_before(
     store: &dyn Store,
-    files: &[Stored],
+    files: &[StoredFile],
     unix_ms: i64,
-) -> Result<Vec<Stored>, BackupError> {
+) -> Result<Vec<StoredFile>, BackupError> {
     let mut older = Vec::new();
     for level in files.chunk_by(|one, other| one.id.level == other.id.level) {
         let mut level = level.to_vec();
@@ -226,7 +230,10 @@ async fn before(
 
 /// Reads the header of a listed file. Object stores reject a range request for an empty file,
 /// which would look like an outage rather than damage.
-pub(crate) async fn listed_header(store: &dyn Store, file: &Stored) -> Result<Header, BackupError> {
+pub(crate) async fn listed_header(
+    store: &dyn Store,
+    file: &StoredFile,
+) -> Result<Header, BackupError> {
     if file.bytes < HEADER_BYTES as u64 {
         return decode_header(store, file.id, &[]);
     }
@@ -259,16 +266,16 @@ fn decode_header(store: &dyn Store, file: FileId, bytes: &[u8]) -> Result<Header
 struct Step {
     txid: Txid,
     cost: u64,
-    file: Stored,
+    file: StoredFile,
     /// Index of the previous step, or `None` for the first step of a path.
     from: Option<usize>,
 }
 
 /// The cheapest paths to all transactions at which a file ends, sorted by transaction.
-struct Ways(Vec<Step>);
+struct Paths(Vec<Step>);
 
-impl Ways {
-    fn of(files: &[Stored]) -> Self {
+impl Paths {
+    fn of(files: &[StoredFile]) -> Self {
         let mut files = files.to_vec();
         files.sort_unstable_by_key(|file| (file.id.max, file.id));
         let mut steps: Vec<Step> = Vec::new();
@@ -276,8 +283,8 @@ impl Ways {
         // so the first step that a file can be applied to is also the cheapest.
         let mut best: Vec<usize> = Vec::new();
         for same in files.chunk_by(|one, other| one.id.max == other.id.max) {
-            let ways = same.iter().filter_map(|file| {
-                let cost = file.bytes + FILE_BYTES;
+            let paths = same.iter().filter_map(|file| {
+                let cost = file.bytes + REQUEST_COST_BYTES;
                 let txid = file.id.max;
                 if file.id.min <= Txid(1) {
                     return Some(Step {
@@ -298,7 +305,7 @@ impl Ways {
                     from,
                 })
             });
-            let Some(step) = ways.min_by_key(|step| step.cost) else {
+            let Some(step) = paths.min_by_key(|step| step.cost) else {
                 continue;
             };
             while best
@@ -313,7 +320,7 @@ impl Ways {
         Self(steps)
     }
 
-    fn to(&self, txid: Txid) -> Option<Vec<Stored>> {
+    fn to(&self, txid: Txid) -> Option<Vec<StoredFile>> {
         let mut at = self.0.binary_search_by_key(&txid, |step| step.txid).ok();
         at?;
         let mut files = Vec::new();
@@ -336,18 +343,18 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    fn file(level: u8, min: u64, max: u64, bytes: u64) -> Stored {
+    fn file(level: u8, min: u64, max: u64, bytes: u64) -> StoredFile {
         let (level, min, max) = (Level(level), Txid(min), Txid(max));
         let id = FileId { level, min, max };
-        Stored {
+        StoredFile {
             id,
             bytes,
             unix_ms: 0,
         }
     }
 
-    fn way(files: &[Stored], txid: u64) -> Option<Vec<(u8, u64)>> {
-        let files = Ways::of(files).to(Txid(txid))?;
+    fn path(files: &[StoredFile], txid: u64) -> Option<Vec<(u8, u64)>> {
+        let files = Paths::of(files).to(Txid(txid))?;
         Some(
             files
                 .iter()
@@ -365,9 +372,9 @@ mod tests {
             file(1, 5, 6, 1 << 20),
             file(0, 7, 7, 100),
         ];
-        assert_eq!(way(&files, 7), Some(vec![(2, 6), (0, 7)]));
-        assert_eq!(way(&files, 4).map(|way| way.len()), Some(1));
-        assert_eq!(way(&files, 5), None);
+        assert_eq!(path(&files, 7), Some(vec![(2, 6), (0, 7)]));
+        assert_eq!(path(&files, 4).map(|path| path.len()), Some(1));
+        assert_eq!(path(&files, 5), None);
     }
 
     proptest! {
@@ -375,25 +382,25 @@ mod tests {
         /// transaction.
         #[test]
         fn planner_finds_the_cheapest_path(sizes in prop::collection::vec((0..9u8, 1..12u64, 0..6u64, 0..1_000_000u64), 0..30)) {
-            let files: Vec<Stored> =
+            let files: Vec<StoredFile> =
                 sizes.iter().map(|(level, min, more, bytes)| file(*level, *min, min + more, *bytes)).collect();
             let mut costs = BTreeMap::from([(0, 0)]);
             for txid in 1..20u64 {
                 let ending = files.iter().filter(|file| file.id.max.0 == txid);
-                let ways = ending.filter_map(|file| {
+                let paths = ending.filter_map(|file| {
                     let before = costs.range(file.id.min.0 - 1..txid).map(|(_, cost)| *cost).min()?;
                     // A file that starts at transaction 1 needs no predecessor.
                     let before = if file.id.min.0 == 1 { 0 } else { before };
-                    Some(before + file.bytes + FILE_BYTES)
+                    Some(before + file.bytes + REQUEST_COST_BYTES)
                 });
-                if let Some(cost) = ways.min() {
+                if let Some(cost) = paths.min() {
                     costs.insert(txid, cost);
                 }
             }
-            let ways = Ways::of(&files);
+            let paths = Paths::of(&files);
             for txid in 1..20u64 {
-                let found = ways.to(Txid(txid));
-                let cost = found.map(|files| files.iter().map(|file| file.bytes + FILE_BYTES).sum::<u64>());
+                let found = paths.to(Txid(txid));
+                let cost = found.map(|files| files.iter().map(|file| file.bytes + REQUEST_COST_BYTES).sum::<u64>());
                 prop_assert_eq!(cost, costs.get(&txid).copied(), "{}", txid);
             }
         }

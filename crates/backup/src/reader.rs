@@ -1,7 +1,7 @@
 //! A blocking reader for backup files, with asynchronous read-ahead.
 
 use crate::error::BackupError;
-use crate::store::{Store, Stored};
+use crate::store::{Store, StoredFile};
 use bytes::{Buf, Bytes};
 use futures_util::{FutureExt, StreamExt, stream};
 use sqlrep_ltx::LtxError;
@@ -12,87 +12,87 @@ use tokio::sync::mpsc::error::TryRecvError;
 
 /// Read-ahead settings: the size of a request and the number of requests in flight.
 #[derive(Clone, Copy)]
-pub(crate) struct Pace {
-    piece_bytes: u64,
+pub(crate) struct ReadAhead {
+    chunk_bytes: u64,
     requests: usize,
 }
 
 /// Read-ahead for files that are read one after another.
-pub(crate) const FAST: Pace = Pace {
-    piece_bytes: 1 << 20,
+pub(crate) const SEQUENTIAL: ReadAhead = ReadAhead {
+    chunk_bytes: 1 << 20,
     requests: 4,
 };
 
 /// Read-ahead with low memory use, for many files that are read concurrently.
-pub(crate) const LEAN: Pace = Pace {
-    piece_bytes: 256 << 10,
+pub(crate) const LOW_MEMORY: ReadAhead = ReadAhead {
+    chunk_bytes: 256 << 10,
     requests: 1,
 };
 
 /// Maximum number of downloaded chunks queued for the reader.
-const WAITING: usize = 2;
+const QUEUED_CHUNKS: usize = 2;
 
 /// A download in progress. Dropping the reader cancels the download.
 pub(crate) struct Reader {
-    pieces: mpsc::Receiver<Result<Bytes, BackupError>>,
-    piece: Bytes,
+    chunks: mpsc::Receiver<Result<Bytes, BackupError>>,
+    chunk: Bytes,
 }
 
 impl Reader {
     /// Starts downloading `file`.
-    pub(crate) fn start(store: Arc<dyn Store>, file: Stored, pace: Pace) -> Self {
-        let (to, pieces) = mpsc::channel(WAITING);
+    pub(crate) fn start(store: Arc<dyn Store>, file: StoredFile, read_ahead: ReadAhead) -> Self {
+        let (to, chunks) = mpsc::channel(QUEUED_CHUNKS);
         if store.is_inline() {
             let whole = store.read(file.id, 0..file.bytes).now_or_never();
             let whole = whole.expect("an inline store reads without waiting");
             to.try_send(whole).expect("a new channel has free capacity");
-            let piece = Bytes::new();
-            return Self { pieces, piece };
+            let chunk = Bytes::new();
+            return Self { chunks, chunk };
         }
         tokio::spawn(async move {
-            let length = pace.piece_bytes;
-            let starts = (0..file.bytes.div_ceil(length)).map(|piece| piece * length);
+            let length = read_ahead.chunk_bytes;
+            let starts = (0..file.bytes.div_ceil(length)).map(|chunk| chunk * length);
             let read = |start: u64| {
                 let (store, end) = (store.clone(), file.bytes.min(start + length));
                 async move { store.read(file.id, start..end).await }
             };
-            let mut pieces = stream::iter(starts).map(read).buffered(pace.requests);
-            while let Some(piece) = pieces.next().await {
+            let mut chunks = stream::iter(starts).map(read).buffered(read_ahead.requests);
+            while let Some(chunk) = chunks.next().await {
                 // Sending fails if the reader was dropped.
-                if to.send(piece).await.is_err() {
+                if to.send(chunk).await.is_err() {
                     break;
                 }
             }
         });
         Self {
-            pieces,
-            piece: Bytes::new(),
+            chunks,
+            chunk: Bytes::new(),
         }
     }
 }
 
 impl Read for Reader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        while self.piece.is_empty() {
+        while self.chunk.is_empty() {
             // Block only if necessary: `blocking_recv` panics on a runtime's own thread.
-            let next = match self.pieces.try_recv() {
-                Err(TryRecvError::Empty) => self.pieces.blocking_recv(),
+            let next = match self.chunks.try_recv() {
+                Err(TryRecvError::Empty) => self.chunks.blocking_recv(),
                 next => next.ok(),
             };
             match next {
-                Some(piece) => self.piece = piece.map_err(io::Error::other)?,
+                Some(chunk) => self.chunk = chunk.map_err(io::Error::other)?,
                 None => return Ok(0),
             }
         }
-        let length = into.len().min(self.piece.len());
-        self.piece.copy_to_slice(&mut into[..length]);
+        let length = into.len().min(self.chunk.len());
+        self.chunk.copy_to_slice(&mut into[..length]);
         Ok(length)
     }
 }
 
 /// Classifies an error from reading `file`. An error from the destination is returned unchanged;
 /// any other error means that the file is damaged.
-pub(crate) fn blamed(file: &dyn std::fmt::Display, source: LtxError) -> BackupError {
+pub(crate) fn classify_read_error(file: &dyn std::fmt::Display, source: LtxError) -> BackupError {
     match source {
         LtxError::Io(error) => match error.downcast::<BackupError>() {
             Ok(error) => error,

@@ -6,8 +6,8 @@
 
 use crate::error::{BackupError, local};
 use crate::plan::Plan;
-use crate::reader::{FAST, Reader, blamed};
-use crate::store::{FileId, Store, Stored};
+use crate::reader::{Reader, SEQUENTIAL, classify_read_error};
+use crate::store::{FileId, Store, StoredFile};
 use sqlrep_ltx::{Decoder, Header, LtxError, PageSize, Txid, is_lock_page};
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -17,13 +17,13 @@ use std::sync::Arc;
 use tempfile::NamedTempFile;
 
 /// Maximum number of files that are downloaded concurrently.
-const AHEAD: usize = 8;
+const PREFETCH_FILES: usize = 8;
 
 /// Maximum number of bytes of consecutive pages that are combined into one write.
 const WRITE_BYTES: usize = 1 << 20;
 
 /// Suffixes of the auxiliary files that SQLite may leave next to a database.
-const BESIDE: [&str; 3] = ["-wal", "-shm", "-journal"];
+const AUXILIARY_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
 
 /// A completely restored database in a temporary file. Dropping this value deletes the file.
 #[derive(Debug)]
@@ -51,11 +51,11 @@ impl Restored {
     /// # Errors
     ///
     /// Fails if the database already exists and `replace` is false, or on an I/O error.
-    pub fn place(self, replace: bool) -> Result<(), BackupError> {
+    pub fn persist(self, replace: bool) -> Result<(), BackupError> {
         let Self { file, to, .. } = self;
         if replace {
-            for beside in BESIDE {
-                let path = beside_of(&to, beside);
+            for auxiliary in AUXILIARY_SUFFIXES {
+                let path = with_suffix(&to, auxiliary);
                 match fs::remove_file(&path) {
                     Err(error) if error.kind() != ErrorKind::NotFound => {
                         return Err(local(&path)(error));
@@ -65,33 +65,37 @@ impl Restored {
             }
             file.persist(&to).map_err(|error| local(&to)(error.error))?;
         } else {
-            check_free(&to)?;
+            check_target_absent(&to)?;
             file.persist_noclobber(&to)
                 .map_err(|error| local(&to)(error.error))?;
         }
-        let folder = folder(&to);
-        crate::store::sync_folder(folder).map_err(local(folder))
+        let directory = parent_directory(&to);
+        crate::store::sync_directory(directory).map_err(local(directory))
     }
 }
 
-fn folder(file: &Path) -> &Path {
-    let folder = file.parent().filter(|folder| *folder != Path::new(""));
-    folder.unwrap_or(Path::new("."))
+fn parent_directory(file: &Path) -> &Path {
+    let directory = file
+        .parent()
+        .filter(|directory| *directory != Path::new(""));
+    directory.unwrap_or(Path::new("."))
 }
 
-fn beside_of(file: &Path, ending: &str) -> PathBuf {
+fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
-    name.push(ending);
+    name.push(suffix);
     name.into()
 }
 
 /// Fails if the database or one of its auxiliary files exists. SQLite would apply a leftover WAL or
 /// journal to the restored database.
-fn check_free(to: &Path) -> Result<(), BackupError> {
-    let beside = BESIDE.iter().map(|ending| beside_of(to, ending));
+fn check_target_absent(to: &Path) -> Result<(), BackupError> {
+    let auxiliary = AUXILIARY_SUFFIXES
+        .iter()
+        .map(|suffix| with_suffix(to, suffix));
     match [to.to_owned()]
         .into_iter()
-        .chain(beside)
+        .chain(auxiliary)
         .find(|path| path.exists())
     {
         Some(path) => Err(local(&path)(ErrorKind::AlreadyExists.into())),
@@ -116,15 +120,16 @@ pub async fn restore(
             .unwrap_or_default()
             .to_string_lossy()
             .into_owned();
-        let file = crate::store::unfinished(folder(&to), &name).map_err(local(&to))?;
-        let mut database = Image::new(file.as_file().try_clone().map_err(local(&to))?);
+        let file =
+            crate::store::create_temp_file(parent_directory(&to), &name).map_err(local(&to))?;
+        let mut database = OutputFile::new(file.as_file().try_clone().map_err(local(&to))?);
         let mut last = None;
         let (mut waiting, mut fetched) = (plan.files.into_iter(), VecDeque::new());
         loop {
-            while fetched.len() < AHEAD
+            while fetched.len() < PREFETCH_FILES
                 && let Some(file) = waiting.next()
             {
-                fetched.push_back((file, Reader::start(store.clone(), file, FAST)));
+                fetched.push_back((file, Reader::start(store.clone(), file, SEQUENTIAL)));
             }
             let Some((file, reader)) = fetched.pop_front() else {
                 break;
@@ -165,17 +170,18 @@ pub async fn restore(
 /// header.
 fn apply(
     store: &dyn Store,
-    file: Stored,
+    file: StoredFile,
     reader: Reader,
-    database: &mut Image,
+    database: &mut OutputFile,
     before: Option<&Header>,
     to: &Path,
 ) -> Result<Header, BackupError> {
-    let named = |error| blamed(&format_args!("{} of {}", file.id, store.name()), error);
+    let named =
+        |error| classify_read_error(&format_args!("{} of {}", file.id, store.name()), error);
     let mut decoder = Decoder::new(reader).map_err(named)?;
     let header = *decoder.header();
     check(&file, &header, before).map_err(named)?;
-    let mut grown = Growth::new(before.map_or(0, |before| before.pages), &header);
+    let mut grown = GrowthCheck::new(before.map_or(0, |before| before.pages), &header);
     let mut page = vec![0; header.page_size.length()];
     while let Some(number) = decoder.page(&mut page).map_err(named)? {
         grown.add(number).map_err(named)?;
@@ -194,13 +200,15 @@ fn invalid(what: String) -> LtxError {
 pub(crate) fn check_name(file: FileId, header: &Header) -> Result<(), LtxError> {
     if (header.min, header.max) != (file.min, file.max) {
         let (min, max) = (header.min, header.max);
-        return Err(invalid(format!("the header covers transactions {min} to {max}, which doesn't match the file name")));
+        return Err(invalid(format!(
+            "the header covers transactions {min} to {max}, which doesn't match the file name"
+        )));
     }
     Ok(())
 }
 
 /// Verifies that a file matches its name and can follow the previous file.
-fn check(file: &Stored, header: &Header, before: Option<&Header>) -> Result<(), LtxError> {
+fn check(file: &StoredFile, header: &Header, before: Option<&Header>) -> Result<(), LtxError> {
     check_name(file.id, header)?;
     let Some(before) = before else {
         return Ok(());
@@ -216,13 +224,13 @@ fn check(file: &Stored, header: &Header, before: Option<&Header>) -> Result<(), 
 
 /// Verifies that a file that grows the database contains every new page. A missing page would leave
 /// a hole.
-pub(crate) struct Growth {
+pub(crate) struct GrowthCheck {
     next: u32,
     pages: u32,
     size: PageSize,
 }
 
-impl Growth {
+impl GrowthCheck {
     /// Creates a check for growth from `before` pages to the page count in `header`.
     pub(crate) fn new(before: u32, header: &Header) -> Self {
         let mut growth = Self {
@@ -267,13 +275,13 @@ impl Growth {
 }
 
 /// The output file of a restore. Writes of consecutive pages are combined.
-struct Image {
+struct OutputFile {
     file: File,
     at: u64,
     waiting: Vec<u8>,
 }
 
-impl Image {
+impl OutputFile {
     fn new(file: File) -> Self {
         Self {
             file,

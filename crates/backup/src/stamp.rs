@@ -61,7 +61,7 @@ impl Stamp {
 /// # Errors
 ///
 /// Fails if a request to the destination fails or the newest file is damaged.
-pub async fn stamped(store: &dyn Store) -> Result<Option<(Txid, Stamp)>, BackupError> {
+pub async fn newest_stamp(store: &dyn Store) -> Result<Option<(Txid, Stamp)>, BackupError> {
     let Some(file) = newest(store).await? else {
         return Ok(None);
     };

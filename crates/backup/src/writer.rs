@@ -9,9 +9,9 @@
 use crate::error::BackupError;
 use crate::monitor::{Damage, Monitor};
 use crate::plan::{header, listed_header, newest};
-use crate::reader::{LEAN, Reader, blamed};
-use crate::restore::Growth;
-use crate::store::{Content, ContentWriter, FileId, Level, Store, Stored};
+use crate::reader::{LOW_MEMORY, Reader, classify_read_error};
+use crate::restore::GrowthCheck;
+use crate::store::{Content, ContentWriter, FileId, Level, Store, StoredFile};
 use sqlrep_ltx::{Encoder, Header, LtxError, PageSize, TRAILER_BYTES, Txid, Wal};
 use std::cmp::Reverse;
 use std::error::Error;
@@ -314,8 +314,8 @@ impl Writer {
 
     /// Returns whether the existing file is identical to the one being uploaded, which means that
     /// an earlier attempt succeeded.
-    async fn is_ours(&self, id: FileId, end: Option<End>) -> Result<bool, BackupError> {
-        let Some(End { bytes, trailer }) = end else {
+    async fn is_ours(&self, id: FileId, end: Option<Trailer>) -> Result<bool, BackupError> {
+        let Some(Trailer { bytes, trailer }) = end else {
             return Ok(false);
         };
         let range = bytes - trailer.len() as u64..bytes;
@@ -336,18 +336,18 @@ fn needs_snapshot(damage: &Damage) -> BackupError {
 }
 
 /// The size and trailer of an encoded file.
-pub(crate) struct End {
+pub(crate) struct Trailer {
     bytes: u64,
     trailer: [u8; TRAILER_BYTES],
 }
 
 /// A writer that records the size and trailer of the file that passes through it.
-pub(crate) struct Ending<W> {
+pub(crate) struct TrailerRecorder<W> {
     to: W,
-    end: End,
+    end: Trailer,
 }
 
-impl<W: Write> Write for Ending<W> {
+impl<W: Write> Write for TrailerRecorder<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.to.write(bytes)?;
         let fresh = &bytes[written.saturating_sub(TRAILER_BYTES)..written];
@@ -363,51 +363,53 @@ impl<W: Write> Write for Ending<W> {
     }
 }
 
-/// Uploads the bytes that `make` writes. Returns whether the file is new, and its size and trailer
-/// if `make` ran to completion.
+/// Uploads the bytes that `produce` writes. Returns whether the file is new, and its size and trailer
+/// if `produce` ran to completion.
 pub(crate) async fn put(
     store: &dyn Store,
     id: FileId,
     unix_ms: i64,
-    make: impl FnOnce(Ending<ContentWriter>) -> Result<Ending<ContentWriter>, BackupError>
+    produce: impl FnOnce(
+        TrailerRecorder<ContentWriter>,
+    ) -> Result<TrailerRecorder<ContentWriter>, BackupError>
     + Send
     + 'static,
-) -> Result<(bool, Option<End>), BackupError> {
+) -> Result<(bool, Option<Trailer>), BackupError> {
     let (to, content) = if store.is_inline() {
         Content::buffered()
     } else {
         Content::pipe()
     };
-    let end = End {
+    let end = Trailer {
         bytes: 0,
         trailer: [0; TRAILER_BYTES],
     };
-    let made = crate::blocking::spawn(store.is_inline(), move || {
-        let Ending { to, end } = make(Ending { to, end })?;
-        to.finish().map_err(unwritten)?;
+    let encoded = crate::blocking::spawn(store.is_inline(), move || {
+        let TrailerRecorder { to, end } = produce(TrailerRecorder { to, end })?;
+        to.finish().map_err(pipe_error)?;
         Ok(end)
     });
-    let (made, stored) = tokio::join!(made, store.put(id, unix_ms, content));
-    let made = made.unwrap_or_else(|error| {
+    let (encoded, stored) = tokio::join!(encoded, store.put(id, unix_ms, content));
+    let encoded = encoded.unwrap_or_else(|error| {
         Err(BackupError::Source {
             source: error.into(),
         })
     });
-    match (made, stored) {
+    match (encoded, stored) {
         (Ok(end), stored) => Ok((stored?, Some(end))),
         // The store closed the pipe first, so its result explains the failure.
-        (Err(error), stored) if is_unwritten(&error) => Ok((stored?, None)),
+        (Err(error), stored) if is_pipe_closed(&error) => Ok((stored?, None)),
         (Err(error), _) => Err(error),
     }
 }
 
-fn unwritten(error: io::Error) -> BackupError {
+fn pipe_error(error: io::Error) -> BackupError {
     BackupError::Source {
         source: error.into(),
     }
 }
 
-fn is_unwritten(error: &BackupError) -> bool {
+fn is_pipe_closed(error: &BackupError) -> bool {
     let BackupError::Source { source } = error else {
         return false;
     };
@@ -416,9 +418,9 @@ fn is_unwritten(error: &BackupError) -> bool {
 }
 
 /// Converts an error from encoding a file.
-pub(crate) fn unmade(error: LtxError) -> BackupError {
+pub(crate) fn encode_error(error: LtxError) -> BackupError {
     match error {
-        LtxError::Io(error) => unwritten(error),
+        LtxError::Io(error) => pipe_error(error),
         error => BackupError::Source {
             source: error.into(),
         },
@@ -426,42 +428,42 @@ pub(crate) fn unmade(error: LtxError) -> BackupError {
 }
 
 fn encode(
-    to: Ending<ContentWriter>,
+    to: TrailerRecorder<ContentWriter>,
     header: &Header,
     before: u32,
     mut source: Box<dyn PageSource>,
-) -> Result<Ending<ContentWriter>, BackupError> {
-    let mut encoder = Encoder::new(to, header).map_err(unmade)?;
-    let mut growth = Growth::new(before, header);
+) -> Result<TrailerRecorder<ContentWriter>, BackupError> {
+    let mut encoder = Encoder::new(to, header).map_err(encode_error)?;
+    let mut growth = GrowthCheck::new(before, header);
     let mut page = vec![0; header.page_size.length()];
     while let Some(number) = source
         .next(&mut page)
         .map_err(|source| BackupError::Source { source })?
     {
-        growth.add(number).map_err(unmade)?;
-        encoder.page(number, &page).map_err(unmade)?;
+        growth.add(number).map_err(encode_error)?;
+        encoder.page(number, &page).map_err(encode_error)?;
     }
-    growth.end().map_err(unmade)?;
-    encoder.finish().map_err(unmade)
+    growth.end().map_err(encode_error)?;
+    encoder.finish().map_err(encode_error)
 }
 
 /// Merges files into one, for a higher level.
 pub(crate) fn merge(
-    to: Ending<ContentWriter>,
+    to: TrailerRecorder<ContentWriter>,
     store: &Arc<dyn Store>,
-    files: &[Stored],
-) -> Result<Ending<ContentWriter>, BackupError> {
+    files: &[StoredFile],
+) -> Result<TrailerRecorder<ContentWriter>, BackupError> {
     let named = |position: usize, error| {
         let file = files
             .get(position)
             .map(|file| file.id.to_string())
             .unwrap_or_default();
-        blamed(&format_args!("{file} of {}", store.name()), error)
+        classify_read_error(&format_args!("{file} of {}", store.name()), error)
     };
     let mut inputs = Vec::with_capacity(files.len());
     let readers: Vec<_> = files
         .iter()
-        .map(|file| Reader::start(store.clone(), *file, LEAN))
+        .map(|file| Reader::start(store.clone(), *file, LOW_MEMORY))
         .collect();
     for (position, reader) in readers.into_iter().enumerate() {
         inputs.push(sqlrep_ltx::Decoder::new(reader).map_err(|error| named(position, error))?);
@@ -469,6 +471,6 @@ pub(crate) fn merge(
     match sqlrep_ltx::merge(inputs, to) {
         Ok((_, to)) => Ok(to),
         Err(LtxError::Input { position, source }) => Err(named(position, *source)),
-        Err(error) => Err(unmade(error)),
+        Err(error) => Err(encode_error(error)),
     }
 }

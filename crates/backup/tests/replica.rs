@@ -7,8 +7,8 @@ mod damage;
 
 use proptest::prelude::*;
 use sqlrep_backup::{
-    BackupError, FileId, Goal, Lease, Level, Levels, Origin, PageSize, PageSource, Place, Plan,
-    Store, Txid, Writer, compact, expire, known, restore,
+    BackupError, Destination, FileId, Goal, Lease, Level, Levels, Origin, PageSize, PageSource,
+    Plan, Store, Txid, Writer, compact, expire, list_files, restore,
 };
 use sqlrep_env::Env;
 use std::collections::BTreeMap;
@@ -57,22 +57,22 @@ fn source(pages: usize, changes: &Pages) -> Box<dyn PageSource> {
 }
 
 /// A backup, and the expected database contents after each transaction.
-struct Replica {
-    folder: TempDir,
+struct TestBackup {
+    directory: TempDir,
     store: Arc<dyn Store>,
     writer: Writer,
     states: Vec<Vec<u8>>,
     database: Pages,
 }
 
-impl Replica {
+impl TestBackup {
     async fn new() -> Self {
-        let folder = TempDir::new().unwrap();
-        let store = opened(folder.path());
+        let directory = TempDir::new().unwrap();
+        let store = opened(directory.path());
         Self {
             writer: Writer::open(store.clone()).await.unwrap(),
             store,
-            folder,
+            directory,
             states: vec![Vec::new()],
             database: Pages::new(),
         }
@@ -110,25 +110,25 @@ impl Replica {
 
     async fn restored(&self, goal: Goal) -> Result<(Txid, Vec<u8>), BackupError> {
         let plan = Plan::find(&self.store, goal).await?;
-        let to = self.folder.path().join("restored.db");
+        let to = self.directory.path().join("restored.db");
         let restored = restore(self.store.clone(), plan, to.clone()).await?;
         let txid = restored.txid;
-        restored.place(false).unwrap();
+        restored.persist(false).unwrap();
         let bytes = fs::read(&to).unwrap();
         fs::remove_file(&to).unwrap();
         Ok((txid, bytes))
     }
 
     fn path(&self, id: FileId) -> PathBuf {
-        self.folder
+        self.directory
             .path()
             .join(format!("ltx/{}/{}", id.level.0, id.name()))
     }
 }
 
-fn opened(folder: &Path) -> Arc<dyn Store> {
-    let place = Place::parse(folder.to_str().unwrap(), &|_| None).unwrap();
-    place.open().unwrap()
+fn opened(directory: &Path) -> Arc<dyn Store> {
+    let destination = Destination::parse(directory.to_str().unwrap(), &|_| None).unwrap();
+    destination.open().unwrap()
 }
 
 fn run<T>(future: impl Future<Output = T>) -> T {
@@ -160,23 +160,23 @@ proptest! {
     #[test]
     fn every_transaction_can_be_restored(steps in prop::collection::vec(step(), 1..24)) {
         run(async {
-            let mut replica = Replica::new().await;
-            replica.change(2, &[(1, 1)]).await;
+            let mut backup = TestBackup::new().await;
+            backup.change(2, &[(1, 1)]).await;
             for step in steps {
                 match step {
-                    Step::Change(length, seeds) => replica.change(length, &seeds).await,
-                    Step::Merge(level) => drop(compact(&replica.store, Level(level)).await.unwrap()),
-                    Step::Snapshot => replica.snapshot().await,
+                    Step::Change(length, seeds) => backup.change(length, &seeds).await,
+                    Step::Merge(level) => drop(compact(&backup.store, Level(level)).await.unwrap()),
+                    Step::Snapshot => backup.snapshot().await,
                 }
             }
-            for (txid, state) in replica.states.iter().enumerate().skip(1) {
+            for (txid, state) in backup.states.iter().enumerate().skip(1) {
                 let txid = Txid(txid as u64);
-                assert_eq!(&replica.restored(Goal::Txid(txid)).await.unwrap(), &(txid, state.clone()));
-                let behind = i64::try_from(txid.0).unwrap() * MINUTE_MS + 1;
-                assert_eq!(replica.restored(Goal::Before(behind)).await.unwrap().0, txid);
+                assert_eq!(&backup.restored(Goal::Txid(txid)).await.unwrap(), &(txid, state.clone()));
+                let after = i64::try_from(txid.0).unwrap() * MINUTE_MS + 1;
+                assert_eq!(backup.restored(Goal::Before(after)).await.unwrap().0, txid);
             }
-            let newest = replica.restored(Goal::Newest).await.unwrap();
-            assert_eq!(Some(&newest.1), replica.states.last());
+            let newest = backup.restored(Goal::Newest).await.unwrap();
+            assert_eq!(Some(&newest.1), backup.states.last());
         });
     }
 }
@@ -187,22 +187,22 @@ type Log = Vec<Vec<u32>>;
 /// An action of one of several nodes that back up the same log. Each node tracks only its own
 /// uploads.
 #[derive(Clone, Debug)]
-enum Act {
+enum Action {
     /// A node uploads the given number of further entries.
     Store(usize, usize),
     /// A node reopens the backup, as a new leader does.
-    Look(usize),
+    Reopen(usize),
     /// A node uploads a snapshot.
     Whole(usize),
     Merge(u8),
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn action() -> impl Strategy<Value = Action> {
     prop_oneof![
-        6 => (0..3usize, 1..5usize).prop_map(|(node, more)| Act::Store(node, more)),
-        2 => (0..3usize).prop_map(Act::Look),
-        1 => (0..3usize).prop_map(Act::Whole),
-        2 => (1..4u8).prop_map(Act::Merge),
+        6 => (0..3usize, 1..5usize).prop_map(|(node, more)| Action::Store(node, more)),
+        2 => (0..3usize).prop_map(Action::Reopen),
+        1 => (0..3usize).prop_map(Action::Whole),
+        2 => (1..4u8).prop_map(Action::Merge),
     ]
 }
 
@@ -225,17 +225,17 @@ fn whole(log: &Log, to: usize) -> Pages {
 
 /// Checks that files numbered by log index are compatible, whichever node uploads them and however
 /// late.
-async fn shared(log: Log, acts: Vec<Act>) {
-    let folder = TempDir::new().unwrap();
-    let store = opened(folder.path());
+async fn shared(log: Log, actions: Vec<Action>) {
+    let directory = TempDir::new().unwrap();
+    let store = opened(directory.path());
     let mut first = Writer::open(store.clone()).await.unwrap();
     let put = first.put_whole(Txid(1), source(8, &whole(&log, 1)), 0, Origin::default());
     put.await.unwrap();
     let mut nodes = vec![first; 3];
-    for act in acts {
+    for action in actions {
         let last = |writer: &Writer| usize::try_from(writer.last().unwrap().max.0).unwrap();
-        let done = match act {
-            Act::Store(node, more) => {
+        let done = match action {
+            Action::Store(node, more) => {
                 let writer = &mut nodes[node];
                 let (from, to) = (last(writer), (last(writer) + more).min(log.len()));
                 if from == to {
@@ -246,18 +246,18 @@ async fn shared(log: Log, acts: Vec<Act>) {
                     .put_to(Txid(to as u64), pages, 0, Origin::default())
                     .await
             }
-            Act::Whole(node) => {
+            Action::Whole(node) => {
                 let to = last(&nodes[node]);
                 let pages = source(8, &whole(&log, to));
                 nodes[node]
                     .put_whole(Txid(to as u64), pages, 0, Origin::default())
                     .await
             }
-            Act::Look(node) => {
+            Action::Reopen(node) => {
                 nodes[node] = Writer::open(store.clone()).await.unwrap();
                 Ok(())
             }
-            Act::Merge(level) => compact(&store, Level(level)).await.map(drop),
+            Action::Merge(level) => compact(&store, Level(level)).await.map(drop),
         };
         // `Taken` means that another node has already uploaded an equivalent file.
         assert!(
@@ -265,9 +265,9 @@ async fn shared(log: Log, acts: Vec<Act>) {
             "{done:?}"
         );
     }
-    for file in known(&*store).await.unwrap() {
+    for file in list_files(&*store).await.unwrap() {
         let plan = Plan::find(&store, Goal::Txid(file.id.max)).await.unwrap();
-        let to = folder.path().join("restored.db");
+        let to = directory.path().join("restored.db");
         let restored = restore(store.clone(), plan, to).await.unwrap();
         let expected = whole(&log, usize::try_from(file.id.max.0).unwrap());
         let expected: Vec<u8> = expected.into_values().flatten().collect();
@@ -281,40 +281,40 @@ proptest! {
     #[test]
     fn files_from_several_nodes_are_compatible(
         log in prop::collection::vec(prop::collection::vec(1..=8u32, 1..3), 40),
-        acts in prop::collection::vec(act(), 1..40),
+        actions in prop::collection::vec(action(), 1..40),
     ) {
-        run(shared(log, acts));
+        run(shared(log, actions));
     }
 }
 
 #[test]
 fn unavailable_goals_fail_with_a_specific_error() {
     run(async {
-        let mut replica = Replica::new().await;
-        let says = |error: BackupError, text: &str| {
+        let mut backup = TestBackup::new().await;
+        let assert_contains = |error: BackupError, text: &str| {
             assert!(error.to_string().contains(text), "{text}: {error}")
         };
-        says(
-            replica.restored(Goal::Newest).await.unwrap_err(),
+        assert_contains(
+            backup.restored(Goal::Newest).await.unwrap_err(),
             "has no backup",
         );
-        replica.change(2, &[]).await;
-        replica.change(3, &[]).await;
+        backup.change(2, &[]).await;
+        backup.change(3, &[]).await;
         assert_eq!(
-            replica.restored(Goal::Until(Txid(9))).await.unwrap().0,
+            backup.restored(Goal::Until(Txid(9))).await.unwrap().0,
             Txid(2)
         );
-        says(
-            replica.restored(Goal::Txid(Txid(9))).await.unwrap_err(),
+        assert_contains(
+            backup.restored(Goal::Txid(Txid(9))).await.unwrap_err(),
             "the newest is 0000000000000002",
         );
-        says(
-            replica.restored(Goal::Before(MINUTE_MS)).await.unwrap_err(),
+        assert_contains(
+            backup.restored(Goal::Before(MINUTE_MS)).await.unwrap_err(),
             "nothing from before",
         );
         // A time after the last transaction restores the newest state.
         assert_eq!(
-            replica.restored(Goal::Before(i64::MAX)).await.unwrap().0,
+            backup.restored(Goal::Before(i64::MAX)).await.unwrap().0,
             Txid(2)
         );
     });
@@ -324,22 +324,22 @@ fn unavailable_goals_fail_with_a_specific_error() {
 #[test]
 fn restore_names_the_damaged_file_and_leaves_no_output() {
     run(async {
-        let mut replica = Replica::new().await;
+        let mut backup = TestBackup::new().await;
         for seed in 1..5 {
-            replica.change(4, &[(2, seed), (4, seed)]).await;
+            backup.change(4, &[(2, seed), (4, seed)]).await;
         }
-        for file in known(&*replica.store).await.unwrap() {
-            let path = replica.path(file.id);
+        for file in list_files(&*backup.store).await.unwrap() {
+            let path = backup.path(file.id);
             let whole = fs::read(&path).unwrap();
             let mut flipped = whole.clone();
             flipped[whole.len() - 1] ^= 1;
             for damaged in [&flipped[..], &whole[..whole.len() / 2], &[]] {
                 fs::write(&path, damaged).unwrap();
-                let error = replica.restored(Goal::Newest).await.unwrap_err();
+                let error = backup.restored(Goal::Newest).await.unwrap_err();
                 assert!(error.to_string().contains(&file.id.name()), "{error}");
             }
             fs::remove_file(&path).unwrap();
-            let found = replica
+            let found = backup
                 .restored(Goal::Txid(Txid(4)))
                 .await
                 .unwrap_err()
@@ -353,70 +353,70 @@ fn restore_names_the_damaged_file_and_leaves_no_output() {
                 found.contains(names) && found.contains(&file.id.max.to_string()),
                 "{found}"
             );
-            let left = fs::read_dir(replica.folder.path()).unwrap();
+            let left = fs::read_dir(backup.directory.path()).unwrap();
             assert_eq!(left.count(), 1, "a failed restore must leave no file");
             fs::write(&path, whole).unwrap();
         }
-        replica.restored(Goal::Newest).await.unwrap();
+        backup.restored(Goal::Newest).await.unwrap();
     });
 }
 
 #[test]
 fn retention_deletes_only_files_that_no_restore_needs() {
     run(async {
-        let mut replica = Replica::new().await;
+        let mut backup = TestBackup::new().await;
         let levels = Levels {
             keep: Duration::from_secs(600),
             ..Levels::default()
         };
         for txid in 1..=30 {
-            replica.change(3, &[(2, txid)]).await;
-            compact(&replica.store, Level(1)).await.unwrap();
+            backup.change(3, &[(2, txid)]).await;
+            compact(&backup.store, Level(1)).await.unwrap();
             if txid % 5 == 0 {
-                replica.snapshot().await;
-                compact(&replica.store, Level(2)).await.unwrap();
+                backup.snapshot().await;
+                compact(&backup.store, Level(2)).await.unwrap();
             }
         }
         let now_ms = 30 * MINUTE_MS;
-        let gone = expire(&*replica.store, &levels, now_ms).await.unwrap();
+        let gone = expire(&*backup.store, &levels, now_ms).await.unwrap();
         assert!(gone > 20, "{gone}");
-        let changes = replica.store.list(Level::CHANGES).await.unwrap();
+        let changes = backup.store.list(Level::CHANGES).await.unwrap();
         assert_eq!(changes.first().map(|file| file.id.max), Some(Txid(25)));
         for txid in 20..=30 {
-            let (found, state) = replica.restored(Goal::Txid(Txid(txid))).await.unwrap();
+            let (found, state) = backup.restored(Goal::Txid(Txid(txid))).await.unwrap();
             assert_eq!(
                 (found, &state),
-                (Txid(txid), &replica.states[usize::try_from(txid).unwrap()])
+                (Txid(txid), &backup.states[usize::try_from(txid).unwrap()])
             );
         }
-        assert!(replica.restored(Goal::Txid(Txid(3))).await.is_err());
+        assert!(backup.restored(Goal::Txid(Txid(3))).await.is_err());
         // However old it is, the newest level 0 file is kept so that a writer can continue from it.
-        expire(&*replica.store, &levels, i64::MAX).await.unwrap();
-        let newest = replica.store.list(Level::CHANGES).await.unwrap();
+        expire(&*backup.store, &levels, i64::MAX).await.unwrap();
+        let newest = backup.store.list(Level::CHANGES).await.unwrap();
         assert_eq!(newest.last().map(|file| file.id.max), Some(Txid(30)));
-        assert_eq!(replica.restored(Goal::Newest).await.unwrap().0, Txid(30));
+        assert_eq!(backup.restored(Goal::Newest).await.unwrap().0, Txid(30));
     });
 }
 
 #[test]
 fn conflicting_upload_from_a_second_writer_is_rejected() {
     run(async {
-        let mut replica = Replica::new().await;
-        replica.change(2, &[]).await;
-        let mut other = Writer::open(replica.store.clone()).await.unwrap();
+        let mut backup = TestBackup::new().await;
+        backup.change(2, &[]).await;
+        let mut other = Writer::open(backup.store.clone()).await.unwrap();
         let change = Pages::from([(1, vec![9; BYTES])]);
         other
             .put(source(2, &change), 0, Origin::default())
             .await
             .unwrap();
-        let put = replica
+        let put = backup
             .writer
             .put(source(2, &Pages::new()), 0, Origin::default())
             .await;
         assert!(matches!(put, Err(BackupError::Taken { .. })), "{put:?}");
         // An identical upload is treated as a retry after a lost response.
-        let mut late = Writer::open(replica.store.clone()).await.unwrap();
-        let mut again = Writer::open(replica.store.clone()).await.unwrap();
+        let mut late = Writer::open(backup.store.clone()).await.unwrap();
+        let mut again = Writer::open(backup.store.clone()).await.unwrap();
         for writer in [&mut late, &mut again] {
             assert_eq!(
                 writer
@@ -432,15 +432,15 @@ fn conflicting_upload_from_a_second_writer_is_rejected() {
 #[test]
 fn change_without_its_new_pages_is_rejected() {
     run(async {
-        let mut replica = Replica::new().await;
-        replica.change(2, &[]).await;
+        let mut backup = TestBackup::new().await;
+        backup.change(2, &[]).await;
         let change = Pages::from([(4, vec![9; BYTES])]);
-        let put = replica
+        let put = backup
             .writer
             .put(source(4, &change), 0, Origin::default())
             .await;
         assert!(put.unwrap_err().to_string().contains("page 3 is missing"));
-        assert_eq!(known(&*replica.store).await.unwrap().len(), 1);
+        assert_eq!(list_files(&*backup.store).await.unwrap().len(), 1);
     });
 }
 
@@ -452,8 +452,8 @@ fn lease_is_not_granted_while_its_holder_renews_it() {
         .start_paused(true)
         .build();
     paused.unwrap().block_on(async {
-        let folder = TempDir::new().unwrap();
-        let (store, clock) = (opened(folder.path()), Env::real().clock);
+        let directory = TempDir::new().unwrap();
+        let (store, clock) = (opened(directory.path()), Env::real().clock);
         let mut first = Lease::take(store.clone(), clock.clone(), "first".to_owned())
             .await
             .unwrap();
@@ -472,7 +472,7 @@ fn lease_is_not_granted_while_its_holder_renews_it() {
         first.end().await.unwrap();
         let third = Lease::take(store.clone(), clock.clone(), "third".to_owned());
         let third = third.await.unwrap();
-        assert!(first_is_gone(folder.path()), "{third:?}");
+        assert!(first_is_gone(directory.path()), "{third:?}");
         // The same owner can acquire the lease again immediately.
         let began = tokio::time::Instant::now();
         Lease::take(store, clock, "third".to_owned()).await.unwrap();
@@ -480,7 +480,7 @@ fn lease_is_not_granted_while_its_holder_renews_it() {
     });
 }
 
-fn first_is_gone(folder: &Path) -> bool {
-    let note = fs::read_to_string(folder.join("lock.json")).unwrap();
+fn first_is_gone(directory: &Path) -> bool {
+    let note = fs::read_to_string(directory.join("lock.json")).unwrap();
     note.contains("third") && !note.contains("first")
 }

@@ -6,7 +6,7 @@ mod history;
 
 use rusqlite::Connection;
 use sqlrep_backup::{
-    Goal, Level, Levels, Place, Plan, Replicating, Store, Txid, replicate, restore,
+    Destination, Goal, Level, Levels, Plan, ReplicateOptions, Store, Txid, replicate, restore,
 };
 use sqlrep_env::{Entropy, Env, SimulatedEntropy};
 use std::fs;
@@ -21,40 +21,47 @@ use tokio::time::sleep;
 
 const LOG_BYTES_MAX: u64 = 1 << 20;
 
-struct Scene {
-    folder: TempDir,
+struct Fixture {
+    directory: TempDir,
     store: Arc<dyn Store>,
-    program: Connection,
+    application: Connection,
 }
 
-impl Scene {
+impl Fixture {
     fn new(page_size: u32) -> Self {
-        let folder = TempDir::new().unwrap();
-        let place =
-            Place::parse(folder.path().join("replica").to_str().unwrap(), &|_| None).unwrap();
-        let program = Connection::open(folder.path().join("app.db")).unwrap();
-        program.pragma_update(None, "page_size", page_size).unwrap();
-        program.pragma_update(None, "journal_mode", "wal").unwrap();
+        let directory = TempDir::new().unwrap();
+        let destination =
+            Destination::parse(directory.path().join("replica").to_str().unwrap(), &|_| {
+                None
+            })
+            .unwrap();
+        let application = Connection::open(directory.path().join("app.db")).unwrap();
+        application
+            .pragma_update(None, "page_size", page_size)
+            .unwrap();
+        application
+            .pragma_update(None, "journal_mode", "wal")
+            .unwrap();
         // Make the application checkpoint very frequently.
-        program
+        application
             .pragma_update(None, "wal_autocheckpoint", 5)
             .unwrap();
-        program
+        application
             .execute_batch("CREATE TABLE t (id INTEGER PRIMARY KEY, x BLOB)")
             .unwrap();
         Self {
-            store: place.open().unwrap(),
-            folder,
-            program,
+            store: destination.open().unwrap(),
+            directory,
+            application,
         }
     }
 
     fn database(&self) -> PathBuf {
-        self.folder.path().join("app.db")
+        self.directory.path().join("app.db")
     }
 
     async fn replicate(&self, once: bool, stop: watch::Receiver<bool>) {
-        let settings = Replicating {
+        let settings = ReplicateOptions {
             interval: Duration::from_millis(1),
             levels: Levels {
                 merge: vec![Duration::from_secs(1)],
@@ -75,17 +82,17 @@ impl Scene {
     }
 
     async fn replicate_once(&self) {
-        let (_stop, stops) = watch::channel(false);
-        self.replicate(true, stops).await;
+        let (_stop, stop_receiver) = watch::channel(false);
+        self.replicate(true, stop_receiver).await;
     }
 
     async fn restored(&self) -> Vec<u8> {
         let plan = Plan::find(&self.store, Goal::Newest).await.unwrap();
-        let to = self.folder.path().join("restored.db");
+        let to = self.directory.path().join("restored.db");
         restore(self.store.clone(), plan, to.clone())
             .await
             .unwrap()
-            .place(true)
+            .persist(true)
             .unwrap();
         fs::read(to).unwrap()
     }
@@ -94,7 +101,7 @@ impl Scene {
     fn whole(&self) -> Vec<u8> {
         let checkpoint = "PRAGMA wal_checkpoint(TRUNCATE)";
         let busy: i64 = self
-            .program
+            .application
             .query_row(checkpoint, [], |row| row.get(0))
             .unwrap();
         assert_eq!(busy, 0);
@@ -103,13 +110,13 @@ impl Scene {
 }
 
 /// Randomly inserts, replaces or deletes rows, and occasionally shrinks the database.
-fn write(program: &Connection, entropy: &SimulatedEntropy) {
+fn write(application: &Connection, entropy: &SimulatedEntropy) {
     let below = |limit: u64| i64::try_from(entropy.next() % limit).unwrap();
     let (kind, id, length) = (below(40), below(500), below(3000));
     match kind {
-        0 => program.execute_batch("DELETE FROM t WHERE id % 3 = 0; VACUUM"),
-        1 => program.execute_batch("DELETE FROM t WHERE id > 250"),
-        _ => program
+        0 => application.execute_batch("DELETE FROM t WHERE id % 3 = 0; VACUUM"),
+        1 => application.execute_batch("DELETE FROM t WHERE id > 250"),
+        _ => application
             .execute(
                 "INSERT OR REPLACE INTO t VALUES (?, randomblob(?))",
                 (id, length),
@@ -119,7 +126,7 @@ fn write(program: &Connection, entropy: &SimulatedEntropy) {
     .unwrap();
 }
 
-fn same(one: &[u8], other: &[u8], page_size: usize) {
+fn assert_same_pages(one: &[u8], other: &[u8], page_size: usize) {
     assert_eq!(one.len(), other.len());
     for (page, (one, other)) in one
         .chunks(page_size)
@@ -133,125 +140,134 @@ fn same(one: &[u8], other: &[u8], page_size: usize) {
 #[test]
 fn concurrent_commits_are_restored() {
     for (seed, page_size) in [(1, 512), (2, 4096), (3, 65_536)] {
-        let scene = Scene::new(page_size);
+        let fixture = Fixture::new(page_size);
         Runtime::new().unwrap().block_on(async {
-            let (stop, stops) = watch::channel(false);
+            let (stop, stop_receiver) = watch::channel(false);
             let writing = async {
                 let entropy = SimulatedEntropy::new(seed);
                 for _ in 0..400 {
-                    write(&scene.program, &entropy);
+                    write(&fixture.application, &entropy);
                     tokio::task::yield_now().await;
                 }
                 stop.send_replace(true);
             };
-            tokio::join!(scene.replicate(false, stops), writing);
-            let restored = scene.restored().await;
-            same(&restored, &scene.whole(), page_size as usize);
-            let changes = scene.store.list(Level::CHANGES).await.unwrap();
+            tokio::join!(fixture.replicate(false, stop_receiver), writing);
+            let restored = fixture.restored().await;
+            assert_same_pages(&restored, &fixture.whole(), page_size as usize);
+            let changes = fixture.store.list(Level::CHANGES).await.unwrap();
             assert!(changes.len() > 2, "{}", changes.len());
         });
     }
 }
 
 /// Returns the start of the WAL header, whose salts change at each WAL restart.
-fn head(log: &Path) -> [u8; 24] {
-    let mut head = [0; 24];
-    fs::File::open(log).unwrap().read_exact(&mut head).unwrap();
-    head
+fn wal_header(log: &Path) -> [u8; 24] {
+    let mut wal_header = [0; 24];
+    fs::File::open(log)
+        .unwrap()
+        .read_exact(&mut wal_header)
+        .unwrap();
+    wal_header
 }
 
 /// Otherwise the WAL would grow for as long as the application runs.
 #[test]
 fn long_wal_is_restarted() {
-    let scene = Scene::new(4096);
-    let log = scene.folder.path().join("app.db-wal");
+    let fixture = Fixture::new(4096);
+    let log = fixture.directory.path().join("app.db-wal");
     Runtime::new().unwrap().block_on(async {
-        let (stop, stops) = watch::channel(false);
+        let (stop, stop_receiver) = watch::channel(false);
         let writing = async {
-            let mut rounds = Vec::new();
+            let mut cycles = Vec::new();
             for _ in 0..20_000 {
                 let insert = "INSERT INTO t (x) VALUES (randomblob(30000))";
-                scene.program.execute(insert, []).unwrap();
-                let head = head(&log);
-                if rounds.last() != Some(&head) {
-                    rounds.push(head);
+                fixture.application.execute(insert, []).unwrap();
+                let wal_header = wal_header(&log);
+                if cycles.last() != Some(&wal_header) {
+                    cycles.push(wal_header);
                 }
-                if rounds.len() > 2 {
+                if cycles.len() > 2 {
                     break;
                 }
                 sleep(Duration::from_millis(1)).await;
             }
             stop.send_replace(true);
-            rounds.len()
+            cycles.len()
         };
-        let ((), rounds) = tokio::join!(scene.replicate(false, stops), writing);
-        assert!(rounds > 2, "{rounds}");
-        same(&scene.restored().await, &scene.whole(), 4096);
+        let ((), cycles) = tokio::join!(fixture.replicate(false, stop_receiver), writing);
+        assert!(cycles > 2, "{cycles}");
+        assert_same_pages(&fixture.restored().await, &fixture.whole(), 4096);
     });
 }
 
 /// An unavailable destination must not fill the application's disk.
 #[test]
 fn wal_stays_within_its_limit_while_the_destination_is_unavailable() {
-    let scene = Scene::new(4096);
-    let [log, place, away] =
-        ["app.db-wal", "replica", "away"].map(|name| scene.folder.path().join(name));
+    let fixture = Fixture::new(4096);
+    let [log, destination, away] =
+        ["app.db-wal", "replica", "away"].map(|name| fixture.directory.path().join(name));
     Runtime::new().unwrap().block_on(async {
-        let (stop, stops) = watch::channel(false);
+        let (stop, stop_receiver) = watch::channel(false);
         let writing = async {
             let insert = "INSERT INTO t (x) VALUES (randomblob(30000))";
-            scene.program.execute(insert, []).unwrap();
-            while scene.store.list(Level::CHANGES).await.unwrap().is_empty() {
+            fixture.application.execute(insert, []).unwrap();
+            while fixture.store.list(Level::CHANGES).await.unwrap().is_empty() {
                 sleep(Duration::from_millis(1)).await;
             }
-            fs::rename(&place, &away).unwrap();
-            fs::write(&place, "not a directory").unwrap();
+            fs::rename(&destination, &away).unwrap();
+            fs::write(&destination, "not a directory").unwrap();
             for _ in 0..400 {
-                scene.program.execute(insert, []).unwrap();
+                fixture.application.execute(insert, []).unwrap();
                 sleep(Duration::from_millis(5)).await;
             }
             let bytes = fs::metadata(&log).unwrap().len();
-            fs::remove_file(&place).unwrap();
-            fs::rename(&away, &place).unwrap();
+            fs::remove_file(&destination).unwrap();
+            fs::rename(&away, &destination).unwrap();
             stop.send_replace(true);
             bytes
         };
-        let ((), bytes) = tokio::join!(scene.replicate(false, stops), writing);
+        let ((), bytes) = tokio::join!(fixture.replicate(false, stop_receiver), writing);
         assert!(
             (LOG_BYTES_MAX..8 * LOG_BYTES_MAX).contains(&bytes),
             "{bytes}"
         );
-        same(&scene.restored().await, &scene.whole(), 4096);
+        assert_same_pages(&fixture.restored().await, &fixture.whole(), 4096);
     });
 }
 
 /// An application started by `-exec` creates its database after replication has begun.
 #[test]
 fn replication_waits_for_the_database_to_be_created() {
-    let scene = Scene::new(4096);
-    let late = scene.folder.path().join("late.db");
+    let fixture = Fixture::new(4096);
+    let late = fixture.directory.path().join("late.db");
     Runtime::new().unwrap().block_on(async {
-        let (stop, stops) = watch::channel(false);
-        let settings = Replicating {
+        let (stop, stop_receiver) = watch::channel(false);
+        let settings = ReplicateOptions {
             interval: Duration::from_millis(1),
             levels: Levels::default(),
             once: false,
             log_bytes_max: LOG_BYTES_MAX,
         };
-        let replicated = replicate(&late, scene.store.clone(), settings, Env::real(), stops);
+        let replicated = replicate(
+            &late,
+            fixture.store.clone(),
+            settings,
+            Env::real(),
+            stop_receiver,
+        );
         let writing = async {
             sleep(Duration::from_millis(20)).await;
-            assert!(scene.store.list(Level::CHANGES).await.unwrap().is_empty());
-            let program = Connection::open(&late).unwrap();
-            program.execute_batch("CREATE TABLE late (x)").unwrap();
-            while scene.store.list(Level::CHANGES).await.unwrap().is_empty() {
+            assert!(fixture.store.list(Level::CHANGES).await.unwrap().is_empty());
+            let application = Connection::open(&late).unwrap();
+            application.execute_batch("CREATE TABLE late (x)").unwrap();
+            while fixture.store.list(Level::CHANGES).await.unwrap().is_empty() {
                 sleep(Duration::from_millis(1)).await;
             }
             stop.send_replace(true);
         };
         let (done, ()) = tokio::join!(replicated, writing);
         done.unwrap();
-        let restored = scene.restored().await;
+        let restored = fixture.restored().await;
         assert!(restored.windows(4).any(|word| word == b"late"));
     });
 }
@@ -259,80 +275,86 @@ fn replication_waits_for_the_database_to_be_created() {
 /// A new backup contains only one full copy of the database, even after compaction.
 #[test]
 fn new_backup_is_about_as_large_as_the_database() {
-    let scene = Scene::new(4096);
-    scene
-        .program
+    let fixture = Fixture::new(4096);
+    fixture
+        .application
         .execute_batch("INSERT INTO t VALUES (1, randomblob(2000000))")
         .unwrap();
     Runtime::new().unwrap().block_on(async {
-        let (stop, stops) = watch::channel(false);
+        let (stop, stop_receiver) = watch::channel(false);
         let merging = async {
             sleep(Duration::from_millis(500)).await;
-            write(&scene.program, &SimulatedEntropy::new(1));
-            let merged = async || !scene.store.list(Level(1)).await.unwrap().is_empty();
+            write(&fixture.application, &SimulatedEntropy::new(1));
+            let merged = async || !fixture.store.list(Level(1)).await.unwrap().is_empty();
             while !merged().await {
                 sleep(Duration::from_millis(50)).await;
             }
             stop.send(true).unwrap();
         };
-        tokio::join!(scene.replicate(false, stops), merging);
+        tokio::join!(fixture.replicate(false, stop_receiver), merging);
         let mut stored = 0;
         for level in Level::all() {
-            let files = scene.store.list(level).await.unwrap();
+            let files = fixture.store.list(level).await.unwrap();
             stored += files.iter().map(|file| file.bytes).sum::<u64>();
         }
-        let whole = scene.whole();
+        let whole = fixture.whole();
         assert!(
             stored < whole.len() as u64 * 11 / 10,
             "{stored} of {}",
             whole.len()
         );
-        same(&scene.restored().await, &whole, 4096);
+        assert_same_pages(&fixture.restored().await, &whole, 4096);
     });
 }
 
 #[test]
 fn replication_resumes_where_the_previous_run_stopped() {
-    let scene = Scene::new(4096);
+    let fixture = Fixture::new(4096);
     Runtime::new().unwrap().block_on(async {
         let entropy = SimulatedEntropy::new(7);
         // Resuming requires the frames to remain in the WAL, so disable the application's
         // checkpoints.
-        scene
-            .program
+        fixture
+            .application
             .pragma_update(None, "wal_autocheckpoint", 0)
             .unwrap();
         for _ in 0..5 {
             for _ in 0..30 {
-                write(&scene.program, &entropy);
+                write(&fixture.application, &entropy);
             }
-            scene.replicate_once().await;
+            fixture.replicate_once().await;
         }
-        let changes = scene.store.list(Level::CHANGES).await.unwrap();
+        let changes = fixture.store.list(Level::CHANGES).await.unwrap();
         assert_eq!(changes.last().map(|file| file.id.max), Some(Txid(6)));
-        same(&scene.restored().await, &scene.whole(), 4096);
+        assert_same_pages(&fixture.restored().await, &fixture.whole(), 4096);
         // Truncate the WAL while replication isn't running.
-        write(&scene.program, &entropy);
-        scene.whole();
-        write(&scene.program, &entropy);
-        scene.replicate_once().await;
-        same(&scene.restored().await, &scene.whole(), 4096);
+        write(&fixture.application, &entropy);
+        fixture.whole();
+        write(&fixture.application, &entropy);
+        fixture.replicate_once().await;
+        assert_same_pages(&fixture.restored().await, &fixture.whole(), 4096);
     });
 }
 
 #[test]
 fn error_for_a_missing_database_names_the_file() {
-    let folder = TempDir::new().unwrap();
-    let path: &Path = &folder.path().join("none.db");
-    let place = Place::parse(folder.path().to_str().unwrap(), &|_| None).unwrap();
-    let settings = Replicating {
+    let directory = TempDir::new().unwrap();
+    let path: &Path = &directory.path().join("none.db");
+    let destination = Destination::parse(directory.path().to_str().unwrap(), &|_| None).unwrap();
+    let settings = ReplicateOptions {
         interval: Duration::ZERO,
         levels: Levels::default(),
         once: true,
         log_bytes_max: LOG_BYTES_MAX,
     };
-    let (_stop, stops) = watch::channel(false);
-    let run = replicate(path, place.open().unwrap(), settings, Env::real(), stops);
+    let (_stop, stop_receiver) = watch::channel(false);
+    let run = replicate(
+        path,
+        destination.open().unwrap(),
+        settings,
+        Env::real(),
+        stop_receiver,
+    );
     let error = Runtime::new().unwrap().block_on(run).unwrap_err();
     assert!(error.to_string().contains("none.db"), "{error}");
 }

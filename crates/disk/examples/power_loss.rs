@@ -19,11 +19,11 @@ fn replace_config(disk: &dyn Disk, bytes: &[u8]) -> Result<(), DiskError> {
 /// # Errors
 ///
 /// Never fails here, because no faults are injected. The same calls can fail on a real disk.
-pub fn power_losses(sync_the_folder: bool) -> Result<Vec<String>, DiskError> {
+pub fn power_losses(sync_directory: bool) -> Result<Vec<String>, DiskError> {
     let disk = SimulatedDisk::new(1);
     disk.write_file("config", b"old");
     replace_config(&disk, b"new")?;
-    if sync_the_folder {
+    if sync_directory {
         disk.sync_dir("")?;
     }
     let found = (0..20).map(|seed| {

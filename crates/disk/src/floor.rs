@@ -13,15 +13,15 @@ use std::time::Duration;
 /// A minimum duration for syncs.
 #[derive(Clone)]
 pub struct SyncFloor {
-    lasts: Duration,
+    duration: Duration,
     clock: Arc<dyn Clock>,
 }
 
 impl SyncFloor {
-    /// Creates a floor of duration `lasts`, measured by `clock`, which must be a real clock.
+    /// Creates a floor of duration `duration`, measured by `clock`, which must be a real clock.
     #[must_use]
-    pub fn new(lasts: Duration, clock: Arc<dyn Clock>) -> Self {
-        Self { lasts, clock }
+    pub fn new(duration: Duration, clock: Arc<dyn Clock>) -> Self {
+        Self { duration, clock }
     }
 
     /// Calls `sync`, then blocks the thread until the minimum duration has elapsed.
@@ -30,7 +30,7 @@ impl SyncFloor {
     ///
     /// Returns the error of `sync` immediately.
     pub fn hold<T, E>(&self, sync: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
-        let until = self.clock.now().after(self.lasts);
+        let until = self.clock.now().after(self.duration);
         let done = sync()?;
         let mut left = until.since(self.clock.now());
         while !left.is_zero() {
@@ -137,19 +137,19 @@ mod tests {
     use crate::{Fault, Operation, SimulatedDisk};
     use sqlrep_env::SystemClock;
 
-    const LASTS: Duration = Duration::from_millis(5);
+    const FLOOR: Duration = Duration::from_millis(5);
 
     #[test]
     fn syncs_take_at_least_the_floor() {
         let clock = Arc::new(SystemClock::start());
         let below = Arc::new(SimulatedDisk::new(1));
-        let disk = SyncFloorDisk::new(below.clone(), SyncFloor::new(LASTS, clock.clone()));
+        let disk = SyncFloorDisk::new(below.clone(), SyncFloor::new(FLOOR, clock.clone()));
         let file = disk.open("a", OpenMode::New).unwrap();
         file.write_at(0, b"bytes").unwrap();
         let began = clock.now();
         file.sync().unwrap();
         disk.sync_dir("").unwrap();
-        assert!(clock.now().since(began) >= 2 * LASTS);
+        assert!(clock.now().since(began) >= 2 * FLOOR);
         assert_eq!(below.read_file("a").unwrap(), b"bytes");
     }
 
@@ -157,7 +157,7 @@ mod tests {
     fn sync_errors_are_propagated() {
         let clock = Arc::new(SystemClock::start());
         let below = Arc::new(SimulatedDisk::new(1));
-        let disk = SyncFloorDisk::new(below.clone(), SyncFloor::new(LASTS, clock));
+        let disk = SyncFloorDisk::new(below.clone(), SyncFloor::new(FLOOR, clock));
         let file = disk.open("a", OpenMode::New).unwrap();
         below.inject(Fault::io(1).only(Operation::Sync));
         file.sync().unwrap_err();

@@ -30,11 +30,11 @@ impl RealDisk {
     ///
     /// Fails on an I/O error.
     pub fn open(directory: &Path) -> Result<Self, DiskError> {
-        let shown = directory.display().to_string();
-        system::folder_builder()
+        let display_path = directory.display().to_string();
+        system::directory_builder()
             .recursive(true)
             .create(directory)
-            .map_err(|source| DiskError::from_io(Operation::CreateDir, &shown, source))?;
+            .map_err(|source| DiskError::from_io(Operation::CreateDir, &display_path, source))?;
         Ok(Self {
             directory: directory.to_owned(),
             writable: true,
@@ -50,8 +50,8 @@ impl RealDisk {
     ///
     /// Returns [`DiskError::NotFound`] if the directory doesn't exist, or an I/O error.
     pub fn read_only(directory: &Path) -> Result<Self, DiskError> {
-        let shown = directory.display().to_string();
-        fs::read_dir(directory).map_err(failed(Operation::List, &shown))?;
+        let display_path = directory.display().to_string();
+        fs::read_dir(directory).map_err(failed(Operation::List, &display_path))?;
         Ok(Self {
             directory: directory.to_owned(),
             writable: false,
@@ -108,7 +108,7 @@ fn failed(operation: Operation, path: &str) -> impl FnOnce(io::Error) -> DiskErr
 }
 
 /// Treats the removal of a nonexistent path as a success.
-fn absent_is_fine(result: io::Result<()>) -> io::Result<()> {
+fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
@@ -155,14 +155,14 @@ impl Disk for RealDisk {
     fn remove(&self, path: &str) -> Result<(), DiskError> {
         check_inner_path(path)?;
         self.check_writable(Operation::Remove, path)?;
-        absent_is_fine(fs::remove_file(self.full(path))).map_err(failed(Operation::Remove, path))
+        ignore_not_found(fs::remove_file(self.full(path))).map_err(failed(Operation::Remove, path))
     }
 
     fn create_dir(&self, path: &str) -> Result<(), DiskError> {
         check_path(path)?;
         self.check_writable(Operation::CreateDir, path)?;
         let full = self.full(path);
-        match system::folder_builder().create(&full) {
+        match system::directory_builder().create(&full) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && full.is_dir() => Ok(()),
             other => other.map_err(failed(Operation::CreateDir, path)),
         }
@@ -171,7 +171,8 @@ impl Disk for RealDisk {
     fn remove_dir(&self, path: &str) -> Result<(), DiskError> {
         check_inner_path(path)?;
         self.check_writable(Operation::Remove, path)?;
-        absent_is_fine(fs::remove_dir_all(self.full(path))).map_err(failed(Operation::Remove, path))
+        ignore_not_found(fs::remove_dir_all(self.full(path)))
+            .map_err(failed(Operation::Remove, path))
     }
 
     fn list(&self, dir: &str) -> Result<Vec<String>, DiskError> {
@@ -185,7 +186,7 @@ impl Disk for RealDisk {
 
     fn sync_dir(&self, dir: &str) -> Result<(), DiskError> {
         check_path(dir)?;
-        system::sync_folder(&self.full(dir)).map_err(failed(Operation::SyncDir, dir))
+        system::sync_directory(&self.full(dir)).map_err(failed(Operation::SyncDir, dir))
     }
 
     fn free_bytes(&self) -> Result<u64, DiskError> {
@@ -212,9 +213,11 @@ impl Disk for RealDisk {
 
 fn name_of(entry: &fs::DirEntry) -> io::Result<String> {
     entry.file_name().into_string().map_err(|name| {
-        let told = format!("the file name {name:?} is not valid UTF-8; sqlrep didn't create this file, so move \
-             it out of the data directory");
-        io::Error::new(io::ErrorKind::InvalidData, told)
+        let message = format!(
+            "the file name {name:?} is not valid UTF-8; sqlrep didn't create this file, so move \
+             it out of the data directory"
+        );
+        io::Error::new(io::ErrorKind::InvalidData, message)
     })
 }
 
@@ -235,9 +238,9 @@ impl File for RealFile {
         while filled < buf.len() {
             let at = offset.saturating_add(filled as u64);
             // The kernel rejects offsets that overflow its signed type, and no file is that large.
-            let room = usize::try_from(OFFSET_MAX.saturating_sub(at)).unwrap_or(usize::MAX);
+            let available = usize::try_from(OFFSET_MAX.saturating_sub(at)).unwrap_or(usize::MAX);
             let rest = &mut buf[filled..];
-            let count = rest.len().min(room);
+            let count = rest.len().min(available);
             match system::read_at(&self.file, &mut rest[..count], at.min(OFFSET_MAX)) {
                 Ok(0) => break,
                 Ok(read) => filled += read,
@@ -311,7 +314,7 @@ mod system {
         options
     }
 
-    pub(super) fn folder_builder() -> fs::DirBuilder {
+    pub(super) fn directory_builder() -> fs::DirBuilder {
         let mut builder = fs::DirBuilder::new();
         builder.mode(0o700);
         builder
@@ -325,12 +328,12 @@ mod system {
         file.write_all_at(bytes, offset)
     }
 
-    pub(super) fn sync_folder(folder: &Path) -> io::Result<()> {
-        fs::File::open(folder)?.sync_all()
+    pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
+        fs::File::open(directory)?.sync_all()
     }
 
-    pub(super) fn free_bytes(folder: &Path) -> io::Result<u64> {
-        let stat = rustix::fs::statvfs(folder)?;
+    pub(super) fn free_bytes(directory: &Path) -> io::Result<u64> {
+        let stat = rustix::fs::statvfs(directory)?;
         // `f_bavail` excludes the blocks that are reserved for root.
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
@@ -350,7 +353,7 @@ mod system {
         options
     }
 
-    pub(super) fn folder_builder() -> fs::DirBuilder {
+    pub(super) fn directory_builder() -> fs::DirBuilder {
         fs::DirBuilder::new()
     }
 
@@ -372,13 +375,13 @@ mod system {
     }
 
     /// NTFS journals directory changes itself, and has no call to sync a directory.
-    pub(super) fn sync_folder(folder: &Path) -> io::Result<()> {
-        fs::metadata(folder).map(drop)
+    pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
+        fs::metadata(directory).map(drop)
     }
 
     /// The standard library can't query free space, so callers detect a full disk when a write
     /// fails.
-    pub(super) fn free_bytes(_folder: &Path) -> io::Result<u64> {
+    pub(super) fn free_bytes(_directory: &Path) -> io::Result<u64> {
         Err(io::ErrorKind::Unsupported.into())
     }
 }

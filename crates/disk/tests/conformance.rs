@@ -35,20 +35,20 @@ macro_rules! suite {
 }
 
 suite!(
-    modes_of_opening,
+    open_modes,
     reads_are_short_only_at_the_end,
     gaps_and_growth_read_as_zeros,
     preallocation_writes_up_to_a_length,
     rename_replaces,
-    rename_between_folders,
-    removing_what_is_not_there_is_fine,
+    rename_between_directories,
+    removing_a_missing_path_succeeds,
     removed_and_renamed_files_stay_usable,
-    folders,
+    directories,
     names_are_sorted,
-    paths_stay_inside,
-    wrong_kinds_are_refused,
-    offsets_beyond_every_file,
-    one_process_has_the_lock,
+    invalid_paths_are_rejected,
+    wrong_file_types_are_rejected,
+    huge_offsets_are_handled,
+    lock_is_exclusive,
     syncs_and_free_space,
 );
 
@@ -74,7 +74,7 @@ fn is_missing<T>(result: Result<T, DiskError>, wanted: &str) -> bool {
     matches!(result, Err(DiskError::NotFound { path }) if path == wanted)
 }
 
-fn modes_of_opening(disk: &dyn Disk) {
+fn open_modes(disk: &dyn Disk) {
     assert!(is_missing(disk.open("a", OpenMode::Existing), "a"));
     assert!(disk.list("").unwrap().is_empty());
     disk.open("a", OpenMode::New)
@@ -148,7 +148,7 @@ fn rename_replaces(disk: &dyn Disk) {
     assert!(is_missing(disk.rename("old", "no/x"), "no/x"));
 }
 
-fn rename_between_folders(disk: &dyn Disk) {
+fn rename_between_directories(disk: &dyn Disk) {
     disk.create_dir("d").unwrap();
     file(disk, "a", b"moved");
     file(disk, "d/b", b"replaced");
@@ -157,7 +157,7 @@ fn rename_between_folders(disk: &dyn Disk) {
     assert_eq!(bytes_of(disk, "d/b"), b"moved");
 }
 
-fn removing_what_is_not_there_is_fine(disk: &dyn Disk) {
+fn removing_a_missing_path_succeeds(disk: &dyn Disk) {
     disk.remove("a").unwrap();
     disk.remove("no/a").unwrap();
     disk.remove_dir("d").unwrap();
@@ -184,7 +184,7 @@ fn removed_and_renamed_files_stay_usable(disk: &dyn Disk) {
     assert_eq!(disk.open("a", OpenMode::New).unwrap().size().unwrap(), 0);
 }
 
-fn folders(disk: &dyn Disk) {
+fn directories(disk: &dyn Disk) {
     assert!(
         is_missing(disk.create_dir("a/b"), "a/b"),
         "the parent must exist"
@@ -213,8 +213,8 @@ fn names_are_sorted(disk: &dyn Disk) {
     assert_eq!(disk.list("").unwrap(), wanted);
 }
 
-fn paths_stay_inside(disk: &dyn Disk) {
-    let refused = |result: Result<(), DiskError>, path: &str| {
+fn invalid_paths_are_rejected(disk: &dyn Disk) {
+    let assert_rejected = |result: Result<(), DiskError>, path: &str| {
         let names_it =
             matches!(&result, Err(DiskError::InvalidPath { path: named }) if named == path);
         assert!(names_it, "{path:?}: {result:?}");
@@ -223,38 +223,38 @@ fn paths_stay_inside(disk: &dyn Disk) {
     for path in [
         "..", "../x", "a/../b", "/etc", "a//b", "a/", ".", "a b", "a\\b", "é", "a\0",
     ] {
-        refused(disk.open(path, OpenMode::Create).map(drop), path);
-        refused(disk.rename(path, "a"), path);
-        refused(disk.rename("a", path), path);
-        refused(disk.remove(path), path);
-        refused(disk.create_dir(path), path);
-        refused(disk.remove_dir(path), path);
-        refused(disk.list(path).map(drop), path);
-        refused(disk.sync_dir(path), path);
+        assert_rejected(disk.open(path, OpenMode::Create).map(drop), path);
+        assert_rejected(disk.rename(path, "a"), path);
+        assert_rejected(disk.rename("a", path), path);
+        assert_rejected(disk.remove(path), path);
+        assert_rejected(disk.create_dir(path), path);
+        assert_rejected(disk.remove_dir(path), path);
+        assert_rejected(disk.list(path).map(drop), path);
+        assert_rejected(disk.sync_dir(path), path);
     }
-    refused(disk.open("", OpenMode::Create).map(drop), "");
-    refused(disk.rename("", "a"), "");
-    refused(disk.rename("a", ""), "");
-    refused(disk.remove(""), "");
-    refused(disk.remove_dir(""), "");
+    assert_rejected(disk.open("", OpenMode::Create).map(drop), "");
+    assert_rejected(disk.rename("", "a"), "");
+    assert_rejected(disk.rename("a", ""), "");
+    assert_rejected(disk.remove(""), "");
+    assert_rejected(disk.remove_dir(""), "");
     assert_eq!(disk.list("").unwrap(), ["a"]);
 }
 
-fn wrong_kinds_are_refused(disk: &dyn Disk) {
-    let refused = |result: Result<(), DiskError>| {
+fn wrong_file_types_are_rejected(disk: &dyn Disk) {
+    let assert_rejected = |result: Result<(), DiskError>| {
         let error = result.unwrap_err();
         assert!(matches!(error, DiskError::Io { .. }), "{error:?}");
     };
     disk.create_dir("d").unwrap();
     file(disk, "f", b"kept");
-    refused(disk.open("d", OpenMode::Existing).map(drop));
-    refused(disk.open("f/x", OpenMode::Create).map(drop));
-    refused(disk.rename("d", "e"));
-    refused(disk.rename("f", "d"));
-    refused(disk.remove("d"));
-    refused(disk.remove_dir("f"));
-    refused(disk.list("f").map(drop));
-    refused(disk.create_dir("f/x"));
+    assert_rejected(disk.open("d", OpenMode::Existing).map(drop));
+    assert_rejected(disk.open("f/x", OpenMode::Create).map(drop));
+    assert_rejected(disk.rename("d", "e"));
+    assert_rejected(disk.rename("f", "d"));
+    assert_rejected(disk.remove("d"));
+    assert_rejected(disk.remove_dir("f"));
+    assert_rejected(disk.list("f").map(drop));
+    assert_rejected(disk.create_dir("f/x"));
     assert!(matches!(disk.create_dir("f"), Err(DiskError::Exists { path }) if path == "f"));
     assert!(
         matches!(disk.open("d", OpenMode::New), Err(DiskError::Exists { path }) if path == "d")
@@ -263,7 +263,7 @@ fn wrong_kinds_are_refused(disk: &dyn Disk) {
     assert_eq!(bytes_of(disk, "f"), b"kept");
 }
 
-fn offsets_beyond_every_file(disk: &dyn Disk) {
+fn huge_offsets_are_handled(disk: &dyn Disk) {
     let file = file(disk, "a", b"x");
     for offset in [1 << 62, i64::MAX as u64, 1 << 63, u64::MAX] {
         assert_eq!(file.read_at(offset, &mut [0; 8]).unwrap(), 0);
@@ -285,7 +285,7 @@ fn offsets_beyond_every_file(disk: &dyn Disk) {
     assert_eq!(bytes(&*file), b"x");
 }
 
-fn one_process_has_the_lock(disk: &dyn Disk) {
+fn lock_is_exclusive(disk: &dyn Disk) {
     let first = disk.lock().unwrap();
     assert!(matches!(disk.lock(), Err(DiskError::Locked { .. })));
     assert_eq!(disk.list("").unwrap(), ["lock"]);
@@ -329,11 +329,14 @@ fn real_disk_opens_an_existing_directory_and_names_paths_in_errors() {
     let error = RealDisk::open(&parent.path().join("a")).unwrap_err();
     assert!(error.to_string().contains("/a"), "{error}");
     let _held = disk.lock().unwrap();
-    let told = RealDisk::open(parent.path())
+    let reported = RealDisk::open(parent.path())
         .unwrap()
         .lock()
         .err()
         .unwrap()
         .to_string();
-    assert!(told.contains(parent.path().to_str().unwrap()), "{told}");
+    assert!(
+        reported.contains(parent.path().to_str().unwrap()),
+        "{reported}"
+    );
 }

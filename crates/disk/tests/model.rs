@@ -199,7 +199,10 @@ impl Model {
 
     fn check_least(&self, path: &str, found: Option<&[u8]>) {
         let Some(file) = self.durable.get(path) else {
-            assert!(found.is_none(), "{path} survived although its name was never synced");
+            assert!(
+                found.is_none(),
+                "{path} survived although its name was never synced"
+            );
             return;
         };
         let found = found.expect("a synced name must survive");

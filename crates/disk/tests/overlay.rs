@@ -6,7 +6,7 @@ use sqlrep_disk::{Disk, DiskError, OpenMode, Operation, OverlayDisk, RealDisk, S
 use std::path::Path;
 use std::sync::Arc;
 
-const ROOM_BYTES: u64 = 64 << 10;
+const MEMORY_BYTES: u64 = 64 << 10;
 
 fn write(disk: &dyn Disk, path: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
     disk.open(path, OpenMode::Create)?.write_at(offset, bytes)
@@ -20,9 +20,9 @@ fn read(disk: &dyn Disk, path: &str) -> Result<Vec<u8>, DiskError> {
 }
 
 /// Returns every path below a directory, with its contents and modification time.
-fn tree(folder: &Path) -> Vec<(std::path::PathBuf, Option<Vec<u8>>, std::time::SystemTime)> {
+fn tree(directory: &Path) -> Vec<(std::path::PathBuf, Option<Vec<u8>>, std::time::SystemTime)> {
     let mut all = Vec::new();
-    for entry in std::fs::read_dir(folder).unwrap() {
+    for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         let metadata = path.metadata().unwrap();
         let bytes = metadata.is_file().then(|| std::fs::read(&path).unwrap());
@@ -45,7 +45,7 @@ fn underlying_directory_is_never_modified() {
     }
     let before = tree(parent.path());
     let below = Arc::new(RealDisk::read_only(parent.path()).unwrap());
-    let disk = OverlayDisk::new(below, ROOM_BYTES);
+    let disk = OverlayDisk::new(below, MEMORY_BYTES);
     let lock = disk.lock().unwrap();
     write(&disk, "a", 4000, &[1; 200]).unwrap();
     disk.open("d/b", OpenMode::Existing)
@@ -64,10 +64,17 @@ fn underlying_directory_is_never_modified() {
     assert_eq!(disk.list("d").unwrap(), ["b"]);
     disk.remove_dir("d").unwrap();
     disk.create_dir("d").unwrap();
-    assert!(disk.list("d").unwrap().is_empty(), "removed files must not reappear");
+    assert!(
+        disk.list("d").unwrap().is_empty(),
+        "removed files must not reappear"
+    );
     assert!(disk.open("d/b", OpenMode::Existing).is_err());
     drop(lock);
-    assert_eq!(tree(parent.path()), before, "the directory must be unchanged, without even a lock file");
+    assert_eq!(
+        tree(parent.path()),
+        before,
+        "the directory must be unchanged, without even a lock file"
+    );
 }
 
 #[test]
@@ -78,18 +85,18 @@ fn read_only_disk_rejects_changes_and_respects_the_lock() {
     let real = RealDisk::open(parent.path()).unwrap();
     write(&real, "a", 0, b"kept").unwrap();
     let disk = RealDisk::read_only(parent.path()).unwrap();
-    let refused = |result: Result<(), DiskError>| {
+    let assert_rejected = |result: Result<(), DiskError>| {
         assert!(matches!(result, Err(DiskError::Io { .. })), "{result:?}");
     };
-    refused(write(&disk, "b", 0, b"x"));
-    refused(disk.open("a", OpenMode::Create).map(drop));
-    refused(disk.rename("a", "b"));
-    refused(disk.remove("a"));
-    refused(disk.create_dir("d"));
-    refused(disk.remove_dir("d"));
+    assert_rejected(write(&disk, "b", 0, b"x"));
+    assert_rejected(disk.open("a", OpenMode::Create).map(drop));
+    assert_rejected(disk.rename("a", "b"));
+    assert_rejected(disk.remove("a"));
+    assert_rejected(disk.create_dir("d"));
+    assert_rejected(disk.remove_dir("d"));
     let file = disk.open("a", OpenMode::Existing).unwrap();
-    refused(file.write_at(0, b"x"));
-    refused(file.set_len(0));
+    assert_rejected(file.write_at(0, b"x"));
+    assert_rejected(file.set_len(0));
     assert_eq!(read(&disk, "a").unwrap(), b"kept");
     let held = real.lock().unwrap();
     assert!(matches!(disk.lock(), Err(DiskError::Locked { .. })));
@@ -99,7 +106,7 @@ fn read_only_disk_rejects_changes_and_respects_the_lock() {
 
 #[test]
 fn memory_is_bounded_and_released() {
-    let disk = OverlayDisk::new(Arc::new(SimulatedDisk::new(1)), ROOM_BYTES);
+    let disk = OverlayDisk::new(Arc::new(SimulatedDisk::new(1)), MEMORY_BYTES);
     let file = disk.open("a", OpenMode::New).unwrap();
     file.preallocate(1 << 40).unwrap();
     for round in 0..3 {
@@ -110,24 +117,24 @@ fn memory_is_bounded_and_released() {
         assert!(error.to_string().contains("65536 bytes"), "{error}");
         assert!(matches!(error, DiskError::Overlay { .. }) && !error.is_final());
         file.set_len(at).unwrap();
-        assert_eq!(disk.free_bytes().unwrap(), ROOM_BYTES);
+        assert_eq!(disk.free_bytes().unwrap(), MEMORY_BYTES);
     }
     write(&disk, "b", 0, b"x").unwrap();
     disk.remove("b").unwrap();
-    assert_eq!(disk.free_bytes().unwrap(), ROOM_BYTES);
+    assert_eq!(disk.free_bytes().unwrap(), MEMORY_BYTES);
 }
 
 #[test]
 fn corruption_and_errors_of_the_underlying_disk_are_visible() {
     let below = SimulatedDisk::new(1);
     write(&below, "a", 0, b"x").unwrap();
-    let disk = OverlayDisk::new(Arc::new(below.clone()), ROOM_BYTES);
+    let disk = OverlayDisk::new(Arc::new(below.clone()), MEMORY_BYTES);
     below.flip("a", 0, 1);
     assert_eq!(read(&disk, "a").unwrap(), [b'x' ^ 1]);
     let error = disk.open("a/b", OpenMode::Existing).map(drop).unwrap_err();
-    let told =
+    let reported =
         matches!(&error, DiskError::Io { operation: Operation::Open, path, .. } if path == "a/b");
-    assert!(told, "{error:?}");
+    assert!(reported, "{error:?}");
 }
 
 #[derive(Clone, Debug)]

@@ -4,8 +4,8 @@ use crate::checksum::{FLAG, Hasher, empty_database, page_checksum, with_page};
 use crate::encode::{check_end, check_page};
 use crate::error::{LtxError, invalid};
 use crate::header::{Header, array};
-use crate::index::{leb128, unpack};
-use crate::{BLOCK, FRAME_HEAD_BYTES, HEADER_BYTES, TRAILER_BYTES};
+use crate::index::{decompress, leb128};
+use crate::{BLOCK, FRAME_HEADER_BYTES, HEADER_BYTES, TRAILER_BYTES};
 use lz4_flex::frame::{Error as FrameError, FrameDecoder};
 use std::io::{ErrorKind, Read};
 
@@ -67,10 +67,10 @@ impl<R: Read> Decoder<R> {
                 page.len()
             )));
         }
-        let mut head = [0; FRAME_HEAD_BYTES];
-        self.take(&mut head, "pages")?;
-        let number = u32::from_be_bytes(array(&head));
-        let flags = u16::from_be_bytes(array(&head[4..]));
+        let mut frame_header = [0; FRAME_HEADER_BYTES];
+        self.take(&mut frame_header, "pages")?;
+        let number = u32::from_be_bytes(array(&frame_header));
+        let flags = u16::from_be_bytes(array(&frame_header[4..]));
         if number == 0 && flags == 0 {
             self.end()?;
             self.ended = true;
@@ -100,11 +100,13 @@ impl<R: Read> Decoder<R> {
         let length = u32::from_be_bytes(length) as usize;
         // Another compressor may be less efficient than ours, but never doubles the size.
         if length > 2 * page.len() {
-            return Err(invalid(format!("invalid compressed size of page {number}: {length} bytes")));
+            return Err(invalid(format!(
+                "invalid compressed size of page {number}: {length} bytes"
+            )));
         }
         self.block.resize(length, 0);
         fill(&mut self.from, &mut self.block, "pages")?;
-        unpack(number, &self.block, page)
+        decompress(number, &self.block, page)
     }
 
     /// Reads a page in the older format: an LZ4 frame, which has an end mark instead of a length.
@@ -137,7 +139,7 @@ impl<R: Read> Decoder<R> {
     /// Reads and verifies everything after the pages: the page index and the trailer.
     fn end(&mut self) -> Result<(), LtxError> {
         check_end(&self.header, self.last)?;
-        self.pass_index()?;
+        self.skip_index()?;
         let mut trailer = [0; TRAILER_BYTES];
         fill(&mut self.from, &mut trailer, "trailer")?;
         self.hasher.add(&trailer[..8]);
@@ -153,7 +155,7 @@ impl<R: Read> Decoder<R> {
     }
 
     /// Skips the page index, checking only its structure. Sequential decoding doesn't use it.
-    fn pass_index(&mut self) -> Result<(), LtxError> {
+    fn skip_index(&mut self) -> Result<(), LtxError> {
         let mut bytes = 0u64;
         let mut failed = None;
         let (from, hasher) = (&mut self.from, &mut self.hasher);
@@ -192,7 +194,9 @@ impl<R: Read> Decoder<R> {
         if !header.tracked {
             return match sum {
                 0 => Ok(()),
-                _ => Err(invalid("the trailer has a database checksum, but the header's flags don't allow one")),
+                _ => Err(invalid(
+                    "the trailer has a database checksum, but the header's flags don't allow one",
+                )),
             };
         }
         if sum & FLAG == 0 {

@@ -4,7 +4,7 @@ use crate::checksum::Hasher;
 use crate::error::{LtxError, invalid};
 use crate::header::Header;
 use crate::index::put_leb128;
-use crate::{BLOCK, FRAME_HEAD_BYTES, HEADER_BYTES, is_lock_page};
+use crate::{BLOCK, FRAME_HEADER_BYTES, HEADER_BYTES, is_lock_page};
 use std::io::{Read, Seek, SeekFrom, Write};
 use tempfile::SpooledTempFile;
 
@@ -40,7 +40,7 @@ impl<W: Write> Encoder<W> {
             ));
         }
         header.check()?;
-        let most = lz4_flex::block::get_maximum_output_size(header.page_size.length());
+        let compressed_max = lz4_flex::block::get_maximum_output_size(header.page_size.length());
         let mut encoder = Self {
             to,
             header: *header,
@@ -49,7 +49,7 @@ impl<W: Write> Encoder<W> {
             last: 0,
             index: SpooledTempFile::new(INDEX_MEMORY_BYTES),
             index_bytes: 0,
-            frame: vec![0; FRAME_HEAD_BYTES + 4 + most],
+            frame: vec![0; FRAME_HEADER_BYTES + 4 + compressed_max],
             entry: Vec::new(),
         };
         encoder.put(&header.encode())?;
@@ -65,31 +65,35 @@ impl<W: Write> Encoder<W> {
     pub fn page(&mut self, page: u32, bytes: &[u8]) -> Result<(), LtxError> {
         check_page(&self.header, self.last, page)?;
         if bytes.len() != self.header.page_size.length() {
-            return Err(invalid(format!("invalid size of page {page}: {} bytes", bytes.len())));
+            return Err(invalid(format!(
+                "invalid size of page {page}: {} bytes",
+                bytes.len()
+            )));
         }
-        let (head, block) = self.frame.split_at_mut(FRAME_HEAD_BYTES + 4);
-        let packed =
+        let (frame_header, block) = self.frame.split_at_mut(FRAME_HEADER_BYTES + 4);
+        let compressed =
             lz4_flex::block::compress_into(bytes, block).map_err(|error| LtxError::Packed {
                 page,
                 why: error.to_string(),
             })?;
-        let length = u32::try_from(packed).map_err(|_| invalid("the compressed page is too large"))?;
-        head[..4].copy_from_slice(&page.to_be_bytes());
-        head[4..6].copy_from_slice(&BLOCK.to_be_bytes());
-        head[6..].copy_from_slice(&length.to_be_bytes());
-        self.hasher.add(head);
+        let length =
+            u32::try_from(compressed).map_err(|_| invalid("the compressed page is too large"))?;
+        frame_header[..4].copy_from_slice(&page.to_be_bytes());
+        frame_header[4..6].copy_from_slice(&BLOCK.to_be_bytes());
+        frame_header[6..].copy_from_slice(&length.to_be_bytes());
+        self.hasher.add(frame_header);
         self.hasher.add(bytes);
-        let frame = &self.frame[..FRAME_HEAD_BYTES + 4 + packed];
+        let frame = &self.frame[..FRAME_HEADER_BYTES + 4 + compressed];
         self.to.write_all(frame)?;
         let frame_bytes = frame.len() as u64;
-        self.note(page, frame_bytes)?;
+        self.add_index_entry(page, frame_bytes)?;
         self.offset += frame_bytes;
         self.last = page;
         Ok(())
     }
 
     /// Adds an entry for a page to the page index.
-    fn note(&mut self, page: u32, frame_bytes: u64) -> Result<(), LtxError> {
+    fn add_index_entry(&mut self, page: u32, frame_bytes: u64) -> Result<(), LtxError> {
         self.entry.clear();
         for number in [u64::from(page), self.offset, frame_bytes] {
             put_leb128(number, &mut self.entry);
@@ -108,13 +112,13 @@ impl<W: Write> Encoder<W> {
     /// fails.
     pub fn finish(mut self) -> Result<W, LtxError> {
         check_end(&self.header, self.last)?;
-        self.put(&[0; FRAME_HEAD_BYTES])?;
+        self.put(&[0; FRAME_HEADER_BYTES])?;
         self.index.seek(SeekFrom::Start(0))?;
-        let mut piece = vec![0; 64 << 10];
+        let mut chunk = vec![0; 64 << 10];
         loop {
-            match self.index.read(&mut piece)? {
+            match self.index.read(&mut chunk)? {
                 0 => break,
-                read => self.put(&piece[..read])?,
+                read => self.put(&chunk[..read])?,
             }
         }
         self.put(&[0])?;
@@ -139,7 +143,9 @@ const _: () = assert!(HEADER_BYTES == 100);
 /// Verifies that `page` may follow page `last` in a file.
 pub(crate) fn check_page(header: &Header, last: u32, page: u32) -> Result<(), LtxError> {
     if page <= last {
-        return Err(invalid(format!("pages are out of order: page {page} follows page {last}")));
+        return Err(invalid(format!(
+            "pages are out of order: page {page} follows page {last}"
+        )));
     }
     if page > header.pages {
         let pages = header.pages;
@@ -152,8 +158,8 @@ pub(crate) fn check_page(header: &Header, last: u32, page: u32) -> Result<(), Lt
             "page {page} is the lock page, which SQLite never writes"
         )));
     }
-    if header.is_whole() && page != following(header, last) {
-        let missing = following(header, last);
+    if header.is_whole() && page != next_page(header, last) {
+        let missing = next_page(header, last);
         return Err(invalid(format!(
             "page {missing} of the database is missing"
         )));
@@ -163,7 +169,7 @@ pub(crate) fn check_page(header: &Header, last: u32, page: u32) -> Result<(), Lt
 
 /// Verifies that a file may end after page `last`.
 pub(crate) fn check_end(header: &Header, last: u32) -> Result<(), LtxError> {
-    let next = following(header, last);
+    let next = next_page(header, last);
     if header.is_whole() && next <= header.pages {
         return Err(invalid(format!("page {next} of the database is missing")));
     }
@@ -171,7 +177,7 @@ pub(crate) fn check_end(header: &Header, last: u32) -> Result<(), LtxError> {
 }
 
 /// Returns the page number after `page`, skipping the lock page.
-fn following(header: &Header, page: u32) -> u32 {
+fn next_page(header: &Header, page: u32) -> u32 {
     let next = page.saturating_add(1);
     if is_lock_page(next, header.page_size) {
         next.saturating_add(1)

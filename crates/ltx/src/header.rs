@@ -42,7 +42,9 @@ impl PageSize {
         if (512..=65_536).contains(&bytes) && bytes.is_power_of_two() {
             Ok(Self(bytes))
         } else {
-            Err(invalid(format!("invalid page size {bytes}: expected a power of two from 512 to 65536")))
+            Err(invalid(format!(
+                "invalid page size {bytes}: expected a power of two from 512 to 65536"
+            )))
         }
     }
 
@@ -190,9 +192,9 @@ impl Header {
             &self.node.to_be_bytes(),
             &self.reserved,
         ] {
-            let (place, behind) = rest.split_at_mut(field.len());
-            place.copy_from_slice(field);
-            rest = behind;
+            let (target, remainder) = rest.split_at_mut(field.len());
+            target.copy_from_slice(field);
+            rest = remainder;
         }
         bytes
     }
@@ -218,15 +220,17 @@ impl Header {
     fn check_checksum(&self) -> Result<(), LtxError> {
         let needed = self.tracked && !self.is_whole();
         match self.checksum_before {
-            0 if needed => Err(invalid("invalid header: the checksum of the previous database state is missing")),
+            0 if needed => Err(invalid(
+                "invalid header: the checksum of the previous database state is missing",
+            )),
             0 => Ok(()),
             _ if !needed => Err(invalid(
                 "invalid header: this file must not have a checksum of the previous database \
                  state",
             )),
-            sum if sum & FLAG == 0 => {
-                Err(invalid("invalid header: the checksum of the previous database state is malformed"))
-            }
+            sum if sum & FLAG == 0 => Err(invalid(
+                "invalid header: the checksum of the previous database state is malformed",
+            )),
             _ => Ok(()),
         }
     }
@@ -238,10 +242,14 @@ impl Header {
             salts,
         } = self.wal;
         if offset > i64::MAX.cast_unsigned() || bytes > i64::MAX.cast_unsigned() {
-            return Err(invalid("invalid header: the WAL offset or size is negative"));
+            return Err(invalid(
+                "invalid header: the WAL offset or size is negative",
+            ));
         }
         if offset == 0 && (bytes != 0 || salts != (0, 0)) {
-            return Err(invalid("invalid header: the WAL size or salts are set, but the WAL offset is not"));
+            return Err(invalid(
+                "invalid header: the WAL size or salts are set, but the WAL offset is not",
+            ));
         }
         Ok(())
     }

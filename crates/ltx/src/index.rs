@@ -6,10 +6,10 @@
 
 use crate::error::{LtxError, invalid};
 use crate::header::array;
-use crate::{BLOCK, FRAME_HEAD_BYTES, PageSize, TRAILER_BYTES};
+use crate::{BLOCK, FRAME_HEADER_BYTES, PageSize, TRAILER_BYTES};
 
 /// Number of bytes after the index: its length field and the trailer.
-const BEHIND: usize = 8 + TRAILER_BYTES;
+const SUFFIX_BYTES: usize = 8 + TRAILER_BYTES;
 
 /// The location of a page in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,15 +37,15 @@ pub enum IndexTail {
 ///
 /// Fails if the index is malformed.
 pub fn page_index(tail: &[u8]) -> Result<IndexTail, LtxError> {
-    let Some(end) = tail.len().checked_sub(BEHIND) else {
-        return Ok(IndexTail::Needs(BEHIND as u64));
+    let Some(end) = tail.len().checked_sub(SUFFIX_BYTES) else {
+        return Ok(IndexTail::Needs(SUFFIX_BYTES as u64));
     };
     let bytes = u64::from_be_bytes(array(&tail[end..]));
     let Some(begin) = usize::try_from(bytes)
         .ok()
         .and_then(|bytes| end.checked_sub(bytes))
     else {
-        return Ok(IndexTail::Needs(bytes.saturating_add(BEHIND as u64)));
+        return Ok(IndexTail::Needs(bytes.saturating_add(SUFFIX_BYTES as u64)));
     };
     let mut rest = &tail[begin..end];
     let mut frames = Vec::new();
@@ -55,8 +55,8 @@ pub fn page_index(tail: &[u8]) -> Result<IndexTail, LtxError> {
         if page == 0 {
             break;
         }
-        let page =
-            u32::try_from(page).map_err(|_| invalid("invalid page index: a page number is out of range"))?;
+        let page = u32::try_from(page)
+            .map_err(|_| invalid("invalid page index: a page number is out of range"))?;
         let (offset, bytes) = (number()?, number()?);
         frames.push(Frame {
             page,
@@ -65,7 +65,9 @@ pub fn page_index(tail: &[u8]) -> Result<IndexTail, LtxError> {
         });
     }
     if !rest.is_empty() {
-        return Err(invalid("invalid page index: unexpected data after the last entry"));
+        return Err(invalid(
+            "invalid page index: unexpected data after the last entry",
+        ));
     }
     Ok(IndexTail::Frames(frames))
 }
@@ -79,27 +81,30 @@ pub fn page_index(tail: &[u8]) -> Result<IndexTail, LtxError> {
 ///
 /// Fails if `frame` is not a frame with a valid LZ4 block.
 pub fn page_of_frame(frame: &[u8], size: PageSize, page: &mut [u8]) -> Result<u32, LtxError> {
-    let Some((head, block)) = frame.split_at_checked(FRAME_HEAD_BYTES + 4) else {
+    let Some((frame_header, block)) = frame.split_at_checked(FRAME_HEADER_BYTES + 4) else {
         return Err(LtxError::Short { part: "page frame" });
     };
-    let number = u32::from_be_bytes(array(head));
-    if u16::from_be_bytes(array(&head[4..])) != BLOCK || page.len() != size.length() {
+    let number = u32::from_be_bytes(array(frame_header));
+    if u16::from_be_bytes(array(&frame_header[4..])) != BLOCK || page.len() != size.length() {
         return Err(invalid(format!(
             "page {number} is not an LZ4 block for a page of {} bytes",
             page.len()
         )));
     }
-    unpack(number, block, page)?;
+    decompress(number, block, page)?;
     Ok(number)
 }
 
 /// Decompresses an LZ4 block, which must fill `page` exactly.
-pub(crate) fn unpack(number: u32, block: &[u8], page: &mut [u8]) -> Result<(), LtxError> {
-    let packed = |why: String| LtxError::Packed { page: number, why };
-    let bytes =
-        lz4_flex::block::decompress_into(block, page).map_err(|error| packed(error.to_string()))?;
+pub(crate) fn decompress(number: u32, block: &[u8], page: &mut [u8]) -> Result<(), LtxError> {
+    let codec_error = |why: String| LtxError::Packed { page: number, why };
+    let bytes = lz4_flex::block::decompress_into(block, page)
+        .map_err(|error| codec_error(error.to_string()))?;
     if bytes != page.len() {
-        return Err(packed(format!("decompressed to {bytes} bytes instead of {}", page.len())));
+        return Err(codec_error(format!(
+            "decompressed to {bytes} bytes instead of {}",
+            page.len()
+        )));
     }
     Ok(())
 }

@@ -57,7 +57,7 @@ pub const HEADER_BYTES: usize = 100;
 pub const TRAILER_BYTES: usize = 16;
 
 /// Length of a frame's page number and flags, in bytes.
-const FRAME_HEAD_BYTES: usize = 6;
+const FRAME_HEADER_BYTES: usize = 6;
 
 /// Frame flag that indicates a length followed by an LZ4 block.
 const BLOCK: u16 = 1;

@@ -51,9 +51,9 @@ pub fn merge<R: Read, W: Write>(files: Vec<Decoder<R>>, to: W) -> Result<(Header
     }
     let mut encoder = Encoder::new(to, &header)?;
     while let Some(page) = inputs.iter().filter_map(|input| input.next).min() {
-        let having = inputs.iter_mut().filter(|input| input.next == Some(page));
+        let matching = inputs.iter_mut().filter(|input| input.next == Some(page));
         let mut newest = true;
-        for input in having.rev() {
+        for input in matching.rev() {
             // Drop pages that a later transaction truncated away.
             if newest && page <= header.pages {
                 encoder.page(page, &input.page)?;

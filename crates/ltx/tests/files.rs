@@ -15,7 +15,7 @@ fn size() -> PageSize {
     PageSize::new(512).expect("512 is a valid page size")
 }
 
-fn written(header: &Header, pages: &Pages) -> Result<Vec<u8>, LtxError> {
+fn encode(header: &Header, pages: &Pages) -> Result<Vec<u8>, LtxError> {
     let mut encoder = Encoder::new(Vec::new(), header)?;
     for (page, bytes) in pages {
         encoder.page(*page, bytes)?;
@@ -30,7 +30,10 @@ fn read(file: &[u8]) -> Result<(Header, Pages), LtxError> {
     while let Some(number) = decoder.page(&mut page)? {
         pages.insert(number, page.clone());
     }
-    assert!(decoder.page(&mut page)?.is_none(), "the decoder must keep reporting the end");
+    assert!(
+        decoder.page(&mut page)?.is_none(),
+        "the decoder must keep reporting the end"
+    );
     Ok((*decoder.header(), pages))
 }
 
@@ -75,7 +78,7 @@ fn encoding_is_stable() {
     let mut header = Header::new(size(), 3, Txid(2), Txid(5), 1_700_000_000_123);
     header.wal.offset = 32;
     header.reserved = *b"twenty bytes of ours";
-    let file = written(&header, &BTreeMap::from([(3, vec![0; BYTES])])).unwrap();
+    let file = encode(&header, &BTreeMap::from([(3, vec![0; BYTES])])).unwrap();
     let hex: String = file.iter().map(|byte| format!("{byte:02x}")).collect();
     let expected = [
         // Magic, flags, page size, pages, transactions, time.
@@ -100,7 +103,7 @@ fn encoding_is_stable() {
 #[test]
 fn single_page_is_read_through_the_index() {
     let pages = pages(&[(1, 7), (2, 8), (3, 9)]);
-    let file = written(&Header::new(size(), 3, Txid(1), Txid(1), 0), &pages).unwrap();
+    let file = encode(&Header::new(size(), 3, Txid(1), Txid(1), 0), &pages).unwrap();
     assert_eq!(
         page_index(&file[file.len() - 10..]).unwrap(),
         IndexTail::Needs(24)
@@ -130,7 +133,7 @@ fn single_page_is_read_through_the_index() {
 #[test]
 fn every_bit_flip_and_truncation_is_detected() {
     let pages = pages(&[(1, 1), (2, 2)]);
-    let file = written(&Header::new(size(), 2, Txid(1), Txid(3), 77), &pages).unwrap();
+    let file = encode(&Header::new(size(), 2, Txid(1), Txid(3), 77), &pages).unwrap();
     for bit in 0..file.len() * 8 {
         let mut file = file.clone();
         file[bit / 8] ^= 1 << (bit % 8);
@@ -159,10 +162,14 @@ fn every_bit_flip_and_truncation_is_detected() {
 fn each_format_violation_has_a_distinct_message() {
     let whole = |pages| Header::new(size(), pages, Txid(1), Txid(1), 0);
     let later = |pages| Header::new(size(), pages, Txid(2), Txid(2), 0);
-    for (header, seeds, says) in [
+    for (header, seeds, expected) in [
         (whole(2), &[(1, 0)][..], "page 2 of the database is missing"),
         (whole(2), &[(2, 0)], "page 1 of the database is missing"),
-        (later(2), &[(3, 0)], "page 3 is beyond the end of the database, which has 2 pages"),
+        (
+            later(2),
+            &[(3, 0)],
+            "page 3 is beyond the end of the database, which has 2 pages",
+        ),
         (later(0), &[], "has no pages"),
         (
             Header {
@@ -197,12 +204,12 @@ fn each_format_violation_has_a_distinct_message() {
             "writing files with a database checksum is not supported",
         ),
     ] {
-        let error = written(&header, &pages(seeds)).unwrap_err().to_string();
-        assert!(error.contains(says), "{says}: {error}");
+        let error = encode(&header, &pages(seeds)).unwrap_err().to_string();
+        assert!(error.contains(expected), "{expected}: {error}");
     }
     let lock_page = 0x4000_0000 / 512 + 1;
     assert!(is_lock_page(lock_page, size()));
-    let error = written(&later(u32::MAX), &pages(&[(lock_page, 0)])).unwrap_err();
+    let error = encode(&later(u32::MAX), &pages(&[(lock_page, 0)])).unwrap_err();
     assert!(error.to_string().contains("SQLite never writes"));
     assert!(PageSize::new(1000).is_err() && PageSize::new(131_072).is_err());
     assert!(matches!(
@@ -214,7 +221,7 @@ fn each_format_violation_has_a_distinct_message() {
 #[test]
 fn merge_rejects_files_that_are_not_consecutive() {
     let file = |min, max| {
-        written(
+        encode(
             &Header::new(size(), 1, Txid(min), Txid(max), 0),
             &pages(&[(1, 0)]),
         )
@@ -268,7 +275,7 @@ proptest! {
             }
             changed.retain(|page, _| *page <= length);
             let header = Header::new(size(), length, Txid(txid), Txid(txid), i64::try_from(txid).unwrap());
-            let file = written(&header, &changed).unwrap();
+            let file = encode(&header, &changed).unwrap();
             prop_assert_eq!(&read(&file).unwrap(), &(header, changed.clone()));
             files.push(file);
             database.extend(changed);
@@ -283,9 +290,9 @@ proptest! {
 
     #[test]
     fn decoding_arbitrary_bytes_never_panics(noise in prop::collection::vec(any::<u8>(), 0..400), at in 0..700usize) {
-        let mut file = written(&Header::new(size(), 2, Txid(1), Txid(3), 77), &pages(&[(1, 1), (2, 2)])).unwrap();
-        for (place, byte) in file.iter_mut().skip(at).zip(&noise) {
-            *place = *byte;
+        let mut file = encode(&Header::new(size(), 2, Txid(1), Txid(3), 77), &pages(&[(1, 1), (2, 2)])).unwrap();
+        for (target, byte) in file.iter_mut().skip(at).zip(&noise) {
+            *target = *byte;
         }
         read(&file).ok();
         read(&noise).ok();

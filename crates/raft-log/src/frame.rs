@@ -37,15 +37,15 @@ use crc32fast::Hasher;
 use sqlrep_core::{Entry, EntryId, LogIndex, Payload, Term};
 
 /// Size of a frame's header.
-pub(crate) const HEAD_BYTES: usize = 28;
+pub(crate) const FRAME_HEADER_BYTES: usize = 28;
 const ID_BYTES: usize = 16;
 const OPTION_BYTES: usize = ID_BYTES + 1;
 /// Size of a frame whose body is one optional entry id.
-pub(crate) const MARK_BYTES: u64 = (HEAD_BYTES + OPTION_BYTES) as u64;
+pub(crate) const MARK_BYTES: u64 = (FRAME_HEADER_BYTES + OPTION_BYTES) as u64;
 /// Size of the begin frame, which starts a segment.
-pub(crate) const BEGIN_BYTES: u64 = (HEAD_BYTES + 3 * OPTION_BYTES) as u64;
+pub(crate) const BEGIN_BYTES: u64 = (FRAME_HEADER_BYTES + 3 * OPTION_BYTES) as u64;
 /// Size of the seal frame, which ends a segment.
-pub(crate) const SEAL_BYTES: u64 = HEAD_BYTES as u64;
+pub(crate) const SEAL_BYTES: u64 = FRAME_HEADER_BYTES as u64;
 const LAST_OF_BATCH: u8 = 1;
 
 /// The decoded contents of a frame.
@@ -66,7 +66,7 @@ pub(crate) enum Record {
 
 /// Returns the size of an entry's frame.
 pub(crate) fn entry_bytes(entry: &Entry) -> u64 {
-    (HEAD_BYTES + ID_BYTES + entry.payload.size_bytes()) as u64
+    (FRAME_HEADER_BYTES + ID_BYTES + entry.payload.size_bytes()) as u64
 }
 
 /// The checksum state for the prefix that all frames of a segment share.
@@ -115,26 +115,26 @@ impl<'a> Frame<'a> {
     /// Decodes the frame at the start of `bytes`, which were read at `offset` in the seed's
     /// segment. Returns `None` if there is no valid frame.
     pub(crate) fn decode(seed: &Seed, offset: u64, bytes: &'a [u8]) -> Option<Self> {
-        let head = bytes.get(..HEAD_BYTES)?;
-        if !(1..=7).contains(&head[12]) || head[14] > LAST_OF_BATCH || head[15] != 0 {
+        let header = bytes.get(..FRAME_HEADER_BYTES)?;
+        if !(1..=7).contains(&header[12]) || header[14] > LAST_OF_BATCH || header[15] != 0 {
             return None;
         }
-        let length = usize::try_from(word(head, 0)).ok()?;
-        let frame = bytes.get(..HEAD_BYTES.checked_add(length)?)?;
-        (seed.crc(offset, frame) == word(head, 4)).then(|| Self {
-            crc: word(head, 4),
-            previous: word(head, 8),
-            batch: long(head, 16),
-            last_of_batch: head[14] == LAST_OF_BATCH,
-            kind: head[12],
-            payload: head[13],
-            body: &frame[HEAD_BYTES..],
+        let length = usize::try_from(word(header, 0)).ok()?;
+        let frame = bytes.get(..FRAME_HEADER_BYTES.checked_add(length)?)?;
+        (seed.crc(offset, frame) == word(header, 4)).then(|| Self {
+            crc: word(header, 4),
+            previous: word(header, 8),
+            batch: long(header, 16),
+            last_of_batch: header[14] == LAST_OF_BATCH,
+            kind: header[12],
+            payload: header[13],
+            body: &frame[FRAME_HEADER_BYTES..],
         })
     }
 
     /// Returns the size of the frame, including its header.
     pub(crate) fn len(&self) -> usize {
-        HEAD_BYTES + self.body.len()
+        FRAME_HEADER_BYTES + self.body.len()
     }
 
     /// Decodes the body. Returns `None` if the body is invalid for the frame's kind.
@@ -275,7 +275,7 @@ impl Batch {
         self.bytes.extend(self.number.to_le_bytes());
         self.bytes.extend([0; 4]);
         body(&mut self.bytes);
-        let length = u32::try_from(self.bytes.len() - start - HEAD_BYTES)
+        let length = u32::try_from(self.bytes.len() - start - FRAME_HEADER_BYTES)
             .expect("an entry is smaller than a segment, which has at most 4 GiB");
         self.bytes[start..start + 4].copy_from_slice(&length.to_le_bytes());
         self.open = Some(start);

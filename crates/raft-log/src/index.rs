@@ -15,16 +15,16 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// The location of an entry's frame within its segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Location {
     pub(crate) offset: u32,
     pub(crate) bytes: u32,
 }
 
 /// Live entries of one segment.
 #[derive(Default)]
-struct Places {
+struct SegmentEntries {
     first: LogIndex,
-    places: VecDeque<Place>,
+    locations: VecDeque<Location>,
     bytes: u64,
 }
 
@@ -32,7 +32,7 @@ struct Places {
 pub(crate) struct Index {
     /// Live entries by segment number. A segment without live entries stays here until it is
     /// deleted.
-    segments: BTreeMap<u64, Places>,
+    segments: BTreeMap<u64, SegmentEntries>,
     /// The first live entry of each term.
     terms: VecDeque<EntryId>,
     purged: Option<EntryId>,
@@ -88,8 +88,8 @@ impl Index {
 
     /// Returns the oldest segment if it has no live entries.
     pub(crate) fn obsolete(&self) -> Option<u64> {
-        let (number, places) = self.segments.first_key_value()?;
-        places.places.is_empty().then_some(*number)
+        let (number, locations) = self.segments.first_key_value()?;
+        locations.locations.is_empty().then_some(*number)
     }
 
     /// Returns whether `id` may directly follow `last`.
@@ -98,13 +98,13 @@ impl Index {
     }
 
     /// Adds an entry that [`fits`](Self::fits).
-    pub(crate) fn push(&mut self, id: EntryId, segment: u64, place: Place) {
-        let places = self.segments.entry(segment).or_default();
-        if places.places.is_empty() {
-            places.first = id.index;
+    pub(crate) fn push(&mut self, id: EntryId, segment: u64, location: Location) {
+        let locations = self.segments.entry(segment).or_default();
+        if locations.locations.is_empty() {
+            locations.first = id.index;
         }
-        places.places.push_back(place);
-        places.bytes += u64::from(place.bytes);
+        locations.locations.push_back(location);
+        locations.bytes += u64::from(location.bytes);
         if self.terms.back().is_none_or(|run| run.term != id.term) {
             self.terms.push_back(id);
         }
@@ -124,24 +124,29 @@ impl Index {
     }
 
     /// Returns the segment and location of the live entry at `index`.
-    pub(crate) fn place(&self, index: LogIndex) -> Option<(u64, Place)> {
+    pub(crate) fn location(&self, index: LogIndex) -> Option<(u64, Location)> {
         let mut newest = self.segments.iter().rev();
-        let holds = |places: &Places| !places.places.is_empty() && places.first <= index;
-        let (number, places) = newest.find(|(_, places)| holds(places))?;
-        let at = usize::try_from(index.0 - places.first.0).ok()?;
-        Some((*number, *places.places.get(at)?))
+        let holds = |locations: &SegmentEntries| {
+            !locations.locations.is_empty() && locations.first <= index
+        };
+        let (number, locations) = newest.find(|(_, locations)| holds(locations))?;
+        let at = usize::try_from(index.0 - locations.first.0).ok()?;
+        Some((*number, *locations.locations.get(at)?))
     }
 
     /// Returns the total frame size of the live entries after `index`, or of all live entries for
     /// `None`.
     pub(crate) fn bytes_behind(&self, index: Option<LogIndex>) -> u64 {
         let next = index.map_or(0, |index| index.next().0);
-        let behind = |places: &Places| {
-            let skipped = usize::try_from(next.saturating_sub(places.first.0));
-            let live = places.places.iter().skip(skipped.unwrap_or(usize::MAX));
-            live.map(|place| u64::from(place.bytes)).sum::<u64>()
+        let after = |locations: &SegmentEntries| {
+            let skipped = usize::try_from(next.saturating_sub(locations.first.0));
+            let live = locations
+                .locations
+                .iter()
+                .skip(skipped.unwrap_or(usize::MAX));
+            live.map(|location| u64::from(location.bytes)).sum::<u64>()
         };
-        self.segments.values().map(behind).sum()
+        self.segments.values().map(after).sum()
     }
 
     /// Removes all entries after `last`.
@@ -151,11 +156,14 @@ impl Index {
         if limit > newest.index.0 {
             return;
         }
-        for places in self.segments.values_mut() {
-            let keep = limit.saturating_sub(places.first.0);
-            while places.places.len() as u64 > keep {
-                let gone = places.places.pop_back().expect("the loop condition found an entry");
-                places.bytes -= u64::from(gone.bytes);
+        for locations in self.segments.values_mut() {
+            let keep = limit.saturating_sub(locations.first.0);
+            while locations.locations.len() as u64 > keep {
+                let removed = locations
+                    .locations
+                    .pop_back()
+                    .expect("the loop condition found an entry");
+                locations.bytes -= u64::from(removed.bytes);
             }
         }
         while self.terms.back().is_some_and(|run| run.index.0 >= limit) {
@@ -176,18 +184,18 @@ impl Index {
             self.purged = Some(upto);
             return;
         }
-        for places in self.segments.values_mut() {
-            while places.first < next {
-                let Some(gone) = places.places.pop_front() else {
+        for locations in self.segments.values_mut() {
+            while locations.first < next {
+                let Some(removed) = locations.locations.pop_front() else {
                     break;
                 };
-                places.bytes -= u64::from(gone.bytes);
-                places.first = places.first.next();
+                locations.bytes -= u64::from(removed.bytes);
+                locations.first = locations.first.next();
             }
         }
-        let behind = self.id_at(next);
+        let after = self.id_at(next);
         self.terms.retain(|run| run.index > next);
-        match behind {
+        match after {
             Some(first) => self.terms.push_front(first),
             None => self.last = Some(upto),
         }
@@ -206,10 +214,10 @@ impl Index {
     /// `None` if the whole log is smaller.
     pub(crate) fn retained_from(&self, bytes: u64) -> Option<LogIndex> {
         let mut held = 0;
-        for places in self.segments.values().rev() {
-            held += places.bytes;
-            if held >= bytes && !places.places.is_empty() {
-                return Some(places.first);
+        for locations in self.segments.values().rev() {
+            held += locations.bytes;
+            if held >= bytes && !locations.locations.is_empty() {
+                return Some(locations.first);
             }
         }
         None
@@ -252,7 +260,7 @@ mod tests {
                         term += u64::from(term_up);
                         segment += u64::from(rotate);
                         let id = EntryId { term: Term(term), index: last.map_or(LogIndex(3), |last| last.index.next()) };
-                        index.push(id, segment, Place { offset: u32::try_from(id.index.0).unwrap(), bytes: 1 });
+                        index.push(id, segment, Location { offset: u32::try_from(id.index.0).unwrap(), bytes: 1 });
                         model.push(id);
                     }
                     Step::Truncate(back) => {
@@ -277,8 +285,8 @@ mod tests {
                 for (before, id) in model.iter().enumerate() {
                     prop_assert_eq!(index.bytes_behind(Some(id.index)), (model.len() - before - 1) as u64);
                     prop_assert_eq!(index.id_at(id.index), Some(*id));
-                    let (_, place) = index.place(id.index).unwrap();
-                    prop_assert_eq!(u64::from(place.offset), id.index.0);
+                    let (_, location) = index.location(id.index).unwrap();
+                    prop_assert_eq!(u64::from(location.offset), id.index.0);
                 }
             }
         }

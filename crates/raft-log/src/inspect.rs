@@ -4,7 +4,7 @@
 //! disk. To leave a data directory unchanged, pass a [`sqlrep_disk::OverlayDisk`]. No worker is
 //! started.
 
-use crate::recover::{Ready, read_segments};
+use crate::recover::{SegmentFile, read_segments};
 use crate::vote::VoteFile;
 use crate::{LogError, LogIdentity};
 use sqlrep_core::{EntryId, LogIndex, Term, Vote};
@@ -12,7 +12,7 @@ use sqlrep_disk::Disk;
 
 /// A summary of the log's segments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LogFound {
+pub struct LogSummary {
     /// The first entry that isn't purged, or `None` if the log is empty.
     pub first: Option<LogIndex>,
     /// The last entry, whether or not it is purged.
@@ -30,7 +30,7 @@ pub struct LogFound {
 
 /// A summary of the file `log/vote`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct VoteFound {
+pub struct VoteSummary {
     /// The vote, or `None` if the node has never voted.
     pub vote: Option<Vote>,
     /// Whether only one of the two copies is valid and current, because of a crash or bit rot.
@@ -48,12 +48,12 @@ pub struct VoteFound {
 pub fn inspect(
     disk: &dyn Disk,
     identity: LogIdentity,
-) -> (Result<LogFound, LogError>, Result<VoteFound, LogError>) {
+) -> (Result<LogSummary, LogError>, Result<VoteSummary, LogError>) {
     match read_segments(disk, identity) {
-        Ok(None) => (Ok(LogFound::default()), Ok(VoteFound::default())),
+        Ok(None) => (Ok(LogSummary::default()), Ok(VoteSummary::default())),
         Ok(Some(read)) => {
-            let bytes = |ready: &Ready| ready.bytes;
-            let found = LogFound {
+            let bytes = |ready: &SegmentFile| ready.bytes;
+            let found = LogSummary {
                 first: read.index.first(),
                 last: read.index.last(),
                 purged: read.index.purged(),
@@ -71,8 +71,8 @@ fn vote(
     disk: &dyn Disk,
     identity: LogIdentity,
     log_term: Option<Term>,
-) -> Result<VoteFound, LogError> {
-    let single = !VoteFile::is_doubled(disk, identity)?;
+) -> Result<VoteSummary, LogError> {
+    let single = !VoteFile::copies_match(disk, identity)?;
     let (_, vote) = VoteFile::open(disk, identity, log_term)?;
-    Ok(VoteFound { vote, single })
+    Ok(VoteSummary { vote, single })
 }

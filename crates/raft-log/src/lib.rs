@@ -34,10 +34,11 @@
 //! caller.
 #![forbid(unsafe_code)]
 
+mod allocator;
+mod buffer;
+mod deprecated;
 mod error;
-mod files;
 mod frame;
-mod front;
 mod index;
 mod inspect;
 mod log;
@@ -49,8 +50,9 @@ mod stats;
 mod vote;
 mod writer;
 
+pub use deprecated::*;
 pub use error::LogError;
-pub use inspect::{LogFound, VoteFound, inspect};
+pub use inspect::{LogSummary, VoteSummary, inspect};
 pub use log::RaftLog;
 pub use options::{LogIdentity, Options};
 pub use stats::Stats;

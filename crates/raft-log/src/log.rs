@@ -1,8 +1,8 @@
 //! The public [`RaftLog`] handle. Calls from any thread update the in-memory state, and three
 //! workers perform the I/O.
 
-use crate::files::Files;
-use crate::front::{Found, Front, OnFailure, Read, Refused};
+use crate::allocator::Allocator;
+use crate::buffer::{Found, LogBuffer, OnFailure, Read, Rejected};
 use crate::reader::{self, Reader};
 use crate::recover::recover;
 use crate::writer::Writer;
@@ -22,7 +22,7 @@ type Closed = Box<dyn FnOnce() + Send>;
 
 /// The state shared between callers and workers.
 pub(crate) struct Shared {
-    front: Mutex<Front>,
+    buffer: Mutex<LogBuffer>,
     wakes: OnceLock<Wakes>,
     closing: Mutex<Closing>,
     /// Latency histogram of batch syncs.
@@ -44,10 +44,10 @@ struct Wakes {
 }
 
 impl Shared {
-    pub(crate) fn front(&self) -> MutexGuard<'_, Front> {
+    pub(crate) fn buffer(&self) -> MutexGuard<'_, LogBuffer> {
         // Poisoning is harmless: only the check for gaps panics under this lock, and it does so
         // before changing anything.
-        self.front.lock().unwrap_or_else(PoisonError::into_inner)
+        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn wake(&self, which: impl FnOnce(&Wakes) -> &Arc<dyn Wake>) {
@@ -60,22 +60,22 @@ impl Shared {
         self.wake(|wakes| &wakes.writer);
     }
 
-    pub(crate) fn wake_files(&self) {
+    pub(crate) fn wake_allocator(&self) {
         self.wake(|wakes| &wakes.files);
     }
 
     /// Marks the log as permanently failed. Only the first failure is recorded.
     pub(crate) fn fail(&self, error: StorageError) {
-        let hear = {
-            let mut front = self.front();
-            if front.failed.is_some() {
+        let callback = {
+            let mut buffer = self.buffer();
+            if buffer.failed.is_some() {
                 return;
             }
-            front.failed = Some(error.clone());
-            std::mem::take(&mut front.on_failure)
+            buffer.failed = Some(error.clone());
+            std::mem::take(&mut buffer.on_failure)
         };
-        for hear in hear {
-            hear(&error);
+        for callback in callback {
+            callback(&error);
         }
         self.wake_writer();
     }
@@ -86,7 +86,7 @@ impl Shared {
 
     /// Records that the writer has stopped, and wakes the other workers so that they stop too.
     pub(crate) fn writer_stopped(&self) {
-        self.wake_files();
+        self.wake_allocator();
         self.wake(|wakes| &wakes.reader);
         self.stopped();
     }
@@ -130,9 +130,9 @@ impl RaftLog {
     ) -> Result<Arc<Self>, LogError> {
         options.check()?;
         let recovered = recover(&*disk, identity, &options)?;
-        let (front, end, votes) = Front::new(options, recovered);
+        let (buffer, end, votes) = LogBuffer::new(options, recovered);
         let shared = Arc::new(Shared {
-            front: Mutex::new(front),
+            buffer: Mutex::new(buffer),
             wakes: OnceLock::new(),
             closing: Mutex::new(Closing {
                 writing: 2,
@@ -148,7 +148,7 @@ impl RaftLog {
             end,
             batch_bytes_max: options.batch_bytes_max,
         };
-        let files = Files {
+        let files = Allocator {
             shared: shared.clone(),
             disk,
             identity,
@@ -165,43 +165,43 @@ impl RaftLog {
         if shared.wakes.set(wakes).is_err() {
             unreachable!("the wakers are set only once");
         }
-        shared.wake_files();
+        shared.wake_allocator();
         Ok(Arc::new(Self { shared, identity }))
     }
 
     /// Returns the error if the log has failed permanently. The process must then stop.
     #[must_use]
     pub fn failed(&self) -> Option<StorageError> {
-        self.shared.front().failed.clone()
+        self.shared.buffer().failed.clone()
     }
 
     /// Registers a callback for a permanent failure of the log. If the log has already failed, the
     /// callback is called immediately.
-    pub fn on_failure(&self, hear: Box<dyn FnOnce(&StorageError) + Send>) {
+    pub fn on_failure(&self, callback: Box<dyn FnOnce(&StorageError) + Send>) {
         let failed = {
-            let mut front = self.shared.front();
-            let failed = front.failed.clone();
+            let mut buffer = self.shared.buffer();
+            let failed = buffer.failed.clone();
             if failed.is_none() {
-                let hear: OnFailure = hear;
-                front.on_failure.push(hear);
+                let callback: OnFailure = callback;
+                buffer.on_failure.push(callback);
                 return;
             }
             failed
         };
         if let Some(error) = failed {
-            hear(&error);
+            callback(&error);
         }
     }
 
     /// Returns statistics for monitoring.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        let front = self.shared.front();
+        let buffer = self.shared.buffer();
         Stats {
-            segments: front.files.len() as u64,
-            file_bytes: front.files.values().map(|ready| ready.bytes).sum(),
-            queued: front.queue.len() as u64,
-            ..front.stats
+            segments: buffer.files.len() as u64,
+            file_bytes: buffer.files.values().map(|ready| ready.bytes).sum(),
+            queued: buffer.queue.len() as u64,
+            ..buffer.stats
         }
     }
 
@@ -231,28 +231,28 @@ impl RaftLog {
 
     fn stop(&self) {
         {
-            let mut front = self.shared.front();
-            front.flush_mark();
-            front.closing = true;
+            let mut buffer = self.shared.buffer();
+            buffer.flush_mark();
+            buffer.closing = true;
         }
         self.shared.wake_writer();
     }
 
     /// Applies a change under the lock, then wakes the writer. The callback of a rejected change is
     /// called outside the lock.
-    fn change(&self, done: Done<()>, change: impl FnOnce(&mut Front, Done<()>) -> Changed) {
+    fn change(&self, done: Done<()>, change: impl FnOnce(&mut LogBuffer, Done<()>) -> Submission) {
         let changed = {
-            let mut front = self.shared.front();
-            match front.refusal() {
-                Some(error) => Changed::Refused(Refused { done, error }),
-                None => change(&mut front, done),
+            let mut buffer = self.shared.buffer();
+            match buffer.rejection() {
+                Some(error) => Submission::Rejected(Rejected { done, error }),
+                None => change(&mut buffer, done),
             }
         };
         match changed {
-            Changed::Queued => self.shared.wake_writer(),
-            Changed::Nothing(done) => done(Ok(())),
-            Changed::Refused(Refused { done, error }) => {
-                self.shared.wake_files();
+            Submission::Queued => self.shared.wake_writer(),
+            Submission::Nothing(done) => done(Ok(())),
+            Submission::Rejected(Rejected { done, error }) => {
+                self.shared.wake_allocator();
                 done(Err(error));
             }
         }
@@ -260,15 +260,15 @@ impl RaftLog {
 }
 
 /// The outcome of submitting a change.
-enum Changed {
+enum Submission {
     Queued,
     Nothing(Done<()>),
-    Refused(Refused),
+    Rejected(Rejected),
 }
 
-impl From<Result<(), Refused>> for Changed {
-    fn from(result: Result<(), Refused>) -> Self {
-        result.map_or_else(Self::Refused, |()| Self::Queued)
+impl From<Result<(), Rejected>> for Submission {
+    fn from(result: Result<(), Rejected>) -> Self {
+        result.map_or_else(Self::Rejected, |()| Self::Queued)
     }
 }
 
@@ -288,27 +288,27 @@ impl fmt::Debug for RaftLog {
 
 impl LogStore for RaftLog {
     fn bytes_behind(&self, index: Option<LogIndex>) -> u64 {
-        self.shared.front().bytes_behind(index)
+        self.shared.buffer().bytes_behind(index)
     }
 
     fn state(&self) -> LogState {
-        self.shared.front().state()
+        self.shared.buffer().state()
     }
 
     fn read(&self, range: Range<LogIndex>, bytes_max: usize, done: Done<Vec<Entry>>) {
         let found = {
-            let mut front = self.shared.front();
-            let found = front
+            let mut buffer = self.shared.buffer();
+            let found = buffer
                 .failed
                 .clone()
-                .map_or_else(|| front.find(range, bytes_max), Err);
+                .map_or_else(|| buffer.find(range, bytes_max), Err);
             match found {
                 Ok(Found::Memory(entries)) => Err((done, Ok(entries))),
                 Err(error) => Err((done, Err(error))),
                 Ok(Found::Files(entries)) => {
                     let read = Read { entries, done };
-                    if front.reads.len() < READS_MAX && !front.closing {
-                        front.reads.push_back(read);
+                    if buffer.reads.len() < READS_MAX && !buffer.closing {
+                        buffer.reads.push_back(read);
                         Ok(None)
                     } else {
                         Ok(Some(read))
@@ -324,61 +324,61 @@ impl LogStore for RaftLog {
     }
 
     fn append(&self, entries: Vec<Entry>, done: Done<()>) {
-        self.change(done, |front, done| {
+        self.change(done, |buffer, done| {
             if entries.is_empty() {
-                return Changed::Nothing(done);
+                return Submission::Nothing(done);
             }
-            front.append(entries, done).into()
+            buffer.append(entries, done).into()
         });
     }
 
     fn save_vote(&self, vote: Vote, done: Done<()>) {
-        self.change(done, |front, done| {
-            front.save_vote(vote, done);
-            Changed::Queued
+        self.change(done, |buffer, done| {
+            buffer.save_vote(vote, done);
+            Submission::Queued
         });
     }
 
     fn truncate_after(&self, last: Option<EntryId>, done: Done<()>) {
-        self.change(done, |front, done| front.truncate(last, done).into());
+        self.change(done, |buffer, done| buffer.truncate(last, done).into());
     }
 
     fn purge(&self, upto: EntryId, done: Done<()>) {
-        self.change(done, |front, done| match front.purge(upto, done) {
-            Ok(None) => Changed::Queued,
-            Ok(Some(done)) => Changed::Nothing(done),
-            Err(refused) => Changed::Refused(refused),
+        self.change(done, |buffer, done| match buffer.purge(upto, done) {
+            Ok(None) => Submission::Queued,
+            Ok(Some(done)) => Submission::Nothing(done),
+            Err(refused) => Submission::Rejected(refused),
         });
     }
 
     fn save_committed(&self, committed: Option<EntryId>) {
-        self.shared.front().save_committed(committed);
+        self.shared.buffer().save_committed(committed);
     }
 
     fn set_floor(&self, floor: Option<LogIndex>) {
-        self.shared.front().set_floor(floor);
+        self.shared.buffer().set_floor(floor);
     }
 
     fn durable(&self) -> Option<EntryId> {
-        self.shared.front().durable()
+        self.shared.buffer().durable()
     }
 
     fn is_syncing(&self) -> bool {
-        let front = self.shared.front();
-        front.writing || !front.queue.is_empty()
+        let buffer = self.shared.buffer();
+        buffer.writing || !buffer.queue.is_empty()
     }
 
     /// Returns whether the current segment is half full and the next one can't be allocated. If so,
     /// the allocation is retried.
     fn is_full(&self) -> bool {
-        let full = self.shared.front().is_full();
+        let full = self.shared.buffer().is_full();
         if full {
-            self.shared.wake_files();
+            self.shared.wake_allocator();
         }
         full
     }
 
     fn has_room(&self, bytes: u64) -> bool {
-        !self.is_full() && self.shared.front().has_room(bytes)
+        !self.is_full() && self.shared.buffer().has_room(bytes)
     }
 }

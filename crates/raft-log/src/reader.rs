@@ -2,9 +2,9 @@
 
 use crate::LogError;
 use crate::LogIdentity;
+use crate::buffer::Read;
 use crate::frame::{Frame, Record, Seed};
-use crate::front::Read;
-use crate::index::Place;
+use crate::index::Location;
 use crate::log::Shared;
 use crate::segment;
 use sqlrep_core::{Entry, LogIndex, StorageError};
@@ -20,10 +20,10 @@ pub(crate) struct Reader {
 impl Worker for Reader {
     fn turn(&mut self) -> Turn {
         let read = {
-            let mut front = self.shared.front();
-            match front.reads.pop_front() {
+            let mut buffer = self.shared.buffer();
+            match buffer.reads.pop_front() {
                 Some(read) => read,
-                None if front.closing => return Turn::Stop,
+                None if buffer.closing => return Turn::Stop,
                 None => return Turn::Idle,
             }
         };
@@ -35,11 +35,11 @@ impl Worker for Reader {
 pub(crate) fn serve(shared: &Shared, identity: LogIdentity, read: Read) {
     let entries = read.entries.iter();
     let found: Result<Vec<Entry>, LogError> = entries
-        .map(|(index, number, file, place)| entry(identity, *index, *number, &**file, *place))
+        .map(|(index, number, file, location)| entry(identity, *index, *number, &**file, *location))
         .collect();
     let found = found.map_err(StorageError::from);
     match &found {
-        Ok(entries) => shared.front().stats.entries_read += entries.len() as u64,
+        Ok(entries) => shared.buffer().stats.entries_read += entries.len() as u64,
         // Treat a read error as fatal: a drive that can't be read can't be trusted with writes.
         Err(error @ StorageError::Failed { .. }) => shared.fail(error.clone()),
         Err(_) => {}
@@ -52,10 +52,10 @@ fn entry(
     index: LogIndex,
     number: u64,
     file: &dyn File,
-    place: Place,
+    location: Location,
 ) -> Result<Entry, LogError> {
-    let offset = u64::from(place.offset);
-    let length = usize::try_from(place.bytes).expect("a frame's size fits in a usize");
+    let offset = u64::from(location.offset);
+    let length = usize::try_from(location.bytes).expect("a frame's size fits in a usize");
     let mut bytes = vec![0; length];
     file.read_exact_at(offset, &mut bytes)?;
     let frame = Frame::decode(&Seed::new(identity, number), offset, &bytes);

@@ -14,10 +14,10 @@
 //!
 //! Recovery can crash at any call and be repeated.
 
-use crate::frame::{Batch, Frame, HEAD_BYTES, Record, SEAL_BYTES, Seed};
-use crate::index::{Index, Place};
+use crate::frame::{Batch, FRAME_HEADER_BYTES, Frame, Record, SEAL_BYTES, Seed};
+use crate::index::{Index, Location};
 use crate::options::SEGMENT_BYTES_MAX;
-use crate::segment::{self, FOLDER, HEADER_BYTES, Name};
+use crate::segment::{self, DIRECTORY, HEADER_BYTES, Name};
 use crate::vote::VoteFile;
 use crate::{LogError, LogIdentity, Options};
 use sqlrep_core::{Entry, EntryId, Term, Vote};
@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 /// An allocated segment file that frames can be written to.
 #[derive(Clone)]
-pub(crate) struct Ready {
+pub(crate) struct SegmentFile {
     pub(crate) file: Arc<dyn File>,
     pub(crate) bytes: u64,
 }
@@ -46,7 +46,7 @@ pub(crate) struct Recovered {
     pub(crate) index: Index,
     /// The newest live entries.
     pub(crate) newest: Vec<Entry>,
-    pub(crate) files: BTreeMap<u64, Ready>,
+    pub(crate) files: BTreeMap<u64, SegmentFile>,
     pub(crate) end: End,
     pub(crate) votes: VoteFile,
     pub(crate) vote: Option<Vote>,
@@ -56,7 +56,7 @@ pub(crate) struct Recovered {
 pub(crate) struct Read {
     pub(crate) index: Index,
     newest: Vec<Entry>,
-    pub(crate) files: BTreeMap<u64, Ready>,
+    pub(crate) files: BTreeMap<u64, SegmentFile>,
     end: End,
     /// Highest term of an entry.
     pub(crate) term: Option<Term>,
@@ -69,8 +69,8 @@ pub(crate) fn read_segments(
     disk: &dyn Disk,
     identity: LogIdentity,
 ) -> Result<Option<Read>, LogError> {
-    disk.create_dir(FOLDER)?;
-    let numbers = tidy(disk)?;
+    disk.create_dir(DIRECTORY)?;
+    let numbers = list_segments(disk)?;
     if is_blank(disk, &numbers)? {
         return Ok(None);
     }
@@ -83,10 +83,10 @@ pub(crate) fn recover(
     identity: LogIdentity,
     options: &Options,
 ) -> Result<Recovered, LogError> {
-    disk.create_dir(FOLDER)?;
-    let numbers = tidy(disk)?;
+    disk.create_dir(DIRECTORY)?;
+    let numbers = list_segments(disk)?;
     if is_blank(disk, &numbers)? {
-        return make(disk, identity, options);
+        return create_empty(disk, identity, options);
     }
     let read = read(disk, identity, options.cache_bytes_max, &numbers)?;
     let (votes, vote) = VoteFile::open(disk, identity, read.term)?;
@@ -118,7 +118,7 @@ fn read(
         files.insert(*number, ready);
         if let Some(offset) = scan.replay(*number, &bytes)? {
             let later = &numbers[at + 1..];
-            scan.judge(disk, &bytes, (*number, offset), later)?;
+            scan.check_torn_tail(disk, &bytes, (*number, offset), later)?;
             torn = Some((*number, offset, bytes, later));
             break;
         }
@@ -128,14 +128,14 @@ fn read(
         let file = segment::path(newest + 1);
         return Err(LogError::Missing { file });
     };
-    scan.check_whole(numbers[0])?;
+    scan.check_complete(numbers[0])?;
     for number in returned {
         disk.remove(&segment::path(*number))?;
     }
     let torn_bytes = used_bytes(&bytes).saturating_sub(offset);
-    let offset = scan.cut(&files, number, offset, &bytes)?;
+    let offset = scan.repair_tail(&files, number, offset, &bytes)?;
     keep_spares(disk, identity, spares, &mut files)?;
-    disk.sync_dir(FOLDER)?;
+    disk.sync_dir(DIRECTORY)?;
     Ok(Read {
         index: scan.index,
         newest: scan.newest,
@@ -152,12 +152,12 @@ fn read(
 }
 
 /// Removes temporary files, and returns the sorted segment numbers.
-fn tidy(disk: &dyn Disk) -> Result<Vec<u64>, LogError> {
+fn list_segments(disk: &dyn Disk) -> Result<Vec<u64>, LogError> {
     let mut numbers = Vec::new();
-    for name in disk.list(FOLDER)? {
+    for name in disk.list(DIRECTORY)? {
         match segment::name(&name) {
             Name::Segment(number) => numbers.push(number),
-            Name::Unfinished => disk.remove(&format!("{FOLDER}/{name}"))?,
+            Name::Unfinished => disk.remove(&format!("{DIRECTORY}/{name}"))?,
             Name::Other => {}
         }
     }
@@ -168,7 +168,7 @@ fn tidy(disk: &dyn Disk) -> Result<Vec<u64>, LogError> {
 /// Returns the start of the newest run of consecutive segment numbers.
 ///
 /// A deleted segment before that run may have reappeared, if a directory sync failed and the
-/// deletion of a later segment became durable. [`Scan::check_whole`] distinguishes this from a lost
+/// deletion of a later segment became durable. [`Scan::check_complete`] distinguishes this from a lost
 /// file.
 fn newest_run(numbers: &[u64]) -> usize {
     let hole = numbers.windows(2).rposition(|pair| pair[0] + 1 != pair[1]);
@@ -177,7 +177,7 @@ fn newest_run(numbers: &[u64]) -> usize {
 
 /// Returns whether no frame and no vote was ever written.
 fn is_blank(disk: &dyn Disk, numbers: &[u64]) -> Result<bool, LogError> {
-    let voted = disk.list(FOLDER)?.iter().any(|name| name == "vote");
+    let voted = disk.list(DIRECTORY)?.iter().any(|name| name == "vote");
     if numbers.iter().any(|number| *number > 2) || (voted && !VoteFile::is_blank(disk)?) {
         return Ok(false);
     }
@@ -192,9 +192,13 @@ fn is_blank(disk: &dyn Disk, numbers: &[u64]) -> Result<bool, LogError> {
 
 /// Creates an empty log. Files that an earlier attempt left are recreated, so that their names are
 /// durable too.
-fn make(disk: &dyn Disk, identity: LogIdentity, options: &Options) -> Result<Recovered, LogError> {
-    disk.remove_dir(FOLDER)?;
-    disk.create_dir(FOLDER)?;
+fn create_empty(
+    disk: &dyn Disk,
+    identity: LogIdentity,
+    options: &Options,
+) -> Result<Recovered, LogError> {
+    disk.remove_dir(DIRECTORY)?;
+    disk.create_dir(DIRECTORY)?;
     let votes = VoteFile::create(disk, identity)?;
     let bytes = options.segment_bytes;
     let file = segment::create(disk, identity, 1, bytes)?;
@@ -210,7 +214,7 @@ fn make(disk: &dyn Disk, identity: LogIdentity, options: &Options) -> Result<Rec
     Ok(Recovered {
         index,
         newest: Vec::new(),
-        files: BTreeMap::from([(1, Ready { file, bytes })]),
+        files: BTreeMap::from([(1, SegmentFile { file, bytes })]),
         end,
         votes,
         vote: None,
@@ -218,7 +222,7 @@ fn make(disk: &dyn Disk, identity: LogIdentity, options: &Options) -> Result<Rec
 }
 
 /// Reads a whole segment into memory.
-fn load(disk: &dyn Disk, number: u64) -> Result<(Ready, Vec<u8>), LogError> {
+fn load(disk: &dyn Disk, number: u64) -> Result<(SegmentFile, Vec<u8>), LogError> {
     let path = segment::path(number);
     let file = disk.open(&path, OpenMode::Existing)?;
     let size = file.size()?;
@@ -232,7 +236,7 @@ fn load(disk: &dyn Disk, number: u64) -> Result<(Ready, Vec<u8>), LogError> {
     };
     let mut bytes = vec![0; length];
     file.read_exact_at(0, &mut bytes)?;
-    Ok((Ready { file, bytes: size }, bytes))
+    Ok((SegmentFile { file, bytes: size }, bytes))
 }
 
 /// Returns the length of `bytes` without trailing zeros.
@@ -257,7 +261,7 @@ fn keep_spares(
     disk: &dyn Disk,
     identity: LogIdentity,
     spares: &[u64],
-    files: &mut BTreeMap<u64, Ready>,
+    files: &mut BTreeMap<u64, SegmentFile>,
 ) -> Result<(), LogError> {
     let mut whole = true;
     for number in spares {
@@ -265,7 +269,7 @@ fn keep_spares(
         let sound = segment::check_header(&bytes, identity, *number).is_ok();
         whole = whole && sound && used_bytes(&bytes) == HEADER_BYTES;
         if whole {
-            segment::rename_again(disk, *number)?;
+            segment::resync_name(disk, *number)?;
             files.insert(*number, ready);
         } else {
             disk.remove(&segment::path(*number))?;
@@ -332,17 +336,17 @@ impl Scan {
             };
             let record = frame.record().filter(|_| frame.batch < u64::MAX / 2);
             let length = frame.len() as u64;
-            let place = (number, offset, length);
+            let location = (number, offset, length);
             let sealed = record == Some(Record::Seal);
             let fits = (offset == HEADER_BYTES) == matches!(record, Some(Record::Begin { .. }));
-            if !fits || !record.is_some_and(|record| self.apply(record, place)) {
+            if !fits || !record.is_some_and(|record| self.apply(record, location)) {
                 return Err(LogError::Corrupt {
                     file: segment::path(number),
                     offset,
                     what: "a valid frame is inconsistent with the preceding frames".to_owned(),
                 });
             }
-            self.follow(&frame, place);
+            self.follow(&frame, location);
             if sealed {
                 return Ok(None);
             }
@@ -380,9 +384,10 @@ impl Scan {
                 if !Index::fits(self.index.last(), entry.id) {
                     return false;
                 }
-                self.index.push(entry.id, number, Place { offset, bytes });
+                self.index
+                    .push(entry.id, number, Location { offset, bytes });
                 self.term = self.term.max(Some(entry.id.term));
-                self.remember(entry);
+                self.cache_entry(entry);
             }
             Record::Truncate(last) => self.truncate(last),
             Record::Purge(None) => return false,
@@ -442,7 +447,7 @@ impl Scan {
     }
 
     /// Keeps the newest entries for the cache.
-    fn remember(&mut self, entry: Entry) {
+    fn cache_entry(&mut self, entry: Entry) {
         self.newest_bytes += entry.payload.size_bytes();
         self.newest.push(entry);
         if self.newest_bytes > 2 * self.newest_bytes_max {
@@ -462,7 +467,7 @@ impl Scan {
 
     /// Fails if the invalid frame at `offset` is corruption rather than a torn tail (step 1 in the
     /// module documentation).
-    fn judge(
+    fn check_torn_tail(
         &self,
         disk: &dyn Disk,
         bytes: &[u8],
@@ -489,11 +494,13 @@ impl Scan {
         Err(LogError::Corrupt {
             file: segment::path(number),
             offset,
-            what: format!("invalid frame in batch {bad}, although batch {newest} was written after it"),
+            what: format!(
+                "invalid frame in batch {bad}, although batch {newest} was written after it"
+            ),
         })
     }
 
-    fn check_whole(&self, first: u64) -> Result<(), LogError> {
+    fn check_complete(&self, first: u64) -> Result<(), LogError> {
         match self.missing {
             Some(_) => Err(LogError::Missing {
                 file: segment::path(first.saturating_sub(1)),
@@ -504,16 +511,17 @@ impl Scan {
 
     /// Rewrites the last batch, closes it if its end was torn, zeroes the rest of the torn tail,
     /// and syncs. Returns the offset for the next frame.
-    fn cut(
+    fn repair_tail(
         &mut self,
-        files: &BTreeMap<u64, Ready>,
+        files: &BTreeMap<u64, SegmentFile>,
         number: u64,
         offset: u64,
         bytes: &[u8],
     ) -> Result<u64, LogError> {
         if let Some((segment, from, to)) = self.batch_at {
             let file = &files[&segment].file;
-            let length = usize::try_from(to - from).expect("the length fits in a usize because the segment was loaded");
+            let length = usize::try_from(to - from)
+                .expect("the length fits in a usize because the segment was loaded");
             let mut batch = vec![0; length];
             file.read_exact_at(from, &mut batch)?;
             file.write_at(from, &batch)?;
@@ -531,13 +539,17 @@ impl Scan {
         }
         let end = offset + tail.len() as u64;
         let torn = used_bytes(bytes).saturating_sub(offset);
-        let torn = usize::try_from(torn).expect("the length fits in a usize because the segment was loaded");
+        let torn = usize::try_from(torn)
+            .expect("the length fits in a usize because the segment was loaded");
         tail.resize(tail.len().max(torn), 0);
         if !tail.is_empty() {
             file.write_at(offset, &tail)?;
         }
         file.sync()?;
-        debug_assert!(end - offset <= SEAL_BYTES, "a close frame must fit in the space reserved for the seal");
+        debug_assert!(
+            end - offset <= SEAL_BYTES,
+            "a close frame must fit in the space reserved for the seal"
+        );
         Ok(end)
     }
 }
@@ -545,12 +557,14 @@ impl Scan {
 /// Returns the newest batch that has a valid frame at or after `offset`, or `batch` if none is
 /// newer.
 fn newest_batch(seed: &Seed, offset: u64, bytes: &[u8], batch: u64) -> u64 {
-    let used = usize::try_from(used_bytes(bytes)).expect("the length fits in a usize because the segment was loaded");
+    let used = usize::try_from(used_bytes(bytes))
+        .expect("the length fits in a usize because the segment was loaded");
     // A frame must start before `used`, but may extend past it if its body ends with zeros.
-    let start = usize::try_from(offset).expect("the offset fits in a usize because the segment was loaded");
+    let start =
+        usize::try_from(offset).expect("the offset fits in a usize because the segment was loaded");
     let mut newest = batch;
     for at in start..used.max(start) {
-        let Some(head) = bytes.get(at..at + HEAD_BYTES) else {
+        let Some(head) = bytes.get(at..at + FRAME_HEADER_BYTES) else {
             break;
         };
         let number = u64::from_le_bytes(head[16..24].try_into().expect("the slice has 8 bytes"));

@@ -21,20 +21,20 @@ use crate::{LogError, LogIdentity};
 use sqlrep_disk::{Disk, DiskError, File, OpenMode};
 use std::sync::Arc;
 
-pub(crate) const FOLDER: &str = "log";
+pub(crate) const DIRECTORY: &str = "log";
 /// Size of the header. It fills a sector, so that no sector holds both the header and frames.
 pub(crate) const HEADER_BYTES: u64 = 512;
 const MAGIC: [u8; 8] = *b"sqlrplog";
 const FORMAT: u8 = 1;
 /// Number of zeros written per sync. Small steps let the log's own syncs run in between.
-const PIECE_BYTES: u64 = 1 << 20;
+const FILL_STEP_BYTES: u64 = 1 << 20;
 
 pub(crate) fn path(number: u64) -> String {
-    format!("{FOLDER}/{number:016x}.seg")
+    format!("{DIRECTORY}/{number:016x}.seg")
 }
 
 fn unfinished_path(number: u64) -> String {
-    format!("{FOLDER}/{number:016x}.tmp")
+    format!("{DIRECTORY}/{number:016x}.tmp")
 }
 
 /// The kind of file that a name in the log's directory denotes.
@@ -86,13 +86,17 @@ pub(crate) fn check_header(
     let head: &[u8; 512] = bytes
         .first_chunk()
         .ok_or_else(|| corrupt("the header is truncated"))?;
-    let long = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("the slice has 8 bytes"));
+    let long =
+        |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("the slice has 8 bytes"));
     let made = long(40);
     if head[..] == header(identity, number, made) {
         if made <= size {
             return Ok(());
         }
-        let (offset, what) = (size, format!("the file is truncated: expected at least {made} bytes"));
+        let (offset, what) = (
+            size,
+            format!("the file is truncated: expected at least {made} bytes"),
+        );
         return Err(LogError::Corrupt { file, offset, what });
     }
     if head[508..] != crc32fast::hash(&head[..508]).to_le_bytes() || head[..8] != MAGIC {
@@ -133,7 +137,7 @@ pub(crate) fn create(
         return Err(error);
     }
     disk.rename(&unfinished, &path(number))?;
-    disk.sync_dir(FOLDER)?;
+    disk.sync_dir(DIRECTORY)?;
     Ok(file)
 }
 
@@ -141,7 +145,7 @@ pub(crate) fn create(
 pub(crate) fn fill(file: &dyn File, from: u64, bytes: u64) -> Result<(), DiskError> {
     let mut end = from;
     while end < bytes {
-        end = bytes.min(end + PIECE_BYTES);
+        end = bytes.min(end + FILL_STEP_BYTES);
         file.preallocate(end)?;
         file.sync()?;
     }
@@ -151,7 +155,7 @@ pub(crate) fn fill(file: &dyn File, from: u64, bytes: u64) -> Result<(), DiskErr
 /// Renames an unused segment away and back, so that the next directory sync makes its name durable.
 /// The previous process may have exited after a failed directory sync, and another sync alone would
 /// then guarantee nothing.
-pub(crate) fn rename_again(disk: &dyn Disk, number: u64) -> Result<(), DiskError> {
+pub(crate) fn resync_name(disk: &dyn Disk, number: u64) -> Result<(), DiskError> {
     disk.rename(&path(number), &unfinished_path(number))?;
     disk.rename(&unfinished_path(number), &path(number))
 }
@@ -197,7 +201,10 @@ mod tests {
         bytes.resize(2048, 0);
         assert!(check_header(&bytes, identity(1), 4).is_ok());
         bytes.resize(4096, 0);
-        assert!(check_header(&bytes, identity(1), 4).is_ok(), "a segment may grow");
+        assert!(
+            check_header(&bytes, identity(1), 4).is_ok(),
+            "a segment may grow"
+        );
         let error = check_header(&bytes[..2047], identity(1), 4).unwrap_err();
         let cut = matches!(error, LogError::Corrupt { offset: 2047, .. });
         assert!(cut, "{error}");

@@ -90,7 +90,7 @@ impl VoteFile {
             read(&*file, identity, SLOT_BYTES)?,
         ];
         for slot in slots {
-            refuse(slot)?;
+            check_supported(slot)?;
         }
         let newest = u64::from(slots[1].sequence() >= slots[0].sequence());
         let sequence = slots[0].sequence().max(slots[1].sequence());
@@ -107,7 +107,7 @@ impl VoteFile {
                 let Slot::Valid(_, vote) = slots[usize::from(newest == 1)] else {
                     unreachable!("the slot with the highest sequence number is valid");
                 };
-                proven(Some(vote), log_term)?;
+                check_not_lost(Some(vote), log_term)?;
                 votes.record(vote)?;
                 return Ok((votes, Some(vote)));
             }
@@ -123,13 +123,13 @@ impl VoteFile {
             }
         };
         if vote.is_none() {
-            proven(None, log_term)?;
+            check_not_lost(None, log_term)?;
         }
         Ok((votes, vote))
     }
 
     /// Returns whether both slots hold the same valid vote, or both are empty.
-    pub(crate) fn is_doubled(disk: &dyn Disk, identity: LogIdentity) -> Result<bool, LogError> {
+    pub(crate) fn copies_match(disk: &dyn Disk, identity: LogIdentity) -> Result<bool, LogError> {
         let file = disk.open(PATH, OpenMode::Existing)?;
         let slots = [
             read(&*file, identity, 0)?,
@@ -141,7 +141,8 @@ impl VoteFile {
     /// Returns whether no vote was ever written.
     pub(crate) fn is_blank(disk: &dyn Disk) -> Result<bool, LogError> {
         let file = disk.open(PATH, OpenMode::Existing)?;
-        let mut bytes = vec![0; 2 * usize::try_from(SLOT_BYTES).expect("the slot size fits in a usize")];
+        let mut bytes =
+            vec![0; 2 * usize::try_from(SLOT_BYTES).expect("the slot size fits in a usize")];
         file.read_at(0, &mut bytes)?;
         Ok(bytes.iter().all(|byte| *byte == 0))
     }
@@ -160,7 +161,7 @@ impl VoteFile {
 
 /// Rule 6: an entry is written only after a vote of its term, so a newer entry proves that a vote
 /// was lost.
-fn proven(vote: Option<Vote>, log_term: Option<Term>) -> Result<(), LogError> {
+fn check_not_lost(vote: Option<Vote>, log_term: Option<Term>) -> Result<(), LogError> {
     let vote = vote.map_or(Term(0), |vote| vote.term);
     match log_term {
         Some(log) if log > vote => Err(LogError::VoteLost { vote, log }),
@@ -168,7 +169,7 @@ fn proven(vote: Option<Vote>, log_term: Option<Term>) -> Result<(), LogError> {
     }
 }
 
-fn refuse(slot: Slot) -> Result<(), LogError> {
+fn check_supported(slot: Slot) -> Result<(), LogError> {
     let file = PATH.to_owned();
     match slot {
         Slot::Format(found) => Err(LogError::Format {
@@ -212,7 +213,9 @@ fn decode(identity: LogIdentity, bytes: &[u8]) -> Slot {
     let Ok(bytes) = <&[u8; RECORD_BYTES]>::try_from(bytes) else {
         return Slot::Damaged;
     };
-    let long = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("the slice has 8 bytes"));
+    let long = |at: usize| {
+        u64::from_le_bytes(bytes[at..at + 8].try_into().expect("the slice has 8 bytes"))
+    };
     if bytes[48..] != crc32fast::hash(&bytes[..48]).to_le_bytes() || bytes[..4] != MAGIC {
         return Slot::Damaged;
     }
@@ -328,7 +331,11 @@ mod tests {
                         "{nth}: {found:?}"
                     );
                     if let Ok(first) = first {
-                        assert_eq!(first, Some(found), "a vote that was recovered once must not be lost");
+                        assert_eq!(
+                            first,
+                            Some(found),
+                            "a vote that was recovered once must not be lost"
+                        );
                     }
                 }
             }

@@ -9,10 +9,10 @@
 //! 3. A segment is sealed, in a separate batch, only once the next segment exists.
 //! 4. After a failure nothing more is written, and every operation fails with that error.
 
+use crate::buffer::{LogBuffer, Op, OpKind};
 use crate::frame::{Batch, Record, Seed};
-use crate::front::{Front, Op, What};
 use crate::log::Shared;
-use crate::recover::{End, Ready};
+use crate::recover::{End, SegmentFile};
 use crate::segment::HEADER_BYTES;
 use crate::vote::VoteFile;
 use crate::{LogError, LogIdentity};
@@ -38,8 +38,8 @@ enum Work {
     Stop(Vec<Op>),
     Fail(StorageError, Vec<Op>),
     Vote(Vote, Op),
-    Seal(Ready),
-    Batch(Ready, Vec<Op>),
+    Seal(SegmentFile),
+    Batch(SegmentFile, Vec<Op>),
 }
 
 /// The result of a write. An error includes the operations that must be failed.
@@ -51,16 +51,16 @@ impl Worker for Writer {
         let done = match work {
             Work::Nothing => return Turn::Idle,
             Work::Blocked => {
-                self.shared.wake_files();
+                self.shared.wake_allocator();
                 return Turn::Idle;
             }
             Work::Stop(ops) => {
-                answer(ops, &Err(LogError::Closed.into()));
+                complete_all(ops, &Err(LogError::Closed.into()));
                 self.shared.writer_stopped();
                 return Turn::Stop;
             }
             Work::Fail(error, ops) => {
-                answer(ops, &Err(error));
+                complete_all(ops, &Err(error));
                 return Turn::Again;
             }
             Work::Vote(vote, op) => self.vote(vote, op),
@@ -73,7 +73,7 @@ impl Worker for Writer {
             let source = Arc::new(error);
             let error = StorageError::Failed { source };
             self.shared.fail(error.clone());
-            answer(ops, &Err(error));
+            complete_all(ops, &Err(error));
         }
         Turn::Again
     }
@@ -81,53 +81,56 @@ impl Worker for Writer {
 
 impl Writer {
     fn next_work(&self) -> Work {
-        let mut front = self.shared.front();
-        let work = self.choose(&mut front);
-        front.writing = matches!(work, Work::Vote(..) | Work::Seal(_) | Work::Batch(..));
+        let mut buffer = self.shared.buffer();
+        let work = self.choose(&mut buffer);
+        buffer.writing = matches!(work, Work::Vote(..) | Work::Seal(_) | Work::Batch(..));
         work
     }
 
-    fn choose(&self, front: &mut Front) -> Work {
-        if let Some(error) = front.failed.clone().filter(|_| !front.queue.is_empty()) {
-            return Work::Fail(error, front.drain());
+    fn choose(&self, buffer: &mut LogBuffer) -> Work {
+        if let Some(error) = buffer.failed.clone().filter(|_| !buffer.queue.is_empty()) {
+            return Work::Fail(error, buffer.drain());
         }
-        let Some(op) = front.queue.front() else {
-            return if front.closing {
+        let Some(op) = buffer.queue.front() else {
+            return if buffer.closing {
                 Work::Stop(Vec::new())
             } else {
                 Work::Nothing
             };
         };
-        if let What::Vote(vote) = op.what {
-            let op = front.queue.pop_front().expect("the queue was just found to have an operation");
+        if let OpKind::Vote(vote) = op.kind {
+            let op = buffer
+                .queue
+                .pop_front()
+                .expect("the queue was just found to have an operation");
             return Work::Vote(vote, op);
         }
-        let ready = front.files.get(&op.segment).cloned();
+        let ready = buffer.files.get(&op.segment).cloned();
         let Some(ready) = ready.filter(|ready| op.offset + op.bytes <= ready.bytes) else {
-            return if front.closing {
-                Work::Stop(front.drain())
+            return if buffer.closing {
+                Work::Stop(buffer.drain())
             } else {
                 Work::Blocked
             };
         };
         if op.segment == self.end.segment {
-            let ops = self.gather(front, ready.bytes);
+            let ops = self.take_batch(buffer, ready.bytes);
             return Work::Batch(ready, ops);
         }
-        Work::Seal(front.files[&self.end.segment].clone())
+        Work::Seal(buffer.files[&self.end.segment].clone())
     }
 
     /// Takes the operations for the next batch from the queue, at least one.
-    fn gather(&self, front: &mut Front, segment_bytes: u64) -> Vec<Op> {
+    fn take_batch(&self, buffer: &mut LogBuffer, segment_bytes: u64) -> Vec<Op> {
         let (mut ops, mut bytes) = (Vec::new(), 0);
-        while let Some(op) = front.queue.front() {
+        while let Some(op) = buffer.queue.front() {
             let fits = op.segment == self.end.segment && op.offset + op.bytes <= segment_bytes;
-            let vote = matches!(op.what, What::Vote(_));
+            let vote = matches!(op.kind, OpKind::Vote(_));
             if !fits || vote || bytes >= self.batch_bytes_max as u64 {
                 break;
             }
             bytes += op.bytes;
-            ops.extend(front.queue.pop_front());
+            ops.extend(buffer.queue.pop_front());
         }
         ops
     }
@@ -143,14 +146,20 @@ impl Writer {
         Batch::new(seed, batch + 1, offset, chain)
     }
 
-    fn batch(&mut self, ready: &Ready, ops: Vec<Op>) -> Done {
+    fn batch(&mut self, ready: &SegmentFile, ops: Vec<Op>) -> Done {
         let mut batch = self.open_batch();
         for op in &ops {
-            assert_eq!(batch.end(), op.offset, "queued operations must be contiguous");
-            match &op.what {
-                What::Entries(entries) => entries.iter().for_each(|entry| batch.push_entry(entry)),
-                What::Record(record) => batch.push(record),
-                What::Vote(_) => unreachable!("a batch never contains a vote"),
+            assert_eq!(
+                batch.end(),
+                op.offset,
+                "queued operations must be contiguous"
+            );
+            match &op.kind {
+                OpKind::Entries(entries) => {
+                    entries.iter().for_each(|entry| batch.push_entry(entry))
+                }
+                OpKind::Record(record) => batch.push(record),
+                OpKind::Vote(_) => unreachable!("a batch never contains a vote"),
             }
         }
         match self.write(ready, batch) {
@@ -163,7 +172,7 @@ impl Writer {
     }
 
     /// Seals the current segment. The next segment must already exist.
-    fn seal(&mut self, ready: &Ready) -> Done {
+    fn seal(&mut self, ready: &SegmentFile) -> Done {
         let mut batch = self.open_batch();
         batch.push(&Record::Seal);
         self.write(ready, batch)
@@ -174,7 +183,7 @@ impl Writer {
     }
 
     /// Writes and syncs one batch.
-    fn write(&mut self, ready: &Ready, batch: Batch) -> Result<(), LogError> {
+    fn write(&mut self, ready: &SegmentFile, batch: Batch) -> Result<(), LogError> {
         let end = batch.end();
         let (bytes, chain) = batch.finish();
         ready.file.write_at(self.end.offset, &bytes)?;
@@ -187,25 +196,25 @@ impl Writer {
             batch: self.end.batch + 1,
             chain,
         };
-        self.note(bytes.len() as u64, took);
+        self.record_stats(bytes.len() as u64, took);
         Ok(())
     }
 
-    fn note(&self, bytes: u64, took: Duration) {
-        let mut front = self.shared.front();
-        front.synced_segment = self.end.segment;
-        front.stats.batches += 1;
-        front.stats.syncs += 1;
-        front.stats.bytes_written += bytes;
-        front.stats.last_sync = took;
-        drop(front);
+    fn record_stats(&self, bytes: u64, took: Duration) {
+        let mut buffer = self.shared.buffer();
+        buffer.synced_segment = self.end.segment;
+        buffer.stats.batches += 1;
+        buffer.stats.syncs += 1;
+        buffer.stats.bytes_written += bytes;
+        buffer.stats.last_sync = took;
+        drop(buffer);
         self.shared.syncs.observe(took);
     }
 
     fn vote(&mut self, vote: Vote, op: Op) -> Done {
         match self.votes.record(vote) {
             Ok(()) => {
-                self.shared.front().stats.syncs += 2;
+                self.shared.buffer().stats.syncs += 2;
                 self.complete(vec![op]);
                 Ok(())
             }
@@ -215,18 +224,18 @@ impl Writer {
 
     fn complete(&self, ops: Vec<Op>) {
         let files = {
-            let mut front = self.shared.front();
-            front.complete(&ops);
-            front.has_file_work()
+            let mut buffer = self.shared.buffer();
+            buffer.complete(&ops);
+            buffer.has_file_work()
         };
-        answer(ops, &Ok(()));
+        complete_all(ops, &Ok(()));
         if files {
-            self.shared.wake_files();
+            self.shared.wake_allocator();
         }
     }
 }
 
-fn answer(ops: Vec<Op>, result: &Result<(), StorageError>) {
+fn complete_all(ops: Vec<Op>, result: &Result<(), StorageError>) {
     for done in ops.into_iter().filter_map(|op| op.done) {
         done(result.clone());
     }

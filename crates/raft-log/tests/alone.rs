@@ -1,14 +1,14 @@
 //! Runs the code of the `crash_recovery` example with a power loss at each disk call.
-#![allow(
-    clippy::unwrap_used,
-    reason = "an error fails the test"
+#![allow(clippy::unwrap_used, reason = "an error fails the test")]
+
+#[path = "../examples/crash_recovery.rs"]
+#[allow(
+    dead_code,
+    reason = "the test doesn't call the example's main function"
 )]
+mod crash_recovery;
 
-#[path = "../examples/alone.rs"]
-#[allow(dead_code, reason = "the test doesn't call the example's main function")]
-mod alone;
-
-use alone::{Alone, write};
+use crash_recovery::{LineLog, write};
 use sqlrep_disk::{Loss, SimulatedDisk};
 use sqlrep_env::Env;
 use std::sync::Arc;
@@ -19,11 +19,11 @@ fn power_loss_keeps_acknowledged_lines_and_not_truncated_ones() {
         let disk = SimulatedDisk::new(call);
         disk.crash_at(call);
         let mut states = vec![Vec::new()];
-        let done = Alone::open(Arc::new(disk.clone()), &Env::inline(1))
-            .and_then(|alone| write(&alone, |lines| states.push(lines.to_vec())));
+        let done = LineLog::open(Arc::new(disk.clone()), &Env::inline(1))
+            .and_then(|log| write(&log, |lines| states.push(lines.to_vec())));
         let after = disk.crash(Loss::Random { seed: call });
-        let alone = Alone::open(Arc::new(after), &Env::inline(2)).unwrap();
-        let lines = alone.lines().unwrap();
+        let log = LineLog::open(Arc::new(after), &Env::inline(2)).unwrap();
+        let lines = log.lines().unwrap();
         let full = [1, 2, 3, 4, 5].map(|number| format!("line {number}"));
         let next = match states.len() {
             len @ 1..=5 => full[..len].to_vec(),

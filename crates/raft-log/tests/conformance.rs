@@ -1,8 +1,5 @@
 //! Runs the Raft library's storage test suite on a simulated disk and on a real disk.
-#![allow(
-    clippy::unwrap_used,
-    reason = "an error fails the test"
-)]
+#![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
 mod common;
 
@@ -31,13 +28,13 @@ fn log_passes_the_storage_suite_on_a_simulated_disk() {
 
 #[test]
 fn log_passes_the_storage_suite_on_a_real_disk() {
-    let folder = tempfile::tempdir().unwrap();
-    let root = folder.path().to_owned();
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path().to_owned();
     let number = AtomicU64::new(0);
     log_store(move || {
         let name = number.fetch_add(1, Ordering::Relaxed).to_string();
-        let folder = root.join(name);
-        std::fs::create_dir(&folder).unwrap();
-        open(Arc::new(RealDisk::open(&folder).unwrap()), &Env::real())
+        let directory = root.join(name);
+        std::fs::create_dir(&directory).unwrap();
+        open(Arc::new(RealDisk::open(&directory).unwrap()), &Env::real())
     });
 }

@@ -8,7 +8,7 @@
 
 mod common;
 
-use common::{Model, Opened, Run, Step, open, script};
+use common::{Model, Run, Step, TestLog, open, script};
 use sqlrep_core::LogStore;
 use sqlrep_disk::{Fault, Loss, SimulatedDisk};
 use std::io::Write;
@@ -23,7 +23,7 @@ const LOSSES: [Loss; 5] = [
 
 /// Runs the script on `disk` until it fails or ends. Returns the states that recovery may find, and
 /// whether the script completed.
-fn live(disk: &SimulatedDisk) -> (Vec<Model>, bool) {
+fn run_script(disk: &SimulatedDisk) -> (Vec<Model>, bool) {
     let Ok(opened) = open(disk) else {
         return (vec![Model::default()], false);
     };
@@ -31,14 +31,14 @@ fn live(disk: &SimulatedDisk) -> (Vec<Model>, bool) {
     for step in script() {
         run.step(&step);
     }
-    run.opened.manual.run();
+    run.opened.executor.run();
     let outcome = (run.possible().to_vec(), !run.failed());
     run.opened.die(disk);
     outcome
 }
 
 /// Checks that the log is in one of the `possible` states, and returns that state.
-fn check(opened: &Opened, possible: &[Model], context: &str) -> Model {
+fn check(opened: &TestLog, possible: &[Model], context: &str) -> Model {
     let found = opened.model().unwrap();
     assert!(
         possible.contains(&found),
@@ -78,7 +78,7 @@ fn recover(disk: &SimulatedDisk, possible: &[Model], context: &str) -> u64 {
             }
             let opened = open(&after).unwrap_or_else(|error| panic!("{context}: {error}"));
             let found = check(&opened, possible, &context);
-            go_on(&after, opened, found, &context);
+            append_and_crash(&after, opened, found, &context);
             states += 1;
         }
     }
@@ -87,16 +87,20 @@ fn recover(disk: &SimulatedDisk, possible: &[Model], context: &str) -> u64 {
 
 /// Rule 14: appends less data than the removed torn tail may have had, loses power, and checks that
 /// only that data is recovered.
-fn go_on(disk: &SimulatedDisk, opened: Opened, found: Model, context: &str) {
+fn append_and_crash(disk: &SimulatedDisk, opened: TestLog, found: Model, context: &str) {
     let seen = vec![found.clone()];
     opened.die(disk);
     // The state recovered on open must be durable, even if the previous process failed to sync it.
     let after = disk.crash(Loss::Everything);
     let opened = open(&after).unwrap();
-    check(&opened, &seen, &format!("{context}, after a second power loss"));
+    check(
+        &opened,
+        &seen,
+        &format!("{context}, after a second power loss"),
+    );
     let mut run = Run::start(opened, found, 1_000_000);
     run.step(&Step::Elect);
-    run.opened.manual.run();
+    run.opened.executor.run();
     assert!(!run.failed());
     let possible = run.possible().to_vec();
     run.opened.die(&after);
@@ -110,18 +114,21 @@ fn go_on(disk: &SimulatedDisk, opened: Opened, found: Model, context: &str) {
 
 /// Runs the script with the fault at each call in turn, until the fault is no longer reached.
 /// Prints the number of states tested, even if the test passes.
-fn try_all(story: &str, order: impl Fn(&SimulatedDisk, u64)) {
+fn try_all(label: &str, order: impl Fn(&SimulatedDisk, u64)) {
     let mut states = 0;
     for call in 1.. {
         let disk = SimulatedDisk::new(call);
         order(&disk, call);
-        let (possible, whole) = live(&disk);
+        let (possible, whole) = run_script(&disk);
         if whole && disk.calls() < call {
-            assert!(call > 100, "the script should make more than 100 calls: {call}");
+            assert!(
+                call > 100,
+                "the script should make more than 100 calls: {call}"
+            );
             let calls = disk.calls();
             // The test harness hides `eprintln!` output of passing tests.
             let mut terminal = std::io::stderr();
-            writeln!(terminal, "log, {story}: {states} states over {calls} calls").unwrap();
+            writeln!(terminal, "log, {label}: {states} states over {calls} calls").unwrap();
             return;
         }
         assert!(disk.injected() > 0, "no fault was injected at call {call}");
@@ -152,7 +159,7 @@ fn calls_that_fail_from_some_point_on_lose_nothing_acknowledged() {
 #[test]
 fn script_rotates_and_deletes_segments() {
     let disk = SimulatedDisk::new(1);
-    let (possible, whole) = live(&disk);
+    let (possible, whole) = run_script(&disk);
     assert!(whole && possible.len() == 1);
     let files = disk.list_all();
     let segments = files.iter().filter(|name| name.ends_with(".seg")).count();

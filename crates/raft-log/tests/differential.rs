@@ -81,7 +81,7 @@ proptest! {
                 Event::Step(step) => run.step(&step),
                 Event::Restart => {
                     disk.heal();
-                    run.opened.manual.run();
+                    run.opened.executor.run();
                     let (possible, stamp) = (run.possible().to_vec(), run.stamp);
                     if !run.failed() {
                         prop_assert_eq!(possible.len(), 1, "an idle log must have acknowledged everything");
@@ -104,7 +104,7 @@ proptest! {
                 prop_assert_eq!(state.purged, run.now().purged);
             }
         }
-        run.opened.manual.run();
+        run.opened.executor.run();
         if !run.failed() && !disk.is_dead() {
             disk.heal();
             prop_assert_eq!(&run.opened.model().unwrap(), run.now());

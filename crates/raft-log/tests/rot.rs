@@ -10,11 +10,13 @@ mod common;
 use common::{Model, Run, Step, identity, open, script};
 use proptest::prelude::*;
 use sqlrep_disk::{Disk, OverlayDisk, SimulatedDisk};
-use sqlrep_raft_log::{LogError, LogFound, VoteFound, inspect};
+use sqlrep_raft_log::{LogError, LogSummary, VoteSummary, inspect};
 use std::sync::Arc;
 
 /// Inspects the log through an overlay, and checks that no byte on the disk changes.
-fn inspected(disk: &SimulatedDisk) -> (Result<LogFound, LogError>, Result<VoteFound, LogError>) {
+fn inspect_read_only(
+    disk: &SimulatedDisk,
+) -> (Result<LogSummary, LogError>, Result<VoteSummary, LogError>) {
     let bytes = || -> Vec<_> {
         let all = disk.list_all().into_iter();
         all.map(|file| (disk.read_file(&file), file)).collect()
@@ -28,7 +30,7 @@ fn inspected(disk: &SimulatedDisk) -> (Result<LogFound, LogError>, Result<VoteFo
 
 /// Runs the script and returns the disk, the expected state, and the number of entries in the last
 /// batch.
-fn aged() -> (SimulatedDisk, Model, usize) {
+fn populated_disk() -> (SimulatedDisk, Model, usize) {
     let disk = SimulatedDisk::new(1);
     let mut run = Run::start(open(&disk).unwrap(), Model::default(), 0);
     for step in script() {
@@ -47,14 +49,14 @@ fn aged() -> (SimulatedDisk, Model, usize) {
     (disk.crash(sqlrep_disk::Loss::Nothing), model, 2)
 }
 
-fn changed(file: &str, at: usize, bytes: [u8; 16]) {
-    let (disk, model, unproven) = aged();
+fn check_corruption(file: &str, at: usize, bytes: [u8; 16]) {
+    let (disk, model, unproven) = populated_disk();
     let mut content = disk.read_file(file).unwrap();
     let at = at % content.len();
     let end = (at + 16).min(content.len());
     content[at..end].copy_from_slice(&bytes[..end - at]);
     disk.write_file(file, &content);
-    let (log, votes) = inspected(&disk);
+    let (log, votes) = inspect_read_only(&disk);
     let found = match open(&disk) {
         Ok(opened) => {
             let (log, votes) = (log.unwrap(), votes.unwrap());
@@ -68,9 +70,9 @@ fn changed(file: &str, at: usize, bytes: [u8; 16]) {
             found
         }
         Err(error) => {
-            let told = [log.err(), votes.err()].into_iter().flatten();
-            let told: Vec<String> = told.map(|error| error.to_string()).collect();
-            assert!(told.contains(&error.to_string()), "{error}: {told:?}");
+            let message = [log.err(), votes.err()].into_iter().flatten();
+            let message: Vec<String> = message.map(|error| error.to_string()).collect();
+            assert!(message.contains(&error.to_string()), "{error}: {message:?}");
             let named = match &error {
                 LogError::Corrupt { file: named, .. } | LogError::Foreign { file: named, .. } => {
                     named == file
@@ -97,15 +99,15 @@ proptest! {
 
     #[test]
     fn any_corruption_is_a_torn_tail_or_is_reported(which: prop::sample::Index, at in 0usize..8192, bytes: [u8; 16], zeros in proptest::bool::weighted(0.2)) {
-        let files = aged().0.list_all();
-        changed(&files[which.index(files.len())], at, if zeros { [0; 16] } else { bytes });
+        let files = populated_disk().0.list_all();
+        check_corruption(&files[which.index(files.len())], at, if zeros { [0; 16] } else { bytes });
     }
 }
 
 /// Flips a bit at every seventh offset of the segment with the oldest entries.
 #[test]
 fn corruption_is_detected_throughout_a_segment() {
-    let (disk, ..) = aged();
+    let (disk, ..) = populated_disk();
     let files = disk.list_all();
     let file = files.iter().find(|file| file.ends_with(".seg")).unwrap();
     let content = disk.read_file(file).unwrap();
@@ -114,21 +116,21 @@ fn corruption_is_detected_throughout_a_segment() {
         let end = (at + 16).min(content.len());
         bytes[..end - at].copy_from_slice(&content[at..end]);
         bytes[0] ^= 0x10;
-        changed(file, at, bytes);
+        check_corruption(file, at, bytes);
     }
 }
 
 /// One valid slot is enough to recover the vote, and inspection reports that the other is invalid.
 #[test]
 fn inspection_reports_a_single_valid_vote_slot() {
-    let (disk, model, _) = aged();
-    let (log, vote) = inspected(&disk);
+    let (disk, model, _) = populated_disk();
+    let (log, vote) = inspect_read_only(&disk);
     assert_eq!((log.unwrap().torn_bytes, vote.unwrap().single), (0, false));
     disk.flip("log/vote", 4096 + 16, 1);
-    let vote = inspected(&disk).1.unwrap();
+    let vote = inspect_read_only(&disk).1.unwrap();
     assert_eq!((vote.vote, vote.single), (model.vote, true));
     disk.remove("log/vote").unwrap();
-    let (log, vote) = inspected(&disk);
+    let (log, vote) = inspect_read_only(&disk);
     assert!(log.is_ok(), "the segments must still be inspected");
     assert!(vote.unwrap_err().to_string().contains("log/vote"));
 }
@@ -136,11 +138,11 @@ fn inspection_reports_a_single_valid_vote_slot() {
 /// Opening the log fails if a segment is missing.
 #[test]
 fn missing_segment_is_reported() {
-    let (disk, ..) = aged();
+    let (disk, ..) = populated_disk();
     let files = disk.list_all();
     let used: Vec<_> = files.iter().filter(|name| name.ends_with(".seg")).collect();
     for lost in &used[..used.len() - 2] {
-        let (disk, ..) = aged();
+        let (disk, ..) = populated_disk();
         disk.remove(lost).unwrap();
         let error = open(&disk).map(drop).unwrap_err();
         assert!(

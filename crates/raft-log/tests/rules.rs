@@ -6,7 +6,7 @@
 
 mod common;
 
-use common::{Opened, entry, id, open, open_with, small, vote};
+use common::{TestLog, entry, id, open, open_with, small, vote};
 use sqlrep_core::{Entry, LogIndex, LogStore, StorageError};
 use sqlrep_disk::{Fault, Loss, Operation, SimulatedDisk};
 use sqlrep_raft_log::{LogError, Options};
@@ -19,7 +19,7 @@ fn entries(term: u64, range: std::ops::Range<u64>, bytes: usize) -> Vec<Entry> {
 }
 
 /// Opens a new log and saves a vote, as Raft does before it writes an entry of a term.
-fn voted(disk: &SimulatedDisk) -> Opened {
+fn voted(disk: &SimulatedDisk) -> TestLog {
     let log = open(disk).unwrap();
     log.save_vote(vote(2)).unwrap();
     log
@@ -70,7 +70,11 @@ fn truncation_lowers_the_durable_position_immediately() {
     let quiet = || Box::new(|done: Result<(), StorageError>| done.unwrap());
     log.log.append(entries(1, 4..8, 20), quiet());
     log.log.truncate_after(Some(id(1, 1)), quiet());
-    assert_eq!(log.log.durable(), Some(id(1, 1)), "before any worker has run");
+    assert_eq!(
+        log.log.durable(),
+        Some(id(1, 1)),
+        "before any worker has run"
+    );
     log.log.append(entries(2, 2..3, 20), quiet());
     assert_eq!(log.log.durable(), Some(id(1, 1)));
     let seen = Arc::new(Mutex::new(None));
@@ -80,7 +84,7 @@ fn truncation_lowers_the_durable_position_immediately() {
         vote(2),
         Box::new(move |_| *into.lock().unwrap() = inner.durable()),
     );
-    log.manual.run();
+    log.executor.run();
     assert_eq!(*seen.lock().unwrap(), Some(id(2, 2)));
     assert_eq!(log.log.durable(), Some(id(2, 2)));
     // The truncation is durable when `done` is called, so a power loss revives no entry.
@@ -100,18 +104,26 @@ fn commit_mark_is_never_above_the_last_entry_and_costs_no_sync() {
     let syncs = disk.syncs();
     for index in 0..6 {
         log.log.save_committed(Some(id(1, index)));
-        log.manual.run();
+        log.executor.run();
     }
     assert_eq!(disk.syncs(), syncs, "the mark alone must not cause a sync");
     log.append(entries(1, 6..7, 20)).unwrap();
     log.die(&disk);
     let disk = disk.crash(Loss::Everything);
     let log = open(&disk).unwrap();
-    assert_eq!(log.log.state().committed, Some(id(1, 5)), "the mark must be written with the next append");
+    assert_eq!(
+        log.log.state().committed,
+        Some(id(1, 5)),
+        "the mark must be written with the next append"
+    );
     log.truncate(Some(id(1, 2))).unwrap();
     assert_eq!(log.log.state().committed, Some(id(1, 2)));
     log.append(entries(2, 3..7, 20)).unwrap();
-    assert_eq!(log.log.state().committed, Some(id(1, 2)), "the truncated mark must not come back");
+    assert_eq!(
+        log.log.state().committed,
+        Some(id(1, 2)),
+        "the truncated mark must not come back"
+    );
     log.log.save_committed(Some(id(2, 900)));
     assert_eq!(log.log.state().committed, Some(id(2, 6)));
     drop(log); // Closing writes the mark.
@@ -159,9 +171,9 @@ fn invalid_frame_is_corruption_unless_it_is_in_the_last_batch() {
 fn a_failed_sync_is_final() {
     let disk = SimulatedDisk::new(1);
     let log = open(&disk).unwrap();
-    let heard = Arc::new(Mutex::new(0));
+    let notified = Arc::new(Mutex::new(0));
     for _ in 0..2 {
-        let into = heard.clone();
+        let into = notified.clone();
         log.log
             .on_failure(Box::new(move |_| *into.lock().unwrap() += 1));
     }
@@ -175,7 +187,11 @@ fn a_failed_sync_is_final() {
     assert!(log.truncate(None).is_err());
     assert_eq!(disk.syncs(), syncs, "the log must not sync again");
     assert!(log.log.failed().is_some());
-    assert_eq!(*heard.lock().unwrap(), 2, "each callback must be called once");
+    assert_eq!(
+        *notified.lock().unwrap(),
+        2,
+        "each callback must be called once"
+    );
     assert_eq!(log.log.durable(), None);
 }
 
@@ -218,7 +234,11 @@ fn a_purge_stops_at_the_floor_and_removes_whole_segments() {
     let before = segments(&disk);
     assert!(before.len() >= 4, "{before:?}");
     log.purge(id(1, 11)).unwrap();
-    assert_eq!(log.log.state().purged, None, "nothing may be purged without a floor");
+    assert_eq!(
+        log.log.state().purged,
+        None,
+        "nothing may be purged without a floor"
+    );
     log.log.set_floor(Some(LogIndex(2)));
     log.purge(id(1, 11)).unwrap();
     assert_eq!(log.log.state().purged, Some(id(1, 2)));
@@ -351,12 +371,16 @@ fn is_syncing_covers_queued_and_running_operations() {
     };
     log.log.append(entries(1, 0..1, 20), note(&during));
     assert!(log.log.is_syncing(), "the append is queued");
-    log.manual.run();
+    log.executor.run();
     assert!(!log.log.is_syncing());
     log.log.save_vote(vote(2), note(&during));
     assert!(log.log.is_syncing(), "the vote is queued");
-    log.manual.run();
-    assert_eq!(*during.lock().unwrap(), [true, true], "the writer is busy during both callbacks");
+    log.executor.run();
+    assert_eq!(
+        *during.lock().unwrap(),
+        [true, true],
+        "the writer is busy during both callbacks"
+    );
     assert!(!log.log.is_syncing());
     disk.inject(Fault::io(1).only(Operation::Sync));
     log.append(entries(1, 1..2, 20)).unwrap_err();
@@ -371,9 +395,9 @@ fn close_waits_for_the_segment_allocator() {
     let into = closed.clone();
     log.log
         .close(Box::new(move || *into.lock().unwrap() = true));
-    log.manual.run_only(|worker| worker != "log-files");
+    log.executor.run_only(|worker| worker != "log-files");
     assert!(!*closed.lock().unwrap());
-    log.manual.run();
+    log.executor.run();
     assert!(*closed.lock().unwrap());
 }
 
@@ -386,7 +410,7 @@ fn closed_log_and_log_of_another_node_are_rejected() {
     for _ in 0..2 {
         let into = closed.clone();
         log.log.close(Box::new(move || *into.lock().unwrap() += 1));
-        log.manual.run();
+        log.executor.run();
     }
     assert_eq!(*closed.lock().unwrap(), 2);
     let error = log.append(entries(1, 1..2, 20)).unwrap_err();

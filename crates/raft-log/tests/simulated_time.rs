@@ -21,7 +21,7 @@ use std::time::Duration;
 const SYNC: Duration = Duration::from_micros(800);
 
 /// Interval between two appends. It is short enough that several appends share one sync.
-const BETWEEN: Duration = Duration::from_micros(300);
+const APPEND_INTERVAL: Duration = Duration::from_micros(300);
 
 const ENTRIES: u64 = 60;
 
@@ -81,13 +81,13 @@ impl Agenda {
 type Trace = Vec<(Duration, String)>;
 
 /// One simulated process with an open log.
-struct Life {
+struct Process {
     agenda: Arc<Agenda>,
     log: Arc<RaftLog>,
     trace: Arc<Mutex<Trace>>,
 }
 
-impl Life {
+impl Process {
     fn start(disk: &SimulatedDisk, seed: u64) -> Self {
         let agenda = Arc::new(Agenda::default());
         let jitter = SimulatedEntropy::new(seed);
@@ -95,8 +95,8 @@ impl Life {
         let (noted, timer) = (trace.clone(), agenda.clone());
         let env = Env::simulated(seed, agenda.clone(), move |worker| {
             let cost = SYNC + Duration::from_micros(jitter.next() % 400);
-            let told = format!("a step of {worker} takes {cost:?}");
-            noted.lock().unwrap().push((timer.now(), told));
+            let message = format!("a step of {worker} takes {cost:?}");
+            noted.lock().unwrap().push((timer.now(), message));
             cost
         });
         let disk = Arc::new(disk.clone());
@@ -110,22 +110,25 @@ impl Life {
     }
 
     /// Returns a callback that records the time and outcome of the operation `what`.
-    fn noting(&self, what: String) -> Done<()> {
+    fn record_outcome(&self, what: String) -> Done<()> {
         let (trace, agenda) = (self.trace.clone(), self.agenda.clone());
         Box::new(move |done: Result<(), StorageError>| {
             let how = if done.is_ok() { "done" } else { "failed" };
-            let told = format!("{what} {how}");
-            trace.lock().unwrap().push((agenda.now(), told));
+            let message = format!("{what} {how}");
+            trace.lock().unwrap().push((agenda.now(), message));
         })
     }
 
     /// Saves a vote, then schedules the appends of the entries from index `first`.
     fn write(&self, term: u64, first: u64) {
-        let done = self.noting(format!("vote {term}"));
+        let done = self.record_outcome(format!("vote {term}"));
         self.log.save_vote(vote(term), done);
         for index in first..ENTRIES {
-            let delay = BETWEEN * u32::try_from(index - first).unwrap();
-            let (log, done) = (self.log.clone(), self.noting(format!("entry {index}")));
+            let delay = APPEND_INTERVAL * u32::try_from(index - first).unwrap();
+            let (log, done) = (
+                self.log.clone(),
+                self.record_outcome(format!("entry {index}")),
+            );
             let bytes = usize::try_from(index * 37 % 500).unwrap();
             let entry = entry(id(term, index), bytes, index);
             self.agenda
@@ -170,7 +173,7 @@ impl Life {
 fn history(seed: u64, crash: Duration) -> Trace {
     let mut trace = Trace::new();
     let disk = SimulatedDisk::new(seed);
-    let first = Life::start(&disk, seed);
+    let first = Process::start(&disk, seed);
     let begun = first.now();
     let syncs = disk.syncs();
     first.write(1, 0);
@@ -189,7 +192,7 @@ fn history(seed: u64, crash: Duration) -> Trace {
     let after = disk.crash(Loss::Random { seed });
     first.end(&mut trace);
 
-    let second = Life::start(&after, seed + 1);
+    let second = Process::start(&after, seed + 1);
     let kept = second.entries();
     let kept_count = kept.len() as u64;
     assert!(kept_count >= acknowledged, "{kept_count} of {acknowledged}");
@@ -220,20 +223,23 @@ fn same_seed_gives_the_same_history_across_a_power_loss() {
 
 #[test]
 fn nothing_is_acknowledged_before_its_sync_completes() {
-    let life = Life::start(&SimulatedDisk::new(3), 3);
-    let begun = life.now();
-    life.write(1, 0);
-    life.agenda.run_until(begun + SYNC / 2);
-    assert_eq!(life.acknowledged(), 0);
-    life.agenda.run();
-    assert_eq!(life.acknowledged(), ENTRIES);
-    for (at, what) in &*life.trace.lock().unwrap() {
+    let process = Process::start(&SimulatedDisk::new(3), 3);
+    let begun = process.now();
+    process.write(1, 0);
+    process.agenda.run_until(begun + SYNC / 2);
+    assert_eq!(process.acknowledged(), 0);
+    process.agenda.run();
+    assert_eq!(process.acknowledged(), ENTRIES);
+    for (at, what) in &*process.trace.lock().unwrap() {
         if let Some(index) = what
             .strip_prefix("entry ")
             .and_then(|rest| rest.strip_suffix(" done"))
         {
-            let asked = begun + BETWEEN * index.parse::<u32>().unwrap();
-            assert!(*at > asked, "{what} at {at:?}, submitted at {asked:?}");
+            let submitted = begun + APPEND_INTERVAL * index.parse::<u32>().unwrap();
+            assert!(
+                *at > submitted,
+                "{what} at {at:?}, submitted at {submitted:?}"
+            );
         }
     }
 }

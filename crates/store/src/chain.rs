@@ -14,7 +14,7 @@ use crate::{Image, PageCount, PageNumber, StoreError, Version};
 
 /// The location of a page image: in memory or in the spill file.
 #[derive(Debug)]
-pub(crate) enum Place {
+pub(crate) enum Location {
     Memory(Image),
     Spilled(SpillOffset),
 }
@@ -26,33 +26,33 @@ pub(crate) struct Link {
     /// readers can't fall back to the base file.
     pub(crate) shield: bool,
     pub(crate) hash: u64,
-    pub(crate) place: Place,
+    pub(crate) location: Location,
 }
 
 impl Link {
     /// Returns the image, reading it from the spill file if necessary.
     pub(crate) fn image(&self, page: PageNumber, spill: &Spill) -> Result<Image, StoreError> {
-        match &self.place {
-            Place::Memory(image) => Ok(image.clone()),
-            Place::Spilled(at) => spill.read(*at, page, self.hash),
+        match &self.location {
+            Location::Memory(image) => Ok(image.clone()),
+            Location::Spilled(at) => spill.read(*at, page, self.hash),
         }
     }
 
     pub(crate) fn memory_bytes(&self) -> u64 {
-        match &self.place {
-            Place::Memory(image) => image.len() as u64,
-            Place::Spilled(_) => 0,
+        match &self.location {
+            Location::Memory(image) => image.len() as u64,
+            Location::Spilled(_) => 0,
         }
     }
 }
 
 /// The versions that pruning must preserve; see [`Chain::prune`].
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Keep {
+pub(crate) struct Retention {
     /// The committed version. All later versions are uncommitted and are kept.
     pub(crate) committed: Version,
     /// The committed versions that are in use, in ascending order. This includes `committed`.
-    pub(crate) looked_at: Vec<Version>,
+    pub(crate) in_use: Vec<Version>,
     /// The base file's version.
     pub(crate) base: Version,
     /// Size of the base file. Readers can't fall back to the base file for pages beyond it.
@@ -103,7 +103,10 @@ impl Chain {
 
     /// Inserts the base file's image at the front, before a checkpoint overwrites it.
     pub(crate) fn push_base(&mut self, link: Link) {
-        assert!(link.shield, "only a checkpoint may insert an image at the front");
+        assert!(
+            link.shield,
+            "only a checkpoint may insert an image at the front"
+        );
         assert!(
             self.oldest()
                 .is_none_or(|first| link.version < first.version),
@@ -127,13 +130,13 @@ impl Chain {
     }
 
     /// Removes and returns the images that are no longer visible to any reader.
-    pub(crate) fn prune(&mut self, page: PageNumber, keep: &Keep) -> Vec<Link> {
+    pub(crate) fn prune(&mut self, page: PageNumber, keep: &Retention) -> Vec<Link> {
         let versions: Vec<Version> = self.0.iter().map(|link| link.version).collect();
         let seen = |at: usize| {
             let (from, to) = (versions[at], versions.get(at + 1));
-            let place = keep.looked_at.partition_point(|version| *version < from);
-            keep.looked_at
-                .get(place)
+            let index = keep.in_use.partition_point(|version| *version < from);
+            keep.in_use
+                .get(index)
                 .is_some_and(|one| to.is_none_or(|to| one < to))
         };
         let mut kept: Vec<bool> = (0..versions.len())
@@ -149,17 +152,17 @@ impl Chain {
         };
         if let Some(own) = in_base.checked_sub(1) {
             let older = |at: usize| {
-                let place = keep
-                    .looked_at
+                let index = keep
+                    .in_use
                     .partition_point(|version| *version < versions[at]);
-                keep.looked_at
-                    .get(place)
+                keep.in_use
+                    .get(index)
                     .is_some_and(|one| *one < versions[at + 1])
             };
             (0..own).for_each(|at| kept[at] = older(at));
             kept[own] = kept[..own].contains(&true) || (self.0[own].shield && seen(own));
         }
-        let mut gone = Vec::new();
+        let mut removed = Vec::new();
         let mut at = 0;
         self.0 = std::mem::take(&mut self.0)
             .into_iter()
@@ -168,12 +171,12 @@ impl Chain {
                 if kept[at - 1] {
                     Some(link)
                 } else {
-                    gone.push(link);
+                    removed.push(link);
                     None
                 }
             })
             .collect();
-        gone
+        removed
     }
 }
 
@@ -187,7 +190,7 @@ mod tests {
             version: Version(*version),
             shield: false,
             hash: *version,
-            place: Place::Memory(Image::new()),
+            location: Location::Memory(Image::new()),
         };
         Chain(versions.iter().map(link).collect())
     }
@@ -196,16 +199,16 @@ mod tests {
         chain.0.iter().map(|link| link.version.0).collect()
     }
 
-    fn pruned(have: &[u64], committed: u64, looked_at: &[u64], base: u64) -> Vec<u64> {
+    fn pruned(have: &[u64], committed: u64, in_use: &[u64], base: u64) -> Vec<u64> {
         let mut chain = chain(have);
-        let looked_at = looked_at.iter().map(|version| Version(*version)).collect();
+        let in_use = in_use.iter().map(|version| Version(*version)).collect();
         let (committed, base, base_pages) = (Version(committed), Version(base), PageCount(9));
         let page = PageNumber::new(1).expect("1 is a valid page number");
         chain.prune(
             page,
-            &Keep {
+            &Retention {
                 committed,
-                looked_at,
+                in_use,
                 base,
                 base_pages,
             },
@@ -233,12 +236,12 @@ mod tests {
         #[test]
         fn pruning_is_invisible_to_readers(
             have in proptest::collection::btree_set(1u64..30, 0..10),
-            mut looks in proptest::collection::btree_set(0u64..30, 0..5),
+            mut readers in proptest::collection::btree_set(0u64..30, 0..5),
             committed in 0u64..30,
             base in 0u64..30,
         ) {
-            looks.retain(|look| *look <= committed);
-            looks.insert(committed);
+            readers.retain(|reader| *reader <= committed);
+            readers.insert(committed);
             let base = base.min(committed);
             let have: Vec<u64> = have.into_iter().collect();
             // The base file holds the newest image at or below its version, or the original page
@@ -250,11 +253,11 @@ mod tests {
             // A reader older than the base file depends on the chain, so exclude readers that
             // predate the chain's oldest image.
             let oldest = have.first().copied().unwrap_or(0);
-            looks.retain(|look| *look >= base || *look >= oldest);
-            let looked_at: Vec<u64> = looks.iter().copied().collect();
-            let after = pruned(&have, committed, &looked_at, base);
-            for look in looked_at.into_iter().chain(committed..30) {
-                prop_assert_eq!(sees(&after, look), sees(&have, look), "at {} of {:?} after {:?}", look, have, after);
+            readers.retain(|reader| *reader >= base || *reader >= oldest);
+            let in_use: Vec<u64> = readers.iter().copied().collect();
+            let after = pruned(&have, committed, &in_use, base);
+            for reader in in_use.into_iter().chain(committed..30) {
+                prop_assert_eq!(sees(&after, reader), sees(&have, reader), "at {} of {:?} after {:?}", reader, have, after);
             }
         }
     }

@@ -24,10 +24,10 @@
 //! of starting over. Until then the base file is between two positions, and only that journal can
 //! recover it.
 
-use crate::chain::{Link, Place};
+use crate::chain::{Link, Location};
 use crate::generation::{Generation, numbers};
-use crate::journal::{Head, JournalWriter, journal_page_bytes};
-use crate::pins::PinKind;
+use crate::journal::{JournalHeader, JournalWriter, journal_page_bytes};
+use crate::pin_registry::PinKind;
 use crate::table::{self, TableFile, TableWriter};
 use crate::{EntryEnd, Image, PageNumber, StoreError, Version};
 use sqlrep_disk::{Disk, File, OpenMode};
@@ -40,17 +40,17 @@ pub(crate) const SLICE_BYTES_MAX: usize = 1 << 20;
 const SUM_BYTES: usize = 8;
 
 /// The checkpoint status of a generation.
-pub(crate) enum CheckpointSeat {
+pub(crate) enum CheckpointStatus {
     /// No checkpoint is in progress.
     Free,
     /// A checkpoint is in progress.
-    Taken,
+    InProgress,
     /// A checkpoint was dropped after completing its journal, and must be finished first.
-    Unfinished(Box<Work>),
+    Unfinished(Box<CheckpointState>),
 }
 
 /// The state of a checkpoint in progress.
-pub(crate) struct Work {
+pub(crate) struct CheckpointState {
     end: Arc<EntryEnd>,
     pages: Vec<PageNumber>,
     /// The table file of the new position, once it is written.
@@ -65,7 +65,7 @@ pub(crate) struct Work {
 }
 
 enum Phase {
-    Room,
+    Allocate,
     Table(Box<TableWriter>),
     Journal {
         writer: Box<JournalWriter>,
@@ -105,15 +105,15 @@ pub struct Checkpoint {
     generation: Arc<Generation>,
     disk: Arc<dyn Disk>,
     /// `None` once the checkpoint is complete.
-    work: Option<Box<Work>>,
+    work: Option<Box<CheckpointState>>,
     written: Written,
 }
 
-pub(crate) fn journal_path(folder: &str) -> String {
-    format!("{folder}/main.journal")
+pub(crate) fn journal_path(directory: &str) -> String {
+    format!("{directory}/main.journal")
 }
 
-fn seat(generation: &Generation) -> MutexGuard<'_, CheckpointSeat> {
+fn status(generation: &Generation) -> MutexGuard<'_, CheckpointStatus> {
     generation
         .checkpoint
         .lock()
@@ -129,19 +129,19 @@ impl Checkpoint {
         end: Option<Arc<EntryEnd>>,
         slice_bytes: usize,
     ) -> Option<Self> {
-        let mut seat = seat(&generation);
-        let mut work = match std::mem::replace(&mut *seat, CheckpointSeat::Taken) {
-            CheckpointSeat::Taken => return None,
-            CheckpointSeat::Unfinished(work) => work,
-            CheckpointSeat::Free => match end {
-                Some(end) => Box::new(Work::new(&generation, end)),
+        let mut status = status(&generation);
+        let mut work = match std::mem::replace(&mut *status, CheckpointStatus::InProgress) {
+            CheckpointStatus::InProgress => return None,
+            CheckpointStatus::Unfinished(work) => work,
+            CheckpointStatus::Free => match end {
+                Some(end) => Box::new(CheckpointState::new(&generation, end)),
                 None => {
-                    *seat = CheckpointSeat::Free;
+                    *status = CheckpointStatus::Free;
                     return None;
                 }
             },
         };
-        drop(seat);
+        drop(status);
         work.slice_bytes = slice_bytes.min(SLICE_BYTES_MAX);
         work.written = Written::default();
         Some(Self {
@@ -172,8 +172,11 @@ impl Checkpoint {
         let done = work.step(&self.generation, &*self.disk);
         self.written = work.written;
         if done? {
-            let work = self.work.take().expect("the work was present at the start of this step");
-            *seat(&self.generation) = CheckpointSeat::Free;
+            let work = self
+                .work
+                .take()
+                .expect("the work was present at the start of this step");
+            *status(&self.generation) = CheckpointStatus::Free;
             return Ok(Progress::Done(work.end));
         }
         Ok(Progress::More)
@@ -190,15 +193,15 @@ impl Drop for Checkpoint {
         if !begun {
             self.generation.state().target = None;
         }
-        *seat(&self.generation) = if begun {
-            CheckpointSeat::Unfinished(work)
+        *status(&self.generation) = if begun {
+            CheckpointStatus::Unfinished(work)
         } else {
-            CheckpointSeat::Free
+            CheckpointStatus::Free
         };
     }
 }
 
-impl Work {
+impl CheckpointState {
     fn new(generation: &Generation, end: Arc<EntryEnd>) -> Self {
         let (base, entries) = {
             let mut state = generation.state();
@@ -211,7 +214,7 @@ impl Work {
             end,
             pages,
             table: None,
-            phase: Phase::Room,
+            phase: Phase::Allocate,
             dirty_bytes,
             entries,
             slice_bytes: SLICE_BYTES_MAX,
@@ -222,7 +225,7 @@ impl Work {
     /// Writes one slice. Returns whether the checkpoint is complete.
     fn step(&mut self, generation: &Generation, disk: &dyn Disk) -> Result<bool, StoreError> {
         match &mut self.phase {
-            Phase::Room => self.room(generation, disk)?,
+            Phase::Allocate => self.allocate(generation, disk)?,
             Phase::Table(_) => self.table(generation, disk)?,
             Phase::Journal { .. } => self.journal(generation, disk)?,
             Phase::Base { next } => {
@@ -235,11 +238,11 @@ impl Work {
             }
             Phase::Position => self.position(generation)?,
             Phase::Drop => {
-                disk.remove(&journal_path(&generation.folder))?;
-                table::remove_others(disk, &generation.folder, self.table)?;
-                disk.sync_dir(&generation.folder)?;
+                disk.remove(&journal_path(&generation.directory))?;
+                table::remove_others(disk, &generation.directory, self.table)?;
+                disk.sync_dir(&generation.directory)?;
                 self.done(generation);
-                generation.spill.give_back()?;
+                generation.spill.truncate_if_empty()?;
                 return Ok(true);
             }
         }
@@ -248,7 +251,7 @@ impl Work {
 
     /// Preallocates the base file and the sums, so that a full disk is detected before the commit
     /// point. Then starts writing the table if it has changed, or else the journal.
-    fn room(&mut self, generation: &Generation, disk: &dyn Disk) -> Result<(), StoreError> {
+    fn allocate(&mut self, generation: &Generation, disk: &dyn Disk) -> Result<(), StoreError> {
         let base_bytes = self.end.pages.file_bytes(generation.page_size);
         let sums_bytes = u64::from(self.end.pages.0) * SUM_BYTES as u64;
         for (file, bytes) in [
@@ -275,8 +278,12 @@ impl Work {
             self.table = None;
             return self.begin_journal(generation, disk);
         }
-        let index = self.end.position.expect("an entry end with a table has a position").index;
-        let writer = TableWriter::begin(disk, &generation.folder, index, new)?;
+        let index = self
+            .end
+            .position
+            .expect("an entry end with a table has a position")
+            .index;
+        let writer = TableWriter::begin(disk, &generation.directory, index, new)?;
         self.phase = Phase::Table(Box::new(writer));
         Ok(())
     }
@@ -284,10 +291,10 @@ impl Work {
     /// Durably removes the leftovers of an earlier checkpoint before a new journal is created
     /// (safety rule 2: old journals).
     fn clear(&self, generation: &Generation, disk: &dyn Disk) -> Result<(), StoreError> {
-        disk.remove(&journal_path(&generation.folder))?;
+        disk.remove(&journal_path(&generation.directory))?;
         let file = generation.state().table;
-        table::remove_others(disk, &generation.folder, file)?;
-        Ok(disk.sync_dir(&generation.folder)?)
+        table::remove_others(disk, &generation.directory, file)?;
+        Ok(disk.sync_dir(&generation.directory)?)
     }
 
     /// Writes a slice of the table file. The file and its name must be durable before the journal
@@ -299,7 +306,7 @@ impl Work {
         let Some(file) = writer.step()? else {
             return Ok(());
         };
-        disk.sync_dir(&generation.folder)?;
+        disk.sync_dir(&generation.directory)?;
         self.table = Some(file);
         self.begin_journal(generation, disk)
     }
@@ -310,16 +317,16 @@ impl Work {
         generation: &Generation,
         disk: &dyn Disk,
     ) -> Result<(), StoreError> {
-        let path = journal_path(&generation.folder);
+        let path = journal_path(&generation.directory);
         let from = generation.state().durable.position;
         let pages = u32::try_from(self.pages.len()).expect("SQLite has at most 2^32 pages");
-        let head = Head {
+        let header = JournalHeader {
             from,
             record: generation.record(&self.end, self.table),
             pages,
         };
         let file = disk.open(&path, OpenMode::New)?;
-        let writer = Box::new(JournalWriter::begin(file, &head)?);
+        let writer = Box::new(JournalWriter::begin(file, &header)?);
         self.phase = Phase::Journal { writer, next: 0 };
         self.journal(generation, disk)
     }
@@ -330,9 +337,9 @@ impl Work {
         &self,
         generation: &Generation,
         from: usize,
-        (room_bytes, page_bytes): (usize, usize),
+        (available_bytes, page_bytes): (usize, usize),
     ) -> Result<Vec<(PageNumber, Image)>, StoreError> {
-        let most = (room_bytes / page_bytes).max(1);
+        let most = (available_bytes / page_bytes).max(1);
         let pages = &self.pages[from..self.pages.len().min(from + most)];
         pages
             .iter()
@@ -341,13 +348,14 @@ impl Work {
     }
 
     fn journal(&mut self, generation: &Generation, disk: &dyn Disk) -> Result<(), StoreError> {
-        let Phase::Journal { mut writer, next } = std::mem::replace(&mut self.phase, Phase::Room)
+        let Phase::Journal { mut writer, next } =
+            std::mem::replace(&mut self.phase, Phase::Allocate)
         else {
             unreachable!("the checkpoint must be in the journal phase")
         };
-        let room_bytes = self.slice_bytes.saturating_sub(writer.unsynced_bytes());
+        let available_bytes = self.slice_bytes.saturating_sub(writer.unsynced_bytes());
         let page_bytes = journal_page_bytes(generation.page_size);
-        let slice = self.slice(generation, next, (room_bytes, page_bytes))?;
+        let slice = self.slice(generation, next, (available_bytes, page_bytes))?;
         writer.pages(&slice)?;
         let next = next + slice.len();
         if next < self.pages.len() {
@@ -356,7 +364,7 @@ impl Work {
             return Ok(());
         }
         self.written.bytes += writer.complete()?;
-        disk.sync_dir(&generation.folder)?;
+        disk.sync_dir(&generation.directory)?;
         self.phase = Phase::Base { next: 0 };
         Ok(())
     }
@@ -365,13 +373,13 @@ impl Work {
         if from == self.pages.len() {
             // An older pin may still read pages beyond the new size. In that case the file is
             // truncated the next time it is opened.
-            if !self.is_passing_a_pin(generation) {
+            if !self.has_older_pin(generation) {
                 generation
                     .base
                     .set_len(self.end.pages.file_bytes(generation.page_size))?;
             }
             generation.base.sync()?;
-            self.note_sums(generation);
+            self.update_sums(generation);
             self.phase = Phase::Sums { next: 0 };
             return Ok(());
         }
@@ -396,14 +404,14 @@ impl Work {
     }
 
     /// Returns whether any pin is older than the version being checkpointed.
-    fn is_passing_a_pin(&self, generation: &Generation) -> bool {
+    fn has_older_pin(&self, generation: &Generation) -> bool {
         let oldest = generation.pins.oldest();
         oldest.is_some_and(|oldest| oldest < self.end.version)
     }
 
     /// Updates the hashes in memory. Readers of these pages use the version chains until the
     /// checkpoint is complete, so no reader compares an old page with a new hash.
-    fn note_sums(&self, generation: &Generation) {
+    fn update_sums(&self, generation: &Generation) {
         let hash = |page| generation.hash_above_base(page, self.end.version);
         let new: Vec<u64> = self.pages.iter().map(|page| hash(*page)).collect();
         let length = self.end.pages.0 as usize;
@@ -416,7 +424,7 @@ impl Work {
         for (page, hash) in self.pages.iter().zip(new) {
             sums[page.index()] = hash;
         }
-        if !self.is_passing_a_pin(generation) {
+        if !self.has_older_pin(generation) {
             sums.truncate(length);
         }
     }
@@ -496,29 +504,32 @@ fn shield(generation: &Generation, page: PageNumber, target: Version) -> Result<
     let chain = shard
         .get_mut(&page)
         .expect("a checkpointed page has a version chain");
-    let oldest_link = chain.oldest().expect("a version chain is never empty").version;
+    let oldest_link = chain
+        .oldest()
+        .expect("a version chain is never empty")
+        .version;
     chain.shield_base(base);
     loop {
-        let looks = generation
+        let is_pinned = generation
             .pins
             .oldest()
             .is_some_and(|pin| pin < oldest_link && pin < target);
-        let Some(hash) = generation.base_hash(page).filter(|_| looks) else {
+        let Some(hash) = generation.base_hash(page).filter(|_| is_pinned) else {
             return Ok(());
         };
         let image = generation.read_base(page)?;
         if let Some(at) = generation.spill.keep(&image)? {
-            let place = Place::Spilled(at);
+            let location = Location::Spilled(at);
             chain.push_base(Link {
                 version: Version(0),
                 shield: true,
                 hash,
-                place,
+                location,
             });
             return Ok(());
         }
         // If there is no pin to revoke, the blocking pin was released concurrently.
-        generation.pins.end_one(PinKind::Backup);
+        generation.pins.revoke_one(PinKind::Backup);
     }
 }
 

@@ -27,7 +27,10 @@ impl Current {
             number.map_err(|_| StoreError::Corrupt {
                 file: PATH.to_owned(),
                 offset: 0,
-                what: format!("the generation number has {} bytes instead of 8", body.len()),
+                what: format!(
+                    "the generation number has {} bytes instead of 8",
+                    body.len()
+                ),
             })
         });
         Ok((Self(slots), generation.transpose()?))
@@ -40,7 +43,7 @@ impl Current {
     }
 }
 
-pub(crate) fn folder(generation: u64) -> String {
+pub(crate) fn generation_dir(generation: u64) -> String {
     format!("db/{generation}")
 }
 

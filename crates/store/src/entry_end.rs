@@ -6,7 +6,7 @@ use bytes::Bytes;
 /// Replicated state other than the pages. It is opaque to the store, and consists of one part each
 /// for `core` and the mode, and a table that may be large.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Side {
+pub struct Metadata {
     /// Cluster membership and settings.
     pub core: Bytes,
     /// The mode's own state, such as the timestamp, the last page set and the last rowid.
@@ -15,7 +15,7 @@ pub struct Side {
     pub table: Table,
 }
 
-impl Side {
+impl Metadata {
     /// Returns the size of the parts that are stored in the position record.
     pub(crate) fn bytes(&self) -> usize {
         self.core.len() + self.mode.len()
@@ -34,7 +34,7 @@ pub struct EntryEnd {
     /// Checksum of the database.
     pub checksum: Checksum,
     /// Replicated state other than the pages.
-    pub side: Side,
+    pub side: Metadata,
     /// Whether this state may be checkpointed or sent as a snapshot.
     pub anchor: bool,
 }

@@ -18,16 +18,16 @@
 //! 3. A page of the base file is used only after its hash was compared with `sums` (safety rule 7:
 //!    page hashes).
 
-use crate::chain::{Chain, Keep, Link, Place};
-use crate::checkpoint::CheckpointSeat;
-use crate::pins::Pins;
+use crate::chain::{Chain, Link, Location, Retention};
+use crate::checkpoint::CheckpointStatus;
+use crate::pin_registry::Pins;
 use crate::position::Record;
 use crate::slots::Slots;
 use crate::spill::Spill;
 use crate::table::TableFile;
 use crate::{
-    Checksum, Delta, EntryEnd, Finish, Image, PageCount, PageNumber, PageSize, Side, StoreError,
-    Table, Version, page_hash,
+    Checksum, Delta, EntryEnd, Finish, Image, Metadata, PageCount, PageNumber, PageSize,
+    StoreError, Table, Version, page_hash,
 };
 use sqlrep_disk::File;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -46,7 +46,7 @@ const CHECKSUMS_MAX: usize = 4096;
 pub(crate) struct Generation {
     pub(crate) number: u64,
     /// The generation's directory, relative to the data directory.
-    pub(crate) folder: String,
+    pub(crate) directory: String,
     pub(crate) page_size: PageSize,
     pub(crate) base: Arc<dyn File>,
     pub(crate) sums_file: Arc<dyn File>,
@@ -63,7 +63,7 @@ pub(crate) struct Generation {
     pub(crate) dirty_bytes: AtomicU64,
     /// The checkpoint status. Only one checkpoint runs at a time, and an interrupted one is stored
     /// here to be resumed.
-    pub(crate) checkpoint: Mutex<CheckpointSeat>,
+    pub(crate) checkpoint: Mutex<CheckpointStatus>,
 }
 
 /// The version bookkeeping of a generation.
@@ -109,7 +109,7 @@ pub(crate) struct Publication {
     count: PageCount,
     /// Checksum of the database, including the pages added so far.
     checksum: Checksum,
-    keep: Keep,
+    keep: Retention,
     /// The pages that received their first image in this version.
     pages: Vec<PageNumber>,
 }
@@ -124,7 +124,12 @@ pub(crate) struct Files {
 
 impl Generation {
     /// Creates a generation whose base file is in the state that `record` describes.
-    pub(crate) fn new(folder: String, record: &Record, files: Files, sums: Vec<u64>) -> Arc<Self> {
+    pub(crate) fn new(
+        directory: String,
+        record: &Record,
+        files: Files,
+        sums: Vec<u64>,
+    ) -> Arc<Self> {
         let end = Arc::new(EntryEnd {
             position: record.position,
             version: Version(0),
@@ -153,7 +158,7 @@ impl Generation {
         };
         Arc::new(Self {
             number: record.generation,
-            folder,
+            directory,
             page_size: record.page_size,
             base: files.base,
             sums_file: files.sums_file,
@@ -165,7 +170,7 @@ impl Generation {
             pins: Pins::default(),
             memory_bytes: AtomicU64::new(0),
             dirty_bytes: AtomicU64::new(0),
-            checkpoint: Mutex::new(CheckpointSeat::Free),
+            checkpoint: Mutex::new(CheckpointStatus::Free),
         })
     }
 
@@ -215,7 +220,7 @@ impl Generation {
         }
         image.fill(0);
         Err(StoreError::DamagedPage {
-            file: format!("{}/main.db", self.folder),
+            file: format!("{}/main.db", self.directory),
             page,
         })
     }
@@ -240,7 +245,7 @@ impl Generation {
         let shard = self.read_shard(page);
         let image = match shard.get(&page).and_then(|chain| chain.at(at)) {
             Some(Link {
-                place: Place::Memory(image),
+                location: Location::Memory(image),
                 ..
             }) => {
                 into.copy_from_slice(&image[part]);
@@ -345,7 +350,7 @@ impl Generation {
     }
 
     /// Adds `pages`, which must be in ascending order, and skips those beyond the new size. Calls
-    /// `relieve` after each page.
+    /// `reclaim_memory` after each page.
     ///
     /// New pages that the transaction didn't write are filled with zeros; otherwise their contents
     /// could differ between nodes.
@@ -353,7 +358,7 @@ impl Generation {
         &self,
         publication: &mut Publication,
         pages: impl Iterator<Item = Result<(PageNumber, Image), E>>,
-        mut relieve: impl FnMut() -> Result<(), E>,
+        mut reclaim_memory: impl FnMut() -> Result<(), E>,
     ) -> Result<(), E> {
         let lock_page = self.page_size.lock_page();
         let stored = |from: u32, to: u32| numbers(from, to).filter(move |page| *page != lock_page);
@@ -367,17 +372,17 @@ impl Generation {
             let (page, image) = page?;
             while let Some(unwritten) = grown.next_if(|grown| *grown < page) {
                 self.put(publication, unwritten, zeros.clone());
-                relieve()?;
+                reclaim_memory()?;
             }
             grown.next_if_eq(&page);
             if count.contains(page) {
                 self.put(publication, page, image);
-                relieve()?;
+                reclaim_memory()?;
             }
         }
         for unwritten in grown {
             self.put(publication, unwritten, zeros.clone());
-            relieve()?;
+            reclaim_memory()?;
         }
         Ok(())
     }
@@ -386,7 +391,10 @@ impl Generation {
         let lock_page = self.page_size.lock_page();
         assert!(page != lock_page, "the lock page is never written");
         let length = self.page_size.bytes() as usize;
-        assert!(image.len() == length, "an image must be exactly one page long");
+        assert!(
+            image.len() == length,
+            "an image must be exactly one page long"
+        );
         if publication.old_count.contains(page) {
             publication.checksum.toggle(self.newest_hash(page));
         }
@@ -396,7 +404,7 @@ impl Generation {
             version: publication.version,
             shield: false,
             hash,
-            place: Place::Memory(image),
+            location: Location::Memory(image),
         };
         if self.insert(page, link, &publication.keep) {
             publication.pages.push(page);
@@ -404,27 +412,27 @@ impl Generation {
     }
 
     /// Removes the pages of a failed publication.
-    pub(crate) fn take_back(&self, publication: &Publication) {
+    pub(crate) fn roll_back(&self, publication: &Publication) {
         self.drop_images_above(Version(publication.version.0 - 1));
     }
 
     fn drop_images_above(&self, keep: Version) {
         for shard in &self.shards {
-            let mut gone = Vec::new();
+            let mut removed = Vec::new();
             shard
                 .write()
                 .unwrap_or_else(PoisonError::into_inner)
                 .retain(|_, chain| {
-                    gone.extend(chain.abort(keep));
+                    removed.extend(chain.abort(keep));
                     !chain.is_empty()
                 });
-            self.drop_links(gone);
+            self.drop_links(removed);
         }
     }
 
     /// Adds the newest image of a page. Returns whether it is the page's first image in that
     /// version.
-    fn insert(&self, page: PageNumber, link: Link, keep: &Keep) -> bool {
+    fn insert(&self, page: PageNumber, link: Link, keep: &Retention) -> bool {
         let added = link.memory_bytes();
         self.memory_bytes.fetch_add(added, Ordering::Relaxed);
         let mut shard = self.write_shard(page);
@@ -434,34 +442,34 @@ impl Generation {
             self.drop_links([replaced]);
             return false;
         }
-        let gone = chain.prune(page, keep);
+        let removed = chain.prune(page, keep);
         drop(shard);
         self.dirty_bytes.fetch_add(added, Ordering::Relaxed);
-        self.drop_links(gone);
+        self.drop_links(removed);
         true
     }
 
     /// Releases the memory and spill space of removed images.
-    fn drop_links(&self, gone: impl IntoIterator<Item = Link>) {
-        for link in gone {
+    fn drop_links(&self, removed: impl IntoIterator<Item = Link>) {
+        for link in removed {
             self.memory_bytes
                 .fetch_sub(link.memory_bytes(), Ordering::Relaxed);
-            if let Place::Spilled(at) = link.place {
+            if let Location::Spilled(at) = link.location {
                 self.spill.release(at);
             }
         }
     }
 
     /// Returns the versions that pruning must currently preserve.
-    pub(crate) fn keep(&self, state: &State) -> Keep {
-        let mut looked_at = self.pins.versions();
-        looked_at.extend([state.anchor.version, state.committed.version]);
-        looked_at.extend(state.target);
-        looked_at.sort_unstable();
-        looked_at.dedup();
-        Keep {
+    pub(crate) fn keep(&self, state: &State) -> Retention {
+        let mut in_use = self.pins.versions();
+        in_use.extend([state.anchor.version, state.committed.version]);
+        in_use.extend(state.target);
+        in_use.sort_unstable();
+        in_use.dedup();
+        Retention {
             committed: state.committed.version,
-            looked_at,
+            in_use,
             base: state.durable.version,
             base_pages: state.durable.pages,
         }
@@ -473,7 +481,7 @@ impl Generation {
             let mut state = self.state();
             let keep = self.keep(&state);
             let oldest = keep
-                .looked_at
+                .in_use
                 .first()
                 .copied()
                 .unwrap_or(keep.committed)
@@ -489,22 +497,22 @@ impl Generation {
             keep
         };
         for shard in &self.shards {
-            let mut gone = Vec::new();
+            let mut removed = Vec::new();
             shard
                 .write()
                 .unwrap_or_else(PoisonError::into_inner)
                 .retain(|page, chain| {
-                    gone.extend(chain.prune(*page, &keep));
+                    removed.extend(chain.prune(*page, &keep));
                     !chain.is_empty()
                 });
-            self.drop_links(gone);
+            self.drop_links(removed);
         }
     }
 
     /// Commits all versions up to `finish.version` as an entry end (safety rule 4: whole entries).
     pub(crate) fn finish(&self, finish: Finish) -> Result<Arc<EntryEnd>, StoreError> {
         let bytes = finish.side.bytes();
-        let limit_bytes = crate::position::SIDE_BYTES_MAX;
+        let limit_bytes = crate::position::METADATA_BYTES_MAX;
         if bytes > limit_bytes {
             return Err(StoreError::SideTooLarge { bytes, limit_bytes });
         }
@@ -532,7 +540,11 @@ impl Generation {
             .front()
             .is_some_and(|pending| pending.version <= finish.version)
         {
-            checksum = state.pending.pop_front().expect("the loop condition found a pending version").checksum;
+            checksum = state
+                .pending
+                .pop_front()
+                .expect("the loop condition found a pending version")
+                .checksum;
         }
         let end = Arc::new(EntryEnd {
             position: Some(finish.position),
@@ -606,7 +618,8 @@ impl Generation {
     pub(crate) fn hash_above_base(&self, page: PageNumber, at: Version) -> u64 {
         let shard = self.read_shard(page);
         let link = shard.get(&page).and_then(|chain| chain.at(at));
-        link.expect("a checkpointed page has an image in its chain").hash
+        link.expect("a checkpointed page has an image in its chain")
+            .hash
     }
 
     /// Encodes the hashes of a range of pages for `main.sums`.
@@ -640,7 +653,7 @@ impl Generation {
                     if self.memory_bytes.load(Ordering::Relaxed) <= target_bytes {
                         return Ok(true);
                     }
-                    let Place::Memory(image) = &link.place else {
+                    let Location::Memory(image) = &link.location else {
                         continue;
                     };
                     let Some(at) = self.spill.keep(image)? else {
@@ -648,7 +661,7 @@ impl Generation {
                     };
                     self.memory_bytes
                         .fetch_sub(image.len() as u64, Ordering::Relaxed);
-                    link.place = Place::Spilled(at);
+                    link.location = Location::Spilled(at);
                 }
             }
         }
@@ -663,7 +676,7 @@ impl Generation {
             page_size: self.page_size,
             pages: end.pages,
             checksum: end.checksum,
-            side: Side {
+            side: Metadata {
                 core: end.side.core.clone(),
                 mode: end.side.mode.clone(),
                 table: Table::default(),

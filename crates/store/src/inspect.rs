@@ -6,13 +6,13 @@
 //! continues with all checks that don't depend on the failed one.
 
 use crate::checkpoint::journal_path;
-use crate::current::{self, Current, folder};
+use crate::current::{self, Current, generation_dir};
 use crate::open::{check_sums, generations, live_position, read_position, recover};
 use crate::position::{self, Record};
 use crate::slots::{SlotKind, Slots};
 use crate::{
-    Checksum, Options, PageCount, PageNumber, PageSize, Position, StoreError, distrust, page_hash,
-    table,
+    Checksum, Options, PageCount, PageNumber, PageSize, Position, StoreError, page_hash,
+    quarantine, table,
 };
 use sqlrep_disk::{Disk, DiskError, File, OpenMode};
 use std::sync::Arc;
@@ -53,22 +53,22 @@ pub struct Inspection {
 #[must_use]
 pub fn inspect(options: &Options) -> Inspection {
     let mut found = Inspection::default();
-    if let Err(error) = found.look(&*options.disk) {
+    if let Err(error) = found.inspect_disk(&*options.disk) {
         found.errors.push(error);
     }
     found
 }
 
 impl Inspection {
-    fn look(&mut self, disk: &dyn Disk) -> Result<(), StoreError> {
+    fn inspect_disk(&mut self, disk: &dyn Disk) -> Result<(), StoreError> {
         disk.create_dir("db")?;
         let Some(number) = self.live(disk)? else {
             return Ok(());
         };
-        let at = folder(number);
+        let at = generation_dir(number);
         self.generation = Some(number);
-        self.distrusted = distrust::marked(disk, &at)?;
-        self.note_single(disk, position::SLOTS, format!("{at}/main.position"))?;
+        self.distrusted = quarantine::reason(disk, &at)?;
+        self.check_copies(disk, position::SLOTS, format!("{at}/main.position"))?;
         let (mut slots, mut record) = live_position(disk, number)?;
         self.note(&record);
         let base = self.open(disk, format!("{at}/main.db"));
@@ -108,22 +108,25 @@ impl Inspection {
     fn live(&mut self, disk: &dyn Disk) -> Result<Option<u64>, StoreError> {
         match Current::open(disk) {
             Ok((_, Some(live))) => {
-                self.note_single(disk, current::SLOTS, current::PATH.to_owned())?;
+                self.check_copies(disk, current::SLOTS, current::PATH.to_owned())?;
                 return Ok(Some(live));
             }
             Ok((_, None)) => {}
             Err(error) => self.errors.push(error),
         }
-        let held = |number: &u64| {
-            let record = read_position(disk, &folder(*number));
+        let has_entries = |number: &u64| {
+            let record = read_position(disk, &generation_dir(*number));
             record.is_ok_and(|(_, record)| record.is_some_and(|one| one.position.is_some()))
         };
-        let newest = generations(disk)?.into_iter().rfind(held);
+        let newest = generations(disk)?.into_iter().rfind(has_entries);
         if let (Some(number), true) = (newest, self.errors.is_empty()) {
             self.errors.push(StoreError::Corrupt {
                 file: current::PATH.to_owned(),
                 offset: 0,
-                what: format!("the file is empty, but {} contains a database", folder(number)),
+                what: format!(
+                    "the file is empty, but {} contains a database",
+                    generation_dir(number)
+                ),
             });
         }
         Ok(newest)
@@ -136,14 +139,14 @@ impl Inspection {
         self.checksum = record.checksum;
     }
 
-    fn note_single(
+    fn check_copies(
         &mut self,
         disk: &dyn Disk,
         kind: SlotKind,
         path: String,
     ) -> Result<(), StoreError> {
         let file = disk.open(&path, OpenMode::Existing)?;
-        if !Slots::is_doubled(kind, &*file)? {
+        if !Slots::copies_match(kind, &*file)? {
             self.single.push(path);
         }
         Ok(())
@@ -202,12 +205,12 @@ fn raw_sums(record: &Record, file: &dyn File) -> Result<Vec<u64>, StoreError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Change, Finish, Image, Side, Store, Table};
+    use crate::{Change, Finish, Image, Metadata, Store, Table};
     use bytes::Bytes;
     use sqlrep_disk::{OverlayDisk, SimulatedDisk};
 
     /// Creates a store with five pages and a key table, checkpointed at entry 1.
-    fn filled() -> SimulatedDisk {
+    fn populated_disk() -> SimulatedDisk {
         let disk = SimulatedDisk::new(1);
         let store = Store::open(Options::new(Arc::new(disk.clone()))).unwrap();
         let image = |page: u32| Image::from(vec![u8::try_from(page).unwrap(); 4096]);
@@ -215,9 +218,9 @@ mod tests {
         let (pages, count) = (pages.collect(), PageCount(5));
         let version = store.publish(Change { pages, count }).unwrap();
         let position = Position { term: 1, index: 1 };
-        let side = Side {
+        let side = Metadata {
             table: Table::of(Bytes::from_static(b"keys")),
-            ..Side::default()
+            ..Metadata::default()
         };
         let anchor = true;
         store
@@ -233,25 +236,25 @@ mod tests {
         disk
     }
 
-    fn look(disk: &SimulatedDisk) -> Inspection {
+    fn inspect_disk(disk: &SimulatedDisk) -> Inspection {
         let over = OverlayDisk::new(Arc::new(disk.clone()), 1 << 20);
         inspect(&Options::new(Arc::new(over)))
     }
 
-    fn told(found: &Inspection) -> Vec<String> {
+    fn messages(found: &Inspection) -> Vec<String> {
         found.errors.iter().map(ToString::to_string).collect()
     }
 
     /// Rule 7: every page is compared with its hash, and all mismatches are reported.
     #[test]
     fn every_damaged_page_is_reported() {
-        let disk = filled();
-        let found = look(&disk);
+        let disk = populated_disk();
+        let found = inspect_disk(&disk);
         assert!(found.whole && found.errors.is_empty() && found.damaged.is_empty());
         assert_eq!(found.position, Some(Position { term: 1, index: 1 }));
         disk.flip("db/1/main.db", 4096 + 7, 1);
         disk.flip("db/1/main.db", 4 * 4096, 1);
-        let found = look(&disk);
+        let found = inspect_disk(&disk);
         let damaged: Vec<u32> = found.damaged.iter().map(|page| page.get()).collect();
         assert_eq!((damaged, found.whole), (vec![2, 5], false));
         assert!(found.errors.is_empty(), "{:?}", found.errors);
@@ -259,40 +262,43 @@ mod tests {
 
     #[test]
     fn intact_pages_are_not_reported_when_the_sums_are_damaged_or_missing() {
-        let disk = filled();
+        let disk = populated_disk();
         disk.flip("db/1/main.sums", 9, 1);
-        let found = look(&disk);
+        let found = inspect_disk(&disk);
         assert!(found.whole && found.damaged.is_empty());
-        assert!(told(&found)[0].contains("main.sums"), "{found:?}");
+        assert!(messages(&found)[0].contains("main.sums"), "{found:?}");
         disk.remove("db/1/main.sums").unwrap();
-        let found = look(&disk);
+        let found = inspect_disk(&disk);
         assert!(found.whole);
-        assert_eq!(told(&found), ["db/1/main.sums doesn't exist"]);
+        assert_eq!(messages(&found), ["db/1/main.sums doesn't exist"]);
     }
 
     /// A damaged key table prevents a node from starting, so inspection must report it rather than
     /// fail.
     #[test]
     fn damaged_key_table_is_reported_although_the_pages_are_intact() {
-        let disk = filled();
+        let disk = populated_disk();
         disk.flip("db/1/main.keys.1", 17, 1);
-        let found = look(&disk);
+        let found = inspect_disk(&disk);
         assert!(found.whole && found.damaged.is_empty());
-        assert!(told(&found)[0].contains("main.keys.1"), "{found:?}");
+        assert!(messages(&found)[0].contains("main.keys.1"), "{found:?}");
         disk.remove("db/1/main.keys.1").unwrap();
-        assert_eq!(told(&look(&disk)), ["db/1/main.keys.1 doesn't exist"]);
+        assert_eq!(
+            messages(&inspect_disk(&disk)),
+            ["db/1/main.keys.1 doesn't exist"]
+        );
     }
 
     #[test]
     fn inspection_continues_after_errors_that_prevent_opening() {
-        let disk = filled();
+        let disk = populated_disk();
         for (slot, bytes) in [(0, 4096), (1, 4096)] {
             disk.flip("db/current", slot * bytes + 25, 1);
         }
         disk.flip("db/1/main.position", 30, 1);
         disk.flip("db/1/main.db", 3 * 4096, 1);
-        let found = look(&disk);
-        assert!(told(&found)[0].starts_with("db/current is damaged"));
+        let found = inspect_disk(&disk);
+        assert!(messages(&found)[0].starts_with("db/current is damaged"));
         assert_eq!(found.single, ["db/1/main.position"]);
         assert_eq!(found.generation, Some(1));
         assert_eq!(found.damaged, [PageNumber::new(4).unwrap()]);
@@ -300,7 +306,7 @@ mod tests {
 
     #[test]
     fn missing_database_is_not_an_error() {
-        let found = look(&SimulatedDisk::new(1));
+        let found = inspect_disk(&SimulatedDisk::new(1));
         assert_eq!((found.generation, found.errors.len()), (None, 0));
     }
 }

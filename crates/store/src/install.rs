@@ -5,13 +5,13 @@
 //! missing and duplicate pages. The pages of an interrupted install can be read back and reused by
 //! the next attempt.
 
-use crate::current::folder;
+use crate::background_sync::BackgroundSync;
+use crate::current::generation_dir;
 use crate::generation::numbers;
-use crate::position::{Record, SIDE_BYTES_MAX, SLOTS};
+use crate::position::{METADATA_BYTES_MAX, Record, SLOTS};
 use crate::slots::Slots;
 use crate::table;
-use crate::trailing::Trailing;
-use crate::{Checksum, PageCount, PageNumber, PageSize, Position, Side, StoreError, page_hash};
+use crate::{Checksum, Metadata, PageCount, PageNumber, PageSize, Position, StoreError, page_hash};
 use sqlrep_disk::{Disk, File, OpenMode};
 use sqlrep_env::Executor;
 use std::sync::Arc;
@@ -29,14 +29,14 @@ pub struct InstallEnd {
     /// Checksum of the database.
     pub checksum: Checksum,
     /// Replicated state other than the pages.
-    pub side: Side,
+    pub side: Metadata,
 }
 
 /// A database that is being received. Dropping the installer deletes the received data.
 pub struct Installer {
     disk: Arc<dyn Disk>,
     record: Record,
-    folder: String,
+    directory: String,
     base: Arc<dyn File>,
     sums: Vec<u64>,
     /// Number of the next expected page.
@@ -44,14 +44,14 @@ pub struct Installer {
     /// Buffered pages, and their offset in the base file.
     buffer: Vec<u8>,
     buffer_at: u64,
-    syncs: Trailing,
+    syncs: BackgroundSync,
     complete: bool,
     /// Whether the generation may be live, in which case it must not be deleted on drop.
-    settled: bool,
+    is_kept: bool,
 }
 
-fn check_side(side: &Side) -> Result<(), StoreError> {
-    let (bytes, limit_bytes) = (side.bytes(), SIDE_BYTES_MAX);
+fn check_metadata(side: &Metadata) -> Result<(), StoreError> {
+    let (bytes, limit_bytes) = (side.bytes(), METADATA_BYTES_MAX);
     if bytes > limit_bytes {
         return Err(StoreError::SideTooLarge { bytes, limit_bytes });
     }
@@ -66,12 +66,12 @@ impl Installer {
         end: InstallEnd,
         executor: &dyn Executor,
     ) -> Result<Self, StoreError> {
-        check_side(&end.side)?;
-        let folder = folder(generation);
-        disk.remove_dir(&folder)?;
-        disk.create_dir(&folder)?;
+        check_metadata(&end.side)?;
+        let directory = generation_dir(generation);
+        disk.remove_dir(&directory)?;
+        disk.create_dir(&directory)?;
         disk.sync_dir("db")?;
-        let base = disk.open(&format!("{folder}/main.db"), OpenMode::New)?;
+        let base = disk.open(&format!("{directory}/main.db"), OpenMode::New)?;
         let record = Record {
             generation,
             position: Some(end.position),
@@ -84,15 +84,15 @@ impl Installer {
         Ok(Self {
             disk,
             record,
-            folder,
-            syncs: Trailing::new(base.clone(), executor),
+            directory,
+            syncs: BackgroundSync::new(base.clone(), executor),
             base,
             sums: Vec::new(),
             next: 1,
             buffer: Vec::new(),
             buffer_at: 0,
             complete: false,
-            settled: false,
+            is_kept: false,
         })
     }
 
@@ -141,7 +141,7 @@ impl Installer {
     /// Returns [`StoreError::Received`] on a mismatch, or a disk error.
     pub fn verify(&mut self) -> Result<(), StoreError> {
         let mut image = vec![0; self.record.page_size.bytes() as usize];
-        for page in numbers(1, self.came().0) {
+        for page in numbers(1, self.received_pages().0) {
             self.read_back(page, &mut image)?;
         }
         Ok(())
@@ -150,7 +150,7 @@ impl Installer {
     /// Returns the number of pages received. The lock page is counted once the page after it has
     /// arrived.
     #[must_use]
-    pub fn came(&self) -> PageCount {
+    pub fn received_pages(&self) -> PageCount {
         PageCount(self.next - 1)
     }
 
@@ -163,7 +163,7 @@ impl Installer {
     /// error.
     pub fn read_back(&mut self, page: PageNumber, into: &mut [u8]) -> Result<bool, StoreError> {
         let size = self.record.page_size;
-        if page == size.lock_page() || !self.came().contains(page) {
+        if page == size.lock_page() || !self.received_pages().contains(page) {
             return Ok(false);
         }
         self.flush()?;
@@ -181,7 +181,7 @@ impl Installer {
             let bytes = self.buffer.len() as u64;
             self.base.write_back(self.buffer_at..self.buffer_at + bytes);
             self.buffer.clear();
-            self.syncs.wrote(bytes)?;
+            self.syncs.record_write(bytes)?;
         }
         Ok(())
     }
@@ -192,9 +192,9 @@ impl Installer {
     /// # Errors
     ///
     /// Fails for the same reasons as [`complete`](Self::complete).
-    pub fn becomes(&mut self, position: Position, side: Side) -> Result<(), StoreError> {
-        self.check_whole()?;
-        check_side(&side)?;
+    pub fn set_position(&mut self, position: Position, side: Metadata) -> Result<(), StoreError> {
+        self.check_complete()?;
+        check_metadata(&side)?;
         (self.record.position, self.record.side) = (Some(position), side);
         Ok(())
     }
@@ -206,7 +206,7 @@ impl Installer {
     /// Returns [`StoreError::Received`] if pages are missing or the checksum differs, or a disk
     /// error.
     pub fn complete(&mut self) -> Result<(), StoreError> {
-        self.check_whole()?;
+        self.check_complete()?;
         self.base
             .set_len(self.record.pages.file_bytes(self.record.page_size))?;
         self.syncs.finish()?;
@@ -215,7 +215,7 @@ impl Installer {
         Ok(())
     }
 
-    fn check_whole(&mut self) -> Result<(), StoreError> {
+    fn check_complete(&mut self) -> Result<(), StoreError> {
         self.flush()?;
         let pages = self.record.pages.0;
         if self.next == self.record.page_size.lock_page().get() && self.next == pages {
@@ -241,7 +241,7 @@ impl Installer {
     fn write_rest(&mut self) -> Result<(), StoreError> {
         let sums = self
             .disk
-            .open(&format!("{}/main.sums", self.folder), OpenMode::New)?;
+            .open(&format!("{}/main.sums", self.directory), OpenMode::New)?;
         let bytes: Vec<u8> = self
             .sums
             .iter()
@@ -251,11 +251,11 @@ impl Installer {
         sums.sync()?;
         let index = self.record.position.map_or(0, |position| position.index);
         let table = &self.record.side.table;
-        self.record.table = table::write(&*self.disk, &self.folder, index, table)?;
-        let path = format!("{}/main.position", self.folder);
+        self.record.table = table::write(&*self.disk, &self.directory, index, table)?;
+        let path = format!("{}/main.position", self.directory);
         let file = self.disk.open(&path, OpenMode::New)?;
         Slots::create(SLOTS, file, path)?.record(&self.record.encode())?;
-        self.disk.sync_dir(&self.folder)?;
+        self.disk.sync_dir(&self.directory)?;
         self.disk.sync_dir("db")?;
         Ok(())
     }
@@ -266,16 +266,16 @@ impl Installer {
     }
 
     /// Keeps the generation on disk, because it is or may be live.
-    pub(crate) fn settle(mut self) {
-        self.settled = true;
+    pub(crate) fn keep_on_disk(mut self) {
+        self.is_kept = true;
     }
 }
 
 impl Drop for Installer {
     fn drop(&mut self) {
-        if !self.settled {
+        if !self.is_kept {
             // If the removal fails, the next open removes the directory.
-            drop(self.disk.remove_dir(&self.folder));
+            drop(self.disk.remove_dir(&self.directory));
         }
     }
 }

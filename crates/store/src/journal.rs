@@ -29,7 +29,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 const MAGIC: [u8; 8] = *b"SRJOURNL";
 const FORMAT: u8 = 1;
-const HEAD_BYTES: usize = 56;
+const HEADER_BYTES: usize = 56;
 const HASH_BYTES: usize = 8;
 
 /// Returns the number of bytes that one page occupies in a journal.
@@ -46,24 +46,24 @@ pub(crate) struct JournalWriter {
 
 /// The header of a journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct JournalHeader {
     pub(crate) from: Option<Position>,
     pub(crate) record: Record,
     pub(crate) pages: u32,
 }
 
 impl JournalWriter {
-    pub(crate) fn begin(file: Arc<dyn File>, head: &Head) -> Result<Self, StoreError> {
-        let record = head.record.encode();
-        let from = head.from.unwrap_or_default();
-        let mut out = Vec::with_capacity(HEAD_BYTES + record.len());
+    pub(crate) fn begin(file: Arc<dyn File>, header: &JournalHeader) -> Result<Self, StoreError> {
+        let record = header.record.encode();
+        let from = header.from.unwrap_or_default();
+        let mut out = Vec::with_capacity(HEADER_BYTES + record.len());
         out.extend(MAGIC);
-        out.extend([FORMAT, u8::from(head.from.is_some()), 0, 0, 0, 0, 0, 0]);
-        out.extend(head.record.generation.to_le_bytes());
+        out.extend([FORMAT, u8::from(header.from.is_some()), 0, 0, 0, 0, 0, 0]);
+        out.extend(header.record.generation.to_le_bytes());
         out.extend(from.term.to_le_bytes());
         out.extend(from.index.to_le_bytes());
-        out.extend(head.record.page_size.bytes().to_le_bytes());
-        out.extend(head.pages.to_le_bytes());
+        out.extend(header.record.page_size.bytes().to_le_bytes());
+        out.extend(header.pages.to_le_bytes());
         out.extend(
             u32::try_from(record.len())
                 .expect("a position record fits in its slot")
@@ -109,9 +109,9 @@ impl JournalWriter {
 }
 
 /// The state in which a journal file was found.
-pub(crate) enum Found {
+pub(crate) enum JournalStatus {
     /// The journal is complete, so its checkpoint is committed.
-    Whole(Box<JournalReader>),
+    Complete(Box<JournalReader>),
     /// The journal was only partly written before a crash, so its checkpoint was never committed.
     Torn,
     /// The journal belongs to another generation and must be ignored.
@@ -120,7 +120,7 @@ pub(crate) enum Found {
 
 pub(crate) struct JournalReader {
     file: Arc<dyn File>,
-    pub(crate) head: Head,
+    pub(crate) header: JournalHeader,
     first_page_at: u64,
 }
 
@@ -131,45 +131,61 @@ impl JournalReader {
         generation: u64,
         page_size: PageSize,
         path: &str,
-    ) -> Result<Found, StoreError> {
+    ) -> Result<JournalStatus, StoreError> {
         let size = file.size()?;
-        let mut head = [0; HEAD_BYTES];
-        if file.read_at(0, &mut head)? < HEAD_BYTES || head[..8] != MAGIC {
-            return Ok(Found::Torn);
+        let mut header = [0; HEADER_BYTES];
+        if file.read_at(0, &mut header)? < HEADER_BYTES || header[..8] != MAGIC {
+            return Ok(JournalStatus::Torn);
         }
-        let long = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("the slice has 8 bytes"));
-        let short = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("the slice has 4 bytes"));
+        let long = |at: usize| {
+            u64::from_le_bytes(
+                header[at..at + 8]
+                    .try_into()
+                    .expect("the slice has 8 bytes"),
+            )
+        };
+        let short = |at: usize| {
+            u32::from_le_bytes(
+                header[at..at + 4]
+                    .try_into()
+                    .expect("the slice has 4 bytes"),
+            )
+        };
         if long(16) != generation {
-            return Ok(Found::OtherGeneration);
+            return Ok(JournalStatus::OtherGeneration);
         }
         let (pages, record_bytes) = (short(44), u64::from(short(48)));
         let page_bytes = 4 + u64::from(page_size.bytes());
-        let expected = HEAD_BYTES as u64 + record_bytes + u64::from(pages) * page_bytes + 8;
+        let expected = HEADER_BYTES as u64 + record_bytes + u64::from(pages) * page_bytes + 8;
         let record_max = crate::position::SLOTS.body_bytes_max() as u64;
         if short(40) != page_size.bytes() || record_bytes > record_max || size < expected {
-            return Ok(Found::Torn);
+            return Ok(JournalStatus::Torn);
         }
-        if !whole(&*file, expected - 8)? {
-            return Ok(Found::Torn);
+        if !hash_matches(&*file, expected - 8)? {
+            return Ok(JournalStatus::Torn);
         }
-        if head[8] != FORMAT {
+        if header[8] != FORMAT {
             return Err(StoreError::Format {
                 file: path.to_owned(),
-                found: head[8],
+                found: header[8],
                 known: FORMAT,
             });
         }
-        let mut record = vec![0; usize::try_from(record_bytes).expect("the record length was checked against its maximum")];
-        file.read_exact_at(HEAD_BYTES as u64, &mut record)?;
+        let mut record = vec![
+            0;
+            usize::try_from(record_bytes)
+                .expect("the record length was checked against its maximum")
+        ];
+        file.read_exact_at(HEADER_BYTES as u64, &mut record)?;
         let record = Record::decode(&record, path)?;
-        let from = (head[9] == 1).then_some(Position {
+        let from = (header[9] == 1).then_some(Position {
             term: long(24),
             index: long(32),
         });
-        let first_page_at = HEAD_BYTES as u64 + record_bytes;
-        Ok(Found::Whole(Box::new(Self {
+        let first_page_at = HEADER_BYTES as u64 + record_bytes;
+        Ok(JournalStatus::Complete(Box::new(Self {
             file,
-            head: Head {
+            header: JournalHeader {
                 from,
                 record,
                 pages,
@@ -180,19 +196,19 @@ impl JournalReader {
 
     /// Returns the number and image of the page at index `at` in the journal.
     pub(crate) fn page(&self, at: u32) -> Result<(PageNumber, Vec<u8>), StoreError> {
-        let page_size = self.head.record.page_size;
+        let page_size = self.header.record.page_size;
         let mut bytes = vec![0; 4 + page_size.bytes() as usize];
         let offset = self.first_page_at + u64::from(at) * bytes.len() as u64;
         self.file.read_exact_at(offset, &mut bytes)?;
         let image = bytes.split_off(4);
         let number = u32::from_le_bytes(bytes[..4].try_into().expect("the slice has 4 bytes"));
-        let page = PageNumber::new(number).filter(|page| self.head.record.pages.contains(*page));
+        let page = PageNumber::new(number).filter(|page| self.header.record.pages.contains(*page));
         let page = page.ok_or_else(|| StoreError::Corrupt {
             file: "main.journal".to_owned(),
             offset,
             what: format!(
                 "page {number} is out of range for a database of {} pages",
-                self.head.record.pages.0
+                self.header.record.pages.0
             ),
         })?;
         Ok((page, image))
@@ -200,7 +216,7 @@ impl JournalReader {
 }
 
 /// Returns whether the first `bytes` bytes of `file` match the hash that follows them.
-fn whole(file: &dyn File, bytes: u64) -> Result<bool, StoreError> {
+fn hash_matches(file: &dyn File, bytes: u64) -> Result<bool, StoreError> {
     let mut hash = Xxh3::new();
     let mut buffer = vec![0; 1 << 20];
     let mut at = 0;
@@ -220,7 +236,7 @@ fn whole(file: &dyn File, bytes: u64) -> Result<bool, StoreError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Checksum, PageCount, Side};
+    use crate::{Checksum, Metadata, PageCount};
     use sqlrep_disk::{Disk, OpenMode, SimulatedDisk};
 
     /// Checks the byte layout documented in `docs/formats.md`, "`main.journal`".
@@ -235,15 +251,15 @@ mod tests {
             page_size: size,
             pages: PageCount(6),
             checksum: Checksum(7),
-            side: Side::default(),
+            side: Metadata::default(),
             table: None,
         };
-        let head = Head {
+        let header = JournalHeader {
             from: Some(Position { term: 3, index: 4 }),
             record: record.clone(),
             pages: 1,
         };
-        let mut writer = JournalWriter::begin(file.clone(), &head).unwrap();
+        let mut writer = JournalWriter::begin(file.clone(), &header).unwrap();
         let page = (PageNumber::new(5).unwrap(), vec![0xab; 512].into());
         writer.pages(&[page]).unwrap();
         writer.complete().unwrap();
@@ -257,6 +273,6 @@ mod tests {
         expected.extend(0x9dd5_b185_1b38_6ae8u64.to_le_bytes());
         assert_eq!(disk.read_file("journal").unwrap(), expected);
         let found = JournalReader::find(file, 2, size, "journal").unwrap();
-        assert!(matches!(found, Found::Whole(reader) if reader.head == head));
+        assert!(matches!(found, JournalStatus::Complete(reader) if reader.header == header));
     }
 }

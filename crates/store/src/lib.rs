@@ -36,10 +36,11 @@
 //! The store doesn't interpret SQLite's file format, manage the log or decide when to checkpoint.
 #![forbid(unsafe_code)]
 
+mod background_sync;
 mod chain;
 mod checkpoint;
 mod current;
-mod distrust;
+mod deprecated;
 mod entry_end;
 mod error;
 mod generation;
@@ -49,23 +50,26 @@ mod inspect;
 mod install;
 mod journal;
 mod open;
-mod pins;
+mod pin;
+mod pin_registry;
 mod position;
+mod quarantine;
 mod retired;
 mod scratch;
 mod slots;
 mod spill;
 mod store;
 mod table;
-mod trailing;
 
 pub use checkpoint::{Checkpoint, Progress, Written};
-pub use entry_end::{EntryEnd, Side};
+pub use deprecated::*;
+pub use entry_end::{EntryEnd, Metadata};
 pub use error::StoreError;
 pub use ids::{Checksum, Image, PageCount, PageNumber, PageSize, Position, Version, page_hash};
 pub use inspect::{Inspection, inspect};
 pub use install::{InstallEnd, Installer};
-pub use pins::PinKind;
+pub use pin::Pin;
+pub use pin_registry::PinKind;
 pub use scratch::ScratchFile;
-pub use store::{Change, Delta, Due, Finish, Options, Pin, Stats, Store};
+pub use store::{Change, CheckpointBacklog, Delta, Finish, Options, Stats, Store};
 pub use table::{EncodeTable, Table, TableChunks};

@@ -4,14 +4,14 @@
 //! Every step is safe to repeat, so a crash during recovery simply restarts it.
 
 use crate::checkpoint::journal_path;
-use crate::current::{Current, folder};
+use crate::current::{Current, generation_dir};
 use crate::generation::{Files, Generation};
-use crate::journal::{Found, JournalReader};
+use crate::journal::{JournalReader, JournalStatus};
 use crate::position::{Record, SLOTS};
 use crate::slots::Slots;
 use crate::spill::{Spill, spill_path};
 use crate::table;
-use crate::{Checksum, Options, PageCount, PageSize, Side, StoreError, page_hash};
+use crate::{Checksum, Metadata, Options, PageCount, PageSize, StoreError, page_hash};
 use sqlrep_disk::{Disk, DiskError, File, OpenMode};
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ fn create_first(options: &Options, current: &mut Current) -> Result<u64, StoreEr
     const FIRST: u64 = 1;
     let disk = &*options.disk;
     for number in generations(disk)? {
-        let at = folder(number);
+        let at = generation_dir(number);
         if read_position(disk, &at)
             .is_ok_and(|(_, record)| record.is_some_and(|one| one.position.is_some()))
         {
@@ -63,7 +63,7 @@ fn create_first(options: &Options, current: &mut Current) -> Result<u64, StoreEr
         page_size: options.page_size.unwrap_or(PageSize::DEFAULT),
         pages: PageCount(0),
         checksum: Checksum(0),
-        side: Side::default(),
+        side: Metadata::default(),
         table: None,
     };
     create_files(disk, &record)?;
@@ -74,7 +74,7 @@ fn create_first(options: &Options, current: &mut Current) -> Result<u64, StoreEr
 /// Durably creates a generation's directory with an empty base file, empty sums and a position
 /// record.
 fn create_files(disk: &dyn Disk, record: &Record) -> Result<(), StoreError> {
-    let at = folder(record.generation);
+    let at = generation_dir(record.generation);
     disk.create_dir(&at)?;
     disk.sync_dir("db")?;
     for name in ["main.db", "main.sums"] {
@@ -101,7 +101,7 @@ pub(crate) fn generations(disk: &dyn Disk) -> Result<Vec<u64>, StoreError> {
 fn remove_others(disk: &dyn Disk, live: u64) -> Result<(), StoreError> {
     for number in generations(disk)? {
         if number != live {
-            disk.remove_dir(&folder(number))?;
+            disk.remove_dir(&generation_dir(number))?;
         }
     }
     disk.sync_dir("db")?;
@@ -122,7 +122,7 @@ pub(crate) fn read_position(
 /// Reads the position record of the live generation, which must exist and belong to that
 /// generation.
 pub(crate) fn live_position(disk: &dyn Disk, number: u64) -> Result<(Slots, Record), StoreError> {
-    let at = folder(number);
+    let at = generation_dir(number);
     let (slots, record) = read_position(disk, &at)?;
     let corrupt = |what| StoreError::Corrupt {
         file: format!("{at}/main.position"),
@@ -142,7 +142,7 @@ pub(crate) fn open_generation(
     number: u64,
 ) -> Result<Arc<Generation>, StoreError> {
     let disk = &*options.disk;
-    let at = folder(number);
+    let at = generation_dir(number);
     let (mut slots, mut record) = live_position(disk, number)?;
     if let Some(wanted) = options
         .page_size
@@ -188,11 +188,11 @@ pub(crate) fn recover(
         Err(DiskError::NotFound { .. }) => return Ok(()),
         other => other?,
     };
-    if let Found::Whole(journal) =
+    if let JournalStatus::Complete(journal) =
         JournalReader::find(file, record.generation, record.page_size, &path)?
     {
-        let new = journal.head.record.clone();
-        if journal.head.from == record.position && new.position != record.position {
+        let new = journal.header.record.clone();
+        if journal.header.from == record.position && new.position != record.position {
             replay(&journal, files)?;
             slots.record(&new.encode())?;
             *record = new;
@@ -202,7 +202,7 @@ pub(crate) fn recover(
             };
             let what = format!(
                 "the journal covers {} to {}, but the database is at {}",
-                shown(journal.head.from),
+                shown(journal.header.from),
                 shown(new.position),
                 shown(record.position)
             );
@@ -221,11 +221,11 @@ pub(crate) fn recover(
 /// Applies a complete journal to the base file and the sums. The caller then records the new
 /// position.
 fn replay(journal: &JournalReader, (base, sums): (&dyn File, &dyn File)) -> Result<(), StoreError> {
-    let record = &journal.head.record;
+    let record = &journal.header.record;
     base.preallocate(record.pages.file_bytes(record.page_size))?;
     sums.preallocate(u64::from(record.pages.0) * 8)?;
-    for place in 0..journal.head.pages {
-        let (page, image) = journal.page(place)?;
+    for index in 0..journal.header.pages {
+        let (page, image) = journal.page(index)?;
         base.write_at(page.offset(record.page_size), &image)?;
         sums.write_at(
             page.index() as u64 * 8,

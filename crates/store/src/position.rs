@@ -20,7 +20,7 @@
 
 use crate::slots::SlotKind;
 use crate::table::TableFile;
-use crate::{Checksum, PageCount, PageSize, Position, Side, StoreError, Table};
+use crate::{Checksum, Metadata, PageCount, PageSize, Position, StoreError, Table};
 use bytes::Bytes;
 
 /// The slot layout of `main.position`.
@@ -29,7 +29,7 @@ pub(crate) const SLOTS: SlotKind = SlotKind {
     slot_bytes: 128 << 10,
 };
 
-const HEAD_BYTES: usize = 49;
+const HEADER_BYTES: usize = 49;
 const TABLE_BYTES: usize = 24;
 
 /// Bits of the flags byte.
@@ -37,7 +37,7 @@ const APPLIED: u8 = 1;
 const TABLE: u8 = 2;
 
 /// Maximum combined size of both parts of the metadata.
-pub(crate) const SIDE_BYTES_MAX: usize = SLOTS.body_bytes_max() - HEAD_BYTES - TABLE_BYTES;
+pub(crate) const METADATA_BYTES_MAX: usize = SLOTS.body_bytes_max() - HEADER_BYTES - TABLE_BYTES;
 
 /// The contents of `main.position`, which describe `main.db`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,16 +48,18 @@ pub(crate) struct Record {
     pub(crate) pages: PageCount,
     pub(crate) checksum: Checksum,
     /// The metadata. Its table is stored separately and isn't part of the record.
-    pub(crate) side: Side,
+    pub(crate) side: Metadata,
     /// The file that contains the key table.
     pub(crate) table: Option<TableFile>,
 }
 
 impl Record {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(HEAD_BYTES + TABLE_BYTES + self.side.bytes());
+        let mut out = Vec::with_capacity(HEADER_BYTES + TABLE_BYTES + self.side.bytes());
         let position = self.position.unwrap_or_default();
-        let length = |part: &Bytes| u32::try_from(part.len()).expect("the metadata size was checked earlier");
+        let length = |part: &Bytes| {
+            u32::try_from(part.len()).expect("the metadata size was checked earlier")
+        };
         out.extend(self.generation.to_le_bytes());
         let applied = if self.position.is_some() { APPLIED } else { 0 };
         out.push(applied | if self.table.is_some() { TABLE } else { 0 });
@@ -85,15 +87,29 @@ impl Record {
             offset: 0,
             what: what.to_owned(),
         };
-        let (head, sides) = bytes
-            .split_first_chunk::<HEAD_BYTES>()
+        let (header, sides) = bytes
+            .split_first_chunk::<HEADER_BYTES>()
             .ok_or_else(|| corrupt("the record is truncated"))?;
-        let long = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("the slice has 8 bytes"));
-        let short = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("the slice has 4 bytes"));
-        if head[8] & !(APPLIED | TABLE) != 0 {
-            return Err(corrupt("the record has unknown flags, possibly from another release"));
+        let long = |at: usize| {
+            u64::from_le_bytes(
+                header[at..at + 8]
+                    .try_into()
+                    .expect("the slice has 8 bytes"),
+            )
+        };
+        let short = |at: usize| {
+            u32::from_le_bytes(
+                header[at..at + 4]
+                    .try_into()
+                    .expect("the slice has 4 bytes"),
+            )
+        };
+        if header[8] & !(APPLIED | TABLE) != 0 {
+            return Err(corrupt(
+                "the record has unknown flags, possibly from another release",
+            ));
         }
-        let (table, sides) = match head[8] & TABLE {
+        let (table, sides) = match header[8] & TABLE {
             0 => (None, sides),
             _ => table_file(sides).ok_or_else(|| corrupt("the record is truncated"))?,
         };
@@ -107,11 +123,11 @@ impl Record {
         };
         Ok(Self {
             generation: long(0),
-            position: (head[8] & APPLIED != 0).then_some(position),
+            position: (header[8] & APPLIED != 0).then_some(position),
             page_size: PageSize::new(short(25)).ok_or_else(|| corrupt("invalid page size"))?,
             pages: PageCount(short(29)),
             checksum: Checksum(long(33)),
-            side: Side {
+            side: Metadata {
                 core: Bytes::copy_from_slice(&sides[..core]),
                 mode: Bytes::copy_from_slice(&sides[core..]),
                 table: Table::default(),
@@ -138,9 +154,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn side() -> impl Strategy<Value = Side> {
+    fn side() -> impl Strategy<Value = Metadata> {
         let part = || proptest::collection::vec(any::<u8>(), 0..100).prop_map(Bytes::from);
-        (part(), part()).prop_map(|(core, mode)| Side {
+        (part(), part()).prop_map(|(core, mode)| Metadata {
             core,
             mode,
             table: Table::default(),
@@ -156,7 +172,7 @@ mod tests {
             page_size: PageSize::DEFAULT,
             pages: PageCount(5),
             checksum: Checksum(0x0123_4567_89ab_cdef),
-            side: Side {
+            side: Metadata {
                 core: Bytes::from_static(b"core"),
                 mode: Bytes::from_static(b"mode!"),
                 table: Table::default(),

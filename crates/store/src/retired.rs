@@ -8,14 +8,14 @@
 //! without reading it.
 
 use crate::StoreError;
-use crate::current::folder;
+use crate::current::generation_dir;
 use crate::generation::Generation;
 use crate::spill::spill_path;
 use sqlrep_disk::{Disk, File};
 use std::sync::{Arc, Weak};
 
 /// Maximum number of bytes freed between two syncs.
-const CUT_BYTES_MAX: u64 = 16 << 20;
+const TRUNCATE_BYTES_MAX: u64 = 16 << 20;
 
 /// A replaced generation that hasn't been deleted yet.
 pub(crate) struct Retired {
@@ -35,13 +35,13 @@ impl Retired {
 
     /// Returns whether the generation has no readers. This can't revert, because new pins use the
     /// live generation.
-    pub(crate) fn is_unread(&self) -> bool {
+    pub(crate) fn has_no_readers(&self) -> bool {
         self.generation.strong_count() == 0
     }
 
     /// Deletes part of the generation. Returns `None` once all of it is deleted.
     pub(crate) fn shrink(self, disk: &dyn Disk) -> Result<Option<Self>, StoreError> {
-        let left = self.base.size()?.saturating_sub(CUT_BYTES_MAX);
+        let left = self.base.size()?.saturating_sub(TRUNCATE_BYTES_MAX);
         if left > 0 {
             self.base.set_len(left)?;
             self.base.sync()?;
@@ -49,7 +49,7 @@ impl Retired {
         }
         drop(self.base);
         disk.remove(&spill_path(self.number))?;
-        disk.remove_dir(&folder(self.number))?;
+        disk.remove_dir(&generation_dir(self.number))?;
         Ok(None)
     }
 }

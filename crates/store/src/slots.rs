@@ -19,7 +19,7 @@ use sqlrep_disk::File;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-const HEAD_BYTES: usize = 24;
+const HEADER_BYTES: usize = 24;
 const HASH_BYTES: usize = 8;
 const FORMAT: u8 = 1;
 
@@ -33,7 +33,7 @@ pub(crate) struct SlotKind {
 
 impl SlotKind {
     pub(crate) const fn body_bytes_max(self) -> usize {
-        self.slot_bytes - HEAD_BYTES - HASH_BYTES
+        self.slot_bytes - HEADER_BYTES - HASH_BYTES
     }
 }
 
@@ -132,7 +132,7 @@ impl Slots {
     }
 
     /// Returns whether both slots hold the same valid record, or both are empty.
-    pub(crate) fn is_doubled(kind: SlotKind, file: &dyn File) -> Result<bool, StoreError> {
+    pub(crate) fn copies_match(kind: SlotKind, file: &dyn File) -> Result<bool, StoreError> {
         let (first, second) = (
             read(kind, file, 0)?,
             read(kind, file, kind.slot_bytes as u64)?,
@@ -159,7 +159,7 @@ impl Slots {
 }
 
 fn encode(kind: SlotKind, sequence: u64, body: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(HEAD_BYTES + body.len() + HASH_BYTES);
+    let mut out = Vec::with_capacity(HEADER_BYTES + body.len() + HASH_BYTES);
     out.extend(kind.magic);
     out.extend([FORMAT, 0, 0, 0]);
     out.extend(sequence.to_le_bytes());
@@ -181,26 +181,32 @@ fn decode(kind: SlotKind, bytes: &[u8]) -> Slot {
     if bytes.iter().all(|byte| *byte == 0) {
         return Slot::Empty;
     }
-    let Some((head, rest)) = bytes.split_first_chunk::<HEAD_BYTES>() else {
+    let Some((header, rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
         return Slot::Damaged("the record is truncated".to_owned());
     };
-    if head[..4] != kind.magic {
+    if header[..4] != kind.magic {
         return Slot::Damaged("the record has an invalid magic number".to_owned());
     }
-    let word = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("the slice has 8 bytes"));
+    let word = |at: usize| {
+        u64::from_le_bytes(
+            header[at..at + 8]
+                .try_into()
+                .expect("the slice has 8 bytes"),
+        )
+    };
     let (sequence, length) = (word(8), word(16));
     let length = usize::try_from(length).unwrap_or(usize::MAX);
     if length > kind.body_bytes_max() || rest.len() < length + HASH_BYTES {
         return Slot::Damaged(format!("invalid record length {length}"));
     }
-    let hash = xxh3_64(&bytes[..HEAD_BYTES + length]);
+    let hash = xxh3_64(&bytes[..HEADER_BYTES + length]);
     if rest[length..length + HASH_BYTES] != hash.to_le_bytes() {
         return Slot::Damaged("the record doesn't match its hash".to_owned());
     }
     // Check the format only after the hash, so that a flipped bit isn't mistaken for a newer
     // release.
-    if head[4] != FORMAT {
-        return Slot::Foreign(head[4]);
+    if header[4] != FORMAT {
+        return Slot::Foreign(header[4]);
     }
     Slot::Valid {
         sequence,
@@ -257,7 +263,10 @@ mod tests {
             let done = slots.record(b"new").is_ok();
             for seed in 0..4 {
                 let after = disk.crash(Loss::Random { seed });
-                let found = open(&after).unwrap().1.expect("a record was written before the crash");
+                let found = open(&after)
+                    .unwrap()
+                    .1
+                    .expect("a record was written before the crash");
                 let whole = found == b"new" || (found == b"old" && !done);
                 assert!(whole, "{found:?}");
                 states += 1;

@@ -112,7 +112,7 @@ impl Spill {
     }
 
     /// Truncates the file if it contains no live image.
-    pub(crate) fn give_back(&self) -> Result<(), StoreError> {
+    pub(crate) fn truncate_if_empty(&self) -> Result<(), StoreError> {
         let mut state = self.state();
         if state.live == 0 && state.end > 0 {
             self.file.set_len(0)?;
@@ -142,7 +142,11 @@ mod tests {
         let second = spill.keep(&image(2)).unwrap().unwrap();
         assert_eq!(spill.keep(&image(3)).unwrap(), None);
         let writing = spill.state();
-        assert_eq!(spill.bytes(), 1024, "reading the size must not take the lock");
+        assert_eq!(
+            spill.bytes(),
+            1024,
+            "reading the size must not take the lock"
+        );
         drop(writing);
         let hash = page_hash(page, &image(2));
         assert_eq!(spill.read(second, page, hash).unwrap(), image(2));
@@ -152,11 +156,11 @@ mod tests {
             Err(StoreError::Corrupt { .. })
         ));
         spill.release(first);
-        spill.give_back().unwrap();
+        spill.truncate_if_empty().unwrap();
         assert_eq!(spill.file.size().unwrap(), 1024, "one image is still live");
         spill.release(second);
         assert_eq!(spill.bytes(), 0);
-        spill.give_back().unwrap();
+        spill.truncate_if_empty().unwrap();
         assert_eq!(spill.file.size().unwrap(), 0);
         assert_eq!(spill.keep(&image(4)).unwrap(), Some(SpillOffset(0)));
     }

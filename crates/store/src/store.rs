@@ -2,14 +2,14 @@
 
 use crate::checkpoint::{SLICE_BYTES_MAX, base_pages};
 use crate::current::Current;
-use crate::distrust;
-use crate::generation::{Generation, numbers, size_at};
+use crate::generation::{Generation, size_at};
 use crate::open::{generations, open, open_generation};
-use crate::pins::{PinKind, Ticket};
+use crate::pin_registry::PinKind;
+use crate::quarantine;
 use crate::retired::Retired;
 use crate::{
-    Checkpoint, Checksum, EntryEnd, Image, InstallEnd, Installer, PageCount, PageNumber, PageSize,
-    Position, ScratchFile, Side, StoreError, Version,
+    Checkpoint, Checksum, EntryEnd, Image, InstallEnd, Installer, Metadata, PageCount, PageNumber,
+    PageSize, Position, ScratchFile, StoreError, Version,
 };
 use sqlrep_disk::Disk;
 use sqlrep_env::{Executor, InlineExecutor};
@@ -20,11 +20,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 /// While a transaction is published, memory is reclaimed after each 1/16 of the version memory
 /// budget. Reclaiming scans all pages, so doing it per page would be too slow.
-const RELIEF_STEPS: u64 = 16;
+const RECLAIM_STEPS: u64 = 16;
 
 /// Maximum number of changed pages for a transaction to be merged into the open version. A larger
 /// transaction gets its own version.
-const JOINING_PAGES_MAX: usize = 256;
+const MERGE_PAGES_MAX: usize = 256;
 
 /// Options for opening a store.
 #[derive(Clone)]
@@ -100,14 +100,14 @@ pub struct Finish {
     /// The last version that the entry created, or the committed version if it created none.
     pub version: Version,
     /// Replicated state other than the pages.
-    pub side: Side,
+    pub side: Metadata,
     /// Whether this state may be checkpointed or sent as a snapshot.
     pub anchor: bool,
 }
 
 /// The work that has accumulated since the last checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Due {
+pub struct CheckpointBacklog {
     /// Total size of the published page images.
     pub image_bytes: u64,
     /// Number of entry ends.
@@ -230,9 +230,9 @@ impl Store {
     ) -> Result<Version, StoreError> {
         let live = self.live();
         if let Some(before) = live.open_count() {
-            return self.join(&live, (before, count), pages);
+            return self.merge_into_open_version(&live, (before, count), pages);
         }
-        self.publish_apart(&live, count, pages)
+        self.publish_new_version(&live, count, pages)
     }
 
     /// Opens a version above the newest. Until [`Store::close_version`] or an abort, published
@@ -252,50 +252,50 @@ impl Store {
 
     /// Merges a transaction into the open version. A merge can't be rolled back, so every step that
     /// can fail runs first.
-    fn join(
+    fn merge_into_open_version(
         &self,
         live: &Generation,
         (before, count): (PageCount, PageCount),
         mut pages: impl Iterator<Item = Result<(PageNumber, Image), StoreError>>,
     ) -> Result<Version, StoreError> {
-        let few = pages.by_ref().take(JOINING_PAGES_MAX + 1);
+        let few = pages.by_ref().take(MERGE_PAGES_MAX + 1);
         let few: Vec<_> = few.collect::<Result<_, _>>()?;
         let grown = count.0.saturating_sub(before.0) as usize;
-        let many = few.len().max(grown) > JOINING_PAGES_MAX;
+        let many = few.len().max(grown) > MERGE_PAGES_MAX;
         let few = few.into_iter();
         if many {
-            return self.publish_apart(live, count, few.map(Ok).chain(pages));
+            return self.publish_new_version(live, count, few.map(Ok).chain(pages));
         }
-        self.relieve(live)?;
+        self.reclaim_memory(live)?;
         let mut publication = live.begin_publication(count, true);
         let few = few.map(Ok::<_, Infallible>);
         let Ok(()) = live.put_all(&mut publication, few, || Ok(()));
         Ok(live.end_publication(publication))
     }
 
-    fn publish_apart(
+    fn publish_new_version(
         &self,
         live: &Generation,
         count: PageCount,
         pages: impl Iterator<Item = Result<(PageNumber, Image), StoreError>>,
     ) -> Result<Version, StoreError> {
         let page_bytes = u64::from(live.page_size.bytes());
-        let step_bytes = self.options.version_bytes_max / RELIEF_STEPS;
+        let step_bytes = self.options.version_bytes_max / RECLAIM_STEPS;
         let mut put_bytes = 0;
-        let relieve = || {
+        let reclaim_memory = || {
             put_bytes += page_bytes;
             if put_bytes < step_bytes {
                 return Ok(());
             }
             put_bytes = 0;
-            self.relieve(live)
+            self.reclaim_memory(live)
         };
         let mut publication = live.begin_publication(count, false);
-        let put = live.put_all(&mut publication, pages, relieve);
-        match put.and_then(|()| self.relieve(live)) {
+        let put = live.put_all(&mut publication, pages, reclaim_memory);
+        match put.and_then(|()| self.reclaim_memory(live)) {
             Ok(()) => Ok(live.end_publication(publication)),
             Err(error) => {
-                live.take_back(&publication);
+                live.roll_back(&publication);
                 Err(error)
             }
         }
@@ -303,7 +303,7 @@ impl Store {
 
     /// Brings memory use below the limit (safety rule 11: pins and spilling). It first spills
     /// images, then revokes SQL readers, and as a last resort pauses proposals.
-    fn relieve(&self, live: &Generation) -> Result<(), StoreError> {
+    fn reclaim_memory(&self, live: &Generation) -> Result<(), StoreError> {
         let limit = self.options.version_bytes_max;
         if live.memory_bytes.load(Ordering::Relaxed) <= limit {
             self.hold.store(false, Ordering::Relaxed);
@@ -311,7 +311,7 @@ impl Store {
         }
         let target = limit / 4 * 3;
         while !live.spill_down_to(target)? {
-            if !live.pins.end_one(PinKind::Sql) {
+            if !live.pins.revoke_one(PinKind::Sql) {
                 self.hold.store(true, Ordering::Relaxed);
                 return Ok(());
             }
@@ -424,10 +424,10 @@ impl Store {
 
     /// Returns the work that has accumulated since the last checkpoint.
     #[must_use]
-    pub fn checkpoint_due(&self) -> Due {
+    pub fn checkpoint_due(&self) -> CheckpointBacklog {
         let live = self.live();
         let entries = live.state().entries;
-        Due {
+        CheckpointBacklog {
             image_bytes: live.dirty_bytes.load(Ordering::Relaxed),
             entries,
         }
@@ -496,7 +496,7 @@ impl Store {
         let generation = open_generation(&self.options, number)?;
         // From this point `db/current` may refer to the new generation, even if the switch reports
         // an error. Keep its directory; the next open removes whichever generation isn't live.
-        installer.settle();
+        installer.keep_on_disk();
         self.current().switch(number)?;
         self.retired().push(Retired::of(&self.live()));
         *self.live.write().unwrap_or_else(PoisonError::into_inner) = generation;
@@ -511,7 +511,10 @@ impl Store {
     ///
     /// Fails on a disk error. The rest of that database then remains until the next open.
     pub fn reclaim_step(&self) -> Result<bool, StoreError> {
-        let unread = self.retired().extract_if(.., |one| one.is_unread()).next();
+        let unread = self
+            .retired()
+            .extract_if(.., |one| one.has_no_readers())
+            .next();
         let Some(unread) = unread else {
             return Ok(false);
         };
@@ -547,7 +550,7 @@ impl Store {
     ///
     /// Fails on a disk error.
     pub fn distrust(&self, why: &str) -> Result<(), StoreError> {
-        distrust::mark(&*self.options.disk, &self.live().folder, why)
+        quarantine::mark(&*self.options.disk, &self.live().directory, why)
     }
 
     /// Returns the reason why this database is quarantined, or `None` if it isn't.
@@ -556,13 +559,13 @@ impl Store {
     ///
     /// Fails on a disk error.
     pub fn distrusted(&self) -> Result<Option<String>, StoreError> {
-        distrust::marked(&*self.options.disk, &self.live().folder)
+        quarantine::reason(&*self.options.disk, &self.live().directory)
     }
 
     /// Returns whether memory is full and nothing more can be spilled. A checkpoint is then due,
     /// and a leader must not propose until it completes (safety rule 11: pins and spilling).
     #[must_use]
-    pub fn hold(&self) -> bool {
+    pub fn is_memory_full(&self) -> bool {
         let bytes = self.live().memory_bytes.load(Ordering::Relaxed);
         // A checkpoint may have freed memory since the flag was set.
         self.hold.load(Ordering::Relaxed) && bytes > self.options.version_bytes_max
@@ -607,122 +610,7 @@ impl Store {
             pins: live.pins.count(),
             pages: live.state().committed.pages.0,
             generation: live.number,
-            hold: self.hold(),
+            hold: self.is_memory_full(),
         }
-    }
-}
-
-/// A read snapshot of one entry end. Dropping the pin releases its page versions.
-pub struct Pin {
-    generation: Arc<Generation>,
-    end: Arc<EntryEnd>,
-    ticket: Ticket,
-}
-
-impl Pin {
-    fn new(
-        generation: Arc<Generation>,
-        kind: PinKind,
-        which: impl FnOnce(&crate::generation::State) -> Arc<EntryEnd>,
-    ) -> Self {
-        let (end, ticket) = {
-            // Register the pin under the lock that pruning holds while it collects the pins, so
-            // that no image is pruned in between.
-            let state = generation.state();
-            let end = which(&state);
-            let ticket = generation.pins.add(end.version, kind);
-            (end, ticket)
-        };
-        Self {
-            generation,
-            end,
-            ticket,
-        }
-    }
-
-    /// Returns the pinned entry end.
-    #[must_use]
-    pub fn end(&self) -> &Arc<EntryEnd> {
-        &self.end
-    }
-
-    /// Returns the page size.
-    #[must_use]
-    pub fn page_size(&self) -> PageSize {
-        self.generation.page_size
-    }
-
-    /// Returns whether the pin was revoked to free space. Every read then fails.
-    #[must_use]
-    pub fn ended(&self) -> bool {
-        self.ticket.ended.load(Ordering::Acquire)
-    }
-
-    /// Copies part of a page, which must be within the pinned size.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`StoreError::PinEnded`] if the pin was revoked. Also fails if the page is corrupt,
-    /// or on a disk error.
-    pub fn read(&self, page: PageNumber, offset: usize, into: &mut [u8]) -> Result<(), StoreError> {
-        assert!(
-            self.end.pages.contains(page),
-            "page {page} is beyond the pinned size"
-        );
-        let read = self.generation.read(page, self.end.version, offset, into);
-        // Check after the read: if the pin was revoked during it, the result is unreliable.
-        if self.ended() {
-            Err(StoreError::PinEnded)
-        } else {
-            read
-        }
-    }
-
-    /// Returns the hash of a page without reading its image. The page must be within the pinned
-    /// size and must not be the lock page.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`StoreError::PinEnded`] if the pin was revoked.
-    pub fn hash(&self, page: PageNumber) -> Result<u64, StoreError> {
-        let hash = self.generation.known_hash(page, self.end.version);
-        // Check after the lookup, as in `read`.
-        if self.ended() {
-            return Err(StoreError::PinEnded);
-        }
-        Ok(hash.expect("a page within a pinned size has an image"))
-    }
-
-    /// Returns the pages of this entry end that were written or added since `earlier`, in ascending
-    /// order and without the lock page.
-    ///
-    /// Returns `None` if `earlier` is newer or belongs to another generation, or if either pin was
-    /// revoked.
-    #[must_use]
-    pub fn changed_since(&self, earlier: &Self) -> Option<Vec<PageNumber>> {
-        let is_earlier = earlier.end.version <= self.end.version;
-        if !(is_earlier && Arc::ptr_eq(&self.generation, &earlier.generation)) {
-            return None;
-        }
-        // The images that the earlier pin sees are retained, and so are the newer images of the
-        // same pages. Pages beyond the earlier size may exist only in the base file.
-        let mut pages = self.generation.above_base(&self.end, earlier.end.version);
-        pages.retain(|page| earlier.end.pages.contains(*page));
-        let grown = numbers(earlier.end.pages.0 + 1, self.end.pages.0);
-        let lock_page = self.generation.page_size.lock_page();
-        pages.extend(grown.filter(|page| *page != lock_page));
-        (!self.ended() && !earlier.ended()).then_some(pages)
-    }
-}
-
-impl Drop for Pin {
-    fn drop(&mut self) {
-        self.generation.pins.remove(self.ticket.number);
-    }
-}
-
-impl std::fmt::Debug for Pin {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Pin({:?})", self.end.position)
     }
 }

@@ -30,7 +30,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 const MAGIC: [u8; 8] = *b"SRKEYSTB";
 const FORMAT: u8 = 1;
-const HEAD_BYTES: usize = 16;
+const HEADER_BYTES: usize = 16;
 /// Number of bytes after which a step stops collecting chunks. It is half a slice, so that the last
 /// chunk still fits.
 const STEP_BYTES: usize = SLICE_BYTES_MAX / 2;
@@ -123,8 +123,8 @@ pub(crate) struct TableFile {
     pub(crate) hash: u64,
 }
 
-fn path(folder: &str, index: u64) -> String {
-    format!("{folder}/{PREFIX}{index}")
+fn path(directory: &str, index: u64) -> String {
+    format!("{directory}/{PREFIX}{index}")
 }
 
 /// Writes a table file sequentially.
@@ -138,20 +138,20 @@ impl TableWriter {
     /// Creates the table file for the entry at `index`.
     pub(crate) fn begin(
         disk: &dyn Disk,
-        folder: &str,
+        directory: &str,
         index: u64,
         table: &Table,
     ) -> Result<Self, StoreError> {
-        let file = disk.open(&path(folder, index), OpenMode::New)?;
+        let file = disk.open(&path(directory, index), OpenMode::New)?;
         let mut writer = Self {
             file: HashedFile::begin(file),
             chunks: table.chunks(),
             index,
         };
-        let mut head = [0; HEAD_BYTES];
-        head[..8].copy_from_slice(&MAGIC);
-        head[8] = FORMAT;
-        writer.file.write(&head)?;
+        let mut header = [0; HEADER_BYTES];
+        header[..8].copy_from_slice(&MAGIC);
+        header[8] = FORMAT;
+        writer.file.write(&header)?;
         Ok(writer)
     }
 
@@ -178,14 +178,14 @@ impl TableWriter {
 /// sync the directory.
 pub(crate) fn write(
     disk: &dyn Disk,
-    folder: &str,
+    directory: &str,
     index: u64,
     table: &Table,
 ) -> Result<Option<TableFile>, StoreError> {
     if table.encoder().is_none() {
         return Ok(None);
     }
-    let mut writer = TableWriter::begin(disk, folder, index, table)?;
+    let mut writer = TableWriter::begin(disk, directory, index, table)?;
     loop {
         if let Some(file) = writer.step()? {
             return Ok(Some(file));
@@ -196,13 +196,13 @@ pub(crate) fn write(
 /// Reads the table that a position record refers to.
 pub(crate) fn read(
     disk: &dyn Disk,
-    folder: &str,
+    directory: &str,
     named: Option<TableFile>,
 ) -> Result<Table, StoreError> {
     let Some(named) = named else {
         return Ok(Table::default());
     };
-    let path = path(folder, named.index);
+    let path = path(directory, named.index);
     let corrupt = |offset: u64, what: String| StoreError::Corrupt {
         file: path.clone(),
         offset,
@@ -214,7 +214,8 @@ pub(crate) fn read(
         let what = format!("wrong file size: expected {} bytes", named.bytes);
         return Err(corrupt(found, what));
     }
-    let length = usize::try_from(found).map_err(|_| corrupt(0, "the file is too large".to_owned()))?;
+    let length =
+        usize::try_from(found).map_err(|_| corrupt(0, "the file is too large".to_owned()))?;
     let mut bytes = vec![0; length];
     file.read_exact_at(0, &mut bytes)?;
     if xxh3_64(&bytes) != named.hash {
@@ -223,32 +224,32 @@ pub(crate) fn read(
             "the file doesn't match the hash in the position record".to_owned(),
         ));
     }
-    let (head, _) = bytes
-        .split_first_chunk::<HEAD_BYTES>()
-        .filter(|(head, _)| head[..8] == MAGIC)
+    let (header, _) = bytes
+        .split_first_chunk::<HEADER_BYTES>()
+        .filter(|(header, _)| header[..8] == MAGIC)
         .ok_or_else(|| corrupt(0, "the file has an invalid magic number".to_owned()))?;
-    if head[8] != FORMAT {
+    if header[8] != FORMAT {
         return Err(StoreError::Format {
             file: path.clone(),
-            found: head[8],
+            found: header[8],
             known: FORMAT,
         });
     }
-    Ok(Table::of(Bytes::from(bytes).slice(HEAD_BYTES..)))
+    Ok(Table::of(Bytes::from(bytes).slice(HEADER_BYTES..)))
 }
 
 /// Removes every table file except the one that the position record refers to.
 pub(crate) fn remove_others(
     disk: &dyn Disk,
-    folder: &str,
+    directory: &str,
     named: Option<TableFile>,
 ) -> Result<(), StoreError> {
     let named = named.map(|file| file.index.to_string());
-    for name in disk.list(folder)? {
+    for name in disk.list(directory)? {
         if let Some(index) = name.strip_prefix(PREFIX)
             && named.as_deref() != Some(index)
         {
-            disk.remove(&format!("{folder}/{name}"))?;
+            disk.remove(&format!("{directory}/{name}"))?;
         }
     }
     Ok(())

@@ -15,7 +15,7 @@ type Ends = BTreeMap<u64, (model::Pages, bool)>;
 
 /// The outcome of a workload: every entry end that it created, and the index that was reported as
 /// durable.
-struct Told {
+struct Outcome {
     ends: Ends,
     durable: u64,
     done: bool,
@@ -29,34 +29,34 @@ const LOSSES: [Loss; 4] = [
 ];
 
 /// Runs a workload of writes, three checkpoints and an install, and stops at the first error.
-fn script(disk: &SimulatedDisk) -> Told {
-    let mut told = Told {
+fn script(disk: &SimulatedDisk) -> Outcome {
+    let mut outcome = Outcome {
         ends: BTreeMap::from([(0, (model::Pages::default(), true))]),
         durable: 0,
         done: false,
     };
-    told.done = play(disk, &mut told).is_ok();
-    told
+    outcome.done = play(disk, &mut outcome).is_ok();
+    outcome
 }
 
-fn play(disk: &SimulatedDisk, told: &mut Told) -> Result<(), StoreError> {
+fn play(disk: &SimulatedDisk, outcome: &mut Outcome) -> Result<(), StoreError> {
     let mut random = Random(7);
     let mut model = Model::new(Store::open(options(disk, 1 << 20, 1 << 20))?);
     for round in 0..3 {
         for _ in 0..4 {
             model.publish(&mut random)?;
             model.finish(true);
-            told.ends = model.ends.clone();
+            outcome.ends = model.ends.clone();
         }
         if let Some(end) = checkpoint(&model.store)? {
-            told.durable = end.position.expect("the checkpoint has a position").index;
+            outcome.durable = end.position.expect("the checkpoint has a position").index;
         }
         if round == 1 {
             let pages = model.committed().clone();
             model.index += 10;
-            told.ends.insert(model.index, (pages.clone(), true));
+            outcome.ends.insert(model.index, (pages.clone(), true));
             install(&model.store, &pages, model.index)?;
-            (model.newest, told.durable) = (pages.clone(), model.index);
+            (model.newest, outcome.durable) = (pages.clone(), model.index);
             model.ends.insert(model.index, (pages, true));
             model.version = model.store.committed().version;
             while model.store.reclaim_step()? {}
@@ -65,16 +65,16 @@ fn play(disk: &SimulatedDisk, told: &mut Told) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn reopened(disk: &SimulatedDisk, told: &Told) {
+fn reopened(disk: &SimulatedDisk, outcome: &Outcome) {
     let store = Store::open(options(disk, 1 << 20, 1 << 20)).unwrap();
-    check_reopened(&store, &told.ends, told.durable);
+    check_reopened(&store, &outcome.ends, outcome.durable);
 }
 
 /// Prints the number of tested states, even if the test passes, and fails if there were too few.
-fn tell(states: u64, story: &str) {
+fn report_states(states: u64, label: &str) {
     // The test harness hides `eprintln!` output of passing tests.
     let mut terminal = std::io::stderr();
-    writeln!(terminal, "store, {story}: {states} states").unwrap();
+    writeln!(terminal, "store, {label}: {states} states").unwrap();
     assert!(states > 500, "only {states} states were tried");
 }
 
@@ -86,13 +86,13 @@ fn store_recovers_from_a_crash_at_any_call_including_during_recovery() {
     for nth in 1.. {
         let disk = SimulatedDisk::new(nth);
         disk.crash_at(nth);
-        let told = script(&disk);
+        let outcome = script(&disk);
         if !disk.is_dead() {
-            assert!(told.done, "the workload must succeed without a crash");
+            assert!(outcome.done, "the workload must succeed without a crash");
             break;
         }
         for loss in LOSSES {
-            reopened(&disk.crash(loss), &told);
+            reopened(&disk.crash(loss), &outcome);
             states += 1;
         }
         // Crash each call of the recovery too, but only for every seventh crash point to limit the
@@ -104,11 +104,11 @@ fn store_recovers_from_a_crash_at_any_call_including_during_recovery() {
             if !after.is_dead() {
                 break;
             }
-            reopened(&after.crash(Loss::Random { seed: inner }), &told);
+            reopened(&after.crash(Loss::Random { seed: inner }), &outcome);
             states += 1;
         }
     }
-    tell(states, "a crash");
+    report_states(states, "a crash");
 }
 
 /// If any call fails, once or permanently, a restart succeeds and loses nothing that was reported
@@ -116,27 +116,27 @@ fn store_recovers_from_a_crash_at_any_call_including_during_recovery() {
 #[test]
 fn failure_of_any_call_loses_no_durable_data() {
     let mut states = 0;
-    for for_ever in [false, true] {
+    for forever in [false, true] {
         for nth in 1.. {
             let disk = SimulatedDisk::new(nth);
-            let fault = if for_ever {
+            let fault = if forever {
                 Fault::io(nth).forever()
             } else {
                 Fault::io(nth)
             };
             disk.inject(fault);
-            let told = script(&disk);
+            let outcome = script(&disk);
             if disk.injected() == 0 {
-                assert!(told.done);
+                assert!(outcome.done);
                 break;
             }
             for loss in [Loss::Nothing, Loss::Everything] {
-                reopened(&disk.crash(loss), &told);
+                reopened(&disk.crash(loss), &outcome);
                 states += 1;
             }
         }
     }
-    tell(states, "a failed call");
+    report_states(states, "a failed call");
 }
 
 /// A full disk stops a checkpoint without side effects, and the next checkpoint succeeds once there
@@ -166,7 +166,7 @@ fn checkpoint_succeeds_after_a_full_disk() {
         model.check_pins();
         reopened(
             &disk.crash(Loss::Everything),
-            &Told {
+            &Outcome {
                 ends: model.ends.clone(),
                 durable: model.index,
                 done: true,
@@ -181,7 +181,7 @@ fn checkpoint_succeeds_after_a_full_disk() {
 #[test]
 fn flipped_byte_in_any_file_is_tolerated_or_reported() {
     let disk = SimulatedDisk::new(3);
-    let told = script(&disk);
+    let outcome = script(&disk);
     let mut flips = 0;
     for path in disk
         .list_all()
@@ -196,7 +196,7 @@ fn flipped_byte_in_any_file_is_tolerated_or_reported() {
             let served = Store::open(options(&after, 1 << 20, 1 << 20)).map(|store| {
                 let damaged = store.verify_pages().unwrap();
                 if damaged.is_empty() {
-                    check_reopened(&store, &told.ends, told.durable);
+                    check_reopened(&store, &outcome.ends, outcome.durable);
                 } else {
                     assert!(path.ends_with("main.db"), "{path} at {offset}");
                 }
@@ -233,7 +233,10 @@ fn a_journal_of_another_generation_is_never_read() {
     let pages = model.committed().clone();
     install(&model.store, &pages, 20).unwrap();
     model.ends.insert(20, (pages, true));
-    disk.write_file("db/2/main.journal", &journal.expect("the checkpoint wrote a journal"));
+    disk.write_file(
+        "db/2/main.journal",
+        &journal.expect("the checkpoint wrote a journal"),
+    );
     let after = disk.crash(Loss::Nothing);
     let store = Store::open(options(&after, 1 << 20, 1 << 20)).unwrap();
     check_reopened(&store, &model.ends, 20);

@@ -15,7 +15,7 @@ fn run(seed: u64, steps: u32, memory: u64, spill: u64) -> u32 {
     let mut random = Random(seed);
     let mut disk = SimulatedDisk::new(seed);
     let mut model = Model::new(Store::open(options(&disk, memory, spill)).unwrap());
-    let (mut under_way, mut durable, mut restarts) = (None, 0, 0);
+    let (mut in_progress, mut durable, mut restarts) = (None, 0, 0);
     for _ in 0..steps {
         match random.below(25) {
             0..=6 => model.publish(&mut random).unwrap(),
@@ -30,25 +30,25 @@ fn run(seed: u64, steps: u32, memory: u64, spill: u64) -> u32 {
                 PinKind::Sql
             }),
             14 if !model.pins.is_empty() => {
-                let place = usize::try_from(random.below(model.pins.len() as u64)).unwrap();
-                model.pins.swap_remove(place);
+                let index = usize::try_from(random.below(model.pins.len() as u64)).unwrap();
+                model.pins.swap_remove(index);
             }
             15..=19 => {
-                if under_way.is_none() {
-                    under_way = model.store.begin_checkpoint(None);
+                if in_progress.is_none() {
+                    in_progress = model.store.begin_checkpoint(None);
                 }
-                if let Some(checkpoint) = &mut under_way
+                if let Some(checkpoint) = &mut in_progress
                     && let Progress::Done(end) = checkpoint.step().unwrap()
                 {
                     durable = end.position.unwrap().index;
                     assert_eq!(model.store.durable(), end);
-                    under_way = None;
+                    in_progress = None;
                 }
             }
-            20 => under_way = None,
+            20 => in_progress = None,
             23 => model.open(),
             21 if random.below(4) == 0 => {
-                under_way = None;
+                in_progress = None;
                 while model.store.begin_checkpoint(None).is_some_and(|mut left| {
                     while let Progress::More = left.step().unwrap() {}
                     true
@@ -69,7 +69,7 @@ fn run(seed: u64, steps: u32, memory: u64, spill: u64) -> u32 {
                     }
                 };
                 disk = disk.crash(loss);
-                (under_way, restarts) = (None, restarts + 1);
+                (in_progress, restarts) = (None, restarts + 1);
                 let ends = std::mem::take(&mut model.ends);
                 let store = Store::open(options(&disk, memory, spill)).unwrap();
                 let index = check_reopened(&store, &ends, durable);

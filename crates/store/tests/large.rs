@@ -4,7 +4,7 @@
 
 use sqlrep_disk::{Fault, Operation, SimulatedDisk};
 use sqlrep_store::{
-    Finish, Image, Options, PageCount, PageNumber, PageSize, Position, Side, Store, StoreError,
+    Finish, Image, Metadata, Options, PageCount, PageNumber, PageSize, Position, Store, StoreError,
 };
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ fn finish(store: &Store, index: u64) -> u64 {
     let finish = Finish {
         position: Position { term: 1, index },
         version: store.newest().0,
-        side: Side::default(),
+        side: Metadata::default(),
         anchor: true,
     };
     store.finish(finish).unwrap().checksum.0
@@ -109,7 +109,10 @@ fn scratch_files_are_deleted_on_drop_or_at_the_next_start() {
     let mut bytes = [9; 6];
     one.read(0, &mut bytes).unwrap();
     assert_eq!(&bytes, b"\0\0\0abc");
-    assert!(two.read(0, &mut bytes).is_err(), "the second file is too short");
+    assert!(
+        two.read(0, &mut bytes).is_err(),
+        "the second file is too short"
+    );
     let path = one.path().to_owned();
     drop(one);
     assert_eq!(disk.read_file(&path), None);

@@ -5,7 +5,7 @@
 
 mod model;
 
-use model::{SIZE, options, page, side};
+use model::{SIZE, metadata, options, page};
 use sqlrep_disk::SimulatedDisk;
 use sqlrep_store::{Change, Finish, Image, PageCount, PinKind, Position, Store, Version};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ fn finish(store: &Store, index: u64, version: Version) {
     let finish = Finish {
         position: Position { term: 1, index },
         version,
-        side: side(index),
+        side: metadata(index),
         anchor: true,
     };
     store.finish(finish).unwrap();
@@ -48,7 +48,11 @@ fn a_page_that_changes_often_has_one_image() {
         assert_eq!(version, Version(first.0 + 1));
     }
     assert_eq!(store.stats().version_bytes, before + u64::from(SIZE));
-    assert_eq!(byte(&store, 1, first), 1, "the earlier version must be unchanged");
+    assert_eq!(
+        byte(&store, 1, first),
+        1,
+        "the earlier version must be unchanged"
+    );
     let delta = store.delta(first);
     assert_eq!(delta.pages, [page(1)]);
     assert_eq!(byte(&store, 1, delta.version), 199);
@@ -115,7 +119,10 @@ fn large_transaction_gets_its_own_version() {
         large,
         "the new version must be open"
     );
-    assert!(publish(&store, 900, &[(1, 9)]) > large, "growth must count as changed pages");
+    assert!(
+        publish(&store, 900, &[(1, 9)]) > large,
+        "growth must count as changed pages"
+    );
 }
 
 #[test]

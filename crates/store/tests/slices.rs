@@ -8,7 +8,8 @@ mod model;
 use model::{Model, Random, check_reopened, install, options, page};
 use sqlrep_disk::{Disk, DiskError, File, Loss, OpenMode, SimulatedDisk};
 use sqlrep_store::{
-    Change, Checkpoint, Finish, Image, Options, PageCount, PinKind, Position, Progress, Side, Store,
+    Change, Checkpoint, Finish, Image, Metadata, Options, PageCount, PinKind, Position, Progress,
+    Store,
 };
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -121,10 +122,10 @@ fn write(store: &Store, index: u64, (step, count): (usize, u32), side_bytes: usi
             count: PageCount(count),
         })
         .unwrap();
-    let side = Side {
+    let side = Metadata {
         core: vec![7; side_bytes].into(),
         mode: Vec::new().into(),
-        ..Side::default()
+        ..Metadata::default()
     };
     store
         .finish(Finish {
@@ -180,7 +181,7 @@ fn slices_never_exceed_a_mebibyte_between_syncs() {
 
 /// The concurrent activity between two steps of a checkpoint.
 #[derive(Clone, Copy, Debug)]
-enum Others {
+enum Activity {
     Write,
     Install,
 }
@@ -196,7 +197,7 @@ struct Paused {
 
 /// Runs `steps` steps of a checkpoint, followed by the concurrent activity. Returns `None` if the
 /// checkpoint completed first.
-fn paused(others: Others, steps: u32) -> Option<Paused> {
+fn paused(activity: Activity, steps: u32) -> Option<Paused> {
     let (disk, mut random) = (SimulatedDisk::new(u64::from(steps)), Random(11));
     let mut model = Model::new(Store::open(options(&disk, 1 << 20, 1 << 20)).unwrap());
     for _ in 0..12 {
@@ -226,7 +227,7 @@ fn paused(others: Others, steps: u32) -> Option<Paused> {
         run.model.finish(true);
         run.model.pin(PinKind::Sql);
     }
-    if let Others::Install = others {
+    if let Activity::Install = activity {
         run = run.installed();
     }
     run.model.check_pins();
@@ -275,9 +276,9 @@ fn reopened(disk: &SimulatedDisk, loss: Loss, model: &Model, at_least: u64) {
 #[test]
 fn concurrent_work_and_crashes_are_safe_between_any_two_slices() {
     let mut pauses = 0;
-    for others in [Others::Write, Others::Install] {
+    for activity in [Activity::Write, Activity::Install] {
         for steps in 0.. {
-            let Some(mut run) = paused(others, steps) else {
+            let Some(mut run) = paused(activity, steps) else {
                 break;
             };
             pauses += 1;
@@ -289,7 +290,7 @@ fn concurrent_work_and_crashes_are_safe_between_any_two_slices() {
             run.model.check_pins();
             reopened(&run.disk, Loss::Nothing, &run.model, run.model.index);
             for loss in [Loss::Nothing, Loss::Everything, Loss::Random { seed: 3 }] {
-                let run = paused(others, steps).unwrap();
+                let run = paused(activity, steps).unwrap();
                 reopened(&run.disk, loss, &run.model, run.durable);
             }
         }

@@ -16,10 +16,10 @@ use std::error::Error;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
-type Answer<T> = Result<T, Box<dyn Error>>;
+type ExampleResult<T> = Result<T, Box<dyn Error>>;
 
 /// Starts a node of `cluster` on an ephemeral port.
-pub(crate) async fn start(id: u32, cluster: u64) -> Answer<Arc<TcpTransport>> {
+pub(crate) async fn start(id: u32, cluster: u64) -> ExampleResult<Arc<TcpTransport>> {
     let identity = Identity {
         node: NodeId::try_from(u64::from(id))?,
         directory: DirectoryId(u64::from(id)),
@@ -30,7 +30,7 @@ pub(crate) async fn start(id: u32, cluster: u64) -> Answer<Arc<TcpTransport>> {
     };
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let transport = TcpTransport::new(listener, identity, Options::default());
-    transport.belongs_to(ClusterId(cluster), BTreeMap::new());
+    transport.set_cluster(ClusterId(cluster), BTreeMap::new());
     Ok(transport)
 }
 
@@ -49,39 +49,39 @@ async fn echo(mut link: Link) -> Result<(), TransportError> {
 }
 
 /// Sends `text` to the node at `address` and returns the echo.
-pub(crate) async fn ask(
+pub(crate) async fn round_trip(
     transport: &TcpTransport,
     address: &str,
     lane: Lane,
     text: &str,
-) -> Answer<String> {
+) -> ExampleResult<String> {
     let peer = Peer {
         raft: address.to_owned(),
         ..Peer::default()
     };
     let mut link = transport.connect(None, &peer, lane).await?;
     link.sender.send(Bytes::from(text.to_owned())).await?;
-    let answer = link.receiver.receive().await?.ok_or("no response")?;
-    Ok(String::from_utf8(answer.into())?)
+    let response = link.receiver.receive().await?.ok_or("no response")?;
+    Ok(String::from_utf8(response.into())?)
 }
 
-async fn run() -> Answer<()> {
+async fn run() -> ExampleResult<()> {
     let (near, far) = (start(1, 7).await?, start(2, 7).await?);
     let address = far.local_addr().to_string();
     let serving = tokio::spawn(serve(far.clone()));
     for lane in Lane::ALL {
-        let answer = ask(&near, &address, lane, "hello").await?;
-        println!("{lane:?}: {answer:?}");
+        let response = round_trip(&near, &address, lane, "hello").await?;
+        println!("{lane:?}: {response:?}");
     }
-    let stranger = start(3, 8).await?;
-    if let Err(refusal) = ask(&stranger, &address, Lane::Client, "hello").await {
-        println!("{refusal}");
+    let outsider = start(3, 8).await?;
+    if let Err(rejection) = round_trip(&outsider, &address, Lane::Client, "hello").await {
+        println!("{rejection}");
     }
     far.close();
     Ok(serving.await?)
 }
 
-fn main() -> Answer<()> {
+fn main() -> ExampleResult<()> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().build()?.block_on(run())
 }

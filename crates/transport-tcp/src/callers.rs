@@ -2,7 +2,7 @@
 //! expect a particular node at this address. Such attempts reveal that this node may have lost its
 //! data directory.
 
-use crate::hello::{Call, Card};
+use crate::hello::{Hello, NodeInfo};
 use sqlrep_core::{MemberCall, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +30,7 @@ impl Callers {
     /// Records `call`, regardless of the handshake's outcome. Returns the call if it is time to
     /// report that this node belongs to one cluster while another cluster still counts it as a
     /// member.
-    pub(crate) fn record(&mut self, us: &Card, call: &Call) -> Option<MemberCall> {
+    pub(crate) fn record(&mut self, us: &NodeInfo, call: &Hello) -> Option<MemberCall> {
         let (expected, cluster) = (call.expects?, call.caller.cluster);
         if cluster.0 == 0 || cluster == us.cluster {
             return None;
@@ -62,24 +62,24 @@ impl Callers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hello::tests::card;
+    use crate::hello::tests::node_info;
     use sqlrep_core::{ClusterId, Lane};
 
     fn id(name: u64, directory: u64) -> NodeId {
         NodeId::new(name).unwrap().of_directory(directory)
     }
 
-    fn us(cluster: u64) -> Card {
-        Card {
+    fn us(cluster: u64) -> NodeInfo {
+        NodeInfo {
             cluster: ClusterId(cluster),
             node: id(1, 5),
-            ..card(1)
+            ..node_info(1)
         }
     }
 
-    fn call(expects: Option<NodeId>) -> Call {
-        Call {
-            caller: card(2),
+    fn call(expects: Option<NodeId>) -> Hello {
+        Hello {
+            caller: node_info(2),
             lane: Lane::Control,
             expects,
         }
@@ -104,9 +104,15 @@ mod tests {
             let reported = callers.record(&us(cluster), &call(Some(expected)));
             reported.is_some()
         };
-        assert!(!reports(card(2).cluster.0, id(1, 4)), "the node has rejoined");
+        assert!(
+            !reports(node_info(2).cluster.0, id(1, 4)),
+            "the node has rejoined"
+        );
         assert!(!reports(7, id(3, 4)), "the call is for another node");
-        assert!(!reports(7, id(1, 5)), "the node left the cluster on purpose");
+        assert!(
+            !reports(7, id(1, 5)),
+            "the node left the cluster on purpose"
+        );
         assert!(reports(7, id(1, 4)) && !reports(7, id(1, 4)));
         tokio::time::advance(REPORT_INTERVAL).await;
         assert!(reports(7, id(1, 4)));

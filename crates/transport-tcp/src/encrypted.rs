@@ -4,7 +4,7 @@
 //! [`LinkTls::plain_too`], a node accepts both kinds of connection, and falls back to plaintext for
 //! peers that don't speak TLS.
 
-use crate::sockets::{Halves, Listener, Reading, Sockets, Writing};
+use crate::sockets::{Halves, Listener, ReadHalf, Sockets, WriteHalf};
 use async_trait::async_trait;
 use sqlrep_access::{Acceptor, Connector, begins_tls};
 use std::io::{self, Cursor};
@@ -19,7 +19,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 /// Timeout for an incoming TLS handshake.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of concurrent incoming TLS handshakes. Further connections wait in the kernel's
 /// backlog.
@@ -37,15 +37,15 @@ pub struct LinkTls {
 }
 
 /// A [`Sockets`] implementation that adds TLS to another one.
-pub struct Encrypted {
+pub struct TlsSockets {
     sockets: Arc<dyn Sockets>,
     tls: LinkTls,
 }
 
 #[async_trait]
-impl Sockets for Encrypted {
+impl Sockets for TlsSockets {
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
-        Ok(Box::new(Accepting {
+        Ok(Box::new(TlsListener {
             listener: self.sockets.listen(address).await?,
             tls: self.tls.clone(),
             handshakes: Mutex::default(),
@@ -76,7 +76,7 @@ impl Sockets for Encrypted {
     }
 }
 
-impl Encrypted {
+impl TlsSockets {
     /// Wraps `sockets` with TLS.
     #[must_use]
     pub fn over(sockets: Arc<dyn Sockets>, tls: LinkTls) -> Self {
@@ -84,14 +84,14 @@ impl Encrypted {
     }
 }
 
-struct Accepting {
+struct TlsListener {
     listener: Box<dyn Listener>,
     tls: LinkTls,
     handshakes: Mutex<JoinSet<Option<(Halves, SocketAddr)>>>,
 }
 
 #[async_trait]
-impl Listener for Accepting {
+impl Listener for TlsListener {
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
@@ -107,7 +107,7 @@ impl Listener for Accepting {
                 }
                 caller = self.listener.accept(), if handshakes.len() < HANDSHAKES_MAX => {
                     let (socket, from) = caller?;
-                    handshakes.spawn(greet(self.tls.clone(), socket, from));
+                    handshakes.spawn(handle_connection(self.tls.clone(), socket, from));
                 }
             }
         }
@@ -116,9 +116,13 @@ impl Listener for Accepting {
 
 /// Performs the TLS handshake of one incoming connection. A failure is logged and doesn't affect
 /// other connections.
-async fn greet(tls: LinkTls, socket: Halves, from: SocketAddr) -> Option<(Halves, SocketAddr)> {
-    let greeted = tokio::time::timeout(HANDSHAKE_MAX, accepted(&tls, socket));
-    match greeted.await {
+async fn handle_connection(
+    tls: LinkTls,
+    socket: Halves,
+    from: SocketAddr,
+) -> Option<(Halves, SocketAddr)> {
+    let handshake_result = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepted(&tls, socket));
+    match handshake_result.await {
         Ok(Ok(halves)) => Some((halves, from)),
         Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
             tracing::debug!(%from, %error, "connection closed during the TLS handshake");
@@ -135,7 +139,7 @@ async fn greet(tls: LinkTls, socket: Halves, from: SocketAddr) -> Option<(Halves
 async fn accepted(tls: &LinkTls, socket: Halves) -> io::Result<Halves> {
     let (mut reading, writing) = socket;
     let first = reading.read_u8().await?;
-    let whole: Reading = Box::new(Cursor::new([first]).chain(reading));
+    let whole: ReadHalf = Box::new(Cursor::new([first]).chain(reading));
     if tls.plain_too && !begins_tls(first) {
         return Ok((whole, writing));
     }
@@ -144,32 +148,36 @@ async fn accepted(tls: &LinkTls, socket: Halves) -> io::Result<Halves> {
 
 fn halves(stream: impl AsyncRead + AsyncWrite + Send + Sync + 'static) -> Halves {
     let (reading, writing) = split(stream);
-    let writing = Closing(Some(Box::new(writing)));
+    let writing = ShutdownOnDrop(Some(Box::new(writing)));
     (Box::new(reading), Box::new(writing))
 }
 
 /// A write half that shuts down its direction when dropped, as the write half of a TCP socket does.
-struct Closing(Option<Writing>);
+struct ShutdownOnDrop(Option<WriteHalf>);
 
-impl Closing {
-    fn inner(&mut self) -> Pin<&mut Writing> {
-        Pin::new(self.0.as_mut().expect("the stream is present until it is dropped"))
+impl ShutdownOnDrop {
+    fn inner(&mut self) -> Pin<&mut WriteHalf> {
+        Pin::new(
+            self.0
+                .as_mut()
+                .expect("the stream is present until it is dropped"),
+        )
     }
 }
 
-impl Drop for Closing {
+impl Drop for ShutdownOnDrop {
     fn drop(&mut self) {
         let (Some(mut writing), Ok(runtime)) = (self.0.take(), Handle::try_current()) else {
             return;
         };
         runtime.spawn(async move {
             // The shutdown is best effort, because the peer may be gone or may not be reading.
-            drop(tokio::time::timeout(HANDSHAKE_MAX, writing.shutdown()).await);
+            drop(tokio::time::timeout(HANDSHAKE_TIMEOUT, writing.shutdown()).await);
         });
     }
 }
 
-impl AsyncWrite for Closing {
+impl AsyncWrite for ShutdownOnDrop {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

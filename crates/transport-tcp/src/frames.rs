@@ -215,12 +215,12 @@ mod tests {
         }
     }
 
-    async fn trickle(bytes: Vec<u8>, pieces: Vec<usize>) -> (Vec<Bytes>, Option<FrameError>) {
+    async fn trickle(bytes: Vec<u8>, chunks: Vec<usize>) -> (Vec<Bytes>, Option<FrameError>) {
         let (near, mut far) = tokio::io::duplex(BUFFER_BYTES * 2);
         let feed = async move {
             let mut rest = &bytes[..];
-            for piece in pieces.into_iter().cycle() {
-                let (now, later) = rest.split_at(piece.clamp(1, rest.len().max(1)).min(rest.len()));
+            for chunk in chunks.into_iter().cycle() {
+                let (now, later) = rest.split_at(chunk.clamp(1, rest.len().max(1)).min(rest.len()));
                 if far.write_all(now).await.is_err() || later.is_empty() {
                     return;
                 }
@@ -236,8 +236,8 @@ mod tests {
         let bytes = u32::MAX.to_le_bytes();
         let mut reader = FrameReader::new(&bytes[..], LIMIT);
         let error = run(reader.next()).unwrap_err();
-        let told = "a frame of 4294967295 bytes, above the limit of 40000";
-        assert_eq!(error.to_string(), told);
+        let message = "a frame of 4294967295 bytes, above the limit of 40000";
+        assert_eq!(error.to_string(), message);
         assert!(reader.partial.is_none());
         assert!(reader.buffer.capacity() <= BUFFER_BYTES);
     }
@@ -274,10 +274,10 @@ mod tests {
             let bytes = framed_in(&[vec![5; 30_000]]).await;
             let (near, mut far) = tokio::io::duplex(64 << 10);
             let mut reader = FrameReader::new(near, LIMIT);
-            for piece in bytes.chunks(7_000) {
-                far.write_all(piece).await.unwrap();
-                let patience = Duration::from_millis(1);
-                match tokio::time::timeout(patience, reader.next()).await {
+            for chunk in bytes.chunks(7_000) {
+                far.write_all(chunk).await.unwrap();
+                let timeout = Duration::from_millis(1);
+                match tokio::time::timeout(timeout, reader.next()).await {
                     Ok(frame) => assert_eq!(frame.unwrap().unwrap(), vec![5; 30_000]),
                     Err(_elapsed) => assert!(reader.partial.is_some()),
                 }
@@ -322,9 +322,9 @@ mod tests {
         run(async {
             let (near, _far) = tokio::io::duplex(100);
             let mut writer = FrameWriter::new(near, Duration::from_secs(60));
-            let given_up = writer.write(vec![1; 500].into());
-            let given_up = tokio::time::timeout(Duration::from_millis(1), given_up).await;
-            assert!(given_up.is_err());
+            let cancelled = writer.write(vec![1; 500].into());
+            let cancelled = tokio::time::timeout(Duration::from_millis(1), cancelled).await;
+            assert!(cancelled.is_err());
             assert!(writer.write(Bytes::new()).await.is_err());
         });
     }
@@ -335,10 +335,10 @@ mod tests {
         #[test]
         fn frames_round_trip(
             lengths in proptest::collection::vec(0..LIMIT, 0..6),
-            pieces in proptest::collection::vec(1..20_000usize, 1..6),
+            chunks in proptest::collection::vec(1..20_000usize, 1..6),
         ) {
             let frames: Vec<Vec<u8>> = lengths.iter().zip(0u8..).map(|(n, byte)| vec![byte; *n]).collect();
-            let (read, error) = run(async { trickle(framed_in(&frames).await, pieces).await });
+            let (read, error) = run(async { trickle(framed_in(&frames).await, chunks).await });
             prop_assert!(error.is_none());
             prop_assert_eq!(read, frames);
         }
@@ -347,14 +347,14 @@ mod tests {
         fn arbitrary_bytes_never_panic_or_exceed_the_limit(
             bytes in proptest::collection::vec(any::<u8>(), 0..300),
             small in any::<bool>(),
-            pieces in proptest::collection::vec(1..30usize, 1..4),
+            chunks in proptest::collection::vec(1..30usize, 1..4),
         ) {
             let mut bytes = bytes;
             // Lengths below 256, so that some frames are complete.
             if small && bytes.len() >= 4 {
                 bytes[1..4].fill(0);
             }
-            let (frames, _) = run(trickle(bytes, pieces));
+            let (frames, _) = run(trickle(bytes, chunks));
             prop_assert!(frames.iter().all(|frame| frame.len() <= LIMIT));
         }
     }

@@ -8,9 +8,10 @@
 //! The caller is responsible for timeouts.
 
 use crate::hello::{
-    self, Answer, BODY_BYTES_MAX, Call, Card, HEAD_BYTES, HelloError, MAGIC, VERSION, Verdict,
+    self, BODY_BYTES_MAX, Decision, HEADER_BYTES, Hello, HelloError, HelloResponse, MAGIC,
+    NodeInfo, VERSION,
 };
-use crate::judge;
+use crate::validate;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sqlrep_core::TransportError;
@@ -87,16 +88,14 @@ impl Foreign {
                  client addresses"
             }
             Self::Tls => "expects TLS",
-            Self::Unknown => {
-                "speaks an unknown protocol: check that it is a node's Raft address"
-            }
+            Self::Unknown => "speaks an unknown protocol: check that it is a node's Raft address",
         }
     }
 }
 
 impl Failure {
     /// Converts the failure to the error that the side connecting to `address` reports.
-    pub(crate) fn of_call(self, us: &Card, address: &str) -> TransportError {
+    pub(crate) fn into_transport_error(self, us: &NodeInfo, address: &str) -> TransportError {
         let message = match self {
             Self::Io(source) => {
                 return TransportError::Unreachable {
@@ -123,7 +122,7 @@ impl Failure {
             }
             Self::OtherCluster(message) => {
                 return TransportError::OtherCluster {
-                    message: no_link(address, &message),
+                    message: connect_error_message(address, &message),
                 };
             }
             Self::Refused(message) => message,
@@ -138,14 +137,14 @@ impl Failure {
             ),
         };
         TransportError::Refused {
-            message: no_link(address, &message),
+            message: connect_error_message(address, &message),
         }
     }
 
     /// Reclassifies a rejection as `OtherCluster` if the two nodes belong to different clusters.
-    fn between(self, us: &Card, other: &Card) -> Self {
+    fn between(self, us: &NodeInfo, other: &NodeInfo) -> Self {
         match self {
-            Self::Refused(message) if judge::differ(us.cluster, other.cluster) => {
+            Self::Refused(message) if validate::differ(us.cluster, other.cluster) => {
                 Self::OtherCluster(message)
             }
             other => other,
@@ -153,61 +152,65 @@ impl Failure {
     }
 }
 
-fn no_link(address: &str, message: &str) -> String {
+fn connect_error_message(address: &str, message: &str) -> String {
     format!("failed to connect to {address}: {message}")
 }
 
-/// Performs the connecting side of the handshake. `judge` validates the listener's identity.
+/// Performs the connecting side of the handshake. `validator` validates the listener's identity.
 pub(crate) async fn call(
     reading: &mut (impl AsyncRead + Unpin),
     writing: &mut (impl AsyncWrite + Unpin),
-    call: &Call,
-    judge: impl FnOnce(&Card) -> Result<(), String>,
-) -> Result<Card, Failure> {
+    call: &Hello,
+    validator: impl FnOnce(&NodeInfo) -> Result<(), String>,
+) -> Result<NodeInfo, Failure> {
     write(writing, call).await?;
-    let answer: Answer = read(reading).await?;
-    let listener = hello::checked(answer.listener)?;
+    let response: HelloResponse = read(reading).await?;
+    let listener = hello::validate_strings(response.listener)?;
     let between = |failure: Failure| failure.between(&call.caller, &listener);
-    accepted(answer.verdict).map_err(between)?;
-    let verdict = Verdict::of(judge(&listener));
-    write(writing, &verdict).await?;
-    accepted(verdict).map_err(between)?;
+    accepted(response.decision).map_err(between)?;
+    let decision = Decision::of(validator(&listener));
+    write(writing, &decision).await?;
+    accepted(decision).map_err(between)?;
     Ok(listener)
 }
 
-/// Performs the accepting side of the handshake. `judge` validates the caller's request.
-pub(crate) async fn answer(
+/// Performs the accepting side of the handshake. `validator` validates the caller's request.
+pub(crate) async fn accept_handshake(
     reading: &mut (impl AsyncRead + Unpin),
     writing: &mut (impl AsyncWrite + Unpin),
-    us: &Card,
-    judge: impl FnOnce(&Call) -> Verdict,
-) -> Result<Call, Failure> {
-    let received = read::<Call>(reading).await;
+    us: &NodeInfo,
+    validator: impl FnOnce(&Hello) -> Decision,
+) -> Result<Hello, Failure> {
+    let received = read::<Hello>(reading).await;
     if let Err(Failure::Version(_)) = received {
         // The caller needs only the header of this response to report the version mismatch.
-        write(writing, &answer_of(us, Verdict::Refused(String::new()))).await?;
+        write(
+            writing,
+            &response_with(us, Decision::Refused(String::new())),
+        )
+        .await?;
     }
     let mut call = received?;
-    call.caller = hello::checked(call.caller)?;
-    let verdict = judge(&call);
-    write(writing, &answer_of(us, verdict.clone())).await?;
-    accepted(verdict)?;
+    call.caller = hello::validate_strings(call.caller)?;
+    let decision = validator(&call);
+    write(writing, &response_with(us, decision.clone())).await?;
+    accepted(decision)?;
     accepted(read(reading).await?)?;
     Ok(call)
 }
 
-fn answer_of(us: &Card, verdict: Verdict) -> Answer {
-    Answer {
+fn response_with(us: &NodeInfo, decision: Decision) -> HelloResponse {
+    HelloResponse {
         listener: us.clone(),
-        verdict,
+        decision,
     }
 }
 
-fn accepted(verdict: Verdict) -> Result<(), Failure> {
-    match verdict {
-        Verdict::Accepted => Ok(()),
-        Verdict::Refused(message) => Err(Failure::Refused(hello::tame(&message))),
-        Verdict::Busy(message) => Err(Failure::Busy(hello::tame(&message))),
+fn accepted(decision: Decision) -> Result<(), Failure> {
+    match decision {
+        Decision::Accepted => Ok(()),
+        Decision::Refused(message) => Err(Failure::Refused(hello::sanitize(&message))),
+        Decision::Busy(message) => Err(Failure::Busy(hello::sanitize(&message))),
     }
 }
 
@@ -220,7 +223,7 @@ async fn write(
 }
 
 async fn read<T: DeserializeOwned>(reading: &mut (impl AsyncRead + Unpin)) -> Result<T, Failure> {
-    let (version, bytes) = hello::parse_head(read_head(reading).await?);
+    let (version, bytes) = hello::parse_header(read_header(reading).await?);
     if version != VERSION {
         // Drain the body. Closing with unread data would reset the connection before the peer has
         // read the response.
@@ -237,11 +240,13 @@ async fn read<T: DeserializeOwned>(reading: &mut (impl AsyncRead + Unpin)) -> Re
 }
 
 /// Reads a message header, and fails as soon as the received bytes differ from the magic number.
-async fn read_head(reading: &mut (impl AsyncRead + Unpin)) -> Result<[u8; HEAD_BYTES], Failure> {
-    let mut head = [0; HEAD_BYTES];
+async fn read_header(
+    reading: &mut (impl AsyncRead + Unpin),
+) -> Result<[u8; HEADER_BYTES], Failure> {
+    let mut header = [0; HEADER_BYTES];
     let mut here = 0;
-    while here < HEAD_BYTES {
-        let read = reading.read(&mut head[here..]).await?;
+    while here < HEADER_BYTES {
+        let read = reading.read(&mut header[here..]).await?;
         if read == 0 {
             let what = "the peer closed the connection during the handshake: check that this is a \
                  node's Raft address and not its client address";
@@ -249,17 +254,17 @@ async fn read_head(reading: &mut (impl AsyncRead + Unpin)) -> Result<[u8; HEAD_B
         }
         here += read;
         let magic = here.min(MAGIC.len());
-        if head[..magic] != MAGIC[..magic] {
-            return Err(Failure::Foreign(Foreign::of(&head[..here])));
+        if header[..magic] != MAGIC[..magic] {
+            return Err(Failure::Foreign(Foreign::of(&header[..here])));
         }
     }
-    Ok(head)
+    Ok(header)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hello::tests::card;
+    use crate::hello::tests::node_info;
     use proptest::prelude::*;
     use sqlrep_core::Lane;
 
@@ -269,34 +274,37 @@ mod tests {
     }
 
     /// Feeds `bytes` to the accepting side, and returns its result and its response.
-    fn listen_to(bytes: &[u8]) -> (Result<Call, Failure>, Vec<u8>) {
-        let mut answered = Vec::new();
+    fn listen_to(bytes: &[u8]) -> (Result<Hello, Failure>, Vec<u8>) {
+        let mut response_bytes = Vec::new();
         let mut bytes = bytes;
-        let us = card(2);
-        let heard = run(answer(&mut bytes, &mut answered, &us, |_| {
-            Verdict::Accepted
-        }));
-        (heard, answered)
+        let us = node_info(2);
+        let received = run(accept_handshake(
+            &mut bytes,
+            &mut response_bytes,
+            &us,
+            |_| Decision::Accepted,
+        ));
+        (received, response_bytes)
     }
 
     fn whole_call() -> Vec<u8> {
-        let call = Call {
-            caller: card(1),
+        let call = Hello {
+            caller: node_info(1),
             lane: Lane::Client,
             expects: None,
         };
         let mut bytes = hello::encode(&call);
-        bytes.extend(hello::encode(&Verdict::Accepted));
+        bytes.extend(hello::encode(&Decision::Accepted));
         bytes
     }
 
     #[test]
     fn complete_handshake_succeeds_and_truncated_one_fails() {
         let bytes = whole_call();
-        assert_eq!(listen_to(&bytes).0.unwrap().caller, card(1));
+        assert_eq!(listen_to(&bytes).0.unwrap().caller, node_info(1));
         for end in 0..bytes.len() {
-            let (heard, _) = listen_to(&bytes[..end]);
-            assert!(matches!(heard, Err(Failure::Io(_))), "{end}");
+            let (received, _) = listen_to(&bytes[..end]);
+            assert!(matches!(received, Err(Failure::Io(_))), "{end}");
         }
     }
 
@@ -308,9 +316,9 @@ mod tests {
             (b"SSH-2.0-OpenSSH\r\n", Foreign::Unknown),
             (b"\xd3sqlite\n", Foreign::Unknown),
         ] {
-            let (heard, answered) = listen_to(bytes);
-            assert!(matches!(heard, Err(Failure::Foreign(found)) if found == who));
-            assert!(answered.is_empty());
+            let (received, response_bytes) = listen_to(bytes);
+            assert!(matches!(received, Err(Failure::Foreign(found)) if found == who));
+            assert!(response_bytes.is_empty());
         }
     }
 
@@ -318,20 +326,20 @@ mod tests {
     fn version_mismatch_gets_a_response_with_our_version() {
         let mut bytes = whole_call();
         bytes[8] = 9;
-        let (heard, answered) = listen_to(&bytes);
-        assert!(matches!(heard, Err(Failure::Version(9))));
+        let (received, response_bytes) = listen_to(&bytes);
+        assert!(matches!(received, Err(Failure::Version(9))));
         assert_eq!(
-            hello::parse_head(answered[..12].try_into().unwrap()).0,
+            hello::parse_header(response_bytes[..12].try_into().unwrap()).0,
             VERSION
         );
     }
 
     #[test]
     fn oversized_length_is_rejected_before_reading_the_body() {
-        let head = [&MAGIC[..], &VERSION.to_le_bytes(), &u16::MAX.to_le_bytes()].concat();
-        let (heard, answered) = listen_to(&head);
-        let refused = matches!(heard, Err(Failure::Hello(HelloError::TooLarge(65535))));
-        assert!(refused && answered.is_empty());
+        let header = [&MAGIC[..], &VERSION.to_le_bytes(), &u16::MAX.to_le_bytes()].concat();
+        let (received, response_bytes) = listen_to(&header);
+        let refused = matches!(received, Err(Failure::Hello(HelloError::TooLarge(65535))));
+        assert!(refused && response_bytes.is_empty());
     }
 
     proptest! {
@@ -341,13 +349,13 @@ mod tests {
             ours in any::<bool>(),
         ) {
             let mut bytes = bytes;
-            if ours && bytes.len() >= HEAD_BYTES {
-                let head = [&MAGIC[..], &VERSION.to_le_bytes(), &[60, 0]].concat();
-                bytes[..HEAD_BYTES].copy_from_slice(&head);
+            if ours && bytes.len() >= HEADER_BYTES {
+                let header = [&MAGIC[..], &VERSION.to_le_bytes(), &[60, 0]].concat();
+                bytes[..HEADER_BYTES].copy_from_slice(&header);
             }
             prop_assert!(listen_to(&bytes).0.is_err());
-            let asked = Call { caller: card(1), lane: Lane::Append, expects: None };
-            let called = run(call(&mut &bytes[..], &mut Vec::new(), &asked, |_| Ok(())));
+            let hello_message = Hello { caller: node_info(1), lane: Lane::Append, expects: None };
+            let called = run(call(&mut &bytes[..], &mut Vec::new(), &hello_message, |_| Ok(())));
             prop_assert!(called.is_err());
         }
     }

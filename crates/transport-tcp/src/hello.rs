@@ -1,6 +1,6 @@
 //! The handshake messages and their encoding.
 //!
-//! A message consists of a header of [`HEAD_BYTES`] bytes, whose layout is the same in all protocol
+//! A message consists of a header of [`HEADER_BYTES`] bytes, whose layout is the same in all protocol
 //! versions, and a body of at most [`BODY_BYTES_MAX`] bytes. The `validate` module decides whether
 //! two nodes are compatible.
 
@@ -18,7 +18,7 @@ pub(crate) const MAGIC: [u8; 8] = *b"\xd3sqlrep\n";
 pub(crate) const VERSION: u16 = 3;
 
 /// Size of the header: magic number, version and body length.
-pub(crate) const HEAD_BYTES: usize = 12;
+pub(crate) const HEADER_BYTES: usize = 12;
 
 pub(crate) const BODY_BYTES_MAX: usize = 4096;
 
@@ -30,7 +30,7 @@ const FORMAT: u8 = 1;
 
 /// The identity that a node presents in the handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Card {
+pub(crate) struct NodeInfo {
     /// The node's cluster, or zero if it has none yet.
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
@@ -43,8 +43,8 @@ pub(crate) struct Card {
 
 /// The first message, sent by the connecting node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Call {
-    pub(crate) caller: Card,
+pub(crate) struct Hello {
+    pub(crate) caller: NodeInfo,
     #[serde(with = "LaneCode")]
     pub(crate) lane: Lane,
     /// The node that the caller expects at this address, or `None` if that is unknown.
@@ -53,15 +53,16 @@ pub(crate) struct Call {
 
 /// The second message, sent by the accepting node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Answer {
-    pub(crate) listener: Card,
-    pub(crate) verdict: Verdict,
+pub(crate) struct HelloResponse {
+    pub(crate) listener: NodeInfo,
+    #[serde(rename = "verdict")]
+    pub(crate) decision: Decision,
 }
 
 /// One side's decision. The caller's decision is the third and last message; frames follow if both
 /// sides accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Verdict {
+pub(crate) enum Decision {
     /// The nodes are compatible.
     Accepted,
     /// The nodes are incompatible, for the given reason.
@@ -91,7 +92,7 @@ pub(crate) enum HelloError {
     Malformed(String),
 }
 
-impl Card {
+impl NodeInfo {
     pub(crate) fn new(identity: Identity, cluster: ClusterId) -> Self {
         Self {
             cluster,
@@ -105,19 +106,19 @@ impl Card {
     }
 }
 
-impl Verdict {
+impl Decision {
     /// Converts a validation result to a decision, with a sanitized rejection message.
-    pub(crate) fn of(judged: Result<(), String>) -> Self {
-        match judged {
+    pub(crate) fn of(result: Result<(), String>) -> Self {
+        match result {
             Ok(()) => Self::Accepted,
-            Err(message) => Self::Refused(tame(&message)),
+            Err(message) => Self::Refused(sanitize(&message)),
         }
     }
 }
 
 /// Truncates a message to the maximum length, and replaces control characters so that it is safe to
 /// print.
-pub(crate) fn tame(text: &str) -> String {
+pub(crate) fn sanitize(text: &str) -> String {
     let end = text.floor_char_boundary(MESSAGE_BYTES_MAX);
     let line = |c: char| if c.is_control() { ' ' } else { c };
     text[..end].chars().map(line).collect()
@@ -125,8 +126,8 @@ pub(crate) fn tame(text: &str) -> String {
 
 /// Returns the version and the body length from a header. The caller must have checked the magic
 /// number.
-pub(crate) fn parse_head(head: [u8; HEAD_BYTES]) -> (u16, usize) {
-    let [.., v0, v1, n0, n1] = head;
+pub(crate) fn parse_header(header: [u8; HEADER_BYTES]) -> (u16, usize) {
+    let [.., v0, v1, n0, n1] = header;
     let bytes = u16::from_le_bytes([n0, n1]);
     (u16::from_le_bytes([v0, v1]), usize::from(bytes))
 }
@@ -136,10 +137,13 @@ pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
     let mut body = vec![FORMAT];
     bincode::serde::encode_into_std_write(message, &mut body, bincode::config::standard())
         .expect("encoding a handshake message into memory can't fail");
-    assert!(body.len() <= BODY_BYTES_MAX, "the strings in a handshake message are bounded");
+    assert!(
+        body.len() <= BODY_BYTES_MAX,
+        "the strings in a handshake message are bounded"
+    );
     let length = u16::try_from(body.len()).expect("the body length was just checked");
-    let head = [&MAGIC[..], &VERSION.to_le_bytes(), &length.to_le_bytes()];
-    let mut bytes = head.concat();
+    let header = [&MAGIC[..], &VERSION.to_le_bytes(), &length.to_le_bytes()];
+    let mut bytes = header.concat();
     bytes.append(&mut body);
     bytes
 }
@@ -164,11 +168,11 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, HelloError> 
 
 /// Validates that the strings of a peer's identity are short and contain no control characters,
 /// because they are shown to operators.
-pub(crate) fn checked(card: Card) -> Result<Card, HelloError> {
-    let texts = [&card.mode, &card.engine, &card.release];
+pub(crate) fn validate_strings(node_info: NodeInfo) -> Result<NodeInfo, HelloError> {
+    let texts = [&node_info.mode, &node_info.engine, &node_info.release];
     let bad = |text: &&&String| text.len() > TEXT_BYTES_MAX || text.chars().any(char::is_control);
     match texts.iter().find(bad) {
-        None => Ok(card),
+        None => Ok(node_info),
         Some(text) => Err(HelloError::Malformed(format!(
             "a string of {} bytes contains control characters or exceeds {TEXT_BYTES_MAX} bytes",
             text.len()
@@ -181,8 +185,8 @@ pub(crate) mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    pub(crate) fn card(node: u64) -> Card {
-        Card {
+    pub(crate) fn node_info(node: u64) -> NodeInfo {
+        NodeInfo {
             cluster: ClusterId(0xc1),
             node: NodeId::new(node).unwrap(),
             directory: DirectoryId(0xd0 + node),
@@ -193,34 +197,34 @@ pub(crate) mod tests {
         }
     }
 
-    fn call() -> Call {
-        Call {
-            caller: card(1),
+    fn call() -> Hello {
+        Hello {
+            caller: node_info(1),
             lane: Lane::Snapshot,
             expects: NodeId::new(2),
         }
     }
 
     fn body(bytes: &[u8]) -> &[u8] {
-        &bytes[HEAD_BYTES..]
+        &bytes[HEADER_BYTES..]
     }
 
     #[test]
     fn messages_round_trip() {
         for lane in Lane::ALL {
-            let call = Call { lane, ..call() };
+            let call = Hello { lane, ..call() };
             assert_eq!(decode(body(&encode(&call))), Ok(call));
         }
-        for verdict in [
-            Verdict::Accepted,
-            Verdict::Refused("no".to_owned()),
-            Verdict::Busy("later".to_owned()),
+        for decision in [
+            Decision::Accepted,
+            Decision::Refused("no".to_owned()),
+            Decision::Busy("later".to_owned()),
         ] {
-            let answer = Answer {
-                listener: card(2),
-                verdict,
+            let response = HelloResponse {
+                listener: node_info(2),
+                decision,
             };
-            assert_eq!(decode(body(&encode(&answer))), Ok(answer));
+            assert_eq!(decode(body(&encode(&response))), Ok(response));
         }
     }
 
@@ -228,10 +232,10 @@ pub(crate) mod tests {
     #[test]
     fn encoding_is_stable() {
         let bytes = encode(&call());
-        let head = [0xd3, b's', b'q', b'l', b'r', b'e', b'p', b'\n', 3, 0];
-        assert_eq!(bytes[..10], head);
-        let head = bytes[..HEAD_BYTES].try_into().unwrap();
-        assert_eq!(parse_head(head), (3, bytes.len() - HEAD_BYTES));
+        let header = [0xd3, b's', b'q', b'l', b'r', b'e', b'p', b'\n', 3, 0];
+        assert_eq!(bytes[..10], header);
+        let header = bytes[..HEADER_BYTES].try_into().unwrap();
+        assert_eq!(parse_header(header), (3, bytes.len() - HEADER_BYTES));
         let expected = b"\x01\xc1\x01\xd1\x09statement\x0e2025-01-01 abc\x09\x050.1.0\x02\x01\x02";
         assert_eq!(body(&bytes), expected);
     }
@@ -240,29 +244,35 @@ pub(crate) mod tests {
     #[test]
     fn lane_and_decision_codes_are_stable() {
         for (number, lane) in (0..).zip(Lane::ALL) {
-            let bytes = encode(&Call { lane, ..call() });
+            let bytes = encode(&Hello { lane, ..call() });
             assert_eq!(bytes[bytes.len() - 3..], [number, 1, 2]);
         }
-        let verdict = |verdict: Verdict| body(&encode(&verdict)).to_vec();
-        assert_eq!(verdict(Verdict::Accepted), [1, 0]);
+        let decision = |decision: Decision| body(&encode(&decision)).to_vec();
+        assert_eq!(decision(Decision::Accepted), [1, 0]);
         assert_eq!(
-            verdict(Verdict::Refused("no".to_owned())),
+            decision(Decision::Refused("no".to_owned())),
             *b"\x01\x01\x02no"
         );
-        assert_eq!(verdict(Verdict::Busy("no".to_owned())), *b"\x01\x02\x02no");
+        assert_eq!(
+            decision(Decision::Busy("no".to_owned())),
+            *b"\x01\x02\x02no"
+        );
     }
 
     #[test]
     fn malformed_bodies_have_distinct_errors() {
         let good = encode(&call());
         let good = body(&good);
-        assert!(matches!(decode::<Call>(&[]), Err(HelloError::Malformed(_))));
-        assert_eq!(decode::<Call>(&[9]), Err(HelloError::Format(9)));
+        assert!(matches!(
+            decode::<Hello>(&[]),
+            Err(HelloError::Malformed(_))
+        ));
+        assert_eq!(decode::<Hello>(&[9]), Err(HelloError::Format(9)));
         let longer = [good, &[0]].concat();
-        let error = decode::<Call>(&longer).unwrap_err().to_string();
+        let error = decode::<Hello>(&longer).unwrap_err().to_string();
         assert_eq!(error, "a malformed handshake: 1 trailing bytes");
         for end in 1..good.len() {
-            let cut = decode::<Call>(&good[..end]);
+            let cut = decode::<Hello>(&good[..end]);
             assert!(matches!(cut, Err(HelloError::Malformed(_))), "{end}");
         }
     }
@@ -270,18 +280,24 @@ pub(crate) mod tests {
     #[test]
     fn displayed_strings_are_bounded_and_single_line() {
         let long = "é".repeat(1000);
-        assert_eq!(tame(&long).len(), MESSAGE_BYTES_MAX);
-        assert_eq!(tame("a\x1b[2J\nb"), "a [2J b");
-        assert!(checked(card(1)).is_ok());
+        assert_eq!(sanitize(&long).len(), MESSAGE_BYTES_MAX);
+        assert_eq!(sanitize("a\x1b[2J\nb"), "a [2J b");
+        assert!(validate_strings(node_info(1)).is_ok());
         for mode in ["a\nb".to_owned(), "m".repeat(TEXT_BYTES_MAX + 1)] {
-            assert!(checked(Card { mode, ..card(1) }).is_err());
+            assert!(
+                validate_strings(NodeInfo {
+                    mode,
+                    ..node_info(1)
+                })
+                .is_err()
+            );
         }
     }
 
     #[test]
     fn the_largest_message_fits() {
         let text = "x".repeat(TEXT_BYTES_MAX);
-        let listener = Card {
+        let listener = NodeInfo {
             mode: text.clone(),
             engine: text.clone(),
             release: text,
@@ -290,9 +306,9 @@ pub(crate) mod tests {
             node: NodeId::MAX,
             engine_digest: u64::MAX,
         };
-        let verdict = Verdict::of(Err("y".repeat(5000)));
-        let answer = Answer { listener, verdict };
-        assert_eq!(decode(body(&encode(&answer))), Ok(answer));
+        let decision = Decision::of(Err("y".repeat(5000)));
+        let response = HelloResponse { listener, decision };
+        assert_eq!(decode(body(&encode(&response))), Ok(response));
     }
 
     proptest! {
@@ -302,17 +318,17 @@ pub(crate) mod tests {
             if formatted && let Some(first) = bytes.first_mut() {
                 *first = FORMAT;
             }
-            let _call = decode::<Call>(&bytes);
-            let _answer = decode::<Answer>(&bytes);
-            let _verdict = decode::<Verdict>(&bytes);
+            let _call = decode::<Hello>(&bytes);
+            let _answer = decode::<HelloResponse>(&bytes);
+            let _verdict = decode::<Decision>(&bytes);
         }
 
         #[test]
         fn a_damaged_message_never_panics(at in 0..60usize, byte in any::<u8>()) {
             let mut bytes = encode(&call());
-            let at = HEAD_BYTES + at % (bytes.len() - HEAD_BYTES);
+            let at = HEADER_BYTES + at % (bytes.len() - HEADER_BYTES);
             bytes[at] = byte;
-            let _call = decode::<Call>(body(&bytes)).map(|call| checked(call.caller));
+            let _call = decode::<Hello>(body(&bytes)).map(|call| validate_strings(call.caller));
         }
     }
 }

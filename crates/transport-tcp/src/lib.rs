@@ -53,20 +53,22 @@
 #![forbid(unsafe_code)]
 
 mod callers;
-mod echo;
+mod deprecated;
 mod encrypted;
 mod frames;
 mod handshake;
 mod hello;
-mod judge;
 mod link;
 mod listen;
-mod names;
 mod options;
+mod resolve;
+mod self_connect;
 mod sockets;
 mod transport;
+mod validate;
 
-pub use encrypted::{Encrypted, LinkTls};
+pub use deprecated::*;
+pub use encrypted::{LinkTls, TlsSockets};
 pub use options::{Identity, Options, Stats};
-pub use sockets::{Halves, Listener, Reading, Sockets, Writing, machine};
+pub use sockets::{Halves, Listener, ReadHalf, Sockets, WriteHalf, system_sockets};
 pub use transport::TcpTransport;

@@ -7,7 +7,7 @@
 
 use crate::frames::{FrameError, FrameReader, FrameWriter};
 use crate::options::{Counters, count};
-use crate::sockets::{Halves, Reading, Writing};
+use crate::sockets::{Halves, ReadHalf, WriteHalf};
 use async_trait::async_trait;
 use bytes::Bytes;
 use sqlrep_core::{FrameReceiver, FrameSender, Lane, Link, TransportError};
@@ -27,7 +27,7 @@ enum State {
 }
 
 /// The state that the two halves of a link share.
-pub(crate) struct Tie {
+pub(crate) struct LinkState {
     state: watch::Sender<State>,
     /// The peer's address, for error messages.
     address: String,
@@ -36,7 +36,7 @@ pub(crate) struct Tie {
     _permit: OwnedSemaphorePermit,
 }
 
-impl Tie {
+impl LinkState {
     pub(crate) fn new(
         address: String,
         lane: Lane,
@@ -90,13 +90,13 @@ impl Tie {
         let sender = Sender {
             frames: FrameWriter::new(writing, stall_max),
             state: self.state.subscribe(),
-            tie: self.clone(),
+            link_state: self.clone(),
             own,
         };
         let receiver = Receiver {
             frames: FrameReader::new(reading, self.lane.frame_bytes_max()),
             state: self.state.subscribe(),
-            tie: self,
+            link_state: self,
         };
         Link {
             sender: Box::new(sender),
@@ -105,52 +105,55 @@ impl Tie {
     }
 }
 
-impl Drop for Tie {
+impl Drop for LinkState {
     fn drop(&mut self) {
         self.counters.links.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// Waits until the link fails or is closed, and returns the reason.
-async fn over(state: &mut watch::Receiver<State>, tie: &Tie) -> TransportError {
+async fn wait_for_end(
+    state: &mut watch::Receiver<State>,
+    link_state: &LinkState,
+) -> TransportError {
     let state = state.wait_for(|state| *state != State::Open).await;
     match state.map(|state| *state) {
         Ok(State::Closed) => TransportError::Closed,
-        _ => tie.broken(io::ErrorKind::ConnectionAborted.into()),
+        _ => link_state.broken(io::ErrorKind::ConnectionAborted.into()),
     }
 }
 
 struct Sender {
-    frames: FrameWriter<Writing>,
+    frames: FrameWriter<WriteHalf>,
     state: watch::Receiver<State>,
-    tie: Arc<Tie>,
+    link_state: Arc<LinkState>,
     own: String,
 }
 
 #[async_trait]
 impl FrameSender for Sender {
     async fn send(&mut self, frame: Bytes) -> Result<(), TransportError> {
-        let (bytes, limit) = (frame.len(), self.tie.lane.frame_bytes_max());
+        let (bytes, limit) = (frame.len(), self.link_state.lane.frame_bytes_max());
         if bytes > limit {
             let error = FrameError::TooLarge { bytes, limit };
-            return Err(self.tie.malformed(&self.own, error.to_string()));
+            return Err(self.link_state.malformed(&self.own, error.to_string()));
         }
         tokio::select! {
             biased;
-            error = over(&mut self.state, &self.tie) => return Err(error),
+            error = wait_for_end(&mut self.state, &self.link_state) => return Err(error),
             written = self.frames.write(frame) => {
-                written.map_err(|error| self.tie.broken(error))?;
+                written.map_err(|error| self.link_state.broken(error))?;
             }
         }
-        count(&self.tie.counters.bytes_out, bytes);
+        count(&self.link_state.counters.bytes_out, bytes);
         Ok(())
     }
 }
 
 struct Receiver {
-    frames: FrameReader<Reading>,
+    frames: FrameReader<ReadHalf>,
     state: watch::Receiver<State>,
-    tie: Arc<Tie>,
+    link_state: Arc<LinkState>,
 }
 
 #[async_trait]
@@ -162,17 +165,19 @@ impl FrameReceiver for Receiver {
         let next = tokio::select! {
             biased;
             next = self.frames.next() => next,
-            error = over(&mut self.state, &self.tie) => return Err(error),
+            error = wait_for_end(&mut self.state, &self.link_state) => return Err(error),
         };
         match next {
             Ok(frame) => {
                 if let Some(frame) = &frame {
-                    count(&self.tie.counters.bytes_in, frame.len());
+                    count(&self.link_state.counters.bytes_in, frame.len());
                 }
                 Ok(frame)
             }
-            Err(FrameError::Io(error)) => Err(self.tie.broken(error)),
-            Err(error) => Err(self.tie.malformed(&self.tie.address, error.to_string())),
+            Err(FrameError::Io(error)) => Err(self.link_state.broken(error)),
+            Err(error) => Err(self
+                .link_state
+                .malformed(&self.link_state.address, error.to_string())),
         }
     }
 }

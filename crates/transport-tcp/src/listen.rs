@@ -5,9 +5,9 @@
 //! transport is closed or this task is dropped with its runtime.
 
 use crate::handshake::{self, Failure};
-use crate::hello::{Call, Verdict};
+use crate::hello::{Decision, Hello};
 use crate::sockets::{Halves, Listener};
-use crate::transport::{Arrival, Shared, closing, in_time, warn_of_engines};
+use crate::transport::{Arrival, Shared, wait_for_close, warn_if_engines_differ, with_timeout};
 use sqlrep_core::TransportError;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 
 /// Delay after a failed accept. The usual cause is a lack of file descriptors or memory, so an
 /// immediate retry would fail too.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Accepts connections until the transport is closed.
 pub(crate) async fn run(
@@ -30,15 +30,15 @@ pub(crate) async fn run(
     loop {
         tokio::select! {
             biased;
-            () = closing(&mut closed) => return,
+            () = wait_for_close(&mut closed) => return,
             Some(_ended) = handshakes.join_next() => {}
             accepted = listener.accept(), if handshakes.len() < shared.options.handshakes_max => match accepted {
                 Ok((socket, from)) => {
-                    handshakes.spawn(greet(socket, from, shared.clone(), arrivals.clone()));
+                    handshakes.spawn(handle_connection(socket, from, shared.clone(), arrivals.clone()));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a connection on the Raft port; retrying");
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -46,14 +46,14 @@ pub(crate) async fn run(
 }
 
 /// Performs the handshake of one incoming connection, and queues the link for `accept`.
-async fn greet(
+async fn handle_connection(
     socket: Halves,
     from: SocketAddr,
     shared: Arc<Shared>,
     arrivals: mpsc::Sender<Arrival>,
 ) {
     let limit = shared.options.handshake_timeout;
-    match in_time(limit, Box::pin(answer(socket, from, &shared))).await {
+    match with_timeout(limit, Box::pin(accept_handshake(socket, from, &shared))).await {
         // If the receiver is gone, the link is dropped, which closes it.
         Ok(arrival) => drop(arrivals.send(arrival).await),
         Err(Failure::Io(error)) => {
@@ -71,37 +71,44 @@ async fn greet(
     }
 }
 
-async fn answer(socket: Halves, from: SocketAddr, shared: &Shared) -> Result<Arrival, Failure> {
+async fn accept_handshake(
+    socket: Halves,
+    from: SocketAddr,
+    shared: &Shared,
+) -> Result<Arrival, Failure> {
     let (mut reading, mut writing) = socket;
-    let us = shared.card();
+    let us = shared.node_info();
     let (mut permit, mut itself) = (None, false);
-    let judge = |call: &Call| {
-        itself = shared.echo.hears(&us, call);
+    let validator = |call: &Hello| {
+        itself = shared.self_connect.detect(&us, call);
         shared.record_call(&us, call);
-        match shared.judge_caller(&us, call) {
-            Verdict::Accepted => take_room(shared, &mut permit),
+        match shared.validate_caller(&us, call) {
+            Decision::Accepted => take_permit(shared, &mut permit),
             refused => refused,
         }
     };
-    let called = handshake::answer(&mut reading, &mut writing, &us, judge).await;
+    let called = handshake::accept_handshake(&mut reading, &mut writing, &us, validator).await;
     let call = match called {
         Err(_) if itself => return Err(Failure::Itself),
         called => called?,
     };
-    shared.note(&call.caller);
-    warn_of_engines(&us, &call.caller, call.lane);
+    shared.record_release(&call.caller);
+    warn_if_engines_differ(&us, &call.caller, call.lane);
     let permit = permit.expect("an accepted connection has a link permit");
-    let tied = shared.tie((reading, writing), from.to_string(), call.lane, permit);
+    let tied = shared.register_link((reading, writing), from.to_string(), call.lane, permit);
     let link = tied.map_err(|error: TransportError| Failure::Busy(error.to_string()))?;
     Ok((call.caller.node, call.lane, link))
 }
 
-fn take_room(shared: &Shared, permit: &mut Option<OwnedSemaphorePermit>) -> Verdict {
-    match shared.room() {
-        Ok(room) => {
-            *permit = Some(room);
-            Verdict::Accepted
+fn take_permit(shared: &Shared, permit: &mut Option<OwnedSemaphorePermit>) -> Decision {
+    match shared.acquire_permit() {
+        Ok(acquired) => {
+            *permit = Some(acquired);
+            Decision::Accepted
         }
-        Err(full) => Verdict::Busy(format!("node {} can't open another link: {full}", shared.card().node)),
+        Err(full) => Decision::Busy(format!(
+            "node {} can't open another link: {full}",
+            shared.node_info().node
+        )),
     }
 }

@@ -3,7 +3,7 @@
 //! The rest of the crate uses boxed read and write halves, so TLS is just another implementation
 //! (`encrypted`).
 
-use crate::{Options, names};
+use crate::{Options, resolve};
 use async_trait::async_trait;
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
@@ -15,14 +15,14 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// Number of unanswered keepalive probes after which the kernel closes a connection, on platforms
 /// that support this setting.
-const PROBES: u32 = 3;
+const KEEPALIVE_PROBES: u32 = 3;
 
 /// The read half of a socket.
-pub type Reading = Box<dyn AsyncRead + Send + Sync + Unpin>;
+pub type ReadHalf = Box<dyn AsyncRead + Send + Sync + Unpin>;
 /// The write half of a socket. Dropping it must signal end-of-stream to the peer.
-pub type Writing = Box<dyn AsyncWrite + Send + Sync + Unpin>;
+pub type WriteHalf = Box<dyn AsyncWrite + Send + Sync + Unpin>;
 /// The read and write halves of a socket.
-pub type Halves = (Reading, Writing);
+pub type Halves = (ReadHalf, WriteHalf);
 
 /// A network that provides stream sockets.
 ///
@@ -76,17 +76,17 @@ pub trait Listener: Send + Sync {
 
 /// Returns the operating system's TCP sockets.
 #[must_use]
-pub fn machine(options: &Options) -> Arc<dyn Sockets> {
-    Arc::new(Machine::new(options))
+pub fn system_sockets(options: &Options) -> Arc<dyn Sockets> {
+    Arc::new(SystemSockets::new(options))
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Machine {
+pub(crate) struct SystemSockets {
     keepalive: Duration,
     write_stall_max: Duration,
 }
 
-impl Machine {
+impl SystemSockets {
     pub(crate) fn new(options: &Options) -> Self {
         Self {
             // The kernel counts in whole seconds.
@@ -96,9 +96,9 @@ impl Machine {
     }
 
     pub(crate) fn over(self, listener: TcpListener) -> Box<dyn Listener> {
-        Box::new(Listening {
+        Box::new(SystemListener {
             listener,
-            machine: self,
+            system: self,
         })
     }
 
@@ -116,7 +116,7 @@ impl Machine {
         let keepalive = TcpKeepalive::new()
             .with_time(self.keepalive)
             .with_interval(self.keepalive)
-            .with_retries(PROBES);
+            .with_retries(KEEPALIVE_PROBES);
         socket.set_tcp_keepalive(&keepalive)?;
         #[cfg(target_os = "linux")]
         socket.set_tcp_user_timeout(Some(self.write_stall_max))?;
@@ -125,13 +125,13 @@ impl Machine {
 }
 
 #[async_trait]
-impl Sockets for Machine {
+impl Sockets for SystemSockets {
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
         Ok(self.over(TcpListener::bind(address).await?))
     }
 
     async fn connect(&self, address: &str) -> io::Result<Halves> {
-        if names::is_service(address) {
+        if resolve::is_service(address) {
             let why = "no SRV record of this name resolves to a node";
             return Err(io::Error::new(io::ErrorKind::NotFound, why));
         }
@@ -139,17 +139,17 @@ impl Sockets for Machine {
     }
 
     async fn resolve(&self, address: &str) -> io::Result<Vec<String>> {
-        names::places(address).await
+        resolve::resolve_all(address).await
     }
 }
 
-struct Listening {
+struct SystemListener {
     listener: TcpListener,
-    machine: Machine,
+    system: SystemSockets,
 }
 
 #[async_trait]
-impl Listener for Listening {
+impl Listener for SystemListener {
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
@@ -157,7 +157,7 @@ impl Listener for Listening {
     async fn accept(&self) -> io::Result<(Halves, SocketAddr)> {
         loop {
             let (socket, from) = self.listener.accept().await?;
-            match self.machine.halves(socket) {
+            match self.system.halves(socket) {
                 Ok(halves) => return Ok((halves, from)),
                 // The peer has already disconnected; the listener itself still works.
                 Err(error) => {

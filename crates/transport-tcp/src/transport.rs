@@ -1,14 +1,14 @@
 //! The transport of one node: its view of the cluster, its links, and outgoing connections.
 
 use crate::callers::Callers;
-use crate::echo::Echo;
 use crate::handshake::{self, Failure};
-use crate::hello::{Call, Card, Verdict};
-use crate::link::Tie;
+use crate::hello::{Decision, Hello, NodeInfo};
+use crate::link::LinkState;
 use crate::listen;
 use crate::options::{Counters, TEXT_BYTES_MAX};
-use crate::sockets::{Halves, Listener, Machine, Sockets};
-use crate::{Identity, Options, Stats, judge, names};
+use crate::self_connect::SelfConnectDetector;
+use crate::sockets::{Halves, Listener, Sockets, SystemSockets};
+use crate::{Identity, Options, Stats, resolve, validate};
 use async_trait::async_trait;
 use sqlrep_core::{
     ClusterId, DirectoryId, Lane, Link, MemberCall, NodeId, Peer, Transport, TransportError,
@@ -31,13 +31,13 @@ const FOUNDERS_MAX: usize = 64;
 /// This node's identity, cluster membership and links.
 ///
 /// Invariant: no link is added after the transport is closed.
-struct Books {
-    card: Card,
+struct TransportState {
+    node_info: NodeInfo,
     members: BTreeMap<NodeId, DirectoryId>,
     /// The release that each peer reported in its latest handshake.
     releases: BTreeMap<NodeId, String>,
     callers: Callers,
-    ties: Vec<Weak<Tie>>,
+    open_links: Vec<Weak<LinkState>>,
     closed: bool,
 }
 
@@ -49,8 +49,8 @@ pub(crate) struct Shared {
     pub(crate) closed: watch::Sender<bool>,
     links: Arc<Semaphore>,
     address: SocketAddr,
-    pub(crate) echo: Echo,
-    books: Mutex<Books>,
+    pub(crate) self_connect: SelfConnectDetector,
+    state: Mutex<TransportState>,
 }
 
 /// A transport for links between nodes over TCP.
@@ -64,7 +64,7 @@ pub struct TcpTransport {
 
 impl TcpTransport {
     /// Starts accepting connections on `listener`, in a task on the current runtime. The node
-    /// belongs to no cluster until [`belongs_to`](Self::belongs_to) is called.
+    /// belongs to no cluster until [`set_cluster`](Self::belongs_to) is called.
     ///
     /// # Panics
     ///
@@ -72,9 +72,9 @@ impl TcpTransport {
     /// there is no runtime.
     #[must_use]
     pub fn new(listener: TcpListener, identity: Identity, options: Options) -> Arc<Self> {
-        let machine = Machine::new(&options);
-        let listener = machine.over(listener);
-        Self::on(Arc::new(machine), listener, identity, options)
+        let system = SystemSockets::new(&options);
+        let listener = system.over(listener);
+        Self::with_sockets(Arc::new(system), listener, identity, options)
     }
 
     /// Like [`new`](Self::new), but uses the network `sockets`, to which `listener` must belong.
@@ -83,7 +83,7 @@ impl TcpTransport {
     ///
     /// Panics for the same reasons as [`new`](Self::new).
     #[must_use]
-    pub fn on(
+    pub fn with_sockets(
         sockets: Arc<dyn Sockets>,
         listener: Box<dyn Listener>,
         identity: Identity,
@@ -91,13 +91,19 @@ impl TcpTransport {
     ) -> Arc<Self> {
         let texts = [&identity.mode, &identity.engine, &identity.release];
         let fits = |text: &&String| text.len() <= TEXT_BYTES_MAX;
-        assert!(texts.iter().all(fits), "the strings of an identity must not exceed 512 bytes");
+        assert!(
+            texts.iter().all(fits),
+            "the strings of an identity must not exceed 512 bytes"
+        );
         let limits = [
             options.links_max,
             options.handshakes_max,
             options.arrivals_max,
         ];
-        assert!(!limits.contains(&0), "the limits of a transport must not be zero");
+        assert!(
+            !limits.contains(&0),
+            "the limits of a transport must not be zero"
+        );
         let (sender, receiver) = mpsc::channel(options.arrivals_max);
         let address = listener
             .local_addr()
@@ -109,13 +115,13 @@ impl TcpTransport {
             counters: Arc::default(),
             closed: watch::channel(false).0,
             address,
-            echo: Echo::default(),
-            books: Mutex::new(Books {
-                card: Card::new(identity, ClusterId(0)),
+            self_connect: SelfConnectDetector::default(),
+            state: Mutex::new(TransportState {
+                node_info: NodeInfo::new(identity, ClusterId(0)),
                 members: BTreeMap::new(),
                 releases: BTreeMap::new(),
                 callers: Callers::default(),
-                ties: Vec::new(),
+                open_links: Vec::new(),
                 closed: false,
             }),
         });
@@ -135,20 +141,20 @@ impl TcpTransport {
     /// Sets this node's cluster (zero if it has none yet) and the data directories of the members.
     /// Call this whenever they change. New links are validated against these values; existing links
     /// are unaffected.
-    pub fn belongs_to(&self, cluster: ClusterId, members: BTreeMap<NodeId, DirectoryId>) {
-        let mut books = self.shared.books();
-        if books.card.cluster != cluster {
-            books.releases.retain(|node, _| members.contains_key(node));
+    pub fn set_cluster(&self, cluster: ClusterId, members: BTreeMap<NodeId, DirectoryId>) {
+        let mut state = self.shared.state();
+        if state.node_info.cluster != cluster {
+            state.releases.retain(|node, _| members.contains_key(node));
         }
-        books.card.cluster = cluster;
-        books.members = members;
+        state.node_info.cluster = cluster;
+        state.members = members;
     }
 
     /// Returns the release that `node` reported in its latest handshake with this node, or `None`
     /// if there has been no handshake since startup.
     #[must_use]
     pub fn release_of(&self, node: NodeId) -> Option<String> {
-        self.shared.books().releases.get(&node).cloned()
+        self.shared.state().releases.get(&node).cloned()
     }
 
     /// Returns the statistics since startup.
@@ -165,13 +171,13 @@ impl Drop for TcpTransport {
 }
 
 impl Shared {
-    fn books(&self) -> MutexGuard<'_, Books> {
+    fn state(&self) -> MutexGuard<'_, TransportState> {
         // Poisoning is harmless: no update under this lock can panic partway.
-        self.books.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn card(&self) -> Card {
-        self.books().card.clone()
+    pub(crate) fn node_info(&self) -> NodeInfo {
+        self.state().node_info.clone()
     }
 
     /// Counts a rejection by either side.
@@ -180,15 +186,15 @@ impl Shared {
     }
 
     /// Acquires a permit for one more link.
-    pub(crate) fn room(&self) -> Result<OwnedSemaphorePermit, String> {
-        let room = self.links.clone().try_acquire_owned();
-        room.map_err(|_| format!("the limit of {} links is reached", self.options.links_max))
+    pub(crate) fn acquire_permit(&self) -> Result<OwnedSemaphorePermit, String> {
+        let acquired = self.links.clone().try_acquire_owned();
+        acquired.map_err(|_| format!("the limit of {} links is reached", self.options.links_max))
     }
 
     /// Records a connection attempt that may be intended for this node's identity from before it
     /// lost its data.
-    pub(crate) fn record_call(&self, us: &Card, call: &Call) {
-        let Some(call) = self.books().callers.record(us, call) else {
+    pub(crate) fn record_call(&self, us: &NodeInfo, call: &Hello) {
+        let Some(call) = self.state().callers.record(us, call) else {
             return;
         };
         tracing::error!(
@@ -204,110 +210,119 @@ impl Shared {
     }
 
     /// Validates a node that is connecting to this node.
-    pub(crate) fn judge_caller(&self, us: &Card, call: &Call) -> Verdict {
-        let members = &self.books().members;
-        let judged = judge::judge(call, us)
-            .and_then(|()| judge::known(us, members, &call.caller))
-            .and_then(|()| judge::takes_part(call, us, members));
-        Verdict::of(judged)
+    pub(crate) fn validate_caller(&self, us: &NodeInfo, call: &Hello) -> Decision {
+        let members = &self.state().members;
+        let result = validate::check_compatible(call, us)
+            .and_then(|()| validate::check_member_directory(us, members, &call.caller))
+            .and_then(|()| validate::check_participation(call, us, members));
+        Decision::of(result)
     }
 
     /// Validates the node that this node has connected to.
-    fn judge_listener(&self, call: &Call, peer: &Peer, listener: &Card) -> Result<(), String> {
+    fn validate_listener(
+        &self,
+        call: &Hello,
+        peer: &Peer,
+        listener: &NodeInfo,
+    ) -> Result<(), String> {
         let us = &call.caller;
-        judge::judge(call, listener)?;
-        judge::known(us, &self.books().members, listener)?;
-        judge::directory_is(us, peer.directory, listener)
+        validate::check_compatible(call, listener)?;
+        validate::check_member_directory(us, &self.state().members, listener)?;
+        validate::check_directory(us, peer.directory, listener)
     }
 
     /// Records a peer's release if the peer belongs to this cluster or may come to. Founding
     /// members connect before they have a cluster, and a joining node may already be a member
     /// before it knows the cluster id.
-    pub(crate) fn note(&self, other: &Card) {
-        let mut books = self.books();
-        let own = books.card.cluster;
+    pub(crate) fn record_release(&self, other: &NodeInfo) {
+        let mut state = self.state();
+        let own = state.node_info.cluster;
         let belongs = match own.0 {
-            0 => books.releases.len() < FOUNDERS_MAX,
-            _ => own == other.cluster || books.members.contains_key(&other.node),
+            0 => state.releases.len() < FOUNDERS_MAX,
+            _ => own == other.cluster || state.members.contains_key(&other.node),
         };
         if belongs {
-            books.releases.insert(other.node, other.release.clone());
+            state.releases.insert(other.node, other.release.clone());
         }
     }
 
     /// Creates and registers a link on a socket that has completed the handshake.
-    pub(crate) fn tie(
+    pub(crate) fn register_link(
         &self,
         halves: Halves,
         address: String,
         lane: Lane,
         permit: OwnedSemaphorePermit,
     ) -> Result<Link, TransportError> {
-        let tie = Tie::new(address, lane, self.counters.clone(), permit);
+        let link_state = LinkState::new(address, lane, self.counters.clone(), permit);
         {
-            let mut books = self.books();
-            if books.closed {
+            let mut state = self.state();
+            if state.closed {
                 return Err(TransportError::Closed);
             }
-            books.ties.retain(|tie| tie.strong_count() > 0);
-            books.ties.push(Arc::downgrade(&tie));
+            state
+                .open_links
+                .retain(|link_state| link_state.strong_count() > 0);
+            state.open_links.push(Arc::downgrade(&link_state));
         }
         let own = self.address.to_string();
-        Ok(tie.link(halves, own, self.options.write_stall_max))
+        Ok(link_state.link(halves, own, self.options.write_stall_max))
     }
 
     fn close(&self) {
-        let ties = {
-            let mut books = self.books();
-            books.closed = true;
-            std::mem::take(&mut books.ties)
+        let open_links = {
+            let mut state = self.state();
+            state.closed = true;
+            std::mem::take(&mut state.open_links)
         };
         self.closed.send_replace(true);
-        for tie in ties.iter().filter_map(Weak::upgrade) {
-            tie.close();
+        for link_state in open_links.iter().filter_map(Weak::upgrade) {
+            link_state.close();
         }
     }
 
-    async fn connect(&self, call: Call, peer: &Peer) -> Result<Link, TransportError> {
+    async fn connect(&self, call: Hello, peer: &Peer) -> Result<Link, TransportError> {
         let address = &peer.raft;
         let us = call.caller.clone();
-        let failed = |failure: Failure| failure.of_call(&us, address);
-        let permit = self.room().map_err(|full| {
+        let failed = |failure: Failure| failure.into_transport_error(&us, address);
+        let permit = self.acquire_permit().map_err(|full| {
             failed(Failure::Busy(format!(
                 "node {} can't open another link: {full}",
                 us.node
             )))
         })?;
-        let opening = in_time(self.options.connect_timeout, self.sockets.connect(address));
+        let opening = with_timeout(self.options.connect_timeout, self.sockets.connect(address));
         let halves = opening.await.map_err(|error| failed(error.into()))?;
         let (mut reading, mut writing) = halves;
-        let judge = |listener: &Card| self.judge_listener(&call, peer, listener);
-        let called = handshake::call(&mut reading, &mut writing, &call, judge);
+        let validator = |listener: &NodeInfo| self.validate_listener(&call, peer, listener);
+        let called = handshake::call(&mut reading, &mut writing, &call, validator);
         let limit = self.options.handshake_timeout;
-        let called = self.echo.tell(&call, in_time(limit, called));
+        let called = self
+            .self_connect
+            .classify(&call, with_timeout(limit, called));
         let listener = called.await.map_err(failed)?;
-        self.note(&listener);
-        warn_of_engines(&us, &listener, call.lane);
-        self.tie((reading, writing), address.clone(), call.lane, permit)
+        self.record_release(&listener);
+        warn_if_engines_differ(&us, &listener, call.lane);
+        self.register_link((reading, writing), address.clone(), call.lane, permit)
     }
 }
 
 /// Completes when the transport is closed or dropped.
-pub(crate) async fn closing(closed: &mut watch::Receiver<bool>) {
+pub(crate) async fn wait_for_close(closed: &mut watch::Receiver<bool>) {
     closed.wait_for(|closed| *closed).await.ok();
 }
 
 /// Logs a warning if the two nodes have different SQLite builds, once per append link.
-pub(crate) fn warn_of_engines(us: &Card, other: &Card, lane: Lane) {
+pub(crate) fn warn_if_engines_differ(us: &NodeInfo, other: &NodeInfo, lane: Lane) {
     if lane == Lane::Append
-        && let Some(difference) = judge::engines_differ(us, other)
+        && let Some(difference) = validate::engines_differ(us, other)
     {
         tracing::warn!(%difference, "two nodes run different builds of SQLite");
     }
 }
 
 /// Runs `work`, and fails with a timeout error after `limit`.
-pub(crate) async fn in_time<T, E: From<io::Error>>(
+pub(crate) async fn with_timeout<T, E: From<io::Error>>(
     limit: Duration,
     work: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {
@@ -328,14 +343,14 @@ impl Transport for TcpTransport {
     ) -> Result<Link, TransportError> {
         let shared = &self.shared;
         let mut closed = shared.closed.subscribe();
-        let call = Call {
-            caller: shared.card(),
+        let call = Hello {
+            caller: shared.node_info(),
             lane,
             expects: node,
         };
         let connected = tokio::select! {
             biased;
-            () = closing(&mut closed) => Err(TransportError::Closed),
+            () = wait_for_close(&mut closed) => Err(TransportError::Closed),
             connected = Box::pin(shared.connect(call, peer)) => connected,
         };
         if let Err(TransportError::Refused { .. } | TransportError::OtherCluster { .. }) =
@@ -351,7 +366,7 @@ impl Transport for TcpTransport {
         let mut arrivals = self.arrivals.lock().await;
         tokio::select! {
             biased;
-            () = closing(&mut closed) => {
+            () = wait_for_close(&mut closed) => {
                 while arrivals.try_recv().is_ok() {}
                 None
             }
@@ -361,18 +376,18 @@ impl Transport for TcpTransport {
 
     async fn resolve(&self, address: &str) -> Vec<String> {
         let limit = self.shared.options.connect_timeout;
-        let found = in_time(limit, self.shared.sockets.resolve(address)).await;
+        let found = with_timeout(limit, self.shared.sockets.resolve(address)).await;
         // Ignore a resolution error here; connecting to the unresolved address reports it.
         let found = found.unwrap_or_default();
         match found.as_slice() {
             [] => vec![address.to_owned()],
-            [_] if !names::is_service(address) => vec![address.to_owned()],
+            [_] if !resolve::is_service(address) => vec![address.to_owned()],
             _ => found,
         }
     }
 
     fn member_calls(&self) -> Vec<MemberCall> {
-        self.shared.books().callers.calls()
+        self.shared.state().callers.calls()
     }
 
     fn close(&self) {

@@ -5,10 +5,13 @@
 )]
 
 #[path = "../examples/echo.rs"]
-#[allow(dead_code, reason = "the test doesn't call the example's main function")]
+#[allow(
+    dead_code,
+    reason = "the test doesn't call the example's main function"
+)]
 mod echo;
 
-use echo::{ask, serve, start};
+use echo::{round_trip, serve, start};
 use sqlrep_core::{Lane, Transport};
 
 #[tokio::test]
@@ -17,13 +20,13 @@ async fn example_echoes_within_a_cluster_and_rejects_another_cluster() {
     let address = far.local_addr().to_string();
     let serving = tokio::spawn(serve(far.clone()));
     for lane in Lane::ALL {
-        let answer = ask(&near, &address, lane, "hello").await.unwrap();
-        assert_eq!(answer, "hello");
+        let response = round_trip(&near, &address, lane, "hello").await.unwrap();
+        assert_eq!(response, "hello");
     }
-    let stranger = start(3, 8).await.unwrap();
-    let refused = ask(&stranger, &address, Lane::Client, "hello").await;
-    let refusal = refused.unwrap_err().to_string();
-    assert!(refusal.contains("node 3 belongs to cluster 0000000000000008"));
+    let outsider = start(3, 8).await.unwrap();
+    let refused = round_trip(&outsider, &address, Lane::Client, "hello").await;
+    let rejection = refused.unwrap_err().to_string();
+    assert!(rejection.contains("node 3 belongs to cluster 0000000000000008"));
     far.close();
     serving.await.unwrap();
 }

@@ -41,7 +41,7 @@ impl Auditor {
     }
 
     /// Returns whether the pause after the latest audit is over.
-    pub(super) fn is_rested(&self) -> bool {
+    pub(super) fn is_ready(&self) -> bool {
         let is_over = |(end, duration)| self.clock.now().since(end) >= duration * PAUSE_FACTOR;
         !self.is_running() && self.latest.is_none_or(is_over)
     }

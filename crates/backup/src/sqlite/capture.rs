@@ -15,12 +15,12 @@
 //! overwriting files. The capture keeps a checksum of the captured state to detect that.
 //!
 //! The WAL can restart only while our reader uses none of its frames. To allow that once the WAL is
-//! long, [`Capture::shorten`] blocks writers while it checkpoints the last few pages.
+//! long, [`Capture::restart_wal`] blocks writers while it checkpoints the last few pages.
 
 use super::checksum::{self, Diverged, PageHashes, Verified};
 use super::files::{Files, Version};
-use super::pages::{Changes, Whole};
-use super::wal::{HEAD_BYTES, Position, read_at};
+use super::pages::{Changes, FullDatabase};
+use super::wal::{Position, WAL_HEADER_BYTES, read_at};
 use crate::error::{BackupError, local};
 use crate::writer::{Origin, PageSource};
 use rusqlite::config::DbConfig;
@@ -35,17 +35,17 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// Timeout for acquiring a lock that the application holds.
-const BUSY_MAX: Duration = Duration::from_secs(1);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// WAL size above which the capture lets the WAL restart.
-const LONG_BYTES: u64 = 4 << 20;
+const WAL_RESTART_BYTES: u64 = 4 << 20;
 
 /// Approximate amount of WAL that is checkpointed while writers are blocked.
-const LITTLE_BYTES: u64 = 1 << 20;
+const BLOCKING_CHECKPOINT_BYTES: u64 = 1 << 20;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-pub(super) fn failed(source: impl Into<Failure>) -> BackupError {
+pub(super) fn source_error(source: impl Into<Failure>) -> BackupError {
     BackupError::Source {
         source: source.into(),
     }
@@ -105,7 +105,7 @@ pub(super) fn is_open_elsewhere(path: &Path) -> bool {
     let probe = || {
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let connection = Connection::open_with_flags(path, flags)?;
-        connection.busy_timeout(BUSY_MAX)?;
+        connection.busy_timeout(BUSY_TIMEOUT)?;
         connection.pragma_update(None, "locking_mode", "exclusive")?;
         pin(&connection)
     };
@@ -114,15 +114,15 @@ pub(super) fn is_open_elsewhere(path: &Path) -> bool {
 }
 
 /// Hashes every page of `whole` on the blocking thread pool.
-pub(super) async fn hash(mut whole: Whole) -> Result<PageHashes, BackupError> {
+pub(super) async fn hash(mut whole: FullDatabase) -> Result<PageHashes, BackupError> {
     let read = tokio::task::spawn_blocking(move || PageHashes::read(&mut whole));
-    read.await.map_err(failed)?.map_err(failed)
+    read.await.map_err(source_error)?.map_err(source_error)
 }
 
 fn connect(path: &Path) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(path, flags)?;
-    connection.busy_timeout(BUSY_MAX)?;
+    connection.busy_timeout(BUSY_TIMEOUT)?;
     connection.pragma_update(None, "wal_autocheckpoint", 0)?;
     Ok(connection)
 }
@@ -161,7 +161,7 @@ impl Capture {
             pin(&reader)?;
             Ok((reader, connect(&path)?))
         };
-        let (reader, spare) = opened().map_err(failed)?;
+        let (reader, spare) = opened().map_err(source_error)?;
         let files = Files::new(given, &path, &database.metadata().map_err(local(&path))?);
         // Open the WAL immediately, so that the handle refers to the file that the reader has
         // locked.
@@ -196,12 +196,12 @@ impl Capture {
         };
         // The salts and offset only suggest which prefix to try. If they don't match the WAL, try
         // the empty prefix.
-        self.position = match self.round().map_err(failed)? {
+        self.position = match self.cycle().map_err(source_error)? {
             Some((wal, first)) if first.salts == last.wal.salts => {
-                let later = first.later(&wal, last.wal.end()).map_err(failed)?;
+                let later = first.seek(&wal, last.wal.end()).map_err(source_error)?;
                 later.or(Some(first))
             }
-            round => round.map(|(_, first)| first),
+            cycle => cycle.map(|(_, first)| first),
         };
         (self.begun, self.pages) = (true, last.pages);
         let whole = self.whole(None)?.filter(|(whole, end)| {
@@ -214,7 +214,9 @@ impl Capture {
                 return Ok(());
             }
         }
-        tracing::info!("the database doesn't match the end of the backup; uploading the whole database");
+        tracing::info!(
+            "the database doesn't match the end of the backup; uploading the whole database"
+        );
         self.restart();
         Ok(())
     }
@@ -232,7 +234,7 @@ impl Capture {
     }
 
     /// Returns the WAL file and the start of its current cycle, or `None` if there is no valid WAL.
-    fn round(&mut self) -> io::Result<Option<(Arc<File>, Position)>> {
+    fn cycle(&mut self) -> io::Result<Option<(Arc<File>, Position)>> {
         if self.wal.is_none() {
             match File::open(self.files.wal_path()) {
                 Ok(wal) => self.wal = Some(Arc::new(wal)),
@@ -310,18 +312,20 @@ impl Capture {
 
     /// Returns the changes committed after the captured position, or `None` if there are none.
     pub(super) fn changes(&mut self) -> Result<Option<Changes>, BackupError> {
-        let found = self.found().map_err(failed)?;
+        let found = self.scan_changes().map_err(source_error)?;
         Ok(found)
     }
 
-    fn found(&mut self) -> io::Result<Option<Changes>> {
+    fn scan_changes(&mut self) -> io::Result<Option<Changes>> {
         if !self.begun || self.diverged.is_set() {
             return Ok(None);
         }
-        let round = self.round()?;
-        let salts = round.as_ref().map(|(_, first)| first.salts);
-        let same = self.position.filter(|taken| Some(taken.salts) == salts);
-        if let (Some(taken), None) = (self.position, same) {
+        let cycle = self.cycle()?;
+        let salts = cycle.as_ref().map(|(_, first)| first.salts);
+        let same = self
+            .position
+            .filter(|captured| Some(captured.salts) == salts);
+        if let (Some(captured), None) = (self.position, same) {
             if self.is_catching_up {
                 self.diverged.set();
                 return Ok(None);
@@ -329,12 +333,12 @@ impl Capture {
             // A WAL cycle ends only after all of it was captured, and SQLite then increments the
             // first salt. Any other salt means that the WAL was truncated or overwritten, possibly
             // not by SQLite.
-            if salts.is_none_or(|salts| salts.0 != taken.salts.0.wrapping_add(1)) {
+            if salts.is_none_or(|salts| salts.0 != captured.salts.0.wrapping_add(1)) {
                 self.audited = None;
             }
-            self.position = round.as_ref().map(|(_, first)| *first);
+            self.position = cycle.as_ref().map(|(_, first)| *first);
         }
-        let Some((wal, first)) = round else {
+        let Some((wal, first)) = cycle else {
             return Ok(None);
         };
         let from = same.unwrap_or(first);
@@ -348,7 +352,7 @@ impl Capture {
         if let Some(scan) = scan {
             return Ok(Some(Changes::new(wal, from, self.pages, scan)));
         }
-        if !from.holds(&wal)? && !has_restarted()? {
+        if !from.is_intact(&wal)? && !has_restarted()? {
             self.diverged.set();
         }
         self.is_catching_up = false;
@@ -362,10 +366,10 @@ impl Capture {
     }
 
     /// Advances the captured position after `changes` have been uploaded.
-    pub(super) fn taken(&mut self, changes: &Changes) {
+    pub(super) fn mark_uploaded(&mut self, changes: &Changes) {
         (self.position, self.pages) = (Some(changes.end), changes.pages);
         self.hashes.apply(changes.pages, changes.hashes());
-        self.is_catching_up &= changes.is_cut;
+        self.is_catching_up &= changes.is_partial;
     }
 
     /// Returns the whole database in the captured state, or as of the last commit if nothing has
@@ -376,35 +380,35 @@ impl Capture {
     pub(super) fn whole(
         &mut self,
         reader: Option<Connection>,
-    ) -> Result<Option<(Whole, Option<Position>)>, BackupError> {
-        let whole = self.assembled(reader).map_err(failed)?;
+    ) -> Result<Option<(FullDatabase, Option<Position>)>, BackupError> {
+        let whole = self.assemble(reader).map_err(source_error)?;
         Ok(whole)
     }
 
-    fn assembled(
+    fn assemble(
         &mut self,
         reader: Option<Connection>,
-    ) -> Result<Option<(Whole, Option<Position>)>, Failure> {
-        let (round, mut frames) = (self.round()?, BTreeMap::new());
-        let (mut end, mut pages) = (round.as_ref().map(|(_, first)| *first), 0);
+    ) -> Result<Option<(FullDatabase, Option<Position>)>, Failure> {
+        let (cycle, mut frames) = (self.cycle()?, BTreeMap::new());
+        let (mut end, mut pages) = (cycle.as_ref().map(|(_, first)| *first), 0);
         let until = match (self.position, end) {
             _ if !self.begun => u64::MAX,
-            (Some(taken), Some(first)) if taken.salts == first.salts => taken.at,
+            (Some(captured), Some(first)) if captured.salts == first.salts => captured.at,
             // The current WAL cycle started after the captured position.
-            _ => HEAD_BYTES,
+            _ => WAL_HEADER_BYTES,
         };
-        while let (Some((wal, _)), Some(from)) = (&round, end)
+        while let (Some((wal, _)), Some(from)) = (&cycle, end)
             && let Some(scan) = from.scan_until(wal, until)?
         {
             frames.extend(scan.frames);
             (end, pages) = (Some(scan.end), scan.pages);
         }
-        if let Some((wal, first)) = &round
+        if let Some((wal, first)) = &cycle
             && Position::first(wal)? != Some(*first)
         {
             // The WAL restarted, so the scan may have stopped in the middle of the old cycle. Our
             // reader allows only one restart, which bounds the recursion.
-            return self.assembled(reader);
+            return self.assemble(reader);
         }
         let (page_size, stored) = self.size()?;
         let page_size = end
@@ -417,9 +421,9 @@ impl Capture {
             return Ok(None);
         };
         frames.retain(|page, _| *page <= pages);
-        let whole = Whole {
+        let whole = FullDatabase {
             database: self.database.clone(),
-            wal: round,
+            wal: cycle,
             frames,
             page_size,
             pages,
@@ -431,19 +435,19 @@ impl Capture {
 
     /// Returns the page size and page count from the header of the database file.
     fn size(&self) -> Result<(Option<PageSize>, u32), Failure> {
-        let mut head = [0; 100];
-        if read_at(&self.database, 0, &mut head)? < head.len() {
+        let mut header = [0; 100];
+        if read_at(&self.database, 0, &mut header)? < header.len() {
             return Ok((None, 0));
         }
-        let bytes = match u16::from_be_bytes([head[16], head[17]]) {
+        let bytes = match u16::from_be_bytes([header[16], header[17]]) {
             1 => 65_536,
             bytes => u32::from(bytes),
         };
         let size = PageSize::new(bytes)?;
-        let pages = u32::from_be_bytes([head[28], head[29], head[30], head[31]]);
+        let pages = u32::from_be_bytes([header[28], header[29], header[30], header[31]]);
         // Old versions of SQLite don't update the page count, so it is valid only if the two change
         // counters match.
-        if pages > 0 && head[24..28] == head[92..96] {
+        if pages > 0 && header[24..28] == header[92..96] {
             return Ok((Some(size), pages));
         }
         let pages = self.database.metadata()?.len() / u64::from(bytes);
@@ -451,45 +455,50 @@ impl Capture {
     }
 
     /// Sets the captured position after the whole database has been uploaded.
-    pub(super) fn taken_whole(&mut self, end: Option<Position>, pages: u32, hashes: PageHashes) {
+    pub(super) fn mark_whole_uploaded(
+        &mut self,
+        end: Option<Position>,
+        pages: u32,
+        hashes: PageHashes,
+    ) {
         (self.begun, self.position, self.pages) = (true, end, pages);
         self.hashes = hashes;
     }
 
     /// Returns whether the WAL is long enough that it should be restarted.
-    pub(super) fn is_long(&self) -> bool {
+    pub(super) fn is_wal_long(&self) -> bool {
         self.position
-            .is_some_and(|position| position.at > LONG_BYTES)
+            .is_some_and(|position| position.at > WAL_RESTART_BYTES)
     }
 
     /// Opens an additional read transaction on the newest state, for a long-running copy.
-    pub(super) fn another_reader(&self) -> Result<Connection, BackupError> {
-        let reader = connect(&self.path).map_err(failed)?;
+    pub(super) fn open_extra_reader(&self) -> Result<Connection, BackupError> {
+        let reader = connect(&self.path).map_err(source_error)?;
         // The reader may outlive the capture, and the files may have been replaced by then.
-        keep_log_on_close(&reader).map_err(failed)?;
-        pin(&reader).map_err(failed)?;
+        keep_log_on_close(&reader).map_err(source_error)?;
+        pin(&reader).map_err(source_error)?;
         Ok(reader)
     }
 
     /// Starts a read transaction on the newest state. Once everything up to that state is captured,
-    /// call [`moved`](Self::moved) to end the old transaction.
-    pub(super) fn moving(&mut self) -> Result<(), BackupError> {
-        pin(&self.spare).map_err(failed)
+    /// call [`finish_advance`](Self::moved) to end the old transaction.
+    pub(super) fn start_advance(&mut self) -> Result<(), BackupError> {
+        pin(&self.spare).map_err(source_error)
     }
 
     /// Ends the old read transaction and keeps the new one.
-    pub(super) fn moved(&mut self) -> Result<(), BackupError> {
-        unpin(&self.reader).map_err(failed)?;
+    pub(super) fn finish_advance(&mut self) -> Result<(), BackupError> {
+        unpin(&self.reader).map_err(source_error)?;
         std::mem::swap(&mut self.reader, &mut self.spare);
         Ok(())
     }
 
     /// Checkpoints the captured frames without blocking writers. Returns whether the remaining
     /// frames are few enough to checkpoint while writers are blocked.
-    pub(super) fn copy(&mut self) -> Result<bool, BackupError> {
-        self.checkpoint(|this| &this.spare).map_err(failed)?;
-        let left = self.found().map_err(failed)?;
-        Ok(left.is_none_or(|left| left.end.at - left.from.at < LITTLE_BYTES))
+    pub(super) fn checkpoint_captured(&mut self) -> Result<bool, BackupError> {
+        self.checkpoint(|this| &this.spare).map_err(source_error)?;
+        let left = self.scan_changes().map_err(source_error)?;
+        Ok(left.is_none_or(|left| left.end.at - left.from.at < BLOCKING_CHECKPOINT_BYTES))
     }
 
     /// Lets the WAL restart, blocking writers in the meantime. Call this after advancing the
@@ -497,26 +506,26 @@ impl Capture {
     ///
     /// Returns the uncaptured commits, copied into memory; the caller must upload them next.
     /// Returns `None` if there were none or the application was busy.
-    pub(super) fn shorten(&mut self) -> Result<Option<Changes>, BackupError> {
+    pub(super) fn restart_wal(&mut self) -> Result<Option<Changes>, BackupError> {
         if self.spare.execute_batch("BEGIN IMMEDIATE").is_err() {
             return Ok(None);
         }
-        let last = self.last_before_round();
-        let ended = unpin(&self.spare).map_err(failed);
-        let last = last.map_err(failed)?;
+        let last = self.checkpoint_remainder();
+        let ended = unpin(&self.spare).map_err(source_error);
+        let last = last.map_err(source_error)?;
         ended.map(|()| last)
     }
 
     /// Checkpoints the rest of the WAL while writers are blocked, and starts a read transaction
     /// that uses no WAL frames.
-    fn last_before_round(&mut self) -> Result<Option<Changes>, Failure> {
-        let mut last = self.found()?;
+    fn checkpoint_remainder(&mut self) -> Result<Option<Changes>, Failure> {
+        let mut last = self.scan_changes()?;
         if let Some(last) = &mut last {
-            if last.is_cut {
+            if last.is_partial {
                 // Too much to hold in memory; leave these changes to the regular upload.
                 return Ok(None);
             }
-            last.hold()?;
+            last.load_into_memory()?;
         }
         unpin(&self.reader)?;
         self.checkpoint(|this| &this.reader)?;
@@ -532,7 +541,7 @@ pub(super) fn origin(from: Option<u64>, end: Option<Position>, checksum: u64) ->
         ..Origin::default()
     };
     if let Some(end) = end {
-        let offset = from.unwrap_or(HEAD_BYTES);
+        let offset = from.unwrap_or(WAL_HEADER_BYTES);
         origin.wal = Wal {
             offset,
             bytes: end.at - offset,

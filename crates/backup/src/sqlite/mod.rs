@@ -14,17 +14,17 @@ mod audit;
 mod capture;
 mod checksum;
 mod files;
-mod idle;
 mod pages;
 mod replicator;
 mod wal;
+mod watcher;
 
 use crate::error::BackupError;
 use crate::lease::Lease;
 use crate::levels::Levels;
 use crate::store::Store;
 use crate::writer::Writer;
-use capture::{Capture, failed, is_open_elsewhere};
+use capture::{Capture, is_open_elsewhere, source_error};
 use files::Version;
 use replicator::{Interrupt, Replicator};
 use sqlrep_env::{Env, Retry};
@@ -35,11 +35,11 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 /// Initial and maximum delay between retries of a failed request to the destination.
-const AGAIN_MIN: Duration = Duration::from_millis(100);
-const AGAIN_MAX: Duration = Duration::from_secs(10);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum time spent retrying a failing destination after shutdown was requested.
-const STOP_MAX: Duration = Duration::from_secs(30);
+const SHUTDOWN_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A replaced database may still be in the middle of being copied. It is reopened once it has been
 /// unchanged for one polling interval, or after the maximum number of polls.
@@ -51,7 +51,7 @@ const REOPENS_MAX: u32 = 10;
 
 /// Options for [`replicate`].
 #[derive(Clone, Debug)]
-pub struct Replicating {
+pub struct ReplicateOptions {
     /// Minimum interval between two level 0 files.
     pub interval: Duration,
     /// The compaction schedule and retention policy.
@@ -64,22 +64,22 @@ pub struct Replicating {
 }
 
 /// Exponential backoff for a failing destination.
-struct Patience {
+struct Backoff {
     pause: Duration,
     /// Remaining retry time, which counts down only during shutdown.
     left: Duration,
 }
 
-impl Default for Patience {
+impl Default for Backoff {
     fn default() -> Self {
         Self {
-            pause: AGAIN_MIN,
-            left: STOP_MAX,
+            pause: RETRY_DELAY_MIN,
+            left: SHUTDOWN_RETRY_TIMEOUT,
         }
     }
 }
 
-impl Patience {
+impl Backoff {
     /// Sleeps until the next retry. Returns `error` if it is permanent or the retry time is used
     /// up.
     async fn wait(&mut self, error: BackupError, is_stopping: bool) -> Result<(), BackupError> {
@@ -91,7 +91,7 @@ impl Patience {
         if is_stopping {
             self.left = self.left.saturating_sub(self.pause);
         }
-        self.pause = (self.pause * 2).min(AGAIN_MAX);
+        self.pause = (self.pause * 2).min(RETRY_DELAY_MAX);
         Ok(())
     }
 }
@@ -100,7 +100,7 @@ impl Patience {
 struct Run {
     path: PathBuf,
     env: Env,
-    settings: Replicating,
+    settings: ReplicateOptions,
     stop: watch::Receiver<bool>,
     store: Arc<dyn Store>,
     /// See `LeaseGuard::tenure`.
@@ -117,11 +117,11 @@ struct Run {
 pub async fn replicate(
     path: &Path,
     store: Arc<dyn Store>,
-    settings: Replicating,
+    settings: ReplicateOptions,
     env: Env,
     stop: watch::Receiver<bool>,
 ) -> Result<(), BackupError> {
-    if !settings.once && !has_come(path, stop.clone()).await {
+    if !settings.once && !wait_for_database(path, stop.clone()).await {
         return Ok(());
     }
     let capture = Capture::open(path)?;
@@ -146,24 +146,24 @@ pub async fn replicate(
 }
 
 /// Waits for the application to create its database. Returns false if shutdown is requested first.
-async fn has_come(path: &Path, mut stop: watch::Receiver<bool>) -> bool {
+async fn wait_for_database(path: &Path, mut stop: watch::Receiver<bool>) -> bool {
     if path.exists() {
         return true;
     }
     tracing::warn!(path = %path.display(), "the database doesn't exist yet; waiting for it to be created");
-    let come = async {
+    let created = async {
         while !path.exists() {
-            sleep(AGAIN_MIN).await;
+            sleep(RETRY_DELAY_MIN).await;
         }
     };
     tokio::select! {
-        () = come => true,
-        () = stopped(&mut stop) => false,
+        () = created => true,
+        () = wait_for_shutdown(&mut stop) => false,
     }
 }
 
 /// Completes when shutdown is requested.
-async fn stopped(stop: &mut watch::Receiver<bool>) {
+async fn wait_for_shutdown(stop: &mut watch::Receiver<bool>) {
     if stop.wait_for(|stop| *stop).await.is_err() {
         // The sender was dropped, so shutdown can no longer be requested.
         std::future::pending::<()>().await;
@@ -190,14 +190,16 @@ impl Run {
                 Err(Interrupt::Reopen(reason)) => reason,
             };
             if self.is_stopping() || self.settings.once {
-                reopens_left = reopens_left.checked_sub(1).ok_or_else(|| failed(reason))?;
+                reopens_left = reopens_left
+                    .checked_sub(1)
+                    .ok_or_else(|| source_error(reason))?;
             }
             let files = capture.files().clone();
             let is_same_database = !files.are_replaced();
             let handle = capture.close();
             // A snapshot or an audit may still be reading.
             while handle.strong_count() > 0 {
-                sleep(AGAIN_MIN).await;
+                sleep(RETRY_DELAY_MIN).await;
             }
             // A new connection wouldn't see the commits of an application that uses a removed WAL.
             // The WAL is checked again because an application may have started during the probe.
@@ -210,7 +212,7 @@ impl Run {
                 return if is_complete {
                     Ok(())
                 } else {
-                    Err(failed(what))
+                    Err(source_error(what))
                 };
             }
             tracing::warn!(path = %self.path.display(), "{reason}; reopening the database");
@@ -226,12 +228,12 @@ impl Run {
 
     /// Returns a writer, and the tenure of the lease before the writer read the backup.
     async fn resume_writer(&self) -> Result<(Option<u64>, Writer), BackupError> {
-        let mut patience = Patience::default();
+        let mut backoff = Backoff::default();
         loop {
             let tenure = (self.tenure)();
             match Writer::resume(self.store.clone()).await {
                 Ok(writer) => return Ok((tenure, writer)),
-                Err(error) => patience.wait(error, self.is_stopping()).await?,
+                Err(error) => backoff.wait(error, self.is_stopping()).await?,
             }
         }
     }
@@ -241,7 +243,7 @@ impl Run {
     async fn reopen(&self) -> Result<Option<Capture>, BackupError> {
         let mut attempts = 0;
         loop {
-            if !self.settings.once && !has_come(&self.path, self.stop.clone()).await {
+            if !self.settings.once && !wait_for_database(&self.path, self.stop.clone()).await {
                 return Ok(None);
             }
             for _ in 0..SETTLE_POLLS_MAX {
@@ -255,7 +257,7 @@ impl Run {
             match Capture::open(&self.path) {
                 Err(error) if attempts < REOPENS_MAX => {
                     tracing::warn!(%error, "failed to reopen the database; retrying");
-                    sleep(AGAIN_MIN * attempts).await;
+                    sleep(RETRY_DELAY_MIN * attempts).await;
                 }
                 opened => return opened.map(Some),
             }

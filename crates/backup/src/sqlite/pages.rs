@@ -18,7 +18,7 @@ enum Image {
     /// In the WAL, at this offset.
     At(u64),
     /// In memory, because the WAL may restart.
-    Held(Vec<u8>),
+    InMemory(Vec<u8>),
     /// A page of zeros: SQLite extended the database to include the page but never wrote it.
     Empty,
 }
@@ -30,7 +30,7 @@ pub(super) struct Changes {
     pub(super) from: Position,
     pub(super) end: Position,
     pub(super) pages: u32,
-    pub(super) is_cut: bool,
+    pub(super) is_partial: bool,
     /// Each page's image, and its hash when the WAL was scanned.
     images: Arc<BTreeMap<u32, (Image, u64)>>,
 }
@@ -43,7 +43,7 @@ impl Changes {
             end,
             pages,
             frames,
-            is_cut,
+            is_partial,
         } = scan;
         let mut images: BTreeMap<u32, (Image, u64)> = frames
             .into_iter()
@@ -61,18 +61,18 @@ impl Changes {
             from,
             end,
             pages,
-            is_cut,
+            is_partial,
             images,
         }
     }
 
     /// Copies all page images into memory.
-    pub(super) fn hold(&mut self) -> Result<(), Failure> {
+    pub(super) fn load_into_memory(&mut self) -> Result<(), Failure> {
         let mut images = BTreeMap::new();
         let mut bytes = vec![0; self.end.page_size.length()];
         for (page, (image, hash)) in &*self.images {
             read(&self.wal, image, &mut bytes)?;
-            images.insert(*page, (Image::Held(bytes.clone()), *hash));
+            images.insert(*page, (Image::InMemory(bytes.clone()), *hash));
         }
         self.images = Arc::new(images);
         Ok(())
@@ -99,7 +99,7 @@ impl Changes {
 
 fn read(wal: &File, image: &Image, page: &mut [u8]) -> Result<(), Failure> {
     match image {
-        Image::Held(bytes) => page.copy_from_slice(bytes),
+        Image::InMemory(bytes) => page.copy_from_slice(bytes),
         Image::Empty => page.fill(0),
         Image::At(at) => {
             // If the WAL was truncated, the page won't match its hash.
@@ -141,7 +141,7 @@ impl PageSource for Changed {
 /// SQLite checkpoints only the frames that the oldest reader sees, and those pages are read through
 /// `frames`. SQLite restarts the WAL only if the reader uses none of its frames. In that case all
 /// pages are in the database file, which stays unchanged for that reader.
-pub(super) struct Whole {
+pub(super) struct FullDatabase {
     /// Held until the last page is read. Declared first so that it is closed before `database`.
     pub(super) _reader: Option<Connection>,
     pub(super) database: Arc<File>,
@@ -154,10 +154,10 @@ pub(super) struct Whole {
     pub(super) last: u32,
 }
 
-impl Whole {
+impl FullDatabase {
     /// Returns a copy that starts again at the first page, for a retry. The caller must keep a read
     /// transaction open for the copy.
-    pub(super) fn again(&self) -> Self {
+    pub(super) fn rewind(&self) -> Self {
         Self {
             database: self.database.clone(),
             wal: self.wal.clone(),
@@ -170,19 +170,19 @@ impl Whole {
 
     /// Reads a page from the WAL. Returns false if the WAL doesn't contain the page, or has
     /// restarted.
-    fn logged(&self, number: u32, page: &mut [u8]) -> Result<bool, Failure> {
-        let (Some((wal, round)), Some(frame)) = (&self.wal, self.frames.get(&number)) else {
+    fn read_from_wal(&self, number: u32, page: &mut [u8]) -> Result<bool, Failure> {
+        let (Some((wal, cycle)), Some(frame)) = (&self.wal, self.frames.get(&number)) else {
             return Ok(false);
         };
         let read = read_at(wal, frame.at, page)?;
         // A restart rewrites the header first, so the page is valid if the header is still
         // unchanged.
         let now = Position::first(wal)?;
-        Ok(read == page.len() && now.is_some_and(|now| now.salts == round.salts))
+        Ok(read == page.len() && now.is_some_and(|now| now.salts == cycle.salts))
     }
 }
 
-impl PageSource for Whole {
+impl PageSource for FullDatabase {
     fn page_size(&self) -> PageSize {
         self.page_size
     }
@@ -199,7 +199,7 @@ impl PageSource for Whole {
         if self.last > self.pages {
             return Ok(None);
         }
-        if !self.logged(self.last, page)? {
+        if !self.read_from_wal(self.last, page)? {
             let at = u64::from(self.last - 1) * u64::from(self.page_size.bytes());
             let read = read_at(&self.database, at, page)?;
             // SQLite may not have written the last pages of the file; they read as zeros.
@@ -219,7 +219,7 @@ pub(super) struct FirstPage {
 }
 
 impl FirstPage {
-    pub(super) fn read(mut whole: Whole) -> Result<Self, Failure> {
+    pub(super) fn read(mut whole: FullDatabase) -> Result<Self, Failure> {
         let mut image = vec![0; whole.page_size.length()];
         whole.next(&mut image)?;
         Ok(Self {

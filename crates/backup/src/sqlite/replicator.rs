@@ -4,16 +4,16 @@
 //! rest of the interval.
 
 use super::audit::Auditor;
-use super::capture::{self, Capture, failed, origin};
+use super::capture::{self, Capture, origin, source_error};
 use super::checksum::Verified;
-use super::idle::Idle;
 use super::pages::{Changes, FirstPage};
-use super::{Patience, Run, stopped};
+use super::watcher::ChangeWatcher;
+use super::{Backoff, Run, wait_for_shutdown};
+use crate::compactor::Compactor;
 use crate::error::BackupError;
 use crate::monitor::Damage;
-use crate::plan::known;
+use crate::plan::list_files;
 use crate::store::{FileId, Level};
-use crate::upkeep::Upkeep;
 use crate::writer::{Origin, PageSource, Writer};
 use sqlrep_env::Moment;
 use sqlrep_ltx::Txid;
@@ -23,8 +23,8 @@ use tokio::time::sleep;
 /// Minimum and maximum interval between two polls of the WAL. The interval grows after each change
 /// until the database counts as idle. Polling is needed because the file system reports a write
 /// before it is committed.
-const LOOK_MIN: Duration = Duration::from_millis(2);
-const LOOK_MAX: Duration = Duration::from_millis(20);
+const POLL_MIN: Duration = Duration::from_millis(2);
+const POLL_MAX: Duration = Duration::from_millis(20);
 
 /// Maximum time to sleep during the sync interval. The backup is checked and maintained between
 /// sleeps.
@@ -35,11 +35,11 @@ const AUDIT_WAIT: Duration = Duration::from_millis(500);
 
 /// Interval between two attempts to restart a long WAL. A shorter interval leaves fewer pages to
 /// checkpoint while writers are blocked.
-const SHORTEN_AGAIN: Duration = Duration::from_millis(500);
+const WAL_RESTART_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Maximum number of non-blocking checkpoints before the application is blocked. This limits the
 /// attempts to catch up with an application that writes faster than its WAL is checkpointed.
-const COPIES_MAX: u32 = 8;
+const CHECKPOINTS_MAX: u32 = 8;
 
 /// The reason why a replicator ended without completing normally.
 pub(super) enum Interrupt {
@@ -69,8 +69,8 @@ pub(super) struct Replicator<'a> {
     /// Whether the removal of the WAL was detected and the earlier commits have been uploaded.
     is_log_removed: bool,
     stored: Moment,
-    shortened: Moment,
-    upkeep: Upkeep,
+    last_wal_restart: Moment,
+    compactor: Compactor,
     auditor: Auditor,
 }
 
@@ -89,8 +89,8 @@ impl<'a> Replicator<'a> {
             confirmed: tenure,
             is_log_removed: false,
             stored: Moment::default(),
-            shortened: Moment::default(),
-            upkeep: Upkeep::new(run.store.clone(), run.settings.levels.clone()),
+            last_wal_restart: Moment::default(),
+            compactor: Compactor::new(run.store.clone(), run.settings.levels.clone()),
             auditor: Auditor::new(run.env.clock.clone()),
         }
     }
@@ -114,13 +114,13 @@ impl<'a> Replicator<'a> {
     }
 
     async fn follow(&mut self) -> Result<(), Interrupt> {
-        let (idle, mut stop) = (Idle::beside(&self.run.path), self.run.stop.clone());
+        let (watcher, mut stop) = (ChangeWatcher::new(&self.run.path), self.run.stop.clone());
         match (self.writer.damage(), self.writer.last()) {
             (Some(damage), _) => self.start_repair(damage.clone()),
             (None, Some(last)) => self.capture.resume(last).await?,
             (None, None) => {}
         }
-        let (mut look, mut is_due) = (LOOK_MIN, true);
+        let (mut poll_interval, mut is_due) = (POLL_MIN, true);
         loop {
             if *stop.borrow() || self.run.settings.once {
                 return self.finish().await;
@@ -128,33 +128,40 @@ impl<'a> Replicator<'a> {
             self.check_source().await?;
             if is_due || self.capture.is_new() {
                 if self.sync().await? {
-                    look = LOOK_MIN;
+                    poll_interval = POLL_MIN;
                 }
-                self.shorten().await?;
+                self.restart_wal().await?;
             }
-            if let Some(damage) = self.upkeep.poll_damage(self.writer.newest(), self.now_ms()) {
+            if let Some(damage) = self
+                .compactor
+                .poll_damage(self.writer.newest(), self.now_ms())
+            {
                 self.start_repair(damage);
                 continue;
             }
             self.check_newest()?;
-            self.look_after_levels().await?;
+            self.run_maintenance().await?;
             let since_stored = self.run.env.clock.now().since(self.stored);
             let early = self.run.settings.interval.saturating_sub(since_stored);
             is_due = early <= SLEEP_MAX;
-            let is_quiet = is_due && look == LOOK_MAX && !self.capture.is_long();
+            let is_quiet = is_due && poll_interval == POLL_MAX && !self.capture.is_wal_long();
             let next = async {
-                let least = if is_quiet { Duration::ZERO } else { look };
+                let least = if is_quiet {
+                    Duration::ZERO
+                } else {
+                    poll_interval
+                };
                 sleep(early.clamp(least, SLEEP_MAX)).await;
-                is_quiet && idle.over().await
+                is_quiet && watcher.wait().await
             };
             let has_changed = tokio::select! {
                 has_changed = next => has_changed,
-                () = stopped(&mut stop) => false,
+                () = wait_for_shutdown(&mut stop) => false,
             };
-            look = if has_changed {
-                LOOK_MIN
+            poll_interval = if has_changed {
+                POLL_MIN
             } else {
-                (look * 3 / 2).min(LOOK_MAX)
+                (poll_interval * 3 / 2).min(POLL_MAX)
             };
         }
     }
@@ -165,11 +172,11 @@ impl<'a> Replicator<'a> {
         self.sync().await?;
         self.wait_for_audit(Duration::MAX).await?;
         self.audit(Duration::MAX).await?;
-        let mut patience = Patience::default();
+        let mut backoff = Backoff::default();
         let damage = loop {
-            match self.upkeep.check(self.writer.newest()).await {
+            match self.compactor.check(self.writer.newest()).await {
                 Ok(damage) => break damage,
-                Err(error) => patience.wait(error, true).await?,
+                Err(error) => backoff.wait(error, true).await?,
             }
         };
         if let Some(damage) = damage {
@@ -189,7 +196,7 @@ impl<'a> Replicator<'a> {
     /// Fails if the latest check listed a transaction that this replicator didn't store. A restore
     /// would yield that transaction and ignore ours.
     fn check_newest(&self) -> Result<(), BackupError> {
-        let listed = self.upkeep.listed_newest();
+        let listed = self.compactor.listed_newest();
         if listed <= self.writer.newest() {
             return Ok(());
         }
@@ -214,7 +221,7 @@ impl<'a> Replicator<'a> {
             self.is_log_removed = true;
         }
         self.wait_for_audit(Duration::ZERO).await?;
-        if self.auditor.is_rested() {
+        if self.auditor.is_ready() {
             self.audit(AUDIT_WAIT).await?;
         }
         self.check_diverged()
@@ -264,7 +271,7 @@ impl<'a> Replicator<'a> {
         while let Some(changes) = self.capture.changes()? {
             self.store(&changes).await?;
             any = true;
-            if !changes.is_cut {
+            if !changes.is_partial {
                 break;
             }
         }
@@ -279,7 +286,7 @@ impl<'a> Replicator<'a> {
         );
         let source = || changes.source(diverged.clone());
         self.put(Level::CHANGES, source, from).await?;
-        self.capture.taken(changes);
+        self.capture.mark_uploaded(changes);
         self.capture.is_removed_log_in_use |= self.is_log_removed;
         Ok(())
     }
@@ -289,11 +296,11 @@ impl<'a> Replicator<'a> {
             return Ok(false);
         };
         // The checksum goes into the header, so the database is read twice.
-        let hashes = capture::hash(whole.again()).await?;
+        let hashes = capture::hash(whole.rewind()).await?;
         let (checksum, diverged) = (hashes.checksum(), self.capture.diverged().clone());
         let from = origin(None, end, checksum);
         let all = || -> Box<dyn PageSource> {
-            Box::new(Verified::new(whole.again(), checksum, diverged.clone()))
+            Box::new(Verified::new(whole.rewind(), checksum, diverged.clone()))
         };
         let last = self
             .writer
@@ -304,13 +311,13 @@ impl<'a> Replicator<'a> {
             // the backup.
             self.put(Level::CHANGES, all, from).await?;
         } else {
-            let first = FirstPage::read(whole.again()).map_err(failed)?;
+            let first = FirstPage::read(whole.rewind()).map_err(source_error)?;
             self.put(Level::SNAPSHOTS, all, from).await?;
             // Litestream continues only from a file of level 0, so there has to be one.
             self.put(Level::CHANGES, || Box::new(first.clone()), from)
                 .await?;
         }
-        self.capture.taken_whole(end, whole.pages, hashes);
+        self.capture.mark_whole_uploaded(end, whole.pages, hashes);
         Ok(true)
     }
 
@@ -328,7 +335,7 @@ impl<'a> Replicator<'a> {
         // A WAL file doesn't shrink when it restarts, so only further growth counts.
         let log_bytes_max = self.capture.log_bytes()?;
         let log_bytes_max = log_bytes_max.max(self.run.settings.log_bytes_max);
-        let mut patience = Patience::default();
+        let mut backoff = Backoff::default();
         loop {
             let put = match self.confirm_sole_writer(FileId { level, min, max }).await {
                 Ok(()) if is_snapshot => self.writer.put_whole(max, source(), unix_ms, from).await,
@@ -341,7 +348,7 @@ impl<'a> Replicator<'a> {
                     self.stored = self.run.env.clock.now();
                     return Ok(());
                 }
-                Err(error) => patience.wait(error, self.run.is_stopping()).await?,
+                Err(error) => backoff.wait(error, self.run.is_stopping()).await?,
             }
             if self.capture.log_bytes()? > log_bytes_max {
                 return Err(Interrupt::Reopen(
@@ -359,7 +366,7 @@ impl<'a> Replicator<'a> {
         if tenure.is_some() && tenure == self.confirmed {
             return Ok(());
         }
-        let files = known(&*self.run.store).await?;
+        let files = list_files(&*self.run.store).await?;
         let mut files = files.iter().map(|file| file.id);
         // An earlier attempt may have stored `next`, which may have been compacted since.
         let may_be_ours =
@@ -375,48 +382,48 @@ impl<'a> Replicator<'a> {
     }
 
     /// Lets a long WAL restart.
-    async fn shorten(&mut self) -> Result<(), Interrupt> {
+    async fn restart_wal(&mut self) -> Result<(), Interrupt> {
         let now = self.run.env.clock.now();
         // Commits in a removed WAL are lost to the next application unless they are checkpointed.
-        let is_needed = self.capture.is_long() || self.capture.is_removed_log_in_use;
+        let is_needed = self.capture.is_wal_long() || self.capture.is_removed_log_in_use;
         // A snapshot or an audit in progress needs the WAL to stay unchanged.
         if !is_needed
             || self.capture.is_log_discarded()
-            || self.upkeep.is_busy()
+            || self.compactor.is_busy()
             || self.auditor.is_running()
-            || now.since(self.shortened) < SHORTEN_AGAIN
+            || now.since(self.last_wal_restart) < WAL_RESTART_INTERVAL
         {
             return Ok(());
         }
-        self.shortened = now;
-        for _ in 0..COPIES_MAX {
-            self.capture.moving()?;
+        self.last_wal_restart = now;
+        for _ in 0..CHECKPOINTS_MAX {
+            self.capture.start_advance()?;
             self.sync().await?;
             // The files may have been replaced during the upload, and a checkpoint must not write
             // to another database.
             if self.capture.files().are_replaced() {
                 return Err(REPLACED);
             }
-            self.capture.moved()?;
+            self.capture.finish_advance()?;
             if self.capture.is_log_discarded() {
                 return Ok(());
             }
-            if self.capture.copy()? {
+            if self.capture.checkpoint_captured()? {
                 break;
             }
         }
         self.check_diverged()?;
-        if let Some(last) = self.capture.shorten()? {
+        if let Some(last) = self.capture.restart_wal()? {
             self.store(&last).await?;
         }
         Ok(())
     }
 
     /// Starts compaction, retention or a snapshot in the background if one is due.
-    async fn look_after_levels(&mut self) -> Result<(), Interrupt> {
+    async fn run_maintenance(&mut self) -> Result<(), Interrupt> {
         let now_ms = self.now_ms();
         match self.writer.last().map(|last| last.max) {
-            Some(newest) if self.upkeep.is_time_for_snapshot(newest, now_ms).await => {
+            Some(newest) if self.compactor.is_time_for_snapshot(newest, now_ms).await => {
                 self.snapshot().await
             }
             _ => Ok(()),
@@ -424,14 +431,14 @@ impl<'a> Replicator<'a> {
     }
 
     async fn snapshot(&mut self) -> Result<(), Interrupt> {
-        let reader = self.capture.another_reader()?;
+        let reader = self.capture.open_extra_reader()?;
         self.sync().await?;
         if self.capture.is_new() {
             return Ok(());
         }
         let whole = self.capture.verified(Some(reader)).ok_or(OVERWRITTEN)?;
         let writer = self.writer.clone();
-        self.upkeep.begin(async move {
+        self.compactor.begin(async move {
             if let Err(error) = writer.snapshot(whole).await {
                 tracing::warn!(%error, "failed to upload a snapshot");
             }

@@ -12,10 +12,10 @@ use std::fs::File;
 use std::io;
 
 /// Size of the WAL header, and thus the offset of the first frame.
-pub(super) const HEAD_BYTES: u64 = 32;
+pub(super) const WAL_HEADER_BYTES: u64 = 32;
 
 /// Size of the header that precedes the page in each frame.
-const FRAME_HEAD_BYTES: usize = 24;
+const FRAME_HEADER_BYTES: usize = 24;
 
 /// Number of bytes of changed pages after which a scan stops at the next commit. This limits the
 /// size of one backup file.
@@ -30,7 +30,7 @@ pub(super) struct Position {
     /// Cumulative checksum up to this position.
     sums: (u32, u32),
     /// Whether the checksum reads words as big-endian.
-    is_big: bool,
+    is_big_endian: bool,
 }
 
 /// The location and hash of a page image in the WAL.
@@ -51,7 +51,7 @@ pub(super) struct Scan {
     /// The newest image of each changed page.
     pub(super) frames: BTreeMap<u32, Frame>,
     /// Whether the scan stopped at the size limit, so that more commits may follow.
-    pub(super) is_cut: bool,
+    pub(super) is_partial: bool,
 }
 
 /// Reads until `into` is full or the file ends, and returns the number of bytes read.
@@ -81,11 +81,11 @@ fn number(bytes: &[u8], at: usize) -> u32 {
 
 /// Computes SQLite's WAL checksum over pairs of 32-bit words, in the byte order that the WAL header
 /// specifies.
-fn sum(mut sums: (u32, u32), is_big: bool, bytes: &[u8]) -> (u32, u32) {
+fn sum(mut sums: (u32, u32), is_big_endian: bool, bytes: &[u8]) -> (u32, u32) {
     let (pairs, _) = bytes.as_chunks::<8>();
     for &[a, b, c, d, e, f, g, h] in pairs {
         let (one, other) = ([a, b, c, d], [e, f, g, h]);
-        let (one, other) = if is_big {
+        let (one, other) = if is_big_endian {
             (u32::from_be_bytes(one), u32::from_be_bytes(other))
         } else {
             (u32::from_le_bytes(one), u32::from_le_bytes(other))
@@ -100,57 +100,61 @@ impl Position {
     /// Returns the start of the current WAL cycle, or `None` if the WAL is empty or its header is
     /// being written.
     pub(super) fn first(wal: &File) -> io::Result<Option<Self>> {
-        let mut head = [0; 32];
-        if read_at(wal, 0, &mut head)? < head.len() {
+        let mut header = [0; 32];
+        if read_at(wal, 0, &mut header)? < header.len() {
             return Ok(None);
         }
-        let is_big = match number(&head, 0) {
+        let is_big_endian = match number(&header, 0) {
             0x377f_0682 => false,
             0x377f_0683 => true,
             _ => return Ok(None),
         };
-        let sums = sum((0, 0), is_big, &head[..24]);
-        let Ok(page_size) = PageSize::new(number(&head, 8)) else {
+        let sums = sum((0, 0), is_big_endian, &header[..24]);
+        let Ok(page_size) = PageSize::new(number(&header, 8)) else {
             return Ok(None);
         };
-        let is_whole = sums == (number(&head, 24), number(&head, 28));
+        let is_whole = sums == (number(&header, 24), number(&header, 28));
         Ok(is_whole.then_some(Self {
-            salts: (number(&head, 16), number(&head, 20)),
-            at: HEAD_BYTES,
+            salts: (number(&header, 16), number(&header, 20)),
+            at: WAL_HEADER_BYTES,
             page_size,
             sums,
-            is_big,
+            is_big_endian,
         }))
     }
 
     fn frame_bytes(&self) -> usize {
-        FRAME_HEAD_BYTES + self.page_size.length()
+        FRAME_HEADER_BYTES + self.page_size.length()
     }
 
     /// Returns the position at offset `at` in the same cycle, where an earlier run stopped. Returns
     /// `None` if no frame of this cycle ends there.
-    pub(super) fn later(self, wal: &File, at: u64) -> io::Result<Option<Self>> {
+    pub(super) fn seek(self, wal: &File, at: u64) -> io::Result<Option<Self>> {
         let frames = at
-            .checked_sub(HEAD_BYTES)
+            .checked_sub(WAL_HEADER_BYTES)
             .filter(|bytes| bytes % self.frame_bytes() as u64 == 0);
-        if frames.is_none() || at == HEAD_BYTES {
-            return Ok((at == HEAD_BYTES).then_some(self));
+        if frames.is_none() || at == WAL_HEADER_BYTES {
+            return Ok((at == WAL_HEADER_BYTES).then_some(self));
         }
-        let mut head = [0; FRAME_HEAD_BYTES];
-        let read = read_at(wal, at - self.frame_bytes() as u64, &mut head)?;
-        let is_there = read == head.len() && (number(&head, 8), number(&head, 12)) == self.salts;
-        let sums = (number(&head, 16), number(&head, 20));
+        let mut header = [0; FRAME_HEADER_BYTES];
+        let read = read_at(wal, at - self.frame_bytes() as u64, &mut header)?;
+        let is_there =
+            read == header.len() && (number(&header, 8), number(&header, 12)) == self.salts;
+        let sums = (number(&header, 16), number(&header, 20));
         Ok(is_there.then_some(Self { at, sums, ..self }))
     }
 
     /// Returns whether the WAL is unchanged up to this position. SQLite overwrites a transaction
     /// whose sync failed.
-    pub(super) fn holds(&self, wal: &File) -> io::Result<bool> {
+    pub(super) fn is_intact(&self, wal: &File) -> io::Result<bool> {
         let first = Self {
-            at: HEAD_BYTES,
+            at: WAL_HEADER_BYTES,
             ..*self
         };
-        Ok(self.at == HEAD_BYTES || first.later(wal, self.at)?.is_some_and(|now| now == *self))
+        Ok(
+            self.at == WAL_HEADER_BYTES
+                || first.seek(wal, self.at)?.is_some_and(|now| now == *self),
+        )
     }
 
     /// Finds the commits after this position. Returns `None` if there are none.
@@ -165,29 +169,33 @@ impl Position {
             end: self,
             pages: 0,
             frames: BTreeMap::new(),
-            is_cut: false,
+            is_partial: false,
         };
         let (mut at, mut open) = (self, Vec::new());
         let mut frame = vec![0; self.frame_bytes()];
         while at.at < until && read_at(wal, at.at, &mut frame)? == frame.len() {
-            let (head, page) = frame.split_at(FRAME_HEAD_BYTES);
-            at.sums = sum(sum(at.sums, at.is_big, &head[..8]), at.is_big, page);
-            let salts = (number(head, 8), number(head, 12));
-            if salts != at.salts || at.sums != (number(head, 16), number(head, 20)) {
+            let (header, page) = frame.split_at(FRAME_HEADER_BYTES);
+            at.sums = sum(
+                sum(at.sums, at.is_big_endian, &header[..8]),
+                at.is_big_endian,
+                page,
+            );
+            let salts = (number(header, 8), number(header, 12));
+            if salts != at.salts || at.sums != (number(header, 16), number(header, 20)) {
                 break;
             }
             let image = Frame {
-                at: at.at + FRAME_HEAD_BYTES as u64,
-                hash: hash_page(number(head, 0), page),
+                at: at.at + FRAME_HEADER_BYTES as u64,
+                hash: hash_page(number(header, 0), page),
             };
-            open.push((number(head, 0), image));
+            open.push((number(header, 0), image));
             at.at += frame.len() as u64;
-            let pages = number(head, 4);
+            let pages = number(header, 4);
             if pages > 0 {
                 found.frames.extend(open.drain(..));
                 (found.pages, found.end) = (pages, at);
-                found.is_cut = found.frames.len() * page.len() >= SCAN_BYTES;
-                if found.is_cut {
+                found.is_partial = found.frames.len() * page.len() >= SCAN_BYTES;
+                if found.is_partial {
                     break;
                 }
             }

@@ -10,41 +10,41 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 
 /// Size of a chunk, and the maximum number of queued chunks.
-const PIECE_BYTES: usize = 1 << 20;
-const PIECES: usize = 4;
+const CHUNK_BYTES: usize = 1 << 20;
+const QUEUED_CHUNKS: usize = 4;
 
 /// Capacity of a pipe that holds a whole file: at least 1 GiB.
-const BUFFERED_PIECES: usize = 1024;
+const BUFFERED_CHUNKS: usize = 1024;
 
-enum Piece {
+enum Chunk {
     Bytes(Bytes),
     End,
 }
 
 /// The receiving end of a pipe that streams a file.
 pub struct Content {
-    pieces: mpsc::Receiver<Piece>,
+    chunks: mpsc::Receiver<Chunk>,
 }
 
 impl Content {
     /// Creates a pipe and returns both ends.
     #[must_use]
     pub fn pipe() -> (ContentWriter, Self) {
-        Self::with_capacity(PIECES)
+        Self::with_capacity(QUEUED_CHUNKS)
     }
 
     /// Creates a pipe for a writer that finishes before the reader starts.
     pub(crate) fn buffered() -> (ContentWriter, Self) {
-        Self::with_capacity(BUFFERED_PIECES)
+        Self::with_capacity(BUFFERED_CHUNKS)
     }
 
     fn with_capacity(capacity: usize) -> (ContentWriter, Self) {
-        let (to, pieces) = mpsc::channel(capacity);
+        let (to, chunks) = mpsc::channel(capacity);
         let writer = ContentWriter {
             to,
-            piece: Vec::new(),
+            chunk: Vec::new(),
         };
-        (writer, Self { pieces })
+        (writer, Self { chunks })
     }
 
     /// Returns the next chunk, or `None` at the end of the file.
@@ -53,7 +53,7 @@ impl Content {
     ///
     /// Fails if the writer was dropped before it finished.
     pub async fn next(&mut self) -> io::Result<Option<Bytes>> {
-        read(self.pieces.recv().await)
+        read(self.chunks.recv().await)
     }
 
     /// Blocking version of [`next`](Self::next).
@@ -62,14 +62,14 @@ impl Content {
     ///
     /// Fails if the writer was dropped before it finished.
     pub fn blocking_next(&mut self) -> io::Result<Option<Bytes>> {
-        read(self.pieces.blocking_recv())
+        read(self.chunks.blocking_recv())
     }
 }
 
-fn read(piece: Option<Piece>) -> io::Result<Option<Bytes>> {
-    match piece {
-        Some(Piece::Bytes(bytes)) => Ok(Some(bytes)),
-        Some(Piece::End) => Ok(None),
+fn read(chunk: Option<Chunk>) -> io::Result<Option<Bytes>> {
+    match chunk {
+        Some(Chunk::Bytes(bytes)) => Ok(Some(bytes)),
+        Some(Chunk::End) => Ok(None),
         None => Err(io::Error::new(
             ErrorKind::UnexpectedEof,
             "the data stream ended before the file was complete",
@@ -79,8 +79,8 @@ fn read(piece: Option<Piece>) -> io::Result<Option<Bytes>> {
 
 /// The sending end of a pipe that streams a file. Its [`Write`] implementation may block.
 pub struct ContentWriter {
-    to: mpsc::Sender<Piece>,
-    piece: Vec<u8>,
+    to: mpsc::Sender<Chunk>,
+    chunk: Vec<u8>,
 }
 
 impl ContentWriter {
@@ -91,7 +91,7 @@ impl ContentWriter {
     /// Fails if the receiver was dropped.
     pub fn finish(mut self) -> io::Result<()> {
         self.send()?;
-        self.push(Piece::End)
+        self.push(Chunk::End)
     }
 
     /// Sends a chunk from asynchronous code.
@@ -99,41 +99,46 @@ impl ContentWriter {
     /// # Errors
     ///
     /// Fails if the receiver was dropped.
-    pub async fn pass(&self, piece: Bytes) -> io::Result<()> {
-        let sent = self.to.send(Piece::Bytes(piece)).await;
-        sent.map_err(|_| gone())
+    pub async fn send_chunk(&self, chunk: Bytes) -> io::Result<()> {
+        let sent = self.to.send(Chunk::Bytes(chunk)).await;
+        sent.map_err(|_| receiver_closed())
     }
 
     /// Marks the file as complete from asynchronous code. A dropped receiver is not an error.
     pub async fn end(self) {
-        self.to.send(Piece::End).await.ok();
+        self.to.send(Chunk::End).await.ok();
     }
 
     fn send(&mut self) -> io::Result<()> {
-        if self.piece.is_empty() {
+        if self.chunk.is_empty() {
             return Ok(());
         }
-        let piece = Bytes::from(std::mem::take(&mut self.piece));
-        self.push(Piece::Bytes(piece))
+        let chunk = Bytes::from(std::mem::take(&mut self.chunk));
+        self.push(Chunk::Bytes(chunk))
     }
 
     /// Blocks only if the pipe is full: `blocking_send` panics on a runtime's own thread.
-    fn push(&self, piece: Piece) -> io::Result<()> {
-        match self.to.try_send(piece) {
-            Err(TrySendError::Full(piece)) => self.to.blocking_send(piece).map_err(|_| gone()),
-            sent => sent.map_err(|_| gone()),
+    fn push(&self, chunk: Chunk) -> io::Result<()> {
+        match self.to.try_send(chunk) {
+            Err(TrySendError::Full(chunk)) => {
+                self.to.blocking_send(chunk).map_err(|_| receiver_closed())
+            }
+            sent => sent.map_err(|_| receiver_closed()),
         }
     }
 }
 
-fn gone() -> io::Error {
-    io::Error::new(ErrorKind::BrokenPipe, "the receiver of the data stream was closed")
+fn receiver_closed() -> io::Error {
+    io::Error::new(
+        ErrorKind::BrokenPipe,
+        "the receiver of the data stream was closed",
+    )
 }
 
 impl Write for ContentWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.piece.extend_from_slice(bytes);
-        if self.piece.len() >= PIECE_BYTES {
+        self.chunk.extend_from_slice(bytes);
+        if self.chunk.len() >= CHUNK_BYTES {
             self.send()?;
         }
         Ok(bytes.len())

@@ -3,7 +3,7 @@
 //! Such a destination must not count as empty, because a startup script would then begin with an
 //! empty database.
 
-use super::Names;
+use super::KeyLayout;
 
 /// The directory in which Litestream 0.3 keeps its files.
 pub(super) const GENERATIONS: &str = "generations";
@@ -22,12 +22,12 @@ pub(super) fn is_generation(name: &str) -> bool {
 /// sqlrep's keys begin with `path`, which has no slash at either end. Litestream uses `spelling`,
 /// the setting as it was written: verbatim on S3, and with a leading slash kept elsewhere. The
 /// object store client can list such keys, but can't read them.
-pub(super) fn level_prefixes(names: Names, path: &str, spelling: &str) -> Vec<String> {
+pub(super) fn level_prefixes(names: KeyLayout, path: &str, spelling: &str) -> Vec<String> {
     match names {
-        Names::Hexadecimal if spelling != path || path.is_empty() => {
+        KeyLayout::Hexadecimal if spelling != path || path.is_empty() => {
             vec![format!("{spelling}/000")]
         }
-        Names::Decimal if spelling.starts_with('/') => vec![format!("/{}", join(path, "ltx/"))],
+        KeyLayout::Decimal if spelling.starts_with('/') => vec![format!("/{}", join(path, "ltx/"))],
         _ => Vec::new(),
     }
 }
@@ -58,11 +58,17 @@ mod tests {
             ("", ".", "./000"),
             ("", "", "/000"),
         ] {
-            assert_eq!(level_prefixes(Names::Hexadecimal, path, spelling), [prefix]);
+            assert_eq!(
+                level_prefixes(KeyLayout::Hexadecimal, path, spelling),
+                [prefix]
+            );
         }
-        assert!(level_prefixes(Names::Hexadecimal, "db", "db").is_empty());
-        assert!(level_prefixes(Names::Decimal, "db", "db/").is_empty());
-        assert_eq!(level_prefixes(Names::Decimal, "db", "/db"), ["/db/ltx/"]);
+        assert!(level_prefixes(KeyLayout::Hexadecimal, "db", "db").is_empty());
+        assert!(level_prefixes(KeyLayout::Decimal, "db", "db/").is_empty());
+        assert_eq!(
+            level_prefixes(KeyLayout::Decimal, "db", "/db"),
+            ["/db/ltx/"]
+        );
         assert_eq!(generation_prefixes("", "."), ["generations/"]);
         let both = ["db/generations/", "/db/generations/"];
         assert_eq!(generation_prefixes("db", "/db"), both);

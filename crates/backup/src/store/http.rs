@@ -32,13 +32,13 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_rustls::TlsConnector;
 
-const CONNECT_MAX: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for receiving the response headers, including the time to upload the request body.
-const ANSWER_MAX: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Timeout between two chunks of a response body.
-const STALL_MAX: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Creates HTTP clients for [`object_store`].
 #[derive(Clone, Debug)]
@@ -78,27 +78,28 @@ struct Service(Client<Https, HttpRequestBody>);
 #[async_trait]
 impl HttpService for Service {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let answer = timeout(ANSWER_MAX, self.0.request(request)).await;
-        let answer = answer.map_err(|late| HttpError::new(HttpErrorKind::Timeout, late))?;
-        let (parts, body) = answer.map_err(failed)?.into_parts();
-        let body = HttpResponseBody::new(Answer {
+        let response = timeout(RESPONSE_TIMEOUT, self.0.request(request)).await;
+        let response =
+            response.map_err(|elapsed| HttpError::new(HttpErrorKind::Timeout, elapsed))?;
+        let (parts, body) = response.map_err(failed)?.into_parts();
+        let body = HttpResponseBody::new(TimedBody {
             body,
-            waits: false,
-            stall: Box::pin(sleep(STALL_MAX)),
+            is_waiting: false,
+            stall: Box::pin(sleep(STALL_TIMEOUT)),
         });
         Ok(HttpResponse::from_parts(parts, body))
     }
 }
 
 /// A response body that fails if the server stops sending.
-struct Answer {
+struct TimedBody {
     body: Incoming,
     /// Whether the reader is waiting for data. The stall timer runs only then.
-    waits: bool,
+    is_waiting: bool,
     stall: Pin<Box<Sleep>>,
 }
 
-impl Body for Answer {
+impl Body for TimedBody {
     type Data = Bytes;
     type Error = HttpError;
 
@@ -107,16 +108,17 @@ impl Body for Answer {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, HttpError>>> {
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) {
-            self.waits = false;
+            self.is_waiting = false;
             let failed = |error| HttpError::new(HttpErrorKind::Interrupted, error);
             return Poll::Ready(frame.map(|frame| frame.map_err(failed)));
         }
-        if !self.waits {
-            self.waits = true;
-            self.stall.as_mut().reset(Instant::now() + STALL_MAX);
+        if !self.is_waiting {
+            self.is_waiting = true;
+            self.stall.as_mut().reset(Instant::now() + STALL_TIMEOUT);
         }
-        let late = || io::Error::new(ErrorKind::TimedOut, "timed out while reading the response");
-        let failed = |()| Some(Err(HttpError::new(HttpErrorKind::Timeout, late())));
+        let elapsed =
+            || io::Error::new(ErrorKind::TimedOut, "timed out while reading the response");
+        let failed = |()| Some(Err(HttpError::new(HttpErrorKind::Timeout, elapsed())));
         self.stall.as_mut().poll(context).map(failed)
     }
 }
@@ -131,9 +133,9 @@ fn failed(error: ClientError) -> HttpError {
 }
 
 impl tower_service::Service<Uri> for Https {
-    type Response = Line;
+    type Response = HttpStream;
     type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<Line>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = io::Result<HttpStream>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
@@ -142,14 +144,15 @@ impl tower_service::Service<Uri> for Https {
     fn call(&mut self, to: Uri) -> Self::Future {
         let tls = self.tls.clone();
         Box::pin(async move {
-            let connected = timeout(CONNECT_MAX, connect(to, tls)).await;
-            connected
-                .unwrap_or_else(|_| Err(io::Error::new(ErrorKind::TimedOut, "connection timed out")))
+            let connected = timeout(CONNECT_TIMEOUT, connect(to, tls)).await;
+            connected.unwrap_or_else(|_| {
+                Err(io::Error::new(ErrorKind::TimedOut, "connection timed out"))
+            })
         })
     }
 }
 
-async fn connect(to: Uri, tls: Arc<ClientConfig>) -> io::Result<Line> {
+async fn connect(to: Uri, tls: Arc<ClientConfig>) -> io::Result<HttpStream> {
     let host = to
         .host()
         .unwrap_or_default()
@@ -161,19 +164,20 @@ async fn connect(to: Uri, tls: Arc<ClientConfig>) -> io::Result<Line> {
         .await?
         .collect();
     if addresses.iter().any(|address| is_link_local(address.ip())) {
-        let why =
-            format!("connecting to {host} is not allowed: link-local addresses are blocked because \
-                 cloud metadata services use them");
+        let why = format!(
+            "connecting to {host} is not allowed: link-local addresses are blocked because \
+                 cloud metadata services use them"
+        );
         return Err(io::Error::new(ErrorKind::PermissionDenied, why));
     }
     let stream = TcpStream::connect(&addresses[..]).await?;
     stream.set_nodelay(true)?;
     if !encrypted {
-        return Ok(Line(TokioIo::new(Box::pin(stream))));
+        return Ok(HttpStream(TokioIo::new(Box::pin(stream))));
     }
     let name = ServerName::try_from(host).map_err(io::Error::other)?;
     let stream = TlsConnector::from(tls).connect(name, stream).await?;
-    Ok(Line(TokioIo::new(Box::pin(stream))))
+    Ok(HttpStream(TokioIo::new(Box::pin(stream))))
 }
 
 fn is_link_local(address: IpAddr) -> bool {
@@ -194,15 +198,15 @@ trait Stream: AsyncRead + AsyncWrite + Send {}
 impl<T: AsyncRead + AsyncWrite + Send> Stream for T {}
 
 /// A TCP or TLS connection.
-pub(crate) struct Line(TokioIo<Pin<Box<dyn Stream>>>);
+pub(crate) struct HttpStream(TokioIo<Pin<Box<dyn Stream>>>);
 
-impl Connection for Line {
+impl Connection for HttpStream {
     fn connected(&self) -> Connected {
         Connected::new()
     }
 }
 
-impl Read for Line {
+impl Read for HttpStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -212,7 +216,7 @@ impl Read for Line {
     }
 }
 
-impl Write for Line {
+impl Write for HttpStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

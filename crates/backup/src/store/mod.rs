@@ -2,7 +2,7 @@
 
 mod content;
 #[cfg(feature = "places")]
-mod folder;
+mod directory;
 #[cfg(feature = "places")]
 mod foreign;
 #[cfg(feature = "places")]
@@ -13,18 +13,18 @@ mod object;
 mod ranges;
 #[cfg(feature = "places")]
 mod sftp;
-mod unfinished;
+mod temp_file;
 
 pub use content::{Content, ContentWriter};
 #[cfg(feature = "places")]
-pub(crate) use folder::Folder;
+pub(crate) use directory::DirectoryStore;
 #[cfg(feature = "places")]
 pub(crate) use http::Https;
 #[cfg(feature = "places")]
-pub(crate) use object::{Bucket, Names, Objects};
+pub(crate) use object::{Bucket, KeyLayout, ObjectStorage};
 #[cfg(feature = "places")]
 pub(crate) use sftp::{Login, Sftp};
-pub(crate) use unfinished::{sync_folder, unfinished};
+pub(crate) use temp_file::{create_temp_file, sync_directory};
 
 use crate::error::BackupError;
 use async_trait::async_trait;
@@ -91,7 +91,7 @@ impl fmt::Display for FileId {
 
 /// A file in the listing of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stored {
+pub struct StoredFile {
     /// The id of the file.
     pub id: FileId,
     /// Size of the file in bytes.
@@ -126,7 +126,7 @@ pub trait Store: fmt::Debug + Send + Sync {
     /// # Errors
     ///
     /// Fails if a request to the destination fails.
-    async fn list(&self, level: Level) -> Result<Vec<Stored>, BackupError>;
+    async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError>;
 
     /// Reads a byte range of a file. The result is shorter than the range only at the end of the
     /// file.
@@ -181,15 +181,15 @@ pub trait Store: fmt::Debug + Send + Sync {
 #[cfg(feature = "places")]
 /// Storage for files with user-chosen names.
 #[async_trait]
-pub(crate) trait Whole: Send + Sync {
+pub(crate) trait NamedFiles: Send + Sync {
     /// Uploads a file, and replaces any existing file of that name once the upload is complete.
-    async fn put_whole(&self, name: &str, content: Content) -> Result<(), BackupError>;
+    async fn put_named(&self, name: &str, content: Content) -> Result<(), BackupError>;
 
     /// Returns the size of a file, or `None` if it doesn't exist.
     async fn size(&self, name: &str) -> Result<Option<u64>, BackupError>;
 
     /// Starts downloading a file.
-    async fn whole(&self, name: &str) -> Result<Content, BackupError>;
+    async fn read_named(&self, name: &str) -> Result<Content, BackupError>;
 }
 
 #[cfg(test)]

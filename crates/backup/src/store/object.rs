@@ -5,9 +5,9 @@
 //! beforehand.
 
 use super::foreign::{VERSION_0_3, generation_prefixes, is_generation, level_prefixes};
-use super::{Content, FileId, Level, Store, Stored, Whole};
+use super::{Content, FileId, Level, NamedFiles, Store, StoredFile};
+use crate::destination::Secret;
 use crate::error::{BackupError, settings};
-use crate::place::Secret;
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures_util::TryStreamExt;
@@ -27,11 +27,11 @@ use std::sync::Arc;
 const PART_BYTES: usize = 16 << 20;
 
 /// Maximum number of parts in flight.
-const PARTS: usize = 3;
+const PARTS_IN_FLIGHT: usize = 3;
 
 /// The naming scheme of object keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Names {
+pub(crate) enum KeyLayout {
     /// `0000/<file>`, used on S3.
     Hexadecimal,
     /// `ltx/0/<file>`, used on all other object stores.
@@ -44,7 +44,7 @@ pub(crate) trait Bucket: ObjectStore + PaginatedListStore {}
 impl<T: ObjectStore + PaginatedListStore> Bucket for T {}
 
 /// A store that keeps its files below a path in a bucket.
-pub(crate) struct Objects {
+pub(crate) struct ObjectStorage {
     pub(crate) store: Arc<dyn Bucket>,
     /// Name of the destination for display.
     pub(crate) name: String,
@@ -53,40 +53,36 @@ pub(crate) struct Objects {
     pub(crate) spelling: String,
     /// Secrets to remove from errors, because a server may quote the request that it rejects.
     pub(crate) secrets: Vec<Secret>,
-    pub(crate) names: Names,
+    pub(crate) names: KeyLayout,
     /// Name of the object metadata field that holds the file's timestamp.
     pub(crate) time: &'static str,
 }
 
 /// Prints only the name, because the client's own `Debug` output might contain credentials.
-impl fmt::Debug for Objects {
+impl fmt::Debug for ObjectStorage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name)
     }
 }
 
-impl Objects {
+impl ObjectStorage {
     fn level(&self, level: Level) -> String {
         match self.names {
-            Names::Hexadecimal => format!("{}/{:04x}", self.path, level.0),
-            Names::Decimal => format!("{}/ltx/{}", self.path, level.0),
+            KeyLayout::Hexadecimal => format!("{}/{:04x}", self.path, level.0),
+            KeyLayout::Decimal => format!("{}/ltx/{}", self.path, level.0),
         }
     }
 
     fn path(&self, path: &str) -> Result<Path, BackupError> {
-        Path::parse(path.trim_start_matches('/')).map_err(|error| {
-            settings(format!(
-                "{}: invalid object path: {error}",
-                self.name
-            ))
-        })
+        Path::parse(path.trim_start_matches('/'))
+            .map_err(|error| settings(format!("{}: invalid object path: {error}", self.name)))
     }
 
     fn file(&self, file: FileId) -> Result<Path, BackupError> {
         self.path(&format!("{}/{}", self.level(file.level), file.name()))
     }
 
-    fn failed(&self, error: Error) -> BackupError {
+    fn store_error(&self, error: Error) -> BackupError {
         BackupError::Store {
             place: self.name.clone(),
             source: Secret::scrub(&self.secrets, Box::new(error)),
@@ -106,18 +102,18 @@ impl Objects {
             // Servers such as MinIO allow no such keys, and reject the prefix too. The client
             // reports the status only in its message.
             Err(error) if error.to_string().contains("400 Bad Request") => Ok(Some(Vec::new())),
-            Err(error) => Err(self.failed(error)),
+            Err(error) => Err(self.store_error(error)),
         }
     }
 
-    fn broken(&self, error: std::io::Error) -> BackupError {
+    fn stream_error(&self, error: std::io::Error) -> BackupError {
         BackupError::Store {
             place: self.name.clone(),
             source: Box::new(error),
         }
     }
 
-    async fn put_short(
+    async fn put_small(
         &self,
         path: &Path,
         attributes: Attributes,
@@ -131,11 +127,11 @@ impl Objects {
         match self.store.put_opts(path, bytes.into(), options).await {
             Ok(_) => Ok(true),
             Err(Error::AlreadyExists { .. }) => Ok(false),
-            Err(error) => Err(self.failed(error)),
+            Err(error) => Err(self.store_error(error)),
         }
     }
 
-    async fn put_long(
+    async fn put_large(
         &self,
         path: &Path,
         attributes: Attributes,
@@ -145,7 +141,7 @@ impl Objects {
         match self.store.head(path).await {
             Ok(_) => return Ok(false),
             Err(Error::NotFound { .. }) => {}
-            Err(error) => return Err(self.failed(error)),
+            Err(error) => return Err(self.store_error(error)),
         }
         self.put_parts(path, attributes, first, content).await?;
         Ok(true)
@@ -156,8 +152,12 @@ impl Objects {
     async fn first(&self, content: &mut Content) -> Result<(Bytes, bool), BackupError> {
         let mut first = BytesMut::new();
         while first.len() < PART_BYTES {
-            match content.next().await.map_err(|error| self.broken(error))? {
-                Some(piece) => first.extend_from_slice(&piece),
+            match content
+                .next()
+                .await
+                .map_err(|error| self.stream_error(error))?
+            {
+                Some(chunk) => first.extend_from_slice(&chunk),
                 None => return Ok((first.freeze(), true)),
             }
         }
@@ -176,26 +176,26 @@ impl Objects {
             ..PutMultipartOptions::default()
         };
         let upload = self.store.put_multipart_opts(path, options).await;
-        let upload = upload.map_err(|error| self.failed(error))?;
+        let upload = upload.map_err(|error| self.store_error(error))?;
         let mut upload = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
         upload.put(first);
         loop {
-            let sent = upload.wait_for_capacity(PARTS).await;
+            let sent = upload.wait_for_capacity(PARTS_IN_FLIGHT).await;
             let next = sent
-                .map_err(|error| self.failed(error))
+                .map_err(|error| self.store_error(error))
                 .map(|()| content.next());
-            let piece = match next {
-                Ok(next) => next.await.map_err(|error| self.broken(error)),
+            let chunk = match next {
+                Ok(next) => next.await.map_err(|error| self.stream_error(error)),
                 Err(error) => Err(error),
             };
-            match piece {
-                Ok(Some(piece)) => upload.put(piece),
+            match chunk {
+                Ok(Some(chunk)) => upload.put(chunk),
                 Ok(None) => break,
                 Err(error) => {
                     // If the abort fails, the uploaded parts remain invisible until the object
                     // store expires them.
                     if let Err(error) = upload.abort().await {
-                        let error = self.failed(error);
+                        let error = self.store_error(error);
                         tracing::warn!(%error, "failed to abort a multipart upload");
                     }
                     return Err(error);
@@ -203,43 +203,43 @@ impl Objects {
             }
         }
         let finished = upload.finish().await;
-        finished.map(drop).map_err(|error| self.failed(error))
+        finished.map(drop).map_err(|error| self.store_error(error))
     }
 }
 
 #[async_trait]
-impl Store for Objects {
+impl Store for ObjectStorage {
     fn name(&self) -> String {
         self.name.clone()
     }
 
-    async fn list(&self, level: Level) -> Result<Vec<Stored>, BackupError> {
-        let folder = self.path(&self.level(level))?;
+    async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
+        let directory = self.path(&self.level(level))?;
         let listed = self
             .store
-            .list(Some(&folder))
+            .list(Some(&directory))
             .try_filter_map(|object| async move {
                 let id = object
                     .location
                     .filename()
                     .and_then(|name| FileId::parse(level, name));
-                Ok(id.map(|id| Stored {
+                Ok(id.map(|id| StoredFile {
                     id,
                     bytes: object.size,
                     unix_ms: object.last_modified.timestamp_millis(),
                 }))
             });
-        let mut files: Vec<Stored> = listed
+        let mut files: Vec<StoredFile> = listed
             .try_collect()
             .await
-            .map_err(|error| self.failed(error))?;
+            .map_err(|error| self.store_error(error))?;
         files.sort_unstable_by_key(|file| file.id);
         Ok(files)
     }
 
     async fn read(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
         let read = self.store.get_range(&self.file(file)?, range).await;
-        read.map_err(|error| self.failed(error))
+        read.map_err(|error| self.store_error(error))
     }
 
     async fn put(
@@ -253,15 +253,15 @@ impl Store for Objects {
         let key = Attribute::Metadata(self.time.into());
         let attributes = Attributes::from_iter([(key, format!("{time:.3}"))]);
         match self.first(&mut content).await? {
-            (all, true) => self.put_short(&path, attributes, all).await,
-            (first, false) => self.put_long(&path, attributes, first, &mut content).await,
+            (all, true) => self.put_small(&path, attributes, all).await,
+            (first, false) => self.put_large(&path, attributes, first, &mut content).await,
         }
     }
 
     async fn delete(&self, file: FileId) -> Result<(), BackupError> {
         match self.store.delete(&self.file(file)?).await {
             Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed(error)),
+            Err(error) => Err(self.store_error(error)),
         }
     }
 
@@ -274,7 +274,7 @@ impl Store for Objects {
         match read {
             Ok(text) => Ok(Some(text)),
             Err(Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(self.failed(error)),
+            Err(error) => Err(self.store_error(error)),
         }
     }
 
@@ -290,7 +290,7 @@ impl Store for Objects {
         };
         match done {
             Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed(error)),
+            Err(error) => Err(self.store_error(error)),
         }
     }
 
@@ -320,13 +320,13 @@ impl Store for Objects {
 }
 
 #[async_trait]
-impl Whole for Objects {
-    async fn put_whole(&self, name: &str, mut content: Content) -> Result<(), BackupError> {
+impl NamedFiles for ObjectStorage {
+    async fn put_named(&self, name: &str, mut content: Content) -> Result<(), BackupError> {
         let path = self.path(&format!("{}/{name}", self.path))?;
         match self.first(&mut content).await? {
             (all, true) => {
                 let stored = self.store.put(&path, all.into()).await;
-                stored.map(drop).map_err(|error| self.failed(error))
+                stored.map(drop).map_err(|error| self.store_error(error))
             }
             (first, false) => {
                 self.put_parts(&path, Attributes::new(), first, &mut content)
@@ -340,20 +340,22 @@ impl Whole for Objects {
         match self.store.head(&path).await {
             Ok(metadata) => Ok(Some(metadata.size)),
             Err(Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(self.failed(error)),
+            Err(error) => Err(self.store_error(error)),
         }
     }
 
-    async fn whole(&self, name: &str) -> Result<Content, BackupError> {
+    async fn read_named(&self, name: &str) -> Result<Content, BackupError> {
         let path = self.path(&format!("{}/{name}", self.path))?;
         let found = self.store.get(&path).await;
-        let mut pieces = found.map_err(|error| self.failed(error))?.into_stream();
+        let mut chunks = found
+            .map_err(|error| self.store_error(error))?
+            .into_stream();
         let (to, content) = Content::pipe();
         tokio::spawn(async move {
             loop {
-                match pieces.try_next().await {
-                    Ok(Some(piece)) => {
-                        if to.pass(piece).await.is_err() {
+                match chunks.try_next().await {
+                    Ok(Some(chunk)) => {
+                        if to.send_chunk(chunk).await.is_err() {
                             return;
                         }
                     }

@@ -19,9 +19,9 @@ const REQUEST_BYTES: usize = 255 << 10;
 const REQUESTS: usize = 8;
 
 /// An SFTP session that is used only for range reads.
-pub(crate) struct Ranges(RawSftpSession);
+pub(crate) struct RangeReader(RawSftpSession);
 
-impl Ranges {
+impl RangeReader {
     pub(crate) async fn begin(
         channel: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> Result<Self, SftpError> {
@@ -36,30 +36,30 @@ impl Ranges {
             .0
             .open(path, OpenFlags::READ, FileAttributes::empty())
             .await?;
-        let read = self.whole(&file.handle, range).await;
+        let read = self.read_range(&file.handle, range).await;
         let closed = self.0.close(file.handle).await;
         let bytes = read?;
         closed?;
         Ok(bytes)
     }
 
-    async fn whole(&self, handle: &str, range: Range<u64>) -> Result<Bytes, SftpError> {
+    async fn read_range(&self, handle: &str, range: Range<u64>) -> Result<Bytes, SftpError> {
         let length = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
         let end = |start: u64| range.end.min(start + REQUEST_BYTES as u64);
         let parts = range.clone().step_by(REQUEST_BYTES);
         let mut parts = stream::iter(parts)
-            .map(|start| self.part(handle, start..end(start)))
+            .map(|start| self.read_part(handle, start..end(start)))
             .buffered(REQUESTS);
-        let mut whole = BytesMut::with_capacity(length);
+        let mut bytes = BytesMut::with_capacity(length);
         while let Some(part) = parts.try_next().await? {
-            whole.extend_from_slice(&part);
+            bytes.extend_from_slice(&part);
         }
-        Ok(whole.freeze())
+        Ok(bytes.freeze())
     }
 
     /// Reads one part of a range, repeating the request if the server returns fewer bytes than
     /// requested.
-    async fn part(&self, handle: &str, range: Range<u64>) -> Result<Vec<u8>, SftpError> {
+    async fn read_part(&self, handle: &str, range: Range<u64>) -> Result<Vec<u8>, SftpError> {
         let mut part = Vec::new();
         loop {
             let start = range.start + part.len() as u64;
@@ -71,7 +71,7 @@ impl Ranges {
                 Err(SftpError::Status(status)) if status.status_code == StatusCode::Eof => {
                     return Ok(part);
                 }
-                answered => answered?.data,
+                response => response?.data,
             };
             match (part.is_empty(), data.is_empty()) {
                 (_, true) => return Ok(part),

@@ -5,11 +5,11 @@
 //! existing file. After a connection fails, the next call reconnects.
 
 use super::foreign::{GENERATIONS, VERSION_0_3, is_generation};
-use super::ranges::Ranges;
-use super::unfinished::FILE_MODE;
-use super::{Content, FileId, Level, Store, Stored};
+use super::ranges::RangeReader;
+use super::temp_file::FILE_MODE;
+use super::{Content, FileId, Level, Store, StoredFile};
+use crate::destination::Secret;
 use crate::error::BackupError;
-use crate::place::Secret;
 use async_trait::async_trait;
 use bytes::Bytes;
 use russh::client::{self, AuthResult, Handle, Msg};
@@ -30,10 +30,10 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-const CONNECT_MAX: Duration = Duration::from_secs(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Keepalive interval. The connection is closed after three intervals without a response.
-const ALIVE: Duration = Duration::from_secs(10);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Ciphers in order of preference. AES comes first because CPUs accelerate it.
 const CIPHERS: [cipher::Name; 2] = [cipher::AES_256_GCM, cipher::CHACHA20_POLY1305];
@@ -58,14 +58,14 @@ pub(crate) struct Login {
 /// A store that keeps its files below a directory on an SFTP server.
 pub(crate) struct Sftp {
     login: Login,
-    folder: String,
+    directory: String,
     session: Mutex<Option<Session>>,
 }
 
 #[derive(Clone)]
 struct Session {
     sftp: Arc<SftpSession>,
-    ranges: Arc<Ranges>,
+    ranges: Arc<RangeReader>,
     /// Keeps the SSH connection open.
     _connection: Arc<Handle<HostKey>>,
 }
@@ -86,7 +86,9 @@ impl client::Handler for HostKey {
 
     async fn check_server_key(&mut self, key: &PublicKeyOrCertificate) -> Result<bool, Failure> {
         let PublicKeyOrCertificate::PublicKey { key, .. } = key else {
-            return Err("the server presented a certificate; only plain host keys are supported".into());
+            return Err(
+                "the server presented a certificate; only plain host keys are supported".into(),
+            );
         };
         let Login {
             host,
@@ -95,40 +97,43 @@ impl client::Handler for HostKey {
             host_key,
             ..
         } = &self.0;
-        let print = key.fingerprint(HashAlg::Sha256);
+        let fingerprint = key.fingerprint(HashAlg::Sha256);
         if let Some(expected) = host_key {
             if expected.key_data() == key.key_data() {
                 return Ok(true);
             }
-            return Err(format!("the server's host key {print} doesn't match the host-key setting").into());
+            return Err(format!(
+                "the server's host key {fingerprint} doesn't match the host-key setting"
+            )
+            .into());
         }
         let Some(home) = home else {
-            return Err(format!("unknown host key {print}: set host-key").into());
+            return Err(format!("unknown host key {fingerprint}: set host-key").into());
         };
         let file = home.join(".ssh/known_hosts");
         if file.exists() && known_hosts::check_known_hosts_path(host, *port, key, &file)? {
             return Ok(true);
         }
         let file = file.display();
-        Err(
-            format!("the server's host key {print} isn't in {file}: add it with ssh-keyscan, or set \
-                 host-key")
-                .into(),
+        Err(format!(
+            "the server's host key {fingerprint} isn't in {file}: add it with ssh-keyscan, or set \
+                 host-key"
         )
+        .into())
     }
 }
 
 impl Sftp {
-    pub(crate) fn new(login: Login, folder: String) -> Self {
+    pub(crate) fn new(login: Login, directory: String) -> Self {
         Self {
             login,
-            folder,
+            directory,
             session: Mutex::new(None),
         }
     }
 
     fn level(&self, level: Level) -> String {
-        format!("{}/ltx/{}", self.folder, level.0)
+        format!("{}/ltx/{}", self.directory, level.0)
     }
 
     fn path(&self, file: FileId) -> String {
@@ -136,18 +141,18 @@ impl Sftp {
     }
 
     async fn session(&self) -> Result<Session, BackupError> {
-        let mut held = self.session.lock().await;
-        if let Some(session) = &*held {
+        let mut cached = self.session.lock().await;
+        if let Some(session) = &*cached {
             return Ok(session.clone());
         }
-        let connected = timeout(CONNECT_MAX, connect(&self.login)).await;
+        let connected = timeout(CONNECT_TIMEOUT, connect(&self.login)).await;
         let session = connected.unwrap_or_else(|_| Err("connection timed out".into()));
-        let session = session.map_err(|source| self.failed("", source))?;
-        *held = Some(session.clone());
+        let session = session.map_err(|source| self.store_error("", source))?;
+        *cached = Some(session.clone());
         Ok(session)
     }
 
-    fn failed(&self, path: &str, source: impl Into<Failure>) -> BackupError {
+    fn store_error(&self, path: &str, source: impl Into<Failure>) -> BackupError {
         let place = match path {
             "" => self.name(),
             path => format!(
@@ -161,11 +166,11 @@ impl Sftp {
 
     /// Converts an SFTP error, and drops the connection unless the error is a status response from
     /// the server.
-    async fn broken(&self, path: &str, error: SftpError) -> BackupError {
+    async fn handle_error(&self, path: &str, error: SftpError) -> BackupError {
         if !matches!(error, SftpError::Status(_)) {
             *self.session.lock().await = None;
         }
-        self.failed(path, error)
+        self.store_error(path, error)
     }
 
     /// Returns whether the directory `path` is readable and has an entry whose name satisfies
@@ -174,7 +179,7 @@ impl Sftp {
         match self.session().await?.sftp.read_dir(path).await {
             Ok(mut entries) => Ok(entries.any(|entry| wanted(&entry.file_name()))),
             Err(SftpError::Status(_)) => Ok(false),
-            Err(error) => Err(self.broken(path, error).await),
+            Err(error) => Err(self.handle_error(path, error).await),
         }
     }
 
@@ -187,8 +192,8 @@ impl Sftp {
         content: &mut Content,
     ) -> Result<(), SftpError> {
         let mut file = create_private_file(sftp, path).await?;
-        while let Some(piece) = content.next().await? {
-            file.write_all(&piece).await?;
+        while let Some(chunk) = content.next().await? {
+            file.write_all(&chunk).await?;
         }
         file.flush().await?;
         // Sync is a protocol extension, which servers other than OpenSSH's may not support.
@@ -210,16 +215,16 @@ impl Sftp {
         sftp.set_metadata(path, times).await
     }
 
-    async fn make_folder(&self, sftp: &SftpSession, folder: &str) -> Result<(), SftpError> {
-        if sftp.try_exists(folder).await? {
+    async fn create_directory(&self, sftp: &SftpSession, directory: &str) -> Result<(), SftpError> {
+        if sftp.try_exists(directory).await? {
             return Ok(());
         }
-        let ends = folder
+        let ends = directory
             .match_indices('/')
             .map(|(end, _)| end)
             .filter(|end| *end > 0);
-        for end in ends.chain([folder.len()]) {
-            let part = &folder[..end];
+        for end in ends.chain([directory.len()]) {
+            let part = &directory[..end];
             if !sftp.try_exists(part).await? {
                 match sftp.create_dir(part).await {
                     // Another client created the directory concurrently.
@@ -245,7 +250,7 @@ async fn create_private_file(sftp: &SftpSession, path: &str) -> Result<File, Sft
 
 async fn connect(login: &Login) -> Result<Session, Failure> {
     let config = client::Config {
-        keepalive_interval: Some(ALIVE),
+        keepalive_interval: Some(KEEPALIVE_INTERVAL),
         nodelay: true,
         preferred: Preferred {
             cipher: CIPHERS.as_slice().into(),
@@ -257,7 +262,7 @@ async fn connect(login: &Login) -> Result<Session, Failure> {
     let mut connection = client::connect(Arc::new(config), address, HostKey(login.clone())).await?;
     authenticate(&mut connection, login).await?;
     let sftp = SftpSession::new(channel(&connection).await?).await?;
-    let ranges = Ranges::begin(channel(&connection).await?).await?;
+    let ranges = RangeReader::begin(channel(&connection).await?).await?;
     Ok(Session {
         sftp: Arc::new(sftp),
         ranges: Arc::new(ranges),
@@ -293,10 +298,10 @@ async fn authenticate(connection: &mut Handle<HostKey>, login: &Login) -> Result
         tried.push(path.display().to_string());
     }
     if let Some(password) = &login.password {
-        let answer = connection
+        let result = connection
             .authenticate_password(&login.user, password.reveal())
             .await?;
-        if let AuthResult::Success = answer {
+        if let AuthResult::Success = result {
             return Ok(());
         }
         tried.push("the password".to_owned());
@@ -317,20 +322,20 @@ impl Store for Sftp {
         let Login {
             host, port, user, ..
         } = &self.login;
-        format!("sftp://{user}@{host}:{port}{}", self.folder)
+        format!("sftp://{user}@{host}:{port}{}", self.directory)
     }
 
-    async fn list(&self, level: Level) -> Result<Vec<Stored>, BackupError> {
+    async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
         let (sftp, path) = (self.session().await?.sftp, self.level(level));
         let entries = match sftp.read_dir(path.as_str()).await {
             Err(error) if is_missing(&error) => return Ok(Vec::new()),
-            Err(error) => return Err(self.broken(&path, error).await),
+            Err(error) => return Err(self.handle_error(&path, error).await),
             Ok(entries) => entries,
         };
-        let mut files: Vec<Stored> = entries
+        let mut files: Vec<StoredFile> = entries
             .filter_map(|entry| {
                 let data = entry.metadata();
-                Some(Stored {
+                Some(StoredFile {
                     id: FileId::parse(level, &entry.file_name())?,
                     bytes: data.size.unwrap_or_default(),
                     unix_ms: i64::from(data.mtime.unwrap_or_default()) * 1000,
@@ -345,7 +350,7 @@ impl Store for Sftp {
         let (ranges, path) = (self.session().await?.ranges, self.path(file));
         match ranges.read(&path, range).await {
             Ok(bytes) => Ok(bytes),
-            Err(error) => Err(self.broken(&path, error).await),
+            Err(error) => Err(self.handle_error(&path, error).await),
         }
     }
 
@@ -356,22 +361,23 @@ impl Store for Sftp {
         mut content: Content,
     ) -> Result<bool, BackupError> {
         let (sftp, path) = (self.session().await?.sftp, self.path(file));
-        let unfinished = format!("{path}.{}.tmp", std::process::id());
+        let temp_path = format!("{path}.{}.tmp", std::process::id());
         let put = async {
-            self.make_folder(&sftp, &self.level(file.level)).await?;
+            self.create_directory(&sftp, &self.level(file.level))
+                .await?;
             if let Err(error) = self
-                .write(&sftp, &unfinished, Some(unix_ms), &mut content)
+                .write(&sftp, &temp_path, Some(unix_ms), &mut content)
                 .await
             {
                 // Cleanup is best effort: listings ignore a leftover temporary file.
-                sftp.remove_file(unfinished.as_str()).await.ok();
+                sftp.remove_file(temp_path.as_str()).await.ok();
                 return Err(error);
             }
-            let renamed = sftp.rename(unfinished.as_str(), path.as_str()).await;
+            let renamed = sftp.rename(temp_path.as_str(), path.as_str()).await;
             let Err(error) = renamed else {
                 return Ok(true);
             };
-            sftp.remove_file(unfinished.as_str()).await.ok();
+            sftp.remove_file(temp_path.as_str()).await.ok();
             // The protocol has no specific status for an existing target, so check for that
             // separately.
             if sftp.try_exists(path.as_str()).await? {
@@ -381,14 +387,14 @@ impl Store for Sftp {
         };
         match put.await {
             Ok(is_new) => Ok(is_new),
-            Err(error) => Err(self.broken(&path, error).await),
+            Err(error) => Err(self.handle_error(&path, error).await),
         }
     }
 
     async fn delete(&self, file: FileId) -> Result<(), BackupError> {
         let (sftp, path) = (self.session().await?.sftp, self.path(file));
         match sftp.remove_file(path.as_str()).await {
-            Err(error) if !is_missing(&error) => Err(self.broken(&path, error).await),
+            Err(error) if !is_missing(&error) => Err(self.handle_error(&path, error).await),
             _ => Ok(()),
         }
     }
@@ -396,41 +402,41 @@ impl Store for Sftp {
     async fn note(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
         let (sftp, path) = (
             self.session().await?.sftp,
-            format!("{}/{name}", self.folder),
+            format!("{}/{name}", self.directory),
         );
         match sftp.read(path.as_str()).await {
             Ok(text) => Ok(Some(text.into())),
             Err(error) if is_missing(&error) => Ok(None),
-            Err(error) => Err(self.broken(&path, error).await),
+            Err(error) => Err(self.handle_error(&path, error).await),
         }
     }
 
     async fn set_note(&self, name: &str, text: Option<Bytes>) -> Result<(), BackupError> {
         let (sftp, path) = (
             self.session().await?.sftp,
-            format!("{}/{name}", self.folder),
+            format!("{}/{name}", self.directory),
         );
         let done = async {
             let Some(text) = text else {
                 return sftp.remove_file(path.as_str()).await;
             };
-            self.make_folder(&sftp, &self.folder).await?;
+            self.create_directory(&sftp, &self.directory).await?;
             let mut file = create_private_file(&sftp, &path).await?;
             file.write_all(&text).await?;
             file.flush().await?;
             Ok(file.close().await?)
         };
         match done.await {
-            Err(error) if !is_missing(&error) => Err(self.broken(&path, error).await),
+            Err(error) if !is_missing(&error) => Err(self.handle_error(&path, error).await),
             _ => Ok(()),
         }
     }
 
     async fn find_unsupported(&self) -> Result<Option<String>, BackupError> {
         // Litestream resolves a relative path from the login directory, sqlrep from the root.
-        let relative = format!(".{}", self.folder);
-        for folder in [&self.folder, &relative] {
-            let generations = format!("{folder}/{GENERATIONS}");
+        let relative = format!(".{}", self.directory);
+        for directory in [&self.directory, &relative] {
+            let generations = format!("{directory}/{GENERATIONS}");
             if self.has_entry(&generations, is_generation).await? {
                 return Ok(Some(VERSION_0_3.to_owned()));
             }

@@ -1,6 +1,6 @@
 //! A file of an overlay: modified blocks in memory, on top of the underlying file.
 //!
-//! Invariant: truncated data never reappears, because `shown` only decreases. Extending a file with
+//! Invariant: truncated data never reappears, because `visible` only decreases. Extending a file with
 //! zeros uses no memory.
 
 use crate::{DiskError, File, Operation};
@@ -44,7 +44,7 @@ impl Memory {
         })
     }
 
-    fn give_back(&self, blocks: usize) {
+    fn release(&self, blocks: usize) {
         self.used
             .fetch_sub(blocks as u64 * BLOCK_BYTES, Ordering::Relaxed);
     }
@@ -61,7 +61,7 @@ pub(super) struct OverlayFile {
 struct Content {
     len: u64,
     /// Length of the prefix of the underlying file that is still visible.
-    shown: u64,
+    visible: u64,
     blocks: BTreeMap<u64, Box<[u8]>>,
 }
 
@@ -83,7 +83,7 @@ impl OverlayFile {
         let blocks = BTreeMap::new();
         let content = Content {
             len: size,
-            shown: size,
+            visible: size,
             blocks,
         };
         Self {
@@ -104,8 +104,8 @@ impl OverlayFile {
     }
 
     /// Reads from the underlying file at `offset`. Bytes beyond its visible prefix read as zeros.
-    fn read_below(&self, shown: u64, offset: u64, into: &mut [u8]) -> Result<(), DiskError> {
-        let there = usize::try_from(shown.saturating_sub(offset)).unwrap_or(usize::MAX);
+    fn read_below(&self, visible: u64, offset: u64, into: &mut [u8]) -> Result<(), DiskError> {
+        let there = usize::try_from(visible.saturating_sub(offset)).unwrap_or(usize::MAX);
         let (here, beyond) = into.split_at_mut(there.min(into.len()));
         beyond.fill(0);
         match &self.below {
@@ -117,18 +117,22 @@ impl OverlayFile {
     /// Returns the block `number` for writing, copying it into memory if necessary.
     fn block<'a>(&self, content: &'a mut Content, number: u64) -> Result<&'a mut [u8], DiskError> {
         if !content.blocks.contains_key(&number) {
-            let mut bytes = vec![0; usize::try_from(BLOCK_BYTES).expect("the block size fits in a usize")];
-            self.read_below(content.shown, number * BLOCK_BYTES, &mut bytes)?;
+            let mut bytes =
+                vec![0; usize::try_from(BLOCK_BYTES).expect("the block size fits in a usize")];
+            self.read_below(content.visible, number * BLOCK_BYTES, &mut bytes)?;
             self.memory.take_block(&self.path)?;
             content.blocks.insert(number, bytes.into());
         }
-        Ok(content.blocks.get_mut(&number).expect("the block was just inserted"))
+        Ok(content
+            .blocks
+            .get_mut(&number)
+            .expect("the block was just inserted"))
     }
 
     fn cut(&self, content: &mut Content, len: u64) {
-        content.shown = content.shown.min(len);
+        content.visible = content.visible.min(len);
         let gone = content.blocks.split_off(&len.div_ceil(BLOCK_BYTES));
-        self.memory.give_back(gone.len());
+        self.memory.release(gone.len());
         if let Some(last) = content.blocks.get_mut(&(len / BLOCK_BYTES)) {
             last[within(len)..].fill(0);
         }
@@ -161,7 +165,7 @@ impl File for OverlayFile {
                     let until = other.map_or(u64::MAX, |(found, _)| found * BLOCK_BYTES);
                     let count = usize::try_from(until - at).unwrap_or(usize::MAX);
                     let count = count.min(rest.len());
-                    self.read_below(content.shown, at, &mut rest[..count])?;
+                    self.read_below(content.visible, at, &mut rest[..count])?;
                     count
                 }
             };
@@ -222,6 +226,6 @@ impl File for OverlayFile {
 impl Drop for OverlayFile {
     fn drop(&mut self) {
         let blocks = self.content().blocks.len();
-        self.memory.give_back(blocks);
+        self.memory.release(blocks);
     }
 }

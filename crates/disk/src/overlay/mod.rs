@@ -24,24 +24,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub struct OverlayDisk {
     below: Arc<dyn Disk>,
     memory: Arc<Memory>,
-    names: Mutex<BTreeMap<String, Named>>,
+    names: Mutex<BTreeMap<String, OverlayEntry>>,
 }
 
 /// The overlay's entry for a path. A path without an entry is looked up on the underlying disk,
 /// unless one of its parent directories was removed or recreated.
-enum Named {
+enum OverlayEntry {
     /// A file that was created in the overlay or opened from the underlying disk.
     File(Arc<OverlayFile>),
     /// A directory created in the overlay. It hides any contents of the underlying disk.
-    Made,
+    CreatedDirectory,
     /// A path that was removed or renamed.
-    Gone,
+    Removed,
 }
 
 /// The result of looking up a path.
 enum Found {
     File(Arc<OverlayFile>),
-    Folder,
+    Directory,
     Nothing,
 }
 
@@ -56,14 +56,14 @@ impl OverlayDisk {
         }
     }
 
-    fn names(&self) -> MutexGuard<'_, BTreeMap<String, Named>> {
+    fn names(&self) -> MutexGuard<'_, BTreeMap<String, OverlayEntry>> {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Returns the parent directory of `path`.
 fn parent(path: &str) -> &str {
-    path.rsplit_once('/').map_or("", |(folder, _)| folder)
+    path.rsplit_once('/').map_or("", |(directory, _)| directory)
 }
 
 fn wrong_kind(operation: Operation, path: &str, kind: io::ErrorKind) -> DiskError {
@@ -76,39 +76,42 @@ fn missing(path: &str) -> DiskError {
 }
 
 /// A locked view of the overlay's entries merged with the underlying disk.
-struct Seen<'a> {
+struct View<'a> {
     disk: &'a OverlayDisk,
-    names: MutexGuard<'a, BTreeMap<String, Named>>,
+    names: MutexGuard<'a, BTreeMap<String, OverlayEntry>>,
 }
 
 impl OverlayDisk {
-    fn seen(&self) -> Seen<'_> {
+    fn view(&self) -> View<'_> {
         let names = self.names();
-        Seen { disk: self, names }
+        View { disk: self, names }
     }
 }
 
-impl Seen<'_> {
+impl View<'_> {
     /// Returns whether the underlying disk's contents of the directory `path` are visible.
-    fn shows(&self, path: &str) -> bool {
-        let here = matches!(self.names.get(path), Some(Named::Made | Named::Gone));
-        !here && (path.is_empty() || self.shows(parent(path)))
+    fn is_visible(&self, path: &str) -> bool {
+        let here = matches!(
+            self.names.get(path),
+            Some(OverlayEntry::CreatedDirectory | OverlayEntry::Removed)
+        );
+        !here && (path.is_empty() || self.is_visible(parent(path)))
     }
 
     fn find(&mut self, operation: Operation, path: &str) -> Result<Found, DiskError> {
         if path.is_empty() {
-            return Ok(Found::Folder);
+            return Ok(Found::Directory);
         }
         match self.names.get(path) {
-            Some(Named::File(file)) => return Ok(Found::File(file.clone())),
-            Some(Named::Made) => return Ok(Found::Folder),
-            Some(Named::Gone) => return Ok(Found::Nothing),
+            Some(OverlayEntry::File(file)) => return Ok(Found::File(file.clone())),
+            Some(OverlayEntry::CreatedDirectory) => return Ok(Found::Directory),
+            Some(OverlayEntry::Removed) => return Ok(Found::Nothing),
             None => {}
         }
         match self.find(operation, parent(path))? {
-            Found::Folder if self.shows(parent(path)) => self.find_below(path),
+            Found::Directory if self.is_visible(parent(path)) => self.find_below(path),
             Found::File(_) => Err(wrong_kind(operation, path, io::ErrorKind::NotADirectory)),
-            Found::Folder | Found::Nothing => Ok(Found::Nothing),
+            Found::Directory | Found::Nothing => Ok(Found::Nothing),
         }
     }
 
@@ -121,7 +124,7 @@ impl Seen<'_> {
             }
             Err(DiskError::NotFound { .. }) => Ok(Found::Nothing),
             Err(error) => match self.disk.below.list(path) {
-                Ok(_) => Ok(Found::Folder),
+                Ok(_) => Ok(Found::Directory),
                 Err(_) => Err(error),
             },
         }
@@ -129,20 +132,20 @@ impl Seen<'_> {
 
     fn put(&mut self, path: &str, file: &Arc<OverlayFile>) {
         self.names
-            .insert(path.to_owned(), Named::File(file.clone()));
+            .insert(path.to_owned(), OverlayEntry::File(file.clone()));
     }
 
     /// Fails unless the parent directory of `path` exists.
-    fn check_folder(&mut self, operation: Operation, path: &str) -> Result<(), DiskError> {
+    fn check_parent(&mut self, operation: Operation, path: &str) -> Result<(), DiskError> {
         match self.find(operation, parent(path))? {
-            Found::Folder => Ok(()),
+            Found::Directory => Ok(()),
             Found::File(_) => Err(wrong_kind(operation, path, io::ErrorKind::NotADirectory)),
             Found::Nothing => Err(missing(path)),
         }
     }
 
-    fn is_inside(folder: &str, path: &str) -> bool {
-        path.strip_prefix(folder)
+    fn is_inside(directory: &str, path: &str) -> bool {
+        path.strip_prefix(directory)
             .is_some_and(|rest| rest.starts_with('/'))
     }
 }
@@ -150,22 +153,22 @@ impl Seen<'_> {
 impl Disk for OverlayDisk {
     fn open(&self, path: &str, mode: OpenMode) -> Result<Arc<dyn File>, DiskError> {
         check_inner_path(path)?;
-        let mut seen = self.seen();
-        match (seen.find(Operation::Open, path)?, mode) {
-            (Found::File(_) | Found::Folder, OpenMode::New) => Err(DiskError::Exists {
+        let mut view = self.view();
+        match (view.find(Operation::Open, path)?, mode) {
+            (Found::File(_) | Found::Directory, OpenMode::New) => Err(DiskError::Exists {
                 path: path.to_owned(),
             }),
             (Found::File(file), _) => Ok(file),
-            (Found::Folder, _) => Err(wrong_kind(
+            (Found::Directory, _) => Err(wrong_kind(
                 Operation::Open,
                 path,
                 io::ErrorKind::IsADirectory,
             )),
             (Found::Nothing, OpenMode::Existing) => Err(missing(path)),
             (Found::Nothing, _) => {
-                seen.check_folder(Operation::Open, path)?;
+                view.check_parent(Operation::Open, path)?;
                 let file = OverlayFile::empty(path, self.memory.clone());
-                seen.put(path, &file);
+                view.put(path, &file);
                 Ok(file)
             }
         }
@@ -174,31 +177,31 @@ impl Disk for OverlayDisk {
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
         check_inner_path(from)?;
         check_inner_path(to)?;
-        let mut seen = self.seen();
+        let mut view = self.view();
         let directory = |path| wrong_kind(Operation::Rename, path, io::ErrorKind::IsADirectory);
-        let file = match seen.find(Operation::Rename, from)? {
+        let file = match view.find(Operation::Rename, from)? {
             Found::File(file) => file,
-            Found::Folder => return Err(directory(from)),
+            Found::Directory => return Err(directory(from)),
             Found::Nothing => return Err(missing(from)),
         };
-        seen.check_folder(Operation::Rename, to)?;
-        if let Found::Folder = seen.find(Operation::Rename, to)? {
+        view.check_parent(Operation::Rename, to)?;
+        if let Found::Directory = view.find(Operation::Rename, to)? {
             return Err(directory(to));
         }
-        seen.names.insert(from.to_owned(), Named::Gone);
-        seen.put(to, &file);
+        view.names.insert(from.to_owned(), OverlayEntry::Removed);
+        view.put(to, &file);
         Ok(())
     }
 
     fn remove(&self, path: &str) -> Result<(), DiskError> {
         check_inner_path(path)?;
-        let mut seen = self.seen();
-        match seen.find(Operation::Remove, path)? {
+        let mut view = self.view();
+        match view.find(Operation::Remove, path)? {
             Found::File(_) => {
-                seen.names.insert(path.to_owned(), Named::Gone);
+                view.names.insert(path.to_owned(), OverlayEntry::Removed);
                 Ok(())
             }
-            Found::Folder => Err(wrong_kind(
+            Found::Directory => Err(wrong_kind(
                 Operation::Remove,
                 path,
                 io::ErrorKind::IsADirectory,
@@ -209,15 +212,16 @@ impl Disk for OverlayDisk {
 
     fn create_dir(&self, path: &str) -> Result<(), DiskError> {
         check_path(path)?;
-        let mut seen = self.seen();
-        match seen.find(Operation::CreateDir, path)? {
-            Found::Folder => Ok(()),
+        let mut view = self.view();
+        match view.find(Operation::CreateDir, path)? {
+            Found::Directory => Ok(()),
             Found::File(_) => Err(DiskError::Exists {
                 path: path.to_owned(),
             }),
             Found::Nothing => {
-                seen.check_folder(Operation::CreateDir, path)?;
-                seen.names.insert(path.to_owned(), Named::Made);
+                view.check_parent(Operation::CreateDir, path)?;
+                view.names
+                    .insert(path.to_owned(), OverlayEntry::CreatedDirectory);
                 Ok(())
             }
         }
@@ -225,11 +229,11 @@ impl Disk for OverlayDisk {
 
     fn remove_dir(&self, path: &str) -> Result<(), DiskError> {
         check_inner_path(path)?;
-        let mut seen = self.seen();
-        match seen.find(Operation::Remove, path)? {
-            Found::Folder => {
-                seen.names.retain(|name, _| !Seen::is_inside(path, name));
-                seen.names.insert(path.to_owned(), Named::Gone);
+        let mut view = self.view();
+        match view.find(Operation::Remove, path)? {
+            Found::Directory => {
+                view.names.retain(|name, _| !View::is_inside(path, name));
+                view.names.insert(path.to_owned(), OverlayEntry::Removed);
                 Ok(())
             }
             Found::File(_) => Err(wrong_kind(
@@ -243,9 +247,9 @@ impl Disk for OverlayDisk {
 
     fn list(&self, dir: &str) -> Result<Vec<String>, DiskError> {
         check_path(dir)?;
-        let mut seen = self.seen();
-        match seen.find(Operation::List, dir)? {
-            Found::Folder => {}
+        let mut view = self.view();
+        match view.find(Operation::List, dir)? {
+            Found::Directory => {}
             Found::File(_) => {
                 let kind = io::ErrorKind::NotADirectory;
                 return Err(wrong_kind(Operation::List, dir, kind));
@@ -253,14 +257,16 @@ impl Disk for OverlayDisk {
             Found::Nothing => return Err(missing(dir)),
         }
         let mut names = BTreeSet::new();
-        if seen.shows(dir) {
+        if view.is_visible(dir) {
             names.extend(self.below.list(dir)?);
         }
-        for (path, named) in seen.names.iter().filter(|(path, _)| parent(path) == dir) {
+        for (path, named) in view.names.iter().filter(|(path, _)| parent(path) == dir) {
             let name = path.rsplit('/').next().unwrap_or(path);
             match named {
-                Named::File(_) | Named::Made => names.insert(name.to_owned()),
-                Named::Gone => names.remove(name),
+                OverlayEntry::File(_) | OverlayEntry::CreatedDirectory => {
+                    names.insert(name.to_owned())
+                }
+                OverlayEntry::Removed => names.remove(name),
             };
         }
         Ok(names.into_iter().collect())
@@ -268,8 +274,8 @@ impl Disk for OverlayDisk {
 
     fn sync_dir(&self, dir: &str) -> Result<(), DiskError> {
         check_path(dir)?;
-        match self.seen().find(Operation::SyncDir, dir)? {
-            Found::Folder => Ok(()),
+        match self.view().find(Operation::SyncDir, dir)? {
+            Found::Directory => Ok(()),
             Found::File(_) | Found::Nothing => Err(missing(dir)),
         }
     }

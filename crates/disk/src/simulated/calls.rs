@@ -1,8 +1,8 @@
 //! The [`Disk`] implementation of the simulated disk. Each call first checks for an injected fault.
 
+use super::directory::{Node, Tree, io_error};
 use super::file::{FileState, SimulatedFile};
-use super::folder::{Node, Tree, refused};
-use super::{Shared, SimulatedDisk, State, held};
+use super::{Shared, SimulatedDisk, State, lock_part};
 use crate::{Disk, DiskError, File, LOCK_FILE, OpenMode, Operation, check_inner_path, check_path};
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -19,13 +19,13 @@ impl SimulatedDisk {
         act: impl FnOnce(&mut State) -> Result<T, DiskError>,
     ) -> Result<T, DiskError> {
         let mut state = self.0.state();
-        let verdict = state.faults.judge(operation, path)?;
-        let result = if verdict.happens() {
+        let outcome = state.faults.next_outcome(operation, path)?;
+        let result = if outcome.happens() {
             Some(act(&mut state))
         } else {
             None
         };
-        verdict.answer()?;
+        outcome.into_result()?;
         result.expect("a call without a fault has been executed")
     }
 
@@ -41,7 +41,7 @@ impl SimulatedDisk {
 /// Looks up the file at `path`, or creates it if `mode` allows.
 fn open_node(tree: &Tree, path: &str, mode: OpenMode) -> Result<Arc<Mutex<FileState>>, DiskError> {
     let found = tree.file(Operation::Open, path);
-    let taken = found.is_ok() || tree.folder(Operation::Open, path).is_ok();
+    let taken = found.is_ok() || tree.directory(Operation::Open, path).is_ok();
     match (found, mode) {
         (_, OpenMode::New) if taken => Err(DiskError::Exists {
             path: path.to_owned(),
@@ -86,15 +86,15 @@ impl Disk for SimulatedDisk {
     fn create_dir(&self, path: &str) -> Result<(), DiskError> {
         check_path(path)?;
         self.call(Operation::CreateDir, path, |state| {
-            match state.tree.folder(Operation::CreateDir, path) {
+            match state.tree.directory(Operation::CreateDir, path) {
                 Err(DiskError::NotFound { .. }) => {
-                    let folder = Node::Folder(Arc::default());
-                    state.tree.create(Operation::CreateDir, path, folder)
+                    let directory = Node::Directory(Arc::default());
+                    state.tree.create(Operation::CreateDir, path, directory)
                 }
                 // Report a file with this name as "already exists". Other errors are passed on.
                 Err(_) if state.tree.file(Operation::CreateDir, path).is_ok() => {
                     let kind = io::ErrorKind::AlreadyExists;
-                    Err(refused(Operation::CreateDir, path, kind))
+                    Err(io_error(Operation::CreateDir, path, kind))
                 }
                 other => other.map(drop),
             }
@@ -104,20 +104,20 @@ impl Disk for SimulatedDisk {
     fn remove_dir(&self, path: &str) -> Result<(), DiskError> {
         check_inner_path(path)?;
         let mut state = self.0.state();
-        let verdict = state.faults.judge(Operation::Remove, path)?;
-        let freed = state.tree.remove_dir(path, &verdict);
+        let outcome = state.faults.next_outcome(Operation::Remove, path)?;
+        let freed = state.tree.remove_dir(path, &outcome);
         if let Ok(freed) = &freed {
             state.resize(*freed, 0);
         }
-        verdict.answer()?;
+        outcome.into_result()?;
         freed.map(drop)
     }
 
     fn list(&self, dir: &str) -> Result<Vec<String>, DiskError> {
         check_path(dir)?;
         self.call(Operation::List, dir, |state| {
-            let folder = state.tree.folder(Operation::List, dir)?;
-            let names = held(&folder).current.keys().cloned().collect();
+            let directory = state.tree.directory(Operation::List, dir)?;
+            let names = lock_part(&directory).current.keys().cloned().collect();
             Ok(names)
         })
     }
@@ -125,13 +125,13 @@ impl Disk for SimulatedDisk {
     fn sync_dir(&self, dir: &str) -> Result<(), DiskError> {
         check_path(dir)?;
         let mut state = self.0.state();
-        let verdict = state.faults.judge(Operation::SyncDir, dir)?;
-        let folder = state.tree.folder(Operation::SyncDir, dir);
-        if let Ok(folder) = &folder {
-            state.dir_syncs += u64::from(held(folder).sync(&verdict));
+        let outcome = state.faults.next_outcome(Operation::SyncDir, dir)?;
+        let directory = state.tree.directory(Operation::SyncDir, dir);
+        if let Ok(directory) = &directory {
+            state.dir_syncs += u64::from(lock_part(directory).sync(&outcome));
         }
-        verdict.answer()?;
-        folder.map(drop)
+        outcome.into_result()?;
+        directory.map(drop)
     }
 
     fn free_bytes(&self) -> Result<u64, DiskError> {
@@ -144,7 +144,10 @@ impl Disk for SimulatedDisk {
         let mut state = self.0.state();
         // A failed call must not take the lock, because the caller would have no guard to release
         // it.
-        state.faults.judge(Operation::Lock, LOCK_FILE)?.answer()?;
+        state
+            .faults
+            .next_outcome(Operation::Lock, LOCK_FILE)?
+            .into_result()?;
         open_node(&state.tree, LOCK_FILE, OpenMode::Create)?;
         if state.locked {
             return Err(DiskError::Locked {

@@ -21,7 +21,7 @@ pub(super) struct Content {
 }
 
 /// A byte range inside one chunk.
-struct Piece {
+struct Span {
     chunk: u64,
     /// Offset within the chunk.
     start: usize,
@@ -29,18 +29,18 @@ struct Piece {
 }
 
 /// Splits the `count` bytes at `offset` at chunk boundaries.
-fn pieces(offset: u64, count: usize) -> impl Iterator<Item = Piece> {
+fn spans(offset: u64, count: usize) -> impl Iterator<Item = Span> {
     let mut done = 0;
     std::iter::from_fn(move || {
         let at = offset + done as u64;
         let start = in_chunk(at);
-        let piece = Piece {
+        let span = Span {
             chunk: at / CHUNK_BYTES as u64,
             start,
             count: (count - done).min(CHUNK_BYTES - start),
         };
-        done += piece.count;
-        (piece.count > 0).then_some(piece)
+        done += span.count;
+        (span.count > 0).then_some(span)
     })
 }
 
@@ -58,13 +58,13 @@ impl Content {
         let left = self.len.saturating_sub(offset);
         let count = usize::try_from(left).map_or(buf.len(), |left| left.min(buf.len()));
         let mut rest = &mut buf[..count];
-        for piece in pieces(offset, count) {
-            let (head, tail) = rest.split_at_mut(piece.count);
+        for span in spans(offset, count) {
+            let (head, tail) = rest.split_at_mut(span.count);
             let chunk = self
                 .chunks
-                .get(&piece.chunk)
+                .get(&span.chunk)
                 .map_or(&ZEROS, |chunk| &**chunk);
-            head.copy_from_slice(&chunk[piece.start..piece.start + piece.count]);
+            head.copy_from_slice(&chunk[span.start..span.start + span.count]);
             rest = tail;
         }
         count
@@ -73,14 +73,14 @@ impl Content {
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) {
         let chunks = Arc::make_mut(&mut self.chunks);
         let mut rest = bytes;
-        for piece in pieces(offset, bytes.len()) {
-            let (head, tail) = rest.split_at(piece.count);
+        for span in spans(offset, bytes.len()) {
+            let (head, tail) = rest.split_at(span.count);
             rest = tail;
-            if head == &ZEROS[..piece.count] && !chunks.contains_key(&piece.chunk) {
+            if head == &ZEROS[..span.count] && !chunks.contains_key(&span.chunk) {
                 continue;
             }
-            let chunk = chunks.entry(piece.chunk).or_insert_with(|| Arc::new(ZEROS));
-            Arc::make_mut(chunk)[piece.start..piece.start + piece.count].copy_from_slice(head);
+            let chunk = chunks.entry(span.chunk).or_insert_with(|| Arc::new(ZEROS));
+            Arc::make_mut(chunk)[span.start..span.start + span.count].copy_from_slice(head);
         }
         if !bytes.is_empty() {
             self.len = self.len.max(offset + bytes.len() as u64);
@@ -141,16 +141,16 @@ mod tests {
     }
 
     fn step() -> impl Strategy<Value = Step> {
-        let place = 0..20_000_u64;
+        let offset = 0..20_000_u64;
         prop_oneof![
-            (place.clone(), prop::collection::vec(0..3_u8, 0..9000))
+            (offset.clone(), prop::collection::vec(0..3_u8, 0..9000))
                 .prop_map(|(at, bytes)| Step::Write(at, bytes)),
-            (place.clone(), 0..9000_u64).prop_map(|(at, count)| Step::Zeros(at, count)),
-            place.prop_map(Step::SetLen),
+            (offset.clone(), 0..9000_u64).prop_map(|(at, count)| Step::Zeros(at, count)),
+            offset.prop_map(Step::SetLen),
         ]
     }
 
-    fn place(model: &mut Vec<u8>, at: u64, bytes: &[u8]) {
+    fn write_model(model: &mut Vec<u8>, at: u64, bytes: &[u8]) {
         let at = usize::try_from(at).unwrap();
         if !bytes.is_empty() {
             model.resize(model.len().max(at + bytes.len()), 0);
@@ -168,11 +168,11 @@ mod tests {
                 match &step {
                     Step::Write(at, bytes) => {
                         content.write(*at, bytes);
-                        place(&mut model, *at, bytes);
+                        write_model(&mut model, *at, bytes);
                     }
                     Step::Zeros(at, count) => {
                         content.write_zeros(*at, *count);
-                        place(&mut model, *at, &vec![0; usize::try_from(*count).unwrap()]);
+                        write_model(&mut model, *at, &vec![0; usize::try_from(*count).unwrap()]);
                     }
                     Step::SetLen(len) => {
                         content.set_len(*len);

@@ -82,25 +82,25 @@ impl Fault {
 }
 
 /// The outcome of a call under fault injection.
-pub(super) enum Verdict {
+pub(super) enum Outcome {
     Runs,
     /// The call fails. The random number determines how much of it takes effect anyway.
     Fails {
         error: DiskError,
-        luck: u64,
+        random: u64,
     },
     Dies {
         error: DiskError,
-        luck: u64,
+        random: u64,
     },
 }
 
-impl Verdict {
+impl Outcome {
     /// Returns how many of `count` bytes or directory entries the call processes.
     pub(super) fn part(&self, count: u64) -> u64 {
         match self {
             Self::Runs => count,
-            Self::Fails { luck, .. } | Self::Dies { luck, .. } => luck % (count + 1),
+            Self::Fails { random, .. } | Self::Dies { random, .. } => random % (count + 1),
         }
     }
 
@@ -109,7 +109,7 @@ impl Verdict {
         self.part(1) == 1
     }
 
-    pub(super) fn answer(self) -> Result<(), DiskError> {
+    pub(super) fn into_result(self) -> Result<(), DiskError> {
         match self {
             Self::Runs => Ok(()),
             Self::Fails { error, .. } | Self::Dies { error, .. } => Err(error),
@@ -119,7 +119,7 @@ impl Verdict {
 
 /// The pending faults and the call counters of one disk.
 pub(super) struct Faults {
-    luck: SimulatedEntropy,
+    random: SimulatedEntropy,
     armed: Vec<Fault>,
     /// Number of calls until the process crashes.
     crash_in: Option<u64>,
@@ -131,7 +131,7 @@ pub(super) struct Faults {
 impl Faults {
     pub(super) fn new(seed: u64) -> Self {
         Self {
-            luck: SimulatedEntropy::new(seed),
+            random: SimulatedEntropy::new(seed),
             armed: Vec::new(),
             crash_in: None,
             dead: false,
@@ -163,28 +163,32 @@ impl Faults {
     }
 
     /// Counts a call and determines its outcome.
-    pub(super) fn judge(&mut self, operation: Operation, path: &str) -> Result<Verdict, DiskError> {
+    pub(super) fn next_outcome(
+        &mut self,
+        operation: Operation,
+        path: &str,
+    ) -> Result<Outcome, DiskError> {
         if self.dead {
-            return Err(died(operation, path));
+            return Err(crash_error(operation, path));
         }
         self.calls += 1;
-        if self.dies_now() {
-            let (error, luck) = (died(operation, path), self.luck.next());
-            return Ok(Verdict::Dies { error, luck });
+        if self.crashes_now() {
+            let (error, random) = (crash_error(operation, path), self.random.next());
+            return Ok(Outcome::Dies { error, random });
         }
-        let Some(kind) = self.strikes_now(operation, path) else {
-            return Ok(Verdict::Runs);
+        let Some(kind) = self.triggered_fault(operation, path) else {
+            return Ok(Outcome::Runs);
         };
         self.injected += 1;
         let source = io::Error::new(kind, "injected fault");
         let error = DiskError::from_io(operation, path, source);
         // A full disk can interrupt a write partway. Any other call fails without an effect.
         let whole = matches!(error, DiskError::Full { .. }) && operation != Operation::Write;
-        let luck = if whole { 0 } else { self.luck.next() };
-        Ok(Verdict::Fails { error, luck })
+        let random = if whole { 0 } else { self.random.next() };
+        Ok(Outcome::Fails { error, random })
     }
 
-    fn dies_now(&mut self) -> bool {
+    fn crashes_now(&mut self) -> bool {
         let Some(left) = &mut self.crash_in else {
             return false;
         };
@@ -200,22 +204,22 @@ impl Faults {
 
     /// Returns the error for this call, if any. Every matching fault counts the call, even if an
     /// earlier fault triggers.
-    fn strikes_now(&mut self, operation: Operation, path: &str) -> Option<io::ErrorKind> {
-        let mut struck = None;
+    fn triggered_fault(&mut self, operation: Operation, path: &str) -> Option<io::ErrorKind> {
+        let mut triggered = None;
         for fault in &mut self.armed {
             if fault.matches(operation, path) {
                 fault.nth = fault.nth.saturating_sub(1);
-                if fault.nth == 0 && struck.is_none() {
-                    struck = Some(fault.kind);
+                if fault.nth == 0 && triggered.is_none() {
+                    triggered = Some(fault.kind);
                 }
             }
         }
         self.armed.retain(|fault| fault.nth > 0 || fault.forever);
-        struck
+        triggered
     }
 }
 
-fn died(operation: Operation, path: &str) -> DiskError {
+fn crash_error(operation: Operation, path: &str) -> DiskError {
     let source = io::Error::other("the simulated process has crashed");
     DiskError::from_io(operation, path, source)
 }

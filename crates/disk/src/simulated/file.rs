@@ -2,9 +2,9 @@
 //! them.
 
 use super::content::Content;
-use super::fault::Verdict;
+use super::fault::Outcome;
 use super::unsynced::{Fate, Unsynced};
-use super::{Shared, held};
+use super::{Shared, lock_part};
 use crate::{DiskError, File, Operation, SECTOR_BYTES};
 use sqlrep_env::{Entropy, SimulatedEntropy};
 use std::io;
@@ -29,24 +29,24 @@ impl Change {
 
     /// Applies a torn change: a random subset of the sectors of a write, or a random prefix of a
     /// range of zeros. The length may grow whether or not the data was written.
-    fn apply_torn(&self, to: &mut Content, luck: &SimulatedEntropy) {
+    fn apply_torn(&self, to: &mut Content, random: &SimulatedEntropy) {
         let end = match self {
             Self::Write { offset, bytes } => {
                 for (at, sector) in sectors(*offset, bytes) {
-                    if luck.next().is_multiple_of(2) {
+                    if random.next().is_multiple_of(2) {
                         to.write(at, sector);
                     }
                 }
                 offset + bytes.len() as u64
             }
             Self::Zeros { offset, count } => {
-                to.write_zeros(*offset, luck.next() % (count + 1));
+                to.write_zeros(*offset, random.next() % (count + 1));
                 offset + count
             }
             // A length change is atomic and can't be torn.
             Self::SetLen(_) => return,
         };
-        if end > to.len() && luck.next().is_multiple_of(2) {
+        if end > to.len() && random.next().is_multiple_of(2) {
             to.set_len(end);
         }
     }
@@ -56,8 +56,9 @@ impl Change {
 fn sectors(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     let (mut at, mut rest) = (offset, bytes);
     std::iter::from_fn(move || {
-        let room = usize::try_from(SECTOR_BYTES - at % SECTOR_BYTES).expect("a sector size fits in a usize");
-        let (head, tail) = rest.split_at(room.min(rest.len()));
+        let available = usize::try_from(SECTOR_BYTES - at % SECTOR_BYTES)
+            .expect("a sector size fits in a usize");
+        let (head, tail) = rest.split_at(available.min(rest.len()));
         let begin = at;
         at += head.len() as u64;
         rest = tail;
@@ -97,12 +98,12 @@ impl FileState {
     }
 
     /// Returns the contents after power loss, and the number of changes that were lost or torn.
-    pub(super) fn after_power_loss(&self, luck: Option<&SimulatedEntropy>) -> (Content, u64) {
+    pub(super) fn after_power_loss(&self, random: Option<&SimulatedEntropy>) -> (Content, u64) {
         let (mut content, mut lost) = (self.durable.clone(), 0);
-        for (change, fate) in self.unsynced.fates(luck) {
-            match (fate, luck) {
+        for (change, fate) in self.unsynced.fates(random) {
+            match (fate, random) {
                 (Fate::Kept, _) => change.apply(&mut content),
-                (Fate::Torn, Some(luck)) => change.apply_torn(&mut content, luck),
+                (Fate::Torn, Some(random)) => change.apply_torn(&mut content, random),
                 _ => {}
             }
             lost += u64::from(fate != Fate::Kept);
@@ -148,26 +149,29 @@ impl SimulatedFile {
 impl File for SimulatedFile {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
         let mut disk = self.disk.state();
-        disk.faults.judge(Operation::Read, &self.path)?.answer()?;
-        Ok(held(&self.node).current.read(offset, buf))
+        disk.faults
+            .next_outcome(Operation::Read, &self.path)?
+            .into_result()?;
+        Ok(lock_part(&self.node).current.read(offset, buf))
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let count = bytes.len() as u64;
         self.check_end(Operation::Write, offset.checked_add(count))?;
         let mut disk = self.disk.state();
-        let verdict = disk.faults.judge(Operation::Write, &self.path)?;
-        let mut file = held(&self.node);
-        let (len, end) = (file.current.len(), offset + verdict.part(count));
-        let fitting = disk.reach(len, end).saturating_sub(offset);
+        let outcome = disk.faults.next_outcome(Operation::Write, &self.path)?;
+        let mut file = lock_part(&self.node);
+        let (len, end) = (file.current.len(), offset + outcome.part(count));
+        let fitting = disk.limit_growth(len, end).saturating_sub(offset);
         if fitting > 0 {
-            let written = usize::try_from(fitting).expect("the written length is at most the buffer's length");
+            let written = usize::try_from(fitting)
+                .expect("the written length is at most the buffer's length");
             let bytes = bytes[..written].into();
             file.change(Change::Write { offset, bytes });
             disk.resize(len, len.max(offset + fitting));
             disk.written_bytes += fitting;
         }
-        verdict.answer()?;
+        outcome.into_result()?;
         if fitting < count {
             return Err(self.full(Operation::Write));
         }
@@ -177,34 +181,34 @@ impl File for SimulatedFile {
     fn set_len(&self, len: u64) -> Result<(), DiskError> {
         self.check_end(Operation::SetLen, Some(len))?;
         let mut disk = self.disk.state();
-        let verdict = disk.faults.judge(Operation::SetLen, &self.path)?;
-        let mut file = held(&self.node);
-        if verdict.happens() {
+        let outcome = disk.faults.next_outcome(Operation::SetLen, &self.path)?;
+        let mut file = lock_part(&self.node);
+        if outcome.happens() {
             let old = file.current.len();
-            if disk.reach(old, len) < len {
-                return verdict.answer().and(Err(self.full(Operation::SetLen)));
+            if disk.limit_growth(old, len) < len {
+                return outcome.into_result().and(Err(self.full(Operation::SetLen)));
             }
             file.change(Change::SetLen(len));
             disk.resize(old, len);
         }
-        verdict.answer()
+        outcome.into_result()
     }
 
     fn preallocate(&self, len: u64) -> Result<(), DiskError> {
         self.check_end(Operation::Write, Some(len))?;
         let mut disk = self.disk.state();
-        let verdict = disk.faults.judge(Operation::Write, &self.path)?;
-        let mut file = held(&self.node);
+        let outcome = disk.faults.next_outcome(Operation::Write, &self.path)?;
+        let mut file = lock_part(&self.node);
         let offset = file.current.len();
         let missing = len.saturating_sub(offset);
-        let end = disk.reach(offset, offset + verdict.part(missing));
+        let end = disk.limit_growth(offset, offset + outcome.part(missing));
         let count = end - offset;
         if count > 0 {
             file.change(Change::Zeros { offset, count });
             disk.resize(offset, end);
             disk.written_bytes += count;
         }
-        verdict.answer()?;
+        outcome.into_result()?;
         if count < missing {
             return Err(self.full(Operation::Write));
         }
@@ -213,22 +217,24 @@ impl File for SimulatedFile {
 
     fn sync(&self) -> Result<(), DiskError> {
         let mut disk = self.disk.state();
-        let verdict = disk.faults.judge(Operation::Sync, &self.path)?;
-        let mut file = held(&self.node);
-        match &verdict {
-            Verdict::Fails { .. } => file.unsynced.fail_sync(),
-            _ if verdict.happens() => {
+        let outcome = disk.faults.next_outcome(Operation::Sync, &self.path)?;
+        let mut file = lock_part(&self.node);
+        match &outcome {
+            Outcome::Fails { .. } => file.unsynced.fail_sync(),
+            _ if outcome.happens() => {
                 file.sync();
                 disk.syncs += 1;
             }
             _ => {}
         }
-        verdict.answer()
+        outcome.into_result()
     }
 
     fn size(&self) -> Result<u64, DiskError> {
         let mut disk = self.disk.state();
-        disk.faults.judge(Operation::Size, &self.path)?.answer()?;
-        Ok(held(&self.node).current.len())
+        disk.faults
+            .next_outcome(Operation::Size, &self.path)?
+            .into_result()?;
+        Ok(lock_part(&self.node).current.len())
     }
 }

@@ -1,15 +1,15 @@
 //! Computes the state of a simulated disk after a crash or power loss.
 
 use super::content::Content;
+use super::directory::{Directory, NameChange, Node};
 use super::file::FileState;
-use super::folder::{Folder, NameChange, Node};
-use super::held;
+use super::lock_part;
 use sqlrep_env::SimulatedEntropy;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 /// The data that a crash loses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, TreeCopier, Debug, PartialEq, Eq)]
 pub enum Loss {
     /// Nothing is lost: only the process crashed, and the kernel still has its writes. They remain
     /// unsynced.
@@ -30,77 +30,77 @@ pub enum Loss {
 /// durable and unsynced entries stays shared. After a power loss, each entry gets its own file,
 /// even if a move between directories left both names. Only the contents are memoized then, so that
 /// both files are identical.
-struct Copy {
+struct TreeCopier {
     loss: Loss,
-    luck: Option<SimulatedEntropy>,
+    random: Option<SimulatedEntropy>,
     files: BTreeMap<usize, Arc<Mutex<FileState>>>,
-    folders: BTreeMap<usize, Arc<Mutex<Folder>>>,
+    directories: BTreeMap<usize, Arc<Mutex<Directory>>>,
     contents: BTreeMap<usize, Content>,
     lost: u64,
 }
 
 /// Returns the tree after `loss`, and the number of unsynced changes that were lost or torn.
-pub(super) fn after(root: &Arc<Mutex<Folder>>, loss: Loss) -> (Arc<Mutex<Folder>>, u64) {
-    let luck = match loss {
+pub(super) fn after(root: &Arc<Mutex<Directory>>, loss: Loss) -> (Arc<Mutex<Directory>>, u64) {
+    let random = match loss {
         Loss::Random { seed } => Some(SimulatedEntropy::new(seed)),
         Loss::Nothing | Loss::Everything => None,
     };
-    let mut copy = Copy {
+    let mut copy = TreeCopier {
         loss,
-        luck,
+        random,
         files: BTreeMap::new(),
-        folders: BTreeMap::new(),
+        directories: BTreeMap::new(),
         contents: BTreeMap::new(),
         lost: 0,
     };
-    let root = copy.folder(root);
+    let root = copy.directory(root);
     (root, copy.lost)
 }
 
-impl Copy {
+impl TreeCopier {
     fn node(&mut self, node: &Node) -> Node {
         match node {
             Node::File(file) => Node::File(self.file(file)),
-            Node::Folder(folder) => Node::Folder(self.folder(folder)),
+            Node::Directory(directory) => Node::Directory(self.directory(directory)),
         }
     }
 
     fn file(&mut self, old: &Arc<Mutex<FileState>>) -> Arc<Mutex<FileState>> {
         let address = Arc::as_ptr(old).addr();
         if self.loss == Loss::Nothing {
-            let copy = || Arc::new(Mutex::new(held(old).clone()));
+            let copy = || Arc::new(Mutex::new(lock_part(old).clone()));
             return self.files.entry(address).or_insert_with(copy).clone();
         }
         let content = self.contents.entry(address).or_insert_with(|| {
-            let (content, lost) = held(old).after_power_loss(self.luck.as_ref());
+            let (content, lost) = lock_part(old).after_power_loss(self.random.as_ref());
             self.lost += lost;
             content
         });
         Arc::new(Mutex::new(FileState::durable(content.clone())))
     }
 
-    fn folder(&mut self, old: &Arc<Mutex<Folder>>) -> Arc<Mutex<Folder>> {
+    fn directory(&mut self, old: &Arc<Mutex<Directory>>) -> Arc<Mutex<Directory>> {
         let address = Arc::as_ptr(old).addr();
-        if let Some(known) = self.folders.get(&address) {
+        if let Some(known) = self.directories.get(&address) {
             return known.clone();
         }
-        let old = held(old);
-        let folder = if self.loss == Loss::Nothing {
+        let old = lock_part(old);
+        let directory = if self.loss == Loss::Nothing {
             self.whole(&old)
         } else {
-            let (names, lost) = old.after_power_loss(self.luck.as_ref());
+            let (names, lost) = old.after_power_loss(self.random.as_ref());
             self.lost += lost;
-            Folder::durable(self.names(&names))
+            Directory::durable(self.names(&names))
         };
-        let new = Arc::new(Mutex::new(folder));
-        self.folders.insert(address, new.clone());
+        let new = Arc::new(Mutex::new(directory));
+        self.directories.insert(address, new.clone());
         new
     }
 
-    fn whole(&mut self, old: &Folder) -> Folder {
+    fn whole(&mut self, old: &Directory) -> Directory {
         let translate = |change: &NameChange| change.translate(|node| self.node(node));
         let unsynced = old.unsynced.translate(translate);
-        Folder {
+        Directory {
             current: self.names(&old.current),
             durable: self.names(&old.durable),
             unsynced,

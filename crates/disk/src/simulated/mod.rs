@@ -12,9 +12,9 @@
 
 mod calls;
 mod content;
+mod directory;
 mod fault;
 mod file;
-mod folder;
 mod loss;
 mod unsynced;
 
@@ -26,16 +26,16 @@ pub use loss::Loss;
 
 use crate::Operation;
 use content::Content;
+use directory::{Directory, Node, Tree};
 use fault::Faults;
 use file::FileState;
-use folder::{Folder, Node, Tree};
 use sqlrep_env::{Entropy, SimulatedEntropy};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Locks one part of the disk. The caller holds the lock of the whole disk, so this lock is never
 /// contended.
-fn held<T>(part: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_part<T>(part: &Mutex<T>) -> MutexGuard<'_, T> {
     part.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -52,7 +52,7 @@ struct Shared {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        held(&self.state)
+        lock_part(&self.state)
     }
 }
 
@@ -70,7 +70,7 @@ struct State {
 impl State {
     /// Returns `end`, limited to the length to which the free space lets a file of `len` bytes
     /// grow.
-    fn reach(&self, len: u64, end: u64) -> u64 {
+    fn limit_growth(&self, len: u64, end: u64) -> u64 {
         match self.free_bytes {
             Some(free) if end > len => end.min(len.saturating_add(free)),
             _ => end,
@@ -95,7 +95,7 @@ impl SimulatedDisk {
         Self::with(seed, Arc::default(), 0)
     }
 
-    fn with(seed: u64, root: Arc<Mutex<Folder>>, lost: u64) -> Self {
+    fn with(seed: u64, root: Arc<Mutex<Directory>>, lost: u64) -> Self {
         let state = State {
             tree: Tree { root },
             faults: Faults::new(seed),
@@ -211,7 +211,7 @@ impl SimulatedDisk {
     pub fn read_file(&self, path: &str) -> Option<Vec<u8>> {
         let state = self.0.state();
         let file = state.tree.file(Operation::Read, path).ok()?;
-        let bytes = held(&file).current.to_vec();
+        let bytes = lock_part(&file).current.to_vec();
         Some(bytes)
     }
 
@@ -225,18 +225,18 @@ impl SimulatedDisk {
         let state = self.0.state();
         let mut content = Content::default();
         content.write(0, bytes);
-        let (folder, name) = state
+        let (directory, name) = state
             .tree
             .parent(Operation::Write, path)
             .expect("the parent directory must exist");
-        let mut folder = held(&folder);
-        let file = match folder.current.get(name) {
-            Some(Node::Folder(_)) => panic!("{path} is a directory"),
+        let mut directory = lock_part(&directory);
+        let file = match directory.current.get(name) {
+            Some(Node::Directory(_)) => panic!("{path} is a directory"),
             Some(Node::File(file)) => file.clone(),
             None => Arc::default(),
         };
-        *held(&file) = FileState::durable(content);
-        folder.link_durably(name, Node::File(file));
+        *lock_part(&file) = FileState::durable(content);
+        directory.link_durably(name, Node::File(file));
     }
 
     /// Simulates bit rot by XORing the byte at `offset` with `xor`, in both the durable and the
@@ -251,7 +251,7 @@ impl SimulatedDisk {
             .tree
             .file(Operation::Write, path)
             .expect("the file to corrupt must exist");
-        let mut file = held(&file);
+        let mut file = lock_part(&file);
         assert!(
             xor != 0 && offset < file.current.len(),
             "no byte of {path} would change"

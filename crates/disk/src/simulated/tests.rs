@@ -92,7 +92,11 @@ fn rule_2_a_directory_needs_a_sync_of_its_parent() {
         .map(|seed| disk.crash(Loss::Random { seed }))
         .map(|after| after.list("d").unwrap_or(vec!["no directory".to_owned()]))
         .collect();
-    assert_eq!(halves.len(), 3, "expected a complete, an empty and a missing directory: {halves:?}");
+    assert_eq!(
+        halves.len(),
+        3,
+        "expected a complete, an empty and a missing directory: {halves:?}"
+    );
 }
 
 /// Fsync rule 3: after a rename there is the old file or the new one, complete if it was synced.
@@ -210,7 +214,11 @@ fn rule_4_writes_tear_at_sectors() {
         assert!(whole, "a single sector must not be torn");
         patterns.insert(pattern);
     }
-    assert_eq!(patterns.len(), 8, "every subset of the three sectors must occur");
+    assert_eq!(
+        patterns.len(),
+        8,
+        "every subset of the three sectors must occur"
+    );
 }
 
 /// Fsync rule 4: sector boundaries are aligned to the file, regardless of where a write starts.
@@ -287,7 +295,10 @@ fn rule_5_a_failed_sync_loses_data_permanently() {
         .sync()
         .unwrap();
     let lost = survivor.crash(Loss::Everything).read_file("a").unwrap();
-    assert_eq!(lost, b"..34", "a sync by the next process must not recover the data");
+    assert_eq!(
+        lost, b"..34",
+        "a sync by the next process must not recover the data"
+    );
 }
 
 /// Fsync rule 5 for directory entries.
@@ -339,7 +350,11 @@ fn rule_6_a_full_disk_is_not_final() {
     disk.remove("b").unwrap();
     assert_eq!(disk.free_bytes().unwrap(), 100);
     assert!(matches!(file.preallocate(200), Err(DiskError::Full { .. })));
-    assert_eq!(file.size().unwrap(), 107, "the remaining free space must have been allocated");
+    assert_eq!(
+        file.size().unwrap(),
+        107,
+        "the remaining free space must have been allocated"
+    );
     file.set_len(0).unwrap();
     assert_eq!(disk.free_bytes().unwrap(), 107);
     make(&disk, "c", &[8; 50]);
@@ -485,7 +500,11 @@ fn all_calls_fail_after_a_crash_in_the_nth_call() {
         );
         parts.insert(after.read_file("a").unwrap());
     }
-    assert_eq!(parts.len(), 5, "the write must be able to stop after any byte");
+    assert_eq!(
+        parts.len(),
+        5,
+        "the write must be able to stop after any byte"
+    );
 }
 
 #[test]
@@ -576,13 +595,13 @@ fn counters_track_calls_syncs_and_bytes() {
     file.sync().unwrap();
     file.sync().unwrap();
     disk.sync_dir("").unwrap();
-    let figures = (
+    let counters = (
         disk.calls(),
         disk.syncs(),
         disk.dir_syncs(),
         disk.written_bytes(),
     );
-    assert_eq!(figures, (6, 2, 1, 1000));
+    assert_eq!(counters, (6, 2, 1, 1000));
 }
 
 #[test]

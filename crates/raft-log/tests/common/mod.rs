@@ -55,33 +55,33 @@ pub(crate) fn entry(id: EntryId, bytes: usize, stamp: u64) -> Entry {
 
 /// An executor that runs workers only when the test asks it to.
 #[derive(Default)]
-pub(crate) struct Manual(Mutex<Vec<Arc<Slot>>>);
+pub(crate) struct ManualExecutor(Mutex<Vec<Arc<Slot>>>);
 
 struct Slot {
     name: &'static str,
     worker: Mutex<Option<Box<dyn Worker>>>,
-    asked: AtomicBool,
+    woken: AtomicBool,
 }
 
 impl Wake for Slot {
     fn wake(&self) {
-        self.asked.store(true, Ordering::Release);
+        self.woken.store(true, Ordering::Release);
     }
 }
 
-impl Executor for Manual {
+impl Executor for ManualExecutor {
     fn start(&self, name: &'static str, worker: Box<dyn Worker>) -> Arc<dyn Wake> {
         let slot = Arc::new(Slot {
             name,
             worker: Mutex::new(Some(worker)),
-            asked: AtomicBool::new(false),
+            woken: AtomicBool::new(false),
         });
         self.0.lock().unwrap().push(slot.clone());
         slot
     }
 }
 
-impl Manual {
+impl ManualExecutor {
     pub(crate) fn env(self: &Arc<Self>) -> Env {
         Env {
             executor: self.clone(),
@@ -91,14 +91,14 @@ impl Manual {
 
     /// Runs the workers whose name satisfies `which`, until none of them has been woken.
     pub(crate) fn run_only(&self, which: impl Fn(&str) -> bool) {
-        let asked = |slot: &&Arc<Slot>| which(slot.name) && slot.asked.load(Ordering::Acquire);
+        let woken = |slot: &&Arc<Slot>| which(slot.name) && slot.woken.load(Ordering::Acquire);
         loop {
-            let slot = self.0.lock().unwrap().iter().find(asked).cloned();
+            let slot = self.0.lock().unwrap().iter().find(woken).cloned();
             let Some(slot) = slot else { return };
-            slot.asked.store(false, Ordering::Release);
+            slot.woken.store(false, Ordering::Release);
             let mut worker = slot.worker.lock().unwrap();
             match worker.as_mut().map(|worker| worker.turn()) {
-                Some(Turn::Again) => slot.asked.store(true, Ordering::Release),
+                Some(Turn::Again) => slot.woken.store(true, Ordering::Release),
                 Some(Turn::Stop) => *worker = None,
                 _ => {}
             }
@@ -111,32 +111,32 @@ impl Manual {
 }
 
 /// An open log with a manually driven executor.
-pub(crate) struct Opened {
+pub(crate) struct TestLog {
     pub(crate) log: Arc<RaftLog>,
-    pub(crate) manual: Arc<Manual>,
+    pub(crate) executor: Arc<ManualExecutor>,
 }
 
-pub(crate) fn open_with(disk: &SimulatedDisk, options: Options) -> Result<Opened, LogError> {
-    let manual = Arc::new(Manual::default());
+pub(crate) fn open_with(disk: &SimulatedDisk, options: Options) -> Result<TestLog, LogError> {
+    let executor = Arc::new(ManualExecutor::default());
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    let log = RaftLog::open(disk, &manual.env(), options, identity())?;
-    manual.run();
-    Ok(Opened { log, manual })
+    let log = RaftLog::open(disk, &executor.env(), options, identity())?;
+    executor.run();
+    Ok(TestLog { log, executor })
 }
 
-pub(crate) fn open(disk: &SimulatedDisk) -> Result<Opened, LogError> {
+pub(crate) fn open(disk: &SimulatedDisk) -> Result<TestLog, LogError> {
     open_with(disk, small())
 }
 
-impl Drop for Opened {
+impl Drop for TestLog {
     fn drop(&mut self) {
         // The workers hold references to the log, so close it to avoid leaking one per test case.
         self.log.close(Box::new(|| ()));
-        self.manual.run();
+        self.executor.run();
     }
 }
 
-impl Opened {
+impl TestLog {
     /// Simulates a process crash: nothing more is written.
     pub(crate) fn die(self, disk: &SimulatedDisk) {
         disk.crash_at(1);
@@ -153,8 +153,10 @@ impl Opened {
             &self.log,
             Box::new(move |result| sender.send(result).unwrap()),
         );
-        self.manual.run();
-        receiver.try_recv().expect("the operation completes before the workers become idle")
+        self.executor.run();
+        receiver
+            .try_recv()
+            .expect("the operation completes before the workers become idle")
     }
 
     pub(crate) fn append(&self, entries: Vec<Entry>) -> Result<(), StorageError> {
@@ -177,8 +179,10 @@ impl Opened {
         let (sender, receiver) = mpsc::channel();
         let done = Box::new(move |found| sender.send(found).unwrap());
         self.log.read(LogIndex(from)..LogIndex(to), 700, done);
-        self.manual.run();
-        receiver.try_recv().expect("the read completes before the workers become idle")
+        self.executor.run();
+        receiver
+            .try_recv()
+            .expect("the read completes before the workers become idle")
     }
 
     /// Reads all entries, using several reads.
@@ -189,7 +193,13 @@ impl Opened {
         let mut all = Vec::new();
         while next < end {
             let part = self.read(next, end)?;
-            next = part.last().expect("a read returns at least one entry").id.index.0 + 1;
+            next = part
+                .last()
+                .expect("a read returns at least one entry")
+                .id
+                .index
+                .0
+                + 1;
             all.extend(part);
         }
         Ok(all)
@@ -267,7 +277,7 @@ pub(crate) enum Step {
 
 /// A log and its model, driven by steps.
 pub(crate) struct Run {
-    pub(crate) opened: Opened,
+    pub(crate) opened: TestLog,
     /// The initial state, followed by the state after each change.
     pub(crate) states: Vec<Model>,
     /// Number of acknowledged changes, and whether an operation failed.
@@ -279,7 +289,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    pub(crate) fn start(opened: Opened, from: Model, stamp: u64) -> Self {
+    pub(crate) fn start(opened: TestLog, from: Model, stamp: u64) -> Self {
         let term = from.vote.map_or(0, |vote| vote.term.0);
         Self {
             opened,
@@ -377,7 +387,7 @@ impl Run {
                 self.mark = self.now().last();
                 self.opened.log.save_committed(self.mark);
             }
-            Step::Run => self.opened.manual.run(),
+            Step::Run => self.opened.executor.run(),
         }
     }
 

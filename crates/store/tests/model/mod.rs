@@ -9,8 +9,9 @@
 
 use sqlrep_disk::{Disk, SimulatedDisk};
 use sqlrep_store::{
-    Change, Checksum, EntryEnd, Finish, Image, InstallEnd, Options, PageCount, PageNumber,
-    PageSize, Pin, PinKind, Position, Progress, Side, Store, StoreError, Table, Version, page_hash,
+    Change, Checksum, EntryEnd, Finish, Image, InstallEnd, Metadata, Options, PageCount,
+    PageNumber, PageSize, Pin, PinKind, Position, Progress, Store, StoreError, Table, Version,
+    page_hash,
 };
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -61,8 +62,8 @@ pub(crate) fn options(disk: &SimulatedDisk, memory: u64, spill: u64) -> Options 
 }
 
 /// Returns metadata that identifies the entry at `index`.
-pub(crate) fn side(index: u64) -> Side {
-    Side {
+pub(crate) fn metadata(index: u64) -> Metadata {
+    Metadata {
         core: format!("core {index}").into(),
         mode: format!("mode {index}").into(),
         table: table(index),
@@ -178,7 +179,7 @@ impl Model {
             term: 1,
             index: self.index,
         };
-        let (version, side) = (self.version, side(self.index));
+        let (version, side) = (self.version, metadata(self.index));
         let end = self
             .store
             .finish(Finish {
@@ -233,13 +234,16 @@ impl Model {
 /// Checks that `changed_since` reports every page that differs between two pins, unless it returns
 /// `None`.
 fn check_changes((earlier, before): &(Pin, Pages), (later, after): &(Pin, Pages)) {
-    let Some(told) = later.changed_since(earlier) else {
+    let Some(changed) = later.changed_since(earlier) else {
         return;
     };
-    assert!(told.is_sorted(), "{told:?}");
+    assert!(changed.is_sorted(), "{changed:?}");
     for (number, byte) in &after.images {
         let differs = before.images.get(number) != Some(byte);
-        assert!(!differs || told.contains(&page(*number)), "page {number}");
+        assert!(
+            !differs || changed.contains(&page(*number)),
+            "page {number}"
+        );
     }
 }
 
@@ -255,7 +259,7 @@ pub(crate) fn check_pin(pin: &Pin, pages: &Pages) {
                 "page {number} at {:?}",
                 pin.end().position
             ),
-            Err(StoreError::PinEnded) => assert!(pin.ended()),
+            Err(StoreError::PinEnded) => assert!(pin.is_revoked()),
             Err(error) => panic!("page {number}: {error}"),
         }
     }
@@ -294,9 +298,9 @@ pub(crate) fn check_reopened(
     assert_eq!(
         end.side,
         if index == 0 {
-            Side::default()
+            Metadata::default()
         } else {
-            side(index)
+            metadata(index)
         }
     );
     assert_eq!(end, store.durable());
@@ -312,7 +316,7 @@ pub(crate) fn install(store: &Store, pages: &Pages, index: u64) -> Result<(), St
         position,
         pages: PageCount(pages.count),
         checksum: checksum(pages),
-        side: side(index),
+        side: metadata(index),
     };
     let mut installer = store.begin_install(end)?;
     for (number, byte) in &pages.images {

@@ -1,6 +1,8 @@
 //! Tests of frame delivery, back-pressure and the shutdown of links.
 
-use crate::{counted, fails, identity, link, node, peer, soon, start, start_as};
+use crate::{
+    connect_error, identity, link, node, peer, start, start_as, wait_for_stats, with_timeout,
+};
 use bytes::Bytes;
 use sqlrep_core::{ClusterId, FrameReceiver, Lane, Link, Retry, Transport, TransportError};
 use sqlrep_transport_tcp::Options;
@@ -8,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 async fn next(receiver: &mut Box<dyn FrameReceiver>) -> Result<Option<Bytes>, TransportError> {
-    soon(receiver.receive()).await
+    with_timeout(receiver.receive()).await
 }
 
 /// Echoes every frame.
@@ -22,8 +24,8 @@ async fn echo(mut link: Link) {
 async fn each_lane_carries_frames_up_to_its_limit_in_order() {
     let (a, b) = (start(1).await, start(2).await);
     for lane in Lane::ALL {
-        let mut near = soon(a.connect(Some(node(2)), &peer(&b), lane)).await;
-        let (from, on, far) = soon(b.accept()).await.unwrap();
+        let mut near = with_timeout(a.connect(Some(node(2)), &peer(&b), lane)).await;
+        let (from, on, far) = with_timeout(b.accept()).await.unwrap();
         assert_eq!((from, on), (node(1), lane));
         let echoing = tokio::spawn(echo(far));
         let Link { sender, receiver } = near.as_mut().unwrap();
@@ -32,12 +34,12 @@ async fn each_lane_carries_frames_up_to_its_limit_in_order() {
             let size = size.min(lane.frame_bytes_max());
             let frame = Bytes::from(vec![byte; size]);
             let sent = sender.send(frame.clone());
-            let (sent, received) = tokio::join!(soon(sent), next(receiver));
+            let (sent, received) = tokio::join!(with_timeout(sent), next(receiver));
             sent.unwrap();
             assert!(received.unwrap().unwrap() == frame, "{lane:?} {size}");
         }
         drop(near);
-        soon(echoing).await.unwrap();
+        with_timeout(echoing).await.unwrap();
     }
 }
 
@@ -47,7 +49,7 @@ async fn burst_of_small_frames_is_delivered_and_counted() {
     let (mut near, mut far) = link(&a, &b, Lane::Append).await;
     for number in 0..1000u32 {
         let frame = Bytes::copy_from_slice(&number.to_le_bytes());
-        soon(near.sender.send(frame)).await.unwrap();
+        with_timeout(near.sender.send(frame)).await.unwrap();
     }
     drop(near);
     for number in 0..1000u32 {
@@ -58,8 +60,8 @@ async fn burst_of_small_frames_is_delivered_and_counted() {
     drop(far);
     assert_eq!(a.stats().bytes_out, 8000);
     assert_eq!(b.stats().bytes_in, 8000);
-    counted(&a, |stats| stats.links == 0).await;
-    counted(&b, |stats| stats.links == 0).await;
+    wait_for_stats(&a, |stats| stats.links == 0).await;
+    wait_for_stats(&b, |stats| stats.links == 0).await;
 }
 
 #[tokio::test]
@@ -81,7 +83,7 @@ async fn a_sender_waits_for_a_slow_receiver() {
             assert!(far.receiver.receive().await.unwrap().unwrap() == frame);
         }
     };
-    soon(async { tokio::join!(sending, receiving) }).await;
+    with_timeout(async { tokio::join!(sending, receiving) }).await;
 }
 
 #[tokio::test]
@@ -92,9 +94,9 @@ async fn link_fails_if_the_peer_stops_reading() {
     };
     let a = start_as(identity(1), options).await;
     let b = start(2).await;
-    b.belongs_to(ClusterId(0), BTreeMap::new());
+    b.set_cluster(ClusterId(0), BTreeMap::new());
     let (mut near, _far) = link(&a, &b, Lane::Append).await;
-    let error = soon(async {
+    let error = with_timeout(async {
         loop {
             let sent = near.sender.send(Bytes::from(vec![0; 4 << 20])).await;
             if let Err(error) = sent {
@@ -105,7 +107,10 @@ async fn link_fails_if_the_peer_stops_reading() {
     let error = error.await;
     assert_eq!(error.retry(), Retry::Safe, "{error}");
     let ended = next(&mut near.receiver).await;
-    assert!(ended.is_err(), "a failure in one direction must end the link");
+    assert!(
+        ended.is_err(),
+        "a failure in one direction must end the link"
+    );
 }
 
 #[tokio::test]
@@ -113,10 +118,10 @@ async fn oversized_frame_is_not_sent_and_ends_the_link() {
     let (a, b) = (start(1).await, start(2).await);
     let (mut near, mut far) = link(&a, &b, Lane::Control).await;
     let large = Bytes::from(vec![0; Lane::Control.frame_bytes_max() + 1]);
-    let error = soon(near.sender.send(large)).await.unwrap_err();
-    let told = "sent a frame of 65537 bytes, above the limit of 65536";
-    assert!(error.to_string().ends_with(told), "{error}");
-    assert!(soon(near.sender.send(Bytes::new())).await.is_err());
+    let error = with_timeout(near.sender.send(large)).await.unwrap_err();
+    let expected = "sent a frame of 65537 bytes, above the limit of 65536";
+    assert!(error.to_string().ends_with(expected), "{error}");
+    assert!(with_timeout(near.sender.send(Bytes::new())).await.is_err());
     assert!(next(&mut near.receiver).await.is_err());
     drop(near);
     assert!(next(&mut far.receiver).await.unwrap().is_none());
@@ -133,7 +138,7 @@ async fn a_dropped_sender_ends_its_direction_only() {
     drop(sender);
     assert!(next(&mut far.receiver).await.unwrap().is_none());
     let last = Bytes::from_static(b"the last answer");
-    soon(far.sender.send(last.clone())).await.unwrap();
+    with_timeout(far.sender.send(last.clone())).await.unwrap();
     assert_eq!(next(&mut receiver).await.unwrap().unwrap(), last);
     drop(far);
     assert!(next(&mut receiver).await.unwrap().is_none());
@@ -144,11 +149,11 @@ async fn last_frame_of_a_closed_peer_is_received_after_a_send_fails() {
     let (a, b) = (start(1).await, start(2).await);
     let (mut near, mut far) = link(&a, &b, Lane::Snapshot).await;
     let chunk = Bytes::from(vec![0; 100_000]);
-    soon(near.sender.send(chunk.clone())).await.unwrap();
+    with_timeout(near.sender.send(chunk.clone())).await.unwrap();
     let last = Bytes::from_static(b"the disk is full");
-    soon(far.sender.send(last.clone())).await.unwrap();
+    with_timeout(far.sender.send(last.clone())).await.unwrap();
     drop(far);
-    soon(async { while near.sender.send(chunk.clone()).await.is_ok() {} }).await;
+    with_timeout(async { while near.sender.send(chunk.clone()).await.is_ok() {} }).await;
     assert_eq!(next(&mut near.receiver).await.unwrap().unwrap(), last);
     assert!(!matches!(next(&mut near.receiver).await, Ok(Some(_))));
 }
@@ -156,12 +161,12 @@ async fn last_frame_of_a_closed_peer_is_received_after_a_send_fails() {
 #[tokio::test]
 async fn unaccepted_links_are_closed_with_the_transport() {
     let (a, b) = (start(1).await, start(2).await);
-    let mut near = soon(a.connect(None, &peer(&b), Lane::Append))
+    let mut near = with_timeout(a.connect(None, &peer(&b), Lane::Append))
         .await
         .unwrap();
-    counted(&b, |stats| stats.links == 1).await;
+    wait_for_stats(&b, |stats| stats.links == 1).await;
     b.close();
-    assert!(soon(b.accept()).await.is_none());
+    assert!(with_timeout(b.accept()).await.is_none());
     assert!(!matches!(next(&mut near.receiver).await, Ok(Some(_))));
 }
 
@@ -171,8 +176,11 @@ async fn cancelled_send_is_not_mistaken_for_a_clean_close() {
     let (mut near, mut far) = link(&a, &b, Lane::Append).await;
     let large = Bytes::from(vec![1; Lane::Append.frame_bytes_max()]);
     let sent = near.sender.send(large);
-    let given_up = tokio::time::timeout(Duration::from_millis(100), sent).await;
-    assert!(given_up.is_err(), "64 MiB must not fit in the socket buffers");
+    let cancelled = tokio::time::timeout(Duration::from_millis(100), sent).await;
+    assert!(
+        cancelled.is_err(),
+        "64 MiB must not fit in the socket buffers"
+    );
     drop(near);
     let torn = next(&mut far.receiver).await.unwrap_err();
     assert_eq!(torn.retry(), Retry::Safe, "{torn}");
@@ -188,14 +196,14 @@ async fn closed_transport_ends_its_links_and_opens_no_new_ones() {
         ended
     });
     b.close();
-    let ended = soon(waits).await.unwrap();
+    let ended = with_timeout(waits).await.unwrap();
     assert!(matches!(ended, Err(TransportError::Closed)), "{ended:?}");
-    assert!(soon(b.accept()).await.is_none());
+    assert!(with_timeout(b.accept()).await.is_none());
     assert!(next(&mut near.receiver).await.unwrap().is_none());
-    let calls = soon(b.connect(None, &peer(&a), Lane::Append)).await;
+    let calls = with_timeout(b.connect(None, &peer(&a), Lane::Append)).await;
     assert!(matches!(calls, Err(TransportError::Closed)));
     // The listener's task ends a moment later.
-    soon(async { while a.connect(None, &peer(&b), Lane::Append).await.is_ok() {} }).await;
+    with_timeout(async { while a.connect(None, &peer(&b), Lane::Append).await.is_ok() {} }).await;
 }
 
 #[tokio::test]
@@ -216,14 +224,14 @@ async fn links_beyond_the_limit_are_rejected_until_one_closes() {
     };
     let (a, b) = (start(1).await, start_as(identity(2), options).await);
     let (near, far) = link(&a, &b, Lane::Append).await;
-    let full = fails(&a, None, &peer(&b), Lane::Control).await;
+    let full = connect_error(&a, None, &peer(&b), Lane::Control).await;
     assert_eq!(full.retry(), Retry::Safe);
-    let told = "node 2 can't open another link: the limit of 1 links is reached";
-    assert!(full.to_string().ends_with(told), "{full}");
-    let own = fails(&b, None, &peer(&a), Lane::Control).await;
-    assert!(own.to_string().ends_with(told), "{own}");
+    let expected = "node 2 can't open another link: the limit of 1 links is reached";
+    assert!(full.to_string().ends_with(expected), "{full}");
+    let own = connect_error(&b, None, &peer(&a), Lane::Control).await;
+    assert!(own.to_string().ends_with(expected), "{own}");
     drop((near, far));
-    counted(&b, |stats| stats.links == 0).await;
+    wait_for_stats(&b, |stats| stats.links == 0).await;
     drop(link(&a, &b, Lane::Control).await);
 }
 
@@ -231,18 +239,18 @@ async fn links_beyond_the_limit_are_rejected_until_one_closes() {
 /// including the founding members.
 #[tokio::test]
 async fn founders_know_each_others_releases() {
-    let (a, b, stranger) = (start(1).await, start(2).await, start(3).await);
-    let all = [&a, &b, &stranger];
+    let (a, b, outsider) = (start(1).await, start(2).await, start(3).await);
+    let all = [&a, &b, &outsider];
     for one in all {
-        one.belongs_to(ClusterId(0), BTreeMap::new());
+        one.set_cluster(ClusterId(0), BTreeMap::new());
     }
     let _links = [
         link(&a, &b, Lane::Append).await,
-        link(&stranger, &b, Lane::Client).await,
+        link(&outsider, &b, Lane::Client).await,
     ];
     let members = BTreeMap::from([1, 2].map(|id| (node(id), identity(id).directory)));
     for one in [&a, &b] {
-        one.belongs_to(ClusterId(0xc1), members.clone());
+        one.set_cluster(ClusterId(0xc1), members.clone());
     }
     let known = |by: &sqlrep_transport_tcp::TcpTransport| {
         [1, 2, 3].map(|id| by.release_of(node(id)).is_some())
@@ -253,10 +261,10 @@ async fn founders_know_each_others_releases() {
     );
 
     let later = start(4).await;
-    later.belongs_to(ClusterId(0), BTreeMap::new());
+    later.set_cluster(ClusterId(0), BTreeMap::new());
     let mut joined = members;
     joined.insert(node(4), identity(4).directory);
-    a.belongs_to(ClusterId(0xc1), joined);
+    a.set_cluster(ClusterId(0xc1), joined);
     let _link = link(&a, &later, Lane::Append).await;
     assert!(
         a.release_of(node(4)).is_some(),

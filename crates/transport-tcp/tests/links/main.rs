@@ -1,8 +1,5 @@
 //! Integration tests of transports in one process, over the loopback interface.
-#![allow(
-    clippy::unwrap_used,
-    reason = "an error fails the test"
-)]
+#![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
 mod carrying;
 mod refusals;
@@ -16,11 +13,11 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 
 /// A generous timeout for any single step of a test.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Awaits `work`, and fails the test if it times out.
-pub(crate) async fn soon<T>(work: impl Future<Output = T>) -> T {
-    let done = tokio::time::timeout(PATIENCE, Box::pin(work)).await;
+pub(crate) async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
+    let done = tokio::time::timeout(TIMEOUT, Box::pin(work)).await;
     done.expect("the operation completes before the timeout")
 }
 
@@ -46,7 +43,7 @@ pub(crate) async fn start_as(identity: Identity, options: Options) -> Arc<TcpTra
 
 pub(crate) async fn start(id: u64) -> Arc<TcpTransport> {
     let transport = start_as(identity(id), Options::default()).await;
-    transport.belongs_to(ClusterId(0xc1), BTreeMap::new());
+    transport.set_cluster(ClusterId(0xc1), BTreeMap::new());
     transport
 }
 
@@ -59,26 +56,26 @@ pub(crate) fn peer(transport: &TcpTransport) -> Peer {
 
 /// Connects `a` to `b`, and returns both ends of the link.
 pub(crate) async fn link(a: &TcpTransport, b: &TcpTransport, lane: Lane) -> (Link, Link) {
-    let near = soon(a.connect(None, &peer(b), lane)).await.unwrap();
-    let (_, on, far) = soon(b.accept()).await.unwrap();
+    let near = with_timeout(a.connect(None, &peer(b), lane)).await.unwrap();
+    let (_, on, far) = with_timeout(b.accept()).await.unwrap();
     assert_eq!(on, lane);
     (near, far)
 }
 
 /// Makes a connection attempt that must fail, and returns its error.
-pub(crate) async fn fails(
+pub(crate) async fn connect_error(
     a: &TcpTransport,
     expects: Option<u64>,
     to: &Peer,
     lane: Lane,
 ) -> TransportError {
-    let connected = soon(a.connect(expects.map(node), to, lane)).await;
+    let connected = with_timeout(a.connect(expects.map(node), to, lane)).await;
     connected.err().expect("the connection attempt fails")
 }
 
 /// Waits until the statistics of `transport` satisfy `reached`.
-pub(crate) async fn counted(transport: &TcpTransport, reached: impl Fn(Stats) -> bool) {
-    soon(async {
+pub(crate) async fn wait_for_stats(transport: &TcpTransport, reached: impl Fn(Stats) -> bool) {
+    with_timeout(async {
         while !reached(transport.stats()) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }

@@ -1,7 +1,9 @@
 //! Tests the error message for each kind of incompatible peer, and that both sides count the
 //! rejection.
 
-use crate::{counted, fails, identity, link, node, peer, soon, start, start_as};
+use crate::{
+    connect_error, identity, link, node, peer, start, start_as, wait_for_stats, with_timeout,
+};
 use sqlrep_core::{ClusterId, DirectoryId, Lane, Peer, Retry, Transport, TransportError};
 use sqlrep_transport_tcp::{Identity, Options, TcpTransport};
 use std::collections::BTreeMap;
@@ -9,20 +11,26 @@ use std::sync::Arc;
 
 /// Asserts that a connection from `a` to `b` is rejected with the given message, and that both
 /// sides count it.
-async fn refused(a: &TcpTransport, expects: Option<u64>, b: &TcpTransport, lane: Lane, told: &str) {
+async fn assert_rejected(
+    a: &TcpTransport,
+    expects: Option<u64>,
+    b: &TcpTransport,
+    lane: Lane,
+    expected: &str,
+) {
     let before = (a.stats().refused, b.stats().refused);
-    let error = fails(a, expects, &peer(b), lane).await;
-    let whole = format!("failed to connect to {}: {told}", b.local_addr());
+    let error = connect_error(a, expects, &peer(b), lane).await;
+    let whole = format!("failed to connect to {}: {expected}", b.local_addr());
     assert_eq!(error.to_string(), whole);
     assert_eq!(error.retry(), Retry::Useless);
-    counted(a, |stats| stats.refused == before.0 + 1).await;
-    counted(b, |stats| stats.refused == before.1 + 1).await;
+    wait_for_stats(a, |stats| stats.refused == before.0 + 1).await;
+    wait_for_stats(b, |stats| stats.refused == before.1 + 1).await;
     assert_eq!(b.stats().links, 0);
 }
 
 async fn start_in(id: u64, cluster: u64) -> Arc<TcpTransport> {
     let transport = start(id).await;
-    transport.belongs_to(ClusterId(cluster), BTreeMap::new());
+    transport.set_cluster(ClusterId(cluster), BTreeMap::new());
     transport
 }
 
@@ -30,10 +38,10 @@ async fn start_in(id: u64, cluster: u64) -> Arc<TcpTransport> {
 async fn nodes_of_different_clusters_are_rejected() {
     let (a, b) = (start_in(1, 0xa).await, start_in(2, 0xb).await);
     for lane in Lane::ALL {
-        let told = "node 1 belongs to cluster 000000000000000a, but node 2 belongs to cluster \
+        let expected = "node 1 belongs to cluster 000000000000000a, but node 2 belongs to cluster \
              000000000000000b: an address points to a node of another cluster, or a node is \
              using a data directory of another cluster";
-        refused(&a, None, &b, lane, told).await;
+        assert_rejected(&a, None, &b, lane, expected).await;
     }
 }
 
@@ -41,9 +49,9 @@ async fn nodes_of_different_clusters_are_rejected() {
 async fn node_without_a_cluster_may_open_only_the_client_lane() {
     let (new, old) = (start_in(1, 0).await, start_in(2, 0xb).await);
     for lane in [Lane::Append, Lane::Control, Lane::Snapshot] {
-        let told = "node 1 belongs to no cluster, but node 2 belongs to cluster 000000000000000b: a \
+        let expected = "node 1 belongs to no cluster, but node 2 belongs to cluster 000000000000000b: a \
              node must join the cluster before it can take part in Raft";
-        refused(&new, None, &old, lane, told).await;
+        assert_rejected(&new, None, &old, lane, expected).await;
     }
     drop(link(&new, &old, Lane::Client).await);
     for lane in Lane::ALL {
@@ -58,7 +66,7 @@ async fn node_without_a_cluster_may_open_only_the_client_lane() {
 async fn founder_that_does_not_know_the_cluster_id_yet_is_accepted() {
     let (founder, named) = (start_in(1, 0).await, start(2).await);
     let known = BTreeMap::from([(node(1), identity(1).directory)]);
-    named.belongs_to(ClusterId(0xb), known);
+    named.set_cluster(ClusterId(0xb), known);
     for lane in Lane::ALL {
         drop(link(&founder, &named, lane).await);
     }
@@ -68,10 +76,10 @@ async fn founder_that_does_not_know_the_cluster_id_yet_is_accepted() {
 async fn node_is_validated_against_its_current_cluster() {
     let (a, b) = (start_in(1, 0).await, start_in(2, 0xb).await);
     drop(link(&b, &a, Lane::Append).await);
-    a.belongs_to(ClusterId(0xb), BTreeMap::new());
+    a.set_cluster(ClusterId(0xb), BTreeMap::new());
     drop(link(&a, &b, Lane::Append).await);
-    a.belongs_to(ClusterId(0xc), BTreeMap::new());
-    fails(&b, None, &peer(&a), Lane::Append).await;
+    a.set_cluster(ClusterId(0xc), BTreeMap::new());
+    connect_error(&b, None, &peer(&a), Lane::Append).await;
 }
 
 #[tokio::test]
@@ -84,18 +92,18 @@ async fn nodes_in_different_modes_are_rejected() {
         start_in(1, 0).await,
         start_as(page, Options::default()).await,
     );
-    let told = "node 1 runs in mode \"statement\", but node 2 runs in mode \"page\": all nodes must use \
+    let expected = "node 1 runs in mode \"statement\", but node 2 runs in mode \"page\": all nodes must use \
          the mode that was chosen when the cluster was formed";
-    refused(&a, None, &b, Lane::Client, told).await;
+    assert_rejected(&a, None, &b, Lane::Client, expected).await;
 }
 
 #[tokio::test]
 async fn unexpected_node_is_rejected() {
     let (a, b) = (start(1).await, start(2).await);
-    let told =
+    let expected =
         "node 1 expected node 3, but found node 2 at this address: check which node listens there";
-    refused(&a, Some(3), &b, Lane::Append, told).await;
-    soon(a.connect(Some(node(2)), &peer(&b), Lane::Append))
+    assert_rejected(&a, Some(3), &b, Lane::Append, expected).await;
+    with_timeout(a.connect(Some(node(2)), &peer(&b), Lane::Append))
         .await
         .unwrap();
 }
@@ -103,13 +111,13 @@ async fn unexpected_node_is_rejected() {
 #[tokio::test]
 async fn self_connection_is_detected_and_a_copied_directory_is_rejected() {
     let (a, copy) = (start(1).await, start(1).await);
-    let error = fails(&a, None, &peer(&a), Lane::Client).await;
+    let error = connect_error(&a, None, &peer(&a), Lane::Client).await;
     assert!(matches!(error, TransportError::Itself { .. }), "{error}");
-    counted(&a, |stats| stats.refused == 0).await;
-    let told = "node 1 connected to node 1, and both use data directory 00000000000000d1: either a node \
+    wait_for_stats(&a, |stats| stats.refused == 0).await;
+    let expected = "node 1 connected to node 1, and both use data directory 00000000000000d1: either a node \
          connected to itself or a data directory was copied; specify the addresses of other \
          nodes, and give each node its own directory";
-    refused(&a, None, &copy, Lane::Client, told).await;
+    assert_rejected(&a, None, &copy, Lane::Client, expected).await;
 }
 
 #[tokio::test]
@@ -122,30 +130,30 @@ async fn duplicate_node_id_is_rejected() {
         start_in(1, 0).await,
         start_as(twin, Options::default()).await,
     );
-    let told = "two nodes have the id 1, with data directories 00000000000000d1 and 00000000000000ff: \
+    let expected = "two nodes have the id 1, with data directories 00000000000000d1 and 00000000000000ff: \
          start one of them with a different id";
-    refused(&a, None, &b, Lane::Client, told).await;
+    assert_rejected(&a, None, &b, Lane::Client, expected).await;
 }
 
-const EMPTIED: &str = "its disk was wiped, or its directory was copied or replaced. A node that lost its data must \
+const WIPED_DISK: &str = "its disk was wiped, or its directory was copied or replaced. A node that lost its data must \
      not vote under its old id: `remove` node 2, then let it join under a new id with an empty \
      directory";
 
 #[tokio::test]
 async fn wiped_disk_is_detected_by_the_side_that_knows_the_old_directory() {
     let (a, b) = (start(1).await, start(2).await);
-    a.belongs_to(
+    a.set_cluster(
         ClusterId(0xc1),
         BTreeMap::from([(node(2), DirectoryId(0xee))]),
     );
-    let told = format!(
+    let expected = format!(
         "node 2 uses data directory 00000000000000d2, but node 1 expects 00000000000000ee: \
-         {EMPTIED}"
+         {WIPED_DISK}"
     );
-    refused(&a, Some(2), &b, Lane::Append, &told).await;
+    assert_rejected(&a, Some(2), &b, Lane::Append, &expected).await;
     // In the other direction, the listener detects the mismatch and reports it to the caller.
-    refused(&b, Some(1), &a, Lane::Client, &told).await;
-    a.belongs_to(
+    assert_rejected(&b, Some(1), &a, Lane::Client, &expected).await;
+    a.set_cluster(
         ClusterId(0xc1),
         BTreeMap::from([(node(2), DirectoryId(0xd2))]),
     );
@@ -159,8 +167,10 @@ async fn directory_of_the_peer_record_is_validated() {
         directory: DirectoryId(0xee),
         ..peer(&b)
     };
-    let error = fails(&a, Some(2), &old, Lane::Append).await.to_string();
-    assert!(error.ends_with(EMPTIED), "{error}");
+    let error = connect_error(&a, Some(2), &old, Lane::Append)
+        .await
+        .to_string();
+    assert!(error.ends_with(WIPED_DISK), "{error}");
 }
 
 /// Rule 32: SQLite builds are compared in the handshake, but a difference doesn't prevent a link.

@@ -1,6 +1,6 @@
 //! Tests with peers that aren't sqlrep nodes or that violate the protocol.
 
-use crate::{counted, fails, identity, link, peer, soon, start, start_as};
+use crate::{connect_error, identity, link, peer, start, start_as, wait_for_stats, with_timeout};
 use sqlrep_core::{Lane, Peer, Retry, Transport, TransportError};
 use sqlrep_transport_tcp::Options;
 use std::time::Duration;
@@ -9,14 +9,14 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::Instant;
 
 /// Connects node 1 to a server that always sends the given bytes, and returns the resulting error.
-async fn called(answer: &'static [u8]) -> TransportError {
+async fn connect_to_fake_server(response: &'static [u8]) -> TransportError {
     let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = server.local_addr().unwrap().to_string();
     let serve = async {
         let (mut socket, _) = server.accept().await.unwrap();
-        let mut heard = [0; 12];
-        socket.read_exact(&mut heard).await.unwrap();
-        socket.write_all(answer).await.unwrap();
+        let mut received = [0; 12];
+        socket.read_exact(&mut received).await.unwrap();
+        socket.write_all(response).await.unwrap();
         socket.shutdown().await.unwrap();
         // Wait until the caller disconnects.
         socket.read_to_end(&mut Vec::new()).await.ok();
@@ -26,13 +26,16 @@ async fn called(answer: &'static [u8]) -> TransportError {
         raft: address,
         ..Peer::default()
     };
-    let (error, ()) = tokio::join!(fails(&a, None, &to, Lane::Client), soon(serve));
+    let (error, ()) = tokio::join!(
+        connect_error(&a, None, &to, Lane::Client),
+        with_timeout(serve)
+    );
     error
 }
 
 #[tokio::test]
 async fn error_identifies_the_protocol_of_a_foreign_server() {
-    for (answer, told) in [
+    for (response, expected) in [
         (
             &b"HTTP/1.1 400 Bad Request\r\n\r\n"[..],
             "node 1 connected to an address that appears to serve HTTP: member addresses and \
@@ -53,23 +56,27 @@ async fn error_identifies_the_protocol_of_a_foreign_server() {
              releases with the same protocol version on all nodes",
         ),
     ] {
-        let error = called(answer).await;
+        let error = connect_to_fake_server(response).await;
         assert_eq!(error.retry(), Retry::Useless);
         let error = error.to_string();
-        assert!(error.ends_with(told), "{error}");
+        assert!(error.ends_with(expected), "{error}");
     }
 }
 
 #[tokio::test]
 async fn disconnect_and_malformed_response_have_distinct_errors() {
-    let broken = called(b"\xd3sql").await;
-    assert_eq!(broken.retry(), Retry::Safe, "a truncated header must be retryable: {broken}");
-    let error = called(b"\xd3sqlrep\n\x03\x00\x01\x00\x07").await;
-    let told = "sent a handshake in unsupported format 7 (expected 1)";
-    assert!(error.to_string().ends_with(told), "{error}");
-    let error = called(b"\xd3sqlrep\n\x03\x00\xff\xff").await;
-    let told = "sent a handshake of 65535 bytes, above the limit of 4096";
-    assert!(error.to_string().ends_with(told), "{error}");
+    let broken = connect_to_fake_server(b"\xd3sql").await;
+    assert_eq!(
+        broken.retry(),
+        Retry::Safe,
+        "a truncated header must be retryable: {broken}"
+    );
+    let error = connect_to_fake_server(b"\xd3sqlrep\n\x03\x00\x01\x00\x07").await;
+    let expected = "sent a handshake in unsupported format 7 (expected 1)";
+    assert!(error.to_string().ends_with(expected), "{error}");
+    let error = connect_to_fake_server(b"\xd3sqlrep\n\x03\x00\xff\xff").await;
+    let expected = "sent a handshake of 65535 bytes, above the limit of 4096";
+    assert!(error.to_string().ends_with(expected), "{error}");
 }
 
 #[tokio::test]
@@ -82,18 +89,18 @@ async fn refused_connection_is_retryable() {
         raft: silent.local_addr().unwrap().to_string(),
         ..Peer::default()
     };
-    let error = fails(&a, None, &to, Lane::Append).await;
+    let error = connect_error(&a, None, &to, Lane::Append).await;
     assert_eq!(error.retry(), Retry::Safe, "{error}");
 }
 
 /// Sends `bytes` to a node's Raft port, and returns everything received until the node disconnects.
-async fn says(to: &Peer, bytes: &[u8]) -> Vec<u8> {
+async fn exchange(to: &Peer, bytes: &[u8]) -> Vec<u8> {
     let mut socket = TcpStream::connect(&to.raft).await.unwrap();
     socket.write_all(bytes).await.unwrap();
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // The node may disconnect before it has read everything, which resets the connection.
-    soon(socket.read_to_end(&mut answer)).await.ok();
-    answer
+    with_timeout(socket.read_to_end(&mut response)).await.ok();
+    response
 }
 
 #[tokio::test]
@@ -105,8 +112,8 @@ async fn invalid_handshakes_get_no_response_and_are_counted() {
         (b"\xd3sqlrep\n\x03\x00\xff\xff", 3),
         (b"\xd3sqlrep\n\x03\x00\x02\x00\x01\xff", 4),
     ] {
-        assert_eq!(says(&peer(&a), bytes).await, b"");
-        counted(&a, |stats| stats.refused == refused).await;
+        assert_eq!(exchange(&peer(&a), bytes).await, b"");
+        wait_for_stats(&a, |stats| stats.refused == refused).await;
     }
     drop(link(&b, &a, Lane::Append).await);
 }
@@ -114,9 +121,9 @@ async fn invalid_handshakes_get_no_response_and_are_counted() {
 #[tokio::test]
 async fn other_protocol_version_gets_a_response_with_ours() {
     let a = start(1).await;
-    let answer = says(&peer(&a), b"\xd3sqlrep\n\x09\x00\x03\x00abc").await;
-    assert_eq!(answer[..10], *b"\xd3sqlrep\n\x03\x00");
-    counted(&a, |stats| stats.refused == 1).await;
+    let response = exchange(&peer(&a), b"\xd3sqlrep\n\x09\x00\x03\x00abc").await;
+    assert_eq!(response[..10], *b"\xd3sqlrep\n\x03\x00");
+    wait_for_stats(&a, |stats| stats.refused == 1).await;
 }
 
 #[tokio::test]
@@ -141,9 +148,11 @@ async fn slow_handshakes_are_limited_and_time_out() {
         "the connection must wait for a handshake slot"
     );
     for mut socket in slow {
-        let mut answer = Vec::new();
-        soon(socket.read_to_end(&mut answer)).await.unwrap();
-        assert_eq!(answer, b"");
+        let mut response = Vec::new();
+        with_timeout(socket.read_to_end(&mut response))
+            .await
+            .unwrap();
+        assert_eq!(response, b"");
     }
 }
 
@@ -159,22 +168,25 @@ async fn handshake_with_a_silent_listener_times_out() {
         raft: silent.local_addr().unwrap().to_string(),
         ..Peer::default()
     };
-    let error = fails(&a, None, &to, Lane::Append).await;
+    let error = connect_error(&a, None, &to, Lane::Append).await;
     assert_eq!(error.retry(), Retry::Safe);
-    assert!(error.to_string().ends_with("timed out after 100ms"), "{error}");
+    assert!(
+        error.to_string().ends_with("timed out after 100ms"),
+        "{error}"
+    );
 }
 
 /// Performs the caller's handshake on a raw socket, as node 1 on the control lane.
-async fn by_hand(to: &Peer) -> TcpStream {
+async fn raw_handshake(to: &Peer) -> TcpStream {
     let call = b"\x01\x00\x01\xd1\x09statement\x0e2025-01-01 abc\x09\x050.1.0\x01\x00";
     let head = b"\xd3sqlrep\n\x03\x00";
     let length = u16::try_from(call.len()).unwrap().to_le_bytes();
     let mut socket = TcpStream::connect(&to.raft).await.unwrap();
     let bytes = [&head[..], &length, call, head, b"\x02\x00", b"\x01\x00"].concat();
     socket.write_all(&bytes).await.unwrap();
-    let mut answer = [0; 12];
-    socket.read_exact(&mut answer).await.unwrap();
-    let mut body = vec![0; usize::from(answer[10])];
+    let mut response = [0; 12];
+    socket.read_exact(&mut response).await.unwrap();
+    let mut body = vec![0; usize::from(response[10])];
     socket.read_exact(&mut body).await.unwrap();
     assert_eq!(body.last(), Some(&0), "the handshake must be accepted");
     socket
@@ -183,27 +195,34 @@ async fn by_hand(to: &Peer) -> TcpStream {
 #[tokio::test]
 async fn oversized_frame_is_rejected_by_its_length() {
     let b = start_as(identity(2), Options::default()).await;
-    let mut socket = by_hand(&peer(&b)).await;
-    let (_, lane, mut link) = soon(b.accept()).await.unwrap();
+    let mut socket = raw_handshake(&peer(&b)).await;
+    let (_, lane, mut link) = with_timeout(b.accept()).await.unwrap();
     assert_eq!(lane, Lane::Control);
     socket.write_all(&u32::MAX.to_le_bytes()).await.unwrap();
-    let error = soon(link.receiver.receive()).await.unwrap_err();
+    let error = with_timeout(link.receiver.receive()).await.unwrap_err();
     assert!(matches!(error, TransportError::Malformed { .. }));
-    let told = "sent a frame of 4294967295 bytes, above the limit of 65536";
-    assert!(error.to_string().ends_with(told), "{error}");
-    assert!(soon(link.sender.send(bytes::Bytes::new())).await.is_err());
+    let expected = "sent a frame of 4294967295 bytes, above the limit of 65536";
+    assert!(error.to_string().ends_with(expected), "{error}");
+    assert!(
+        with_timeout(link.sender.send(bytes::Bytes::new()))
+            .await
+            .is_err()
+    );
 }
 
 #[tokio::test]
 async fn disconnect_inside_a_frame_is_an_error() {
     let b = start_as(identity(2), Options::default()).await;
-    let mut socket = by_hand(&peer(&b)).await;
-    let (_, _, mut link) = soon(b.accept()).await.unwrap();
+    let mut socket = raw_handshake(&peer(&b)).await;
+    let (_, _, mut link) = with_timeout(b.accept()).await.unwrap();
     socket.write_all(b"\x05\x00\x00\x00whole").await.unwrap();
     socket.write_all(b"\x05\x00\x00\x00tor").await.unwrap();
     drop(socket);
-    let whole = soon(link.receiver.receive()).await.unwrap().unwrap();
+    let whole = with_timeout(link.receiver.receive())
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(whole, "whole");
-    let error = soon(link.receiver.receive()).await.unwrap_err();
+    let error = with_timeout(link.receiver.receive()).await.unwrap_err();
     assert_eq!(error.retry(), Retry::Safe, "{error}");
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 use sum::Sum;
 use tokio::net::TcpListener;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Node {
     id: NodeId,
@@ -85,7 +85,8 @@ async fn form(size: u64) -> Vec<Node> {
     let directory = |node: &Node| (node.id, DirectoryId(node.id.get()));
     let directories: BTreeMap<_, _> = nodes.iter().map(directory).collect();
     for node in &nodes {
-        node.transport.belongs_to(ClusterId(7), directories.clone());
+        node.transport
+            .set_cluster(ClusterId(7), directories.clone());
     }
     let members = nodes.iter().map(|node| (node.id, node.peer())).collect();
     nodes[0].member.bootstrap(members).await.unwrap();
@@ -109,13 +110,13 @@ async fn leader(nodes: &[Node]) -> &Node {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    let found = tokio::time::timeout(PATIENCE, Box::pin(found)).await;
+    let found = tokio::time::timeout(TIMEOUT, Box::pin(found)).await;
     found.expect("a leader is elected before the timeout")
 }
 
 /// Waits until all nodes have applied `numbers` in order, ignoring consecutive duplicates from
 /// retries.
-async fn agreed(nodes: &[Node], numbers: &[u64]) {
+async fn wait_for_agreement(nodes: &[Node], numbers: &[u64]) {
     let same = || {
         let mut shown: Vec<_> = nodes.iter().map(|node| node.machine.numbers()).collect();
         shown.dedup();
@@ -123,12 +124,15 @@ async fn agreed(nodes: &[Node], numbers: &[u64]) {
         shown[0].dedup();
         alike && shown[0] == numbers
     };
-    let agreed = async {
+    let wait_for_agreement = async {
         while !same() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    if tokio::time::timeout(PATIENCE, agreed).await.is_err() {
+    if tokio::time::timeout(TIMEOUT, wait_for_agreement)
+        .await
+        .is_err()
+    {
         let shown: Vec<_> = nodes.iter().map(|node| node.machine.numbers()).collect();
         panic!("the nodes did not converge: {shown:?}");
     }
@@ -138,7 +142,7 @@ async fn agreed(nodes: &[Node], numbers: &[u64]) {
 async fn add(nodes: &[Node], number: u64) -> u64 {
     loop {
         let leader = leader(nodes).await;
-        let added = leader.member.write(number, Route::Here, PATIENCE).await;
+        let added = leader.member.write(number, Route::Here, TIMEOUT).await;
         match added {
             Ok(written) => return written.reply,
             Err(error) => assert_ne!(error.retry(), Retry::Useless, "{error}"),
@@ -155,7 +159,7 @@ async fn three_members_elect_a_leader_and_replicate_a_hundred_writes() {
         sum += number;
         assert!(add(&nodes, *number).await >= sum);
     }
-    agreed(&nodes, &numbers).await;
+    wait_for_agreement(&nodes, &numbers).await;
     for node in &nodes {
         assert_eq!(node.transport.stats().refused, 0);
     }
@@ -170,6 +174,6 @@ async fn cluster_fails_over_when_the_leaders_transport_is_closed() {
     let gone = nodes.remove(at);
     gone.transport.close();
     assert!(add(&nodes, 2).await >= 3);
-    agreed(&nodes, &[1, 2]).await;
+    wait_for_agreement(&nodes, &[1, 2]).await;
     gone.member.stop().await;
 }

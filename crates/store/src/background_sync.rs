@@ -1,7 +1,7 @@
 //! Background syncs for a large file that is being written, so that the writer and the disk work
 //! concurrently.
 //!
-//! A failed background sync is reported to the writer, at the latest by [`Trailing::finish`]. The
+//! A failed background sync is reported to the writer, at the latest by [`BackgroundSync::finish`]. The
 //! kernel reports a lost write only once, so a later successful sync proves nothing.
 //!
 //! The writer waits for a running sync but never for a queued one, because in a simulation the
@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 const STEP_BYTES: u64 = 32 << 20;
 
 /// Schedules the background syncs of one file.
-pub(crate) struct Trailing {
+pub(crate) struct BackgroundSync {
     syncer: Arc<Syncer>,
     worker: Actor<Arc<Syncer>>,
     /// Bytes written since the last sync was requested.
@@ -30,12 +30,12 @@ struct Syncer {
 }
 
 impl Syncer {
-    fn turn(&self) -> MutexGuard<'_, Option<DiskError>> {
+    fn lock(&self) -> MutexGuard<'_, Option<DiskError>> {
         self.failure.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn sync(&self) {
-        let mut failure = self.turn();
+        let mut failure = self.lock();
         if failure.is_none() {
             *failure = self.file.sync().err();
         }
@@ -43,11 +43,11 @@ impl Syncer {
 
     /// Waits for a running sync, if any, and returns a pending error.
     fn outcome(&self) -> Result<(), DiskError> {
-        self.turn().take().map_or(Ok(()), Err)
+        self.lock().take().map_or(Ok(()), Err)
     }
 }
 
-impl Trailing {
+impl BackgroundSync {
     pub(crate) fn new(file: Arc<dyn File>, executor: &dyn Executor) -> Self {
         let failure = Mutex::default();
         let syncer = Arc::new(Syncer { file, failure });
@@ -59,7 +59,7 @@ impl Trailing {
     }
 
     /// Records that `bytes` more bytes were written, and requests a sync if one is due.
-    pub(crate) fn wrote(&mut self, bytes: u64) -> Result<(), DiskError> {
+    pub(crate) fn record_write(&mut self, bytes: u64) -> Result<(), DiskError> {
         self.written_bytes += bytes;
         if self.written_bytes < STEP_BYTES {
             return Ok(());
@@ -98,33 +98,33 @@ mod tests {
         }
     }
 
-    fn trailing(executor: &dyn Executor) -> (SimulatedDisk, Trailing) {
+    fn background_sync(executor: &dyn Executor) -> (SimulatedDisk, BackgroundSync) {
         let disk = SimulatedDisk::new(1);
         let file = disk.open("file", OpenMode::New).unwrap();
-        (disk, Trailing::new(file, executor))
+        (disk, BackgroundSync::new(file, executor))
     }
 
     #[test]
     fn background_sync_error_is_reported_by_the_next_step_or_finish() {
         for is_last in [false, true] {
-            let (disk, mut trailing) = trailing(&InlineExecutor);
+            let (disk, mut background) = background_sync(&InlineExecutor);
             disk.inject(Fault::io(1).only(Operation::Sync));
-            trailing.wrote(STEP_BYTES).unwrap();
+            background.record_write(STEP_BYTES).unwrap();
             assert_eq!(disk.injected(), 1);
             disk.heal();
-            let told = match is_last {
-                true => trailing.finish(),
-                false => trailing.wrote(STEP_BYTES),
+            let result = match is_last {
+                true => background.finish(),
+                false => background.record_write(STEP_BYTES),
             };
-            assert!(told.unwrap_err().is_final());
+            assert!(result.unwrap_err().is_final());
         }
     }
 
     #[test]
     fn writer_syncs_inline_when_the_worker_lags() {
-        let (disk, mut trailing) = trailing(&Starved);
+        let (disk, mut background) = background_sync(&Starved);
         let syncs = [STEP_BYTES, STEP_BYTES - 1, 1].map(|bytes| {
-            trailing.wrote(bytes).unwrap();
+            background.record_write(bytes).unwrap();
             disk.syncs()
         });
         assert_eq!(syncs, [0, 0, 1]);

@@ -12,10 +12,10 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 /// Interval at which the schedule is evaluated.
-const BEAT: Duration = Duration::from_secs(1);
+const TICK: Duration = Duration::from_secs(1);
 
 /// Interval between two searches for expired files.
-const EXPIRE: Duration = Duration::from_secs(15);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Time between two checks for damage, in milliseconds.
 const CHECK_INTERVAL_MS: u64 = 15_000;
@@ -26,11 +26,11 @@ type Check = JoinHandle<(Monitor, Result<Option<Damage>, BackupError>)>;
 /// Runs the background maintenance of a backup. Dropping it cancels the job in progress, which
 /// leaves no partial file.
 #[derive(Debug)]
-pub struct Upkeep {
+pub struct Compactor {
     store: Arc<dyn Store>,
     levels: Levels,
     /// Time at which the schedule was last evaluated, in milliseconds since 1970.
-    beat_ms: i64,
+    tick_ms: i64,
     job: Option<JoinHandle<()>>,
     /// `None` before the first check and during a check.
     monitor: Option<Monitor>,
@@ -40,7 +40,7 @@ pub struct Upkeep {
     checked_ms: Option<i64>,
 }
 
-impl Drop for Upkeep {
+impl Drop for Compactor {
     fn drop(&mut self) {
         if let Some(job) = &self.job {
             job.abort();
@@ -51,14 +51,14 @@ impl Drop for Upkeep {
     }
 }
 
-impl Upkeep {
+impl Compactor {
     /// Creates a compactor that maintains `store` according to `levels`.
     #[must_use]
     pub const fn new(store: Arc<dyn Store>, levels: Levels) -> Self {
         Self {
             store,
             levels,
-            beat_ms: 0,
+            tick_ms: 0,
             job: None,
             monitor: None,
             check: None,
@@ -142,11 +142,11 @@ impl Upkeep {
     /// Returns true if a snapshot is due instead. Only the caller can read the database, so it must
     /// [start](Self::begin) that job.
     pub async fn is_time_for_snapshot(&mut self, newest: Txid, now_ms: i64) -> bool {
-        let last = self.beat_ms;
-        if self.is_busy() || !is_due(BEAT, last, now_ms) {
+        let last = self.tick_ms;
+        if self.is_busy() || !is_due(TICK, last, now_ms) {
             return false;
         }
-        self.beat_ms = now_ms;
+        self.tick_ms = now_ms;
         if is_due(self.levels.snapshot, last, now_ms)
             && self.needs_snapshot(newest, last, now_ms).await
         {
@@ -157,9 +157,9 @@ impl Upkeep {
             .filter(|(_, every)| is_due(**every, last, now_ms))
             .map(|(level, _)| Level(level))
             .collect();
-        if last > 0 && (!due.is_empty() || is_due(EXPIRE, last, now_ms)) {
+        if last > 0 && (!due.is_empty() || is_due(EXPIRY_INTERVAL, last, now_ms)) {
             let (store, levels) = (self.store.clone(), self.levels.clone());
-            self.begin(tidy(store, levels, due, now_ms));
+            self.begin(compact_and_expire(store, levels, due, now_ms));
         }
         false
     }
@@ -169,7 +169,7 @@ impl Upkeep {
     async fn needs_snapshot(&mut self, newest: Txid, last_ms: i64, now_ms: i64) -> bool {
         let Ok(snapshots) = self.store.list(Level::SNAPSHOTS).await else {
             // Retry on the next tick.
-            self.beat_ms = last_ms;
+            self.tick_ms = last_ms;
             return false;
         };
         let Some(snapshot) = snapshots.last() else {
@@ -180,7 +180,7 @@ impl Upkeep {
     }
 }
 
-async fn tidy(store: Arc<dyn Store>, levels: Levels, due: Vec<Level>, now_ms: i64) {
+async fn compact_and_expire(store: Arc<dyn Store>, levels: Levels, due: Vec<Level>, now_ms: i64) {
     for level in due {
         if let Err(error) = compact(&store, level).await {
             tracing::warn!(level = level.0, %error, "failed to compact backup files");

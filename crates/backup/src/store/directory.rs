@@ -1,8 +1,8 @@
 //! A backup store in a local or mounted directory.
 
 use super::foreign::{GENERATIONS, VERSION_0_3, is_generation};
-use super::unfinished::{sync_folder, unfinished};
-use super::{Content, ContentWriter, FileId, Level, Store, Stored, Whole};
+use super::temp_file::{create_temp_file, sync_directory};
+use super::{Content, ContentWriter, FileId, Level, NamedFiles, Store, StoredFile};
 use crate::error::BackupError;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -14,17 +14,17 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A store that keeps its files in `<directory>/ltx/<level>/`.
 #[derive(Clone, Debug)]
-pub(crate) struct Folder {
-    folder: PathBuf,
+pub(crate) struct DirectoryStore {
+    directory: PathBuf,
 }
 
-impl Folder {
-    pub(crate) fn new(folder: PathBuf) -> Self {
-        Self { folder }
+impl DirectoryStore {
+    pub(crate) fn new(directory: PathBuf) -> Self {
+        Self { directory }
     }
 
     fn level(&self, level: Level) -> PathBuf {
-        self.folder.join("ltx").join(level.0.to_string())
+        self.directory.join("ltx").join(level.0.to_string())
     }
 
     fn path(&self, file: FileId) -> PathBuf {
@@ -36,28 +36,28 @@ impl Folder {
         &self,
         work: impl FnOnce(Self) -> Result<T, BackupError> + Send + 'static,
     ) -> Result<T, BackupError> {
-        let folder = self.clone();
-        let done = tokio::task::spawn_blocking(move || work(folder)).await;
-        done.unwrap_or_else(|error| Err(away(&self.folder)(io::Error::other(error))))
+        let directory = self.clone();
+        let done = tokio::task::spawn_blocking(move || work(directory)).await;
+        done.unwrap_or_else(|error| Err(store_error(&self.directory)(io::Error::other(error))))
     }
 }
 
 #[async_trait]
-impl Store for Folder {
+impl Store for DirectoryStore {
     fn name(&self) -> String {
-        self.folder.display().to_string()
+        self.directory.display().to_string()
     }
 
-    async fn list(&self, level: Level) -> Result<Vec<Stored>, BackupError> {
+    async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
         self.blocking(move |this| {
             let path = this.level(level);
             let entries = match fs::read_dir(&path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-                entries => entries.map_err(away(&path))?,
+                entries => entries.map_err(store_error(&path))?,
             };
             let mut files = Vec::new();
             for entry in entries {
-                let entry = entry.map_err(away(&path))?;
+                let entry = entry.map_err(store_error(&path))?;
                 let Some(id) = entry
                     .file_name()
                     .to_str()
@@ -69,10 +69,13 @@ impl Store for Folder {
                     // The file was deleted after the directory was read.
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
                     data => {
-                        let data = data.map_err(away(&entry.path()))?;
-                        let unix_ms = data.modified().map(unix_ms).map_err(away(&entry.path()))?;
+                        let data = data.map_err(store_error(&entry.path()))?;
+                        let unix_ms = data
+                            .modified()
+                            .map(unix_ms)
+                            .map_err(store_error(&entry.path()))?;
                         let bytes = data.len();
-                        files.push(Stored { id, bytes, unix_ms });
+                        files.push(StoredFile { id, bytes, unix_ms });
                     }
                 }
             }
@@ -92,7 +95,7 @@ impl Store for Folder {
                 from.take(range.end - range.start).read_to_end(&mut bytes)?;
                 Ok(bytes.into())
             };
-            read().map_err(away(&path))
+            read().map_err(store_error(&path))
         })
         .await
     }
@@ -104,23 +107,23 @@ impl Store for Folder {
         mut content: Content,
     ) -> Result<bool, BackupError> {
         self.blocking(move |this| {
-            let (folder, path) = (this.level(file.level), this.path(file));
-            create_private_directory(&folder).map_err(away(&folder))?;
-            let mut new = unfinished(&folder, &file.name()).map_err(away(&path))?;
+            let (directory, path) = (this.level(file.level), this.path(file));
+            create_private_directory(&directory).map_err(store_error(&directory))?;
+            let mut new = create_temp_file(&directory, &file.name()).map_err(store_error(&path))?;
             let mut write = || {
-                while let Some(piece) = content.blocking_next()? {
-                    new.write_all(&piece)?;
+                while let Some(chunk) = content.blocking_next()? {
+                    new.write_all(&chunk)?;
                 }
                 new.as_file().set_modified(system_time(unix_ms))?;
                 new.as_file().sync_all()
             };
-            write().map_err(away(&path))?;
+            write().map_err(store_error(&path))?;
             match new.persist_noclobber(&path) {
                 Ok(_) => {}
                 Err(error) if error.error.kind() == ErrorKind::AlreadyExists => return Ok(false),
-                Err(error) => return Err(away(&path)(error.error)),
+                Err(error) => return Err(store_error(&path)(error.error)),
             }
-            sync_folder(&folder).map_err(away(&folder))?;
+            sync_directory(&directory).map_err(store_error(&directory))?;
             Ok(true)
         })
         .await
@@ -131,41 +134,41 @@ impl Store for Folder {
     }
 
     async fn note(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
-        let path = self.folder.join(name);
+        let path = self.directory.join(name);
         self.blocking(move |_| match fs::read(&path) {
             Ok(text) => Ok(Some(text.into())),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(away(&path)(error)),
+            Err(error) => Err(store_error(&path)(error)),
         })
         .await
     }
 
     async fn set_note(&self, name: &str, text: Option<Bytes>) -> Result<(), BackupError> {
-        let path = self.folder.join(name);
+        let path = self.directory.join(name);
         self.blocking(move |this| {
             let Some(text) = text else {
                 return remove(&path);
             };
             let write = || {
-                create_private_directory(&this.folder)?;
-                let mut new = unfinished(&this.folder, "note")?;
+                create_private_directory(&this.directory)?;
+                let mut new = create_temp_file(&this.directory, "note")?;
                 new.write_all(&text)?;
                 new.persist(&path).map(drop).map_err(|error| error.error)
             };
-            write().map_err(away(&path))
+            write().map_err(store_error(&path))
         })
         .await
     }
 
     async fn find_unsupported(&self) -> Result<Option<String>, BackupError> {
-        let path = self.folder.join(GENERATIONS);
+        let path = self.directory.join(GENERATIONS);
         self.blocking(move |_| {
             let entries = match fs::read_dir(&path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-                entries => entries.map_err(away(&path))?,
+                entries => entries.map_err(store_error(&path))?,
             };
             for entry in entries {
-                let name = entry.map_err(away(&path))?.file_name();
+                let name = entry.map_err(store_error(&path))?.file_name();
                 if name.to_str().is_some_and(is_generation) {
                     return Ok(Some(VERSION_0_3.to_owned()));
                 }
@@ -177,38 +180,38 @@ impl Store for Folder {
 }
 
 #[async_trait]
-impl Whole for Folder {
-    async fn put_whole(&self, name: &str, mut content: Content) -> Result<(), BackupError> {
-        let (name, path) = (name.to_owned(), self.folder.join(name));
+impl NamedFiles for DirectoryStore {
+    async fn put_named(&self, name: &str, mut content: Content) -> Result<(), BackupError> {
+        let (name, path) = (name.to_owned(), self.directory.join(name));
         self.blocking(move |this| {
             let mut write = || {
-                create_private_directory(&this.folder)?;
-                let mut new = unfinished(&this.folder, &name)?;
-                while let Some(piece) = content.blocking_next()? {
-                    new.write_all(&piece)?;
+                create_private_directory(&this.directory)?;
+                let mut new = create_temp_file(&this.directory, &name)?;
+                while let Some(chunk) = content.blocking_next()? {
+                    new.write_all(&chunk)?;
                 }
                 new.as_file().sync_all()?;
                 new.persist(&path).map_err(|error| error.error)?;
-                sync_folder(&this.folder)
+                sync_directory(&this.directory)
             };
-            write().map_err(away(&path))
+            write().map_err(store_error(&path))
         })
         .await
     }
 
     async fn size(&self, name: &str) -> Result<Option<u64>, BackupError> {
-        let path = self.folder.join(name);
+        let path = self.directory.join(name);
         self.blocking(move |_| match fs::metadata(&path) {
             Ok(metadata) => Ok(Some(metadata.len())),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(away(&path)(error)),
+            Err(error) => Err(store_error(&path)(error)),
         })
         .await
     }
 
-    async fn whole(&self, name: &str) -> Result<Content, BackupError> {
-        let path = self.folder.join(name);
-        let file = File::open(&path).map_err(away(&path))?;
+    async fn read_named(&self, name: &str) -> Result<Content, BackupError> {
+        let path = self.directory.join(name);
+        let file = File::open(&path).map_err(store_error(&path))?;
         let (to, content) = Content::pipe();
         tokio::task::spawn_blocking(move || copy(file, to));
         Ok(content)
@@ -226,7 +229,7 @@ fn copy(mut from: File, mut to: ContentWriter) {
 
 /// Returns a `map_err` adapter that reports an I/O error as a retryable store error. A full disk or
 /// a missing mount may be temporary.
-fn away(path: &Path) -> impl Fn(io::Error) -> BackupError + use<> {
+fn store_error(path: &Path) -> impl Fn(io::Error) -> BackupError + use<> {
     let place = path.display().to_string();
     move |source| BackupError::Store {
         place: place.clone(),
@@ -244,7 +247,7 @@ fn create_private_directory(path: &Path) -> io::Result<()> {
 
 fn remove(path: &Path) -> Result<(), BackupError> {
     match fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(away(path)(error)),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(store_error(path)(error)),
         _ => Ok(()),
     }
 }

@@ -1,9 +1,9 @@
 //! The directory tree of a simulated disk: visible entries, durable entries, and the unsynced
 //! changes between them.
 
-use super::fault::Verdict;
+use super::fault::Outcome;
 use super::file::FileState;
-use super::held;
+use super::lock_part;
 use super::unsynced::{Fate, Unsynced};
 use crate::{DiskError, Operation};
 use sqlrep_env::SimulatedEntropy;
@@ -15,14 +15,14 @@ use std::sync::{Arc, Mutex};
 #[derive(Clone)]
 pub(super) enum Node {
     File(Arc<Mutex<FileState>>),
-    Folder(Arc<Mutex<Folder>>),
+    Directory(Arc<Mutex<Directory>>),
 }
 
 impl Node {
     fn is(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::File(a), Self::File(b)) => Arc::ptr_eq(a, b),
-            (Self::Folder(a), Self::Folder(b)) => Arc::ptr_eq(a, b),
+            (Self::Directory(a), Self::Directory(b)) => Arc::ptr_eq(a, b),
             _ => false,
         }
     }
@@ -30,8 +30,12 @@ impl Node {
     /// Returns the total size of the files in this node.
     fn size_bytes(&self) -> u64 {
         match self {
-            Self::File(file) => held(file).current.len(),
-            Self::Folder(folder) => held(folder).current.values().map(Self::size_bytes).sum(),
+            Self::File(file) => lock_part(file).current.len(),
+            Self::Directory(directory) => lock_part(directory)
+                .current
+                .values()
+                .map(Self::size_bytes)
+                .sum(),
         }
     }
 }
@@ -88,13 +92,13 @@ impl NameChange {
 ///
 /// Invariant 1: unless a sync has failed, applying all of `unsynced` to `durable` yields `current`.
 #[derive(Default)]
-pub(super) struct Folder {
+pub(super) struct Directory {
     pub(super) current: Names,
     pub(super) durable: Names,
     pub(super) unsynced: Unsynced<NameChange>,
 }
 
-impl Folder {
+impl Directory {
     pub(super) fn durable(names: Names) -> Self {
         Self {
             current: names.clone(),
@@ -126,23 +130,23 @@ impl Folder {
         self.change(NameChange::Unlink { name });
     }
 
-    pub(super) fn sync(&mut self, verdict: &Verdict) -> bool {
-        if matches!(verdict, Verdict::Fails { .. }) {
+    pub(super) fn sync(&mut self, outcome: &Outcome) -> bool {
+        if matches!(outcome, Outcome::Fails { .. }) {
             self.unsynced.fail_sync();
             return false;
         }
-        if verdict.happens() {
+        if outcome.happens() {
             for change in self.unsynced.sync() {
                 change.apply(&mut self.durable);
             }
         }
-        verdict.happens()
+        outcome.happens()
     }
 
     /// Returns the entries after power loss, and the number of lost changes.
-    pub(super) fn after_power_loss(&self, luck: Option<&SimulatedEntropy>) -> (Names, u64) {
+    pub(super) fn after_power_loss(&self, random: Option<&SimulatedEntropy>) -> (Names, u64) {
         let (mut names, mut lost) = (self.durable.clone(), 0);
-        for (change, fate) in self.unsynced.fates(luck) {
+        for (change, fate) in self.unsynced.fates(random) {
             // A directory change can't be torn.
             if fate == Fate::Kept {
                 change.apply(&mut names);
@@ -159,7 +163,7 @@ impl Folder {
         let mut freed = 0;
         for name in names {
             match self.current.get(&name) {
-                Some(Node::Folder(folder)) => freed += held(folder).clear(usize::MAX),
+                Some(Node::Directory(directory)) => freed += lock_part(directory).clear(usize::MAX),
                 Some(file) => freed += file.size_bytes(),
                 None => {}
             }
@@ -171,7 +175,7 @@ impl Folder {
 
 /// The directory tree.
 pub(super) struct Tree {
-    pub(super) root: Arc<Mutex<Folder>>,
+    pub(super) root: Arc<Mutex<Directory>>,
 }
 
 /// Splits a path into its parent and its last component: `a/b/c` becomes `a/b` and `c`.
@@ -180,23 +184,23 @@ fn split(path: &str) -> (&str, &str) {
 }
 
 impl Tree {
-    pub(super) fn folder(
+    pub(super) fn directory(
         &self,
         operation: Operation,
         path: &str,
-    ) -> Result<Arc<Mutex<Folder>>, DiskError> {
-        let mut folder = self.root.clone();
+    ) -> Result<Arc<Mutex<Directory>>, DiskError> {
+        let mut directory = self.root.clone();
         for name in path.split('/').filter(|name| !name.is_empty()) {
-            let node = held(&folder).current.get(name).cloned();
-            folder = match node {
-                Some(Node::Folder(inner)) => inner,
+            let node = lock_part(&directory).current.get(name).cloned();
+            directory = match node {
+                Some(Node::Directory(inner)) => inner,
                 Some(Node::File(_)) => {
-                    return Err(refused(operation, path, io::ErrorKind::NotADirectory));
+                    return Err(io_error(operation, path, io::ErrorKind::NotADirectory));
                 }
-                None => return Err(refused(operation, path, io::ErrorKind::NotFound)),
+                None => return Err(io_error(operation, path, io::ErrorKind::NotFound)),
             };
         }
-        Ok(folder)
+        Ok(directory)
     }
 
     /// Returns the parent directory and the last component of `path`.
@@ -204,11 +208,11 @@ impl Tree {
         &self,
         operation: Operation,
         path: &'p str,
-    ) -> Result<(Arc<Mutex<Folder>>, &'p str), DiskError> {
+    ) -> Result<(Arc<Mutex<Directory>>, &'p str), DiskError> {
         let (dir, name) = split(path);
-        match self.folder(operation, dir) {
+        match self.directory(operation, dir) {
             Err(DiskError::NotFound { .. }) => {
-                Err(refused(operation, path, io::ErrorKind::NotFound))
+                Err(io_error(operation, path, io::ErrorKind::NotFound))
             }
             other => Ok((other?, name)),
         }
@@ -219,11 +223,11 @@ impl Tree {
         operation: Operation,
         path: &str,
     ) -> Result<Arc<Mutex<FileState>>, DiskError> {
-        let (folder, name) = self.parent(operation, path)?;
-        match held(&folder).current.get(name) {
+        let (directory, name) = self.parent(operation, path)?;
+        match lock_part(&directory).current.get(name) {
             Some(Node::File(file)) => Ok(file.clone()),
-            Some(Node::Folder(_)) => Err(refused(operation, path, io::ErrorKind::IsADirectory)),
-            None => Err(refused(operation, path, io::ErrorKind::NotFound)),
+            Some(Node::Directory(_)) => Err(io_error(operation, path, io::ErrorKind::IsADirectory)),
+            None => Err(io_error(operation, path, io::ErrorKind::NotFound)),
         }
     }
 
@@ -234,8 +238,8 @@ impl Tree {
         path: &str,
         node: Node,
     ) -> Result<(), DiskError> {
-        let (folder, name) = self.parent(operation, path)?;
-        held(&folder).link(name, node);
+        let (directory, name) = self.parent(operation, path)?;
+        lock_part(&directory).link(name, node);
         Ok(())
     }
 
@@ -244,23 +248,23 @@ impl Tree {
         let node = Node::File(self.file(Operation::Rename, from)?);
         let (source, from_name) = self.parent(Operation::Rename, from)?;
         let (target, to_name) = self.parent(Operation::Rename, to)?;
-        let replaced = held(&target).current.get(to_name).cloned();
-        if matches!(replaced, Some(Node::Folder(_))) {
+        let replaced = lock_part(&target).current.get(to_name).cloned();
+        if matches!(replaced, Some(Node::Directory(_))) {
             let kind = io::ErrorKind::IsADirectory;
-            return Err(refused(Operation::Rename, from, kind));
+            return Err(io_error(Operation::Rename, from, kind));
         }
         if from == to {
             return Ok(0);
         }
         if Arc::ptr_eq(&source, &target) {
             let (from, to) = (from_name.to_owned(), to_name.to_owned());
-            held(&source).change(NameChange::Rename { from, to, node });
+            lock_part(&source).change(NameChange::Rename { from, to, node });
         } else {
             // Each directory is synced separately (fsync rule 2), so power loss may leave both
             // names or neither. Journaling file systems give stronger guarantees, but no standard
             // requires that.
-            held(&target).link(to_name, node);
-            held(&source).unlink(from_name);
+            lock_part(&target).link(to_name, node);
+            lock_part(&source).unlink(from_name);
         }
         Ok(replaced.map_or(0, |node| node.size_bytes()))
     }
@@ -271,26 +275,27 @@ impl Tree {
             Err(DiskError::NotFound { .. }) => return Ok(0),
             other => other?,
         };
-        let (folder, name) = self.parent(Operation::Remove, path)?;
-        held(&folder).unlink(name);
+        let (directory, name) = self.parent(Operation::Remove, path)?;
+        lock_part(&directory).unlink(name);
         Ok(Node::File(file).size_bytes())
     }
 
-    /// Removes as much of the directory `path` as `verdict` allows, and returns the number of bytes
+    /// Removes as much of the directory `path` as `outcome` allows, and returns the number of bytes
     /// freed.
-    pub(super) fn remove_dir(&self, path: &str, verdict: &Verdict) -> Result<u64, DiskError> {
-        let folder = match self.folder(Operation::Remove, path) {
+    pub(super) fn remove_dir(&self, path: &str, outcome: &Outcome) -> Result<u64, DiskError> {
+        let directory = match self.directory(Operation::Remove, path) {
             Err(DiskError::NotFound { .. }) => return Ok(0),
             other => other?,
         };
-        let mut inner = held(&folder);
+        let mut inner = lock_part(&directory);
         let count = inner.current.len() + 1;
-        let part = usize::try_from(verdict.part(count as u64)).expect("the part is at most the number of entries");
+        let part = usize::try_from(outcome.part(count as u64))
+            .expect("the part is at most the number of entries");
         let freed = inner.clear(part);
         drop(inner);
         if part == count {
             let (parent, name) = self.parent(Operation::Remove, path)?;
-            held(&parent).unlink(name);
+            lock_part(&parent).unlink(name);
         }
         Ok(freed)
     }
@@ -298,22 +303,22 @@ impl Tree {
     /// Returns the sorted paths of all files.
     pub(super) fn files(&self) -> Vec<String> {
         let mut paths = Vec::new();
-        collect(&held(&self.root), "", &mut paths);
+        collect(&lock_part(&self.root), "", &mut paths);
         paths.sort();
         paths
     }
 }
 
-fn collect(folder: &Folder, prefix: &str, into: &mut Vec<String>) {
-    for (name, node) in &folder.current {
+fn collect(directory: &Directory, prefix: &str, into: &mut Vec<String>) {
+    for (name, node) in &directory.current {
         match node {
             Node::File(_) => into.push(format!("{prefix}{name}")),
-            Node::Folder(inner) => collect(&held(inner), &format!("{prefix}{name}/"), into),
+            Node::Directory(inner) => collect(&lock_part(inner), &format!("{prefix}{name}/"), into),
         }
     }
 }
 
 /// Creates the error that a real file system would return.
-pub(super) fn refused(operation: Operation, path: &str, kind: io::ErrorKind) -> DiskError {
+pub(super) fn io_error(operation: Operation, path: &str, kind: io::ErrorKind) -> DiskError {
     DiskError::from_io(operation, path, kind.into())
 }

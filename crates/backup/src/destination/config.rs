@@ -6,7 +6,7 @@
 
 use super::settings::Settings;
 use super::yaml::{self, Node};
-use super::{Place, Variables, at_home, url};
+use super::{Destination, Variables, expand_home, url};
 use crate::error::{BackupError, settings};
 use crate::levels::Levels;
 use crate::redact::redact_url;
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Top-level settings that are accepted but have no effect.
-const IDLE: [&str; 6] = [
+const IGNORED: [&str; 6] = [
     "logging",
     "l0-retention-check-interval",
     "shutdown-sync-timeout",
@@ -25,12 +25,15 @@ const IDLE: [&str; 6] = [
 ];
 
 /// Settings that sqlrep doesn't support, each with a hint for the error message.
-const REFUSED: [(&str, &str); 8] = [
+const UNSUPPORTED: [(&str, &str); 8] = [
     ("addr", "sqlrep replicate has no metrics endpoint"),
     ("mcp-addr", "sqlrep has no MCP server"),
     ("socket", "sqlrep has no control socket"),
     ("heartbeat-url", "sqlrep doesn't send heartbeat requests"),
-    ("heartbeat-interval", "sqlrep doesn't send heartbeat requests"),
+    (
+        "heartbeat-interval",
+        "sqlrep doesn't send heartbeat requests",
+    ),
     ("dir", "list each database by its path"),
     ("pattern", "list each database by its path"),
     (
@@ -40,7 +43,7 @@ const REFUSED: [(&str, &str); 8] = [
 ];
 
 /// Per-database settings that are accepted but have no effect.
-const IDLE_OF_DATABASE: [&str; 8] = [
+const IGNORED_PER_DATABASE: [&str; 8] = [
     "meta-path",
     "busy-timeout",
     "max-sync-wal-bytes",
@@ -52,7 +55,7 @@ const IDLE_OF_DATABASE: [&str; 8] = [
 ];
 
 /// Per-replica settings that are accepted but have no effect.
-const IDLE_OF_REPLICA: [&str; 3] = ["name", "max-sync-ltx-files", "validation-interval"];
+const IGNORED_PER_REPLICA: [&str; 3] = ["name", "max-sync-ltx-files", "validation-interval"];
 
 /// A configured database and its backup settings.
 #[derive(Clone, Debug)]
@@ -60,7 +63,7 @@ pub struct Database {
     /// Path of the database file.
     pub path: PathBuf,
     /// The backup destination.
-    pub place: Place,
+    pub place: Destination,
     /// Interval over which changes are batched, or `None` if it isn't configured.
     pub sync_interval: Option<Duration>,
     /// The compaction schedule and retention policy.
@@ -75,7 +78,7 @@ pub struct Config {
     /// A command to run while the databases are replicated.
     pub exec: Option<String>,
     /// The error for the first setting that replication doesn't support.
-    refused: Option<String>,
+    unsupported: Option<String>,
 }
 
 impl Config {
@@ -88,9 +91,13 @@ impl Config {
         let file = match yaml::parse(text)? {
             None => Vec::new(),
             Some(Node::Map(file)) => file,
-            Some(_) => return Err(settings("invalid configuration: expected a mapping of names to values")),
+            Some(_) => {
+                return Err(settings(
+                    "invalid configuration: expected a mapping of names to values",
+                ));
+            }
         };
-        let mut reading = Reading {
+        let mut parser = ConfigParser {
             variables,
             config: Self::default(),
             defaults: Settings::default(),
@@ -101,13 +108,13 @@ impl Config {
             if name == "dbs" {
                 databases = list(&name, node)?;
             } else {
-                reading.top(&name, node)?;
+                parser.top(&name, node)?;
             }
         }
         for database in databases {
-            reading.database(map("dbs", database)?)?;
+            parser.database(map("dbs", database)?)?;
         }
-        Ok(reading.config)
+        Ok(parser.config)
     }
 
     /// Returns the configured database at `path`.
@@ -122,14 +129,14 @@ impl Config {
     ///
     /// Returns an error that names the first unsupported setting.
     pub fn check(&self) -> Result<(), BackupError> {
-        match &self.refused {
+        match &self.unsupported {
             Some(what) => Err(settings(what.clone())),
             None => Ok(()),
         }
     }
 }
 
-struct Reading<'a> {
+struct ConfigParser<'a> {
     variables: Variables<'a>,
     config: Config,
     /// Global defaults for every destination.
@@ -137,9 +144,9 @@ struct Reading<'a> {
     levels: Levels,
 }
 
-impl Reading<'_> {
+impl ConfigParser<'_> {
     fn top(&mut self, name: &str, node: Node) -> Result<(), BackupError> {
-        if self.level(name, &node)? || IDLE.contains(&name) || self.refuses(name) {
+        if self.level(name, &node)? || IGNORED.contains(&name) || self.record_unsupported(name) {
             return Ok(());
         }
         let value = self.text(name, node)?;
@@ -166,7 +173,8 @@ impl Reading<'_> {
                 let interval = |node| self.time("levels", "interval", node);
                 let intervals: Option<Vec<Duration>> =
                     nodes.iter().map(interval).collect::<Result<_, _>>()?;
-                levels.merge = intervals.ok_or_else(|| settings("levels: each level needs an interval"))?;
+                levels.merge =
+                    intervals.ok_or_else(|| settings("levels: each level needs an interval"))?;
                 if levels.merge.len() > 8 {
                     return Err(settings("levels: at most 8 levels are supported"));
                 }
@@ -185,9 +193,10 @@ impl Reading<'_> {
                 for (name, node) in nodes {
                     match node {
                         Node::Text(text) if name == "enabled" => {
-                            let enabled = boolean(&self.filled(text));
-                            levels.delete = enabled
-                                .ok_or_else(|| settings("retention: enabled must be true or false"))?;
+                            let enabled = boolean(&self.expand(text));
+                            levels.delete = enabled.ok_or_else(|| {
+                                settings("retention: enabled must be true or false")
+                            })?;
                         }
                         _ => return Err(unknown(&format!("retention: {name}"))),
                     }
@@ -201,7 +210,9 @@ impl Reading<'_> {
     /// Parses the duration under the key `name` in a map.
     fn time(&self, outer: &str, name: &str, node: &Node) -> Result<Option<Duration>, BackupError> {
         let Node::Map(nodes) = node else {
-            return Err(settings(format!("{outer} must be a mapping of names to values")));
+            return Err(settings(format!(
+                "{outer} must be a mapping of names to values"
+            )));
         };
         match nodes.iter().find(|(known, _)| known == name) {
             Some((_, Node::Text(text))) => Ok(Some(self.duration(outer, text)?)),
@@ -211,32 +222,37 @@ impl Reading<'_> {
     }
 
     fn duration(&self, name: &str, text: &str) -> Result<Duration, BackupError> {
-        parse_duration(&self.filled(text))
-            .map_err(|_| settings(format!("invalid duration for {name}: expected a value such as 30s, 5m or 24h")))
+        parse_duration(&self.expand(text)).map_err(|_| {
+            settings(format!(
+                "invalid duration for {name}: expected a value such as 30s, 5m or 24h"
+            ))
+        })
     }
 
     /// Returns whether `name` is an unsupported setting, and records it for [`Config::check`].
-    fn refuses(&mut self, name: &str) -> bool {
-        let refused = REFUSED.iter().find(|(refused, _)| *refused == name);
-        if let Some((name, why)) = refused {
+    fn record_unsupported(&mut self, name: &str) -> bool {
+        let unsupported = UNSUPPORTED
+            .iter()
+            .find(|(unsupported, _)| *unsupported == name);
+        if let Some((name, why)) = unsupported {
             self.config
-                .refused
+                .unsupported
                 .get_or_insert(format!("{name} isn't supported: {why}"));
         }
-        refused.is_some()
+        unsupported.is_some()
     }
 
     fn database(&mut self, nodes: Vec<(String, Node)>) -> Result<(), BackupError> {
         let (mut path, mut replicas, mut levels) = (None, Vec::new(), self.levels.clone());
         for (name, node) in nodes {
             if self.put_level(&mut levels, &name, &node)?
-                || IDLE_OF_DATABASE.contains(&&*name)
-                || self.refuses(&name)
+                || IGNORED_PER_DATABASE.contains(&&*name)
+                || self.record_unsupported(&name)
             {
                 continue;
             }
             match name.as_str() {
-                "path" => path = Some(at_home(&self.text(&name, node)?, self.variables)),
+                "path" => path = Some(expand_home(&self.text(&name, node)?, self.variables)),
                 "replica" => replicas.push(node),
                 "replicas" => replicas.extend(list(&name, node)?),
                 // The WAL polling interval is unused, because changes are detected through file
@@ -247,7 +263,7 @@ impl Reading<'_> {
         }
         let Some(path) = path else {
             // An entry with `dir` instead of `path` was already recorded as unsupported.
-            return if self.config.refused.is_some() {
+            return if self.config.unsupported.is_some() {
                 Ok(())
             } else {
                 Err(settings("dbs: a database has no path"))
@@ -255,23 +271,28 @@ impl Reading<'_> {
         };
         let shown = redact_url(&path.to_string_lossy());
         let named = |what: &str| settings(format!("{shown}: {what}"));
-        if Place::is_url(&shown) {
+        if Destination::is_url(&shown) {
             return Err(named("the path of a database can't be a URL"));
         }
         let replica = match <[Node; 1]>::try_from(replicas) {
             Ok([replica]) => map("replica", replica)?,
             Err(replicas) if replicas.is_empty() => return Err(named("no replica is configured")),
-            Err(_) => return Err(named("several replicas are configured, but only one is supported")),
+            Err(_) => {
+                return Err(named(
+                    "several replicas are configured, but only one is supported",
+                ));
+            }
         };
         let mut replica = self.replica(replica)?;
         let sync_interval = match replica.take("sync-interval") {
             Some(text) => Some(
-                parse_duration(&text).map_err(|_| named("invalid sync-interval: expected a duration such as 1s"))?,
+                parse_duration(&text)
+                    .map_err(|_| named("invalid sync-interval: expected a duration such as 1s"))?,
             ),
             None => None,
         };
-        replica.idle(&IDLE_OF_REPLICA);
-        let place = Place::of(replica, self.variables)?;
+        replica.ignore(&IGNORED_PER_REPLICA);
+        let place = Destination::of(replica, self.variables)?;
         self.config.databases.push(Database {
             path,
             place,
@@ -288,18 +309,24 @@ impl Reading<'_> {
         }
         if let Some(url) = own.take("url") {
             if own.take("path").is_some() {
-                return Err(settings("a replica must have either a url or a path, not both"));
+                return Err(settings(
+                    "a replica must have either a url or a path, not both",
+                ));
             }
-            own.fill(url::settings_of(&url)?);
+            own.fill(url::parse_settings(&url)?);
         }
-        own.share(&self.defaults);
+        own.inherit_defaults(&self.defaults);
         Ok(own)
     }
 
     fn text(&self, name: &str, node: Node) -> Result<String, BackupError> {
         match node {
-            Node::Text(text) => Ok(self.filled(&text)),
-            _ if REFUSED.iter().any(|(refused, _)| *refused == name) || name == "age" => {
+            Node::Text(text) => Ok(self.expand(&text)),
+            _ if UNSUPPORTED
+                .iter()
+                .any(|(unsupported, _)| *unsupported == name)
+                || name == "age" =>
+            {
                 Ok("set".to_owned())
             }
             _ => Err(settings(format!("{name} must be a single value"))),
@@ -307,7 +334,7 @@ impl Reading<'_> {
     }
 
     /// Expands environment variables. An unset variable expands to the empty string.
-    fn filled(&self, text: &str) -> String {
+    fn expand(&self, text: &str) -> String {
         expand_variables(text, |name| match name {
             "PID" => Some(std::process::id().to_string()),
             name => (self.variables)(name),
@@ -343,6 +370,8 @@ fn list(name: &str, node: Node) -> Result<Vec<Node>, BackupError> {
 fn map(name: &str, node: Node) -> Result<Vec<(String, Node)>, BackupError> {
     match node {
         Node::Map(nodes) => Ok(nodes),
-        _ => Err(settings(format!("{name} must be a mapping of names to values"))),
+        _ => Err(settings(format!(
+            "{name} must be a mapping of names to values"
+        ))),
     }
 }

@@ -17,8 +17,8 @@ fn variables(name: &str) -> Option<String> {
     Some(value.to_owned())
 }
 
-fn place(text: &str) -> Result<Place, String> {
-    Place::parse(text, &variables).map_err(|error| error.to_string())
+fn destination(text: &str) -> Result<Destination, String> {
+    Destination::parse(text, &variables).map_err(|error| error.to_string())
 }
 
 #[test]
@@ -49,7 +49,9 @@ fn litestream_urls_are_parsed() {
         ),
     ] {
         assert_eq!(
-            place(url).map(|place| place.to_string()).as_deref(),
+            destination(url)
+                .map(|destination| destination.to_string())
+                .as_deref(),
             Ok(name),
             "{url}"
         );
@@ -58,7 +60,7 @@ fn litestream_urls_are_parsed() {
 
 #[test]
 fn unsupported_urls_are_rejected_with_a_specific_error() {
-    for (url, says) in [
+    for (url, expected) in [
         ("webdav://host/path", "unsupported destination type webdav"),
         ("nats://host/bucket", "nats"),
         (
@@ -78,10 +80,10 @@ fn unsupported_urls_are_rejected_with_a_specific_error() {
         ("sftp://host/srv", "missing setting user"),
         ("sftp://ann@host/srv?host-key=none", "ssh-ed25519"),
     ] {
-        let error = place(url).unwrap_err();
-        assert!(error.contains(says), "{url}: {error}");
+        let error = destination(url).unwrap_err();
+        assert!(error.contains(expected), "{url}: {error}");
     }
-    let without = Place::parse("s3://bucket/app", &|_| None)
+    let without = Destination::parse("s3://bucket/app", &|_| None)
         .unwrap_err()
         .to_string();
     assert!(without.contains("AWS_ACCESS_KEY_ID"), "{without}");
@@ -89,13 +91,13 @@ fn unsupported_urls_are_rejected_with_a_specific_error() {
 
 #[test]
 fn endpoints_default_to_https_unless_they_are_private() {
-    for (given, meant) in [
+    for (given, expected) in [
         ("localhost:9000", "http://localhost:9000"),
         ("10.1.2.3:9000", "http://10.1.2.3:9000"),
         ("minio.example.com", "https://minio.example.com"),
         ("http://minio.example.com/", "http://minio.example.com"),
     ] {
-        assert_eq!(url::endpoint(given).unwrap(), meant);
+        assert_eq!(url::endpoint(given).unwrap(), expected);
     }
     assert!(url::endpoint("http://ann:hush@host").is_err());
 }
@@ -107,7 +109,7 @@ fn debug_output_of_a_store_contains_no_credentials() {
         "abs://account@container/app",
         "sftp://ann:hush@host/srv",
     ] {
-        let shown = format!("{:?}", place(url).unwrap().open().unwrap());
+        let shown = format!("{:?}", destination(url).unwrap().open().unwrap());
         let keys = ["hush", "aHVzaA", "AKIA"];
         assert!(keys.iter().all(|key| !shown.contains(key)), "{shown}");
     }
@@ -151,7 +153,7 @@ fn configuration_maps_databases_to_destinations() {
 
 #[test]
 fn invalid_configuration_is_rejected_with_a_specific_error() {
-    for (text, says) in [
+    for (text, expected) in [
         ("dbs: [{path: a}]", "no replica"),
         (
             "dbs: [{path: a, replicas: [{path: b}, {path: c}]}]",
@@ -176,7 +178,7 @@ fn invalid_configuration_is_rejected_with_a_specific_error() {
             .unwrap_err()
             .to_string();
         assert!(
-            error.contains(says) && !error.contains("hush"),
+            error.contains(expected) && !error.contains("hush"),
             "{text}: {error}"
         );
     }
@@ -230,7 +232,7 @@ fn a_mistyped_url_or_configuration_shows_no_secret() {
         "s3://bucket/app?secretAccessKey=x&hush",
         "abs://account@container/app?endpoint=https://host/?sig=hush",
     ] {
-        let error = place(url).unwrap_err();
+        let error = destination(url).unwrap_err();
         assert!(!error.contains("hush"), "{url}: {error}");
     }
     for replica in [
@@ -247,10 +249,10 @@ fn a_mistyped_url_or_configuration_shows_no_secret() {
     let error = Config::parse("password=hush: x", &variables).unwrap_err();
     assert!(!error.to_string().contains("hush"), "{error}");
     let contents = |name: &str| name.starts_with("GOOGLE").then(|| "{hush}".to_owned());
-    assert!(Place::parse("gs://bucket/app", &contents).is_err());
+    assert!(Destination::parse("gs://bucket/app", &contents).is_err());
     // An `@` is accepted where it can't be the remainder of a truncated password.
-    place("sftp://ann@host:22/srv/a@b").unwrap();
-    place("sftp://ann:p@ss@host/srv/a%40b").unwrap();
+    destination("sftp://ann@host:22/srv/a@b").unwrap();
+    destination("sftp://ann:p@ss@host/srv/a%40b").unwrap();
 }
 
 #[test]
@@ -264,7 +266,7 @@ fn secrets_that_a_server_quotes_are_removed_from_its_error() {
 proptest! {
     #[test]
     fn parsing_arbitrary_text_never_panics(text in "\\PC{0,60}|(s3|sftp|abs|gs)://[ -~]{0,40}|([a-z{}:,\\[\\]$\n -]{0,60})") {
-        place(&text).ok();
+        destination(&text).ok();
         Config::parse(&text, &variables).ok();
     }
 }

@@ -7,8 +7,8 @@
 
 use crate::error::BackupError;
 use crate::plan::Plan;
-use crate::reader::{LEAN, Reader, blamed};
-use crate::store::{FileId, Store, Stored};
+use crate::reader::{LOW_MEMORY, Reader, classify_read_error};
+use crate::store::{FileId, Store, StoredFile};
 use roaring::RoaringBitmap;
 use sqlrep_env::Clock;
 use sqlrep_ltx::{Decoder, Header, LtxError, is_lock_page};
@@ -16,15 +16,15 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 
 /// Number of pages to read between two pauses.
-const PAGES: u32 = 256;
+const PAGES_PER_PAUSE: u32 = 256;
 
 /// Length of a pause, as a multiple of the preceding working time.
-const REST: u32 = 3;
+const PAUSE_FACTOR: u32 = 3;
 
 /// The reason why a backup failed verification.
 #[derive(Debug, thiserror::Error)]
 #[error("{error}")]
-pub struct Unproven {
+pub struct VerifyError {
     /// The file that caused the failure, if a single file did.
     pub file: Option<FileId>,
     /// The underlying error.
@@ -32,7 +32,7 @@ pub struct Unproven {
     pub error: BackupError,
 }
 
-impl From<BackupError> for Unproven {
+impl From<BackupError> for VerifyError {
     fn from(error: BackupError) -> Self {
         Self { file: None, error }
     }
@@ -49,7 +49,7 @@ pub async fn read_back(
     plan: Plan,
     clock: Arc<dyn Clock>,
     mut visit: impl FnMut(u32, &[u8]) + Send + 'static,
-) -> Result<Header, Unproven> {
+) -> Result<Header, VerifyError> {
     let inline = store.is_inline();
     let blocking = move || {
         let (mut seen, mut last) = (RoaringBitmap::new(), None);
@@ -60,9 +60,12 @@ pub async fn read_back(
                     visit(page, image);
                 }
             });
-            read.map_err(|source| Unproven {
+            read.map_err(|source| VerifyError {
                 file: Some(file.id),
-                error: blamed(&format_args!("{} of {}", file.id, store.name()), source),
+                error: classify_read_error(
+                    &format_args!("{} of {}", file.id, store.name()),
+                    source,
+                ),
             })?;
         }
         let Some(last) = last else {
@@ -89,20 +92,20 @@ pub async fn read_back(
 
 fn read(
     store: &Arc<dyn Store>,
-    file: Stored,
+    file: StoredFile,
     clock: &dyn Clock,
     visit: &mut impl FnMut(&Header, u32, &[u8]),
 ) -> Result<(), LtxError> {
-    let mut decoder = Decoder::new(Reader::start(store.clone(), file, LEAN))?;
+    let mut decoder = Decoder::new(Reader::start(store.clone(), file, LOW_MEMORY))?;
     let header = *decoder.header();
     let mut image = vec![0; header.page_size.length()];
     let (mut began, mut pages) = (clock.now(), 0);
     while let Some(page) = decoder.page(&mut image)? {
         visit(&header, page, &image);
         pages += 1;
-        if pages % PAGES == 0 && !store.is_inline() {
+        if pages % PAGES_PER_PAUSE == 0 && !store.is_inline() {
             let worked = clock.now().since(began);
-            Handle::current().block_on(tokio::time::sleep(worked * REST));
+            Handle::current().block_on(tokio::time::sleep(worked * PAUSE_FACTOR));
             began = clock.now();
         }
     }

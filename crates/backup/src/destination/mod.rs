@@ -24,7 +24,7 @@ pub use config::{Config, Database};
 pub use secret::Secret;
 
 use crate::error::{BackupError, settings};
-use crate::store::{Folder, Login, Sftp, Store, Whole};
+use crate::store::{DirectoryStore, Login, NamedFiles, Sftp, Store};
 use settings::Settings;
 use std::fmt;
 use std::path::PathBuf;
@@ -35,26 +35,26 @@ pub(crate) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// A validated backup destination. Creating one doesn't contact the destination.
 #[derive(Clone)]
-pub struct Place(Kind);
+pub struct Destination(Kind);
 
 #[derive(Clone)]
 enum Kind {
-    Folder(PathBuf),
+    Directory(PathBuf),
     Cloud(cloud::Cloud),
     Sftp(Login, String),
 }
 
-impl fmt::Debug for Place {
+impl fmt::Debug for Destination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{self}")
     }
 }
 
 /// Formats the destination for display, without keys or passwords.
-impl fmt::Display for Place {
+impl fmt::Display for Destination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Kind::Folder(path) => write!(f, "{}", path.display()),
+            Kind::Directory(path) => write!(f, "{}", path.display()),
             Kind::Cloud(cloud) => f.write_str(&cloud.name()),
             Kind::Sftp(login, path) => write!(
                 f,
@@ -65,7 +65,7 @@ impl fmt::Display for Place {
     }
 }
 
-impl Place {
+impl Destination {
     /// Returns whether `text` is a URL rather than a file system path.
     #[must_use]
     pub fn is_url(text: &str) -> bool {
@@ -83,7 +83,7 @@ impl Place {
     ///
     /// Fails if `text` is malformed, credentials are missing, or a setting isn't supported.
     pub fn parse(text: &str, variables: Variables<'_>) -> Result<Self, BackupError> {
-        Self::of(url::settings_of(text)?, variables)
+        Self::of(url::parse_settings(text)?, variables)
     }
 
     /// Creates a destination from name-value pairs, using the setting names of a configuration
@@ -92,7 +92,10 @@ impl Place {
     /// # Errors
     ///
     /// Fails for the same reasons as [`parse`](Self::parse).
-    pub fn named(named: &[(&str, String)], variables: Variables<'_>) -> Result<Self, BackupError> {
+    pub fn from_settings(
+        named: &[(&str, String)],
+        variables: Variables<'_>,
+    ) -> Result<Self, BackupError> {
         let mut settings = Settings::default();
         for (name, value) in named {
             settings.put(name, value.clone());
@@ -104,8 +107,8 @@ impl Place {
     fn of(mut settings: Settings, variables: Variables<'_>) -> Result<Self, BackupError> {
         settings.check_public()?;
         let kind = settings.take("type").unwrap_or_else(|| "file".to_owned());
-        let place = match kind.as_str() {
-            "file" => Kind::Folder(folder(&mut settings, variables)?),
+        let destination = match kind.as_str() {
+            "file" => Kind::Directory(directory_path(&mut settings, variables)?),
             "s3" => Kind::Cloud(cloud::s3(&mut settings, variables)?),
             "gs" | "gcs" => Kind::Cloud(cloud::google(&mut settings, variables)?),
             "abs" => Kind::Cloud(cloud::azure(&mut settings, variables)?),
@@ -117,7 +120,7 @@ impl Place {
             }
         };
         settings.end(&kind)?;
-        Ok(Self(place))
+        Ok(Self(destination))
     }
 
     /// Creates the [`Store`] for this destination, without sending a request.
@@ -127,29 +130,32 @@ impl Place {
     /// Fails if a credential or a setting is invalid.
     pub fn open(&self) -> Result<Arc<dyn Store>, BackupError> {
         Ok(match &self.0 {
-            Kind::Folder(path) => Arc::new(Folder::new(path.clone())),
+            Kind::Directory(path) => Arc::new(DirectoryStore::new(path.clone())),
             Kind::Cloud(cloud) => Arc::new(cloud.open()?),
             Kind::Sftp(login, path) => Arc::new(Sftp::new(login.clone(), path.clone())),
         })
     }
 
     /// Creates a client for files with user-chosen names at this destination.
-    pub(crate) fn whole(&self) -> Result<Arc<dyn Whole>, BackupError> {
+    pub(crate) fn open_named_files(&self) -> Result<Arc<dyn NamedFiles>, BackupError> {
         match &self.0 {
-            Kind::Folder(path) => Ok(Arc::new(Folder::new(path.clone()))),
+            Kind::Directory(path) => Ok(Arc::new(DirectoryStore::new(path.clone()))),
             Kind::Cloud(cloud) => Ok(Arc::new(cloud.open()?)),
             Kind::Sftp(..) => Err(settings("single-file backups are not supported over SFTP")),
         }
     }
 }
 
-fn folder(settings: &mut Settings, variables: Variables<'_>) -> Result<PathBuf, BackupError> {
-    let path = settings.need("file", "path")?;
-    Ok(at_home(&path, variables))
+fn directory_path(
+    settings: &mut Settings,
+    variables: Variables<'_>,
+) -> Result<PathBuf, BackupError> {
+    let path = settings.require("file", "path")?;
+    Ok(expand_home(&path, variables))
 }
 
 /// Expands a leading `~/` to the user's home directory.
-fn at_home(path: &str, variables: Variables<'_>) -> PathBuf {
+fn expand_home(path: &str, variables: Variables<'_>) -> PathBuf {
     match (path.strip_prefix("~/"), variables("HOME")) {
         (Some(rest), Some(home)) => PathBuf::from(home).join(rest),
         _ => path.into(),
@@ -157,8 +163,8 @@ fn at_home(path: &str, variables: Variables<'_>) -> PathBuf {
 }
 
 fn sftp(given: &mut Settings, variables: Variables<'_>) -> Result<Kind, BackupError> {
-    given.idle(&["concurrent-writes"]);
-    let host = given.need("sftp", "host")?;
+    given.ignore(&["concurrent-writes"]);
+    let host = given.require("sftp", "host")?;
     let (host, port) = match host.rsplit_once(':') {
         Some((name, port)) if !name.ends_with(':') && !port.ends_with(']') => {
             let port = port.parse();
@@ -173,7 +179,9 @@ fn sftp(given: &mut Settings, variables: Variables<'_>) -> Result<Kind, BackupEr
         Some(key) => {
             let key = russh::keys::PublicKey::from_openssh(&key);
             Some(key.map_err(|error| {
-                settings(format!("invalid host-key: expected a key such as `ssh-ed25519 AAAA…`: {error}"))
+                settings(format!(
+                    "invalid host-key: expected a key such as `ssh-ed25519 AAAA…`: {error}"
+                ))
             })?)
         }
         None => None,
@@ -187,9 +195,9 @@ fn sftp(given: &mut Settings, variables: Variables<'_>) -> Result<Kind, BackupEr
     let login = Login {
         host: host.trim_matches(['[', ']']).to_owned(),
         port,
-        user: given.need("sftp", "user")?,
+        user: given.require("sftp", "user")?,
         password: given.take("password").map(Secret::new),
-        key: key.map(|path| at_home(&path, variables)),
+        key: key.map(|path| expand_home(&path, variables)),
         host_key,
         home: variables("HOME").map(PathBuf::from),
     };

@@ -1,10 +1,10 @@
 //! Single-file backups, equivalent to rqlite's automatic backups: the whole database is stored
 //! under a user-chosen name and replaced by each new upload.
 
+use crate::destination::Destination;
 use crate::error::{BackupError, local, settings};
 use crate::owner::Owner;
-use crate::place::Place;
-use crate::store::{Content, Whole};
+use crate::store::{Content, NamedFiles};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::sync::Arc;
@@ -12,12 +12,12 @@ use tempfile::NamedTempFile;
 
 /// The location of a single-file backup. Creating one doesn't contact the destination.
 #[derive(Clone, Debug)]
-pub struct Single {
-    place: Place,
+pub struct FullBackup {
+    destination: Destination,
     name: String,
 }
 
-/// The contents of the marker file that records which cluster uploads a [`Single`].
+/// The contents of the marker file that records which cluster uploads a [`FullBackup`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Marker {
     /// The id of the cluster.
@@ -26,32 +26,32 @@ pub struct Marker {
     pub index: u64,
 }
 
-impl Single {
+impl FullBackup {
     /// Refers to the file `name` at the given destination.
     ///
     /// # Errors
     ///
     /// Fails if `name` is not a plain file name.
-    pub fn new(place: Place, name: &str) -> Result<Self, BackupError> {
+    pub fn new(destination: Destination, name: &str) -> Result<Self, BackupError> {
         if name.is_empty() || name.contains(['/', '\\']) || name == ".." {
             return Err(settings(format!("invalid file name {name:?}")));
         }
         Ok(Self {
-            place,
+            destination,
             name: name.to_owned(),
         })
     }
 
-    /// Uploads `content`, and replaces any existing file once the upload is complete. `before` is
+    /// Uploads `content`, and replaces any existing file once the upload is complete. `prefix` is
     /// prepended to the file name.
     ///
     /// # Errors
     ///
     /// Fails if a request to the destination fails or `content` ends prematurely. The existing file
     /// is then unchanged.
-    pub async fn put(&self, before: &str, content: Content) -> Result<(), BackupError> {
-        let name = format!("{before}{}", self.name);
-        self.store()?.put_whole(&name, content).await
+    pub async fn put(&self, prefix: &str, content: Content) -> Result<(), BackupError> {
+        let name = format!("{prefix}{}", self.name);
+        self.store()?.put_named(&name, content).await
     }
 
     /// Downloads the file to a local temporary file, which is deleted when the result is dropped.
@@ -60,11 +60,11 @@ impl Single {
     ///
     /// Fails if the file doesn't exist or the download fails.
     pub async fn fetch(&self) -> Result<NamedTempFile, BackupError> {
-        let mut pieces = self.store()?.whole(&self.name).await?;
+        let mut chunks = self.store()?.read_named(&self.name).await?;
         let mut file = NamedTempFile::new().map_err(local(&std::env::temp_dir()))?;
-        while let Some(piece) = pieces.next().await.map_err(local(file.path()))? {
+        while let Some(chunk) = chunks.next().await.map_err(local(file.path()))? {
             let failed = local(file.path());
-            let write = tokio::task::spawn_blocking(move || file.write_all(&piece).map(|()| file));
+            let write = tokio::task::spawn_blocking(move || file.write_all(&chunk).map(|()| file));
             let written = write.await.unwrap_or_else(|error| Err(error.into()));
             file = written.map_err(failed)?;
         }
@@ -86,7 +86,7 @@ impl Single {
     ///
     /// The settings of the destination are invalid.
     pub fn location(&self) -> Result<String, BackupError> {
-        let directory = self.place.open()?.name();
+        let directory = self.destination.open()?.name();
         Ok(format!("{}/{}", directory.trim_end_matches('/'), self.name))
     }
 
@@ -96,7 +96,7 @@ impl Single {
     ///
     /// The request fails.
     pub async fn marker(&self) -> Result<Option<Marker>, BackupError> {
-        let text = self.place.open()?.note(&self.marker_name()).await?;
+        let text = self.destination.open()?.note(&self.marker_name()).await?;
         Ok(text.and_then(|text| {
             let note: Value = serde_json::from_slice(&text).ok()?;
             let Owner::Cluster(cluster) = note.get("cluster")?.as_str()?.parse().ok()? else {
@@ -115,7 +115,7 @@ impl Single {
     pub async fn set_marker(&self, marker: Marker) -> Result<(), BackupError> {
         let cluster = Owner::Cluster(marker.cluster).to_string();
         let note = json!({ "cluster": cluster, "index": marker.index }).to_string();
-        let store = self.place.open()?;
+        let store = self.destination.open()?;
         store.set_note(&self.marker_name(), Some(note.into())).await
     }
 
@@ -123,7 +123,7 @@ impl Single {
         format!(".{}.owner.json", self.name)
     }
 
-    fn store(&self) -> Result<Arc<dyn Whole>, BackupError> {
-        self.place.whole()
+    fn store(&self) -> Result<Arc<dyn NamedFiles>, BackupError> {
+        self.destination.open_named_files()
     }
 }

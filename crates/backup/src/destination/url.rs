@@ -1,7 +1,7 @@
 //! Converts Litestream's URLs to settings. Errors never quote the URL, because it may contain a
 //! password.
 
-use super::Place;
+use super::Destination;
 use super::settings::Settings;
 use crate::error::{BackupError, settings};
 use crate::redact::redact_url;
@@ -9,7 +9,7 @@ use percent_encoding::percent_decode_str;
 use std::net::IpAddr;
 use url::{ParseError, Url};
 
-fn no_url(error: ParseError) -> BackupError {
+fn invalid_url(error: ParseError) -> BackupError {
     settings(format!("invalid destination URL: {error}"))
 }
 
@@ -21,10 +21,10 @@ fn plain(text: &str) -> Result<String, BackupError> {
 }
 
 /// Returns the settings that a URL specifies. Text that isn't a URL is treated as a directory path.
-pub(super) fn settings_of(text: &str) -> Result<Settings, BackupError> {
+pub(super) fn parse_settings(text: &str) -> Result<Settings, BackupError> {
     let mut found = Settings::default();
     let file = text.strip_prefix("file://");
-    if file.is_some() || !Place::is_url(text) {
+    if file.is_some() || !Destination::is_url(text) {
         let path = file.map_or(text, |path| path.split('?').next().unwrap_or_default());
         found.put("path", path.to_owned());
         return Ok(found);
@@ -34,7 +34,7 @@ pub(super) fn settings_of(text: &str) -> Result<Settings, BackupError> {
             "S3 access points are not supported: specify the bucket name",
         ));
     }
-    let url = Url::parse(text).map_err(no_url)?;
+    let url = Url::parse(text).map_err(invalid_url)?;
     let host = plain(url.host_str().unwrap_or_default())?;
     found.put("type", url.scheme().to_owned());
     check_unambiguous(&url)?;
@@ -120,10 +120,14 @@ fn s3_host(host: &str, port: Option<u16>, found: &mut Settings) {
 pub(super) fn endpoint(text: &str) -> Result<String, BackupError> {
     let url = match text.split_once("://") {
         Some(("http" | "https", _)) => text.to_owned(),
-        Some(_) => return Err(settings("invalid endpoint: the scheme must be http:// or https://")),
+        Some(_) => {
+            return Err(settings(
+                "invalid endpoint: the scheme must be http:// or https://",
+            ));
+        }
         None => format!("http://{text}"),
     };
-    let parsed = Url::parse(&url).map_err(no_url)?;
+    let parsed = Url::parse(&url).map_err(invalid_url)?;
     if !parsed.username().is_empty() || parsed.password().is_some() {
         return Err(settings(
             "invalid endpoint: it must not contain a user name or password; use the credential \
@@ -137,13 +141,13 @@ pub(super) fn endpoint(text: &str) -> Result<String, BackupError> {
         ));
     }
     let host = parsed.host_str().unwrap_or_default();
-    let is_near = match host.trim_matches(['[', ']']).parse() {
+    let is_private = match host.trim_matches(['[', ']']).parse() {
         Ok(IpAddr::V4(address)) => address.is_loopback() || address.is_private(),
         Ok(IpAddr::V6(address)) => address.is_loopback() || address.is_unique_local(),
         Err(_) => host == "localhost" || host.ends_with(".localhost") || host.ends_with(".local"),
     };
     let plain = url.trim_end_matches('/').to_owned();
-    if text.contains("://") || is_near {
+    if text.contains("://") || is_private {
         return Ok(plain);
     }
     Ok(plain.replacen("http://", "https://", 1))

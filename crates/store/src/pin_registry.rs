@@ -20,16 +20,16 @@ pub enum PinKind {
     Backup,
 }
 
-struct Held {
+struct PinEntry {
     version: Version,
     kind: PinKind,
-    ended: Arc<AtomicBool>,
+    revoked: Arc<AtomicBool>,
 }
 
 #[derive(Default)]
 struct State {
     next: u64,
-    held: BTreeMap<u64, Held>,
+    active: BTreeMap<u64, PinEntry>,
 }
 
 /// The pins of a generation.
@@ -37,9 +37,9 @@ struct State {
 pub(crate) struct Pins(Mutex<State>);
 
 /// The id of a pin, and the flag that is set when the pin is revoked.
-pub(crate) struct Ticket {
+pub(crate) struct PinHandle {
     pub(crate) number: u64,
-    pub(crate) ended: Arc<AtomicBool>,
+    pub(crate) revoked: Arc<AtomicBool>,
 }
 
 impl Pins {
@@ -47,58 +47,62 @@ impl Pins {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn add(&self, version: Version, kind: PinKind) -> Ticket {
+    pub(crate) fn add(&self, version: Version, kind: PinKind) -> PinHandle {
         let mut state = self.state();
         state.next += 1;
-        let (number, ended) = (state.next, Arc::new(AtomicBool::new(false)));
-        state.held.insert(
+        let (number, revoked) = (state.next, Arc::new(AtomicBool::new(false)));
+        state.active.insert(
             number,
-            Held {
+            PinEntry {
                 version,
                 kind,
-                ended: ended.clone(),
+                revoked: revoked.clone(),
             },
         );
-        Ticket { number, ended }
+        PinHandle { number, revoked }
     }
 
     /// Releases a pin. Does nothing if the pin was revoked.
     pub(crate) fn remove(&self, number: u64) {
-        self.state().held.remove(&number);
+        self.state().active.remove(&number);
     }
 
     /// Returns the pinned versions in no particular order.
     pub(crate) fn versions(&self) -> Vec<Version> {
         self.state()
-            .held
+            .active
             .values()
-            .map(|held| held.version)
+            .map(|active| active.version)
             .collect()
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.state().held.len()
+        self.state().active.len()
     }
 
     /// Returns the oldest pinned version.
     pub(crate) fn oldest(&self) -> Option<Version> {
-        self.state().held.values().map(|held| held.version).min()
+        self.state()
+            .active
+            .values()
+            .map(|active| active.version)
+            .min()
     }
 
     /// Revokes the oldest pin of the lowest kind, considering only kinds up to `most`. Returns
     /// whether there was such a pin.
-    pub(crate) fn end_one(&self, most: PinKind) -> bool {
+    pub(crate) fn revoke_one(&self, most: PinKind) -> bool {
         let mut state = self.state();
         let first = state
-            .held
+            .active
             .iter()
-            .filter(|(_, held)| held.kind <= most)
-            .min_by_key(|(number, held)| (held.kind, held.version, **number))
+            .filter(|(_, active)| active.kind <= most)
+            .min_by_key(|(number, active)| (active.kind, active.version, **number))
             .map(|(number, _)| *number);
-        let Some(held) = first.and_then(|number| state.held.remove(&number)) else {
+        let Some(active) = first.and_then(|number| state.active.remove(&number)) else {
             return false;
         };
-        held.ended.store(true, Ordering::Release);
+        active.revoked.store(true, Ordering::Release);
         true
     }
 }
@@ -115,13 +119,16 @@ mod tests {
         let young = pins.add(Version(5), PinKind::Sql);
         let snapshot = pins.add(Version(1), PinKind::Snapshot);
         let old = pins.add(Version(2), PinKind::Sql);
-        let ended = |ticket: &Ticket| ticket.ended.load(Ordering::Acquire);
-        assert!(pins.end_one(PinKind::Sql));
-        assert!(ended(&old) && !ended(&young) && !ended(&snapshot));
-        assert!(pins.end_one(PinKind::Sql));
-        assert!(!pins.end_one(PinKind::Sql), "no SQL reader should be left");
-        assert!(pins.end_one(PinKind::Backup));
-        assert!(ended(&snapshot));
+        let revoked = |handle: &PinHandle| handle.revoked.load(Ordering::Acquire);
+        assert!(pins.revoke_one(PinKind::Sql));
+        assert!(revoked(&old) && !revoked(&young) && !revoked(&snapshot));
+        assert!(pins.revoke_one(PinKind::Sql));
+        assert!(
+            !pins.revoke_one(PinKind::Sql),
+            "no SQL reader should be left"
+        );
+        assert!(pins.revoke_one(PinKind::Backup));
+        assert!(revoked(&snapshot));
         assert_eq!(pins.count(), 0);
     }
 }

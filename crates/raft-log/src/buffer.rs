@@ -10,12 +10,12 @@
 //! 1. Queued operations are contiguous within their segment.
 //! 2. The cache holds every entry that isn't durable yet.
 //! 3. A truncation lowers `durable` immediately (safety rule 8: flushed position). It also lowers
-//!    the values in `raising`, so a batch in flight can't raise `durable` above the truncation
+//!    the values in `pending_durable`, so a batch in flight can't raise `durable` above the truncation
 //!    point.
 
 use crate::frame::{BEGIN_BYTES, MARK_BYTES, Record, SEAL_BYTES, entry_bytes};
-use crate::index::{Index, Place};
-use crate::recover::{End, Ready, Recovered};
+use crate::index::{Index, Location};
+use crate::recover::{End, Recovered, SegmentFile};
 use crate::segment::HEADER_BYTES;
 use crate::{LogError, Options, Stats};
 use sqlrep_core::{Done, Entry, EntryId, LogIndex, LogState, StorageError, Vote};
@@ -29,14 +29,14 @@ const ENTRY_COST_BYTES: usize = 64;
 
 /// A queued operation for the writer.
 pub(crate) struct Op {
-    pub(crate) what: What,
+    pub(crate) kind: OpKind,
     pub(crate) segment: u64,
     pub(crate) offset: u64,
     pub(crate) bytes: u64,
     pub(crate) done: Option<Done<()>>,
 }
 
-pub(crate) enum What {
+pub(crate) enum OpKind {
     Entries(Vec<Entry>),
     Record(Record),
     Vote(Vote),
@@ -44,21 +44,24 @@ pub(crate) enum What {
 
 impl Op {
     /// Returns whether completing this operation may advance the durable position.
-    pub(crate) fn raises(&self) -> bool {
-        matches!(self.what, What::Entries(_) | What::Record(Record::Purge(_)))
+    pub(crate) fn advances_durable(&self) -> bool {
+        matches!(
+            self.kind,
+            OpKind::Entries(_) | OpKind::Record(Record::Purge(_))
+        )
     }
 }
 
 /// A request to read entries from segment files.
 pub(crate) struct Read {
-    pub(crate) entries: Vec<(LogIndex, u64, Arc<dyn sqlrep_disk::File>, Place)>,
+    pub(crate) entries: Vec<(LogIndex, u64, Arc<dyn sqlrep_disk::File>, Location)>,
     pub(crate) done: Done<Vec<Entry>>,
 }
 
 /// A callback that is called once when the log fails permanently.
 pub(crate) type OnFailure = Box<dyn FnOnce(&StorageError) + Send>;
 
-pub(crate) struct Front {
+pub(crate) struct LogBuffer {
     options: Options,
     index: Index,
     cache: VecDeque<Entry>,
@@ -67,9 +70,9 @@ pub(crate) struct Front {
     floor: Option<LogIndex>,
     durable: Option<EntryId>,
     /// The new value of `durable` for each queued operation that advances it.
-    raising: VecDeque<Option<EntryId>>,
+    pending_durable: VecDeque<Option<EntryId>>,
     /// Number of queued truncations and purges. No segment is deleted until they are durable.
-    cuts_pending: u64,
+    pending_discards: u64,
     /// Whether the commit mark has changed since it was last queued as a frame.
     mark_unwritten: bool,
     /// Segment and offset of the next operation, and the current or planned size of that segment.
@@ -80,7 +83,7 @@ pub(crate) struct Front {
     /// Whether the writer is writing or syncing operations that it took from the queue.
     pub(crate) writing: bool,
     pub(crate) reads: VecDeque<Read>,
-    pub(crate) files: BTreeMap<u64, Ready>,
+    pub(crate) files: BTreeMap<u64, SegmentFile>,
     /// The newest segment that contains a durable batch. Only older segments may be deleted.
     pub(crate) synced_segment: u64,
     /// The disk-full error that prevents allocating the next segment.
@@ -91,7 +94,7 @@ pub(crate) struct Front {
     pub(crate) stats: Stats,
 }
 
-impl Front {
+impl LogBuffer {
     pub(crate) fn new(
         options: Options,
         recovered: Recovered,
@@ -105,7 +108,7 @@ impl Front {
             vote,
         } = recovered;
         let durable = index.last();
-        let mut front = Self {
+        let mut buffer = Self {
             options,
             index,
             cache: VecDeque::new(),
@@ -113,8 +116,8 @@ impl Front {
             vote,
             floor: None,
             durable,
-            raising: VecDeque::new(),
-            cuts_pending: 0,
+            pending_durable: VecDeque::new(),
+            pending_discards: 0,
             mark_unwritten: false,
             segment: end.segment,
             offset: end.offset,
@@ -132,15 +135,17 @@ impl Front {
         };
         // This segment is still empty, so the newest durable frame is in the previous one.
         if end.offset == HEADER_BYTES {
-            front.synced_segment = end.segment - 1;
+            buffer.synced_segment = end.segment - 1;
         }
-        newest.into_iter().for_each(|entry| front.remember(entry));
-        front.evict();
-        (front, end, votes)
+        newest
+            .into_iter()
+            .for_each(|entry| buffer.cache_entry(entry));
+        buffer.evict();
+        (buffer, end, votes)
     }
 
     /// Returns the error for all new operations if the log has failed or is closing.
-    pub(crate) fn refusal(&self) -> Option<StorageError> {
+    pub(crate) fn rejection(&self) -> Option<StorageError> {
         let closed = || self.closing.then(|| LogError::Closed.into());
         self.failed.clone().or_else(closed)
     }
@@ -167,22 +172,22 @@ impl Front {
     }
 
     /// Queues entries after the last entry.
-    pub(crate) fn append(&mut self, entries: Vec<Entry>, done: Done<()>) -> Result<(), Refused> {
+    pub(crate) fn append(&mut self, entries: Vec<Entry>, done: Done<()>) -> Result<(), Rejected> {
         self.check_order(&entries);
         let mark = if self.mark_unwritten { MARK_BYTES } else { 0 };
         let bytes = entries.iter().map(entry_bytes).sum();
         let reserve = self.reserve_bytes();
-        let done = self.place(bytes + mark, reserve, done)?;
+        let done = self.allocate(bytes + mark, reserve, done)?;
         let mut offset = self.offset;
         for entry in &entries {
             let bytes = entry_bytes(entry);
             self.index
-                .push(entry.id, self.segment, place(offset, bytes));
+                .push(entry.id, self.segment, location(offset, bytes));
             offset += bytes;
-            self.remember(entry.clone());
+            self.cache_entry(entry.clone());
         }
-        self.raising.push_back(self.index.last());
-        self.push(What::Entries(entries), bytes, Some(done));
+        self.pending_durable.push_back(self.index.last());
+        self.push(OpKind::Entries(entries), bytes, Some(done));
         self.push_mark();
         Ok(())
     }
@@ -208,15 +213,15 @@ impl Front {
 
     /// Allocates space for `bytes` plus a seal frame and `reserve` spare bytes, starting the next
     /// segment if necessary.
-    fn place(&mut self, bytes: u64, reserve: u64, done: Done<()>) -> Result<Done<()>, Refused> {
-        let Some((segment, needed)) = self.missing(bytes, reserve) else {
+    fn allocate(&mut self, bytes: u64, reserve: u64, done: Done<()>) -> Result<Done<()>, Rejected> {
+        let Some((segment, needed)) = self.required_segment(bytes, reserve) else {
             self.begin_segment();
             return Ok(done);
         };
         let ready = self.files.get(&segment).map_or(0, |ready| ready.bytes);
         if let Some(full) = self.full.clone().filter(|_| ready < needed) {
             self.stats.refused_full += 1;
-            return Err(Refused { done, error: full });
+            return Err(Rejected { done, error: full });
         }
         (self.segment, self.offset) = (segment, HEADER_BYTES);
         self.segment_bytes = needed.max(ready);
@@ -226,7 +231,7 @@ impl Front {
 
     /// Returns the number and size of the segment that is needed for `bytes` plus a seal frame and
     /// `reserve` spare bytes, or `None` if they fit in the current segment.
-    fn missing(&self, bytes: u64, reserve: u64) -> Option<(u64, u64)> {
+    fn required_segment(&self, bytes: u64, reserve: u64) -> Option<(u64, u64)> {
         let begun = self.offset > HEADER_BYTES;
         let begin = if begun { 0 } else { BEGIN_BYTES };
         let needed = self.offset + begin + bytes + reserve + SEAL_BYTES;
@@ -243,9 +248,10 @@ impl Front {
     /// Returns whether entries of `bytes` bytes would be accepted. Until the disk is known to be
     /// full, entries are accepted and wait for their segment.
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
-        let missing = || self.missing(bytes + MARK_BYTES, self.reserve_bytes());
+        let missing = || self.required_segment(bytes + MARK_BYTES, self.reserve_bytes());
         let ready = |segment| self.files.get(&segment).map_or(0, |ready| ready.bytes);
-        self.full.is_none() || missing().is_none_or(|(segment, needed)| needed <= ready(segment))
+        self.full.is_none()
+            || required_segment().is_none_or(|(segment, needed)| needed <= ready(segment))
     }
 
     /// Queues the begin frame if the current segment is still empty.
@@ -266,15 +272,18 @@ impl Front {
             last,
             committed,
         };
-        self.push(What::Record(begin), BEGIN_BYTES, None);
+        self.push(OpKind::Record(begin), BEGIN_BYTES, None);
     }
 
-    fn push(&mut self, what: What, bytes: u64, done: Option<Done<()>>) {
+    fn push(&mut self, kind: OpKind, bytes: u64, done: Option<Done<()>>) {
         let (segment, offset) = (self.segment, self.offset);
         self.offset += bytes;
-        debug_assert!(self.offset <= self.segment_bytes, "space must be allocated before an operation is queued");
+        debug_assert!(
+            self.offset <= self.segment_bytes,
+            "space must be allocated before an operation is queued"
+        );
         self.queue.push_back(Op {
-            what,
+            kind,
             segment,
             offset,
             bytes,
@@ -288,7 +297,7 @@ impl Front {
         if self.mark_unwritten {
             self.mark_unwritten = false;
             let mark = Record::Mark(self.index.committed());
-            self.push(What::Record(mark), MARK_BYTES, None);
+            self.push(OpKind::Record(mark), MARK_BYTES, None);
         }
     }
 
@@ -302,15 +311,15 @@ impl Front {
 
     /// Queues a vote. It takes no segment space, but is ordered with the other operations.
     pub(crate) fn save_vote(&mut self, vote: Vote, done: Done<()>) {
-        self.push(What::Vote(vote), 0, Some(done));
+        self.push(OpKind::Vote(vote), 0, Some(done));
     }
 
     pub(crate) fn truncate(
         &mut self,
         last: Option<EntryId>,
         done: Done<()>,
-    ) -> Result<(), Refused> {
-        let done = self.place(MARK_BYTES, 0, done)?;
+    ) -> Result<(), Rejected> {
+        let done = self.allocate(MARK_BYTES, 0, done)?;
         self.index.truncate(last);
         let left = self.index.last();
         let index = left.map(|left| left.index);
@@ -319,8 +328,11 @@ impl Front {
             .back()
             .is_some_and(|entry| Some(entry.id.index) > index)
         {
-            let gone = self.cache.pop_back().expect("the loop condition found an entry");
-            self.cache_bytes -= cost(&gone);
+            let removed = self
+                .cache
+                .pop_back()
+                .expect("the loop condition found an entry");
+            self.cache_bytes -= cost(&removed);
         }
         let cut = |id: Option<EntryId>| {
             if id.map(|id| id.index) > index {
@@ -330,9 +342,15 @@ impl Front {
             }
         };
         self.durable = cut(self.durable);
-        self.raising.iter_mut().for_each(|id| *id = cut(*id));
-        self.cuts_pending += 1;
-        self.push(What::Record(Record::Truncate(last)), MARK_BYTES, Some(done));
+        self.pending_durable
+            .iter_mut()
+            .for_each(|id| *id = cut(*id));
+        self.pending_discards += 1;
+        self.push(
+            OpKind::Record(Record::Truncate(last)),
+            MARK_BYTES,
+            Some(done),
+        );
         Ok(())
     }
 
@@ -342,24 +360,27 @@ impl Front {
         &mut self,
         upto: EntryId,
         done: Done<()>,
-    ) -> Result<Option<Done<()>>, Refused> {
+    ) -> Result<Option<Done<()>>, Rejected> {
         let Some(upto) = self.purgeable(upto) else {
             return Ok(Some(done));
         };
-        let done = self.place(MARK_BYTES, 0, done)?;
+        let done = self.allocate(MARK_BYTES, 0, done)?;
         self.index.purge(upto);
         while self
             .cache
             .front()
             .is_some_and(|entry| entry.id.index <= upto.index)
         {
-            let gone = self.cache.pop_front().expect("the loop condition found an entry");
-            self.cache_bytes -= cost(&gone);
+            let removed = self
+                .cache
+                .pop_front()
+                .expect("the loop condition found an entry");
+            self.cache_bytes -= cost(&removed);
         }
-        self.raising.push_back(Some(upto));
-        self.cuts_pending += 1;
+        self.pending_durable.push_back(Some(upto));
+        self.pending_discards += 1;
         self.push(
-            What::Record(Record::Purge(Some(upto))),
+            OpKind::Record(Record::Purge(Some(upto))),
             MARK_BYTES,
             Some(done),
         );
@@ -391,7 +412,7 @@ impl Front {
         self.mark_unwritten |= self.index.committed() != before;
     }
 
-    fn remember(&mut self, entry: Entry) {
+    fn cache_entry(&mut self, entry: Entry) {
         self.cache_bytes += cost(&entry);
         self.cache.push_back(entry);
     }
@@ -404,8 +425,11 @@ impl Front {
             if old.is_none_or(|entry| Some(entry.id.index) > durable) {
                 return;
             }
-            let gone = self.cache.pop_front().expect("the cache was just found to have an entry");
-            self.cache_bytes -= cost(&gone);
+            let removed = self
+                .cache
+                .pop_front()
+                .expect("the cache was just found to have an entry");
+            self.cache_bytes -= cost(&removed);
         }
     }
 
@@ -444,25 +468,25 @@ impl Front {
         &self,
         range: Range<u64>,
         bytes_max: usize,
-    ) -> Vec<(LogIndex, u64, Arc<dyn sqlrep_disk::File>, Place)> {
+    ) -> Vec<(LogIndex, u64, Arc<dyn sqlrep_disk::File>, Location)> {
         let (mut found, mut bytes) = (Vec::new(), 0);
         for index in range.map(LogIndex) {
             if bytes >= bytes_max as u64 && !found.is_empty() {
                 break;
             }
-            let (segment, place) = self
+            let (segment, location) = self
                 .index
-                .place(index)
+                .location(index)
                 .expect("every live entry has a location (invariant 1 of the index)");
             let file = self.files[&segment].file.clone();
-            bytes += u64::from(place.bytes);
-            found.push((index, segment, file, place));
+            bytes += u64::from(location.bytes);
+            found.push((index, segment, file, location));
         }
         found
     }
 
     /// Returns the number and size of the next segment to create or extend.
-    pub(crate) fn wanted(&self) -> Option<(u64, u64)> {
+    pub(crate) fn next_allocation(&self) -> Option<(u64, u64)> {
         let first = self.synced_segment.max(1);
         let all = (first..=self.segment + 1).map(|number| (number, self.planned_bytes(number)));
         all.into_iter().find(|(number, bytes)| {
@@ -499,19 +523,21 @@ impl Front {
     /// Records that `ops` are durable.
     pub(crate) fn complete(&mut self, ops: &[Op]) {
         for op in ops {
-            if op.raises() {
+            if op.advances_durable() {
                 let raised = self
-                    .raising
+                    .pending_durable
                     .pop_front()
                     .expect("each operation that advances the durable position has a queued value");
                 let higher = raised.map(|id| id.index) > self.durable.map(|id| id.index);
                 self.durable = if higher { raised } else { self.durable };
             }
-            match &op.what {
-                What::Entries(entries) => self.stats.entries_appended += entries.len() as u64,
-                What::Vote(vote) => self.vote = Some(*vote),
-                What::Record(Record::Truncate(_) | Record::Purge(_)) => self.cuts_pending -= 1,
-                What::Record(_) => {}
+            match &op.kind {
+                OpKind::Entries(entries) => self.stats.entries_appended += entries.len() as u64,
+                OpKind::Vote(vote) => self.vote = Some(*vote),
+                OpKind::Record(Record::Truncate(_) | Record::Purge(_)) => {
+                    self.pending_discards -= 1
+                }
+                OpKind::Record(_) => {}
             }
         }
         self.evict();
@@ -519,13 +545,13 @@ impl Front {
 
     /// Returns whether a segment must be created, extended or deleted.
     pub(crate) fn has_file_work(&self) -> bool {
-        self.obsolete().is_some() || self.wanted().is_some()
+        self.obsolete().is_some() || self.next_allocation().is_some()
     }
 
     /// Returns the oldest segment if it can be deleted, because all of its entries have been
     /// durably discarded.
     fn obsolete(&self) -> Option<u64> {
-        let may = |number: &u64| self.cuts_pending == 0 && *number < self.synced_segment;
+        let may = |number: &u64| self.pending_discards == 0 && *number < self.synced_segment;
         self.index.obsolete().filter(may)
     }
 
@@ -540,33 +566,33 @@ impl Front {
 
     /// Removes and returns all queued operations, so that the caller can fail them.
     pub(crate) fn drain(&mut self) -> Vec<Op> {
-        self.raising.clear();
+        self.pending_durable.clear();
         self.queue.drain(..).collect()
     }
 
-    pub(crate) fn note_full(&mut self, error: DiskError) {
+    pub(crate) fn set_full(&mut self, error: DiskError) {
         self.full = Some(LogError::Disk(error).into());
     }
 }
 
 /// An operation that was rejected without changing the log.
-pub(crate) struct Refused {
+pub(crate) struct Rejected {
     pub(crate) done: Done<()>,
     pub(crate) error: StorageError,
 }
 
 pub(crate) enum Found {
     Memory(Vec<Entry>),
-    Files(Vec<(LogIndex, u64, Arc<dyn sqlrep_disk::File>, Place)>),
+    Files(Vec<(LogIndex, u64, Arc<dyn sqlrep_disk::File>, Location)>),
 }
 
 fn cost(entry: &Entry) -> usize {
     entry.payload.size_bytes() + ENTRY_COST_BYTES
 }
 
-fn place(offset: u64, bytes: u64) -> Place {
+fn location(offset: u64, bytes: u64) -> Location {
     let fits = "a segment is smaller than 4 GiB";
-    Place {
+    Location {
         offset: u32::try_from(offset).expect(fits),
         bytes: u32::try_from(bytes).expect(fits),
     }

@@ -15,23 +15,23 @@ use sqlrep_disk::{Disk, DiskError, OpenMode};
 /// Maximum length of the reason. A longer reason is truncated.
 const REASON_BYTES_MAX: usize = 1024;
 
-fn path(folder: &str) -> String {
-    format!("{folder}/distrusted")
+fn path(directory: &str) -> String {
+    format!("{directory}/distrusted")
 }
 
 /// Durably marks the generation as quarantined.
-pub(crate) fn mark(disk: &dyn Disk, folder: &str, why: &str) -> Result<(), StoreError> {
-    let file = disk.open(&path(folder), OpenMode::Create)?;
+pub(crate) fn mark(disk: &dyn Disk, directory: &str, why: &str) -> Result<(), StoreError> {
+    let file = disk.open(&path(directory), OpenMode::Create)?;
     let why = &why[..why.floor_char_boundary(REASON_BYTES_MAX)];
     file.set_len(0)?;
     file.write_at(0, why.as_bytes())?;
     file.sync()?;
-    Ok(disk.sync_dir(folder)?)
+    Ok(disk.sync_dir(directory)?)
 }
 
 /// Returns the reason for the generation's quarantine, or `None` if it has no marker.
-pub(crate) fn marked(disk: &dyn Disk, folder: &str) -> Result<Option<String>, StoreError> {
-    let file = match disk.open(&path(folder), OpenMode::Existing) {
+pub(crate) fn reason(disk: &dyn Disk, directory: &str) -> Result<Option<String>, StoreError> {
+    let file = match disk.open(&path(directory), OpenMode::Existing) {
         Err(DiskError::NotFound { .. }) => return Ok(None),
         file => file?,
     };
@@ -55,13 +55,13 @@ mod tests {
             mark(&disk, "db", "page 7 differs").unwrap();
             let disk = disk.crash(Loss::Random { seed });
             assert_eq!(
-                marked(&disk, "db").unwrap().as_deref(),
+                reason(&disk, "db").unwrap().as_deref(),
                 Some("page 7 differs")
             );
         }
         let disk = SimulatedDisk::new(1);
         disk.create_dir("db").unwrap();
-        assert_eq!(marked(&disk, "db").unwrap(), None);
+        assert_eq!(reason(&disk, "db").unwrap(), None);
     }
 
     #[test]
@@ -69,9 +69,9 @@ mod tests {
         let disk = SimulatedDisk::new(1);
         disk.create_dir("db").unwrap();
         mark(&disk, "db", &"ä".repeat(REASON_BYTES_MAX)).unwrap();
-        let kept = marked(&disk, "db").unwrap().unwrap();
+        let kept = reason(&disk, "db").unwrap().unwrap();
         assert_eq!(kept, "ä".repeat(REASON_BYTES_MAX / 2));
         mark(&disk, "db", "b").unwrap();
-        assert_eq!(marked(&disk, "db").unwrap().as_deref(), Some("b"));
+        assert_eq!(reason(&disk, "db").unwrap().as_deref(), Some("b"));
     }
 }

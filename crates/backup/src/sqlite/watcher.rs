@@ -8,24 +8,24 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 /// Maximum wait without a notification, so that periodic maintenance still runs on time.
-const IDLE_MAX: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Polling interval when file system notifications are unavailable.
-const BLIND: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Watches the directory of a database for changes.
-pub(super) struct Idle {
+pub(super) struct ChangeWatcher {
     changed: Arc<Notify>,
     /// `None` if the directory can't be watched.
     watcher: Option<RecommendedWatcher>,
 }
 
-impl Idle {
+impl ChangeWatcher {
     /// Starts watching the directory that contains the database at `path`.
-    pub(super) fn beside(path: &Path) -> Self {
+    pub(super) fn new(path: &Path) -> Self {
         let changed = Arc::new(Notify::new());
-        let heard = changed.clone();
-        let told = move |event: notify::Result<Event>| {
+        let notifier = changed.clone();
+        let on_event = move |event: notify::Result<Event>| {
             // Ignore reads. After a watcher error, wake the caller in case a change was missed.
             if !matches!(
                 event,
@@ -34,13 +34,15 @@ impl Idle {
                     ..
                 })
             ) {
-                heard.notify_one();
+                notifier.notify_one();
             }
         };
-        let folder = path.parent().filter(|folder| *folder != Path::new(""));
-        let watcher = notify::recommended_watcher(told).and_then(|mut watcher| {
+        let directory = path
+            .parent()
+            .filter(|directory| *directory != Path::new(""));
+        let watcher = notify::recommended_watcher(on_event).and_then(|mut watcher| {
             watcher.watch(
-                folder.unwrap_or(Path::new(".")),
+                directory.unwrap_or(Path::new(".")),
                 RecursiveMode::NonRecursive,
             )?;
             Ok(watcher)
@@ -56,13 +58,13 @@ impl Idle {
 
     /// Waits for a notification or a timeout. Returns whether the database may have changed since
     /// the previous call.
-    pub(super) async fn over(&self) -> bool {
+    pub(super) async fn wait(&self) -> bool {
         let wait_max = if self.watcher.is_some() {
-            IDLE_MAX
+            IDLE_TIMEOUT
         } else {
-            BLIND
+            POLL_INTERVAL
         };
-        let told = timeout(wait_max, self.changed.notified()).await;
-        told.is_ok() || self.watcher.is_none()
+        let notified = timeout(wait_max, self.changed.notified()).await;
+        notified.is_ok() || self.watcher.is_none()
     }
 }

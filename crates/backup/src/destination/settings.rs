@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 /// Litestream settings that sqlrep doesn't support, each with a hint for the error message.
-const REFUSED: [(&str, &str); 9] = [
+const UNSUPPORTED: [(&str, &str); 9] = [
     ("age", "backup files are not encrypted"),
     (
         "skip-verify",
@@ -20,7 +20,10 @@ const REFUSED: [(&str, &str); 9] = [
     ),
     ("sse-customer-key", "configure encryption on the bucket"),
     ("sse-customer-key-md5", "configure encryption on the bucket"),
-    ("sse-customer-key-path", "configure encryption on the bucket"),
+    (
+        "sse-customer-key-path",
+        "configure encryption on the bucket",
+    ),
     ("sse-kms-key-id", "configure encryption on the bucket"),
     (
         "auto-recover",
@@ -84,14 +87,14 @@ impl Settings {
     /// Adds a global default for destinations of every type.
     pub(crate) fn put_common(&mut self, name: &str, value: String) -> Result<(), BackupError> {
         if !COMMON.contains(&name) {
-            return Err(refusal(name, "the configuration file"));
+            return Err(unknown_setting_error(name, "the configuration file"));
         }
         self.common.insert(name.to_owned(), value);
         Ok(())
     }
 
     /// Replaces the global defaults with those of `other`.
-    pub(crate) fn share(&mut self, other: &Self) {
+    pub(crate) fn inherit_defaults(&mut self, other: &Self) {
         self.common.clone_from(&other.common);
     }
 
@@ -103,9 +106,13 @@ impl Settings {
             .filter(|value| !value.is_empty())
     }
 
-    pub(crate) fn need(&mut self, kind: &str, name: &str) -> Result<String, BackupError> {
+    pub(crate) fn require(&mut self, kind: &str, name: &str) -> Result<String, BackupError> {
         let value = self.take(name);
-        value.ok_or_else(|| settings(format!("missing setting {name} for a destination of type {kind}")))
+        value.ok_or_else(|| {
+            settings(format!(
+                "missing setting {name} for a destination of type {kind}"
+            ))
+        })
     }
 
     pub(crate) fn flag(&mut self, name: &str) -> Result<Option<bool>, BackupError> {
@@ -113,12 +120,14 @@ impl Settings {
             None => Ok(None),
             Some("true" | "1" | "t" | "yes") => Ok(Some(true)),
             Some("false" | "0" | "f" | "no") => Ok(Some(false)),
-            Some(_) => Err(settings(format!("invalid value for {name}: expected true or false"))),
+            Some(_) => Err(settings(format!(
+                "invalid value for {name}: expected true or false"
+            ))),
         }
     }
 
     /// Discards settings that are accepted for compatibility but have no effect.
-    pub(crate) fn idle(&mut self, names: &[&str]) {
+    pub(crate) fn ignore(&mut self, names: &[&str]) {
         for name in names {
             self.own.remove(*name);
         }
@@ -145,7 +154,10 @@ impl Settings {
     /// Fails if any setting has not been consumed.
     pub(crate) fn end(self, kind: &str) -> Result<(), BackupError> {
         match self.own.first_key_value() {
-            Some((name, _)) => Err(refusal(name, &format!("a destination of type {kind}"))),
+            Some((name, _)) => Err(unknown_setting_error(
+                name,
+                &format!("a destination of type {kind}"),
+            )),
             None => Ok(()),
         }
     }
@@ -161,9 +173,11 @@ pub(super) fn printable_name(name: &str) -> String {
     }
 }
 
-fn refusal(name: &str, of: &str) -> BackupError {
-    let refused = REFUSED.iter().find(|(refused, _)| *refused == name);
-    settings(match refused {
+fn unknown_setting_error(name: &str, of: &str) -> BackupError {
+    let unsupported = UNSUPPORTED
+        .iter()
+        .find(|(unsupported, _)| *unsupported == name);
+    settings(match unsupported {
         Some((name, why)) => format!("{name} isn't supported: {why}"),
         None => format!("unknown setting {name} for {of}"),
     })

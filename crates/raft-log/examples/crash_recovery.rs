@@ -21,16 +21,16 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::sync::{Arc, mpsc};
 
-type Answer<T> = Result<T, Box<dyn Error>>;
+type ExampleResult<T> = Result<T, Box<dyn Error>>;
 
 /// A log of text lines, and the term in which new lines are written.
-pub(crate) struct Alone {
+pub(crate) struct LineLog {
     log: Arc<RaftLog>,
     term: Term,
 }
 
 /// Calls a callback-based function and blocks until it completes.
-fn wait<T: Send + 'static>(call: impl FnOnce(Done<T>)) -> Answer<T> {
+fn wait<T: Send + 'static>(call: impl FnOnce(Done<T>)) -> ExampleResult<T> {
     let (sender, receiver) = mpsc::channel::<Result<T, StorageError>>();
     call(Box::new(move |result| {
         // Sending fails only if this function has already returned.
@@ -39,10 +39,10 @@ fn wait<T: Send + 'static>(call: impl FnOnce(Done<T>)) -> Answer<T> {
     Ok(receiver.recv()??)
 }
 
-impl Alone {
+impl LineLog {
     /// Opens or creates the log on `disk`, recovering from any crash, and votes for itself in a new
     /// term.
-    pub(crate) fn open(disk: Arc<dyn Disk>, env: &Env) -> Answer<Self> {
+    pub(crate) fn open(disk: Arc<dyn Disk>, env: &Env) -> ExampleResult<Self> {
         let node = NodeId::new(1).ok_or("invalid node id")?;
         let directory = DirectoryId(1);
         let options = Options {
@@ -71,7 +71,7 @@ impl Alone {
     }
 
     /// Appends a line and waits until it is durable.
-    pub(crate) fn append(&self, text: &str) -> Answer<()> {
+    pub(crate) fn append(&self, text: &str) -> ExampleResult<()> {
         wait(|done| self.log.append(vec![self.entry(text)], done))
     }
 
@@ -81,20 +81,20 @@ impl Alone {
     }
 
     /// Truncates the last `count` entries, as a follower does when they conflict with the leader's.
-    pub(crate) fn cut(&self, count: usize) -> Answer<()> {
+    pub(crate) fn truncate(&self, count: usize) -> ExampleResult<()> {
         let entries = self.entries()?;
         let last = entries.iter().rev().nth(count).map(|entry| entry.id);
         wait(|done| self.log.truncate_after(last, done))
     }
 
-    fn entries(&self) -> Answer<Vec<Entry>> {
+    fn entries(&self) -> ExampleResult<Vec<Entry>> {
         let end = self.log.state().last.map_or(0, |last| last.index.0 + 1);
         let range = LogIndex(0)..LogIndex(end);
         wait(|done| self.log.read(range, usize::MAX, done))
     }
 
     /// Returns all lines in order.
-    pub(crate) fn lines(&self) -> Answer<Vec<String>> {
+    pub(crate) fn lines(&self) -> ExampleResult<Vec<String>> {
         let mut lines = Vec::new();
         for entry in self.entries()? {
             if let Payload::Command(bytes) = entry.payload {
@@ -107,35 +107,35 @@ impl Alone {
 
 /// Appends five lines, truncates two, and appends one more. Calls `durable` with the log's contents
 /// after each step.
-pub(crate) fn write(alone: &Alone, mut durable: impl FnMut(&[String])) -> Answer<()> {
+pub(crate) fn write(log: &LineLog, mut durable: impl FnMut(&[String])) -> ExampleResult<()> {
     for number in 1..=5 {
-        alone.append(&format!("line {number}"))?;
-        durable(&alone.lines()?);
+        log.append(&format!("line {number}"))?;
+        durable(&log.lines()?);
     }
-    alone.cut(2)?;
-    durable(&alone.lines()?);
-    alone.append("line 4, rewritten")?;
-    durable(&alone.lines()?);
+    log.truncate(2)?;
+    durable(&log.lines()?);
+    log.append("line 4, rewritten")?;
+    durable(&log.lines()?);
     Ok(())
 }
 
 /// The child process: writes to the log and aborts.
-fn die(folder: &Path) -> Answer<()> {
-    let alone = Alone::open(Arc::new(RealDisk::open(folder)?), &Env::real())?;
-    write(&alone, |lines| println!("child: durable: {lines:?}"))?;
-    alone.append_and_forget("unacknowledged line");
+fn run_child(directory: &Path) -> ExampleResult<()> {
+    let log = LineLog::open(Arc::new(RealDisk::open(directory)?), &Env::real())?;
+    write(&log, |lines| println!("child: durable: {lines:?}"))?;
+    log.append_and_forget("unacknowledged line");
     println!("child: aborting in the middle of an append");
     std::process::abort();
 }
 
 /// The parent process: runs the child, then recovers the log.
-fn recover(folder: &Path) -> Answer<()> {
+fn recover(directory: &Path) -> ExampleResult<()> {
     let program = std::env::current_exe()?;
-    let died = Command::new(program).arg("--die").arg(folder).status()?;
-    println!("parent: the child exited with {died}");
-    let alone = Alone::open(Arc::new(RealDisk::open(folder)?), &Env::real())?;
-    println!("parent: recovered {:?}", alone.lines()?);
-    println!("parent: {:?}", alone.log.stats());
+    let status = Command::new(program).arg("--die").arg(directory).status()?;
+    println!("parent: the child exited with {status}");
+    let log = LineLog::open(Arc::new(RealDisk::open(directory)?), &Env::real())?;
+    println!("parent: recovered {:?}", log.lines()?);
+    println!("parent: {:?}", log.log.stats());
     Ok(())
 }
 
@@ -143,8 +143,8 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let done = match arguments[..] {
-        ["--die", folder] => die(Path::new(folder)),
-        [folder] => recover(Path::new(folder)),
+        ["--die", directory] => run_child(Path::new(directory)),
+        [directory] => recover(Path::new(directory)),
         _ => Err("usage: crash_recovery DIRECTORY".into()),
     };
     match done {

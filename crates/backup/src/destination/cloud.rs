@@ -3,9 +3,9 @@
 
 use super::settings::Settings;
 use super::url::endpoint;
-use super::{Secret, Variables, at_home};
+use super::{Secret, Variables, expand_home};
 use crate::error::{BackupError, settings};
-use crate::store::{Bucket, Https, Names, Objects};
+use crate::store::{Bucket, Https, KeyLayout, ObjectStorage};
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder};
@@ -32,8 +32,8 @@ enum Provider {
         region: String,
         /// Endpoint of an S3-compatible service, or `None` for Amazon S3.
         endpoint: Option<String>,
-        in_path: Option<bool>,
-        signs: bool,
+        path_style: Option<bool>,
+        sign_payload: bool,
     },
     Google {
         credentials: PathBuf,
@@ -57,13 +57,13 @@ enum Access {
 
 fn bucket(given: &mut Settings, kind: &str) -> Result<(String, String), BackupError> {
     let path = given.take("path").unwrap_or_default();
-    Ok((given.need(kind, "bucket")?, path))
+    Ok((given.require(kind, "bucket")?, path))
 }
 
 pub(super) fn s3(given: &mut Settings, variables: Variables<'_>) -> Result<Cloud, BackupError> {
     // These settings have no effect: multipart uploads use a fixed part size, and files are deleted
     // one at a time, which requires no MD5 header.
-    given.idle(&["part-size", "concurrency", "require-content-md5"]);
+    given.ignore(&["part-size", "concurrency", "require-content-md5"]);
     let (bucket, path) = bucket(given, "s3")?;
     let mut token = None;
     let mut key = |name: &str, variable: &str| {
@@ -95,8 +95,8 @@ pub(super) fn s3(given: &mut Settings, variables: Variables<'_>) -> Result<Cloud
         token,
         region: region.unwrap_or_else(|| "us-east-1".to_owned()),
         endpoint: server.map(|server| endpoint(&server)).transpose()?,
-        in_path: given.flag("force-path-style")?,
-        signs: given.flag("sign-payload")?.unwrap_or(true),
+        path_style: given.flag("force-path-style")?,
+        sign_payload: given.flag("sign-payload")?.unwrap_or(true),
     };
     Ok(Cloud {
         bucket,
@@ -119,15 +119,17 @@ pub(super) fn google(given: &mut Settings, variables: Variables<'_>) -> Result<C
         });
     }
     let credentials = variables("GOOGLE_APPLICATION_CREDENTIALS").ok_or_else(|| {
-        settings("missing Google Cloud Storage credentials: set GOOGLE_APPLICATION_CREDENTIALS to the \
-             path of a key file (attached service accounts are not supported)")
+        settings(
+            "missing Google Cloud Storage credentials: set GOOGLE_APPLICATION_CREDENTIALS to the \
+             path of a key file (attached service accounts are not supported)",
+        )
     })?;
     if credentials.trim_start().starts_with('{') {
         return Err(settings(
             "GOOGLE_APPLICATION_CREDENTIALS must be the path of a key file, not its contents",
         ));
     }
-    let credentials = at_home(&credentials, variables);
+    let credentials = expand_home(&credentials, variables);
     let provider = Provider::Google { credentials };
     Ok(Cloud {
         bucket,
@@ -158,7 +160,9 @@ pub(super) fn azure(given: &mut Settings, variables: Variables<'_>) -> Result<Cl
         }
     };
     let provider = Provider::Azure {
-        account: account.ok_or_else(|| settings("missing setting account-name for a destination of type abs"))?,
+        account: account.ok_or_else(|| {
+            settings("missing setting account-name for a destination of type abs")
+        })?,
         access,
         endpoint: given
             .take("endpoint")
@@ -174,7 +178,7 @@ pub(super) fn azure(given: &mut Settings, variables: Variables<'_>) -> Result<Cl
 
 /// Returns the retry policy for one object store request. The backup writer has its own retry loop
 /// on top of this.
-fn retries() -> RetryConfig {
+fn retry_policy() -> RetryConfig {
     RetryConfig {
         backoff: BackoffConfig::default(),
         max_retries: 5,
@@ -214,21 +218,22 @@ impl Cloud {
         }
     }
 
-    pub(super) fn open(&self) -> Result<Objects, BackupError> {
-        let https = Https::new().map_err(|error| settings(format!("failed to set up TLS: {error}")))?;
+    pub(super) fn open(&self) -> Result<ObjectStorage, BackupError> {
+        let https =
+            Https::new().map_err(|error| settings(format!("failed to set up TLS: {error}")))?;
         let failed = |error: object_store::Error| {
             let error = Secret::scrub(&self.secrets(), Box::new(error));
             settings(format!("{}: {error}", self.name()))
         };
         let (names, time) = match self.provider {
-            Provider::Amazon { .. } => (Names::Hexadecimal, "litestream-timestamp"),
+            Provider::Amazon { .. } => (KeyLayout::Hexadecimal, "litestream-timestamp"),
             Provider::Google { .. } | Provider::GoogleEmulator { .. } => {
-                (Names::Decimal, "litestream-timestamp")
+                (KeyLayout::Decimal, "litestream-timestamp")
             }
             // Azure doesn't allow dashes in metadata names.
-            Provider::Azure { .. } => (Names::Decimal, "litestreamtimestamp"),
+            Provider::Azure { .. } => (KeyLayout::Decimal, "litestreamtimestamp"),
         };
-        Ok(Objects {
+        Ok(ObjectStorage {
             store: self.store(https).map_err(failed)?,
             name: self.name(),
             path: self.key_prefix().to_owned(),
@@ -249,13 +254,13 @@ impl Cloud {
                 Arc::new(google.with_http_connector(https).build()?)
             }
             Provider::GoogleEmulator { endpoint } => {
-                let nobody = StaticCredentialProvider::new(GcpCredential {
+                let placeholder = StaticCredentialProvider::new(GcpCredential {
                     bearer: "nobody".to_owned(),
                 });
                 let google = self
                     .google()
                     .with_base_url(endpoint)
-                    .with_credentials(Arc::new(nobody));
+                    .with_credentials(Arc::new(placeholder));
                 Arc::new(google.with_http_connector(https).build()?)
             }
             Provider::Azure {
@@ -267,7 +272,7 @@ impl Cloud {
                     .with_account(account)
                     .with_container_name(&self.bucket)
                     .with_allow_http(true)
-                    .with_retry(retries());
+                    .with_retry(retry_policy());
                 let azure = match access {
                     Access::Key(key) => azure.with_access_key(key.reveal()),
                     Access::Token(token) => {
@@ -286,7 +291,7 @@ impl Cloud {
     fn google(&self) -> GoogleCloudStorageBuilder {
         GoogleCloudStorageBuilder::new()
             .with_bucket_name(&self.bucket)
-            .with_retry(retries())
+            .with_retry(retry_policy())
     }
 
     /// Configures the S3 client. By default, Amazon S3 gets the bucket in the host name, and other
@@ -294,32 +299,32 @@ impl Cloud {
     fn amazon(&self) -> AmazonS3Builder {
         let builder = AmazonS3Builder::new()
             .with_bucket_name(&self.bucket)
-            .with_retry(retries());
+            .with_retry(retry_policy());
         let Provider::Amazon {
             key_id,
             key,
             token,
             region,
             endpoint,
-            in_path,
-            signs,
+            path_style,
+            sign_payload,
         } = &self.provider
         else {
             return builder;
         };
-        let by_host = !in_path.unwrap_or(endpoint.is_some() || self.bucket.contains('.'));
+        let virtual_hosted = !path_style.unwrap_or(endpoint.is_some() || self.bucket.contains('.'));
         let mut builder = builder
             .with_access_key_id(key_id)
             .with_secret_access_key(key.reveal())
             .with_region(region)
-            .with_unsigned_payload(!signs)
-            .with_virtual_hosted_style_request(by_host)
+            .with_unsigned_payload(!sign_payload)
+            .with_virtual_hosted_style_request(virtual_hosted)
             .with_allow_http(true);
         if let Some(token) = token {
             builder = builder.with_token(token.reveal());
         }
         match endpoint {
-            Some(endpoint) if by_host => {
+            Some(endpoint) if virtual_hosted => {
                 builder.with_endpoint(endpoint.replacen("://", &format!("://{}.", self.bucket), 1))
             }
             Some(endpoint) => builder.with_endpoint(endpoint),

@@ -17,17 +17,17 @@ pub(crate) fn is_service(address: &str) -> bool {
 }
 
 /// Resolves a host or service name to all of its addresses.
-pub(crate) async fn places(address: &str) -> io::Result<Vec<String>> {
+pub(crate) async fn resolve_all(address: &str) -> io::Result<Vec<String>> {
     if is_service(address) {
         let resolver = TokioResolver::builder_tokio().and_then(|builder| builder.build());
-        return served(&resolver.map_err(io::Error::other)?, address).await;
+        return resolve_service(&resolver.map_err(io::Error::other)?, address).await;
     }
     let found: BTreeSet<SocketAddr> = lookup_host(address).await?.collect();
     Ok(found.iter().map(ToString::to_string).collect())
 }
 
 /// Resolves the SRV records of a service to addresses.
-async fn served(resolver: &TokioResolver, service: &str) -> io::Result<Vec<String>> {
+async fn resolve_service(resolver: &TokioResolver, service: &str) -> io::Result<Vec<String>> {
     let found = resolver.srv_lookup(service).await;
     let found = found.map_err(io::Error::other)?;
     let targets = found
@@ -37,15 +37,15 @@ async fn served(resolver: &TokioResolver, service: &str) -> io::Result<Vec<Strin
             RData::SRV(srv) => Some((srv.target.clone(), srv.port)),
             _ => None,
         });
-    let mut places = BTreeSet::new();
+    let mut resolved = BTreeSet::new();
     for (target, port) in targets {
         // Skip a target that has no address yet; a later attempt will find it.
         let Ok(addresses) = resolver.lookup_ip(target).await else {
             continue;
         };
-        places.extend(addresses.iter().map(|ip| SocketAddr::new(ip, port)));
+        resolved.extend(addresses.iter().map(|ip| SocketAddr::new(ip, port)));
     }
-    Ok(places.iter().map(ToString::to_string).collect())
+    Ok(resolved.iter().map(ToString::to_string).collect())
 }
 
 #[cfg(test)]
@@ -64,9 +64,9 @@ mod tests {
     }
 
     /// Returns the DNS records for two nodes, and for a third that has no address yet.
-    fn records(asked: &Name, kind: RecordType) -> Vec<RData> {
+    fn records(queried: &Name, kind: RecordType) -> Vec<RData> {
         let srv = |port, target| RData::SRV(SRV::new(0, 0, port, name(target)));
-        match (asked.to_ascii().as_str(), kind) {
+        match (queried.to_ascii().as_str(), kind) {
             ("_raft._tcp.db.test.", RecordType::SRV) => vec![
                 srv(4002, "db-1.test."),
                 srv(5002, "db-0.test."),
@@ -78,7 +78,7 @@ mod tests {
         }
     }
 
-    async fn answer(server: UdpSocket) {
+    async fn serve_dns(server: UdpSocket) {
         let mut datagram = [0; 1500];
         while let Ok((bytes, from)) = server.recv_from(&mut datagram).await {
             let mut message = Message::from_vec(&datagram[..bytes])
@@ -103,10 +103,16 @@ mod tests {
         let config = ResolverConfig::from_name_servers(vec![server_of_names]);
         let resolver = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
         let resolver = resolver.build().unwrap();
-        tokio::spawn(answer(server));
-        let found = served(&resolver, "_raft._tcp.db.test.").await.unwrap();
+        tokio::spawn(serve_dns(server));
+        let found = resolve_service(&resolver, "_raft._tcp.db.test.")
+            .await
+            .unwrap();
         assert_eq!(found, ["10.0.0.7:5002", "10.0.0.9:4002"]);
-        assert!(served(&resolver, "_none._tcp.db.test.").await.is_err());
+        assert!(
+            resolve_service(&resolver, "_none._tcp.db.test.")
+                .await
+                .is_err()
+        );
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! that depend on local knowledge, such as the cluster's members and their data directories, run on
 //! one side, which sends its result to the other. Every message names both nodes.
 
-use crate::hello::{Call, Card};
+use crate::hello::{Hello, NodeInfo};
 use sqlrep_core::{ClusterId, DirectoryId, Lane, NodeId};
 use std::collections::BTreeMap;
 
@@ -16,19 +16,19 @@ pub(crate) fn differ(one: ClusterId, other: ClusterId) -> bool {
     one != NONE && other != NONE && one != other
 }
 
-type Judged = Result<(), String>;
+type CheckResult = Result<(), String>;
 
 /// Runs the checks that depend only on the handshake messages.
-pub(crate) fn judge(call: &Call, listener: &Card) -> Judged {
+pub(crate) fn check_compatible(call: &Hello, listener: &NodeInfo) -> CheckResult {
     let caller = &call.caller;
-    not_itself(caller, listener)?;
-    same_cluster(caller, listener)?;
-    same_mode(caller, listener)?;
-    as_expected(call, listener)?;
-    another_id(caller, listener)
+    check_not_self(caller, listener)?;
+    check_cluster(caller, listener)?;
+    check_mode(caller, listener)?;
+    check_expected_node(call, listener)?;
+    check_distinct_ids(caller, listener)
 }
 
-fn not_itself(caller: &Card, listener: &Card) -> Judged {
+fn check_not_self(caller: &NodeInfo, listener: &NodeInfo) -> CheckResult {
     if caller.directory != listener.directory {
         return Ok(());
     }
@@ -40,7 +40,7 @@ fn not_itself(caller: &Card, listener: &Card) -> Judged {
     ))
 }
 
-fn same_cluster(caller: &Card, listener: &Card) -> Judged {
+fn check_cluster(caller: &NodeInfo, listener: &NodeInfo) -> CheckResult {
     let one_is_new = caller.cluster == NONE || listener.cluster == NONE;
     if one_is_new || caller.cluster == listener.cluster {
         return Ok(());
@@ -52,7 +52,7 @@ fn same_cluster(caller: &Card, listener: &Card) -> Judged {
     ))
 }
 
-fn same_mode(caller: &Card, listener: &Card) -> Judged {
+fn check_mode(caller: &NodeInfo, listener: &NodeInfo) -> CheckResult {
     if caller.mode == listener.mode {
         return Ok(());
     }
@@ -63,7 +63,7 @@ fn same_mode(caller: &Card, listener: &Card) -> Judged {
     ))
 }
 
-fn as_expected(call: &Call, listener: &Card) -> Judged {
+fn check_expected_node(call: &Hello, listener: &NodeInfo) -> CheckResult {
     match call.expects {
         Some(expected) if expected == listener.node => Ok(()),
         Some(expected) if expected.name() == listener.node.name() => Err(format!(
@@ -80,7 +80,7 @@ fn as_expected(call: &Call, listener: &Card) -> Judged {
     }
 }
 
-fn another_id(caller: &Card, listener: &Card) -> Judged {
+fn check_distinct_ids(caller: &NodeInfo, listener: &NodeInfo) -> CheckResult {
     if caller.node != listener.node {
         return Ok(());
     }
@@ -96,15 +96,15 @@ fn another_id(caller: &Card, listener: &Card) -> Judged {
 /// That is allowed only if the listener's membership lists the caller with the same data directory,
 /// as for a founding member that hasn't learned the cluster id yet. Any other node must first join
 /// through the client lane.
-pub(crate) fn takes_part(
-    call: &Call,
-    listener: &Card,
+pub(crate) fn check_participation(
+    call: &Hello,
+    listener: &NodeInfo,
     members: &BTreeMap<NodeId, DirectoryId>,
-) -> Judged {
+) -> CheckResult {
     let caller = &call.caller;
-    let asks_only = call.lane == Lane::Client;
+    let is_client_lane = call.lane == Lane::Client;
     let is_member = members.get(&caller.node) == Some(&caller.directory);
-    if caller.cluster != NONE || listener.cluster == NONE || asks_only || is_member {
+    if caller.cluster != NONE || listener.cluster == NONE || is_client_lane || is_member {
         return Ok(());
     }
     Err(format!(
@@ -115,29 +115,37 @@ pub(crate) fn takes_part(
 }
 
 /// Checks the peer's data directory against the cluster's membership, if the peer is a member.
-pub(crate) fn known(us: &Card, members: &BTreeMap<NodeId, DirectoryId>, stranger: &Card) -> Judged {
-    match members.get(&stranger.node) {
-        Some(directory) => directory_is(us, *directory, stranger),
+pub(crate) fn check_member_directory(
+    us: &NodeInfo,
+    members: &BTreeMap<NodeId, DirectoryId>,
+    peer: &NodeInfo,
+) -> CheckResult {
+    match members.get(&peer.node) {
+        Some(directory) => check_directory(us, *directory, peer),
         None => Ok(()),
     }
 }
 
 /// Checks that the peer uses the expected `directory`. Zero means that the directory is unknown.
-pub(crate) fn directory_is(us: &Card, directory: DirectoryId, stranger: &Card) -> Judged {
-    if directory == DirectoryId(0) || directory == stranger.directory {
+pub(crate) fn check_directory(
+    us: &NodeInfo,
+    directory: DirectoryId,
+    peer: &NodeInfo,
+) -> CheckResult {
+    if directory == DirectoryId(0) || directory == peer.directory {
         return Ok(());
     }
     Err(format!(
         "node {} uses data directory {}, but node {} expects {directory}: its disk was wiped, or \
          its directory was copied or replaced. A node that lost its data must not vote under its \
          old id: `remove` node {}, then let it join under a new id with an empty directory",
-        stranger.node, stranger.directory, us.node, stranger.node
+        peer.node, peer.directory, us.node, peer.node
     ))
 }
 
 /// Returns a warning if the two nodes have different SQLite builds. Their databases may then
 /// diverge at the byte level, which is repaired and counted.
-pub(crate) fn engines_differ(us: &Card, other: &Card) -> Option<String> {
+pub(crate) fn engines_differ(us: &NodeInfo, other: &NodeInfo) -> Option<String> {
     let same = us.engine == other.engine && us.engine_digest == other.engine_digest;
     (!same).then(|| {
         format!(
@@ -151,20 +159,20 @@ pub(crate) fn engines_differ(us: &Card, other: &Card) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hello::tests::card;
+    use crate::hello::tests::node_info;
 
-    fn call(caller: Card, lane: Lane, expects: Option<u64>) -> Call {
-        Call {
+    fn call(caller: NodeInfo, lane: Lane, expects: Option<u64>) -> Hello {
+        Hello {
             caller,
             lane,
             expects: expects.and_then(NodeId::new),
         }
     }
 
-    fn with_cluster(node: u64, cluster: u64) -> Card {
-        Card {
+    fn with_cluster(node: u64, cluster: u64) -> NodeInfo {
+        NodeInfo {
             cluster: ClusterId(cluster),
-            ..card(node)
+            ..node_info(node)
         }
     }
 
@@ -185,13 +193,14 @@ mod tests {
             let call = call(with_cluster(1, caller), lane, None);
             let listener = with_cluster(2, listener);
             let met_by = |members: &BTreeMap<NodeId, DirectoryId>| {
-                judge(&call, &listener).and_then(|()| takes_part(&call, &listener, members))
+                check_compatible(&call, &listener)
+                    .and_then(|()| check_participation(&call, &listener, members))
             };
-            let judged = met_by(&BTreeMap::new());
-            assert_eq!(judged.is_ok(), fits, "{caller} {lane:?}");
-            let other = BTreeMap::from([(card(1).node, DirectoryId(0xbad))]);
+            let result = met_by(&BTreeMap::new());
+            assert_eq!(result.is_ok(), fits, "{caller} {lane:?}");
+            let other = BTreeMap::from([(node_info(1).node, DirectoryId(0xbad))]);
             assert_eq!(met_by(&other).is_ok(), fits, "{caller} {lane:?}");
-            let founder = BTreeMap::from([(card(1).node, card(1).directory)]);
+            let founder = BTreeMap::from([(node_info(1).node, node_info(1).directory)]);
             assert_eq!(
                 met_by(&founder).is_ok(),
                 fits || caller == 0,
@@ -202,32 +211,40 @@ mod tests {
 
     #[test]
     fn unexpected_node_and_self_connection_are_rejected() {
-        let fits = |expects| judge(&call(card(1), Lane::Append, expects), &card(2));
+        let fits =
+            |expects| check_compatible(&call(node_info(1), Lane::Append, expects), &node_info(2));
         assert_eq!(fits(None), Ok(()));
         assert_eq!(fits(Some(2)), Ok(()));
         assert!(fits(Some(3)).is_err());
-        let itself = call(card(1), Lane::Client, None);
-        assert!(judge(&itself, &card(1)).unwrap_err().contains("itself"));
+        let itself = call(node_info(1), Lane::Client, None);
+        assert!(
+            check_compatible(&itself, &node_info(1))
+                .unwrap_err()
+                .contains("itself")
+        );
     }
 
     #[test]
     fn unknown_directory_is_not_compared() {
-        let us = card(1);
-        let members = |directory| BTreeMap::from([(card(2).node, DirectoryId(directory))]);
-        assert!(known(&us, &members(0xd2), &card(2)).is_ok());
-        assert!(known(&us, &members(0), &card(2)).is_ok());
-        assert!(known(&us, &members(0xbad), &card(2)).is_err());
-        assert!(known(&us, &members(0xbad), &card(3)).is_ok());
+        let us = node_info(1);
+        let members = |directory| BTreeMap::from([(node_info(2).node, DirectoryId(directory))]);
+        assert!(check_member_directory(&us, &members(0xd2), &node_info(2)).is_ok());
+        assert!(check_member_directory(&us, &members(0), &node_info(2)).is_ok());
+        assert!(check_member_directory(&us, &members(0xbad), &node_info(2)).is_err());
+        assert!(check_member_directory(&us, &members(0xbad), &node_info(3)).is_ok());
     }
 
     #[test]
     fn engines_are_compared_by_source_id_and_options() {
-        assert_eq!(engines_differ(&card(1), &card(2)), None);
-        let other = Card {
+        assert_eq!(engines_differ(&node_info(1), &node_info(2)), None);
+        let other = NodeInfo {
             engine_digest: 10,
-            ..card(2)
+            ..node_info(2)
         };
-        let told = engines_differ(&card(1), &other).unwrap();
-        assert!(told.contains("node 1") && told.contains("node 2"), "{told}");
+        let message = engines_differ(&node_info(1), &other).unwrap();
+        assert!(
+            message.contains("node 1") && message.contains("node 2"),
+            "{message}"
+        );
     }
 }

@@ -5,8 +5,8 @@
 //! that, and retries periodically and whenever an operation is rejected.
 
 use crate::log::Shared;
-use crate::recover::Ready;
-use crate::segment::{self, FOLDER};
+use crate::recover::SegmentFile;
+use crate::segment::{self, DIRECTORY};
 use crate::{LogError, LogIdentity};
 use sqlrep_disk::{Disk, DiskError, Operation};
 use sqlrep_env::{Turn, Worker};
@@ -14,41 +14,41 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Delay between two allocation attempts on a full disk.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Free space that must remain after a segment is allocated.
 const SPARE_BYTES: u64 = 64 << 10;
 
-pub(crate) struct Files {
+pub(crate) struct Allocator {
     pub(crate) shared: Arc<Shared>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) identity: LogIdentity,
 }
 
-impl Worker for Files {
+impl Worker for Allocator {
     fn turn(&mut self) -> Turn {
         let (obsolete, wanted) = {
-            let mut front = self.shared.front();
-            if front.closing {
-                drop(front);
+            let mut buffer = self.shared.buffer();
+            if buffer.closing {
+                drop(buffer);
                 self.shared.stopped();
                 return Turn::Stop;
             }
-            if front.failed.is_some() {
+            if buffer.failed.is_some() {
                 return Turn::Idle;
             }
-            let obsolete = front.take_obsolete();
-            (obsolete, front.wanted())
+            let obsolete = buffer.take_obsolete();
+            (obsolete, buffer.next_allocation())
         };
         let done = match (obsolete, wanted) {
             (Some(number), _) => self.remove(number),
-            (None, Some((number, bytes))) => self.obtain(number, bytes),
+            (None, Some((number, bytes))) => self.allocate(number, bytes),
             (None, None) => return Turn::Idle,
         };
         match done {
             Ok(()) => Turn::Again,
             Err(error @ DiskError::Full { .. }) => {
-                self.shared.front().note_full(error);
-                Turn::After(RETRY_PAUSE)
+                self.shared.buffer().set_full(error);
+                Turn::After(RETRY_DELAY)
             }
             Err(error) => {
                 let source = Arc::new(LogError::Disk(error));
@@ -61,15 +61,15 @@ impl Worker for Files {
     }
 }
 
-impl Files {
+impl Allocator {
     fn remove(&self, number: u64) -> Result<(), DiskError> {
         self.disk.remove(&segment::path(number))?;
-        self.disk.sync_dir(FOLDER)
+        self.disk.sync_dir(DIRECTORY)
     }
 
     /// Creates segment `number`, or extends it to `bytes` bytes.
-    fn obtain(&self, number: u64, bytes: u64) -> Result<(), DiskError> {
-        let existing = self.shared.front().files.get(&number).cloned();
+    fn allocate(&self, number: u64, bytes: u64) -> Result<(), DiskError> {
+        let existing = self.shared.buffer().files.get(&number).cloned();
         let from = existing.as_ref().map_or(0, |ready| ready.bytes);
         if self.disk.free_bytes()? < (bytes - from).saturating_add(SPARE_BYTES) {
             return Err(DiskError::Full {
@@ -83,10 +83,10 @@ impl Files {
         } else {
             segment::create(&*self.disk, self.identity, number, bytes)?
         };
-        let mut front = self.shared.front();
-        front.files.insert(number, Ready { file, bytes });
-        front.full = None;
-        drop(front);
+        let mut buffer = self.shared.buffer();
+        buffer.files.insert(number, SegmentFile { file, bytes });
+        buffer.full = None;
+        drop(buffer);
         self.shared.wake_writer();
         Ok(())
     }
