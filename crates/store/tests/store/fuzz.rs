@@ -1,11 +1,7 @@
 //! Runs random transactions, entry ends, aborts, pins, checkpoint steps, installs and restarts, and
 //! compares the store with a model.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod model;
-
-use model::{Model, Random, check_reopened, install, options};
+use crate::model::{Model, Random, check_reopened, install, options};
 use proptest::prelude::*;
 use sqlrep_disk::{Loss, SimulatedDisk};
 use sqlrep_store::{PinKind, Progress, Store};

@@ -1,11 +1,7 @@
 //! Tests of merging many transactions into one open version, and of how aborts and readers interact
 //! with it.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod model;
-
-use model::{SIZE, metadata, options, page};
+use crate::model::{SIZE, metadata, options, page};
 use sqlrep_disk::SimulatedDisk;
 use sqlrep_store::{Change, Finish, Image, PageCount, PinKind, Position, Store, Version};
 use std::sync::Arc;

@@ -1,13 +1,7 @@
 //! Compares the log with a simple model under random operations, batches, clean restarts, and
 //! crashes with every kind of loss.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
 
-mod common;
-
-use common::{Model, Run, Step, open};
+use crate::common::{Model, Run, Step, open};
 use proptest::prelude::*;
 use sqlrep_core::LogStore;
 use sqlrep_disk::{Loss, SimulatedDisk};

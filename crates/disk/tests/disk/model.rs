@@ -3,7 +3,6 @@
 //! The model keeps no list of changes. It tracks the set of possible files for each name and the
 //! set of possible values for each byte, and a sync reduces each set to one element. Its design is
 //! therefore independent of the simulation that it checks.
-#![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
 use proptest::prelude::*;
 use sqlrep_disk::{Disk, Fault, Loss, OpenMode, Operation, SimulatedDisk};

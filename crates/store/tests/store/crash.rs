@@ -1,17 +1,13 @@
 //! Injects a crash, a single failure and a permanent failure into every I/O call of a scripted
 //! workload.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod model;
-
-use model::{Model, Random, check_reopened, checkpoint, install, options};
+use crate::model::{Model, Random, check_reopened, checkpoint, install, options};
 use sqlrep_disk::{Disk, Fault, Loss, SimulatedDisk};
 use sqlrep_store::{PinKind, Store, StoreError};
 use std::collections::BTreeMap;
 use std::io::Write;
 
-type Ends = BTreeMap<u64, (model::Pages, bool)>;
+type Ends = BTreeMap<u64, (crate::model::Pages, bool)>;
 
 /// The outcome of a workload: every entry end that it created, and the index that was reported as
 /// durable.
@@ -31,7 +27,7 @@ const LOSSES: [Loss; 4] = [
 /// Runs a workload of writes, three checkpoints and an install, and stops at the first error.
 fn script(disk: &SimulatedDisk) -> Outcome {
     let mut outcome = Outcome {
-        ends: BTreeMap::from([(0, (model::Pages::default(), true))]),
+        ends: BTreeMap::from([(0, (crate::model::Pages::default(), true))]),
         durable: 0,
         done: false,
     };
@@ -247,12 +243,12 @@ fn a_journal_of_another_generation_is_never_read() {
 fn replaced_database_is_deleted_in_steps_once_it_has_no_readers() {
     let disk = SimulatedDisk::new(5);
     let mut model = Model::new(Store::open(options(&disk, 1 << 20, 1 << 20)).unwrap());
-    let pages = |count| model::Pages {
+    let pages = |count| crate::model::Pages {
         count,
         images: (1..=count).map(|number| (number, 7)).collect(),
     };
     let store = model.store.clone();
-    install(&store, &pages((17 << 20) / model::SIZE), 10).unwrap();
+    install(&store, &pages((17 << 20) / crate::model::SIZE), 10).unwrap();
     let pin = store.pin(PinKind::Backup);
     install(&store, &pages(2), 20).unwrap();
     model.ends.insert(20, (pages(2), true));

@@ -1,13 +1,7 @@
 //! Corrupts 16 bytes anywhere in a log file. The log must either open with every batch except
 //! possibly the last, or report the file and offset.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
 
-mod common;
-
-use common::{Model, Run, Step, identity, open, script};
+use crate::common::{Model, Run, Step, identity, open, script};
 use proptest::prelude::*;
 use sqlrep_disk::{Disk, OverlayDisk, SimulatedDisk};
 use sqlrep_raft_log::{LogError, LogSummary, VoteSummary, inspect};

@@ -1,6 +1,6 @@
 //! Tests that the `power_loss` example behaves as documented.
 
-#[path = "../examples/power_loss.rs"]
+#[path = "../../examples/power_loss.rs"]
 #[allow(
     dead_code,
     unreachable_pub,

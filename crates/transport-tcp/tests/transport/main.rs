@@ -1,9 +1,11 @@
 //! Integration tests of transports in one process, over the loopback interface.
 #![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
-mod carrying;
-mod refusals;
-mod strangers;
+mod delivery;
+mod example;
+mod invalid_peers;
+mod members;
+mod rejections;
 
 use sqlrep_core::{ClusterId, DirectoryId, Lane, Link, NodeId, Peer, Transport, TransportError};
 use sqlrep_transport_tcp::{Identity, Options, Stats, TcpTransport};

@@ -1,7 +1,5 @@
 //! Tests of transactions that are larger than the version memory.
 
-#![allow(clippy::unwrap_used, reason = "an error fails the test")]
-
 use sqlrep_disk::{Fault, Operation, SimulatedDisk};
 use sqlrep_store::{
     Finish, Image, Metadata, Options, PageCount, PageNumber, PageSize, Position, Store, StoreError,

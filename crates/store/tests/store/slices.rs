@@ -1,11 +1,7 @@
 //! Tests how much a checkpoint writes between two syncs, and what may happen between two of its
 //! steps.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod model;
-
-use model::{Model, Random, check_reopened, install, options, page};
+use crate::model::{Model, Random, check_reopened, install, options, page};
 use sqlrep_disk::{Disk, DiskError, File, Loss, OpenMode, SimulatedDisk};
 use sqlrep_store::{
     Change, Checkpoint, Finish, Image, Metadata, Options, PageCount, PinKind, Position, Progress,
@@ -205,7 +201,7 @@ fn paused(activity: Activity, steps: u32) -> Option<Paused> {
         model.finish(true);
     }
     model.pin(PinKind::Sql);
-    model::checkpoint(&model.store).unwrap();
+    crate::model::checkpoint(&model.store).unwrap();
     for _ in 0..12 {
         model.publish(&mut random).unwrap();
         model.finish(true);
@@ -285,7 +281,10 @@ fn concurrent_work_and_crashes_are_safe_between_any_two_slices() {
             while let Progress::More = run.checkpoint.step().unwrap() {
                 run.model.check_pins();
             }
-            while model::checkpoint(&run.model.store).unwrap().is_some() {}
+            while crate::model::checkpoint(&run.model.store)
+                .unwrap()
+                .is_some()
+            {}
             assert_eq!(run.model.store.durable(), run.model.store.committed());
             run.model.check_pins();
             reopened(&run.disk, Loss::Nothing, &run.model, run.model.index);

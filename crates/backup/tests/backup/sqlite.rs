@@ -1,7 +1,5 @@
 //! Tests the replication of a database while an application writes to it through SQLite.
-#![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
-#[path = "sqlite/history.rs"]
 mod history;
 
 use rusqlite::Connection;

@@ -1,10 +1,6 @@
 //! Tests that the `echo` example behaves as documented.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
 
-#[path = "../examples/echo.rs"]
+#[path = "../../examples/echo.rs"]
 #[allow(
     dead_code,
     reason = "the test doesn't call the example's main function"

@@ -1,6 +1,5 @@
 //! A conformance suite that checks the guarantees of `Disk` on the real, simulated and overlay
 //! implementations.
-#![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
 use sqlrep_disk::{
     Disk, DiskError, File, OpenMode, Operation, OverlayDisk, RealDisk, SimulatedDisk,

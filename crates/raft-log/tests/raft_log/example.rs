@@ -1,7 +1,6 @@
 //! Runs the code of the `crash_recovery` example with a power loss at each disk call.
-#![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
-#[path = "../examples/crash_recovery.rs"]
+#[path = "../../examples/crash_recovery.rs"]
 #[allow(
     dead_code,
     reason = "the test doesn't call the example's main function"

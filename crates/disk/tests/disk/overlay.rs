@@ -1,5 +1,4 @@
 //! Tests that an overlay exposes the underlying disk and never modifies it.
-#![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
 use proptest::prelude::*;
 use sqlrep_disk::{Disk, DiskError, OpenMode, Operation, OverlayDisk, RealDisk, SimulatedDisk};

@@ -1,6 +1,5 @@
 //! Shared test helpers: a simple model of the log, scripts of operations, and a manually driven
 //! executor.
-#![allow(dead_code, reason = "each test file uses a part")]
 
 use sqlrep_core::{
     DirectoryId, Entry, EntryId, LogIndex, LogState, LogStore, NodeId, Payload, StorageError, Term,

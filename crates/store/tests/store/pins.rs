@@ -1,10 +1,6 @@
 //! Tests readers that take and release pins on other threads while checkpoints revoke pins.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod model;
-
-use model::{Model, Random, checkpoint, options};
+use crate::model::{Model, Random, checkpoint, options};
 use sqlrep_disk::SimulatedDisk;
 use sqlrep_store::{PinKind, Store};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};

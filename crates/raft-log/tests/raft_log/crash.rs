@@ -1,14 +1,8 @@
 //! Injects a crash, a single failure and a permanent failure into every disk call of a scripted
 //! workload, and crashes the recovery too. No acknowledged entry may be lost, and no truncated
 //! entry may reappear.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
 
-mod common;
-
-use common::{Model, Run, Step, TestLog, open, script};
+use crate::common::{Model, Run, Step, TestLog, open, script};
 use sqlrep_core::LogStore;
 use sqlrep_disk::{Fault, Loss, SimulatedDisk};
 use std::io::Write;

@@ -1,9 +1,6 @@
 //! Runs the Raft library's storage test suite on a simulated disk and on a real disk.
-#![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
-mod common;
-
-use common::identity;
+use crate::common::identity;
 use sqlrep_core::LogStore;
 use sqlrep_core::conformance::log_store;
 use sqlrep_disk::{Disk, RealDisk, SimulatedDisk};

@@ -1,12 +1,6 @@
 //! One test for each safety rule that depends only on the log.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
 
-mod common;
-
-use common::{TestLog, entry, id, open, open_with, small, vote};
+use crate::common::{TestLog, entry, id, open, open_with, small, vote};
 use sqlrep_core::{Entry, LogIndex, LogStore, StorageError};
 use sqlrep_disk::{Fault, Loss, Operation, SimulatedDisk};
 use sqlrep_raft_log::{LogError, Options};
@@ -416,7 +410,7 @@ fn closed_log_and_log_of_another_node_are_rejected() {
     let error = log.append(entries(1, 1..2, 20)).unwrap_err();
     assert!(error.to_string().contains("closed"), "{error}");
     drop(log);
-    let mut other = common::identity();
+    let mut other = crate::common::identity();
     other.directory.0 += 1;
     let env = sqlrep_env::Env::inline(1);
     let again = sqlrep_raft_log::RaftLog::open(Arc::new(disk), &env, small(), other);

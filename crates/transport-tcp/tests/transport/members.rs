@@ -1,8 +1,4 @@
 //! Tests a cluster of members over real sockets and in real time.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
 
 mod sum;
 

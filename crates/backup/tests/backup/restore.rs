@@ -1,8 +1,6 @@
 //! Tests a backup in a directory against a model that records the database's pages after each
 //! transaction.
-#![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
-#[path = "replica/damage.rs"]
 mod damage;
 
 use proptest::prelude::*;

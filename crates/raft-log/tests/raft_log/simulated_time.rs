@@ -1,14 +1,8 @@
 //! Runs the log entirely on simulated time. Its workers run on `SimulatedExecutor`, each worker
 //! step takes a simulated I/O time, and the disk loses power in between. The seed determines the
 //! whole history.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
 
-mod common;
-
-use common::{entry, id, identity, small, vote};
+use crate::common::{entry, id, identity, small, vote};
 use sqlrep_core::{Done, Entry, LogIndex, LogStore, StorageError};
 use sqlrep_disk::{Loss, SimulatedDisk};
 use sqlrep_env::{Entropy, Env, SimulatedEntropy, Timer};

@@ -1,12 +1,6 @@
 //! A map-based model of the store, which defines the expected contents of every version, pin and
 //! restart.
 
-#![allow(
-    dead_code,
-    clippy::unwrap_used,
-    reason = "each test takes the part it needs"
-)]
-
 use sqlrep_disk::{Disk, SimulatedDisk};
 use sqlrep_store::{
     Change, Checksum, EntryEnd, Finish, Image, InstallEnd, Metadata, Options, PageCount,

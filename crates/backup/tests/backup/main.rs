@@ -1,0 +1,6 @@
+//! Integration tests of writing, compacting and restoring backups.
+
+#![allow(clippy::unwrap_used, reason = "an error fails the test")]
+
+mod restore;
+mod sqlite;
