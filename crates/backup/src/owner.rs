@@ -73,7 +73,8 @@ impl FromStr for Owner {
 pub struct Provenance {
     /// The writer of the backup, or `None` if the destination holds no backup.
     pub owner: Option<Owner>,
-    /// The last transaction and the stamp of the newest readable file, if a cluster wrote that file.
+    /// The last transaction and the stamp of the newest readable file, if a cluster wrote that
+    /// file.
     pub stamp: Option<(Txid, Stamp)>,
 }
 

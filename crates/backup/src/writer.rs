@@ -363,8 +363,8 @@ impl<W: Write> Write for TrailerRecorder<W> {
     }
 }
 
-/// Uploads the bytes that `produce` writes. Returns whether the file is new, and its size and trailer
-/// if `produce` ran to completion.
+/// Uploads the bytes that `produce` writes. Returns whether the file is new, and its size and
+/// trailer if `produce` ran to completion.
 pub(crate) async fn put(
     store: &dyn Store,
     id: FileId,

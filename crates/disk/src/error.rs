@@ -11,7 +11,8 @@ pub enum Operation {
     Open,
     /// [`File::read_at`](crate::File::read_at).
     Read,
-    /// [`File::write_at`](crate::File::write_at) or [`File::preallocate`](crate::File::preallocate).
+    /// [`File::write_at`](crate::File::write_at) or
+    /// [`File::preallocate`](crate::File::preallocate).
     Write,
     /// [`File::set_len`](crate::File::set_len).
     SetLen,
@@ -88,7 +89,8 @@ pub enum DiskError {
     },
     /// Another process has locked the data directory.
     #[error(
-        "another process uses the data directory {directory}; stop it first, or choose another --data-dir"
+        "another process uses the data directory {directory}; stop it first, or choose another \
+         --data-dir"
     )]
     Locked {
         /// The data directory, as the operator specified it.

@@ -10,8 +10,8 @@
 //! 1. Queued operations are contiguous within their segment.
 //! 2. The cache holds every entry that isn't durable yet.
 //! 3. A truncation lowers `durable` immediately (safety rule 8: flushed position). It also lowers
-//!    the values in `pending_durable`, so a batch in flight can't raise `durable` above the truncation
-//!    point.
+//!    the values in `pending_durable`, so a batch in flight can't raise `durable` above the
+//!    truncation point.
 
 use crate::frame::{BEGIN_BYTES, MARK_BYTES, Record, SEAL_BYTES, entry_bytes};
 use crate::index::{Index, Location};
@@ -250,8 +250,7 @@ impl LogBuffer {
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
         let missing = || self.required_segment(bytes + MARK_BYTES, self.reserve_bytes());
         let ready = |segment| self.files.get(&segment).map_or(0, |ready| ready.bytes);
-        self.full.is_none()
-            || required_segment().is_none_or(|(segment, needed)| needed <= ready(segment))
+        self.full.is_none() || missing().is_none_or(|(segment, needed)| needed <= ready(segment))
     }
 
     /// Queues the begin frame if the current segment is still empty.

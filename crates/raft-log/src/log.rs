@@ -347,7 +347,7 @@ impl LogStore for RaftLog {
         self.change(done, |buffer, done| match buffer.purge(upto, done) {
             Ok(None) => Submission::Queued,
             Ok(Some(done)) => Submission::Nothing(done),
-            Err(refused) => Submission::Rejected(refused),
+            Err(rejected) => Submission::Rejected(rejected),
         });
     }
 

@@ -168,8 +168,8 @@ fn list_segments(disk: &dyn Disk) -> Result<Vec<u64>, LogError> {
 /// Returns the start of the newest run of consecutive segment numbers.
 ///
 /// A deleted segment before that run may have reappeared, if a directory sync failed and the
-/// deletion of a later segment became durable. [`Scan::check_complete`] distinguishes this from a lost
-/// file.
+/// deletion of a later segment became durable. [`Scan::check_complete`] distinguishes this from a
+/// lost file.
 fn newest_run(numbers: &[u64]) -> usize {
     let hole = numbers.windows(2).rposition(|pair| pair[0] + 1 != pair[1]);
     hole.map_or(0, |at| at + 1)
@@ -564,11 +564,11 @@ fn newest_batch(seed: &Seed, offset: u64, bytes: &[u8], batch: u64) -> u64 {
         usize::try_from(offset).expect("the offset fits in a usize because the segment was loaded");
     let mut newest = batch;
     for at in start..used.max(start) {
-        let Some(head) = bytes.get(at..at + FRAME_HEADER_BYTES) else {
+        let Some(header) = bytes.get(at..at + FRAME_HEADER_BYTES) else {
             break;
         };
-        let number = u64::from_le_bytes(head[16..24].try_into().expect("the slice has 8 bytes"));
-        if head[12] == 0 || number <= newest || number > batch + BATCHES_AHEAD_MAX {
+        let number = u64::from_le_bytes(header[16..24].try_into().expect("the slice has 8 bytes"));
+        if header[12] == 0 || number <= newest || number > batch + BATCHES_AHEAD_MAX {
             continue;
         }
         if Frame::decode(seed, at as u64, &bytes[at..]).is_some() {

@@ -1,8 +1,8 @@
 //! Segment files: naming, header format and creation.
 //!
-//! Segments are named `log/NNNNNNNNNNNNNNNN.seg`, with consecutive hexadecimal numbers starting at 1.
-//! A file gets that name only after it has been zero-filled, given its header and synced (fsync
-//! rules 2 and 3).
+//! Segments are named `log/NNNNNNNNNNNNNNNN.seg`, with consecutive hexadecimal numbers starting
+//! at 1. A file gets that name only after it has been zero-filled, given its header and synced
+//! (fsync rules 2 and 3).
 //!
 //! | offset | size | field, little-endian |
 //! | ---: | ---: | --- |
@@ -83,13 +83,18 @@ pub(crate) fn check_header(
         what: what.to_owned(),
     };
     let size = bytes.len() as u64;
-    let head: &[u8; 512] = bytes
+    let stored: &[u8; 512] = bytes
         .first_chunk()
         .ok_or_else(|| corrupt("the header is truncated"))?;
-    let long =
-        |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("the slice has 8 bytes"));
+    let long = |at: usize| {
+        u64::from_le_bytes(
+            stored[at..at + 8]
+                .try_into()
+                .expect("the slice has 8 bytes"),
+        )
+    };
     let made = long(40);
-    if head[..] == header(identity, number, made) {
+    if stored[..] == header(identity, number, made) {
         if made <= size {
             return Ok(());
         }
@@ -99,11 +104,11 @@ pub(crate) fn check_header(
         );
         return Err(LogError::Corrupt { file, offset, what });
     }
-    if head[508..] != crc32fast::hash(&head[..508]).to_le_bytes() || head[..8] != MAGIC {
+    if stored[508..] != crc32fast::hash(&stored[..508]).to_le_bytes() || stored[..8] != MAGIC {
         return Err(corrupt("the header doesn't match its checksum"));
     }
-    if head[8] != FORMAT {
-        let (found, known) = (head[8], FORMAT);
+    if stored[8] != FORMAT {
+        let (found, known) = (stored[8], FORMAT);
         return Err(LogError::Format { file, found, known });
     }
     let is = |node: u64, directory: u64, number: u64| {

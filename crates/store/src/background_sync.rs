@@ -1,8 +1,8 @@
 //! Background syncs for a large file that is being written, so that the writer and the disk work
 //! concurrently.
 //!
-//! A failed background sync is reported to the writer, at the latest by [`BackgroundSync::finish`]. The
-//! kernel reports a lost write only once, so a later successful sync proves nothing.
+//! A failed background sync is reported to the writer, at the latest by [`BackgroundSync::finish`].
+//! The kernel reports a lost write only once, so a later successful sync proves nothing.
 //!
 //! The writer waits for a running sync but never for a queued one, because in a simulation the
 //! writer and the worker share a thread.

@@ -40,7 +40,11 @@ pub enum StoreError {
         known: u8,
     },
     /// The database's page size differs from the requested one.
-    #[error("page size mismatch: the database uses {} bytes, but {} were requested", found.bytes(), wanted.bytes())]
+    #[error(
+        "page size mismatch: the database uses {} bytes, but {} were requested",
+        found.bytes(),
+        wanted.bytes()
+    )]
     PageSize {
         /// The page size of the database.
         found: PageSize,

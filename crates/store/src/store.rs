@@ -9,7 +9,7 @@ use crate::quarantine;
 use crate::retired::Retired;
 use crate::{
     Checkpoint, Checksum, EntryEnd, Image, InstallEnd, Installer, Metadata, PageCount, PageNumber,
-    PageSize, Position, ScratchFile, StoreError, Version,
+    PageSize, Pin, Position, ScratchFile, StoreError, Version,
 };
 use sqlrep_disk::Disk;
 use sqlrep_env::{Executor, InlineExecutor};

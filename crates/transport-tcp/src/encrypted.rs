@@ -129,7 +129,11 @@ async fn handle_connection(
             None
         }
         Ok(Err(error)) => {
-            tracing::warn!(%from, %error, "rejected a connection to the Raft port: TLS handshake failed");
+            tracing::warn!(
+                %from,
+                %error,
+                "rejected a connection to the Raft port: TLS handshake failed"
+            );
             None
         }
         Err(_late) => None,

@@ -338,8 +338,8 @@ mod tests {
     fn oversized_length_is_rejected_before_reading_the_body() {
         let header = [&MAGIC[..], &VERSION.to_le_bytes(), &u16::MAX.to_le_bytes()].concat();
         let (received, response_bytes) = listen_to(&header);
-        let refused = matches!(received, Err(Failure::Hello(HelloError::TooLarge(65535))));
-        assert!(refused && response_bytes.is_empty());
+        let rejected = matches!(received, Err(Failure::Hello(HelloError::TooLarge(65535))));
+        assert!(rejected && response_bytes.is_empty());
     }
 
     proptest! {

@@ -1,8 +1,8 @@
 //! The handshake messages and their encoding.
 //!
-//! A message consists of a header of [`HEADER_BYTES`] bytes, whose layout is the same in all protocol
-//! versions, and a body of at most [`BODY_BYTES_MAX`] bytes. The `validate` module decides whether
-//! two nodes are compatible.
+//! A message consists of a header of [`HEADER_BYTES`] bytes, whose layout is the same in all
+//! protocol versions, and a body of at most [`BODY_BYTES_MAX`] bytes. The `validate` module decides
+//! whether two nodes are compatible.
 
 use crate::Identity;
 use crate::options::TEXT_BYTES_MAX;

@@ -32,7 +32,7 @@
 //! | 2 | protocol version, 3 |
 //! | 2 | length n of the body, at most 4096 |
 //! | 1 | format of the body, 1 |
-//! | n - 1 | `Hello`, `HelloResponse` or `Decision` (`src/hello.rs`), in bincode's varint encoding |
+//! | n - 1 | `Hello`, `HelloResponse` or `Decision` (`src/hello.rs`), as varint bincode |
 //!
 //! The layout of the first 12 bytes is the same in every protocol version, so any two releases can
 //! report each other's version.

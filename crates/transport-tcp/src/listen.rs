@@ -37,7 +37,10 @@ pub(crate) async fn run(
                     handshakes.spawn(handle_connection(socket, from, shared.clone(), arrivals.clone()));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "failed to accept a connection on the Raft port; retrying");
+                    tracing::warn!(
+                        %error,
+                        "failed to accept a connection on the Raft port; retrying"
+                    );
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
@@ -60,7 +63,11 @@ async fn handle_connection(
             tracing::debug!(%from, %error, "connection closed during the handshake")
         }
         Err(Failure::Busy(why)) => {
-            tracing::warn!(%from, %why, "rejected a connection to the Raft port: no capacity for another link")
+            tracing::warn!(
+                %from,
+                %why,
+                "rejected a connection to the Raft port: no capacity for another link"
+            )
         }
         // This is expected when a DNS name that is used to find peers also resolves to this node.
         Err(Failure::Itself) => tracing::debug!(%from, "this node connected to itself"),
@@ -84,7 +91,7 @@ async fn accept_handshake(
         shared.record_call(&us, call);
         match shared.validate_caller(&us, call) {
             Decision::Accepted => take_permit(shared, &mut permit),
-            refused => refused,
+            rejected => rejected,
         }
     };
     let called = handshake::accept_handshake(&mut reading, &mut writing, &us, validator).await;

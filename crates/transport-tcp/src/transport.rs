@@ -64,7 +64,7 @@ pub struct TcpTransport {
 
 impl TcpTransport {
     /// Starts accepting connections on `listener`, in a task on the current runtime. The node
-    /// belongs to no cluster until [`set_cluster`](Self::belongs_to) is called.
+    /// belongs to no cluster until [`set_cluster`](Self::set_cluster) is called.
     ///
     /// # Panics
     ///

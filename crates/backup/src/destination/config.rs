@@ -108,7 +108,7 @@ impl Config {
             if name == "dbs" {
                 databases = list(&name, node)?;
             } else {
-                parser.top(&name, node)?;
+                parser.top_level_setting(&name, node)?;
             }
         }
         for database in databases {
@@ -145,7 +145,7 @@ struct ConfigParser<'a> {
 }
 
 impl ConfigParser<'_> {
-    fn top(&mut self, name: &str, node: Node) -> Result<(), BackupError> {
+    fn top_level_setting(&mut self, name: &str, node: Node) -> Result<(), BackupError> {
         if self.level(name, &node)? || IGNORED.contains(&name) || self.record_unsupported(name) {
             return Ok(());
         }

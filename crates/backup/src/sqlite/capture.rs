@@ -481,7 +481,7 @@ impl Capture {
     }
 
     /// Starts a read transaction on the newest state. Once everything up to that state is captured,
-    /// call [`finish_advance`](Self::moved) to end the old transaction.
+    /// call [`finish_advance`](Self::finish_advance) to end the old transaction.
     pub(super) fn start_advance(&mut self) -> Result<(), BackupError> {
         pin(&self.spare).map_err(source_error)
     }

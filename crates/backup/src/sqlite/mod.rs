@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   application ─► app.db-wal ─► Capture ─► Writer ─► level 0 of the backup
-//!                  (polled after a write)     └─ in the background: compaction, snapshots, retention
+//!                  (polled after a write)     └─ background: compaction, snapshots, retention
 //! ```
 //!
 //! Changes are appended only to a history whose checksum matches the database (`checksum`). When
@@ -150,7 +150,10 @@ async fn wait_for_database(path: &Path, mut stop: watch::Receiver<bool>) -> bool
     if path.exists() {
         return true;
     }
-    tracing::warn!(path = %path.display(), "the database doesn't exist yet; waiting for it to be created");
+    tracing::warn!(
+        path = %path.display(),
+        "the database doesn't exist yet; waiting for it to be created"
+    );
     let created = async {
         while !path.exists() {
             sleep(RETRY_DELAY_MIN).await;

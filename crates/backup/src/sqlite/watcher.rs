@@ -48,7 +48,10 @@ impl ChangeWatcher {
             Ok(watcher)
         });
         if let Err(error) = &watcher {
-            tracing::warn!(%error, "failed to watch the database directory for changes; polling instead");
+            tracing::warn!(
+                %error,
+                "failed to watch the database directory for changes; polling instead"
+            );
         }
         Self {
             changed,

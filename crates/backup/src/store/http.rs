@@ -81,7 +81,7 @@ impl HttpService for Service {
         let response = timeout(RESPONSE_TIMEOUT, self.0.request(request)).await;
         let response =
             response.map_err(|elapsed| HttpError::new(HttpErrorKind::Timeout, elapsed))?;
-        let (parts, body) = response.map_err(failed)?.into_parts();
+        let (parts, body) = response.map_err(to_http_error)?.into_parts();
         let body = HttpResponseBody::new(TimedBody {
             body,
             is_waiting: false,
@@ -123,7 +123,7 @@ impl Body for TimedBody {
     }
 }
 
-fn failed(error: ClientError) -> HttpError {
+fn to_http_error(error: ClientError) -> HttpError {
     let kind = if error.is_connect() {
         HttpErrorKind::Connect
     } else {

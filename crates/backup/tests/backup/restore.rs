@@ -66,7 +66,7 @@ struct TestBackup {
 impl TestBackup {
     async fn new() -> Self {
         let directory = TempDir::new().unwrap();
-        let store = opened(directory.path());
+        let store = open_store(directory.path());
         Self {
             writer: Writer::open(store.clone()).await.unwrap(),
             store,
@@ -124,7 +124,7 @@ impl TestBackup {
     }
 }
 
-fn opened(directory: &Path) -> Arc<dyn Store> {
+fn open_store(directory: &Path) -> Arc<dyn Store> {
     let destination = Destination::parse(directory.to_str().unwrap(), &|_| None).unwrap();
     destination.open().unwrap()
 }
@@ -223,9 +223,9 @@ fn whole(log: &Log, to: usize) -> Pages {
 
 /// Checks that files numbered by log index are compatible, whichever node uploads them and however
 /// late.
-async fn shared(log: Log, actions: Vec<Action>) {
+async fn run_shared_backup(log: Log, actions: Vec<Action>) {
     let directory = TempDir::new().unwrap();
-    let store = opened(directory.path());
+    let store = open_store(directory.path());
     let mut first = Writer::open(store.clone()).await.unwrap();
     let put = first.put_whole(Txid(1), source(8, &whole(&log, 1)), 0, Origin::default());
     put.await.unwrap();
@@ -281,7 +281,7 @@ proptest! {
         log in prop::collection::vec(prop::collection::vec(1..=8u32, 1..3), 40),
         actions in prop::collection::vec(action(), 1..40),
     ) {
-        run(shared(log, actions));
+        run(run_shared_backup(log, actions));
     }
 }
 
@@ -376,8 +376,8 @@ fn retention_deletes_only_files_that_no_restore_needs() {
             }
         }
         let now_ms = 30 * MINUTE_MS;
-        let gone = expire(&*backup.store, &levels, now_ms).await.unwrap();
-        assert!(gone > 20, "{gone}");
+        let deleted = expire(&*backup.store, &levels, now_ms).await.unwrap();
+        assert!(deleted > 20, "{deleted}");
         let changes = backup.store.list(Level::CHANGES).await.unwrap();
         assert_eq!(changes.first().map(|file| file.id.max), Some(Txid(25)));
         for txid in 20..=30 {
@@ -451,7 +451,7 @@ fn lease_is_not_granted_while_its_holder_renews_it() {
         .build();
     paused.unwrap().block_on(async {
         let directory = TempDir::new().unwrap();
-        let (store, clock) = (opened(directory.path()), Env::real().clock);
+        let (store, clock) = (open_store(directory.path()), Env::real().clock);
         let mut first = Lease::take(store.clone(), clock.clone(), "first".to_owned())
             .await
             .unwrap();
@@ -470,7 +470,7 @@ fn lease_is_not_granted_while_its_holder_renews_it() {
         first.end().await.unwrap();
         let third = Lease::take(store.clone(), clock.clone(), "third".to_owned());
         let third = third.await.unwrap();
-        assert!(first_is_gone(directory.path()), "{third:?}");
+        assert!(lease_is_held_by_third(directory.path()), "{third:?}");
         // The same owner can acquire the lease again immediately.
         let began = tokio::time::Instant::now();
         Lease::take(store, clock, "third".to_owned()).await.unwrap();
@@ -478,7 +478,7 @@ fn lease_is_not_granted_while_its_holder_renews_it() {
     });
 }
 
-fn first_is_gone(directory: &Path) -> bool {
+fn lease_is_held_by_third(directory: &Path) -> bool {
     let note = fs::read_to_string(directory.join("lock.json")).unwrap();
     note.contains("third") && !note.contains("first")
 }

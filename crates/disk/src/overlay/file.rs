@@ -1,7 +1,7 @@
 //! A file of an overlay: modified blocks in memory, on top of the underlying file.
 //!
-//! Invariant: truncated data never reappears, because `visible` only decreases. Extending a file with
-//! zeros uses no memory.
+//! Invariant: truncated data never reappears, because `visible` only decreases. Extending a file
+//! with zeros uses no memory.
 
 use crate::{DiskError, File, Operation};
 use std::collections::BTreeMap;
@@ -105,8 +105,8 @@ impl OverlayFile {
 
     /// Reads from the underlying file at `offset`. Bytes beyond its visible prefix read as zeros.
     fn read_below(&self, visible: u64, offset: u64, into: &mut [u8]) -> Result<(), DiskError> {
-        let there = usize::try_from(visible.saturating_sub(offset)).unwrap_or(usize::MAX);
-        let (here, beyond) = into.split_at_mut(there.min(into.len()));
+        let remaining = usize::try_from(visible.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let (here, beyond) = into.split_at_mut(remaining.min(into.len()));
         beyond.fill(0);
         match &self.below {
             Some(below) if !here.is_empty() => below.read_exact_at(offset, here),
@@ -129,10 +129,10 @@ impl OverlayFile {
             .expect("the block was just inserted"))
     }
 
-    fn cut(&self, content: &mut Content, len: u64) {
+    fn truncate(&self, content: &mut Content, len: u64) {
         content.visible = content.visible.min(len);
-        let gone = content.blocks.split_off(&len.div_ceil(BLOCK_BYTES));
-        self.memory.release(gone.len());
+        let removed = content.blocks.split_off(&len.div_ceil(BLOCK_BYTES));
+        self.memory.release(removed.len());
         if let Some(last) = content.blocks.get_mut(&(len / BLOCK_BYTES)) {
             last[within(len)..].fill(0);
         }
@@ -147,8 +147,8 @@ fn within(offset: u64) -> usize {
 impl File for OverlayFile {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
         let content = self.content();
-        let there = usize::try_from(content.len.saturating_sub(offset)).unwrap_or(usize::MAX);
-        let wanted = there.min(buf.len());
+        let remaining = usize::try_from(content.len.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let wanted = remaining.min(buf.len());
         let mut done = 0;
         while done < wanted {
             let at = offset + done as u64;
@@ -199,7 +199,7 @@ impl File for OverlayFile {
         }
         let mut content = self.content();
         if len < content.len {
-            self.cut(&mut content, len);
+            self.truncate(&mut content, len);
         }
         content.len = len;
         Ok(())

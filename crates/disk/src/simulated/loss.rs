@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 /// The data that a crash loses.
-#[derive(Clone, TreeCopier, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
     /// Nothing is lost: only the process crashed, and the kernel still has its writes. They remain
     /// unsynced.

@@ -237,7 +237,8 @@ fn rule_4_unaligned_writes_tear_at_sector_boundaries() {
     assert_eq!(tears, BTreeSet::from([100, 512, 1024, 1100]));
 }
 
-/// Fsync rule 4: a later write may survive without an earlier one, and the length without the bytes.
+/// Fsync rule 4: a later write may survive without an earlier one, and the length without the
+/// bytes.
 #[test]
 fn rule_4_writes_survive_in_any_order() {
     let disk = SimulatedDisk::new(1);

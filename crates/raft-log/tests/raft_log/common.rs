@@ -137,7 +137,7 @@ impl Drop for TestLog {
 
 impl TestLog {
     /// Simulates a process crash: nothing more is written.
-    pub(crate) fn die(self, disk: &SimulatedDisk) {
+    pub(crate) fn kill(self, disk: &SimulatedDisk) {
         disk.crash_at(1);
         drop(self);
     }

@@ -39,7 +39,7 @@ fn populated_disk() -> (SimulatedDisk, Model, usize) {
     }
     assert!(!run.failed());
     let model = run.now().clone();
-    run.opened.die(&disk);
+    run.opened.kill(&disk);
     (disk.crash(sqlrep_disk::Loss::Nothing), model, 2)
 }
 

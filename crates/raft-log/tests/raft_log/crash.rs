@@ -27,7 +27,7 @@ fn run_script(disk: &SimulatedDisk) -> (Vec<Model>, bool) {
     }
     run.opened.executor.run();
     let outcome = (run.possible().to_vec(), !run.failed());
-    run.opened.die(disk);
+    run.opened.kill(disk);
     outcome
 }
 
@@ -83,7 +83,7 @@ fn recover(disk: &SimulatedDisk, possible: &[Model], context: &str) -> u64 {
 /// only that data is recovered.
 fn append_and_crash(disk: &SimulatedDisk, opened: TestLog, found: Model, context: &str) {
     let seen = vec![found.clone()];
-    opened.die(disk);
+    opened.kill(disk);
     // The state recovered on open must be durable, even if the previous process failed to sync it.
     let after = disk.crash(Loss::Everything);
     let opened = open(&after).unwrap();
@@ -97,7 +97,7 @@ fn append_and_crash(disk: &SimulatedDisk, opened: TestLog, found: Model, context
     run.opened.executor.run();
     assert!(!run.failed());
     let possible = run.possible().to_vec();
-    run.opened.die(&after);
+    run.opened.kill(&after);
     let last = after.crash(Loss::Everything);
     check(
         &open(&last).unwrap(),

@@ -57,7 +57,7 @@ fn reopen(disk: &SimulatedDisk, possible: &[Model], stamp: u64) -> Run {
 
 fn crash(disk: &mut SimulatedDisk, run: Run, loss: Loss) -> Run {
     let (possible, stamp) = (run.possible().to_vec(), run.stamp);
-    run.opened.die(disk);
+    run.opened.kill(disk);
     *disk = disk.crash(loss);
     reopen(disk, &possible, stamp)
 }

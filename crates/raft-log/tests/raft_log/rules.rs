@@ -84,7 +84,7 @@ fn truncation_lowers_the_durable_position_immediately() {
     // The truncation is durable when `done` is called, so a power loss revives no entry.
     log.truncate(Some(id(1, 0))).unwrap();
     let after = disk.crash(Loss::Everything);
-    log.die(&disk);
+    log.kill(&disk);
     assert_eq!(indexes(&open(&after).unwrap().entries().unwrap()), [0]);
 }
 
@@ -102,7 +102,7 @@ fn commit_mark_is_never_above_the_last_entry_and_costs_no_sync() {
     }
     assert_eq!(disk.syncs(), syncs, "the mark alone must not cause a sync");
     log.append(entries(1, 6..7, 20)).unwrap();
-    log.die(&disk);
+    log.kill(&disk);
     let disk = disk.crash(Loss::Everything);
     let log = open(&disk).unwrap();
     assert_eq!(
@@ -133,7 +133,7 @@ fn invalid_frame_is_corruption_unless_it_is_in_the_last_batch() {
     let log = voted(&disk);
     log.append(entries(1, 0..3, 40)).unwrap();
     log.append(entries(1, 3..6, 40)).unwrap();
-    log.die(&disk);
+    log.kill(&disk);
     let disk = disk.crash(Loss::Nothing);
     let begin = 512 + 28 + 51;
     let frame = 28 + 16 + 40;
@@ -200,7 +200,7 @@ fn frames_of_a_torn_tail_never_reappear() {
         // from new.
         disk.inject(Fault::io(1).only(Operation::Sync));
         assert!(log.append(entries(1, 1..12, 40)).is_err());
-        log.die(&disk);
+        log.kill(&disk);
         let disk = disk.crash(Loss::Random { seed });
         let log = open(&disk).unwrap();
         let kept = log.log.state().last.unwrap().index.0;
@@ -210,7 +210,7 @@ fn frames_of_a_torn_tail_never_reappear() {
         assert!(file[end..].iter().all(|byte| *byte == 0), "seed {seed}");
         let next = entry(id(1, kept + 1), 40, 99);
         log.append(vec![next.clone()]).unwrap();
-        log.die(&disk);
+        log.kill(&disk);
         let log = open(&disk.crash(Loss::Everything)).unwrap();
         assert_eq!(log.entries().unwrap().last(), Some(&next), "seed {seed}");
         assert_eq!(log.log.state().last, Some(next.id), "seed {seed}");
@@ -249,7 +249,7 @@ fn a_purge_stops_at_the_floor_and_removes_whole_segments() {
         "{:?}",
         segments(&disk)
     );
-    log.die(&disk);
+    log.kill(&disk);
     let found = open(&disk.crash(Loss::Everything)).unwrap();
     assert_eq!(indexes(&found.entries().unwrap()), [10, 11]);
 }
@@ -312,7 +312,7 @@ fn full_disk_rejects_entries_without_changes_and_recovers() {
     let again = (0..3).find(|_| log.append(entries(2, accepted - 1..accepted, 300)).is_ok());
     assert!(again.is_some(), "appends must succeed once there is space");
     assert!(!log.log.is_full());
-    log.die(&disk);
+    log.kill(&disk);
     let found = open(&disk.crash(Loss::Everything)).unwrap();
     assert_eq!(found.log.state().last, Some(id(2, accepted - 1)));
     assert_eq!(found.log.state().vote, Some(vote(2)));

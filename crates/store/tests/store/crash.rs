@@ -31,11 +31,11 @@ fn script(disk: &SimulatedDisk) -> Outcome {
         durable: 0,
         done: false,
     };
-    outcome.done = play(disk, &mut outcome).is_ok();
+    outcome.done = run_workload(disk, &mut outcome).is_ok();
     outcome
 }
 
-fn play(disk: &SimulatedDisk, outcome: &mut Outcome) -> Result<(), StoreError> {
+fn run_workload(disk: &SimulatedDisk, outcome: &mut Outcome) -> Result<(), StoreError> {
     let mut random = Random(7);
     let mut model = Model::new(Store::open(options(disk, 1 << 20, 1 << 20))?);
     for round in 0..3 {
@@ -61,7 +61,7 @@ fn play(disk: &SimulatedDisk, outcome: &mut Outcome) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn reopened(disk: &SimulatedDisk, outcome: &Outcome) {
+fn assert_recovers(disk: &SimulatedDisk, outcome: &Outcome) {
     let store = Store::open(options(disk, 1 << 20, 1 << 20)).unwrap();
     check_reopened(&store, &outcome.ends, outcome.durable);
 }
@@ -88,7 +88,7 @@ fn store_recovers_from_a_crash_at_any_call_including_during_recovery() {
             break;
         }
         for loss in LOSSES {
-            reopened(&disk.crash(loss), &outcome);
+            assert_recovers(&disk.crash(loss), &outcome);
             states += 1;
         }
         // Crash each call of the recovery too, but only for every seventh crash point to limit the
@@ -100,7 +100,7 @@ fn store_recovers_from_a_crash_at_any_call_including_during_recovery() {
             if !after.is_dead() {
                 break;
             }
-            reopened(&after.crash(Loss::Random { seed: inner }), &outcome);
+            assert_recovers(&after.crash(Loss::Random { seed: inner }), &outcome);
             states += 1;
         }
     }
@@ -127,7 +127,7 @@ fn failure_of_any_call_loses_no_durable_data() {
                 break;
             }
             for loss in [Loss::Nothing, Loss::Everything] {
-                reopened(&disk.crash(loss), &outcome);
+                assert_recovers(&disk.crash(loss), &outcome);
                 states += 1;
             }
         }
@@ -160,7 +160,7 @@ fn checkpoint_succeeds_after_a_full_disk() {
         while checkpoint(&model.store).unwrap().is_some() {}
         assert_eq!(model.store.durable(), model.store.committed());
         model.check_pins();
-        reopened(
+        assert_recovers(
             &disk.crash(Loss::Everything),
             &Outcome {
                 ends: model.ends.clone(),

@@ -261,7 +261,7 @@ impl Paused {
     }
 }
 
-fn reopened(disk: &SimulatedDisk, loss: Loss, model: &Model, at_least: u64) {
+fn assert_recovers(disk: &SimulatedDisk, loss: Loss, model: &Model, at_least: u64) {
     let store = Store::open(options(&disk.crash(loss), 1 << 20, 1 << 20)).unwrap();
     check_reopened(&store, &model.ends, at_least);
 }
@@ -287,10 +287,10 @@ fn concurrent_work_and_crashes_are_safe_between_any_two_slices() {
             {}
             assert_eq!(run.model.store.durable(), run.model.store.committed());
             run.model.check_pins();
-            reopened(&run.disk, Loss::Nothing, &run.model, run.model.index);
+            assert_recovers(&run.disk, Loss::Nothing, &run.model, run.model.index);
             for loss in [Loss::Nothing, Loss::Everything, Loss::Random { seed: 3 }] {
                 let run = paused(activity, steps).unwrap();
-                reopened(&run.disk, loss, &run.model, run.durable);
+                assert_recovers(&run.disk, loss, &run.model, run.durable);
             }
         }
     }

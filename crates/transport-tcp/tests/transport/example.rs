@@ -20,8 +20,8 @@ async fn example_echoes_within_a_cluster_and_rejects_another_cluster() {
         assert_eq!(response, "hello");
     }
     let outsider = start(3, 8).await.unwrap();
-    let refused = round_trip(&outsider, &address, Lane::Client, "hello").await;
-    let rejection = refused.unwrap_err().to_string();
+    let rejected = round_trip(&outsider, &address, Lane::Client, "hello").await;
+    let rejection = rejected.unwrap_err().to_string();
     assert!(rejection.contains("node 3 belongs to cluster 0000000000000008"));
     far.close();
     serving.await.unwrap();

@@ -106,14 +106,14 @@ async fn exchange(to: &Peer, bytes: &[u8]) -> Vec<u8> {
 #[tokio::test]
 async fn invalid_handshakes_get_no_response_and_are_counted() {
     let (a, b) = (start(1).await, start(2).await);
-    for (bytes, refused) in [
+    for (bytes, rejected) in [
         (&b"GET /status HTTP/1.1\r\nHost: x\r\n\r\n"[..], 1),
         (b"\x16\x03\x01\x02\x00\x01\x00\x01", 2),
         (b"\xd3sqlrep\n\x03\x00\xff\xff", 3),
         (b"\xd3sqlrep\n\x03\x00\x02\x00\x01\xff", 4),
     ] {
         assert_eq!(exchange(&peer(&a), bytes).await, b"");
-        wait_for_stats(&a, |stats| stats.refused == refused).await;
+        wait_for_stats(&a, |stats| stats.refused == rejected).await;
     }
     drop(link(&b, &a, Lane::Append).await);
 }
@@ -179,10 +179,10 @@ async fn handshake_with_a_silent_listener_times_out() {
 /// Performs the caller's handshake on a raw socket, as node 1 on the control lane.
 async fn raw_handshake(to: &Peer) -> TcpStream {
     let call = b"\x01\x00\x01\xd1\x09statement\x0e2025-01-01 abc\x09\x050.1.0\x01\x00";
-    let head = b"\xd3sqlrep\n\x03\x00";
+    let header = b"\xd3sqlrep\n\x03\x00";
     let length = u16::try_from(call.len()).unwrap().to_le_bytes();
     let mut socket = TcpStream::connect(&to.raft).await.unwrap();
-    let bytes = [&head[..], &length, call, head, b"\x02\x00", b"\x01\x00"].concat();
+    let bytes = [&header[..], &length, call, header, b"\x02\x00", b"\x01\x00"].concat();
     socket.write_all(&bytes).await.unwrap();
     let mut response = [0; 12];
     socket.read_exact(&mut response).await.unwrap();

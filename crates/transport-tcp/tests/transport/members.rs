@@ -73,7 +73,7 @@ impl Node {
 }
 
 /// Bootstraps a cluster and configures its transports with the membership.
-async fn form(size: u64) -> Vec<Node> {
+async fn bootstrap_cluster(size: u64) -> Vec<Node> {
     let mut nodes = Vec::new();
     for id in 1..=size {
         nodes.push(Node::start(id).await);
@@ -148,7 +148,7 @@ async fn add(nodes: &[Node], number: u64) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_members_elect_a_leader_and_replicate_a_hundred_writes() {
-    let nodes = form(3).await;
+    let nodes = bootstrap_cluster(3).await;
     let numbers: Vec<u64> = (1..=100).collect();
     let mut sum = 0;
     for number in &numbers {
@@ -163,13 +163,13 @@ async fn three_members_elect_a_leader_and_replicate_a_hundred_writes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_fails_over_when_the_leaders_transport_is_closed() {
-    let mut nodes = form(3).await;
+    let mut nodes = bootstrap_cluster(3).await;
     assert!(add(&nodes, 1).await >= 1);
-    let gone = leader(&nodes).await.id;
-    let at = nodes.iter().position(|node| node.id == gone).unwrap();
-    let gone = nodes.remove(at);
-    gone.transport.close();
+    let old_leader = leader(&nodes).await.id;
+    let at = nodes.iter().position(|node| node.id == old_leader).unwrap();
+    let old_leader = nodes.remove(at);
+    old_leader.transport.close();
     assert!(add(&nodes, 2).await >= 3);
     wait_for_agreement(&nodes, &[1, 2]).await;
-    gone.member.stop().await;
+    old_leader.member.stop().await;
 }

@@ -49,8 +49,8 @@ async fn nodes_of_different_clusters_are_rejected() {
 async fn node_without_a_cluster_may_open_only_the_client_lane() {
     let (new, old) = (start_in(1, 0).await, start_in(2, 0xb).await);
     for lane in [Lane::Append, Lane::Control, Lane::Snapshot] {
-        let expected = "node 1 belongs to no cluster, but node 2 belongs to cluster 000000000000000b: a \
-             node must join the cluster before it can take part in Raft";
+        let expected = "node 1 belongs to no cluster, but node 2 belongs to cluster \
+            000000000000000b: a node must join the cluster before it can take part in Raft";
         assert_rejected(&new, None, &old, lane, expected).await;
     }
     drop(link(&new, &old, Lane::Client).await);
@@ -92,8 +92,8 @@ async fn nodes_in_different_modes_are_rejected() {
         start_in(1, 0).await,
         start_as(page, Options::default()).await,
     );
-    let expected = "node 1 runs in mode \"statement\", but node 2 runs in mode \"page\": all nodes must use \
-         the mode that was chosen when the cluster was formed";
+    let expected = "node 1 runs in mode \"statement\", but node 2 runs in mode \"page\": all \
+        nodes must use the mode that was chosen when the cluster was formed";
     assert_rejected(&a, None, &b, Lane::Client, expected).await;
 }
 
@@ -114,9 +114,9 @@ async fn self_connection_is_detected_and_a_copied_directory_is_rejected() {
     let error = connect_error(&a, None, &peer(&a), Lane::Client).await;
     assert!(matches!(error, TransportError::Itself { .. }), "{error}");
     wait_for_stats(&a, |stats| stats.refused == 0).await;
-    let expected = "node 1 connected to node 1, and both use data directory 00000000000000d1: either a node \
-         connected to itself or a data directory was copied; specify the addresses of other \
-         nodes, and give each node its own directory";
+    let expected = "node 1 connected to node 1, and both use data directory 00000000000000d1: \
+        either a node connected to itself or a data directory was copied; specify the \
+        addresses of other nodes, and give each node its own directory";
     assert_rejected(&a, None, &copy, Lane::Client, expected).await;
 }
 
@@ -130,14 +130,14 @@ async fn duplicate_node_id_is_rejected() {
         start_in(1, 0).await,
         start_as(twin, Options::default()).await,
     );
-    let expected = "two nodes have the id 1, with data directories 00000000000000d1 and 00000000000000ff: \
-         start one of them with a different id";
+    let expected = "two nodes have the id 1, with data directories 00000000000000d1 and \
+        00000000000000ff: start one of them with a different id";
     assert_rejected(&a, None, &b, Lane::Client, expected).await;
 }
 
-const WIPED_DISK: &str = "its disk was wiped, or its directory was copied or replaced. A node that lost its data must \
-     not vote under its old id: `remove` node 2, then let it join under a new id with an empty \
-     directory";
+const WIPED_DISK: &str = "its disk was wiped, or its directory was copied or replaced. A node \
+    that lost its data must not vote under its old id: `remove` node 2, then let it join under \
+    a new id with an empty directory";
 
 #[tokio::test]
 async fn wiped_disk_is_detected_by_the_side_that_knows_the_old_directory() {

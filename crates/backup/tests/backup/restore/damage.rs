@@ -201,7 +201,7 @@ fn every_moment_of_the_retention_window_is_restorable() {
 #[tokio::test(start_paused = true)]
 async fn lease_is_renewed_while_its_owner_is_idle() {
     let directory = TempDir::new().unwrap();
-    let (store, clock) = (opened(directory.path()), Env::real().clock);
+    let (store, clock) = (open_store(directory.path()), Env::real().clock);
     let take = |owner: &str| Lease::take(store.clone(), clock.clone(), owner.to_owned());
     let mut first = take("first").await.unwrap().keep_alive();
     let error = take("second").await.unwrap_err();

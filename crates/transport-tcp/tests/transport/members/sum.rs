@@ -33,9 +33,9 @@ fn bytes(number: u64) -> Bytes {
 }
 
 /// The leader's epoch, which batches numbers into an entry.
-pub(crate) struct Adding(Vec<u8>);
+pub(crate) struct SumEpoch(Vec<u8>);
 
-impl Epoch for Adding {
+impl Epoch for SumEpoch {
     type Request = u64;
     type Reply = u64;
 
@@ -53,7 +53,7 @@ impl Epoch for Adding {
 impl StateMachine for Sum {
     type Request = u64;
     type Reply = u64;
-    type Epoch = Adding;
+    type Epoch = SumEpoch;
     type Source = Whole;
     type Sink = Whole;
 
@@ -73,8 +73,8 @@ impl StateMachine for Sum {
         number(bytes)
     }
 
-    fn lead(&self, _id: EpochId) -> (Adding, Box<dyn Interrupt>) {
-        (Adding(Vec::new()), Box::new(NothingRuns))
+    fn lead(&self, _id: EpochId) -> (SumEpoch, Box<dyn Interrupt>) {
+        (SumEpoch(Vec::new()), Box::new(NothingRuns))
     }
 
     fn prepare(&self, command: Committed<'_>) -> Result<Applied<u64>, MachineError> {
