@@ -263,12 +263,16 @@ impl File for RealFile {
 
     fn preallocate(&self, len: u64) -> Result<(), DiskError> {
         let mut end = self.size()?;
-        let mut zeros = Vec::new();
+        let slice_bytes = |end: u64| {
+            let bytes = PREALLOCATE_SLICE_BYTES.min(len.saturating_sub(end));
+            usize::try_from(bytes).expect("1 MiB fits in a usize")
+        };
+        // The first slice is the largest.
+        let zeros = vec![0; slice_bytes(end)];
         while end < len {
-            let slice = PREALLOCATE_SLICE_BYTES.min(len - end);
-            zeros.resize(usize::try_from(slice).expect("1 MiB fits in a usize"), 0);
-            self.write_at(end, &zeros)?;
-            end += slice;
+            let slice = &zeros[..slice_bytes(end)];
+            self.write_at(end, slice)?;
+            end += slice.len() as u64;
         }
         Ok(())
     }
