@@ -1,36 +1,42 @@
-//! The budget of a writing request, in steps of SQLite's virtual machine (safety rule 37: step budget).
+//! The step budget of a write request, counted in steps of SQLite's virtual machine (safety rule
+//! 37: step budget).
 //!
-//! The verdict is a function of a statement's own count of steps, which SQLite keeps per statement. The progress
-//! handler only looks whether it is time to stop a statement that would never end by itself.
+//! Whether a statement exceeds the budget depends on its own step count, which SQLite maintains per
+//! statement. The progress handler only interrupts statements that would otherwise run forever.
 //!
-//! 1. A statement whose own steps pass what is left is refused, wherever it was stopped: it could only have counted more.
-//! 2. The handler sees steps of inner statements (full-text search, VACUUM) too, and how many calls those make hangs on
-//!    what ran before. So it stops late, when all steps of the request are [`ALL`] times the budget. Only there, for
-//!    inner statements that take as much as the whole budget, the verdict rests on all nodes having run the same since
-//!    the last reset point (safety rule 33: reset points).
+//! 1. A statement whose own steps exceed the remaining budget is rejected. It does not matter where
+//!    the statement was interrupted, because running longer would only have added steps.
+//! 2. The progress handler also sees the steps of internal statements (full-text search, VACUUM),
+//!    and their number depends on what ran earlier on the connection. The handler therefore
+//!    interrupts late, when the request's total reaches [`TOTAL_STEPS_FACTOR`] times the budget.
+//!    Only in this case, where internal statements alone use a whole budget, does the result rely
+//!    on all nodes having run the same statements since the last reset point (safety rule 33: reset
+//!    points).
 
 use rusqlite::Statement;
 use rusqlite::StatementStatus::VmStep;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Steps between two looks.
+/// Number of steps between two calls of the progress handler.
 const LOOK_STEPS: i32 = 1_000;
 
-/// How many times the budget all steps of a request may be, inner statements included.
+/// Limit on the total steps of a request, including internal statements, as a multiple of the
+/// budget.
 const ALL: u64 = 2;
 
-/// Ends what a writer runs, from any thread: what runs fails soon, and so does everything after it.
+/// A cancellation token for a writer, usable from any thread. Once the token is stopped, the
+/// running statement fails promptly, and so does every later statement.
 #[derive(Clone, Debug, Default)]
 pub struct Stop(Arc<AtomicBool>);
 
 impl Stop {
-    /// Ends it.
+    /// Cancels the running statement and all later statements.
     pub fn stop(&self) {
         self.0.store(true, Ordering::Release);
     }
 
-    /// Whether it was ended.
+    /// Whether [`stop`](Self::stop) has been called.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.0.load(Ordering::Acquire)
@@ -40,14 +46,14 @@ impl Stop {
 #[derive(Default)]
 struct Looks {
     stop: Stop,
-    /// Of the transaction that a client leads, while there is one.
+    /// The cancellation token of the open interactive transaction, if there is one.
     own_stop: Mutex<Option<Stop>>,
     left: AtomicU64,
     counting: AtomicBool,
     stopped: AtomicBool,
 }
 
-/// What one request has left.
+/// The remaining step budget of the current request.
 pub(crate) struct Budget {
     looks: Arc<Looks>,
     steps_max: u64,
@@ -74,17 +80,18 @@ impl Budget {
         })
     }
 
-    /// From here on `stop` ends what runs, too; none: nothing but what the writer was opened with.
+    /// Sets an additional cancellation token. `None` leaves only the token that the writer was
+    /// opened with.
     pub(crate) fn stop_by(&self, stop: Option<Stop>) {
         *self.looks.own_stop() = stop;
     }
 
-    /// Whether what runs was told to end.
+    /// Whether either cancellation token has been stopped.
     pub(crate) fn is_stopped(&self) -> bool {
         self.looks.is_stopped()
     }
 
-    /// A request begins.
+    /// Resets the budget at the start of a request.
     pub(crate) fn refill(&mut self) {
         self.steps_left = self.steps_max;
         let looks = self.steps_max * ALL / u64::from(LOOK_STEPS.unsigned_abs()) + 1;
@@ -92,8 +99,8 @@ impl Budget {
         self.looks.counting.store(false, Ordering::Relaxed);
     }
 
-    /// Steps that the request took so far; all of its budget where a statement was stopped, since where that was differs
-    /// between nodes.
+    /// Returns the number of steps that the request has used. If a statement was interrupted, the
+    /// whole budget counts as used, because the point of interruption differs between nodes.
     pub(crate) fn used(&self, spent: bool) -> u64 {
         if spent {
             self.steps_max
@@ -108,7 +115,8 @@ impl Budget {
         self.looks.counting.store(true, Ordering::Relaxed);
     }
 
-    /// It ended. False: it took more than was left.
+    /// Charges the steps of a finished statement. Returns false if they exceed the remaining
+    /// budget.
     pub(crate) fn end(&mut self, statement: &Statement<'_>) -> bool {
         self.looks.counting.store(false, Ordering::Relaxed);
         let steps = u64::from(statement.get_status(VmStep).cast_unsigned());
@@ -121,7 +129,7 @@ impl Budget {
 
 impl Looks {
     fn own_stop(&self) -> MutexGuard<'_, Option<Stop>> {
-        // One field, set at once.
+        // Poisoning is harmless: every update is a single assignment.
         self.own_stop.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -1,10 +1,14 @@
-//! Compiling the statements of a text, one after the other, with what the authorizer saw of each.
+//! Compiles the statements of an SQL text in order, and collects what the authorizer observed about
+//! each statement.
 //!
-//! EXPLAIN describes a statement and never counts as it. The authorizer can't tell: it is asked while SQLite compiles, which alone
-//! knows. So what it refuses is compiled once more with everything allowed, and stands if it is an EXPLAIN. That does
-//! nothing: only pragmas act while they are compiled, and those are passed over then.
+//! EXPLAIN only describes a statement, so the restrictions on that statement do not apply. The
+//! authorizer cannot tell whether SQLite is compiling an EXPLAIN. A denied statement is therefore
+//! compiled a second time with everything allowed, and is accepted if it turns out to be an
+//! EXPLAIN. The second compilation has no side effects: only pragmas take effect at compile time,
+//! and the authorizer ignores them in that phase.
 //!
-//! A pragma that would set what can't be seen is compiled as the question for it: so it is answered with what holds.
+//! If a pragma sets a value that the server ignores, the corresponding read pragma is compiled
+//! instead, so that the client receives the value in effect.
 
 use crate::Rules;
 use crate::guard::{Facts, Guard};
@@ -12,7 +16,8 @@ use crate::pragma::Act;
 use rusqlite::fallible_iterator::FallibleIterator;
 use rusqlite::{Batch, Connection, Statement};
 
-/// The next statement of `batch`; none at its end. Behind an error nothing more of it may be compiled.
+/// Compiles the next statement of `batch`. Returns `None` at the end of the text. After an error,
+/// `batch` must not be used again.
 pub(crate) fn next<'c>(
     sqlite: &'c Connection,
     guard: &Guard,
@@ -46,7 +51,7 @@ pub(crate) fn next<'c>(
     Ok(Some((asked, guard.facts())))
 }
 
-/// What was refused, if it is an EXPLAIN.
+/// Recompiles a denied statement and returns it if it is an EXPLAIN.
 fn described<'c>(guard: &Guard, batch: &mut Batch<'c, '_>) -> Option<Statement<'c>> {
     let refused = guard.take_denial();
     guard.describe();

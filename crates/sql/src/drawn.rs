@@ -1,12 +1,16 @@
-//! What SQLite would draw from random numbers of its own, which no seed reaches (safety rule 34: random numbers): the rowid behind the
-//! largest one, and the fifth of several columns of one name in a table made from a SELECT, a view or an inner SELECT. All are refused.
+//! Detects the cases in which SQLite would use its internal random generator, which the entry's
+//! seed does not control (safety rule 34: random numbers).
+//!
+//! SQLite chooses rowids at random once a table contains the largest rowid. It also gives a random
+//! suffix to the fifth duplicate of a column name in CREATE TABLE AS, a view or a subquery.
+//! Statements that would cause either are rejected.
 
 use crate::Rules;
 use crate::verdict::{Halt, refuse};
 use rusqlite::ffi;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// What the update hook saw since the statement began.
+/// Records whether the update hook has seen the largest rowid since the statement started.
 #[derive(Default)]
 pub(crate) struct Marks {
     largest_rowid: AtomicBool,
@@ -23,7 +27,8 @@ impl Marks {
         }
     }
 
-    /// Behind such a row, SQLite would draw rowids.
+    /// Whether the statement wrote a row with the largest rowid, after which SQLite would choose
+    /// rowids at random.
     pub(crate) fn largest_rowid(&self) -> bool {
         self.largest_rowid.load(Ordering::Relaxed)
     }
@@ -36,7 +41,8 @@ pub(crate) fn largest_rowid() -> Halt {
     refuse(ffi::SQLITE_CONSTRAINT_ROWID, LARGEST_ROWID)
 }
 
-/// Whether a table that was made from a SELECT, or a view, has a column whose name SQLite may have drawn.
+/// Whether a view, or a table created by CREATE TABLE AS, has a column whose name SQLite may have
+/// generated randomly.
 pub(crate) fn has_drawn_column(
     sqlite: &rusqlite::Connection,
     made: &str,
@@ -59,7 +65,8 @@ pub(crate) fn drawn_column(made: &str) -> Halt {
     )
 }
 
-/// Whether one of these was drawn: there are the four others then.
+/// Whether `names` contains a randomly generated name. Such a name always appears together with the
+/// names that end in `:1` to `:4`.
 pub(crate) fn has_drawn(names: &[String]) -> bool {
     let numbered = |name: &String| {
         let (base, _) = name.rsplit_once(':').filter(|_| is_drawn(name))?;
@@ -68,7 +75,8 @@ pub(crate) fn has_drawn(names: &[String]) -> bool {
     names.iter().filter_map(numbered).any(|all| all)
 }
 
-/// SQLite makes equal names distinct by `:1` to `:4`, then by a random number.
+/// SQLite disambiguates duplicate column names with the suffixes `:1` to `:4`, and after that with
+/// a random number.
 fn is_drawn(column: &str) -> bool {
     let Some((_, number)) = column.rsplit_once(':') else {
         return false;
@@ -81,9 +89,9 @@ fn is_drawn(column: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Rule 34: only numbers above 4 can be drawn.
+    /// Rule 34: only a suffix above 4 can be random.
     #[test]
-    fn names_that_may_be_drawn_are_known() {
+    fn suffixes_above_four_may_be_random() {
         for name in ["a:5", "a:4294967295", ":99999999999999999999999", "a:b:7"] {
             assert!(is_drawn(name), "{name}");
         }
@@ -93,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drawn_name_has_four_others_beside_it() {
+    fn random_name_requires_the_four_numbered_names() {
         let names = |names: &[&str]| {
             names
                 .iter()

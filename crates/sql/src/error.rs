@@ -1,61 +1,62 @@
-//! Failures of this node. They never become an answer (safety rule 36: replies and failures).
+//! Node-local failures. They never become part of a reply (safety rule 36: replies and failures).
 
 use sqlrep_env::Retry;
 use sqlrep_store::StoreError;
 use sqlrep_vfs::{Refusal, VfsError};
 
-/// Why a request couldn't be run here. What SQL itself refuses is an [`Outcome`](crate::Outcome) instead.
+/// A failure that prevented this node from executing a request. SQL errors are reported as an
+/// [`Outcome`](crate::Outcome) instead.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SqlFailure {
-    /// A setting makes no sense.
-    #[error("setting {name} = {value}: {reason}")]
+    /// A setting has an invalid value.
+    #[error("invalid setting {name} = {value}: {reason}")]
     Setting {
-        /// Which.
+        /// The name of the setting.
         name: &'static str,
-        /// The value that was asked for.
+        /// The rejected value.
         value: u64,
-        /// The values that are allowed.
+        /// A description of the allowed values.
         reason: String,
     },
-    /// A function of the program's own can't be added.
-    #[error("the function {name:?} can't be registered: {reason}")]
+    /// An application-defined function could not be registered.
+    #[error("failed to register the function {name:?}: {reason}")]
     Function {
-        /// Which.
+        /// The name of the function.
         name: String,
-        /// Why.
+        /// The reason for the rejection.
         reason: String,
     },
     /// The connection couldn't be opened or prepared for a request.
-    #[error("can't {operation}: {source}")]
+    #[error("failed to {operation}: {source}")]
     Connection {
         /// The operation that failed.
         operation: &'static str,
-        /// What the VFS said.
+        /// The VFS error.
         source: VfsError,
     },
-    /// SQLite failed for a reason that lies in this node.
+    /// SQLite failed for a reason specific to this node.
     #[error("SQLite failed on this node (code {code}): {message}")]
     Sqlite {
         /// Extended result code.
         code: i32,
-        /// SQLite's text.
+        /// SQLite's error message.
         message: String,
     },
-    /// The page store failed under SQLite.
-    #[error("the page store failed under SQLite: {source}")]
+    /// The page store failed while SQLite was accessing it.
+    #[error("page store error during SQL execution: {source}")]
     Store {
         /// The store's error.
         source: StoreError,
     },
-    /// The VFS refused a commit for a reason that lies in this node.
-    #[error("a commit was refused: {refusal}")]
+    /// The VFS rejected a commit for a reason specific to this node.
+    #[error("commit rejected: {refusal}")]
     Commit {
-        /// Why.
+        /// The reason for the rejection.
         refusal: Refusal,
     },
-    /// A callback of SQLite panicked; the connection is unusable.
-    #[error("a callback of SQLite panicked: {message}")]
+    /// An SQLite callback panicked. The connection is unusable.
+    #[error("an SQLite callback panicked: {message}")]
     Panicked {
         /// The panic's message.
         message: String,
@@ -63,7 +64,7 @@ pub enum SqlFailure {
 }
 
 impl SqlFailure {
-    /// Whether the same request may be run again, on a new connection.
+    /// Returns whether the request can be retried on a new connection.
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {
@@ -74,7 +75,7 @@ impl SqlFailure {
         }
     }
 
-    /// Whether a write or sync failed, so that the process has to stop.
+    /// Whether a disk write or sync failed, in which case the process must stop.
     #[must_use]
     pub fn is_final(&self) -> bool {
         match self {

@@ -1,12 +1,15 @@
-//! Functions that a program adds to SQL, on every connection of its node.
+//! Application-defined scalar SQL functions, registered on every connection of a node.
 //!
-//! Where only one node executes and its pages travel ([`Writer::lead`](crate::Writer::lead)) they may do what they like: count,
-//! draw, ask a clock. SQLite takes none of them for deterministic, so that no index and no generated column can hang on one;
-//! statements, triggers, views, defaults and checks may call them, whoever made those.
+//! In page mode only the leader executes writes ([`Writer::lead`](crate::Writer::lead)), so these
+//! functions may be nondeterministic: they can keep state, generate random numbers or read a clock.
+//! They are not declared deterministic, so SQLite does not allow them in indexes or generated
+//! columns. Statements, triggers, views, defaults and CHECK constraints may call them, regardless
+//! of who created the schema object.
 //!
-//! Promise: an error and a panic of a function are errors of the statement that called it, and nothing else.
+//! An error or a panic in a function fails the calling statement and has no other effect.
 //!
-//! It doesn't do: aggregates, collations, virtual tables; stopping a function that runs.
+//! Aggregates, collations and virtual tables are not supported, and a running function cannot be
+//! interrupted.
 
 use crate::caught::panic_text;
 use crate::guard::{OUTSIDE_FUNCTIONS, RESERVED};
@@ -17,10 +20,10 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-/// Arguments of a function at most, as SQLite is compiled.
+/// Maximum number of function arguments in this build of SQLite.
 const ARGUMENTS_MAX: u8 = 127;
 
-/// Bytes of a function's name at most (<https://sqlite.org/c3ref/create_function.html>).
+/// Maximum length of a function name in bytes (<https://sqlite.org/c3ref/create_function.html>).
 const NAME_BYTES_MAX: usize = 255;
 
 type Call = dyn Fn(&[Value]) -> Result<Value, String> + Send + Sync;
@@ -28,24 +31,26 @@ type Call = dyn Fn(&[Value]) -> Result<Value, String> + Send + Sync;
 #[derive(Clone)]
 struct Function {
     name: String,
-    /// None: any number.
+    /// Number of arguments. `None` accepts any number.
     arguments: Option<u8>,
     call: Arc<Call>,
 }
 
-/// Functions by name and number of arguments, which are told apart as in SQLite. The default has none.
+/// A set of application-defined functions, empty by default. As in SQLite, a function is identified
+/// by its name and its number of arguments.
 #[derive(Clone, Default)]
 pub struct Functions(Vec<Function>);
 
 impl Functions {
-    /// Whether there are none.
+    /// Whether the set contains no functions.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Adds a scalar function: `call` is given the arguments, from any thread, several at once. Its error is the text that the
-    /// statement fails with.
+    /// Adds a scalar function. If `arguments` is `None`, the function accepts any number of
+    /// arguments. `call` may run concurrently on several threads. If it returns an error, the
+    /// statement fails with that message.
     pub fn add(
         &mut self,
         name: impl Into<String>,
@@ -59,17 +64,18 @@ impl Functions {
         });
     }
 
-    /// The first one's name; none if there is none.
+    /// Returns the name of the first function, or `None` if the set is empty.
     #[must_use]
     pub fn first(&self) -> Option<&str> {
         self.0.first().map(|one| one.name.as_str())
     }
 
-    /// Refuses what SQLite wouldn't take, what the server or SQLite itself has, and what stands here twice.
+    /// Checks that SQLite would accept every function, that no name is built in or reserved, and
+    /// that no function is defined twice.
     ///
     /// # Errors
     ///
-    /// [`SqlFailure::Function`] names the first bad one.
+    /// [`SqlFailure::Function`] for the first invalid function.
     pub fn check(&self) -> Result<(), SqlFailure> {
         let own = built_in().map_err(|error| {
             let (code, message) = verdict::parts(error);
@@ -117,24 +123,30 @@ impl Function {
         let lower = self.name.to_ascii_lowercase();
         if lower.is_empty() || lower.len() > NAME_BYTES_MAX || lower.contains('\0') {
             return Some(format!(
-                "a name has 1 to {NAME_BYTES_MAX} bytes, none of them zero"
+                "the name must be 1 to {NAME_BYTES_MAX} bytes long and contain no NUL character"
             ));
         }
         if self.arguments.is_some_and(|count| count > ARGUMENTS_MAX) {
-            return Some(format!("a function has at most {ARGUMENTS_MAX} arguments"));
+            return Some(format!(
+                "a function can take at most {ARGUMENTS_MAX} arguments"
+            ));
         }
         if lower.starts_with(RESERVED) {
-            return Some(format!("names that begin with {RESERVED} are the server's"));
+            return Some(format!(
+                "names that begin with {RESERVED} are reserved for the server"
+            ));
         }
         let taken = OUTSIDE_FUNCTIONS.contains(&lower.as_str()) || built_in.contains(&lower);
         if taken {
-            return Some("SQLite has a function of this name; choose another one".to_owned());
+            return Some(
+                "SQLite has a built-in function with this name; choose another name".to_owned(),
+            );
         }
-        twice.then(|| "it stands there twice with as many arguments".to_owned())
+        twice.then(|| "it is defined twice with the same number of arguments".to_owned())
     }
 
     fn install(&self, sqlite: &Connection) -> rusqlite::Result<()> {
-        // Triggers and views may call it, though the schema isn't trusted.
+        // INNOCUOUS lets triggers and views call the function although `trusted_schema` is off.
         let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
         let own = self.clone();
         let arguments = self.arguments.map_or(-1, i32::from);
@@ -147,7 +159,7 @@ impl Function {
         let argument = |place| sqlrep_vfs::read_value(|| context.get_raw(place)).map(Value::from);
         let arguments = (0..context.len()).map(argument);
         let arguments: Vec<Value> = arguments.collect::<rusqlite::Result<_>>()?;
-        // Whatever the function left half done is its own.
+        // After a panic, the function is responsible for the consistency of its own state.
         let called = catch_unwind(AssertUnwindSafe(|| (self.call)(&arguments)));
         called
             .unwrap_or_else(|panic| {
@@ -160,7 +172,7 @@ impl Function {
     }
 }
 
-/// Names of SQLite's own functions, in lower case.
+/// Returns the names of SQLite's built-in functions, in lower case.
 fn built_in() -> rusqlite::Result<Vec<String>> {
     let sqlite = Connection::open_in_memory()?;
     sqlrep_vfs::add_math_functions(&sqlite)?;
@@ -180,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_registered_is_refused_by_name() {
+    fn invalid_functions_are_rejected_by_name() {
         named("mine", Some(127)).check().unwrap();
         let mut both = named("mine", None);
         both.add("mine", Some(2), |_| Ok(Value::Null));

@@ -1,10 +1,13 @@
-//! The authorizer: what SQLite is about to do, before it does it (safety rules 35 (local values) and 40 (transaction
-//! control)).
+//! The authorizer, which checks each action before SQLite performs it (safety rules 35 (local
+//! values) and 40 (transaction control)).
 //!
-//! SQLite asks while it compiles a statement, and again for the statements that virtual tables and VACUUM run for
-//! themselves. So it sees through comments, views and triggers. Refusing records a text that says what to do.
+//! SQLite calls the authorizer while it compiles a statement, including the internal statements of
+//! virtual tables and VACUUM. Comments, views and triggers therefore cannot hide an action. Each
+//! denial records a message that tells the client what to do instead. These messages are replicated
+//! state and must not be reworded (see [`crate::client_message`]).
 //!
-//! It doesn't do: keeping a reader from writing. Its connection can't, and SQLite tells which statements would.
+//! The authorizer does not keep readers from writing. A reader's connection is read-only, and
+//! SQLite reports which statements would write.
 
 use crate::pragma::{self, Act, Held, Role};
 use crate::{Rules, SqlSettings, step};
@@ -12,20 +15,21 @@ use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperati
 use sqlrep_vfs::LocalTimeScope;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// On whose behalf SQLite acts.
+/// The kind of work that SQLite is doing on the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Our own statements.
+    /// Running the server's own statements.
     Own,
-    /// A client's statement is compiled.
+    /// Compiling a client's statement.
     Compile,
-    /// It is compiled to be described, if it is an EXPLAIN, or to be thrown away.
+    /// Recompiling a denied statement to find out whether it is an EXPLAIN.
     Describe,
-    /// A client's statement runs; what is compiled now belongs to a virtual table or to VACUUM.
+    /// Running a client's statement. Anything compiled in this phase is an internal statement of a
+    /// virtual table or of VACUUM.
     Run,
 }
 
-/// What a SAVEPOINT statement does.
+/// A savepoint operation and the name of its savepoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SavepointStep {
     Begin(String),
@@ -33,28 +37,29 @@ pub(crate) enum SavepointStep {
     RollBackTo(String),
 }
 
-/// What was seen while a statement was compiled.
+/// Properties of a statement that the authorizer observed during compilation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Facts {
-    /// Anything at all.
+    /// Whether the authorizer was called at all.
     pub(crate) any: bool,
-    /// Rows are changed by the statement itself.
+    /// Whether the statement changes rows directly, as opposed to through a trigger.
     pub(crate) changes_rows: bool,
-    /// The schema, or what the planner knows, is changed.
+    /// Whether the statement changes the schema or the query planner's statistics.
     pub(crate) changes_schema: bool,
-    /// A SELECT, also an inner one.
+    /// Whether the statement contains a SELECT, including a subquery.
     pub(crate) selects: bool,
-    /// The verdict hangs on the request, or on more than the text.
+    /// Whether authorization depends on more than the SQL text, such as the request's transaction
+    /// mode.
     pub(crate) special: bool,
     /// Whether the statement is an EXPLAIN.
     pub(crate) explains: bool,
-    /// It is a PRAGMA, or belongs to the list's own transaction.
+    /// Set if the statement is a PRAGMA, or the BEGIN or COMMIT that encloses the request.
     pub(crate) act: Option<Act>,
-    /// A TEMP table, view or trigger is made.
+    /// Whether the statement creates a TEMP table, view or trigger.
     pub(crate) temporary: bool,
-    /// Something in TEMP is changed, and something else.
+    /// Whether the statement changes the TEMP database, and whether it changes anything else.
     changes: (bool, bool),
-    /// A table is altered.
+    /// Whether the statement is an ALTER TABLE.
     pub(crate) alters: bool,
     pub(crate) created_table: Option<String>,
     pub(crate) created_view: Option<String>,
@@ -64,19 +69,19 @@ pub(crate) struct Facts {
 struct State {
     phase: Phase,
     rules: Rules,
-    /// The request is one transaction.
+    /// Whether the request is a single transaction.
     transaction: bool,
-    /// By a BEGIN and a COMMIT of its own.
+    /// Whether the request's own BEGIN and COMMIT statements delimit that transaction.
     enclosed: bool,
-    /// VACUUM may attach its own file.
+    /// Whether VACUUM is running, which may attach its temporary database.
     vacuum: bool,
     facts: Facts,
     denial: Option<String>,
-    /// While a client's statement is compiled or runs.
+    /// The time zone scope, held while a client's statement is compiled or run.
     local_time: Option<LocalTimeScope>,
 }
 
-/// Shared between a connection's owner and its authorizer.
+/// Authorizer state, shared between the owner of a connection and the authorizer callback.
 #[derive(Clone)]
 pub(crate) struct Guard {
     state: Arc<Mutex<State>>,
@@ -84,7 +89,7 @@ pub(crate) struct Guard {
     held: Arc<Held>,
 }
 
-/// Names that belong to this server.
+/// Prefix of the names that are reserved for the server.
 pub(crate) const RESERVED: &str = "sqlrep_";
 
 const MODULES: [&str; 8] = [
@@ -98,7 +103,7 @@ const MODULES: [&str; 8] = [
     "geopoly",
 ];
 
-/// What differs from build to build.
+/// Functions whose results depend on the SQLite build, with their argument counts.
 pub(crate) const VERSION_FUNCTIONS: [(&str, i32); 5] = [
     ("sqlite_version", 0),
     ("sqlite_source_id", 0),
@@ -138,40 +143,40 @@ impl Guard {
         }
     }
 
-    /// By which rules statements are judged from here on.
+    /// Sets the rules that apply to subsequent statements.
     pub(crate) fn keep_to(&self, rules: Rules) {
         self.state().rules = rules;
     }
 
-    /// Judges a pragma that sets something.
+    /// Authorizes a pragma that sets a value.
     pub(crate) fn act(&self, name: &str, value: &str) -> Result<Act, String> {
         pragma::statement(name, Some(value), self.role, &self.held)
     }
 
-    /// Puts the authorizer into a connection.
+    /// Installs the authorizer on a connection.
     pub(crate) fn install(&self, sqlite: &mut rusqlite::Connection) -> rusqlite::Result<()> {
         let own = self.clone();
         sqlite.authorizer(Some(move |asked: AuthContext<'_>| own.answer(&asked)))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Every change under this lock is one assignment.
+        // Poisoning is harmless: every update under this lock is a single assignment.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A request begins.
+    /// Starts a new request.
     pub(crate) fn begin(&self, transaction: bool) {
         let mut state = self.state();
         (state.transaction, state.enclosed) = (transaction, false);
     }
 
-    /// Its own BEGIN and COMMIT stand around it.
+    /// Marks the request as enclosed in its own BEGIN and COMMIT.
     pub(crate) fn enclose(&self) {
         let mut state = self.state();
         (state.transaction, state.enclosed) = (true, true);
     }
 
-    /// A client's statement is compiled from here on.
+    /// Enters [`Phase::Compile`] for a client's statement.
     pub(crate) fn compile(&self) {
         let mut state = self.state();
         state.phase = Phase::Compile;
@@ -180,12 +185,12 @@ impl Guard {
         state.denial = None;
     }
 
-    /// What was refused is compiled again from here on, to be described.
+    /// Enters [`Phase::Describe`] to recompile a denied statement.
     pub(crate) fn describe(&self) {
         self.state().phase = Phase::Describe;
     }
 
-    /// The statement is compiled, and runs from here on.
+    /// Enters [`Phase::Run`] for the compiled statement.
     pub(crate) fn run(&self, vacuum: bool) {
         let mut state = self.state();
         state.phase = Phase::Run;
@@ -198,7 +203,7 @@ impl Guard {
         state.local_time.get_or_insert_with(enter);
     }
 
-    /// Our own statements again.
+    /// Returns to [`Phase::Own`], in which everything is allowed.
     pub(crate) fn own(&self) {
         let mut state = self.state();
         state.phase = Phase::Own;
@@ -210,17 +215,17 @@ impl Guard {
         self.state().facts.clone()
     }
 
-    /// Why something was refused since the statement began to be compiled.
+    /// Takes the message of the first denial since compilation of the statement started.
     pub(crate) fn take_denial(&self) -> Option<String> {
         self.state().denial.take()
     }
 
-    /// Whether something was refused since then.
+    /// Whether an action has been denied since compilation of the statement started.
     pub(crate) fn has_denied(&self) -> bool {
         self.state().denial.is_some()
     }
 
-    /// Puts back what was taken.
+    /// Restores a denial that was removed with [`take_denial`](Self::take_denial).
     pub(crate) fn deny(&self, reason: Option<String>) {
         self.state().denial = reason;
     }
@@ -246,7 +251,8 @@ impl Guard {
                 state.facts.act = state.facts.act.or(act);
                 match act {
                     None | Some(Act::Run | Act::Look | Act::DataVersion) => Authorization::Allow,
-                    // SQLite would act while it compiles. It is carried out behind that.
+                    // SQLite would apply the pragma at compile time. The server applies it later
+                    // instead.
                     Some(_) => Authorization::Ignore,
                 }
             }
@@ -257,7 +263,8 @@ impl Guard {
         }
     }
 
-    /// What becomes of a statement that is for the server to carry out, or to answer.
+    /// Returns the action for a statement that the server handles itself, or `None` for other
+    /// statements.
     fn act_of(&self, state: &State, action: &AuthAction<'_>) -> Option<Result<Act, String>> {
         if state.phase != Phase::Compile || state.rules < Rules::V2 {
             return None;
@@ -310,7 +317,8 @@ impl Guard {
         }
     }
 
-    /// `temp.t` names a TEMP object too; creating it inserts into the schema table of TEMP.
+    /// Checks the restrictions on TEMP objects. `CREATE TABLE temp.t` also creates a TEMP object;
+    /// the authorizer sees it as an insert into the TEMP schema table.
     fn temporary(&self, state: &State, asked: &AuthContext<'_>) -> Result<(), String> {
         use AuthAction as A;
         let in_temp = asked.database_name == Some("temp");
@@ -356,12 +364,12 @@ impl Guard {
         Ok(())
     }
 
-    /// A pragma that isn't a statement: a table-valued function reads it, or it is one of [`Rules::V1`].
+    /// Authorizes a pragma that a table-valued function reads, or any pragma under [`Rules::V1`].
     fn pragma(&self, state: &State, name: &str, value: Option<&str>) -> Result<(), String> {
         if state.rules < Rules::V2 {
             return pragma::first::judge(name, value, self.role, &self.held.settings);
         }
-        // ALTER TABLE looks itself whether the rows that are there fit a new column.
+        // ALTER TABLE runs this pragma internally to check existing rows against a new column.
         if state.facts.alters && name.eq_ignore_ascii_case("quick_check") {
             return Ok(());
         }
@@ -370,7 +378,7 @@ impl Guard {
 
     fn read(&self, state: &State, table: &str) -> Result<(), String> {
         let lower = table.to_ascii_lowercase();
-        // A table may have such a name, too.
+        // An ordinary table may also have a name that starts with `pragma_`.
         if let Some(name) = lower.strip_prefix("pragma_")
             && (state.rules < Rules::V2 || pragma::exists(name))
         {
@@ -386,7 +394,8 @@ impl Guard {
     }
 }
 
-/// A pragma may act while it is compiled: it is passed over.
+/// Allows everything except pragmas, which are ignored because they can take effect at compile
+/// time.
 fn described(action: &AuthAction<'_>) -> Authorization {
     match action {
         AuthAction::Pragma { .. } => Authorization::Ignore,
@@ -395,7 +404,8 @@ fn described(action: &AuthAction<'_>) -> Authorization {
 }
 
 impl Facts {
-    /// Of an EXPLAIN, whatever it explains. Such a text isn't kept compiled.
+    /// Returns the facts of an EXPLAIN, regardless of the statement that it explains. An EXPLAIN is
+    /// never cached.
     pub(crate) fn of_explain() -> Self {
         Self {
             any: true,
@@ -455,22 +465,22 @@ impl Facts {
             }
             A::CreateTempTrigger { .. } => (self.changes_schema, self.temporary) = (true, true),
             A::Read { .. } | A::Function { .. } | A::Recursive => {}
-            // All others are DDL, ANALYZE, REINDEX or ATTACH.
+            // The remaining actions are DDL, ANALYZE, REINDEX and ATTACH.
             _ => self.changes_schema = true,
         }
     }
 
-    /// Whether what it changes is TEMP: nobody else will ever see it.
+    /// Whether the statement changes only TEMP objects, which no other connection can see.
     pub(crate) const fn changes_only_temporary(&self) -> bool {
         matches!(self.changes, (true, false))
     }
 
-    /// Whether it makes a table from a SELECT.
+    /// Returns the table name if the statement is a CREATE TABLE AS SELECT.
     pub(crate) fn table_from_select(&self) -> Option<&str> {
         self.created_table.as_deref().filter(|_| self.selects)
     }
 
-    /// Whether foreign keys are followed otherwise behind it.
+    /// Whether the statement changes how foreign keys are enforced.
     pub(crate) fn sets_foreign_keys(&self) -> bool {
         matches!(
             self.act,
@@ -478,17 +488,18 @@ impl Facts {
         )
     }
 
-    /// Whether it writes nothing. SQLite takes the question for the journal's mode for a write.
+    /// Whether the statement is read-only. Node-local pragmas are checked separately, because
+    /// SQLite reports even a read of `journal_mode` as a write.
     pub(crate) fn reads(&self, statement: &rusqlite::Statement<'_>) -> bool {
         step::reads(statement) || self.act == Some(Act::Look)
     }
 
-    /// Whether its answer may differ from node to node, or from one run to the next.
+    /// Whether the statement's result may differ between nodes or between runs.
     pub(crate) fn answers_apart(&self) -> bool {
         self.explains || matches!(self.act, Some(Act::Look | Act::DataVersion))
     }
 
-    /// Whether the compiled statement may be kept.
+    /// Whether the compiled statement may be cached.
     pub(crate) fn cacheable(&self) -> bool {
         self.any && !self.changes_schema && !self.special
     }

@@ -1,41 +1,45 @@
-//! What SQL a client may run, and what it gets back. Doesn't know how a request is replicated.
+//! SQL execution: requests, replies and the restrictions on client SQL. This crate is independent
+//! of how requests are replicated.
 //!
-//! A [`Request`] is the unit of commit: one SQLite transaction, or one per statement where it isn't transactional. Its
-//! [`Reply`] has one [`Outcome`] per statement that ran. SQL errors are outcomes, equal on every node; a failure of
-//! this node alone never becomes one (safety rule 36: replies and failures): it is an [`SqlFailure`].
+//! A [`Request`] runs as one SQLite transaction, or as one transaction per statement if it is not
+//! transactional. Its [`Reply`] has one [`Outcome`] per executed statement. SQL errors are outcomes
+//! and are identical on every node. A node-local failure is an [`SqlFailure`] and never becomes an
+//! outcome (safety rule 36: replies and failures).
 //!
 //! ```text
-//!  Request ─┬─ Writer::run   BEGIN, statements, COMMIT ─► versions     time, seed, step budget of the entry
-//!           ├─ Held::run     a session's statements on the leader's Writer; COMMIT is that connection's
-//!           ├─ Draft::run    a session's statements over a pinned version; COMMIT is a request that replays them
-//!           └─ Reader::run   one snapshot                              deadline, rows, bytes of the read
+//!  Request ─┬─ Writer::run           a write, with the time, seed and step budget of its entry
+//!           ├─ OpenTransaction::run  a session's statements on the leader's writer
+//!           ├─ Draft::run            a session's statements on a private writer; COMMIT replays
+//!           └─ Reader::run           a read on one snapshot, with time, row and byte limits
 //!                 │
-//!                 ├─ outline   what the whole list says of itself
-//!                 ├─ compile   statement by statement
-//!                 ├─ guard     the authorizer: what a statement may touch, and which pragmas
-//!                 ├─ step      binds, steps, takes rows
-//!                 └─ verdict   which of SQLite's errors are answers
+//!                 ├─ outline         checks the statement list as a whole
+//!                 ├─ compile         compiles one statement at a time
+//!                 ├─ guard           authorizes access to tables, functions and pragmas
+//!                 ├─ step            binds parameters, steps and collects rows
+//!                 └─ classify_error  separates SQL errors from node-local failures
 //! ```
 //!
-//! # What may not be run
+//! # Rejected SQL
 //!
-//! | SQL | instead |
+//! | SQL | alternative |
 //! | --- | --- |
-//! | BEGIN, COMMIT, ROLLBACK that aren't all of a request; SAVEPOINT outside a transaction | a transactional request, a session |
-//! | ATTACH, DETACH, VACUUM INTO, extensions, functions that reach files | nothing; a backup is the server's |
-//! | VACUUM beside other statements | a request of its own |
-//! | TEMP virtual tables; in a query whatever is TEMP | WITH, tables |
-//! | pragmas that would set what `pragma` lists as refused | cluster settings ([`SqlSettings`]) |
-//! | version functions and lists of the build, in a request that writes | a query |
-//! | rowid 2^63-1; five columns of one name in CREATE TABLE AS | other rowids, names |
+//! | BEGIN, COMMIT or ROLLBACK that does not enclose the request | a transaction or a session |
+//! | SAVEPOINT outside a transaction | a transaction or a session |
+//! | ATTACH, DETACH, extensions, functions that access files | none |
+//! | VACUUM INTO | the server's backup |
+//! | VACUUM together with other statements | a separate request |
+//! | TEMP virtual tables, and any TEMP object in a query | WITH, or ordinary tables |
+//! | pragma values that the `pragma` module rejects | cluster settings ([`SqlSettings`]) |
 //! | names that begin with `sqlrep_` | other names |
+//! | version functions and build information in a write | a query |
+//! | rowid 2^63-1 | other rowids |
+//! | more than four duplicates of a column name in CREATE TABLE AS | column aliases |
 //!
-//! Where only one node executes and its pages travel ([`Writer::lead`]), the last three but one may be run: version functions,
-//! lists of the build, any rowid and any names of columns.
+//! The last three restrictions do not apply in page mode, where only the leader executes writes
+//! ([`Writer::lead`]). Page mode also allows application-defined [`Functions`].
 //!
-//! [`Functions`] of a program's own may be added there too.
-//!
-//! What SQL sees as time and as random, and how it counts, is set for each request ([`Scene`]).
+//! Each request runs with its own current time and random seed ([`ExecutionContext`]), and its
+//! change counters start at zero.
 #![forbid(unsafe_code)]
 
 mod budget;
@@ -95,7 +99,7 @@ fn check_count(request: &Request, statements_max: u32) -> Result<(), Halt> {
     ))
 }
 
-/// The answer behind a refusal.
+/// Converts an SQL error to an outcome, and propagates a node-local failure.
 fn failed(halt: Halt) -> Result<Outcome, SqlFailure> {
     match halt {
         Halt::Refused(error) => Ok(Outcome::Failed(error)),

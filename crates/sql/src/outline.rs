@@ -1,8 +1,11 @@
-//! What a list of statements says of itself before any of it runs: whether BEGIN and COMMIT make it one transaction, and whether its
-//! settings can be honoured. If they can't, nothing of it may run: a rebuild of a table that counts on `PRAGMA foreign_keys=OFF`
-//! loses rows without it.
+//! Checks a statement list as a whole, before any statement runs.
 //!
-//! It doesn't do: judging what a statement may touch. That is the authorizer's, whatever is found here.
+//! The checks determine whether BEGIN and COMMIT make the list a single transaction, and whether
+//! its pragmas can take effect. If a pragma cannot take effect, the whole list is rejected. For
+//! example, a table rebuild that relies on `PRAGMA foreign_keys=OFF` loses rows if the pragma is
+//! ignored.
+//!
+//! Access control is independent of these checks and is done by the authorizer.
 
 use crate::pragma::{Act, is_on};
 use crate::verdict::{Halt, refuse};
@@ -10,7 +13,7 @@ use crate::{Statement, guard};
 use rusqlite::ffi;
 use sqlrep_lexer::{Pragma, StatementKind, Tokens, WHITESPACE, classify, statements, unquote};
 
-/// One statement, as far as its first words tell.
+/// A statement, classified by its leading keywords.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Part {
     Begin,
@@ -20,22 +23,23 @@ enum Part {
     Other,
 }
 
-/// Where a list of statements begins.
+/// The transaction and foreign key state at the start of a statement list.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place {
-    /// All of it belongs to one transaction.
+    /// Whether the whole list runs in one transaction.
     pub(crate) transaction: bool,
-    /// By a BEGIN and a COMMIT of its own ([`is_enclosed`]).
+    /// Whether the list's own BEGIN and COMMIT delimit that transaction ([`is_enclosed`]).
     pub(crate) enclosed: bool,
-    /// In which something else than a pragma has run.
+    /// Whether a statement other than a pragma has already run.
     pub(crate) is_used: bool,
     /// Whether foreign keys are enforced.
     pub(crate) foreign_keys: bool,
-    /// Whether the cluster enforces them for whatever comes behind the list. None: a session goes on with what the list set.
+    /// The cluster's foreign key setting, which applies again after the list. `None` in a session,
+    /// which keeps the value that the list sets.
     pub(crate) cluster: Option<bool>,
 }
 
-/// Whether BEGIN stands before all statements and COMMIT behind them. Pragmas may stand outside.
+/// Whether the list starts with BEGIN and ends with COMMIT. Pragmas may appear outside that pair.
 pub(crate) fn is_enclosed(list: &[Statement]) -> bool {
     let mut parts = parts(list).filter(|part| !matches!(part, Part::Pragma { .. }));
     if parts.next() != Some(Part::Begin) {
@@ -51,7 +55,7 @@ pub(crate) fn is_enclosed(list: &[Statement]) -> bool {
     last == Some(Part::Commit)
 }
 
-/// Whether it would have foreign keys followed otherwise than the cluster does.
+/// Whether the list defers foreign keys, or sets `foreign_keys` to a value other than `enforces`.
 pub(crate) fn sets_foreign_keys(list: &[Statement], enforces: bool) -> bool {
     let sets = |part| match part {
         Part::Pragma {
@@ -66,7 +70,7 @@ pub(crate) fn sets_foreign_keys(list: &[Statement], enforces: bool) -> bool {
     parts(list).any(sets)
 }
 
-/// Whether there is nothing in it but switches of foreign keys.
+/// Whether the list consists only of statements that set `PRAGMA foreign_keys`.
 pub(crate) fn only_sets_foreign_keys(list: &[Statement]) -> bool {
     let sets = |part| match part {
         Part::Pragma {
@@ -78,8 +82,8 @@ pub(crate) fn only_sets_foreign_keys(list: &[Statement]) -> bool {
     !list.is_empty() && parts(list).all(sets)
 }
 
-/// Refuses a list with a setting that can't be honoured, or with a transaction that isn't all of it. `act` judges a pragma
-/// and its value.
+/// Rejects a list that contains a pragma that cannot take effect, or a transaction that does not
+/// span the whole list. `act` authorizes a pragma, given its name and value.
 pub(crate) fn check(
     list: &[Statement],
     place: Place,
@@ -87,7 +91,7 @@ pub(crate) fn check(
 ) -> Result<(), Halt> {
     let mut now = place;
     let mut idle = Idle::default();
-    // A switch that would have to be followed.
+    // Whether SQLite would ignore a `foreign_keys=OFF` that later statements may rely on.
     let mut ignored = false;
     for part in parts(list) {
         let late = now.transaction && now.is_used;
@@ -101,7 +105,8 @@ pub(crate) fn check(
                 name,
                 value: Some(value),
             } => match act(&name, &value).map_err(|reason| whole(&reason))? {
-                // SQLite ignores both there, which matters only to what stands behind.
+                // SQLite ignores this pragma in a transaction. That matters only if a statement
+                // follows.
                 Act::ForeignKeys(false) if late && now.foreign_keys => {
                     if place.cluster.is_none() {
                         return Err(whole(TOO_LATE));
@@ -127,7 +132,7 @@ pub(crate) fn check(
     }
 }
 
-/// Settings that no statement stands behind.
+/// Foreign key pragmas that no other statement follows.
 #[derive(Default)]
 struct Idle {
     foreign_keys: Option<bool>,
@@ -135,8 +140,9 @@ struct Idle {
 }
 
 impl Idle {
-    /// Whether its sender must believe that they hold for later requests. Behind other statements a tool only puts back what it takes for
-    /// the default, which is harmless unless rows are lost by it.
+    /// Whether the client evidently expects these pragmas to apply to later requests. A pragma
+    /// after other statements is usually a tool restoring what it assumes to be the default. That
+    /// is harmless, unless the tool expects enforcement to stay off, which could lose rows.
     fn misleads(&self, enforces: bool, is_used: bool) -> bool {
         let off = enforces && self.foreign_keys == Some(false);
         let alone = self.foreign_keys == Some(!enforces) || self.deferred;
@@ -157,14 +163,16 @@ fn whole(reason: &str) -> Halt {
     )
 }
 
-/// A text that is nothing but [`Part::Other`] counts once where it stands again and again: no answer hangs on how many there are.
+/// Classifies the statements of `list`. Consecutive copies of a text that contains only
+/// [`Part::Other`] are reported once, because no check depends on their number.
 fn parts(list: &[Statement]) -> impl Iterator<Item = Part> {
     let mut plain = None;
     list.iter()
         .flat_map(move |statement| of_text(&statement.sql, &mut plain))
 }
 
-/// Only a text with such a word where a statement may begin is looked through. `plain`: the text before, if it has none.
+/// Classifies the statements of one text. The text is split only if a relevant keyword appears
+/// where a statement could start. `plain` caches the previous text if it had no such keyword.
 fn of_text<'a>(sql: &'a str, plain: &mut Option<&'a str>) -> Box<dyn Iterator<Item = Part> + 'a> {
     if *plain == Some(sql) {
         return Box::new(std::iter::empty());
@@ -179,11 +187,12 @@ fn of_text<'a>(sql: &'a str, plain: &mut Option<&'a str>) -> Box<dyn Iterator<It
     Box::new(has_statement.then_some(Part::Other).into_iter())
 }
 
-/// Whether one of these words may come next, at once or behind a comment. It looks no further, since it is asked behind every `;`, those
-/// in strings and comments too.
+/// Whether `sql` starts with a relevant keyword, or with a comment that could precede one. Comments
+/// are not scanned: this function runs after every `;`, even inside strings and comments, so
+/// scanning would take quadratic time.
 fn may_begin(sql: &str) -> bool {
     let rest = sql.trim_start_matches(WHITESPACE);
-    // Most don't even begin with such a letter, and there may be millions.
+    // Fast path: a request may have millions of statements, and most start with another letter.
     let first = rest.bytes().next().unwrap_or_default();
     if !b"-/BCERP".contains(&first.to_ascii_uppercase()) {
         return false;
@@ -262,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pragma_is_read_as_sqlite_reads_it() {
+    fn pragmas_are_parsed_as_in_sqlite() {
         for (sql, name, value) in [
             ("PRAGMA a", "a", None),
             ("pragma main . a = 'b''c' ;", "a", Some("b'c")),
@@ -295,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_that_cant_be_honoured_refuses_all() {
+    fn ineffective_pragma_rejects_the_whole_list() {
         const OFF: &str = "PRAGMA foreign_keys=OFF";
         const ON: &str = "PRAGMA foreign_keys=ON";
         const DEFER: &str = "PRAGMA defer_foreign_keys=ON";
@@ -333,10 +342,10 @@ mod tests {
         assert!(checked(&["INSERT", ON], false, false));
     }
 
-    /// Every node looks at every request. Comments that never end made the time grow with the square of the text: this one would take
-    /// a quarter of an hour.
+    /// Every node checks every request, so the check must take linear time. A quadratic scan of
+    /// these unclosed comments would take about 15 minutes.
     #[test]
-    fn a_text_of_open_comments_is_looked_through_once() {
+    fn unclosed_comments_are_scanned_in_linear_time() {
         for part in ["/*;", ";--"] {
             assert!(
                 !is_enclosed(&list(&[&part.repeat((1 << 20) / 3)])),
@@ -347,7 +356,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_read_without_a_panic(text in "(BEGIN|;|PRAGMA|END|TRIGGER|CREATE|=|\\(| |'|\\PC){0,12}") {
+        fn no_input_panics(text in "(BEGIN|;|PRAGMA|END|TRIGGER|CREATE|=|\\(| |'|\\PC){0,12}") {
             let list = list(&[&text]);
             let _either = (is_enclosed(&list), checked(&[&text], true, true));
         }

@@ -1,14 +1,16 @@
-//! What one read has of the bytes that all reads of a node gather at the same time.
+//! One read's reservation in the memory budget that all concurrent reads of a node share for their
+//! result rows.
 //!
-//! Its first rows are free: what bounds them is the number of readers.
+//! The first chunk of each read is not charged to the budget. The number of readers bounds that
+//! memory.
 
 use sqlrep_env::{Room, Share};
 use std::sync::Arc;
 
-/// So much is drawn at once, and free for each read.
+/// Minimum size of a reservation step, and the amount that each read may use without a reservation.
 const PIECE_BYTES: u64 = 64 << 10;
 
-/// Given back when it is dropped.
+/// Memory reserved for a read's rows. It is released on drop.
 #[derive(Debug)]
 pub(crate) struct Drawn {
     share: Share,
@@ -23,7 +25,7 @@ impl Drawn {
         }
     }
 
-    /// Takes more. False if there is no room.
+    /// Accounts for `bytes` more bytes. Returns false if the shared budget is exhausted.
     pub(crate) fn take(&mut self, bytes: u64) -> bool {
         if bytes > self.left {
             let more = (bytes - self.left).max(PIECE_BYTES);
@@ -42,14 +44,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_share_what_there_is_and_give_it_back() {
+    fn reads_share_the_budget_and_release_it_on_drop() {
         let room = Room::new(usize::try_from(10 * PIECE_BYTES).unwrap());
         let draw = || Drawn::of(&room);
         let (mut one, mut other) = (draw(), draw());
         assert!(one.take(PIECE_BYTES) && one.take(8 * PIECE_BYTES));
-        assert!(!other.take(4 * PIECE_BYTES), "others have it");
+        assert!(
+            !other.take(4 * PIECE_BYTES),
+            "the other read holds the memory"
+        );
         assert!(other.take(2 * PIECE_BYTES) && other.take(PIECE_BYTES));
-        assert!(draw().take(PIECE_BYTES), "the first rows are free");
+        assert!(
+            draw().take(PIECE_BYTES),
+            "the first chunk needs no reservation"
+        );
         assert!(!draw().take(PIECE_BYTES + 1));
         drop((one, other));
         assert!(draw().take(11 * PIECE_BYTES));

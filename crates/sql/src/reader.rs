@@ -1,8 +1,8 @@
-//! Running requests that read, on a connection that can't write.
+//! Executes read requests on a read-only connection.
 //!
-//! 1. All statements of a request see one version of the database.
-//! 2. Nothing is written: the VFS takes no lock to write, and a statement of which SQLite says that it would write is
-//!    refused before it runs.
+//! 1. All statements of a request see the same version of the database.
+//! 2. Nothing is written: the VFS grants no write lock, and a statement that SQLite reports as a
+//!    write is rejected before it runs.
 //! 3. A cached statement never outlives its schema. SQLite recompiles a stale statement only if the
 //!    statement opens a table, and never an EXPLAIN, whose listing points into the freed schema. So
 //!    the cache is flushed when the schema cookie changes, and an EXPLAIN is never cached.
@@ -29,16 +29,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use rusqlite::InterruptHandle;
 
-/// Rows that a read may answer with, unless it says otherwise.
+/// Default limit on the number of rows that a read returns.
 pub const READ_ROWS_MAX: u64 = 1_000_000;
 
-/// Bytes of rows that a read may answer with, unless it says otherwise.
+/// Default limit on the total size of the rows that a read returns, in bytes.
 pub const READ_BYTES_MAX: u64 = 64 << 20;
 
-/// Compiled statements that a reader keeps.
+/// Capacity of a reader's prepared statement cache.
 const STATEMENTS_KEPT: usize = 128;
 
-/// Around each read. They stay compiled among the statements of clients.
+/// The server's statements around each read. They share the statement cache with client statements.
 const BEGIN: &str = "BEGIN";
 const ROLL_BACK: &str = "ROLLBACK";
 const SCHEMA_COOKIE: &str = "PRAGMA schema_version";
@@ -48,38 +48,38 @@ const OWN: [&str; 3] = [BEGIN, ROLL_BACK, SCHEMA_COOKIE];
 /// statement, rusqlite recurses once per statement, which would overflow the stack.
 const CACHED_SEMICOLONS_MAX: usize = 16;
 
-/// Steps between two looks at the clock: about ten microseconds.
+/// Number of steps between two deadline checks, about ten microseconds.
 const LOOK_STEPS: i32 = 1_000;
 
-/// Says, from any thread, that nobody waits for a read any more.
+/// A cancellation token for reads, usable from any thread.
 #[derive(Clone, Debug, Default)]
 pub struct Cancel(Arc<AtomicBool>);
 
 impl Cancel {
-    /// Stops the reads that were given this, now and later.
+    /// Cancels all current and future reads that use this token.
     pub fn cancel(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// Whether that was said.
+    /// Whether [`cancel`](Self::cancel) has been called.
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// What one read may take. Not replicated: a read happens on one node.
+/// Limits of one read. They are not replicated, because a read runs on a single node.
 #[derive(Clone, Debug)]
 pub struct ReadLimits {
-    /// When it is stopped; none lets it run for ever.
+    /// The deadline. `None` means no timeout.
     pub run_until: Option<Moment>,
-    /// Stops it before that.
+    /// Cancels the read before its deadline.
     pub cancel: Cancel,
-    /// Rows of all statements together.
+    /// Maximum number of rows, summed over all statements.
     pub rows_max: u64,
-    /// Bytes of all values together.
+    /// Maximum size of all returned values, in bytes.
     pub bytes_max: u64,
-    /// What other reads take from too; none for one whose own limit is enough.
+    /// A memory budget shared with other reads. If `None`, only `bytes_max` applies.
     pub room: Option<Arc<sqlrep_env::Room>>,
 }
 
@@ -95,7 +95,7 @@ impl Default for ReadLimits {
     }
 }
 
-/// When a read is stopped, as the progress handler sees it.
+/// The deadline and cancellation state that the progress handler checks.
 struct Deadline {
     clock: Arc<dyn Clock>,
     until: Mutex<Until>,
@@ -130,7 +130,7 @@ impl Deadline {
         passed
     }
 
-    /// What a read that didn't end in time answers.
+    /// Returns the error for a read that timed out or was cancelled.
     fn refusal(&self) -> Halt {
         let cancelled = self.until().cancel.is_cancelled();
         let text = if cancelled {
@@ -142,36 +142,36 @@ impl Deadline {
     }
 }
 
-/// A connection for reads.
+/// A read-only connection.
 pub struct Reader {
     connection: Connection,
     store: Arc<Store>,
-    /// The newest version when a request last brought the schema up to date.
+    /// The latest committed version at the time the schema was last refreshed.
     schema_of: Option<Version>,
     /// The schema cookie when the statement cache was last flushed.
     schema_cookie: Option<i32>,
     guard: Guard,
     deadline: Arc<Deadline>,
     statements_max: u32,
-    /// Whether the cluster enforces them.
+    /// Whether the cluster enforces foreign keys.
     foreign_keys: bool,
 }
 
 impl Reader {
-    /// Sees the newest entry end, anew for each request.
+    /// Opens a reader that runs each request on the latest committed version.
     ///
     /// # Errors
     ///
-    /// [`SqlFailure::Connection`].
+    /// [`SqlFailure::Connection`] if the connection cannot be opened.
     pub fn open(store: &Arc<Store>, env: &Env, settings: &SqlSettings) -> Result<Self, SqlFailure> {
         Self::open_kind(store, env, settings, Kind::Reader)
     }
 
-    /// Sees this version, always.
+    /// Opens a reader that runs every request on the pinned version.
     ///
     /// # Errors
     ///
-    /// [`SqlFailure::Connection`].
+    /// [`SqlFailure::Connection`] if the connection cannot be opened.
     pub fn open_at(
         store: &Arc<Store>,
         env: &Env,
@@ -181,11 +181,11 @@ impl Reader {
         Self::open_kind(store, env, settings, Kind::ReaderAt(pin))
     }
 
-    /// The same with functions of the program's own.
+    /// Registers application-defined functions with this reader.
     ///
     /// # Errors
     ///
-    /// What SQLite said.
+    /// [`SqlFailure::Sqlite`] if SQLite rejects a function.
     pub fn with_functions(self, functions: &Functions) -> Result<Self, SqlFailure> {
         functions.install(self.connection.sqlite())?;
         Ok(self)
@@ -207,7 +207,7 @@ impl Reader {
         settings.check()?;
         let mut connection =
             Connection::open(store, env, kind).map_err(|source| SqlFailure::Connection {
-                operation: "open a connection that reads",
+                operation: "open a read connection",
                 source,
             })?;
         let guard = Guard::new(Role::Reader, settings, store.page_size().bytes());
@@ -240,17 +240,19 @@ impl Reader {
         })
     }
 
-    /// Stops what runs, from any thread: it answers with the error `interrupted`.
+    /// Returns a handle that interrupts the running statement from any thread. The statement fails
+    /// with the error `interrupted`.
     #[must_use]
     pub fn interrupt_handle(&self) -> InterruptHandle {
         self.connection.interrupt_handle()
     }
 
-    /// Runs all statements on one version. [`Written`] has zeros: a reader doesn't know the writer's counters.
+    /// Runs all statements of `request` on the same version. The counters in [`Written`] are zero,
+    /// because a reader has no access to the writer's counters.
     ///
     /// # Errors
     ///
-    /// A failure of this node.
+    /// Returns node-local failures. SQL errors are part of the reply.
     pub fn run(&mut self, request: &Request, limits: &ReadLimits) -> Result<Reply, SqlFailure> {
         self.guard.begin(request.transaction);
         self.serve(|reader| {
@@ -279,12 +281,13 @@ impl Reader {
         })
     }
 
-    /// Whether nothing of it would write. What doesn't compile may do so with a newer schema, another node's perhaps, unless
-    /// its first word tells that it only reads.
+    /// Whether `request` is read-only. A statement that fails to compile might compile against a
+    /// newer schema, for example on another node. It therefore counts as a write unless its first
+    /// keyword shows that it is read-only.
     ///
     /// # Errors
     ///
-    /// A failure of this node.
+    /// Returns node-local failures.
     pub fn is_read_only(&mut self, request: &Request) -> Result<bool, SqlFailure> {
         let reads = |one: &rusqlite::Statement<'_>, facts: &Facts| {
             facts.reads(one) && !facts.sets_foreign_keys()
@@ -292,12 +295,16 @@ impl Reader {
         self.all(request, request.transaction, reads, text::only_reads)
     }
 
-    /// Whether an open transaction needs the writer for it: something would write, or moves a savepoint. What doesn't compile has
-    /// the same error as a read, since the transaction sees one schema; but a reader makes nothing temporary.
+    /// Whether `request` needs the writer when it runs in an open transaction, because it writes,
+    /// uses savepoints or changes foreign key enforcement.
+    ///
+    /// A transaction sees a single schema, so a statement that fails to compile here would fail on
+    /// the writer too, and counts as a read. The exception is a statement that creates a TEMP
+    /// object, which only the writer accepts.
     ///
     /// # Errors
     ///
-    /// A failure of this node.
+    /// Returns node-local failures.
     pub fn needs_writer(&mut self, request: &Request) -> Result<bool, SqlFailure> {
         let reads = |one: &rusqlite::Statement<'_>, facts: &Facts| {
             facts.reads(one) && facts.savepoint.is_none() && !facts.sets_foreign_keys()
@@ -306,7 +313,8 @@ impl Reader {
         self.all(request, true, reads, refused_here).map(|all| !all)
     }
 
-    /// Whether `what` is true of every statement that compiles, and `otherwise` of the text of every one that doesn't.
+    /// Whether `what` holds for every statement that compiles, and `otherwise` holds for every text
+    /// that fails to compile.
     fn all(
         &mut self,
         request: &Request,
@@ -325,7 +333,8 @@ impl Reader {
             };
             crate::failed(memory::exceeded(result.map_err(Halt::from), reason))?;
             reader.resume()?;
-            // Whichever connection runs the request reports the error, unless it has more memory.
+            // The connection that runs the request will report the error, unless it has more
+            // memory.
             let mut texts = request.statements.iter();
             Ok(texts.all(|one| text::only_reads(&one.sql)))
         })
@@ -345,8 +354,11 @@ impl Reader {
         resumed
     }
 
-    /// Sees to it that a request has one version, and its schema. A lone SELECT is a transaction by itself, and SQLite compiles it anew
-    /// if the schema changes under it: three statements of ours around it would cost as much as a point read.
+    /// Ensures that the request runs on one version, with that version's schema.
+    ///
+    /// A single SELECT needs no explicit transaction, and SQLite recompiles it if the schema has
+    /// changed. Skipping the transaction saves three statements, which cost as much as a point
+    /// read.
     fn begin(&mut self, request: &Request) -> Result<(), SqlFailure> {
         let newest = Some(self.store.committed().version);
         let is_lone = matches!(&request.statements[..], [one] if text::is_one_select(&one.sql));
@@ -357,7 +369,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Pins a version and brings the schema and the statement cache up to it (invariant 3).
+    /// Pins a version and refreshes the schema and the statement cache for it (invariant 3).
     fn snapshot(&mut self) -> Result<(), SqlFailure> {
         let sqlite = self.connection.sqlite();
         let begin = || {
@@ -390,13 +402,14 @@ impl Reader {
         self.own(ROLL_BACK).map_err(|error| self.local(error))
     }
 
-    /// One of our own statements, which stays compiled.
+    /// Runs one of the server's own statements through the statement cache.
     fn own(&self, sql: &'static str) -> rusqlite::Result<()> {
         let mut statement = self.connection.sqlite().prepare_cached(sql)?;
         statement.execute([]).map(drop)
     }
 
-    /// Our own statements have no errors of their own.
+    /// Converts an error of one of the server's own statements, which is always a node-local
+    /// failure.
     fn local(&self, error: rusqlite::Error) -> SqlFailure {
         match verdict::judge(&self.connection, &self.guard, error) {
             Halt::Failed(failure) => failure,
@@ -439,14 +452,15 @@ impl Reader {
         Ok(reply)
     }
 
-    /// The change counter of the database's header: SQLite's own number is one of the connection, and each read may have another one.
+    /// Implements `PRAGMA data_version` with the change counter in the database header. SQLite's
+    /// own value is specific to a connection, and each read may use a different connection.
     fn data_version(&self) -> Result<rusqlite::Statement<'_>, Halt> {
         self.guard.own();
         let sqlite = self.connection.sqlite();
         let header = "SELECT substr(data, 25, 4) FROM sqlite_dbpage WHERE pgno = 1";
         let read = sqlite.query_row(header, [], |row| row.get::<_, [u8; 4]>(0));
         let counter = match read {
-            // Nothing was ever written.
+            // The database is empty.
             Err(rusqlite::Error::QueryReturnedNoRows) => Ok(0),
             read => read.map(u32::from_be_bytes),
         };
@@ -454,7 +468,8 @@ impl Reader {
         counter.and_then(answer).map_err(|error| self.judge(error))
     }
 
-    /// A statement's text, which may hold several. The last one's result counts.
+    /// Runs an SQL text, which may contain several statements, and returns the outcome of the last
+    /// statement.
     fn text(
         &self,
         statement: &Statement,
@@ -466,7 +481,7 @@ impl Reader {
         let mut arguments = Arguments::new(&statement.parameters);
         let sqlite = self.connection.sqlite();
         self.guard.compile();
-        // A statement of ours that is kept under this text was never judged.
+        // The server's own cached statements were never authorized, so clients must not reuse them.
         let kept = !OWN.contains(&statement.sql.trim())
             && statement.sql.matches(';').count() <= CACHED_SEMICOLONS_MAX;
         match kept.then(|| sqlite.prepare_cached(&statement.sql)) {
@@ -532,7 +547,8 @@ impl Reader {
             StepError::Full(Full::Bytes) => too_much("bytes", limits.bytes_max),
             StepError::Full(Full::Shared) => refuse(
                 ffi::SQLITE_NOMEM,
-                "the results of all queries have no room for this one; try again later, or ask for less at a time with LIMIT",
+                "the memory limit for the results of concurrent queries is reached; try again \
+                 later, or request fewer rows with LIMIT",
             ),
         })?;
         Ok(Some(crate::timed(
@@ -586,6 +602,6 @@ impl fmt::Debug for Reader {
 fn too_much(what: &str, max: u64) -> Halt {
     refuse(
         ffi::SQLITE_TOOBIG,
-        format!("the result has more than {max} {what}; ask for less at a time with LIMIT"),
+        format!("the result has more than {max} {what}; request fewer rows with LIMIT"),
     )
 }

@@ -1,11 +1,12 @@
-//! What a session's transaction was shown, so that every node can find out whether it is still true (safety rule 41:
-//! sessions).
+//! The record of a session's results, which lets every node validate the transaction at commit
+//! (safety rule 41: sessions).
 //!
-//! A session runs its statements on a private writer, over a version that may be old when it commits. Its COMMIT is a
-//! request that holds all statements, what each saw as now and as random, and a digest of what they answered. Whoever
-//! replays it and gets the same digest has proved that the transaction could have run right here in the log.
+//! A session runs its statements on a private writer, on a version that may be out of date by the
+//! time it commits. Its COMMIT becomes a request that contains all statements, the time and random
+//! seed of each, and a digest of their results. If replaying the request produces the same digest,
+//! the transaction is equivalent to one that ran at this position in the log.
 //!
-//! It doesn't do: running anything.
+//! The replay itself is in `writer::replay`.
 
 use crate::{Outcome, Rows, Scene, SqlError, Value, Written};
 use serde::{Deserialize, Serialize};
@@ -13,21 +14,21 @@ use sqlrep_env::UnixMillis;
 use std::fmt;
 use xxhash_rust::xxh3::Xxh3;
 
-/// How the statements of a request ran when their session was open.
+/// The data needed to replay and validate a session's transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replay {
-    /// One per statement of the request.
+    /// The execution context of each statement in the request.
     pub scenes: Vec<ReplayScene>,
-    /// [`Digest::finish`] over their outcomes.
+    /// The result of [`Digest::finish`] over the outcomes of the statements.
     pub digest: [u8; 16],
 }
 
-/// What a statement saw as now and as random.
+/// The current time and random seed with which a statement ran.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplayScene {
     /// Milliseconds since the Unix epoch.
     pub stamp_unix_ms: u64,
-    /// Where `random()` and `randomblob()` began.
+    /// The seed of `random()` and `randomblob()`.
     pub seed: u64,
 }
 
@@ -49,8 +50,8 @@ impl From<ReplayScene> for Scene {
     }
 }
 
-/// Gathers what statements answered: XXH3-128 over an encoding in which each answer has one form, and no two have the
-/// same. How long they took and the tables of columns aren't in it.
+/// A digest of statement outcomes: XXH3-128 over a canonical, unambiguous encoding. Execution times
+/// and the source tables of columns are excluded.
 #[derive(Clone, Default)]
 pub struct Digest(Xxh3);
 
@@ -61,7 +62,7 @@ impl fmt::Debug for Digest {
 }
 
 impl Digest {
-    /// Adds what the next text answered; none: there was no statement in it.
+    /// Adds the outcome of the next SQL text. `None` means that the text contained no statement.
     pub fn add(&mut self, outcome: Option<&Outcome>) {
         match outcome {
             None => self.byte(0),
@@ -71,7 +72,7 @@ impl Digest {
         }
     }
 
-    /// Of all that was added, in little-endian.
+    /// Returns the digest of all added outcomes, in little-endian byte order.
     #[must_use]
     pub fn finish(&self) -> [u8; 16] {
         self.0.digest128().to_le_bytes()
@@ -86,7 +87,7 @@ impl Digest {
     }
 
     fn bytes(&mut self, bytes: &[u8]) {
-        self.number(u64::try_from(bytes.len()).expect("a length fits 64 bits"));
+        self.number(u64::try_from(bytes.len()).expect("a length fits in 64 bits"));
         self.0.update(bytes);
     }
 
@@ -174,9 +175,9 @@ mod tests {
         })
     }
 
-    /// The bytes of `docs/formats.md`, "The digest of a session": hashed here from the bytes that stand there.
+    /// Hashes the bytes given in `docs/formats.md` for a session's digest.
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let mut table = rows(
             &["a"],
             vec![
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn time_isnt_part_of_an_answer() {
+    fn execution_time_does_not_affect_the_digest() {
         let slow = |took| {
             let mut outcome = written(1, 1);
             if let Outcome::Written(written) = &mut outcome {
@@ -219,9 +220,10 @@ mod tests {
         assert_eq!(slow(1), slow(2));
     }
 
-    /// What differs for a client differs here: moved borders, other classes, an answer more.
+    /// Every difference that a client can see changes the digest: value boundaries, storage classes
+    /// and the number of outcomes.
     #[test]
-    fn different_answers_have_different_digests() {
+    fn different_outcomes_have_different_digests() {
         let text = |text: &str| Value::Text(text.to_owned());
         let answers = [
             vec![],
@@ -247,7 +249,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_scene_comes_back(stamp_unix_ms: u64, seed: u64) {
+        fn execution_context_round_trips(stamp_unix_ms: u64, seed: u64) {
             let scene = ReplayScene { stamp_unix_ms, seed };
             prop_assert_eq!(ReplayScene::from(Scene::from(scene)), scene);
         }

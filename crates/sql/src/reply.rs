@@ -1,4 +1,4 @@
-//! What a client gets back.
+//! Replies and statement outcomes.
 
 use crate::{Request, Value};
 use serde::{Deserialize, Serialize};
@@ -18,11 +18,11 @@ pub(crate) const NOT_STARTED_BEFORE_V5: &str = "what stands before it in the sam
 /// database nevertheless. SQLite's extended result codes use only the low 16 bits.
 const PARTLY_APPLIED: i32 = 1 << 30;
 
-/// The answer to a request: one outcome per statement that ran, in order. A statement of white space or
-/// comments alone runs to no outcome.
+/// The response to a request, with one outcome per executed statement. A statement that contains
+/// only whitespace and comments has no outcome.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Reply {
-    /// In order.
+    /// The outcomes, in statement order.
     pub outcomes: Vec<Outcome>,
 }
 
@@ -89,7 +89,8 @@ impl Reply {
         marked
     }
 
-    /// What a replay answers that gave something else than its session was shown: it was rolled back, on every node alike.
+    /// Returns the reply to a replay whose results differ from those that the session saw. Every
+    /// node has rolled the transaction back.
     #[must_use]
     pub(crate) fn conflict() -> Self {
         let error = SqlError {
@@ -103,51 +104,55 @@ impl Reply {
     }
 }
 
-/// What one statement gave. An error is an answer too, equal on every node (safety rule 36: replies and failures).
+/// The result of one statement. SQL errors are outcomes too, and are identical on every node
+/// (safety rule 36: replies and failures).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It ran and answers with counts.
+    /// The statement succeeded and returns counters.
     Written(Written),
-    /// It ran and answers with rows.
+    /// The statement succeeded and returns rows.
     Rows(Rows),
-    /// SQLite, or a rule of this server, refused it.
+    /// SQLite or the server rejected the statement.
     Failed(SqlError),
 }
 
-/// Counts. Both are the last values that any statement of the database's writer set (safety rule 38: counters), as
-/// rqlite's clients expect: a statement that sets none repeats them.
+/// The counters of a statement that returns no rows. As rqlite clients expect, each holds the last
+/// value that any write to the database set, so a statement that does not set a counter repeats the
+/// previous value (safety rule 38: counters).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
     /// Rowid of the last INSERT.
     pub last_insert_id: i64,
-    /// Rows of the last INSERT, UPDATE or DELETE.
+    /// Number of rows changed by the last INSERT, UPDATE or DELETE.
     pub rows_affected: u64,
-    /// How long it ran on the node that answered. Not part of what nodes compare.
+    /// Execution time on the responding node. Nodes do not compare it.
     pub took: Duration,
 }
 
-/// A table of results.
+/// A result set.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Rows {
     /// Column names.
     pub columns: Vec<String>,
-    /// Declared types in lower case; none for an expression.
+    /// The declared type of each column, in lower case. `None` for an expression.
     pub types: Vec<Option<String>>,
-    /// The table that each column comes from, if the request asked for it; none for an expression.
+    /// The source table of each column, present if the request set `qualify_columns`. An element is
+    /// `None` for an expression.
     pub tables: Option<Vec<Option<String>>>,
-    /// Row by row, as long as `columns` each.
+    /// The rows. Each has one value per column.
     pub values: Vec<Vec<Value>>,
-    /// How long it ran on the node that answered. Not part of what nodes compare.
+    /// Execution time on the responding node. Nodes do not compare it.
     pub took: Duration,
 }
 
-/// Why a statement was refused: SQLite's own code and text, or a rule of this server with the code that SQLite has for it.
+/// An SQL error. It comes either from SQLite or from a server restriction, which uses the closest
+/// SQLite result code.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct SqlError {
     /// SQLite's extended result code (<https://sqlite.org/rescode.html>).
     pub code: i32,
-    /// For the client.
+    /// The message as it is replicated. Show [`client_message`](Self::client_message) to clients.
     pub message: String,
 }
 

@@ -1,4 +1,4 @@
-//! What a client asks for.
+//! Requests, statements and parameters.
 
 use crate::{Replay, Rules, SqlSettings, Value, outline};
 use serde::{Deserialize, Serialize};
@@ -6,24 +6,25 @@ use serde::{Deserialize, Serialize};
 /// A bound value.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Parameter {
-    /// Takes the next free position.
+    /// Binds the next unbound parameter position.
     Positional(Value),
-    /// Binds `:name`, `@name` and `$name`; the name is without its sigil.
+    /// Binds `:name`, `@name` and `$name`. The name excludes the prefix character.
     Named(String, Value),
 }
 
-/// SQL text with its parameters. The text may hold several statements separated by `;`; positional
-/// parameters are used up from left to right across them, and the last statement's result is the outcome.
+/// SQL text with its parameters. The text may contain several statements separated by `;`. They
+/// consume the positional parameters from left to right, and the result of the last statement is
+/// the outcome.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Statement {
-    /// SQL.
+    /// The SQL text.
     pub sql: String,
     /// Bound values.
     pub parameters: Vec<Parameter>,
 }
 
 impl Statement {
-    /// Text without parameters.
+    /// Creates a statement without parameters.
     #[must_use]
     pub fn text(sql: impl Into<String>) -> Self {
         Self {
@@ -32,7 +33,7 @@ impl Statement {
         }
     }
 
-    /// Bytes of text and values.
+    /// Returns the size of the text and the parameters in bytes.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
         let parameter = |parameter: &Parameter| match parameter {
@@ -43,35 +44,36 @@ impl Statement {
     }
 }
 
-/// Which statements answer with rows.
+/// Determines which statements of a request return rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Shape {
-    /// Only those that write and return rows (`RETURNING`); a SELECT runs and answers with counts.
+    /// Only writes with a `RETURNING` clause return rows. A SELECT runs but returns counters.
     #[default]
     Execute,
-    /// All of them; a statement that would write is an error.
+    /// Every statement returns rows. A statement that would write is an error.
     Query,
-    /// Each statement as SQLite sees it: rows if it returns columns, else counts.
+    /// A statement returns rows if it has result columns, and counters otherwise.
     Request,
 }
 
-/// The unit of commit: one SQLite transaction around all statements, or one per statement.
+/// A list of statements that run either in one transaction or in one transaction each.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Request {
-    /// In order.
+    /// The statements, in execution order.
     pub statements: Vec<Statement>,
-    /// All or nothing: the first error rolls back and ends the request.
+    /// Whether the request is atomic. If so, the first error rolls it back and ends it.
     pub transaction: bool,
-    /// Which statements answer with rows.
+    /// Determines which statements return rows.
     pub shape: Shape,
-    /// Whether [`Rows::tables`](crate::Rows::tables) is wanted.
+    /// Whether to fill in [`Rows::tables`](crate::Rows::tables).
     pub qualify_columns: bool,
-    /// The COMMIT of a session's transaction: its statements ran before, and count only if they give the same again.
+    /// Set if the request commits a session's transaction. The statements have run before, and are
+    /// committed only if they produce the same results again.
     pub replay: Option<Box<Replay>>,
 }
 
 impl Request {
-    /// One statement without parameters that writes.
+    /// Creates a write request with one statement and no parameters.
     #[must_use]
     pub fn execute(sql: impl Into<String>) -> Self {
         Self {
@@ -80,7 +82,7 @@ impl Request {
         }
     }
 
-    /// One statement without parameters that reads.
+    /// Creates a read request with one statement and no parameters.
     #[must_use]
     pub fn query(sql: impl Into<String>) -> Self {
         Self {
@@ -89,19 +91,20 @@ impl Request {
         }
     }
 
-    /// Whether it is all or nothing: it is a transaction, or has BEGIN before and COMMIT behind its statements.
+    /// Whether the request is atomic, because `transaction` is set or because BEGIN and COMMIT
+    /// enclose its statements.
     #[must_use]
     pub fn is_transaction(&self) -> bool {
         self.transaction || outline::is_enclosed(&self.statements)
     }
 
-    /// Whether it does nothing but set `PRAGMA foreign_keys`, which matters to what is written behind it.
+    /// Whether the request only sets `PRAGMA foreign_keys`, which affects subsequent writes.
     #[must_use]
     pub fn only_sets_foreign_keys(&self) -> bool {
         outline::only_sets_foreign_keys(&self.statements)
     }
 
-    /// The oldest rules by which it does what it says.
+    /// Returns the oldest version of the rules that executes this request correctly.
     #[must_use]
     pub fn oldest_rules(&self, settings: &SqlSettings) -> Rules {
         let own = !self.transaction && outline::is_enclosed(&self.statements);
@@ -111,20 +114,21 @@ impl Request {
         }
     }
 
-    /// Bytes of text and values, the measure of request limits.
+    /// Returns the size of all texts and parameters in bytes. Request size limits apply to this
+    /// value.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
         self.statements.iter().map(Statement::size_bytes).sum()
     }
 }
 
-/// Which transaction a session opens (<https://sqlite.org/lang_transaction.html>).
+/// The kind of transaction that a session opens (<https://sqlite.org/lang_transaction.html>).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Begin {
-    /// A reader until its first write.
+    /// Starts as a read transaction and becomes a write transaction at its first write.
     Deferred,
-    /// A writer at once.
+    /// Starts as a write transaction.
     Immediate,
-    /// A reader for good, on a pinned version.
+    /// A read-only transaction on a pinned version.
     Read,
 }

@@ -1,22 +1,28 @@
-//! By which rules a text is run. What an entry of the log means never changes: it is run by the rules under which it was
-//! proposed, on replay and by every later release too.
+//! Versions of the SQL execution rules.
 //!
-//! New rules begin where something would be refused, allowed or computed otherwise than before, or where an earlier release couldn't read an entry.
-//! What only reads, and what only one node executes, always has the newest.
+//! The meaning of a log entry never changes. An entry always runs under the rules it was proposed
+//! with, also when it is replayed or applied by a later release.
+//!
+//! A new version is needed whenever a statement would be rejected, allowed or computed differently,
+//! or an earlier release could not read an entry. Reads, and writes that only the leader executes,
+//! always use the latest rules.
 
-/// Ascending: later ones are greater.
+/// A version of the execution rules. Later versions compare as greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Rules {
-    /// EXPLAIN is judged, and followed, as what it explains. Math functions are those of the machine's C library.
+    /// EXPLAIN is authorized and tracked as if it were the statement that it explains. Math
+    /// functions come from the host's C library.
     V1,
-    /// EXPLAIN describes. Math functions give the same on every machine. Pragmas are as in `pragma`: foreign keys can be switched, and a request
-    /// with a setting that can't be honoured is refused whole. A list may hold its own BEGIN and COMMIT. TEMP tables, views and triggers may be
-    /// made.
+    /// EXPLAIN only describes its statement. Math functions return the same results on every host.
+    /// Pragmas follow the table in the `pragma` module: a request can toggle foreign keys, and is
+    /// rejected as a whole if one of its pragmas cannot take effect. A request may contain its own
+    /// BEGIN and COMMIT, and may create TEMP tables, views and triggers.
     V2,
-    /// Texts are run as before. An entry of many statements may be packed.
+    /// Execution is the same as in `V2`. An entry with many statements may be compressed.
     V3,
-    /// Requests that only change rows [share a transaction](crate::Writer::run_shared): the same rows and replies, in other bytes.
+    /// Requests that only change rows [share a transaction](crate::Writer::run_shared). The rows
+    /// and replies are the same as before, but the bytes of the database file differ.
     V4,
     /// SQLite's memory for a request is limited.
     #[default]
@@ -24,7 +30,7 @@ pub enum Rules {
 }
 
 impl Rules {
-    /// The number under which they travel.
+    /// Returns the version number that is stored in log entries.
     #[must_use]
     pub const fn number(self) -> u8 {
         match self {
@@ -36,7 +42,7 @@ impl Rules {
         }
     }
 
-    /// Those of this number; none if a later release made them.
+    /// Returns the rules with this version number, or `None` if this release does not know them.
     #[must_use]
     pub const fn numbered(number: u8) -> Option<Self> {
         match number {

@@ -1,6 +1,7 @@
-//! Settings that change what SQL answers: equal on every node, so they are kept in the log.
+//! Settings that affect SQL results. They must be equal on every node, so they are stored in the
+//! log.
 //!
-//! It doesn't do: what one read may take (see [`ReadLimits`](crate::ReadLimits)), which may differ between nodes.
+//! Per-read limits may differ between nodes and are in [`ReadLimits`](crate::ReadLimits).
 
 use crate::SqlFailure;
 use rusqlite::config::DbConfig;
@@ -9,42 +10,47 @@ use serde::{Deserialize, Serialize};
 use sqlrep_vfs::LocalTime;
 use std::collections::BTreeMap;
 
-/// Cluster settings of SQL (safety rule 36: replies and failures).
+/// Cluster-wide SQL settings (safety rule 36: replies and failures).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SqlSettings {
     /// Whether foreign keys are enforced.
     pub foreign_keys: bool,
     /// Whether a trigger may fire itself.
     pub recursive_triggers: bool,
-    /// Bytes of one string, BLOB or row. One function call can't be interrupted, so this bounds how long it takes.
+    /// Maximum size of a string, BLOB or row in bytes. A function call cannot be interrupted, so
+    /// this limit also bounds how long one call takes.
     pub value_bytes_max: u32,
-    /// Bytes of one statement's text.
+    /// Maximum length of a statement's text in bytes.
     pub sql_bytes_max: u32,
-    /// Columns of a table, an index, a result.
+    /// Maximum number of columns in a table, an index or a result set.
     pub columns_max: u32,
-    /// Depth of an expression.
+    /// Maximum depth of an expression tree.
     pub expression_depth_max: u32,
-    /// Terms of a compound SELECT.
+    /// Maximum number of terms in a compound SELECT.
     pub compound_select_max: u32,
-    /// Instructions of a compiled statement.
+    /// Maximum number of instructions in a compiled statement.
     pub vdbe_operations_max: u32,
-    /// Arguments of a function.
+    /// Maximum number of arguments of a function.
     pub function_arguments_max: u32,
-    /// Bytes of a LIKE or GLOB pattern.
+    /// Maximum length of a LIKE or GLOB pattern in bytes.
     pub like_pattern_bytes_max: u32,
-    /// Parameters of a statement.
+    /// Maximum number of parameters in a statement.
     pub variables_max: u32,
-    /// Depth of triggers that fire triggers.
+    /// Maximum nesting depth of triggers.
     pub trigger_depth_max: u32,
-    /// Statements of one request. The default is no bound: its bytes and steps are.
+    /// Maximum number of statements in a request. The default is effectively unlimited, because the
+    /// limits on request size and steps already apply.
     pub statements_max: u32,
-    /// Steps of SQLite's virtual machine that one writing request may take (safety rule 37: step budget).
+    /// Maximum number of SQLite virtual machine steps in a write request (safety rule 37: step
+    /// budget).
     pub steps_max: u64,
-    /// Bytes of rows that one writing request may answer with: every node holds them.
+    /// Maximum size in bytes of the rows that a write request returns. Every node holds these rows
+    /// in memory.
     pub reply_bytes_max: u64,
-    /// Distinct pages that one transaction may change.
+    /// Maximum number of distinct pages that a transaction may change.
     pub transaction_pages_max: u32,
-    /// What `'localtime'` and `'utc'` go by. It isn't written where it is UTC, as it was before there was a choice.
+    /// The time zone of the `'localtime'` and `'utc'` modifiers. UTC is not serialized, which keeps
+    /// the encoding compatible with releases that lack this setting.
     #[serde(default, skip_serializing_if = "LocalTime::is_utc")]
     pub local_time: LocalTime,
 }
@@ -73,19 +79,19 @@ impl Default for SqlSettings {
     }
 }
 
-/// One limit: its name, its value, and what it may be.
+/// A limit's name, current value, minimum and maximum.
 type Bound = (&'static str, u64, u64, u64);
 
 impl SqlSettings {
-    /// Refuses what SQLite would cut down in silence, or what leaves no room to work.
+    /// Rejects values that SQLite would silently clamp, and values too small to be usable.
     ///
     /// # Errors
     ///
-    /// [`SqlFailure::Setting`] names the first bad one.
+    /// [`SqlFailure::Setting`] for the first invalid setting.
     pub fn check(&self) -> Result<(), SqlFailure> {
         for (name, value, min, max) in self.bounds() {
             if !(min..=max).contains(&value) {
-                let reason = format!("it has to be between {min} and {max}");
+                let reason = format!("the value must be between {min} and {max}");
                 return Err(SqlFailure::Setting {
                     name,
                     value,
@@ -96,7 +102,7 @@ impl SqlSettings {
         Ok(())
     }
 
-    /// Names and values, for people.
+    /// Returns the names and values of all settings, for display.
     #[must_use]
     pub fn describe(&self) -> BTreeMap<String, String> {
         let switches = [
@@ -111,7 +117,7 @@ impl SqlSettings {
         all.collect()
     }
 
-    /// The upper ends are those that SQLite is compiled with.
+    /// Returns the allowed range of each limit. The maximums are SQLite's compile-time limits.
     fn bounds(&self) -> [Bound; 14] {
         [
             (
@@ -165,7 +171,7 @@ impl SqlSettings {
                 1,
                 1_000_000_000,
             ),
-            // Twice as many still fit the 32 bits in which SQLite counts.
+            // Twice the maximum must fit in SQLite's 32-bit step counter.
             ("steps_max", self.steps_max, 1_000, 1_000_000_000),
             ("reply_bytes_max", self.reply_bytes_max, 1_024, 1 << 40),
             (
@@ -177,7 +183,8 @@ impl SqlSettings {
         ]
     }
 
-    /// Sets a fresh connection. What protects the capture of pages, the VFS has set already.
+    /// Applies the settings to a new connection. The VFS has already applied the settings that page
+    /// capture depends on.
     pub(crate) fn apply(&self, sqlite: &rusqlite::Connection) -> rusqlite::Result<()> {
         let switches = [
             (DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, self.foreign_keys),
@@ -218,7 +225,7 @@ impl SqlSettings {
             ),
             (Limit::SQLITE_LIMIT_VARIABLE_NUMBER, self.variables_max),
             (Limit::SQLITE_LIMIT_TRIGGER_DEPTH, self.trigger_depth_max),
-            // More threads would make sorting hang on the machine.
+            // With worker threads, sorting would depend on the host.
             (Limit::SQLITE_LIMIT_WORKER_THREADS, 0),
         ]
     }

@@ -1,4 +1,4 @@
-//! One compiled statement: binding values, stepping, taking its rows.
+//! Executes one compiled statement: binds its parameters, steps it and collects its rows.
 
 use crate::read_room::Drawn;
 use crate::verdict::{Halt, refuse};
@@ -8,10 +8,10 @@ use rusqlite::{Row, Statement, ToSql, ffi};
 use sqlrep_vfs::read_value;
 use std::time::Duration;
 
-/// The parameters of a text, used up from left to right by its statements.
+/// The parameters of an SQL text, which its statements consume from left to right.
 pub(crate) struct Arguments<'a> {
     all: &'a [Parameter],
-    /// Those that aren't used up.
+    /// The parameters that have not been consumed yet.
     positional: std::slice::Iter<'a, Parameter>,
     has_names: bool,
 }
@@ -33,7 +33,8 @@ impl<'a> Arguments<'a> {
         })
     }
 
-    /// Binds all that `statement` has room for. A name that nothing was given for takes the next position.
+    /// Binds every parameter of `statement`. A named parameter without a matching value takes the
+    /// next positional value.
     pub(crate) fn bind(&mut self, statement: &mut Statement<'_>) -> Result<(), Halt> {
         let wanted = statement.parameter_count();
         for index in 1..=wanted {
@@ -86,12 +87,12 @@ impl From<ValueRef<'_>> for Value {
     }
 }
 
-/// What rows may still take, over all statements of a request.
+/// The remaining allowance for result rows, across all statements of a request.
 #[derive(Debug)]
 pub(crate) struct Room {
     pub(crate) rows: u64,
     pub(crate) bytes: u64,
-    /// What other requests take too; none for one that runs alone.
+    /// The reservation in the budget shared with concurrent requests, if there is such a budget.
     pub(crate) shared: Option<Drawn>,
 }
 
@@ -103,7 +104,7 @@ impl Room {
     }
 }
 
-/// Which room ran out.
+/// The result limit that was exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Full {
     Rows,
@@ -111,7 +112,7 @@ pub(crate) enum Full {
     Shared,
 }
 
-/// Why stepping ended early.
+/// The reason why a statement did not run to completion.
 pub(crate) enum StepError {
     Sqlite(rusqlite::Error),
     Full(Full),
@@ -129,15 +130,15 @@ impl From<Full> for StepError {
     }
 }
 
-/// Runs a bound statement to its end and throws its rows away.
+/// Runs a bound statement to completion and discards its rows.
 pub(crate) fn run(statement: &mut Statement<'_>) -> Result<(), StepError> {
     let mut rows = statement.raw_query();
     while rows.next()?.is_some() {}
     Ok(())
 }
 
-/// Runs a bound statement to its end and keeps its rows. Columns are asked for behind the first step: only then the
-/// statement is certainly compiled for the schema that it reads.
+/// Runs a bound statement to completion and returns its rows. Column metadata is read after the
+/// first step, because SQLite may recompile the statement for a newer schema in that step.
 pub(crate) fn rows(
     statement: &mut Statement<'_>,
     tables: bool,
@@ -182,7 +183,8 @@ fn take(row: &Row<'_>, table: &mut Rows, room: &mut Room) -> Result<(), StepErro
     room.rows = room.rows.checked_sub(1).ok_or(Full::Rows)?;
     let mut values = Vec::with_capacity(table.columns.len());
     for index in 0..table.columns.len() {
-        let value = read_value(|| row.get_ref(index))?.expect("the statement has this column");
+        let value =
+            read_value(|| row.get_ref(index))?.expect("the index is below the column count");
         let bytes = size_of::<Value>() + heap_bytes(value);
         room.take(bytes as u64)?;
         values.push(value.into());
@@ -191,7 +193,7 @@ fn take(row: &Row<'_>, table: &mut Rows, room: &mut Room) -> Result<(), StepErro
     Ok(())
 }
 
-/// Before it is copied.
+/// Returns the heap size that `value` will have once it is copied.
 fn heap_bytes(value: ValueRef<'_>) -> usize {
     match value {
         ValueRef::Null | ValueRef::Integer(_) | ValueRef::Real(_) => 0,
@@ -199,7 +201,7 @@ fn heap_bytes(value: ValueRef<'_>) -> usize {
     }
 }
 
-/// A text that SQLite would only read up to its first NUL.
+/// Rejects a text that contains a NUL character, because SQLite would ignore everything after it.
 pub(crate) fn check_text(sql: &str) -> Result<(), Halt> {
     match sql.bytes().position(|byte| byte == 0) {
         None => Ok(()),
@@ -210,7 +212,7 @@ pub(crate) fn check_text(sql: &str) -> Result<(), Halt> {
     }
 }
 
-/// Whether SQLite says that it writes nothing. EXPLAIN only reads, whatever it explains.
+/// Whether SQLite reports the statement as read-only. An EXPLAIN is always read-only.
 pub(crate) fn reads(statement: &Statement<'_>) -> bool {
     statement.readonly() || statement.is_explain() != 0
 }

@@ -19,7 +19,7 @@ fn is_single_statement(sql: &str, accept: impl Fn(StatementKind) -> bool) -> boo
     accept(StatementKind::of(sql)) && !sql.contains(';')
 }
 
-/// Whether the first statement makes a TEMP table, or another object of that kind.
+/// Whether the first statement of `sql` creates a TEMP table, index, view or trigger.
 #[must_use]
 pub fn makes_temporary(sql: &str) -> bool {
     let (kind, rest) = classify(sql);
@@ -32,7 +32,8 @@ pub fn makes_temporary(sql: &str) -> bool {
     if is(before, "TEMP") || is(before, "TEMPORARY") {
         return true;
     }
-    // Before the name stand six words at most: UNIQUE INDEX IF NOT EXISTS temp.
+    // The `.` after the schema name is within the next six tokens, as in
+    // `UNIQUE INDEX IF NOT EXISTS temp.`.
     for word in words.take(6) {
         match word {
             "." => return is(&unquote(before), "temp"),
@@ -45,7 +46,8 @@ pub fn makes_temporary(sql: &str) -> bool {
     false
 }
 
-/// Whether it certainly writes nothing, whatever the schema is. Of a text that may hold several statements it isn't certain.
+/// Whether `sql` is read-only under any schema. Returns false for a text that may contain several
+/// statements.
 pub(crate) fn only_reads(sql: &str) -> bool {
     let reads = matches!(
         StatementKind::of(sql),
@@ -60,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_makes_something_temporary_says_so_before_its_name() {
+    fn temporary_objects_are_detected_by_keyword_or_schema() {
         for sql in [
             "create temp table t (a)",
             "; CREATE TEMPORARY VIEW v AS SELECT 1",
@@ -81,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_hold_a_second_statement_isnt_certain() {
+    fn text_that_may_have_a_second_statement_is_not_read_only() {
         for sql in ["select 1", ";values (1) ; ", "-- x\nEXPLAIN DELETE FROM t"] {
             assert!(only_reads(sql), "{sql}");
         }

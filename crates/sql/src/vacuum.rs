@@ -1,7 +1,8 @@
-//! Whether a statement is VACUUM: the one that can't run in a transaction.
+//! Detects VACUUM, the only statement that cannot run in a transaction.
 //!
-//! The authorizer isn't asked about it, and neither about what has nothing to do (`DROP TABLE IF EXISTS nowhere`), so its
-//! name tells. It doesn't parse: SQLite has compiled the text by then.
+//! SQLite does not call the authorizer for VACUUM, but it also does not call it for no-ops such as
+//! `DROP TABLE IF EXISTS missing`. The first keyword distinguishes the two cases. No further
+//! parsing is needed, because SQLite has already compiled the statement.
 
 use crate::guard::Facts;
 use crate::step;
@@ -10,6 +11,6 @@ use sqlrep_lexer::StatementKind;
 pub(crate) fn is_vacuum(statement: &rusqlite::Statement<'_>, facts: &Facts) -> bool {
     let quiet = !facts.any && !step::reads(statement);
     let named = |sql: String| StatementKind::of(&sql) == StatementKind::Vacuum;
-    // Without a text it is too long to be shown with its parameters, and VACUUM has none.
+    // `expanded_sql` fails only if the parameters make the text too long, and VACUUM has none.
     quiet && statement.expanded_sql().is_some_and(named)
 }

@@ -1,10 +1,11 @@
-//! One SQLite value.
+//! SQLite values.
 
 use serde::{Deserialize, Serialize};
 
 /// A value of one of SQLite's five storage classes (<https://sqlite.org/datatype3.html>).
 ///
-/// REAL keeps its bits. TEXT that isn't valid UTF-8 in the database reads with U+FFFD in the place of the bad bytes.
+/// REAL values are preserved bit for bit. When TEXT is read from the database, invalid UTF-8 is
+/// replaced with U+FFFD.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Value {
     /// NULL.
@@ -21,7 +22,7 @@ pub enum Value {
 }
 
 impl Value {
-    /// Bytes that the value takes in memory beside its own size.
+    /// Returns the number of bytes that the value occupies on the heap.
     #[must_use]
     pub fn heap_bytes(&self) -> usize {
         match self {
@@ -32,7 +33,7 @@ impl Value {
     }
 }
 
-/// BLOBs as byte strings: element by element, a codec takes many times as long.
+/// Serializes BLOBs as byte strings, which is many times faster than serializing each element.
 mod blob {
     use serde::de::{Error, Visitor};
     use serde::{Deserializer, Serializer};

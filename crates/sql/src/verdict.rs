@@ -1,16 +1,17 @@
-//! Which of SQLite's errors are answers, and which are failures of this node (safety rule 36: replies and failures).
+//! Classifies SQLite errors as either SQL errors, which are returned to the client, or node-local
+//! failures (safety rule 36: replies and failures).
 
 use crate::guard::Guard;
 use crate::{SqlError, SqlFailure};
 use rusqlite::ffi;
 use sqlrep_vfs::{Connection, Refusal};
 
-/// Why a statement, or the request, ended early.
+/// The reason why a statement or request ended early.
 #[derive(Debug)]
 pub(crate) enum Halt {
-    /// An answer.
+    /// An SQL error, which becomes part of the reply.
     Refused(SqlError),
-    /// None.
+    /// A node-local failure, which produces no reply.
     Failed(SqlFailure),
 }
 
@@ -20,7 +21,7 @@ impl From<SqlFailure> for Halt {
     }
 }
 
-/// The result codes that depend on the statement and the database alone.
+/// Result codes that depend only on the statement and the contents of the database.
 const ANSWERS: [i32; 8] = [
     ffi::SQLITE_ERROR,
     ffi::SQLITE_CONSTRAINT,
@@ -32,12 +33,14 @@ const ANSWERS: [i32; 8] = [
     ffi::SQLITE_FULL,
 ];
 
-/// What virtual tables answer to statements that any client can write: a full-text index to 'integrity-check' when it
-/// differs from its content, an R-Tree to an INSERT that reads from it. As failures of the node, one statement would put
-/// every node out of service. Damaged pages don't hide behind them: pages are checked by their hashes.
+/// Result codes that any client can provoke from a virtual table. A full-text index returns the
+/// first for 'integrity-check' if it differs from its content table, and an R-Tree returns the
+/// second for an INSERT that reads from the same tree. If these were node-local failures, one
+/// statement could take every node out of service. They do not mask corrupt pages, which are
+/// detected by their hashes.
 const OF_VIRTUAL_TABLES: [i32; 2] = [ffi::SQLITE_CORRUPT_VTAB, ffi::SQLITE_LOCKED_VTAB];
 
-/// A refusal of ours.
+/// Creates an SQL error for a server restriction.
 pub(crate) fn refuse(code: i32, message: impl Into<String>) -> Halt {
     Halt::Refused(SqlError {
         code,
@@ -45,7 +48,8 @@ pub(crate) fn refuse(code: i32, message: impl Into<String>) -> Halt {
     })
 }
 
-/// Judges what SQLite said. What the authorizer or the VFS noted says more.
+/// Classifies an SQLite error. A cause that the authorizer or the VFS recorded is more specific,
+/// and takes precedence.
 pub(crate) fn judge(connection: &Connection, guard: &Guard, error: rusqlite::Error) -> Halt {
     if let Some(message) = connection.panic_message() {
         return SqlFailure::Panicked { message }.into();
@@ -71,20 +75,21 @@ pub(crate) fn judge(connection: &Connection, guard: &Guard, error: rusqlite::Err
     SqlFailure::Sqlite { code, message }.into()
 }
 
-/// Without the count: it is no more than a hint, and how many pages a cache spilled in vain isn't an answer.
+/// The message omits the actual page count, which depends on how often the cache spilled and could
+/// differ between nodes.
 fn too_large(pages_max: u32) -> String {
     format!(
         "the transaction changes more than {pages_max} pages (transaction_pages_max); split it into smaller ones"
     )
 }
 
-/// Extended code and SQLite's own text.
+/// Returns the extended result code and SQLite's message.
 pub(crate) fn parts(error: rusqlite::Error) -> (i32, String) {
     match error {
         rusqlite::Error::SqliteFailure(error, Some(message)) => (error.extended_code, message),
         rusqlite::Error::SqliteFailure(error, None) => (error.extended_code, error.to_string()),
         rusqlite::Error::SqlInputError { error, msg, .. } => (error.extended_code, msg),
-        // The binding's own: none of SQLite's, and never an answer.
+        // An error from rusqlite rather than from SQLite is always a node-local failure.
         other => (ffi::SQLITE_INTERNAL, other.to_string()),
     }
 }

@@ -1,15 +1,17 @@
-//! Running requests that write, so that every node gets the same bytes and the same answers.
+//! Executes write requests deterministically, so that every node produces the same database bytes
+//! and the same replies.
 //!
-//! A request is given its time and its seed, counts from zero, and may take so many steps of SQLite's virtual machine;
-//! the rest follows from the database and from what ran on this connection since it was opened (safety rules 33 (reset
-//! points), 34 (random numbers), 35 (local values), 36 (replies and failures), 37 (step budget), 38 (counters), 39
-//! (time stamps) and 40 (transaction control)).
+//! Each request has a fixed time, a random seed, counters that start at zero, and a step budget.
+//! Everything else depends only on the database and on what has run on this connection since it was
+//! opened (safety rules 33 (reset points), 34 (random numbers), 35 (local values), 36 (replies and
+//! failures), 37 (step budget), 38 (counters), 39 (time stamps) and 40 (transaction control)).
 //!
-//! 1. Each statement runs between a BEGIN and a COMMIT of ours, so that it can be judged by what it did before it counts.
-//!    VACUUM alone can't: nothing in it is to be judged. Requests that only change rows may share the two (`shared`).
-//! 2. A refused transaction leaves nothing in the store, not even a version; a refused statement in a transaction of its own
-//!    leaves what SQLite leaves.
-//! 3. No clock, no cache and no thread has a say in an answer.
+//! 1. Every statement runs in a transaction that the server opens, so that its effects can be
+//!    checked before the commit. The exception is VACUUM, which needs no such check. Requests that
+//!    only change rows may share a transaction (see `shared`).
+//! 2. A rejected transaction leaves nothing in the store, not even a version. A statement that
+//!    fails outside a transaction leaves the same changes as it would in SQLite.
+//! 3. No reply depends on a clock, a cache or thread scheduling.
 
 mod again;
 mod between;
@@ -56,76 +58,79 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Compiled statements that a writer keeps.
+/// Capacity of a writer's prepared statement cache.
 const STATEMENTS_KEPT: usize = 256;
 
-/// The replies of one entry together hold at most this many times `reply_bytes_max`: every node holds them all at once.
+/// Limit on the total size of an entry's replies, as a multiple of `reply_bytes_max`. Every node
+/// holds all of these replies in memory at the same time.
 const ENTRY_REPLIES: u64 = 4;
 
-/// The requests of one entry may take this many times what one may take in steps, and change this many times what one
-/// transaction may change in pages: no entry keeps the nodes at work for hours, or fills their memory. What passes the line is done,
-/// what would begin behind it isn't.
+/// Limits on an entry's total steps and changed pages, as a multiple of the limits of one request.
+/// They keep an entry from running for hours or exhausting memory. The request that crosses a limit
+/// completes, and later requests are not started.
 const ENTRY_WORK: u64 = 2;
 
-/// What one request of an entry sees as now and as random.
+/// The current time and random seed with which a request runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Scene {
     /// The entry's time stamp.
     pub now: UnixMillis,
-    /// Where `random()` and `randomblob()` begin.
+    /// The seed of `random()` and `randomblob()`.
     pub seed: u64,
 }
 
-/// The last values that any statement of the database's writer set: replicated state, which HTTP replies repeat (safety
-/// rule 38: counters).
+/// The last counter values that any write to the database set. They are replicated state and appear
+/// in HTTP responses (safety rule 38: counters).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
     /// Rowid of the last INSERT.
     pub last_insert_id: i64,
-    /// Rows of the last INSERT, UPDATE or DELETE.
+    /// Number of rows changed by the last INSERT, UPDATE or DELETE.
     pub rows_affected: u64,
 }
 
-/// The connection that applies entries of SQL.
+/// The connection that executes writes.
 pub struct Writer {
     connection: Connection,
     run: Run,
     opening: Opening,
-    /// The newest version that a connection published which had to be closed.
+    /// The latest version published by a previous connection, which was closed after an internal
+    /// error.
     published: Cell<Option<Version>>,
-    /// What nobody foresaw, until it is asked for.
+    /// The last internal error, until [`take_internal_error`](Self::take_internal_error) takes it.
     unforeseen: Option<String>,
 }
 
-/// Everything of a writer but its connection.
+/// The state of a writer, apart from its connection.
 struct Run {
-    /// Other nodes run the same.
+    /// Whether other nodes execute the same statements.
     replayed: bool,
     rules: Rules,
     guard: Guard,
     budget: Budget,
     marks: Arc<Marks>,
     clock: Arc<dyn Clock>,
-    /// When the next statement began: as the one before ended.
+    /// The start time of the next statement, which is taken to be the end time of the previous one.
     began: Moment,
     settings: SqlSettings,
-    /// Texts of one statement whose compiled form may be kept, with what the authorizer saw.
+    /// The cacheable single-statement texts, with the facts that the authorizer collected.
     known: BTreeMap<String, Facts>,
     /// Total length of those texts.
     known_bytes: usize,
     /// The limit of [`Writer::set_memory_limit`].
     memory_bytes_max: u64,
-    /// Savepoints of the request that are open.
+    /// The open savepoints of the current request.
     savepoints: Savepoints,
     keys: ForeignKeys,
-    /// Several requests run in one transaction.
+    /// Whether several requests are running in one shared transaction.
     shares: bool,
-    /// Whether the schema has any; none until somebody asks, and again once it may have changed.
+    /// Caches whether the schema has virtual tables. Reset to `None` when the schema may have
+    /// changed.
     virtual_tables: Option<bool>,
-    /// TEMP tables, views or triggers may be left.
+    /// Whether TEMP tables, views or triggers may exist.
     temporary: bool,
     room: Room,
-    /// What `room` held when the request began.
+    /// The byte allowance for result rows at the start of the request.
     room_given: u64,
     /// Bytes left for the replies of this entry.
     entry_room: u64,
@@ -136,35 +141,39 @@ struct Run {
     /// Pages that the running request has committed.
     request_pages: u64,
     effect: Effect,
-    /// The budget is used up.
+    /// Whether the request has exhausted its budget.
     spent: bool,
-    /// What the statements of a session's text did, beside their outcome.
+    /// Flags for the session's current SQL text.
     marked: Marked,
-    /// Whether a statement set the first, the second of [`Counters`] since the request began.
+    /// Whether a statement of this request has set `last_insert_id` and `rows_affected`,
+    /// respectively.
     set: (bool, bool),
 }
 
-/// What the statements of one text did.
+/// Flags that describe the statements of one SQL text.
 #[derive(Clone, Copy, Debug, Default)]
 struct Marked {
-    /// One of its statements could write, or moved a savepoint.
+    /// Whether a statement could write or used a savepoint.
     touched: bool,
-    /// The same but for what only changed TEMP objects.
+    /// Like `may_write`, but ignores statements that only change TEMP objects.
     lasting: bool,
-    /// A statement was refused for a bound or a rule that SQLite doesn't know: what it did is still there.
+    /// Whether the server, rather than SQLite, rejected a statement. SQLite has not rolled back the
+    /// changes of such a statement.
     ruled: bool,
-    /// The last one only described: an EXPLAIN shows addresses and page numbers, which change.
+    /// Whether the result of the last statement is not reproducible. For example, EXPLAIN shows
+    /// addresses and page numbers.
     described: bool,
 }
 
 impl Writer {
-    /// Runs a request as the unit of commit. What nobody foresaw is an answer too, and nothing of that statement is done
-    /// (see [`take_unforeseen`](Self::take_unforeseen)).
+    /// Runs a request. An internal error, such as a panic, becomes the outcome of its statement,
+    /// and the statement has no effect (see [`take_internal_error`](Self::take_internal_error)).
     ///
     /// # Errors
     ///
-    /// A failure of this node: nothing may be answered. What runs is rolled back; what earlier statements of a request that
-    /// isn't one transaction committed is still the store's newest version: the caller aborts the entry and opens a new writer.
+    /// Returns node-local failures, for which no reply may be sent. The open transaction is rolled
+    /// back. If the request is not a single transaction, its earlier statements remain in the
+    /// store's latest version, so the caller must abort the entry and open a new writer.
     pub fn run(
         &mut self,
         request: &Request,
@@ -176,7 +185,7 @@ impl Writer {
         let ran = self.caught(|run, connection| {
             run.request(connection, request, scene, counters, &mut outcomes)
         });
-        // Asked once: somebody may end what runs at any time.
+        // Evaluate this only once, because another thread may stop the writer at any time.
         let unforeseen = ran
             .as_ref()
             .is_err_and(|failure| self.is_unforeseen(failure));
@@ -191,7 +200,7 @@ impl Writer {
             *counters = before;
         }
         if !unforeseen {
-            // The failure itself is what is reported.
+            // Report the original failure, even if the rollback fails too.
             drop(self.run.roll_back(&self.connection));
             return Err(failure);
         }
@@ -200,13 +209,13 @@ impl Writer {
         Ok(Reply { outcomes })
     }
 
-    /// An entry of several requests begins: their replies, steps and pages share bounds. Which of them these refuse is a
-    /// function of the entry, and so the same on every node.
+    /// Starts a log entry. Its requests share limits on reply size, steps and pages. Which requests
+    /// these limits reject depends only on the entry, and is therefore the same on every node.
     pub fn begin_entry(&mut self) {
         self.begin_entry_under(Rules::default());
     }
 
-    /// The same for an entry that was proposed under these rules.
+    /// Like [`begin_entry`](Self::begin_entry), for an entry that was proposed under `rules`.
     pub fn begin_entry_under(&mut self, rules: Rules) {
         self.keep_to(rules);
         let run = &mut self.run;
@@ -214,11 +223,11 @@ impl Writer {
         run.entry_room = each.saturating_mul(ENTRY_REPLIES).min(run.memory_limit());
         run.entry_steps = run.settings.steps_max.saturating_mul(ENTRY_WORK);
         run.entry_pages = u64::from(run.settings.transaction_pages_max) * ENTRY_WORK;
-        // What was committed in an entry that was given up.
+        // Discard the page count of an aborted entry.
         let _given_up = self.connection.take_pages_committed();
     }
 
-    /// What was compiled under other rules isn't used any more.
+    /// Switches to `rules`, and discards statements that were compiled under different rules.
     fn keep_to(&mut self, rules: Rules) {
         if self.run.rules != rules {
             self.run.forget(&self.connection);
@@ -229,7 +238,7 @@ impl Writer {
         self.connection.set_host_math(rules == Rules::V1);
     }
 
-    /// Newest version published since the last call.
+    /// Returns the latest version published since the last call.
     #[must_use]
     pub fn take_published(&self) -> Option<Version> {
         let closed = self.published.take();
@@ -282,7 +291,7 @@ impl Run {
         Ok(())
     }
 
-    /// All or nothing. An error of the COMMIT stands in the place of the last outcome.
+    /// Runs a request atomically. If the COMMIT fails, its error replaces the last outcome.
     fn transaction(
         &mut self,
         connection: &Connection,
@@ -298,7 +307,7 @@ impl Run {
         let failed = crate::failed(halt)?;
         self.roll_back(connection)
             .map_err(|error| self.local(connection, error))?;
-        // What was compiled for a schema that is gone.
+        // The rollback may have reverted the schema that cached statements were compiled for.
         self.forget(connection);
         *counters = before;
         outcomes.push(failed);
@@ -331,7 +340,8 @@ impl Run {
             .map_err(|error| self.judge(connection, error))
     }
 
-    /// A statement's text, which may hold several. The last one's result counts.
+    /// Runs an SQL text, which may contain several statements, and returns the outcome of the last
+    /// statement.
     fn text<'c, 'r>(
         &mut self,
         connection: &'c Connection,
@@ -404,7 +414,8 @@ impl Run {
         self.known.insert(sql.to_owned(), facts);
     }
 
-    /// A statement compiled for an earlier schema takes two steps more, to find that out.
+    /// Clears the statement cache. A statement that was compiled for an older schema takes two
+    /// extra steps to detect the change, which would affect the step budget.
     fn forget(&mut self, connection: &Connection) {
         self.known.clear();
         self.known_bytes = 0;
@@ -412,7 +423,8 @@ impl Run {
         connection.sqlite().flush_prepared_statement_cache();
     }
 
-    /// One statement: in a transaction of its own, unless the request is one, or shares one.
+    /// Runs one statement. It gets its own transaction unless the request is transactional or
+    /// shares a transaction.
     fn one(
         &mut self,
         statement: &mut rusqlite::Statement<'_>,
@@ -459,8 +471,9 @@ impl Run {
         }
     }
 
-    /// Ends the transaction of a refused statement as SQLite would have: `OR FAIL` keeps the rows before the bad one, and what
-    /// a trigger did for it. With ABORT SQLite has undone the statement already: what is committed then is what was there.
+    /// Ends the transaction of a failed statement as SQLite would in autocommit mode. `OR FAIL`
+    /// keeps the rows before the failing row, and the changes that triggers made for that row. With
+    /// ABORT, SQLite has already undone the statement, so the commit changes nothing.
     fn end_refused(&mut self, connection: &Connection, total: u64, halt: Halt) -> Halt {
         let keeps = matches!(&halt, Halt::Refused(error) if error.code & 0xff == ffi::SQLITE_CONSTRAINT)
             && connection.total_changes() != total
@@ -514,8 +527,9 @@ impl Run {
         Ok((crate::timed(outcome, took), counters))
     }
 
-    /// A failure of this node first, then the budget, then SQLite's error: each is the same on all nodes only if the ones
-    /// before are none.
+    /// Determines the result of a statement. A node-local failure takes precedence over the step
+    /// budget, and the budget over SQLite's error, because each is deterministic only if none of
+    /// the preceding conditions occurred.
     fn judge_end<T>(
         &mut self,
         connection: &Connection,
@@ -565,7 +579,7 @@ impl Run {
             counters.last_insert_id = rowid;
             self.set.0 = true;
         } else if !self.replayed && self.marks.largest_rowid() {
-            // The one rowid that can't be told from none.
+            // The VFS uses this rowid to mean "nothing inserted", so it cannot report it.
             counters.last_insert_id = i64::MAX;
             self.set.0 = true;
         }
@@ -580,7 +594,7 @@ impl Run {
         verdict::judge(connection, &self.guard, error)
     }
 
-    /// One of our own statements.
+    /// Runs one of the server's own statements.
     fn own(&self, connection: &Connection, sql: &str) -> rusqlite::Result<()> {
         self.guard.own();
         let mut statement = connection.sqlite().prepare_cached(sql)?;
@@ -594,7 +608,8 @@ impl Run {
         self.own(connection, "ROLLBACK")
     }
 
-    /// Our own statements have no errors of their own.
+    /// Converts an error of one of the server's own statements, which is always a node-local
+    /// failure.
     fn local(&self, connection: &Connection, error: rusqlite::Error) -> SqlFailure {
         match self.judge(connection, error) {
             Halt::Failed(failure) => failure,
@@ -603,7 +618,7 @@ impl Run {
     }
 }
 
-/// One statement with its surroundings.
+/// The context in which one statement runs.
 struct Call<'a, 'p> {
     connection: &'a Connection,
     request: &'a Request,
@@ -643,9 +658,10 @@ mod tests {
     use sqlrep_env::Env;
     use sqlrep_store::{Options, Store};
 
-    /// Rule 36: what a statement sorts may be larger than memory, and a full disk under it is no answer.
+    /// Rule 36: a sort may spill to disk, and a full disk is a node-local failure rather than an
+    /// SQL error.
     #[test]
-    fn a_full_disk_under_a_sort_is_a_failure_of_this_node() {
+    fn full_disk_during_a_sort_is_a_node_local_failure() {
         let disk = SimulatedDisk::new(1);
         let store = Store::open(Options {
             transaction_bytes_max: 0,
@@ -664,7 +680,7 @@ mod tests {
         writer.begin_entry();
         let failure = writer.run(&request, scene, &mut counters).unwrap_err();
         assert!(matches!(failure, SqlFailure::Store { .. }), "{failure}");
-        assert!(!failure.is_final(), "a full disk may become empty");
+        assert!(!failure.is_final(), "a full disk is recoverable");
         disk.set_free_bytes(None);
         writer.begin_entry();
         let reply = writer.run(&request, scene, &mut counters).unwrap();

@@ -1,14 +1,17 @@
-//! Pragmas by [`Rules::V1`](crate::Rules::V1): what entries of the log that name them may use, for as long as they are replayed. Everything
-//! that isn't listed is refused.
+//! The pragmas allowed under [`Rules::V1`](crate::Rules::V1), needed to replay log entries of that
+//! version. Every pragma that is not listed is rejected.
+//!
+//! The error messages are replicated state and must not be reworded (see
+//! [`crate::client_message`]).
 
 use super::Role;
 use crate::SqlSettings;
 
-/// Judges a pragma, or the table-valued function of the same name.
+/// Authorizes a pragma, or the table-valued function of the same name.
 ///
 /// # Errors
 ///
-/// What to tell the client.
+/// Returns the error message for the client.
 pub(crate) fn judge(
     name: &str,
     value: Option<&str>,
@@ -36,7 +39,7 @@ pub(crate) fn judge(
     }
 }
 
-/// A cluster setting may be read, and set to what it is.
+/// Allows reading a boolean cluster setting, and setting it to its current value.
 fn switch(name: &str, value: Option<&str>, is: bool) -> Result<(), String> {
     let Some(value) = value else {
         return Ok(());
@@ -98,9 +101,10 @@ fn reason(name: &str) -> &'static str {
 mod tests {
     use super::*;
 
-    /// Rules 35 and 40: what isn't on the list is refused, with a reason for those that people try.
+    /// Rules 35 and 40: unlisted pragmas are rejected, with a specific reason for commonly used
+    /// ones.
     #[test]
-    fn only_what_is_listed_may_be_used() {
+    fn only_listed_pragmas_are_allowed() {
         let settings = SqlSettings::default();
         let refused = |name, value, role| judge(name, value, role, &settings).err();
         assert_eq!(refused("Table_Info", Some("t"), Role::Writer), None);

@@ -1,11 +1,14 @@
-//! Which pragmas a client may use, and what they do here.
+//! Determines which pragmas a client may use, and how the server handles them.
 //!
-//! 1. One that asks is answered. What the answer hangs on decides whether a statement that runs on every node may use it (safety rules 35
-//!    (local values) and 40 (transaction control)).
-//! 2. One that sets is honoured, for the rest of its request or session; or it is accepted because nothing that a client can see would change,
-//!    or because it is so already; or it is refused with the reason.
+//! 1. A pragma that reads a value returns it. If the value can differ between nodes, the pragma
+//!    cannot be part of a statement that every node executes (safety rules 35 (local values) and 40
+//!    (transaction control)).
+//! 2. A pragma that sets a value is handled in one of three ways. It takes effect for the rest of
+//!    the request or session; it is accepted as a no-op, because the value is already set or the
+//!    client could not observe a difference; or it is rejected with a reason.
 //!
-//! `docs/compatibility.md` has the same table, and a test compares the two.
+//! `docs/compatibility.md` contains the same table, and a test compares the two. The error messages
+//! for writes are replicated state and must not be reworded (see [`crate::client_message`]).
 
 pub(crate) mod first;
 mod table;
@@ -13,44 +16,44 @@ mod table;
 use crate::SqlSettings;
 use table::{Asked, Given, Pragma};
 
-/// On whose behalf a pragma is used.
+/// The role of the connection that runs a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Writes, on every node alike.
+    /// Executes writes that every node executes (statement mode).
     Writer,
-    /// Writes once; its pages travel.
+    /// Executes writes on the leader only, which replicates the changed pages (page mode).
     Leader,
     Reader,
 }
 
-/// What becomes of a PRAGMA statement.
+/// The way in which a PRAGMA statement is executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Act {
     Run,
-    /// SQLite runs it, and its answer may differ from node to node.
+    /// SQLite runs the pragma, and the result may differ between nodes.
     Look,
-    /// It asks for the version of the data.
+    /// The pragma reads `data_version`.
     DataVersion,
-    /// Nothing. Where SQLite would answer with a row, this pragma is asked for in its place.
+    /// The pragma has no effect. If SQLite would return a row, the named pragma is read instead.
     Nothing(Option<&'static str>),
-    /// Foreign keys are enforced, or aren't.
+    /// Turns foreign key enforcement on or off.
     ForeignKeys(bool),
-    /// They are checked at the COMMIT, or with each statement.
+    /// Chooses whether foreign keys are checked at COMMIT (true) or after each statement (false).
     DeferForeignKeys(bool),
 }
 
-/// What the verdict on a value hangs on.
+/// The configuration that determines which pragma values are accepted.
 #[derive(Clone, Debug)]
 pub(crate) struct Held {
     pub(crate) settings: SqlSettings,
     pub(crate) page_bytes: u32,
 }
 
-/// Judges a PRAGMA statement.
+/// Authorizes a PRAGMA statement.
 ///
 /// # Errors
 ///
-/// What to tell the client.
+/// Returns the error message for the client.
 pub(crate) fn statement(
     name: &str,
     value: Option<&str>,
@@ -64,11 +67,11 @@ pub(crate) fn statement(
     }
 }
 
-/// Judges the table-valued function of the same name: a part of a statement that may write.
+/// Authorizes the table-valued function of a pragma, which may be part of a write statement.
 ///
 /// # Errors
 ///
-/// What to tell the client.
+/// Returns the error message for the client.
 pub(crate) fn function(name: &str, role: Role) -> Result<(), String> {
     let known = find(name)?;
     match (known.asked, role) {
@@ -81,16 +84,17 @@ pub(crate) fn function(name: &str, role: Role) -> Result<(), String> {
     }
 }
 
-/// Whether a pragma that SQLite's own virtual tables use for themselves.
+/// Whether SQLite's built-in virtual tables use this pragma internally.
 pub(crate) fn internal(name: &str) -> bool {
     ["data_version", "page_size"].contains(&name.to_ascii_lowercase().as_str())
 }
 
-/// What a query is told that would change what the cluster enforces.
+/// Returns the error message for a query that tries to override the cluster's foreign key setting.
 pub(crate) fn only_where_it_writes(on: bool) -> String {
     let is = if on { "OFF" } else { "ON" };
     format!(
-        "PRAGMA foreign_keys can't be set by a query: what the whole cluster enforces is {is}, and a request that writes can change it for itself"
+        "PRAGMA foreign_keys can't be set by a query: the cluster setting is {is}, and only a \
+         write request can override it"
     )
 }
 
@@ -110,7 +114,7 @@ fn as_query(name: &str) -> String {
     format!("PRAGMA {name} isn't allowed in a request that writes; send it as a query")
 }
 
-/// As SQLite reads a switch.
+/// Parses a boolean pragma value as SQLite does.
 pub(crate) fn is_on(value: &str) -> bool {
     let number = value
         .bytes()
@@ -183,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_honoured_passed_over_or_refused() {
+    fn set_pragmas_are_applied_ignored_or_rejected() {
         let set = |name, value| statement(name, Some(value), Role::Writer, &held());
         assert_eq!(set("Foreign_Keys", "Off"), Ok(Act::ForeignKeys(false)));
         assert_eq!(set("foreign_keys", "7"), Ok(Act::ForeignKeys(true)));
@@ -214,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn what_hangs_on_the_node_is_no_part_of_what_every_node_writes() {
+    fn node_local_pragmas_are_rejected_in_replicated_writes() {
         for role in [Role::Reader, Role::Leader, Role::Writer] {
             assert!(function("table_info", role).is_ok());
             assert_eq!(
@@ -233,7 +237,7 @@ mod tests {
         assert!(!internal("user_version"));
     }
 
-    /// The table is SQLite's own list, but for what is only there in builds that debug it.
+    /// The table matches SQLite's own list, which excludes the pragmas of debug builds.
     #[test]
     fn every_pragma_of_sqlite_is_listed_once() {
         let sqlite = rusqlite::Connection::open_in_memory().unwrap();
@@ -248,13 +252,13 @@ mod tests {
     }
 
     #[test]
-    fn the_page_has_the_same_table() {
+    fn documentation_has_the_same_table() {
         let page = include_str!("../../../../docs/compatibility.md");
         let rows = table::ALL.iter().map(Pragma::row);
         let lacking: Vec<String> = rows.filter(|row| !page.contains(row)).collect();
         assert!(
             lacking.is_empty(),
-            "docs/compatibility.md lacks\n{}",
+            "docs/compatibility.md is missing these rows:\n{}",
             lacking.join("\n")
         );
     }

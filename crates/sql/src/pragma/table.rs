@@ -1,32 +1,37 @@
-//! Every pragma of SQLite: what its answer hangs on, and what becomes of a value.
+//! The table of all SQLite pragmas, with the behavior of each when it is read and when it is set.
+//!
+//! The rejection reasons are replicated state and must not be reworded (see
+//! [`crate::client_message`]).
 
-/// What a pragma without a value gives.
+/// The behavior of a pragma that is run without a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Asked {
-    /// What follows from the database and the cluster's settings.
+    /// The result depends only on the database and the cluster settings.
     Alike,
-    /// What hangs on the connection, the build or the machine.
+    /// The result depends on the connection, the build or the host.
     Apart,
-    /// The same, and it reads all of the database in one step that no budget ends.
+    /// Like `NodeLocal`, but the pragma reads the whole database in one step, which the step budget
+    /// cannot interrupt.
     Long,
-    /// A number that changes with the data.
+    /// The result is a number that changes whenever the data changes.
     DataVersion,
-    /// It would do something. Here there is nothing to do.
+    /// In SQLite the pragma performs an action. Here it has no effect.
     Acts,
 }
 
-/// What becomes of a value.
+/// The behavior of a pragma that is given a value.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Given {
-    /// The value is an argument of the question.
+    /// The value is an argument, and the pragma only reads.
     Argument,
-    /// The database keeps it.
+    /// The value is stored in the database.
     Stored,
-    /// Nothing that a client can see would change.
+    /// The value is ignored, because a client could not observe its effect.
     Passed,
-    /// The same, and SQLite answers with what holds.
+    /// Like `Ignored`, but the pragma returns the value in effect, as it does in SQLite.
     Answered,
-    /// One of these is what holds already; why nothing else can.
+    /// Only the listed spellings of the current value are accepted. The second field is the reason
+    /// for rejecting other values.
     Only(&'static [&'static str], &'static str),
     PageSize,
     RecursiveTriggers,
@@ -54,7 +59,7 @@ const fn new(name: &'static str, asked: Asked, given: Given) -> Pragma {
     Pragma { name, asked, given }
 }
 
-/// By name (<https://sqlite.org/pragma.html>).
+/// All pragmas, sorted by name (<https://sqlite.org/pragma.html>).
 pub(super) const ALL: &[Pragma] = {
     use Asked::{Acts, Alike, Apart, DataVersion, Long};
     use Given::{Answered, Argument, Only, Passed, Refused, Stored};
@@ -145,23 +150,24 @@ pub(super) const ALL: &[Pragma] = {
 
 #[cfg(test)]
 impl Pragma {
-    /// As `docs/compatibility.md` has it: the name, asked in statement mode and in page mode, set in both.
+    /// Returns the pragma's row in `docs/compatibility.md`: its name, the effect of reading it in
+    /// statement mode and in page mode, and the effect of setting it.
     pub(super) fn row(&self) -> String {
         let (statement, page) = match self.asked {
             Asked::Alike | Asked::Apart | Asked::DataVersion => ("answered", "answered"),
-            Asked::Long => ("answered to a query", "answered"),
-            Asked::Acts => ("does nothing", "does nothing"),
+            Asked::Long => ("supported in queries only", "answered"),
+            Asked::Acts => ("no effect", "no effect"),
         };
         let set = match self.given {
-            Given::Argument => "it only asks".to_owned(),
-            Given::Stored => "kept in the database".to_owned(),
-            Given::Passed | Given::Answered => "does nothing".to_owned(),
+            Given::Argument => "read-only".to_owned(),
+            Given::Stored => "stored in the database".to_owned(),
+            Given::Passed | Given::Answered => "no effect".to_owned(),
             Given::Only(values, reason) => format!("only to `{}`: {reason}", values[0]),
-            Given::PageSize => format!("only to what it is: {FORMAT}"),
-            Given::RecursiveTriggers => format!("only to what it is: {CLUSTER}"),
-            Given::ForeignKeys => "for the rest of the request, or for the session".to_owned(),
+            Given::PageSize => format!("only to its current value: {FORMAT}"),
+            Given::RecursiveTriggers => format!("only to its current value: {CLUSTER}"),
+            Given::ForeignKeys => "for the rest of the request or session".to_owned(),
             Given::DeferForeignKeys => "until the next COMMIT".to_owned(),
-            Given::Refused(reason) => format!("refused: {reason}"),
+            Given::Refused(reason) => format!("rejected: {reason}"),
         };
         format!("| `{}` | {statement} | {page} | {set} |", self.name)
     }

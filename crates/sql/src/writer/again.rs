@@ -1,6 +1,8 @@
-//! A text that comes again right behind itself, as in bulk loads: its compiled statement stays at hand.
+//! Reuses the compiled statement when the same SQL text runs several times in a row, as in bulk
+//! loads. This avoids a cache lookup per statement.
 //!
-//! Invariant: nothing is compiled or forgotten while one is held, so that it is what the cache would have given.
+//! Invariant: while a statement is held for reuse, nothing is compiled and the cache is not
+//! cleared, so the statement is the one that the cache would have returned.
 
 use super::Run;
 use crate::guard::Facts;
@@ -8,7 +10,7 @@ use crate::verdict::Halt;
 use rusqlite::CachedStatement;
 use sqlrep_vfs::Connection;
 
-/// The statement of the text before.
+/// The compiled statement of the previous SQL text.
 pub(super) struct Again<'c, 'r> {
     sql: &'r str,
     pub(super) facts: Facts,
@@ -16,7 +18,7 @@ pub(super) struct Again<'c, 'r> {
 }
 
 impl Run {
-    /// Sees to it that `again` is the compiled form of `sql`, if that is kept.
+    /// Sets `reused` to the compiled statement for `sql`, or to `None` if `sql` is not cached.
     pub(super) fn find<'c, 'r>(
         &mut self,
         connection: &'c Connection,

@@ -1,4 +1,5 @@
-//! Between two requests on one connection: the first is counted against its entry, and the second sees nothing of it but its rows.
+//! The transition between two requests on one connection. The finished request is charged to its
+//! log entry, and the connection is reset so that the next request sees only the committed data.
 
 use super::{ENTRY_WORK, Effect, Run, Scene};
 use crate::reply::{NOT_STARTED, NOT_STARTED_BEFORE_V5};
@@ -9,9 +10,9 @@ use rusqlite::ffi;
 use sqlrep_vfs::Connection;
 
 impl Run {
-    /// Counts what a request took against its entry.
+    /// Charges the request's reply bytes and steps to its entry.
     pub(super) fn charge_entry(&mut self) {
-        // A session's replay that ended early had more than it was given.
+        // Saturate, because a replay that ended early may have more bytes left than it was given.
         self.entry_room -= self.room_given.saturating_sub(self.room.bytes);
         let steps = self.budget.used(self.spent);
         self.entry_steps = self.entry_steps.saturating_sub(steps);
@@ -67,7 +68,7 @@ impl Run {
         self.set_scene(connection, transaction, scene)
     }
 
-    /// Takes away what the request or session before this one left on the connection.
+    /// Removes the state that the previous request or session left on the connection.
     pub(super) fn clean(&mut self, connection: &Connection) -> Result<(), SqlFailure> {
         self.guard.own();
         self.budget.refill();
@@ -78,7 +79,7 @@ impl Run {
         self.drop_temporary(connection)
     }
 
-    /// Gives a request its time and its seed, its bounds, and counters at zero.
+    /// Sets the time, seed and limits of a request, and resets the counters to zero.
     pub(super) fn set_scene(
         &mut self,
         connection: &Connection,

@@ -1,13 +1,15 @@
-//! A session that keeps nobody waiting, while it is open: its transaction on a private writer over a pinned version.
+//! Optimistic session transactions, which run on a private writer over a pinned version and block
+//! no other writer.
 //!
 //! ```text
-//!   run ─► on the private writer; text, scene and digest of the outcome are kept
-//!   commit ─► the private writer commits, for nobody to see ─► a Request with all of it, for the log
+//!   run    ─► executes privately; records each SQL text, its context and a digest of its outcome
+//!   commit ─► commits privately; returns the record as a request for the log
 //! ```
 //!
-//! A text that only read and was refused by a bound of ours isn't kept: its replay would show nothing.
+//! A read-only text that exceeded a server limit is not recorded, because replaying it would
+//! validate nothing.
 //!
-//! Invariant: what is kept, replayed on the pinned version, gives the digest.
+//! Invariant: replaying the recorded statements on the pinned version produces the recorded digest.
 
 use super::replay::Text;
 use super::{Counters, Drafted, Held, Scene, Writer};
@@ -22,14 +24,14 @@ use sqlrep_vfs::{Kind, MemoryPool};
 use std::fmt;
 use std::sync::Arc;
 
-/// A transaction that isn't in the log yet.
+/// An optimistic transaction that has not been written to the log yet.
 pub struct Draft {
     writer: Writer,
     held: Held,
     kept: Kept,
 }
 
-/// What the log has to be told.
+/// The record of the transaction that is proposed at commit.
 #[derive(Default)]
 struct Kept {
     request: Request,
@@ -50,11 +52,11 @@ impl Kept {
 }
 
 impl Draft {
-    /// Begins on `pin`, for a log that every node executes. The settings are the cluster's.
+    /// Begins a transaction on `pin` in statement mode. `settings` must be the cluster's settings.
     ///
     /// # Errors
     ///
-    /// [`SqlFailure::Connection`], or settings that make no sense.
+    /// [`SqlFailure::Connection`], or [`SqlFailure::Setting`] for invalid settings.
     pub fn begin(
         store: &Arc<Store>,
         env: &Env,
@@ -67,7 +69,7 @@ impl Draft {
         Self::of(writer)
     }
 
-    /// The same where the leader alone executes, with the program's own functions.
+    /// Begins a transaction on `pin` in page mode, with application-defined functions.
     ///
     /// # Errors
     ///
@@ -108,30 +110,32 @@ impl Draft {
         self
     }
 
-    /// Stops what runs, from any thread. The transaction is over then, if what ran could write.
+    /// Returns a handle that interrupts the running statement from any thread. Interrupting a write
+    /// ends the transaction.
     #[must_use]
     pub fn interrupt_handle(&self) -> InterruptHandle {
         self.writer.connection.interrupt_handle()
     }
 
-    /// Texts kept for the COMMIT.
+    /// Returns the number of SQL texts recorded for the commit.
     #[must_use]
     pub fn texts(&self) -> usize {
         self.kept.request.statements.len()
     }
 
-    /// Bytes of them, as [`Request::size_bytes`] counts.
+    /// Returns the size of the recorded texts, as [`Request::size_bytes`] computes it.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.kept.bytes
     }
 
-    /// Runs the statements of `request`, each with a scene of its own. Rows are answered wherever there are columns; the
-    /// rows of all together are bounded as those of a request, the steps of the whole transaction are.
+    /// Runs the statements of `request`, each with a new context from `next_context`. Every
+    /// statement with result columns returns rows. The reply size limit applies to each call, and
+    /// the step budget applies to the whole transaction.
     ///
     /// # Errors
     ///
-    /// A failure of this node: the transaction is over.
+    /// Returns node-local failures, which end the transaction.
     pub fn run(
         &mut self,
         request: &Request,
@@ -145,14 +149,17 @@ impl Draft {
         Ok(drafted)
     }
 
-    /// Commits privately and answers what has to be replicated: none if nothing of it could write, but for TEMP objects. An error of SQLite's
-    /// leaves the transaction open where SQLite does, a deferred constraint perhaps; [`is_open`](Self::is_open) tells.
+    /// Commits privately and returns the request to replicate, or `None` if no statement could have
+    /// written anything but TEMP objects.
+    ///
+    /// After an SQL error, such as a deferred constraint violation, the transaction stays open if
+    /// it would in SQLite. See [`is_open`](Self::is_open).
     ///
     /// # Errors
     ///
-    /// A failure of this node: the transaction is over.
+    /// Returns node-local failures, which end the transaction.
     pub fn commit(&mut self) -> Result<Result<Option<Request>, SqlError>, SqlFailure> {
-        // What is private has no say in what the database repeats.
+        // A private commit must not affect the database's replicated counters.
         let mut unheard = Counters::default();
         if let Err(error) = self.held.commit(&mut self.writer, &mut unheard)? {
             return Ok(Err(error));
@@ -171,7 +178,7 @@ impl Draft {
         Ok(Ok(Some(request)))
     }
 
-    /// Whether it can still be committed.
+    /// Whether the transaction can still be committed.
     #[must_use]
     pub const fn is_open(&self) -> bool {
         self.held.is_open()

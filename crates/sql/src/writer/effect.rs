@@ -8,7 +8,7 @@ use crate::{Outcome, Reply, Request, Rules, SqlFailure, tokens};
 use rusqlite::ffi;
 use sqlrep_vfs::Connection;
 
-/// What the running request has left in the database, in ascending order.
+/// The effect of the running request on the database. The variants are in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Effect {
     None,

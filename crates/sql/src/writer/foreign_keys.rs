@@ -1,8 +1,9 @@
-//! `PRAGMA foreign_keys` and `defer_foreign_keys`: they hold for the rest of their request or session, and the next one begins with what the
-//! cluster enforces.
+//! `PRAGMA foreign_keys` and `PRAGMA defer_foreign_keys`. Both apply to the rest of their request
+//! or session. The next request starts with the cluster's setting.
 //!
-//! SQLite ignores the first one within a transaction, since what was counted till then would be wrong. What stands before the first other
-//! statement of a transaction means the transaction: nothing has been counted by then.
+//! SQLite ignores `PRAGMA foreign_keys` inside a transaction, because its count of violations would
+//! become wrong. The server does apply the pragma if it precedes all other statements of the
+//! transaction, since no violations have been counted at that point.
 
 use super::{Call, Run};
 use crate::outline::{self, Place};
@@ -13,13 +14,13 @@ use rusqlite::config::DbConfig;
 use sqlrep_vfs::Connection;
 use std::borrow::Cow;
 
-/// The switches of a connection.
+/// The foreign key state of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ForeignKeys {
     enforced: bool,
-    /// Until the next COMMIT or ROLLBACK, at most.
+    /// Whether checks are deferred. The next COMMIT or ROLLBACK ends the deferral.
     deferred: bool,
-    /// Something else than a pragma has run since the request or session began.
+    /// Whether a statement other than a pragma has run in this request or session.
     used: bool,
 }
 
@@ -34,8 +35,8 @@ impl ForeignKeys {
 }
 
 impl Run {
-    /// The request as it is run: all or nothing, where a BEGIN and a COMMIT of its own say so. Refused, where it says something that can't be
-    /// honoured.
+    /// Checks the statement list and returns the request to run, which is transactional if BEGIN
+    /// and COMMIT enclose it. Rejects a request with a pragma that cannot take effect.
     pub(super) fn outlined<'r>(&self, request: &'r Request) -> Result<Cow<'r, Request>, Halt> {
         if self.rules < Rules::V2 || request.replay.is_some() {
             return Ok(Cow::Borrowed(request));
@@ -60,7 +61,7 @@ impl Run {
         Ok(Cow::Owned(request))
     }
 
-    /// Refuses statements of a session with a setting that can't be honoured.
+    /// Rejects a session's statements if they contain a pragma that cannot take effect.
     pub(super) fn check_call(&self, request: &Request) -> Result<(), Halt> {
         let place = Place {
             transaction: true,
@@ -73,7 +74,7 @@ impl Run {
         outline::check(&request.statements, place, act)
     }
 
-    /// Carries out a statement that SQLite only compiled; none: it is SQLite's to run.
+    /// Executes a statement that the server handles itself. Returns `None` if SQLite must run it.
     pub(super) fn carry_out(&mut self, call: &Call<'_, '_>) -> Result<Option<Outcome>, Halt> {
         let connection = call.connection;
         match call.facts.act {
@@ -93,7 +94,8 @@ impl Run {
         Ok(Some(super::written(*call.counters)))
     }
 
-    /// Within a transaction it does nothing, as in SQLite; where something counts on it, the list was refused.
+    /// Sets foreign key enforcement. As in SQLite, this has no effect once a transaction has run a
+    /// statement. A request that relies on such a pragma has already been rejected.
     fn enforce(
         &mut self,
         connection: &Connection,
@@ -111,12 +113,12 @@ impl Run {
         let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
         connection.sqlite().set_db_config(config, on)?;
         self.keys.enforced = on;
-        // What was compiled follows other rules.
+        // Cached statements were compiled with the previous setting.
         self.forget(connection);
         Ok(())
     }
 
-    /// Not kept compiled: it acts while it is compiled.
+    /// Bypasses the statement cache, because the pragma takes effect when it is compiled.
     fn defer(&mut self, connection: &Connection, on: bool) -> rusqlite::Result<()> {
         self.guard.own();
         let sql = format!("PRAGMA defer_foreign_keys={on}");
@@ -125,7 +127,7 @@ impl Run {
         Ok(())
     }
 
-    /// What the cluster enforces holds again. No transaction is open.
+    /// Restores the cluster's foreign key setting. No transaction may be open.
     pub(super) fn restore(&mut self, connection: &Connection) -> Result<(), SqlFailure> {
         self.keys.used = false;
         let enforced = self.settings.foreign_keys;

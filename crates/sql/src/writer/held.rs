@@ -1,15 +1,16 @@
-//! A transaction that stays open on a writer from call to call, until its client ends it.
+//! A transaction that stays open on a writer across calls, until the client ends it.
 //!
 //! ```text
-//!   begin ─► BEGIN IMMEDIATE ─► run ─► run ─► … ─► commit: the writer's newest version
-//!                                 └────────────── roll_back, or SQLite does it (`OR ROLLBACK`): nothing
+//!   begin (BEGIN IMMEDIATE) ─► run ─► … ─┬─► commit: publishes a new version
+//!                                        └─► roll_back, or `OR ROLLBACK`: no effect
 //! ```
 //!
-//! A statement that fails leaves the transaction open, as in SQLite. It is over where SQLite ends it, and where a statement that
-//! wrote was refused by a bound of ours: SQLite can't take back one statement of those.
+//! As in SQLite, a failed statement leaves the transaction open. The transaction ends if SQLite
+//! rolls it back, or if a write statement exceeds a server limit, because SQLite cannot undo that
+//! statement alone.
 //!
-//! The writer is the leader's own, where what is committed counts, or a [`Draft`](super::Draft)'s private one. Nothing else may run on it
-//! meanwhile.
+//! The writer is either the leader's, whose commits are replicated, or the private writer of a
+//! [`Draft`](super::Draft). Nothing else may run on the writer while the transaction is open.
 
 use super::replay::Text;
 use super::{Counters, Run, Scene, Writer};
@@ -20,29 +21,29 @@ use rusqlite::ffi;
 use sqlrep_env::UnixMillis;
 use sqlrep_vfs::Connection;
 
-/// What running statements gave.
+/// The result of running statements in an open transaction.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Drafted {
-    /// One outcome per text that holds a statement.
+    /// One outcome for each SQL text that contains a statement.
     pub reply: Reply,
-    /// Whether the transaction is still open; once it isn't, nothing of it will ever be done.
+    /// Whether the transaction is still open. If not, it has been rolled back.
     pub open: bool,
 }
 
-/// An open transaction of a writer that is handed in with each call.
+/// An open transaction. The caller passes the same writer to each call.
 #[derive(Debug)]
 pub struct Held {
-    /// Its own: they count from zero (safety rule 38: counters).
+    /// The transaction's own counters, which start at zero (safety rule 38: counters).
     counters: Counters,
     open: bool,
 }
 
 impl Held {
-    /// Begins on the newest version. `stop` ends this transaction alone.
+    /// Begins a transaction on the latest version. `stop` cancels only this transaction.
     ///
     /// # Errors
     ///
-    /// A failure of this node.
+    /// Returns node-local failures.
     pub fn begin(writer: &mut Writer, stop: Stop) -> Result<Self, SqlFailure> {
         let nothing = Scene {
             now: UnixMillis(0),
@@ -60,12 +61,13 @@ impl Held {
         })
     }
 
-    /// Runs the statements of `request`, each with a scene of its own. Rows are answered wherever there are columns; rows and
-    /// steps of all together are bounded as those of a request.
+    /// Runs the statements of `request`, each with a new context from `next_context`. Every
+    /// statement with result columns returns rows. The reply size limit and the step budget apply
+    /// to each call.
     ///
     /// # Errors
     ///
-    /// A failure of this node, or `stop`: the transaction has to be rolled back.
+    /// Fails on a node-local failure or after cancellation. The caller must then roll back.
     pub fn run(
         &mut self,
         writer: &mut Writer,
@@ -82,7 +84,8 @@ impl Held {
         self.texts(writer, request, scene, |_, _, _| ())
     }
 
-    /// The same within the steps that are left; `kept` hears of each text that is part of the transaction.
+    /// Like [`run`](Self::run), but uses the remaining step budget. Calls `record` for each SQL
+    /// text that becomes part of the transaction.
     pub(super) fn texts(
         &mut self,
         writer: &mut Writer,
@@ -148,12 +151,14 @@ impl Held {
         Ok(text)
     }
 
-    /// Commits; `counters` are the database's. An error of SQLite's leaves the transaction open where SQLite does, a deferred
-    /// constraint perhaps; [`is_open`](Self::is_open) tells.
+    /// Commits the transaction and updates the database's `counters`.
+    ///
+    /// After an SQL error, such as a deferred constraint violation, the transaction stays open if
+    /// it would in SQLite. See [`is_open`](Self::is_open).
     ///
     /// # Errors
     ///
-    /// A failure of this node: the transaction is over.
+    /// Returns node-local failures, which end the transaction.
     pub fn commit(
         &mut self,
         writer: &mut Writer,
@@ -189,11 +194,11 @@ impl Held {
         }
     }
 
-    /// Takes it back.
+    /// Rolls the transaction back.
     ///
     /// # Errors
     ///
-    /// A failure of this node.
+    /// Returns node-local failures.
     pub fn roll_back(mut self, writer: &mut Writer) -> Result<(), SqlFailure> {
         self.take_back(writer)
     }
@@ -205,12 +210,12 @@ impl Held {
         } = writer;
         run.roll_back(connection)
             .map_err(|error| run.local(connection, error))?;
-        // What was compiled for a schema that is gone.
+        // The rollback may have reverted the schema that cached statements were compiled for.
         run.forget(connection);
         Ok(())
     }
 
-    /// Over, with the connection on which something happened that nobody foresaw.
+    /// Ends the transaction after an internal error, and replaces the writer's connection.
     fn renew(&mut self, writer: &mut Writer, failure: &SqlFailure) -> Result<SqlError, SqlFailure> {
         self.end(writer);
         writer.renew(failure)
@@ -222,7 +227,7 @@ impl Held {
         writer.run.budget.stop_by(None);
     }
 
-    /// Whether it can still be committed.
+    /// Whether the transaction can still be committed.
     #[must_use]
     pub const fn is_open(&self) -> bool {
         self.open

@@ -1,4 +1,4 @@
-//! Opening the connection that writes, for every node that executes, or for the one that does.
+//! Opens the writer's connection, for statement mode or for page mode.
 
 use super::foreign_keys::ForeignKeys;
 use super::{Marked, Marks, Run, STATEMENTS_KEPT, Savepoints, Writer};
@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// How a writer is opened, so that it can be opened again.
+/// The parameters with which a writer was opened, kept so that it can be reopened.
 #[derive(Clone)]
 pub(super) struct Opening {
     pub(super) store: Arc<Store>,
@@ -36,17 +36,17 @@ impl fmt::Debug for Writer {
 }
 
 impl Writer {
-    /// Opens the writer of `store`; there is at most one.
+    /// Opens the writer of `store` for statement mode. A store has at most one writer.
     ///
     /// # Errors
     ///
-    /// [`SqlFailure::Connection`], or settings that make no sense.
+    /// [`SqlFailure::Connection`], or [`SqlFailure::Setting`] for invalid settings.
     pub fn open(store: &Arc<Store>, env: &Env, settings: &SqlSettings) -> Result<Self, SqlFailure> {
         Self::of(store, env, settings, Role::Writer, Stop::default())
     }
 
-    /// Opens it where it alone executes and its pages travel: what differs between nodes or runs is free to. `stop` ends it
-    /// from another thread.
+    /// Opens the writer for page mode. Only the leader executes statements, so they may be
+    /// nondeterministic. `stop` cancels execution from another thread.
     ///
     /// # Errors
     ///
@@ -60,11 +60,11 @@ impl Writer {
         Self::of(store, env, settings, Role::Leader, stop)
     }
 
-    /// The same with functions of the program's own.
+    /// Registers application-defined functions with this writer.
     ///
     /// # Errors
     ///
-    /// What SQLite said.
+    /// [`SqlFailure::Sqlite`] if SQLite rejects a function.
     pub fn with_functions(mut self, functions: &Functions) -> Result<Self, SqlFailure> {
         functions.install(self.connection.sqlite())?;
         self.opening.functions = functions.clone();
@@ -117,7 +117,7 @@ impl Opening {
         let (env, settings) = (&self.env, &self.settings);
         let opened = Connection::open(&self.store, env, self.kind.clone());
         let mut connection = opened.map_err(|source| SqlFailure::Connection {
-            operation: "open the connection that writes",
+            operation: "open the write connection",
             source,
         })?;
         connection.set_transaction_pages_max(settings.transaction_pages_max);
@@ -146,7 +146,8 @@ impl Run {
         settings.apply(sqlite)?;
         let replayed = role == Role::Writer;
         for (name, arguments) in VERSION_FUNCTIONS.into_iter().filter(|_| replayed) {
-            // A column default may call them past the authorizer.
+            // Override these functions, because a column default can call them without
+            // authorization.
             let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
             sqlite.create_scalar_function(name, arguments, flags, move |_| {
                 let text = version_function(name);
@@ -157,7 +158,7 @@ impl Run {
         let marks = Arc::new(Marks::default());
         let own = marks.clone();
         sqlite.update_hook(Some(move |action, _: &str, _: &str, rowid| {
-            // Where only one node executes, all that hangs on it is the last insert id.
+            // In page mode the rowid matters only for `last_insert_id`, so only inserts count.
             if replayed || action == Action::SQLITE_INSERT {
                 own.note(rowid);
             }

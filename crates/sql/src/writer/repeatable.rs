@@ -1,5 +1,5 @@
-//! What each node would draw for itself, and is refused where all run the same statements (safety rule 34: random
-//! numbers).
+//! Rejects statements whose effects or results would be random on each node in statement mode
+//! (safety rule 34: random numbers).
 
 use super::{Call, Run};
 use crate::drawn;
@@ -8,7 +8,7 @@ use crate::{Rows, Rules};
 use rusqlite::ErrorCode;
 
 impl Run {
-    /// What a statement did, before it counts.
+    /// Checks the changes of a statement before they are committed.
     pub(super) fn check_bytes(&self, call: &Call<'_, '_>) -> Result<(), Halt> {
         if self.refused_rowid() {
             return Err(drawn::largest_rowid());
@@ -26,7 +26,7 @@ impl Run {
         match drawn::has_drawn_column(call.connection.sqlite(), name, self.rules) {
             Ok(false) => Ok(()),
             Ok(true) => Err(drawn::drawn_column(&format!("{what} {name}"))),
-            // A view may name what isn't there yet.
+            // A view may refer to objects that do not exist yet.
             Err(error)
                 if view.is_some() && error.sqlite_error_code() == Some(ErrorCode::Unknown) =>
             {
@@ -36,7 +36,7 @@ impl Run {
         }
     }
 
-    /// Names that each node would have drawn for itself.
+    /// Rejects a result set with column names that SQLite generated randomly.
     pub(super) fn check_columns(&self, rows: Option<&Rows>) -> Result<(), Halt> {
         let replayed = self.replayed && self.rules >= Rules::V2;
         match rows {

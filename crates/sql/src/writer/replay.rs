@@ -1,7 +1,7 @@
-//! Replaying a session's transaction where it stands in the log (safety rule 41: sessions).
+//! Replays a session's transaction at its position in the log (safety rule 41: sessions).
 //!
-//! Invariant: whether it counts follows from the database and the request alone, so that every node decides alike; what
-//! doesn't count leaves nothing.
+//! Invariant: whether the transaction commits depends only on the database and the request, so
+//! every node reaches the same decision. A transaction that does not commit has no effect.
 
 use super::{Counters, Marked, Run};
 use crate::step::Room;
@@ -9,15 +9,15 @@ use crate::verdict::Halt;
 use crate::{Digest, Outcome, Replay, Reply, Request, Scene, SqlError, SqlFailure, Statement};
 use sqlrep_vfs::Connection;
 
-/// What one text of a session gave.
+/// The result of one SQL text in a session.
 pub(super) struct Text {
-    /// None: there was no statement in it.
+    /// `None` if the text contained no statement.
     pub(super) outcome: Option<Outcome>,
     pub(super) marked: Marked,
 }
 
 impl Text {
-    /// Of a text during which something happened that nobody foresaw.
+    /// Returns the result of a text that hit an internal error.
     pub(super) fn failed(error: SqlError) -> Self {
         let marked = Marked {
             touched: true,
@@ -31,14 +31,15 @@ impl Text {
         }
     }
 
-    /// What has to be the same again.
+    /// Returns the outcome that a replay must reproduce.
     pub(super) fn shown(&self) -> Option<&Outcome> {
         self.outcome.as_ref().filter(|_| !self.marked.described)
     }
 }
 
 impl Run {
-    /// Runs the statements of a session again. An empty reply: they gave what they gave then, and are committed.
+    /// Replays a session's statements. An empty reply means that they produced the same results and
+    /// were committed.
     pub(super) fn replay(
         &mut self,
         connection: &Connection,
@@ -49,7 +50,7 @@ impl Run {
         self.open(connection)?;
         let mut own = Counters::default();
         let same = self.same_again(connection, request, replay, &mut own)?;
-        // Its rows aren't kept: they take no room of the entry's replies.
+        // The rows of a replay are discarded, so they do not count toward the entry's reply limit.
         self.room.bytes = self.room_given;
         if same && self.ended_well(connection)? {
             self.count(own, counters);
@@ -57,7 +58,7 @@ impl Run {
         }
         self.roll_back(connection)
             .map_err(|error| self.local(connection, error))?;
-        // What was compiled for a schema that is gone.
+        // The rollback may have reverted the schema that cached statements were compiled for.
         self.forget(connection);
         Ok(Reply::conflict())
     }
@@ -83,7 +84,7 @@ impl Run {
             self.room = self.whole_room();
             let scene = Scene::from(*scene);
             let text = self.session_text(connection, request, statement, scene, counters)?;
-            // No session was ever shown a refusal of ours and went on with what it had done.
+            // A text that the server rejected is never recorded, so a rejection here is a conflict.
             if text.marked.ruled || connection.sqlite().is_autocommit() {
                 return Ok(false);
             }
@@ -92,7 +93,7 @@ impl Run {
         Ok(digest.finish() == replay.digest)
     }
 
-    /// What the rows of one text may take.
+    /// Returns the full allowance for the result rows of one SQL text.
     pub(super) fn whole_room(&self) -> Room {
         Room {
             rows: u64::MAX,
@@ -101,7 +102,8 @@ impl Run {
         }
     }
 
-    /// One text within the open transaction of a session. An error is its outcome and ends nothing.
+    /// Runs one SQL text in a session's open transaction. An SQL error becomes the text's outcome,
+    /// and this function does not roll back.
     pub(super) fn session_text(
         &mut self,
         connection: &Connection,

@@ -1,4 +1,5 @@
-//! The stack of open savepoints, kept as SQLite does: names may repeat, the newest counts, case doesn't.
+//! The stack of open savepoints. As in SQLite, names are case-insensitive and may repeat, and a
+//! name refers to the most recent match.
 
 use crate::guard::SavepointStep;
 use crate::verdict::{Halt, refuse};
@@ -12,7 +13,7 @@ impl Savepoints {
         self.0.clear();
     }
 
-    /// Follows a statement that SQLite has run.
+    /// Updates the stack after SQLite has run a statement.
     pub(super) fn track(&mut self, step: Option<&SavepointStep>) {
         match step {
             None => {}
@@ -27,10 +28,11 @@ impl Savepoints {
             .0
             .iter()
             .rposition(|one| one.eq_ignore_ascii_case(name));
-        found.expect("SQLite found it")
+        found.expect("SQLite accepted the name, so the savepoint is open")
     }
 
-    /// None may be open at the end (safety rule 40: transaction control).
+    /// Checks that no savepoint is open at the end of a transaction (safety rule 40: transaction
+    /// control).
     pub(super) fn check(&self) -> Result<(), Halt> {
         match self.0.last() {
             None => Ok(()),

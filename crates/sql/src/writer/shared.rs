@@ -1,16 +1,21 @@
-//! Requests that share one transaction of SQLite's: to begin and to commit one costs more than to insert a row.
+//! Runs several requests in one SQLite transaction, because BEGIN and COMMIT cost more than
+//! inserting a row.
 //!
 //! ```text
-//!   BEGIN ─► request, request, … ─► COMMIT ─► their replies
-//!                 └ any refusal ─► ROLLBACK ─► each runs apart, as if nothing had been tried
+//!   BEGIN ─► request, request, … ─► COMMIT ─► one reply per request
+//!                 └─ any SQL error ─► ROLLBACK ─► each request runs separately
 //! ```
 //!
-//! Invariant 1 (safety rule 44: shared transactions): a request has the reply that it would have apart. It has its own time, seed, counters and
-//! budget, and no refusal ever comes from here. Only its entry's bound on pages may be reached later: a page that several change counts once.
-//! Invariant 2: which requests share is a function of their entry, the database and the cluster's settings. The bytes of a database hang on it, so
-//! another choice needs new [`Rules`].
+//! After an error, the failing request and the requests before it therefore run twice.
 //!
-//! A request that is refused runs twice, and so do those before it.
+//! Invariant 1 (safety rule 44: shared transactions): each request gets the reply that it would get
+//! separately. It has its own time, seed, counters and budget, and a shared transaction never
+//! returns an SQL error. The only difference is that the entry may reach its page limit later,
+//! because a page that several requests change counts once.
+//!
+//! Invariant 2: the choice of requests that share a transaction depends only on the entry, the
+//! database and the cluster settings. The choice affects the bytes of the database, so changing it
+//! requires new [`Rules`].
 
 use super::{Counters, Run, Scene, Writer};
 use crate::verdict::{Halt, refuse};
@@ -18,27 +23,31 @@ use crate::{Reply, Request, Rules, SqlFailure, text};
 use rusqlite::ffi;
 use sqlrep_vfs::Connection;
 
-/// Statements of one shared transaction.
+/// Maximum number of statements in a shared transaction.
 const STATEMENTS_MAX: usize = 1024;
 
-/// What became of the first of some requests.
+/// The result of [`Writer::run_shared`].
 #[derive(Debug)]
 pub enum Shared {
-    /// They are committed: a reply for each, and none with an error.
+    /// The leading requests were committed. There is one reply for each, and none contains an
+    /// error.
     Done(Vec<Reply>),
-    /// Nothing is done: so many are for [`Writer::run`], one by one.
+    /// Nothing was committed. The caller must run this many leading requests separately with
+    /// [`Writer::run`].
     Apart(usize),
-    /// Nothing is done, and nothing may be answered; as an error of [`Writer::run`].
+    /// A node-local failure, as from [`Writer::run`]. Nothing was committed, and no reply may be
+    /// sent.
     Failed {
-        /// The request that ran.
+        /// The index of the request that was running.
         place: usize,
-        /// What this node failed at.
+        /// The failure.
         failure: SqlFailure,
     },
 }
 
 impl Writer {
-    /// Runs as many of the first `requests` in one transaction as may share one. `scene` tells that of the request at a place.
+    /// Runs the longest possible prefix of `requests` in one transaction. `context_at` returns the
+    /// execution context of the request at an index.
     pub fn run_shared(
         &mut self,
         requests: &[Request],
@@ -72,10 +81,12 @@ impl Writer {
         }
     }
 
-    /// Those of the first that may share; none if that saves no transaction.
+    /// Returns the prefix of `requests` that may share a transaction, or `None` if sharing would
+    /// not save a transaction.
     ///
-    /// A deferred foreign key is judged at COMMIT, when a later request may have mended it. A function of the program's own may do something
-    /// each time that it is called.
+    /// Foreign keys disable sharing, because a deferred constraint is checked at COMMIT, by which
+    /// time a later request may have fixed the violation. Application-defined functions disable
+    /// sharing, because they may have side effects and a request may run twice.
     fn sharing<'r>(&self, requests: &'r [Request]) -> Option<&'r [Request]> {
         let Run {
             rules, settings, ..
@@ -96,12 +107,13 @@ impl Writer {
         }
     }
 
-    /// What nobody foresaw is met again by its request apart, and is that one's answer then.
+    /// Recovers from an internal error by reopening the connection. The error recurs when its
+    /// request runs separately, and then becomes that request's outcome.
     fn recover(&mut self, failure: SqlFailure) -> Result<(), SqlFailure> {
         if self.is_unforeseen(&failure) {
             return self.renew(&failure).map(drop);
         }
-        // The failure itself is what is reported.
+        // Report the original failure, even if the rollback fails too.
         drop(self.run.roll_back(&self.connection));
         Err(failure)
     }
@@ -113,7 +125,8 @@ fn only_changes_rows(request: &Request) -> bool {
 }
 
 impl Run {
-    /// Up to the first refusal; the transaction may be open behind it.
+    /// Runs the requests and commits, stopping at the first SQL error. After an error, the
+    /// transaction may still be open.
     fn shared(
         &mut self,
         connection: &Connection,
@@ -124,7 +137,10 @@ impl Run {
     ) -> Result<(), Halt> {
         self.clean(connection)?;
         if self.has_virtual_tables(connection)? {
-            return Err(refuse(ffi::SQLITE_ERROR, "there are virtual tables"));
+            return Err(refuse(
+                ffi::SQLITE_ERROR,
+                "a shared transaction is not possible with virtual tables",
+            ));
         }
         self.own(connection, "BEGIN IMMEDIATE")
             .map_err(|error| self.local(connection, error))?;
@@ -136,9 +152,12 @@ impl Run {
             let mut outcomes = Vec::with_capacity(request.statements.len());
             for statement in &request.statements {
                 outcomes.extend(self.text(connection, statement, request, counters, &mut again)?);
-                // Only COMMIT would tell, behind all of them.
+                // Stop early. Otherwise only the COMMIT after all requests would detect the excess.
                 if connection.has_spilled_too_much() {
-                    return Err(refuse(ffi::SQLITE_FULL, "they are too large together"));
+                    return Err(refuse(
+                        ffi::SQLITE_FULL,
+                        "the shared transaction changes too many pages",
+                    ));
                 }
             }
             self.charge_entry();
@@ -148,7 +167,8 @@ impl Run {
         self.commit(connection)
     }
 
-    /// A full-text index writes what one request left in its memory while the next one runs, and sets that one's counters.
+    /// Virtual tables disable sharing. A full-text index flushes the buffered changes of one
+    /// request during the next request, which alters the counters of the next request.
     fn has_virtual_tables(&mut self, connection: &Connection) -> Result<bool, SqlFailure> {
         if let Some(known) = self.virtual_tables {
             return Ok(known);

@@ -1,11 +1,12 @@
-//! TEMP tables, views and triggers: they live as long as their request or session. Every node has the same ones while it runs the same statements.
+//! TEMP tables, views and triggers, which last until the end of their request or session. They are
+//! identical on all nodes, because the nodes run the same statements.
 
 use super::Run;
 use crate::SqlFailure;
 use sqlrep_vfs::Connection;
 
 impl Run {
-    /// Drops what the request or session before this one left. No transaction is open.
+    /// Drops the TEMP objects of the previous request or session. No transaction may be open.
     pub(super) fn drop_temporary(&mut self, connection: &Connection) -> Result<(), SqlFailure> {
         if !std::mem::take(&mut self.temporary) {
             return Ok(());
@@ -18,7 +19,7 @@ impl Run {
 }
 
 fn dropped(sqlite: &rusqlite::Connection) -> rusqlite::Result<()> {
-    // With a table or view go its triggers.
+    // Drop triggers first, because dropping a table or view also drops its triggers.
     let left = "SELECT type, name FROM sqlite_temp_schema WHERE type <> 'index' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' \
                 ORDER BY type = 'table', type = 'view'";
     let mut left = sqlite.prepare(left)?;

@@ -1,10 +1,12 @@
-//! What nobody foresaw while a request ran: a panic, or an error of SQLite's that is no answer, without trouble of the disk.
+//! Internal errors: a panic, or an SQLite error that is neither an SQL error nor a disk failure.
 //!
-//! An entry runs on every node, and again after each restart. If such a thing ended the node, the same entry would end the
-//! next one, and every restart. So running is total: it becomes an answer, nothing of the statement is done, and what it may have
-//! left behind in the connection is closed with it.
+//! A log entry runs on every node, and again after each restart. If an internal error stopped the
+//! node, the same entry would stop every other node and every restart. The error therefore becomes
+//! the statement's outcome. The statement has no effect, and the connection is reopened to discard
+//! any inconsistent state.
 //!
-//! It doesn't do: finding out whether other nodes fared alike. Who replicates has to compare ([`Writer::take_unforeseen`]).
+//! The replication layer must check whether the other nodes got the same result
+//! ([`Writer::take_internal_error`]).
 
 use super::{Run, Writer};
 use crate::caught::caught;
@@ -13,14 +15,14 @@ use rusqlite::ffi;
 use sqlrep_vfs::Connection;
 
 impl Writer {
-    /// What nobody foresaw since the last call. This node can't know whether it would happen elsewhere: what it holds may differ
-    /// from what others hold.
+    /// Returns the internal error that occurred since the last call, if any. The error may not have
+    /// occurred on other nodes, so this node's state may have diverged from theirs.
     #[must_use]
     pub fn take_unforeseen(&mut self) -> Option<String> {
         self.unforeseen.take()
     }
 
-    /// Runs `act`; a panic is a failure like others.
+    /// Runs `act` and returns a panic as [`SqlFailure::Panicked`].
     pub(super) fn caught<T>(
         &mut self,
         act: impl FnOnce(&mut Run, &Connection) -> Result<T, SqlFailure>,
@@ -28,11 +30,11 @@ impl Writer {
         let Self {
             connection, run, ..
         } = self;
-        // What a panic leaves half done is dropped by `renew`.
+        // `reopen` discards any state that a panic leaves inconsistent.
         connection.meter().count(|| caught(|| act(run, connection)))
     }
 
-    /// Whether it is neither the disk's doing, nor that of somebody who ended what runs.
+    /// Whether `failure` is an internal error, as opposed to a disk failure or a cancellation.
     pub(super) fn is_unforeseen(&self, failure: &SqlFailure) -> bool {
         match failure {
             SqlFailure::Sqlite { code, .. } => {
@@ -43,8 +45,8 @@ impl Writer {
         }
     }
 
-    /// Puts a new connection in the place of the one that failed; the bounds of the entry go on. What the client is told is the same
-    /// wherever it happens.
+    /// Replaces the failed connection, and keeps the entry's remaining limits. The returned error
+    /// does not include the cause, so that it is identical on every node.
     pub(super) fn renew(&mut self, failure: &SqlFailure) -> Result<SqlError, SqlFailure> {
         let (connection, run) = self.opening.open()?;
         let closed = std::mem::replace(&mut self.connection, connection);

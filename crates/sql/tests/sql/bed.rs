@@ -1,4 +1,4 @@
-//! A store with one writer, whose requests are entries of one each.
+//! Test fixture: a store with one writer. Each request is finished as a separate log entry.
 
 use sqlrep_disk::{Fault, Operation, SimulatedDisk};
 use sqlrep_env::{Env, UnixMillis};
@@ -45,7 +45,7 @@ impl Bed {
         }
     }
 
-    /// Where one node executes, and its pages travel.
+    /// Creates a fixture in page mode.
     pub(crate) fn leading(settings: SqlSettings) -> Self {
         let mut bed = Self::with(settings);
         let led = Writer::lead(&bed.store, &bed.env, &bed.settings, Stop::default());
@@ -53,7 +53,7 @@ impl Bed {
         bed
     }
 
-    /// One of each mode.
+    /// Creates one fixture in statement mode and one in page mode.
     pub(crate) fn both(settings: &SqlSettings) -> [Self; 2] {
         [
             Self::with(settings.clone()),
@@ -61,24 +61,25 @@ impl Bed {
         ]
     }
 
-    /// As at a reset point.
+    /// Reopens the writer, as at a reset point.
     pub(crate) fn reopen(&mut self) {
         self.writer = Writer::open(&self.store, &self.env, &self.settings).unwrap();
     }
 
-    /// Moves all pages into the file.
+    /// Writes all pages to the base file.
     pub(crate) fn checkpoint(&self) {
         let mut checkpoint = self.store.begin_checkpoint(None).unwrap();
         while !matches!(checkpoint.step().unwrap(), Progress::Done(_)) {}
     }
 
-    /// Nothing can be read from the file any more.
+    /// Makes all further disk reads fail.
     pub(crate) fn break_pages(&self) {
         self.disk
             .inject(Fault::io(1).only(Operation::Read).forever());
     }
 
-    /// Takes back the numbers of the last `requests`, as if they had never been made.
+    /// Rewinds the request counter, so that later requests reuse the times and seeds of the last
+    /// `requests` requests.
     pub(crate) fn repeat_number(&mut self, requests: u64) {
         self.requests -= requests;
     }
@@ -98,12 +99,12 @@ impl Bed {
         self.try_write(request).unwrap()
     }
 
-    /// One statement that writes.
+    /// Executes one SQL text as a write and returns its outcome.
     pub(crate) fn execute(&mut self, sql: &str) -> Outcome {
         only(self.write(&Request::execute(sql)))
     }
 
-    /// One text that writes and has to succeed.
+    /// Executes one SQL text as a write that must succeed.
     pub(crate) fn run(&mut self, sql: &str) -> Written {
         match self.execute(sql) {
             Outcome::Written(written) => written,
@@ -157,12 +158,12 @@ impl Bed {
         }
     }
 
-    /// All values.
+    /// Returns all rows of a query.
     pub(crate) fn values(&self, sql: &str) -> Vec<Vec<Value>> {
         table(self.query(sql)).values
     }
 
-    /// The first value as text.
+    /// Returns the first value of a query as text.
     pub(crate) fn text(&self, sql: &str) -> String {
         match &self.values(sql)[0][0] {
             Value::Text(text) => text.clone(),
@@ -192,7 +193,7 @@ pub(crate) fn transaction(statements: &[&str]) -> Request {
     }
 }
 
-/// A reply without what differs from run to run.
+/// Clears the execution times in a reply, which differ between runs.
 pub(crate) fn untimed(mut reply: Reply) -> Reply {
     for outcome in &mut reply.outcomes {
         match outcome {

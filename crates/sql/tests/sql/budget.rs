@@ -1,4 +1,4 @@
-//! Rule 37: the budget in steps of SQLite's virtual machine.
+//! Rule 37: the step budget.
 
 use crate::bed::{Bed, only, transaction, untimed};
 use rusqlite::ffi;
@@ -18,7 +18,7 @@ fn spent(outcome: &Outcome) -> bool {
 
 const ENDLESS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)";
 
-/// Rule 37: what never ends is stopped, and nothing of it stays.
+/// Rule 37: an endless statement is interrupted and has no effect.
 #[test]
 fn endless_statements_are_stopped() {
     let mut bed = Bed::with(small(200_000));
@@ -35,7 +35,7 @@ fn endless_statements_are_stopped() {
         "INSERT INTO t SELECT a.a FROM t a, t b, t c, t d, t e, t f, t g".to_owned(),
         format!("{ENDLESS} SELECT count(*) FROM n"),
         "INSERT INTO deep VALUES (1)".to_owned(),
-        // Only a statement within the virtual table never ends.
+        // Here only an internal statement of the virtual table is endless.
         "INSERT INTO words(words) VALUES ('rebuild')".to_owned(),
     ] {
         let before = bed.store.newest();
@@ -48,7 +48,7 @@ fn endless_statements_are_stopped() {
     assert_eq!(bed.text("PRAGMA integrity_check"), "ok");
 }
 
-/// Rule 37: the budget is one per request, and a request that used it up ends there.
+/// Rule 37: the budget applies per request, and a request ends when it is exhausted.
 #[test]
 fn a_request_has_one_budget() {
     let mut bed = Bed::with(small(20_000));
@@ -91,7 +91,8 @@ const PROBES: [&str; 6] = [
     "CREATE TABLE u AS SELECT * FROM t",
 ];
 
-/// Burns steps: some per row, and one per column.
+/// Returns statements that consume a number of steps proportional to `rows`, plus one step per
+/// column.
 fn burner(rows: u32, columns: usize) -> [String; 2] {
     let some = format!(
         "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {rows}) SELECT count(*) FROM n"
@@ -99,7 +100,8 @@ fn burner(rows: u32, columns: usize) -> [String; 2] {
     [some, format!("SELECT 1{}", ", 1".repeat(columns))]
 }
 
-/// Whether `probe` still fits behind the burner. All is rolled back, so the database stays as it is.
+/// Whether `probe` fits in the budget after the statements of [`burner`]. The transaction is always
+/// rolled back, so the database is unchanged.
 fn fits(bed: &mut Bed, fresh: bool, probe: &str, rows: u32, columns: usize) -> bool {
     if fresh {
         bed.reopen();
@@ -111,10 +113,10 @@ fn fits(bed: &mut Bed, fresh: bool, probe: &str, rows: u32, columns: usize) -> b
     !spent(last)
 }
 
-/// Rule 37: the verdict is the same, to the step, on a fresh and on a long-running connection, with full-text search and
-/// R-Tree in triggers.
+/// Rule 37: the budget is exceeded at exactly the same step on a new and on a long-running
+/// connection, with full-text search and an R-Tree in triggers.
 #[test]
-fn the_verdict_is_exact_on_a_fresh_and_on_a_used_connection() {
+fn budget_is_exact_on_new_and_used_connections() {
     let mut fresh = Bed::with(small(20_000));
     let mut used = Bed::with(small(20_000));
     for bed in [&mut fresh, &mut used] {
@@ -151,7 +153,7 @@ fn the_verdict_is_exact_on_a_fresh_and_on_a_used_connection() {
 
 /// Rule 37: the same request on a fresh and on a used connection gives the same reply and the same bytes.
 #[test]
-fn a_spent_budget_leaves_the_same_database() {
+fn exhausted_budget_leaves_the_same_database() {
     let mut fresh = Bed::with(small(30_000));
     let mut used = Bed::with(small(30_000));
     for sql in HISTORY
@@ -175,7 +177,7 @@ fn a_spent_budget_leaves_the_same_database() {
     }
 }
 
-/// Some 500 rows in some 8,000 steps.
+/// Inserts 500 rows in about 8,000 steps.
 const SOME: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 500) \
                     INSERT INTO t SELECT i FROM n";
 
@@ -184,7 +186,7 @@ fn refused_by_entry(outcome: &Outcome) -> bool {
         if error.code == ffi::SQLITE_INTERRUPT && error.message.contains("same log entry"))
 }
 
-/// How many of ten requests in one entry are done.
+/// Runs ten requests in one entry and returns how many were executed.
 fn done_in_an_entry(bed: &mut Bed) -> usize {
     bed.writer.begin_entry();
     let replies: Vec<Outcome> = (0..10).map(|_| bed.execute(SOME)).collect();
@@ -194,16 +196,17 @@ fn done_in_an_entry(bed: &mut Bed) -> usize {
     done
 }
 
-/// Rule 37: the requests of one entry have a bound together; what is behind it isn't begun, the next entry is whole again.
+/// Rule 37: the requests of an entry share a step limit. Requests after the limit are not started,
+/// and the next entry has the full limit again.
 #[test]
-fn an_entry_has_a_bound_in_steps() {
+fn entry_has_a_step_limit() {
     let mut bed = Bed::with(small(20_000));
     bed.run("CREATE TABLE t(a)");
     let done = done_in_an_entry(&mut bed);
     assert!((2..10).contains(&done), "{done}");
     let rows = (500 * done).to_string();
     assert_eq!(bed.text("SELECT count(*) FROM t"), rows);
-    // A statement that was stopped counts as a whole budget, wherever it was stopped.
+    // An interrupted statement counts as a whole budget, wherever it was interrupted.
     bed.writer.begin_entry();
     for _ in 0..2 {
         assert!(spent(
@@ -215,7 +218,8 @@ fn an_entry_has_a_bound_in_steps() {
     assert_eq!(bed.run("INSERT INTO t VALUES (1)").rows_affected, 1);
 }
 
-/// Rule 37: where the bound strikes is the same to the step on a fresh connection and on one that ran the same before.
+/// Rule 37: an entry reaches its limit at exactly the same step on a new connection and on one that
+/// has run the same statements before.
 #[test]
 fn an_entry_ends_at_the_same_step_on_used_connections() {
     let mut bounds = std::collections::BTreeSet::new();
@@ -234,12 +238,16 @@ fn an_entry_ends_at_the_same_step_on_used_connections() {
         assert_eq!(run(true), done, "{steps_max}");
         bounds.insert(done);
     }
-    assert!(bounds.len() > 1, "{bounds:?}: the bound never moved");
+    assert!(
+        bounds.len() > 1,
+        "{bounds:?}: steps_max did not affect the number of executed requests"
+    );
 }
 
-/// Rule 36: pages are counted as for one transaction, and a request of many transactions ends at the bound too.
+/// Rule 36: an entry's pages are counted per transaction, and the limit also ends a request that
+/// consists of many transactions.
 #[test]
-fn an_entry_has_a_bound_in_pages() {
+fn entry_has_a_page_limit() {
     let mut bed = Bed::with(SqlSettings {
         transaction_pages_max: 100,
         ..SqlSettings::default()
@@ -254,7 +262,11 @@ fn an_entry_has_a_bound_in_pages() {
     // The request must not be sent again as a whole: its first statements are committed.
     assert!(!refused_by_entry(last), "{last:?}");
     assert!(matches!(last, Outcome::Failed(error) if error.message.contains("remaining")));
-    assert_eq!(done.len(), 4, "200 pages, 61 and some at a time");
+    assert_eq!(
+        done.len(),
+        4,
+        "the limit is 200 pages, and each statement changes at least 61"
+    );
     assert!(done.iter().all(|one| matches!(one, Outcome::Written(_))));
     assert!(refused_by_entry(&bed.execute("INSERT INTO t VALUES (1)")));
     assert_eq!(bed.text("SELECT count(*) FROM t"), "4");

@@ -1,9 +1,11 @@
-//! Rule 38: SQL counts from zero in each request, replies repeat the writer's last values.
+//! Rule 38: SQL's counters start at zero in each request, and replies repeat the last values that a
+//! write set.
 
 use crate::bed::{Bed, only, transaction};
 use sqlrep_sql::{Counters, Outcome, Request, Shape, Value};
 
-/// Rule 38: `last_insert_rowid()`, `changes()` and `total_changes()` see the request's own work.
+/// Rule 38: `last_insert_rowid()`, `changes()` and `total_changes()` reflect only the current
+/// request.
 #[test]
 fn a_request_counts_from_zero() {
     let mut bed = Bed::new();
@@ -24,7 +26,7 @@ fn a_request_counts_from_zero() {
     assert_eq!(rows.values, [[9, 1, 1].map(Value::Integer)]);
 }
 
-/// Rule 38: what rqlite's clients see.
+/// Rule 38: replies carry the counter values that rqlite clients expect.
 #[test]
 fn replies_repeat_the_last_values() {
     let mut bed = Bed::new();
@@ -51,7 +53,7 @@ fn replies_repeat_the_last_values() {
         ("PRAGMA user_version=2", (3, 3)),
         ("ANALYZE", (3, 3)),
         ("VACUUM", (3, 3)),
-        // Compiled before.
+        // A statement with a parameter, which the loop skips.
         ("INSERT INTO t VALUES (?1, 0)", (3, 3)),
     ] {
         if sql.contains('?') {
@@ -82,7 +84,8 @@ fn replies_repeat_the_last_values() {
             rows_affected: 3
         }
     );
-    // The rowid of what was refused is the connection's last one, and then a row's.
+    // The rejected statement leaves 50 as the connection's last rowid. The next statement then
+    // really inserts rowid 50.
     let mut apart = transaction(&[
         "INSERT INTO t VALUES (50, 0), (50, 0)",
         "INSERT INTO t VALUES (50, 1)",
@@ -92,9 +95,10 @@ fn replies_repeat_the_last_values() {
     assert_eq!(bed.counters.last_insert_id, 50);
 }
 
-/// Rule 38: a row of a trigger is none of the statement's, whatever its rowid; SQL sees in a statement what it saw before.
+/// Rule 38: a row that a trigger inserts does not set `last_insert_id`, whatever its rowid. Within
+/// a statement, SQL still sees the previous value.
 #[test]
-fn a_row_of_a_trigger_is_not_the_last_one() {
+fn row_inserted_by_a_trigger_does_not_set_last_insert_id() {
     let mut bed = Bed::new();
     bed.run(
         "CREATE TABLE t(a INTEGER PRIMARY KEY, b); CREATE TABLE seen(a INTEGER PRIMARY KEY, last)",
@@ -104,7 +108,8 @@ fn a_row_of_a_trigger_is_not_the_last_one() {
         "CREATE TRIGGER u AFTER UPDATE ON t BEGIN
            INSERT INTO seen VALUES (new.b, last_insert_rowid()) ON CONFLICT DO UPDATE SET last = excluded.last; END",
     );
-    // A trigger inserts the rowid that none stands for, and the one of a refused statement.
+    // The trigger inserts rowid 0, the initial value of the counter, and then the rowid of a
+    // rejected statement.
     assert_eq!(bed.run("UPDATE t SET b = 0").last_insert_id, 7);
     let mut apart = transaction(&[
         "INSERT INTO t VALUES (50, 0), (50, 0)",
@@ -124,9 +129,10 @@ fn a_row_of_a_trigger_is_not_the_last_one() {
     assert_eq!(bed.run("INSERT INTO t VALUES (0, 1)").last_insert_id, 0);
 }
 
-/// Rule 38: an INSERT into a virtual table counts, too, whose rows no hook sees.
+/// Rule 38: an INSERT into a virtual table sets the counter too, although the update hook does not
+/// see its rows.
 #[test]
-fn a_row_of_a_virtual_table_is_the_last_one() {
+fn insert_into_a_virtual_table_sets_last_insert_id() {
     let mut bed = Bed::new();
     bed.run("CREATE VIRTUAL TABLE words USING fts5(text)");
     let mut apart = transaction(&[

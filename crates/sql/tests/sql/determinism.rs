@@ -3,7 +3,7 @@
 use crate::bed::{Bed, transaction, untimed};
 use sqlrep_sql::{Outcome, Request, Shape};
 
-/// Everything whose result could hang on the machine, the moment or the connection.
+/// Statements whose results could depend on the host, the time or the connection.
 const SCRIPT: &[&str] = &[
     "CREATE TABLE t(a INTEGER PRIMARY KEY, b, made DEFAULT CURRENT_TIMESTAMP, dice DEFAULT (random()), \
        doubled GENERATED ALWAYS AS (b * 2) STORED, tripled AS (b * 3))",
@@ -81,12 +81,12 @@ fn compare(one: &mut Bed, other: &mut Bed, request: &Request) {
 
 /// Rules 34, 35, 38: a connection with a long history and one opened for each request write the same bytes.
 #[test]
-fn history_and_cache_have_no_say() {
+fn connection_history_and_cache_do_not_affect_results() {
     let (mut long, mut fresh) = (Bed::new(), Bed::new());
     for sql in SCRIPT {
         fresh.reopen();
         compare(&mut long, &mut fresh, &request(sql));
-        // Only one of them runs what leaves nothing behind.
+        // Only the long-running connection runs these transactions, which are rolled back.
         let reads = [
             "SELECT count(*) FROM sqlite_schema, sqlite_schema",
             "SELECT random()",
@@ -105,7 +105,7 @@ fn history_and_cache_have_no_say() {
     assert_eq!(long.text("PRAGMA integrity_check"), "ok");
 }
 
-/// Rules 34, 35: with the same reset points, full-text indexes are the same, too.
+/// Rules 34, 35: full-text indexes are identical if the reset points are the same.
 #[test]
 fn full_text_indexes_are_the_same_with_the_same_reset_points() {
     let (mut one, mut other) = (Bed::new(), Bed::new());
@@ -121,7 +121,7 @@ fn full_text_indexes_are_the_same_with_the_same_reset_points() {
     assert_eq!(one.text("PRAGMA integrity_check"), "ok");
 }
 
-/// The script as one transaction, where it can be.
+/// Runs the statements that are allowed in a transaction as one transaction.
 #[test]
 fn one_transaction_is_the_same_everywhere() {
     let (mut one, mut other) = (Bed::new(), Bed::new());
@@ -140,9 +140,9 @@ fn one_transaction_is_the_same_everywhere() {
     assert_ne!(last, "0");
 }
 
-/// The scene decides: another time or seed, other bytes.
+/// The execution context determines the time and the random numbers.
 #[test]
-fn the_scene_is_what_sql_sees() {
+fn sql_uses_the_time_and_seed_of_the_execution_context() {
     let mut bed = Bed::new();
     bed.run("CREATE TABLE t(at DEFAULT CURRENT_TIMESTAMP, r DEFAULT (random()))");
     for _ in 0..3 {

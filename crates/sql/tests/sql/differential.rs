@@ -1,4 +1,4 @@
-//! Compared with SQLite by itself.
+//! Differential tests against plain SQLite.
 
 use crate::bed::{Bed, transaction};
 use proptest::prelude::*;
@@ -38,7 +38,7 @@ fn statement() -> impl Strategy<Value = String> {
     ]
 }
 
-/// The rows or the error of the last statement, as SQLite by itself gives them.
+/// Returns the rows or the error of the last statement in plain SQLite.
 fn plainly(plain: &rusqlite::Connection, sql: &str) -> Result<Vec<Vec<Value>>, String> {
     use rusqlite::fallible_iterator::FallibleIterator;
     let message = |error: rusqlite::Error| match error {
@@ -84,9 +84,10 @@ fn counted(sql: &str) -> bool {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Each statement by itself: rows, errors and what stays are SQLite's, `OR FAIL` included.
+    /// In autocommit mode, rows, errors and table contents match SQLite's, including with
+    /// `OR FAIL`.
     #[test]
-    fn statements_do_what_they_do_in_sqlite(statements in proptest::collection::vec(statement(), 1..25)) {
+    fn statements_match_plain_sqlite(statements in proptest::collection::vec(statement(), 1..25)) {
         let mut bed = Bed::new();
         bed.run(SCHEMA);
         let plain = rusqlite::Connection::open_in_memory().unwrap();
@@ -97,7 +98,7 @@ proptest! {
             let reply = bed.write(&request);
             prop_assert_eq!(reply.outcomes.len(), 1);
             let expected = plainly(&plain, sql);
-            // A request counts from zero, the plain connection doesn't.
+            // Counters start at zero in each request, but not on the plain connection.
             if !counted(sql) {
                 prop_assert_eq!(ours(&reply.outcomes[0]), expected, "{}", sql);
             }
@@ -107,9 +108,9 @@ proptest! {
         }
     }
 
-    /// As one transaction: all, or up to the first error and then nothing.
+    /// A transaction either commits completely, or stops at the first error and is rolled back.
     #[test]
-    fn transactions_do_what_they_do_in_sqlite(statements in proptest::collection::vec(statement(), 1..8)) {
+    fn transactions_match_plain_sqlite(statements in proptest::collection::vec(statement(), 1..8)) {
         let mut bed = Bed::new();
         bed.run(SCHEMA);
         bed.run("INSERT INTO t VALUES (4, 4, 4)");

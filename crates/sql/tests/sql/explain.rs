@@ -1,4 +1,4 @@
-//! EXPLAIN describes a statement and never counts as it.
+//! EXPLAIN describes a statement without being treated as that statement.
 
 use crate::bed::{Bed, only, table, transaction};
 use sqlrep_env::UnixMillis;
@@ -6,7 +6,8 @@ use sqlrep_sql::{Draft, Outcome, ReadLimits, Reply, Request, Scene, Statement, V
 use sqlrep_store::PinKind;
 use std::sync::Arc;
 
-/// Each runs as itself with other rules: savepoints, transactions, VACUUM, pragmas, functions, objects that aren't allowed.
+/// Statements that get special handling when they are executed: savepoints, transaction control,
+/// VACUUM, pragmas, and forbidden functions and objects.
 const DESCRIBED: [&str; 20] = [
     "SAVEPOINT x",
     "RELEASE x",
@@ -30,9 +31,9 @@ const DESCRIBED: [&str; 20] = [
     "INSERT INTO t VALUES (2) RETURNING a",
 ];
 
-/// In a transaction of its own, in one with others, and inside a savepoint.
+/// Runs each EXPLAIN alone, in a transaction with other statements, and inside a savepoint.
 #[test]
-fn what_is_explained_isnt_done() {
+fn explained_statement_is_not_executed() {
     for explain in ["EXPLAIN", "/* a */ explain query plan"] {
         for described in DESCRIBED {
             let mut bed = Bed::new();
@@ -61,9 +62,10 @@ fn what_is_explained_isnt_done() {
     }
 }
 
-/// Behind other statements of the same text too, and what is refused there is refused as ever.
+/// EXPLAIN is recognized after other statements of the same text, and forbidden statements in that
+/// text are still rejected.
 #[test]
-fn it_is_told_apart_anywhere_in_a_text() {
+fn explain_is_recognized_anywhere_in_a_text() {
     let mut bed = Bed::new();
     bed.run("CREATE TABLE t(a); EXPLAIN BEGIN; INSERT INTO t VALUES (1); EXPLAIN VACUUM");
     assert_eq!(bed.text("SELECT count(*) FROM t"), "1");
@@ -76,9 +78,10 @@ fn it_is_told_apart_anywhere_in_a_text() {
     }
 }
 
-/// Its listing may show addresses and page numbers: a session that asks for one commits all the same.
+/// An EXPLAIN listing may contain addresses and page numbers, which must not make the session's
+/// commit conflict.
 #[test]
-fn a_session_that_explains_has_no_conflict() {
+fn explain_in_a_session_causes_no_conflict() {
     let mut bed = Bed::new();
     bed.run("CREATE VIRTUAL TABLE words USING fts5(a)");
     let pin = Arc::new(bed.store.pin(PinKind::Sql));

@@ -1,4 +1,4 @@
-//! Rule 36: which errors are answers, and which are failures of this node.
+//! Rule 36: the distinction between SQL errors and node-local failures.
 
 use crate::bed::{Bed, transaction};
 use proptest::prelude::*;
@@ -8,9 +8,9 @@ use sqlrep_sql::{
     Outcome, Parameter, ReadLimits, Request, Shape, SqlFailure, SqlSettings, Statement, Value,
 };
 
-/// Rule 36: errors that any client can cause at will are answers, whatever code SQLite has for them.
+/// Rule 36: an error that any client can provoke is an SQL error, whatever its SQLite code.
 #[test]
-fn errors_that_follow_from_statement_and_database_are_answers() {
+fn deterministic_errors_are_part_of_the_reply() {
     let mut bed = Bed::new();
     bed.run("CREATE VIRTUAL TABLE boxes USING rtree(id, x0, x1)");
     bed.run("INSERT INTO boxes VALUES (1, 2, 3), (4, 5, 6)");
@@ -36,9 +36,9 @@ fn errors_that_follow_from_statement_and_database_are_answers() {
     assert_eq!(bed.text("SELECT count(*) FROM boxes"), "2");
 }
 
-/// Rule 36: where the disk fails, there is no answer, nothing stays, and the counters are as before.
+/// Rule 36: a disk failure produces no reply, and leaves the database and the counters unchanged.
 #[test]
-fn a_failure_of_this_node_is_no_answer() {
+fn node_local_failure_produces_no_reply() {
     let mut bed = Bed::new();
     bed.run("CREATE TABLE t(a); INSERT INTO t SELECT zeroblob(100000)");
     bed.run("INSERT INTO t VALUES (1)");
@@ -74,7 +74,7 @@ fn a_failure_of_this_node_is_no_answer() {
 }
 
 #[test]
-fn settings_that_make_no_sense_are_refused_by_name() {
+fn invalid_settings_are_rejected_by_name() {
     assert!(SqlSettings::default().check().is_ok());
     for (settings, words) in [
         (
@@ -82,21 +82,21 @@ fn settings_that_make_no_sense_are_refused_by_name() {
                 steps_max: 0,
                 ..SqlSettings::default()
             },
-            "setting steps_max = 0: it has to be between 1000 and 1000000000",
+            "invalid setting steps_max = 0: the value must be between 1000 and 1000000000",
         ),
         (
             SqlSettings {
                 columns_max: 100_000,
                 ..SqlSettings::default()
             },
-            "setting columns_max = 100000",
+            "invalid setting columns_max = 100000",
         ),
         (
             SqlSettings {
                 transaction_pages_max: 1,
                 ..SqlSettings::default()
             },
-            "setting transaction_pages_max = 1",
+            "invalid setting transaction_pages_max = 1",
         ),
     ] {
         let failure = settings.check().unwrap_err();
@@ -198,9 +198,9 @@ fn text() -> impl Strategy<Value = String> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
-    /// Rule 36: whatever a client sends is answered; nothing panics, nothing is taken for a failure of the node.
+    /// Rule 36: every request gets a reply. No input causes a panic or a node-local failure.
     #[test]
-    fn any_text_is_answered(
+    fn arbitrary_text_gets_a_reply(
         texts in proptest::collection::vec(text(), 1..6),
         transaction in any::<bool>(),
         shape in proptest::sample::select(&[Shape::Execute, Shape::Query, Shape::Request][..]),

@@ -1,4 +1,5 @@
-//! Foreign keys switched for a request or a session, as those do who rebuild a table (<https://sqlite.org/lang_altertable.html>, section 7).
+//! Toggling foreign keys for one request or session, as needed to rebuild a table
+//! (<https://sqlite.org/lang_altertable.html>, section 7).
 
 use crate::bed::{Bed, transaction};
 use sqlrep_env::UnixMillis;
@@ -16,7 +17,7 @@ const REBUILD: [&str; 4] = [
     "ALTER TABLE new_p RENAME TO p",
 ];
 
-/// Two parents with a child each, enforced.
+/// Creates two parent rows with one child row each, with foreign keys enforced.
 fn family() -> [Bed; 2] {
     let mut beds = Bed::both(&SqlSettings {
         foreign_keys: true,
@@ -41,7 +42,8 @@ fn has_failed(reply: &Reply) -> bool {
     reply.outcomes.iter().any(failed)
 }
 
-/// In a list, as a transaction of the request's or of the list's own, and in one text.
+/// Runs the rebuild as a list and as a single text, with the request's transaction flag and with
+/// its own BEGIN and COMMIT.
 #[test]
 fn a_rebuilt_table_keeps_the_rows_that_refer_to_it() {
     let list = [&[OFF][..], &REBUILD, &[ON]].concat();
@@ -66,7 +68,7 @@ fn a_rebuilt_table_keeps_the_rows_that_refer_to_it() {
             assert_eq!(reply.outcomes.len(), request.statements.len());
             assert_eq!(bed.text("SELECT count(*) FROM c"), "2");
             assert_eq!(bed.text("SELECT count(name) FROM p"), "2");
-            // What the cluster enforces holds for the next request.
+            // The next request uses the cluster's setting again.
             assert!(
                 bed.error("INSERT INTO c VALUES (3)")
                     .message
@@ -78,9 +80,9 @@ fn a_rebuilt_table_keeps_the_rows_that_refer_to_it() {
     }
 }
 
-/// SQLite would ignore it there, and the rows would be lost.
+/// SQLite would ignore the pragma inside a transaction, and the rebuild would lose rows.
 #[test]
-fn what_comes_too_late_or_counts_for_nothing_refuses_the_whole_request() {
+fn late_or_ineffective_pragma_rejects_the_whole_request() {
     let late = [&["INSERT INTO p VALUES (3)", OFF][..], &REBUILD].concat();
     for (request, words) in [
         (transaction(&late), "no effect within a transaction"),
@@ -110,7 +112,7 @@ fn what_comes_too_late_or_counts_for_nothing_refuses_the_whole_request() {
 }
 
 #[test]
-fn a_transaction_of_the_lists_own_is_all_or_nothing() {
+fn request_enclosed_in_begin_and_commit_is_atomic() {
     for mut bed in family() {
         let own = [
             "BEGIN",
@@ -136,7 +138,7 @@ fn a_transaction_of_the_lists_own_is_all_or_nothing() {
 }
 
 #[test]
-fn keys_are_deferred_to_the_next_commit_and_no_further() {
+fn deferral_ends_at_the_next_commit() {
     const DEFER: &str = "PRAGMA defer_foreign_keys=ON";
     let swapped = ["INSERT INTO c VALUES (7)", "INSERT INTO p VALUES (7)"];
     for mut bed in family() {
@@ -164,16 +166,16 @@ fn scene() -> Scene {
     }
 }
 
-/// Statement mode: what is replicated switches them again.
+/// In statement mode, the replay of the transaction repeats the pragma.
 #[test]
-fn a_draft_switches_them_before_its_first_other_statement() {
+fn draft_can_disable_foreign_keys_before_its_first_statement() {
     let [mut bed, _] = family();
     let pin = Arc::new(bed.store.pin(PinKind::Sql));
     let mut draft = Draft::begin(&bed.store, &bed.env, &bed.settings, pin).unwrap();
     let mut run = |statements: &[&str]| draft.run(&transaction(statements), scene).unwrap();
     assert!(!has_failed(&run(&["PRAGMA foreign_keys", OFF]).reply));
     assert!(!has_failed(&run(&REBUILD).reply));
-    // SQLite's own answer to what comes late, where nothing is lost by it.
+    // A late pragma that cannot lose rows is ignored, as in SQLite.
     assert!(!has_failed(&run(&[ON, "INSERT INTO c VALUES (9)"]).reply));
     let committed = draft.commit().unwrap().unwrap().unwrap();
     bed.reopen();
@@ -186,9 +188,9 @@ fn a_draft_switches_them_before_its_first_other_statement() {
     );
 }
 
-/// Page mode: on the writer itself, which others use behind it.
+/// In page mode, the session runs on the writer that later requests also use.
 #[test]
-fn a_session_that_asks_too_late_is_told_so_and_nothing_of_that_call_runs() {
+fn late_pragma_in_a_session_rejects_the_whole_call() {
     let [_, mut bed] = family();
     let mut held = Held::begin(&mut bed.writer, Stop::default()).unwrap();
     let mut run = |statements: &[&str]| {

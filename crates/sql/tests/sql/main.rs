@@ -1,6 +1,6 @@
-//! Running SQL on connections of the page store.
+//! Tests of SQL execution on the page store.
 
-#![allow(clippy::unwrap_used, reason = "a test that can't go on has failed")]
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 mod bed;
 mod budget;

@@ -3,7 +3,7 @@
 use crate::bed::{Bed, table, transaction};
 use sqlrep_sql::{Outcome, Request, Shape, SqlSettings, Value};
 
-/// What connections are opened with, by the drivers and frameworks that people use with SQLite.
+/// Pragmas that common SQLite drivers and frameworks send when they open a connection.
 const FIRST: [&str; 18] = [
     "PRAGMA foreign_keys=OFF",
     "PRAGMA encoding='UTF-8'",
@@ -26,7 +26,7 @@ const FIRST: [&str; 18] = [
 ];
 
 #[test]
-fn what_changes_nothing_that_can_be_seen_is_accepted() {
+fn pragmas_without_a_visible_effect_are_accepted() {
     for mut bed in Bed::both(&SqlSettings::default()) {
         bed.run("CREATE TABLE t(a)");
         for sql in FIRST {
@@ -43,9 +43,9 @@ fn what_changes_nothing_that_can_be_seen_is_accepted() {
     }
 }
 
-/// Where SQLite answers a setting with what holds then, so do we.
+/// If setting a pragma returns the value in effect in SQLite, it does so here too.
 #[test]
-fn a_setting_is_answered_with_what_holds() {
+fn ignored_pragma_returns_the_value_in_effect() {
     for mut bed in Bed::both(&SqlSettings::default()) {
         let request = Request {
             shape: Shape::Request,
@@ -59,9 +59,10 @@ fn a_setting_is_answered_with_what_holds() {
     }
 }
 
-/// All of SQLite's, wherever they are asked.
+/// Every SQLite pragma can be read in a query, and in a write unless it scans the whole database in
+/// statement mode.
 #[test]
-fn every_question_is_answered() {
+fn every_pragma_can_be_read() {
     for (mut bed, page) in Bed::both(&SqlSettings::default())
         .into_iter()
         .zip([false, true])
@@ -82,9 +83,9 @@ fn every_question_is_answered() {
     }
 }
 
-/// Equal as long as nothing is written, on every connection.
+/// `data_version` is equal on all connections until the next write.
 #[test]
-fn the_datas_version_changes_with_the_data() {
+fn data_version_changes_with_the_data() {
     for mut bed in Bed::both(&SqlSettings::default()) {
         let mut seen = vec![bed.text("PRAGMA data_version")];
         for sql in [
@@ -102,9 +103,10 @@ fn the_datas_version_changes_with_the_data() {
     }
 }
 
-/// SQLite looks itself whether the rows that are there fit, by a check that clients may not run so.
+/// SQLite validates the existing rows with an internal `quick_check`, which clients may not run in
+/// a write.
 #[test]
-fn a_column_is_added_with_whatever_checks_it() {
+fn add_column_validates_existing_rows() {
     for mut bed in Bed::both(&SqlSettings::default()) {
         bed.run("CREATE TABLE s(a INT) STRICT; INSERT INTO s VALUES (1), (5)");
         for column in [
@@ -134,7 +136,7 @@ fn a_column_is_added_with_whatever_checks_it() {
 }
 
 #[test]
-fn names_that_sqlite_would_draw_are_refused_where_every_node_draws() {
+fn random_column_names_are_rejected_in_statement_mode() {
     const SAME: &str = "SELECT 1 AS a, 2 AS a, 3 AS a, 4 AS a, 5 AS a, 6 AS a";
     let [mut statement, mut page] = Bed::both(&SqlSettings::default());
     for sql in [
@@ -160,9 +162,9 @@ fn names_that_sqlite_would_draw_are_refused_where_every_node_draws() {
     statement.run("CREATE TABLE times AS SELECT 1 AS \"12:30\", 2 AS \"12:45\"");
 }
 
-/// SQLite has a virtual table for each pragma, and none for other names that begin so.
+/// Only the names of real pragmas have a `pragma_` virtual table.
 #[test]
-fn a_table_may_be_called_like_a_pragma_that_there_is_not() {
+fn table_name_can_start_with_pragma() {
     for mut bed in Bed::both(&SqlSettings::default()) {
         bed.run("CREATE TABLE pragma_rc(a); INSERT INTO pragma_rc VALUES (7)");
         bed.run("INSERT INTO pragma_rc SELECT a + 1 FROM pragma_rc");

@@ -1,4 +1,4 @@
-//! Reads: one snapshot, bounded, stopped in time.
+//! Reads: snapshots, result limits and timeouts.
 
 use crate::bed::{Bed, only, table, transaction};
 use rusqlite::ffi;
@@ -24,7 +24,7 @@ fn seeded() -> Bed {
 }
 
 #[test]
-fn all_statements_see_one_version_and_the_next_request_the_newest() {
+fn each_request_sees_the_latest_version_unless_pinned() {
     let mut bed = seeded();
     let mut reader = bed.reader();
     let pin = Arc::new(bed.store.pin(PinKind::Sql));
@@ -50,9 +50,9 @@ fn all_statements_see_one_version_and_the_next_request_the_newest() {
     assert_eq!(rows.columns, ["a", "b"]);
 }
 
-/// The second time nothing has changed, and it runs without a transaction of the reader's.
+/// On the second run nothing has changed, so the SELECT runs without an explicit transaction.
 #[test]
-fn a_lone_select_sees_each_change_and_keeps_no_pin() {
+fn single_select_sees_each_change_and_keeps_no_pin() {
     let mut bed = seeded();
     let mut reader = bed.reader();
     for (change, expected) in [
@@ -73,7 +73,7 @@ fn a_lone_select_sees_each_change_and_keeps_no_pin() {
 }
 
 #[test]
-fn errors_end_a_transaction_only() {
+fn error_ends_only_a_transactional_request() {
     let bed = seeded();
     let mut request = transaction(&["SELECT 1", "SELEC", "SELECT 2"]);
     request.shape = Shape::Query;
@@ -104,7 +104,7 @@ fn a_read_is_stopped_at_its_deadline() {
         (error.code, error.message.as_str()),
         (ffi::SQLITE_INTERRUPT, "query timeout")
     );
-    // Too late from the start.
+    // The deadline has already passed.
     let reply = reader.run(&Request::query("SELECT 1"), &limits).unwrap();
     assert_eq!(failed(only(reply)).message, "query timeout");
     let reply = reader.run(&Request::query("SELECT 1"), &ReadLimits::default());
@@ -112,7 +112,7 @@ fn a_read_is_stopped_at_its_deadline() {
 }
 
 #[test]
-fn a_read_that_nobody_waits_for_is_stopped() {
+fn cancelled_read_is_stopped() {
     let bed = seeded();
     let mut reader = bed.reader();
     let cancel = Cancel::default();
@@ -144,7 +144,7 @@ fn a_read_is_interrupted_from_another_thread() {
                 std::thread::yield_now();
             }
         });
-        // An interrupt between two statements passes; one of these is hit.
+        // An interrupt between two statements has no effect, so repeat until one is hit.
         let stopped = loop {
             match reader.run(&Request::query(ENDLESS), &ReadLimits::default()) {
                 Ok(reply) => break failed(only(reply)),
@@ -173,17 +173,17 @@ fn results_are_bounded() {
     assert_eq!(error.code, ffi::SQLITE_TOOBIG);
     assert_eq!(
         error.message,
-        "the result has more than 2 rows; ask for less at a time with LIMIT"
+        "the result has more than 2 rows; request fewer rows with LIMIT"
     );
     let error = failed(ask("SELECT zeroblob(2000)", 2, 1_000));
     assert_eq!(
         error.message,
-        "the result has more than 1000 bytes; ask for less at a time with LIMIT"
+        "the result has more than 1000 bytes; request fewer rows with LIMIT"
     );
 }
 
 #[test]
-fn sqlite_says_what_reads() {
+fn read_only_requests_are_classified_by_sqlite() {
     let bed = seeded();
     let mut reader = bed.reader();
     for (sql, reads) in [
@@ -202,7 +202,7 @@ fn sqlite_says_what_reads() {
         ("ANALYZE", false),
         ("SELECT * FROM nowhere", true),
         ("EXPLAIN DELETE FROM nowhere;", true),
-        // Another schema may know them.
+        // These tables may exist in another node's schema.
         ("INSERT INTO nowhere VALUES (1)", false),
         ("SELECT * FROM nowhere; INSERT INTO t VALUES (1)", false),
         (
@@ -220,9 +220,10 @@ fn sqlite_says_what_reads() {
     assert!(rows.values.len() > 3);
 }
 
-/// A reader keeps its own BEGIN and ROLLBACK compiled, which no client gets to run by sending the same text.
+/// A reader caches its own BEGIN and ROLLBACK. A client must not be able to run them by sending the
+/// same text.
 #[test]
-fn a_client_ends_no_read_by_the_readers_own_statements() {
+fn client_cannot_reuse_the_cached_transaction_statements() {
     let bed = seeded();
     let mut reader = bed.reader();
     let count = || "SELECT count(*) FROM t".to_owned();
@@ -246,7 +247,7 @@ fn a_client_ends_no_read_by_the_readers_own_statements() {
 }
 
 #[test]
-fn values_keep_their_class() {
+fn values_keep_their_storage_class() {
     let mut bed = seeded();
     let all = vec![
         Value::Null,

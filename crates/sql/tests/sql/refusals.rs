@@ -1,4 +1,4 @@
-//! What is refused, with which code and which advice. After each refusal nothing has changed.
+//! Rejected statements, with their codes and messages. A rejected statement changes nothing.
 
 use crate::bed::{Bed, only, transaction};
 use rusqlite::ffi;
@@ -13,7 +13,7 @@ fn seeded() -> Bed {
     bed
 }
 
-/// Each statement is refused with this code and a message that has these words, and nothing is written.
+/// Checks that each statement fails with the given code and message fragment, and writes nothing.
 fn check(bed: &mut Bed, cases: &[(&str, i32, &str)]) {
     for (sql, code, words) in cases {
         let before = bed.store.newest();
@@ -25,7 +25,7 @@ fn check(bed: &mut Bed, cases: &[(&str, i32, &str)]) {
 }
 
 #[test]
-fn errors_of_sql_are_sqlites_own_with_extended_codes() {
+fn sql_errors_have_sqlite_messages_and_extended_codes() {
     check(
         &mut seeded(),
         &[
@@ -62,7 +62,7 @@ fn errors_of_sql_are_sqlites_own_with_extended_codes() {
 }
 
 #[test]
-fn empty_texts_answer_nothing() {
+fn empty_texts_have_no_outcome() {
     let mut bed = seeded();
     for sql in ["", " ", ";", ";;", "-- nothing", "/* nothing */ ;"] {
         assert!(
@@ -74,7 +74,7 @@ fn empty_texts_answer_nothing() {
 }
 
 #[test]
-fn limits_are_named() {
+fn limit_errors_name_the_limit() {
     let mut bed = Bed::with(SqlSettings {
         sql_bytes_max: 2_000,
         columns_max: 16,
@@ -134,9 +134,9 @@ fn limits_are_named() {
     }
 }
 
-/// Rule 40: what the authorizer refuses, with what to do instead.
+/// Rule 40: the authorizer rejects these statements and suggests an alternative.
 #[test]
-fn what_reaches_outside_the_database_or_the_request_is_refused() {
+fn transaction_control_and_external_access_are_rejected() {
     const AUTH: i32 = ffi::SQLITE_AUTH;
     let cases = [
         ("BEGIN", AUTH, "transaction=true"),
@@ -194,9 +194,10 @@ fn what_reaches_outside_the_database_or_the_request_is_refused() {
     }
 }
 
-/// Rules 35 and 40: pragmas by allow-list, and what differs between builds, wherever it hides.
+/// Rules 35 and 40: only listed pragmas are allowed, and build-specific values are rejected even in
+/// views and defaults.
 #[test]
-fn pragmas_and_version_functions_that_differ_between_nodes_are_refused() {
+fn node_local_pragmas_and_version_functions_are_rejected() {
     const AUTH: i32 = ffi::SQLITE_AUTH;
     let mut bed = seeded();
     bed.run("CREATE TABLE c(a CHECK (a != 3))");
@@ -330,7 +331,7 @@ fn pragmas_and_version_functions_that_differ_between_nodes_are_refused() {
     );
 }
 
-/// Rule 40: savepoints within a transaction only, and balanced.
+/// Rule 40: savepoints are allowed only in a transaction, and must be released before it ends.
 #[test]
 fn savepoints_are_balanced_within_a_transaction() {
     let mut bed = seeded();
@@ -386,9 +387,9 @@ fn savepoints_are_balanced_within_a_transaction() {
     assert_eq!(bed.text("SELECT count(*) FROM t"), "2");
 }
 
-/// Rule 40: VACUUM is a request of its own, and writes no file.
+/// Rule 40: VACUUM must be a separate request, and VACUUM INTO is rejected.
 #[test]
-fn vacuum_runs_alone_and_into_no_file() {
+fn vacuum_must_run_alone_and_cannot_write_a_file() {
     let mut bed = seeded();
     bed.run("INSERT INTO t(b) SELECT randomblob(2000) FROM pragma_table_info('t')");
     bed.run("DELETE FROM t WHERE a > 1");
@@ -432,9 +433,9 @@ fn vacuum_runs_alone_and_into_no_file() {
     );
 }
 
-/// Rule 34: what SQLite would draw from random numbers of its own.
+/// Rule 34: statements that would use SQLite's internal random generator are rejected.
 #[test]
-fn the_largest_rowid_and_columns_numbered_at_random_are_refused() {
+fn largest_rowid_and_random_column_names_are_rejected() {
     let mut bed = seeded();
     bed.run("CREATE TABLE auto(a INTEGER PRIMARY KEY AUTOINCREMENT, b)");
     bed.run("CREATE VIRTUAL TABLE words USING fts5(w)");
@@ -477,7 +478,7 @@ fn the_largest_rowid_and_columns_numbered_at_random_are_refused() {
     bed.run("CREATE TABLE n AS SELECT 1 AS a, 2 AS a, 3 AS a");
     bed.run("CREATE TABLE o(\"x:17\")");
     bed.run("INSERT INTO t VALUES (9223372036854775806, 2)");
-    // Rowids are used up: SQLite's own FULL is an answer (rule 36).
+    // When rowids are exhausted, SQLite's own SQLITE_FULL is an SQL error (rule 36).
     bed.run("UPDATE sqlite_sequence SET seq = 1");
     bed.run("INSERT INTO auto(b) VALUES (1)");
     bed.run("UPDATE sqlite_sequence SET seq = 9223372036854775807");
@@ -485,9 +486,9 @@ fn the_largest_rowid_and_columns_numbered_at_random_are_refused() {
     assert_eq!(error.code, ffi::SQLITE_FULL);
 }
 
-/// Rule 36: the size of a transaction is an answer that names the limit.
+/// Rule 36: an oversized transaction fails with an SQL error that names the limit.
 #[test]
-fn a_transaction_over_the_limit_is_refused() {
+fn transaction_over_the_page_limit_is_rejected() {
     let mut bed = Bed::with(SqlSettings {
         transaction_pages_max: 16,
         ..SqlSettings::default()

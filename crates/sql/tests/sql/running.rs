@@ -1,4 +1,4 @@
-//! What requests do and answer.
+//! The effects and replies of requests.
 
 use crate::bed::{Bed, only, table, transaction};
 use sqlrep_sql::{Outcome, Parameter, Request, Shape, SqlSettings, Statement, Value};
@@ -23,7 +23,7 @@ fn a_statement_writes_and_a_query_reads() {
 }
 
 #[test]
-fn returning_gives_rows_and_a_select_only_where_asked() {
+fn request_shape_determines_which_statements_return_rows() {
     let mut bed = Bed::new();
     bed.run("CREATE TABLE t(a INTEGER PRIMARY KEY, b)");
     let rows = table(bed.execute("INSERT INTO t(b) VALUES (7) RETURNING a, b"));
@@ -46,7 +46,7 @@ fn returning_gives_rows_and_a_select_only_where_asked() {
 }
 
 #[test]
-fn several_statements_share_parameters_and_the_last_answers() {
+fn statements_of_a_text_share_parameters_and_return_the_last_result() {
     let mut bed = Bed::new();
     bed.run("CREATE TABLE t(a, b)");
     let mut statement = Statement::text(
@@ -77,9 +77,9 @@ fn several_statements_share_parameters_and_the_last_answers() {
     assert_eq!(bed.text("SELECT count(*) FROM t"), "3");
 }
 
-/// Rule 40: a reader's own BEGIN and ROLLBACK don't lend themselves to clients.
+/// Rule 40: clients cannot run a reader's own BEGIN and ROLLBACK.
 #[test]
-fn a_query_cannot_begin_or_end_what_it_runs_in() {
+fn query_cannot_begin_or_end_a_transaction() {
     let bed = Bed::new();
     bed.text("SELECT 1");
     for sql in ["BEGIN", "ROLLBACK", "COMMIT", "END", "SAVEPOINT s"] {
@@ -114,9 +114,10 @@ fn a_transaction_is_all_or_nothing() {
     assert_eq!(bed.text("SELECT count(*) FROM t"), "2");
 }
 
-/// What has nothing to do changes the schema as little as VACUUM, and isn't one: it runs beside others, in a transaction too.
+/// A no-op DDL statement looks like VACUUM to the authorizer, but it may run with other statements
+/// and in a transaction.
 #[test]
-fn a_definition_that_finds_nothing_to_do_runs_anywhere() {
+fn no_op_ddl_is_not_mistaken_for_vacuum() {
     let mut bed = Bed::new();
     bed.run("CREATE TABLE t(a)");
     bed.run("CREATE INDEX i ON t(a)");
@@ -134,16 +135,17 @@ fn a_definition_that_finds_nothing_to_do_runs_anywhere() {
         for outcome in &reply.outcomes {
             assert!(matches!(outcome, Outcome::Written(_)), "{sql}: {outcome:?}");
         }
-        // Compiled before, and without a transaction.
+        // Run the text again, outside a transaction.
         bed.run(sql);
         bed.run(&format!("{sql}; INSERT INTO t VALUES (2)"));
     }
     assert_eq!(bed.text("SELECT count(*) FROM t"), "14");
 }
 
-/// What a trigger did for a row that fails stays with `OR FAIL`, as in SQLite, and goes with anything else.
+/// As in SQLite, a trigger's changes for the failing row are kept with `OR FAIL` and rolled back
+/// otherwise.
 #[test]
-fn or_fail_keeps_what_a_trigger_did_for_the_row_that_fails() {
+fn or_fail_keeps_trigger_changes_of_the_failing_row() {
     let mut bed = Bed::new();
     bed.run("CREATE TABLE t(a INTEGER PRIMARY KEY); CREATE TABLE log(a)");
     bed.run("CREATE TRIGGER noted BEFORE INSERT ON t BEGIN INSERT INTO log VALUES (new.a); END");
@@ -159,7 +161,7 @@ fn or_fail_keeps_what_a_trigger_did_for_the_row_that_fails() {
     }
 }
 
-/// For the request that made them, as on a connection of its own.
+/// TEMP objects behave as if each request had its own connection.
 #[test]
 fn temporary_tables_live_as_long_as_their_request() {
     for mut bed in Bed::both(&SqlSettings::default()) {

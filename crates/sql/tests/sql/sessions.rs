@@ -1,4 +1,4 @@
-//! Transactions of sessions: drafted over a pinned version, replayed in the log.
+//! Optimistic session transactions, which run on a pinned version and are replayed from the log.
 
 use crate::bed::{Bed, only, table, untimed};
 use proptest::prelude::*;
@@ -13,7 +13,7 @@ fn draft(bed: &Bed) -> Draft {
     Draft::begin(&bed.store, &bed.env, &bed.settings, pin).unwrap()
 }
 
-/// Runs each text with a scene of its own; all of them have to leave the transaction open.
+/// Runs each text with its own time and seed. The transaction must stay open.
 fn run(draft: &mut Draft, texts: &[&str]) -> Reply {
     let ran = attempt(draft, texts);
     assert!(ran.1, "{:?}", ran.0);
@@ -38,7 +38,11 @@ fn attempt(draft: &mut Draft, texts: &[&str]) -> (Reply, bool) {
 }
 
 fn committed(draft: &mut Draft) -> Request {
-    draft.commit().unwrap().unwrap().expect("it wrote")
+    draft
+        .commit()
+        .unwrap()
+        .unwrap()
+        .expect("the transaction has writes")
 }
 
 fn refused(draft: &mut Draft) -> SqlError {
@@ -56,10 +60,10 @@ fn ledger() -> Bed {
     bed
 }
 
-/// Rule 41: what a session was shown is what the log's replay gives, random values and times too; nothing of it is seen
-/// before.
+/// Rule 41: the replay produces the results that the session saw, including random values and
+/// times. No change is visible before the replay.
 #[test]
-fn a_replay_gives_what_the_session_was_shown() {
+fn replay_reproduces_the_session_results() {
     let mut bed = ledger();
     let mut draft = draft(&bed);
     let drawn = "INSERT INTO t (x) VALUES (random() || strftime('%s %f', 'now')) RETURNING x";
@@ -76,13 +80,13 @@ fn a_replay_gives_what_the_session_was_shown() {
         .flat_map(|one| table(one).values)
         .collect();
     assert_eq!(stored, shown);
-    assert_ne!(stored[0], stored[1], "each statement draws for itself");
+    assert_ne!(stored[0], stored[1], "each statement has its own seed");
 }
 
-/// Rule 41: a value that was read and has changed, a row that is new, one that is gone: the replay is rolled back and leaves
-/// nothing, not a byte.
+/// Rule 41: if a value that the session read has changed, or a row was added or deleted, the replay
+/// is rolled back and no byte changes.
 #[test]
-fn what_changed_since_is_a_conflict() {
+fn concurrent_change_to_the_results_is_a_conflict() {
     for (read, meanwhile) in [
         (
             "SELECT x FROM t WHERE id = 1",
@@ -114,7 +118,7 @@ fn what_changed_since_is_a_conflict() {
     }
 }
 
-/// Rule 41: what a session didn't look at may change.
+/// Rule 41: data that the session did not read may change without a conflict.
 #[test]
 fn writes_elsewhere_are_no_conflict() {
     let mut bed = ledger();
@@ -136,7 +140,7 @@ fn writes_elsewhere_are_no_conflict() {
     );
 }
 
-/// Nobody else ever sees it: nothing goes into the log for it.
+/// No other connection can see TEMP objects, so nothing is written to the log.
 #[test]
 fn a_session_that_changed_only_temporary_tables_has_nothing_to_replicate() {
     let bed = ledger();
@@ -163,9 +167,9 @@ fn a_session_that_changed_only_temporary_tables_has_nothing_to_replicate() {
     }
 }
 
-/// Rule 38: a session counts from zero and sees only its own work.
+/// Rule 38: a session's counters start at zero and reflect only its own statements.
 #[test]
-fn counters_are_the_sessions_own() {
+fn session_has_its_own_counters() {
     let mut bed = ledger();
     let mut draft = draft(&bed);
     let own = "SELECT last_insert_rowid(), changes(), total_changes()";
@@ -198,9 +202,10 @@ fn a_failed_statement_leaves_the_transaction_open() {
     assert_eq!(bed.text("SELECT group_concat(id) FROM t"), "1,2,3,5");
 }
 
-/// Rule 40: savepoints are tracked over the statements of a session, and balanced at its end.
+/// Rule 40: savepoints are tracked across the calls of a session, and must be released before it
+/// commits.
 #[test]
-fn savepoints_reach_over_statements() {
+fn savepoints_span_calls() {
     let mut bed = ledger();
     let mut draft = draft(&bed);
     run(&mut draft, &["SAVEPOINT a", "DELETE FROM t"]);
@@ -220,7 +225,7 @@ fn savepoints_reach_over_statements() {
 }
 
 #[test]
-fn what_sqlite_rolls_back_is_over() {
+fn rollback_by_sqlite_ends_the_transaction() {
     let bed = ledger();
     let mut draft = draft(&bed);
     let texts = [
@@ -237,9 +242,10 @@ fn what_sqlite_rolls_back_is_over() {
     assert_eq!(refused(&mut draft).code, ffi::SQLITE_ABORT);
 }
 
-/// Rule 36: a bound of ours can't take back one statement that wrote; one that only read leaves no trace.
+/// Rule 36: a write that exceeds a server limit cannot be undone alone, so it ends the transaction.
+/// A read that exceeds a limit has no effect.
 #[test]
-fn our_own_bounds_end_what_wrote() {
+fn write_that_exceeds_a_server_limit_ends_the_transaction() {
     let settings = SqlSettings {
         reply_bytes_max: 2_000,
         ..SqlSettings::default()
@@ -276,7 +282,7 @@ fn our_own_bounds_end_what_wrote() {
 }
 
 #[test]
-fn a_deferred_constraint_is_judged_at_the_commit_and_leaves_it_open() {
+fn deferred_constraint_fails_at_commit_and_leaves_the_transaction_open() {
     let settings = SqlSettings {
         foreign_keys: true,
         ..SqlSettings::default()
@@ -303,9 +309,10 @@ fn a_transaction_that_only_read_needs_no_entry() {
     assert!(!draft.is_open());
 }
 
-/// A request that names fewer scenes than statements comes from nobody's session: it is never done.
+/// A request with fewer execution contexts than statements cannot come from a session, and is never
+/// committed.
 #[test]
-fn a_replay_that_doesnt_fit_is_refused() {
+fn replay_with_missing_contexts_is_rejected() {
     let mut bed = ledger();
     let mut draft = draft(&bed);
     run(&mut draft, &["DELETE FROM t", "DELETE FROM t"]);
@@ -338,10 +345,11 @@ fn text() -> impl Strategy<Value = String> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Rule 41: whatever ran, its replay on the version that it was drafted on isn't refused, and one on another version is
-    /// done only if it shows the same; a connection of any history decides alike.
+    /// Rule 41: a replay on the transaction's original version always succeeds. On another version
+    /// it commits only if the results are the same, and the decision does not depend on the
+    /// connection's history.
     #[test]
-    fn replays_are_decided_alike(
+    fn replay_decision_is_the_same_on_every_node(
         texts in proptest::collection::vec(text(), 1..12),
         meanwhile in proptest::option::of(text()),
     ) {
@@ -368,9 +376,9 @@ proptest! {
     }
 }
 
-/// A reply's time isn't what is compared.
+/// The comparison ignores execution times.
 #[test]
-fn a_draft_answers_as_a_request_does() {
+fn draft_returns_the_same_outcome_as_a_request() {
     let mut bed = ledger();
     let sql = "INSERT INTO t VALUES (5, 5) RETURNING id, x";
     let mut draft = draft(&bed);

@@ -1,4 +1,4 @@
-//! Requests that share a transaction, beside the same ones apart.
+//! Compares requests that share a transaction with the same requests run separately.
 
 use crate::bed::{Bed, table, transaction, untimed};
 use proptest::prelude::*;
@@ -47,7 +47,7 @@ fn share(bed: &mut Bed, requests: &[Request]) -> Shared {
     shared
 }
 
-/// The replies of an entry, as a mode runs it; or all of them apart.
+/// Runs an entry and returns its replies. If `shares` is false, every request runs separately.
 fn entry(bed: &mut Bed, requests: &[Request], shares: bool) -> Vec<Reply> {
     bed.writer.begin_entry();
     let mut replies = Vec::new();
@@ -70,7 +70,8 @@ fn entry(bed: &mut Bed, requests: &[Request], shares: bool) -> Vec<Reply> {
     replies.into_iter().map(untimed).collect()
 }
 
-/// Answers whether anything was shared.
+/// Asserts that sharing does not change the results, and returns whether any transaction was
+/// shared.
 fn assert_as_apart(settings: &SqlSettings, entries: &[Vec<Request>]) -> bool {
     let [mut sharing, mut apart] = [(); 2].map(|()| bed(settings.clone()));
     for requests in entries {
@@ -134,9 +135,10 @@ fn request() -> impl Strategy<Value = Request> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, rng_seed: RngSeed::Fixed(7), ..ProptestConfig::default() })]
 
-    /// Rule 44: replies, counters and rows, with triggers, time, random numbers, full-text search and every kind of conflict.
+    /// Rule 44: replies, counters and rows are unchanged, with triggers, time, random numbers,
+    /// full-text search and every conflict resolution.
     #[test]
-    fn sharing_shows_in_no_reply_and_no_row(
+    fn sharing_changes_no_reply_and_no_row(
         entries in proptest::collection::vec(proptest::collection::vec(request(), 1..7), 1..6),
     ) {
         assert_as_apart(&SqlSettings::default(), &entries);
@@ -144,12 +146,12 @@ proptest! {
 }
 
 #[test]
-fn each_has_its_own_scene_and_counters_and_all_have_one_commit() {
+fn requests_share_one_commit_but_not_context_or_counters() {
     let mut bed = bed(SqlSettings::default());
     let sql = "INSERT INTO log VALUES (last_insert_rowid(), changes() + total_changes(), random(), unixepoch('subsec')) RETURNING *";
     let before = commits(&bed);
     let Shared::Done(replies) = share(&mut bed, &each(&[sql, sql, sql, "VACUUM"])) else {
-        panic!("they are done");
+        panic!("the requests did not share a transaction");
     };
     assert_eq!((replies.len(), commits(&bed)), (3, before + 1));
     let row = |mut reply: Reply| table(reply.outcomes.remove(0)).values.remove(0);
@@ -171,9 +173,10 @@ fn tight() -> SqlSettings {
     }
 }
 
-/// Rule 44: whatever is refused, nothing of the others is lost, and the attempt doesn't count against the entry.
+/// Rule 44: after any SQL error the other requests still succeed, and the failed attempt does not
+/// count toward the entry's limits.
 #[test]
-fn a_refusal_has_all_of_them_run_apart() {
+fn sql_error_makes_all_requests_run_separately() {
     for refused in [
         "INSERT OR ROLLBACK INTO t(b) VALUES (1), (1)",
         "INSERT OR FAIL INTO t(b) VALUES (1), (1)",
@@ -197,9 +200,10 @@ fn a_refusal_has_all_of_them_run_apart() {
     assert_as_apart(&tight(), &[requests]);
 }
 
-/// Those behind the one that passes the limit aren't begun: together they might fill the disk.
+/// The requests after the one that exceeds the page limit are not started, because together they
+/// could fill the disk.
 #[test]
-fn what_is_too_large_together_is_given_up_soon() {
+fn oversized_shared_transaction_is_abandoned_early() {
     let mut bed = bed(tight());
     let requests = each(&["INSERT INTO log(a) VALUES (zeroblob(300000))"; 100]);
     let mut begun = 0;
@@ -214,17 +218,18 @@ fn what_is_too_large_together_is_given_up_soon() {
     assert!(assert_as_apart(&tight(), &[each(&[ROW; 10])]));
 }
 
-/// More than are kept compiled: our own statements are compiled anew between two requests, and not judged as a client's.
+/// With more texts than the cache holds, the server's own statements are recompiled between
+/// requests. They must not be authorized as client statements.
 #[test]
-fn every_request_may_have_a_text_of_its_own() {
+fn sharing_works_with_more_texts_than_the_cache_holds() {
     let insert = |number| Request::execute(format!("INSERT INTO t(b) VALUES ({number})"));
     let requests = Vec::from_iter((0..600).map(insert));
     assert!(assert_as_apart(&SqlSettings::default(), &[requests]));
 }
 
-/// Entries of the log hang on this table.
+/// Existing log entries depend on these decisions, so they must never change.
 #[test]
-fn which_requests_share_stays_what_it_is() {
+fn choice_of_shared_requests_is_stable() {
     const ROW: &str = "INSERT INTO t DEFAULT VALUES";
     let shared = |bed: &mut Bed, requests: &[Request]| match share(bed, requests) {
         Shared::Done(replies) => replies.len(),
@@ -270,7 +275,7 @@ fn which_requests_share_stays_what_it_is() {
     assert_eq!(shared(&mut bed, &each(&[ROW; 2])), 0);
 }
 
-/// Rule 44: the second would mend what the first has to be refused for.
+/// Rule 44: the second request would fix the violation for which the first must be rejected.
 #[test]
 fn nothing_is_shared_where_foreign_keys_are_enforced() {
     let mut bed = bed(SqlSettings {
@@ -299,7 +304,7 @@ fn nothing_is_shared_while_there_is_a_virtual_table() {
 }
 
 #[test]
-fn a_function_of_the_program_s_own_is_never_called_twice() {
+fn application_functions_disable_sharing() {
     let (mut bed, mut functions) = (Bed::leading(SqlSettings::default()), Functions::default());
     functions.add("own", Some(0), |_| Ok(Value::Null));
     bed.writer = bed.writer.with_functions(&functions).unwrap();
@@ -308,9 +313,9 @@ fn a_function_of_the_program_s_own_is_never_called_twice() {
     assert!(matches!(shared, Shared::Apart(1)), "{shared:?}");
 }
 
-/// Rule 36.
+/// Rule 36: after a panic, the requests run separately on a new connection.
 #[test]
-fn behind_a_panic_they_run_apart_on_a_new_connection() {
+fn requests_run_separately_after_a_panic() {
     let (mut bed, requests) = (bed(SqlSettings::default()), each(&[ROW; 3]));
     let before = (bed.store.newest(), bed.counters);
     let panics = |place| [scene(0)][place];

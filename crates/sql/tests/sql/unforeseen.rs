@@ -1,6 +1,7 @@
-//! Running is total: what nobody foresaw is an answer, and nothing of that statement is done.
+//! An internal error becomes the outcome of its statement, and the statement has no effect.
 //!
-//! The rules of the first release have such a thing: EXPLAIN RELEASE was followed as a RELEASE that SQLite had never run.
+//! The rules of the first release provide such an error: EXPLAIN RELEASE is tracked as a RELEASE
+//! that SQLite never ran, which panics.
 
 use crate::bed::{Bed, only, transaction};
 use rusqlite::ffi;
@@ -28,7 +29,7 @@ fn poisoned() -> Bed {
 }
 
 #[test]
-fn a_transaction_in_which_something_panics_never_happened() {
+fn transaction_that_panics_is_rolled_back() {
     let mut bed = poisoned();
     let before = (bed.checksum(), bed.counters);
     for statements in [
@@ -44,7 +45,7 @@ fn a_transaction_in_which_something_panics_never_happened() {
         assert!(is_inside(reply.outcomes.last().unwrap()), "{reply:?}");
         assert_eq!(reply.outcomes.len(), statements.len());
         let what = bed.writer.take_unforeseen().unwrap();
-        assert!(what.contains("SQLite found it"), "{what}");
+        assert!(what.contains("the savepoint is open"), "{what}");
         assert_eq!(bed.writer.take_unforeseen(), None);
         assert_eq!((bed.checksum(), bed.counters), before);
     }
@@ -53,10 +54,10 @@ fn a_transaction_in_which_something_panics_never_happened() {
     assert_eq!(bed.text("PRAGMA integrity_check"), "ok");
 }
 
-/// What stood before it in the entry counts, what comes behind it runs on a new connection; and an entry full of such requests ends
-/// soon.
+/// Earlier requests of the entry stay committed, and later ones run on a new connection. Each panic
+/// counts as a whole step budget, so an entry full of such requests ends quickly.
 #[test]
-fn the_other_requests_of_an_entry_are_done() {
+fn other_requests_of_the_entry_are_executed() {
     let mut bed = poisoned();
     bed.run("INSERT INTO t VALUES (1)");
     let poison = transaction(&["INSERT INTO t VALUES (2)", POISON]);
@@ -68,9 +69,10 @@ fn the_other_requests_of_an_entry_are_done() {
     assert_eq!(bed.text("SELECT group_concat(a) FROM t"), "1,3");
 }
 
-/// The last version that an entry made is told, though the connection that made it is closed.
+/// The entry's last version is reported even though the connection that published it has been
+/// closed.
 #[test]
-fn versions_of_a_closed_connection_are_still_told() {
+fn versions_of_a_closed_connection_are_still_reported() {
     let mut bed = poisoned();
     let mut several = Request::execute("INSERT INTO t VALUES (1)");
     several.statements.push(Statement::text("SAVEPOINT z"));
@@ -87,9 +89,9 @@ fn versions_of_a_closed_connection_are_still_told() {
     assert_eq!(counters.last_insert_id, 1);
 }
 
-/// The rules of an entry hold for it alone, and old ones as they were: an EXPLAIN of what is refused was refused.
+/// Each entry runs under its own rules. Under V1, an EXPLAIN of a forbidden statement is rejected.
 #[test]
-fn an_entry_is_run_by_its_own_rules() {
+fn entry_runs_under_its_own_rules() {
     let mut bed = poisoned();
     let explain = Request::execute("EXPLAIN BEGIN");
     let refused = only(bed.write(&explain));
@@ -98,9 +100,10 @@ fn an_entry_is_run_by_its_own_rules() {
     assert!(matches!(only(bed.write(&explain)), Outcome::Written(_)));
 }
 
-/// A session's replay has room of its own for rows: where it fails inside, none of that is given back to the entry.
+/// A replay has its own allowance for result rows. After an internal error, that allowance must not
+/// be added to the entry's.
 #[test]
-fn a_replay_that_fails_inside_leaves_the_entry_its_room() {
+fn internal_error_in_a_replay_does_not_raise_the_entry_reply_limit() {
     let mut bed = Bed::with(SqlSettings {
         reply_bytes_max: 1_024,
         ..SqlSettings::default()
