@@ -1,18 +1,22 @@
-//! Every node's side: executes entries, one after the other, on one connection.
+//! Applies log entries in order on one connection. Every node runs this code.
 //!
-//! Invariant 1: what ran on `writer` since it was opened is what the log holds since the last reset point, or `history`
-//! says that it isn't (safety rule 33: reset points).
-//! Invariant 2: a version above the committed one belongs to `prepared`.
+//! Invariant 1: since it was opened, `writer` has executed exactly the log entries after the last
+//! reset point, unless `history` is `Lost` (safety rule 33: reset points).
 //!
-//! # When an entry can't be executed
+//! Invariant 2: any version above the committed version belongs to `prepared`.
 //!
-//! What nobody foresaw, a panic perhaps, is an answer to the request that met it (`Writer::take_unforeseen`), and its connection is a new
-//! one: the same on every node, if it happens on every node. `core` finds out whether it did.
+//! # Failures
 //!
-//! A failure of this node alone (disk, memory, rot) closes the connection and drops what the entry did. If the entry is
-//! the first since a reset point, a new connection is exactly what every other node has, and the entry may be tried
-//! again. If it isn't, the connection's history is lost: no later try would give the bytes that the others have, so every later
-//! one is refused until a restart, or an install, begins at a reset point again. `core` takes the node out of service then.
+//! An internal error, such as a panic, becomes the reply to the request that caused it, and the
+//! connection is reopened (`Writer::take_internal_error`). The nodes stay identical if the error
+//! occurs on all of them. `core` checks whether it did.
+//!
+//! A node-local failure (disk, memory, corruption) closes the connection and discards the entry's
+//! changes. If the entry is the first after a reset point, a new connection is in the same state as
+//! on the other nodes, and the entry can be retried. Otherwise the connection's history is lost,
+//! and a retry could produce different bytes than on the other nodes. All further attempts then
+//! fail until a restart or a snapshot install resumes from a reset point, and `core` takes the node
+//! out of service.
 
 use crate::StatementError;
 use crate::batch::Batch;
@@ -25,38 +29,38 @@ use sqlrep_sql::{Counters, Reply, Shared, SqlSettings, Writer};
 use sqlrep_store::Version;
 use std::sync::Arc;
 
-/// The apply worker's value.
+/// The state of the apply worker.
 pub(crate) struct Apply {
     replica: Arc<Replica>,
     settings: SqlSettings,
-    /// None behind a reset point and after a start: it is opened for the next entry.
+    /// `None` after startup and after a reset point. The next entry opens the writer.
     writer: Option<Writer>,
     history: History,
-    /// Behind the applied end.
+    /// The metadata as of the last applied entry.
     side: Side,
     prepared: Option<Prepared>,
-    /// A long body that is on its way.
+    /// The parts received so far of a body that spans several entries.
     gathered: Option<Gathered>,
-    /// What nobody foresaw in the entry prepared last.
+    /// The internal error that occurred in the most recently prepared entry.
     unforeseen: Option<String>,
-    /// Proofs that didn't fit.
+    /// Number of leader checksums that differed from this node's.
     mismatches: u64,
-    /// The newest of them, until it is asked for.
+    /// The latest checksum mismatch, until it is taken.
     mismatch: Option<Mismatch>,
 }
 
-/// What the apply connection has seen since the last reset point.
+/// The history of the apply connection since the last reset point.
 #[derive(Clone, Debug)]
 enum History {
-    /// Nothing: a new connection is as good as it.
+    /// The connection has executed nothing, so it is equivalent to a new connection.
     None,
-    /// What the log holds, and all of it.
+    /// The connection has executed exactly the entries in the log.
     Whole,
-    /// Something else than the log holds.
+    /// The connection's history no longer matches the log.
     Lost(Arc<StatementError>),
 }
 
-/// An entry that was executed and isn't finished.
+/// An entry that has been executed but not yet finished.
 struct Prepared {
     began: Moment,
     version: Option<Version>,
@@ -67,7 +71,7 @@ struct Prepared {
 }
 
 impl Apply {
-    /// Begins at the applied end, which is a reset point.
+    /// Starts at the last applied entry, which must be a reset point.
     pub(crate) fn begin(replica: Arc<Replica>, settings: SqlSettings, side: Side) -> Self {
         Self {
             replica,
@@ -95,14 +99,19 @@ impl Apply {
         self.unforeseen.take()
     }
 
-    /// Nothing of an entry is done. This node can't know whether the others pass it over too.
+    /// Skips an entry. The skip is reported as an internal error, because this node cannot know
+    /// whether the other nodes skip the entry too.
     pub(crate) fn pass_over(&mut self, entry: EntryId) {
-        self.unforeseen = Some(format!("entry {} is passed over, by decision", entry.index));
+        self.unforeseen = Some(format!(
+            "entry {} was skipped at the operator's request",
+            entry.index
+        ));
         self.gathered = None;
     }
 
-    /// Has later entries run under other settings. The connection is closed, on every node alike: as behind a reset point, a new one has no
-    /// history, here and wherever a later start replays the log.
+    /// Applies new settings to later entries. Every node closes its connection at this point. As
+    /// after a reset point, the new connection has no history, both now and when the log is
+    /// replayed after a restart.
     pub(crate) fn set_settings(&mut self, settings: &SqlSettings) {
         self.settings = settings.clone();
         self.writer = None;
@@ -111,24 +120,25 @@ impl Apply {
         }
     }
 
-    /// A part of a long body has come.
+    /// Adds a part of a body that spans several entries.
     pub(crate) fn take_part(&mut self, part: Part, term: Term) -> Came {
         Gathered::take(&mut self.gathered, part, term)
     }
 
-    /// Another body has come: whatever parts were here, the rest of them never comes.
+    /// Discards an incomplete body because a different body follows it in the log. The missing
+    /// parts will never arrive.
     pub(crate) fn no_part(&mut self) {
         self.gathered = None;
     }
 
-    /// Executes a batch; its replies, one per request.
+    /// Executes a batch and returns one reply per request.
     pub(crate) fn prepare(
         &mut self,
         batch: &Batch,
         skip: &[bool],
     ) -> Result<Vec<Reply>, StatementError> {
         if let Some(unfinished) = self.prepared.take() {
-            let what = "its end couldn't be kept".to_owned();
+            let what = "the previous entry was executed but not finished".to_owned();
             self.undo(unfinished.history_before, StatementError::Side { what });
         }
         if let History::Lost(cause) = &self.history {
@@ -204,7 +214,8 @@ impl Apply {
         Ok((replies, side))
     }
 
-    /// Drops what an entry did and answers why. The connection goes first: its cache would survive the versions it shows.
+    /// Discards an entry's changes and returns the error to report. The connection is closed first,
+    /// because its page cache would outlive the discarded versions.
     fn undo(&mut self, before: History, error: StatementError) -> StatementError {
         self.writer = None;
         self.replica.store().abort();
@@ -224,14 +235,15 @@ impl Apply {
         StatementError::HistoryLost { cause }
     }
 
-    /// Makes an entry's end the applied one. Where nothing was executed, the end is as good as a reset point if the
-    /// connection has no history: so a cluster without SQL has positions and snapshots too.
+    /// Marks an entry as applied. If the entry executed nothing and the connection has no history,
+    /// the entry counts as a reset point. A cluster that receives no SQL can therefore still take
+    /// checkpoints and snapshots.
     pub(crate) fn finish(&mut self, end: EntryEnd) -> Result<(), StatementError> {
         let now = self.replica.env().clock.now();
         let term = end.id.map(|id| id.term);
         let goes_on = |gathered: &Gathered| gathered.goes_on(term);
         let gathers = self.gathered.as_ref().is_some_and(goes_on);
-        // A start from between two parts would have lost those before it.
+        // A restart between two parts would lose the earlier parts, so no anchor may lie there.
         let untouched = matches!(self.history, History::None) && !gathers;
         let (version, side, anchor, began) = match &self.prepared {
             Some(done) => (done.version, done.side, done.reset, done.began),
@@ -257,11 +269,11 @@ impl Apply {
         Ok(())
     }
 
-    /// Holds the leader's checksum of an earlier entry against this node's.
+    /// Compares the leader's checksum of an earlier entry with this node's checksum.
     fn compare(&mut self, proof: Option<(u64, u64)>) {
         let Some((index, theirs)) = proof else { return };
         let Some(ours) = self.replica.store().checksum_at(index) else {
-            return; // From before this process, or before an install.
+            return; // The entry predates this process or the last snapshot install.
         };
         if ours.0 != theirs {
             self.mismatches += 1;
@@ -273,7 +285,7 @@ impl Apply {
         }
     }
 
-    /// Switches to a complete snapshot, which is a reset point.
+    /// Installs a complete snapshot. A snapshot is always at a reset point.
     pub(crate) fn install(&mut self, sink: Sink) -> Result<(), StatementError> {
         let side = Side::decode(sink.mode_side())?;
         (self.prepared, self.gathered) = (None, None);

@@ -1,12 +1,13 @@
-//! The body of a command: many requests that every node executes alike.
+//! The body of a log entry: a batch of requests that every node executes identically.
 //!
 //! | size | field |
 //! | ---: | --- |
-//! | 1 | format version: the number of the [`Rules`] by which its requests are run |
-//! | varint | from version 5 on: the memory limit of its requests |
+//! | 1 | format version, which is the number of the [`Rules`] that apply to the requests |
+//! | varint | from version 5 on: the memory limit of the requests |
 //! | rest | bincode (standard configuration) of [`Batch`] |
 //!
-//! A body is bounded by [`BODY_BYTES_MAX`]; a long one comes in parts (`parts`), one of many statements packed (`packed`).
+//! A body is at most [`BODY_BYTES_MAX`] long. A long body is split across entries (`parts`), and a
+//! body with many statements is compressed (`compression`).
 
 use crate::StatementError;
 use crate::packed::unpacked;
@@ -16,19 +17,21 @@ use sqlrep_env::UnixMillis;
 use sqlrep_replica::{codec, request_seed};
 use sqlrep_sql::{Request, Rules, Scene};
 
-/// No body is longer: room for the largest request that a cluster may allow, which travels alone.
+/// Maximum size of a body. It fits the largest request that a cluster can allow, in a batch of its
+/// own.
 pub(crate) const BODY_BYTES_MAX: usize = 272 << 20;
 
-/// What a body has besides its requests, at most.
+/// Maximum size of a body, excluding its requests.
 pub(crate) const HEAD_BYTES_MAX: usize = 64;
 
-/// From so many statements on it pays to pack a batch, and to spare the leader its decoding.
+/// Minimum number of statements for which it pays to compress a batch and to cache it on the
+/// leader.
 const BULK_STATEMENTS: usize = 100;
 
-/// What every node executes.
+/// The requests of one log entry, with everything needed to execute them deterministically.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Batch {
-    /// By which its requests are run, for ever.
+    /// The rules under which the requests run, also in later releases.
     #[serde(skip)]
     pub(crate) rules: Rules,
     /// The memory that SQLite may use for each request. `None` before [`Rules::V5`].
@@ -36,14 +39,15 @@ pub(crate) struct Batch {
     pub(crate) memory_bytes_max: Option<u64>,
     /// The time that SQL sees, in milliseconds since the Unix epoch.
     pub(crate) stamp_unix_ms: u64,
-    /// What `random()` and `randomblob()` grow from; each request derives its own from it and its place.
+    /// The seed of `random()` and `randomblob()`. Each request derives its own seed from this seed
+    /// and its index.
     pub(crate) seed: u64,
-    /// Whether the apply connection is reopened behind it (safety rule 33: reset points).
+    /// Whether the apply connection is reopened after this entry (safety rule 33: reset points).
     pub(crate) reset: bool,
-    /// An earlier entry's index and the leader's whole-database checksum there, for replicas to compare (safety rule 31:
-    /// divergence).
+    /// The index of an earlier entry and the leader's database checksum at that index. Each node
+    /// compares the checksum with its own (safety rule 31: divergence).
     pub(crate) proof: Option<(u64, u64)>,
-    /// In order.
+    /// The requests, in execution order.
     pub(crate) requests: Vec<Request>,
 }
 
@@ -69,7 +73,7 @@ impl Batch {
         };
         let (format, memory_bytes_max, batch) =
             decoded.map_err(|what| StatementError::Body { what })?;
-        let rules = Rules::numbered(format).expect("none is left out up to the newest");
+        let rules = Rules::numbered(format).expect("every version up to the latest is known");
         Ok(Self {
             rules,
             memory_bytes_max,
@@ -82,7 +86,7 @@ impl Batch {
         statements.sum::<usize>() >= BULK_STATEMENTS
     }
 
-    /// What the request at `place` sees of the world.
+    /// Returns the time and seed of the request at `index`.
     pub(crate) fn scene(&self, place: usize) -> Scene {
         Scene {
             now: UnixMillis(self.stamp_unix_ms),
@@ -162,11 +166,11 @@ mod tests {
         assert!(seeds[0] != seeds[1] && seeds[1] != seeds[2]);
     }
 
-    /// Rule 36: a body that no node could read would put every node out of service, for ever. bincode counts what values
-    /// take in memory against its limit, and the smallest parameters take five times their bytes. Longer bodies may claim eleven times
-    /// theirs.
+    /// Rule 36: a body that no node can decode would permanently take every node out of service.
+    /// bincode applies its limit to the in-memory size of values, which for the smallest parameters
+    /// is five times their encoded size. Longer bodies are allowed eleven times their encoded size.
     #[test]
-    fn the_largest_short_body_of_the_smallest_parameters_comes_back() {
+    fn largest_unsplit_body_of_smallest_parameters_decodes() {
         let one = Parameter::Named("a".to_owned(), Value::Integer(1));
         let each = request_bytes(&Request {
             statements: vec![Statement {
@@ -188,9 +192,9 @@ mod tests {
         assert!(Batch::decode(&batch.encode()).is_ok());
     }
 
-    /// The bytes of `docs/formats.md`, "A batch", "A request".
+    /// Checks the bytes given in `docs/formats.md` for a batch and a request.
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let parameters = vec![
             Parameter::Positional(Value::Null),
             Parameter::Positional(Value::Integer(-2)),
@@ -242,7 +246,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_batch_comes_back_and_is_no_longer_than_was_counted(
+        fn batch_round_trips_within_its_estimated_size(
             requests in proptest::collection::vec(request(), 0..6)
         ) {
             let batch = batch(requests);
@@ -253,7 +257,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let body = [&[2][..], &bytes].concat();
             if let Ok(batch) = Batch::decode(&body) {
                 prop_assert!(batch.requests.len() < 200);

@@ -1,7 +1,8 @@
-//! The leader's side: takes requests in, stamps them, gives one body.
+//! The leader's side of statement mode: collects requests, assigns their time and seed, and encodes
+//! them as the body of a log entry.
 //!
-//! Nothing is executed here, so there is nothing to abort and nothing to interrupt: what a leadership hasn't
-//! proposed is just dropped.
+//! Nothing is executed here, so there is nothing to abort or interrupt. When leadership ends,
+//! requests that have not been proposed are dropped.
 
 use crate::batch::{BODY_BYTES_MAX, Batch, HEAD_BYTES_MAX};
 use crate::packed::packed;
@@ -17,35 +18,37 @@ use sqlrep_replica::{Replica, leader_stamp};
 use sqlrep_sql::{Reply, Request, Rules, SqlSettings, Statement};
 use std::sync::Arc;
 
-/// Tells the newest rules that all members know; none: there may be one of the first release.
+/// Returns the latest rules that all members support, or `None` if a member may be running the
+/// first release.
 pub(crate) type KnownRules = Arc<dyn Fn() -> Option<Rules> + Send + Sync>;
 
-/// Whether the first release might not survive it: it follows EXPLAIN RELEASE as a RELEASE.
+/// Whether `request` might crash a node of the first release, which treats EXPLAIN RELEASE as
+/// RELEASE.
 fn ends_first_release(request: &Request) -> bool {
     let explains = |statement: &Statement| statement.sql.to_ascii_uppercase().contains("EXPLAIN");
     request.transaction && request.statements.iter().any(explains)
 }
 
-/// One leadership.
+/// The batching state for one term of leadership.
 pub struct StatementEpoch {
     replica: Arc<Replica>,
     settings: Arc<SqlSettings>,
     known: KnownRules,
-    /// By which the next entry is run: never older than those of an entry before it.
+    /// The rules of the next entry. They are never older than the rules of an earlier entry.
     rules: Rules,
-    /// Of the newest entry sealed, or applied before this leadership.
+    /// The timestamp of the last entry that was sealed, or applied before this leadership began.
     last_stamp: UnixMillis,
     reset: ResetClock,
     requests: Vec<Request>,
-    /// What `requests` add to the body.
+    /// The encoded size of `requests`.
     bytes: usize,
-    /// A long body of which parts are left.
+    /// A long body whose parts have not all been proposed yet.
     split: Option<Split>,
     proposed: Arc<Proposed>,
 }
 
 impl StatementEpoch {
-    /// Begins on the applied end.
+    /// Starts from the last applied entry.
     pub(crate) fn begin(
         replica: Arc<Replica>,
         settings: Arc<SqlSettings>,
@@ -68,10 +71,11 @@ impl StatementEpoch {
         }
     }
 
-    /// What no node could decode is certainly never proposed, and nothing is while images wait for a checkpoint.
+    /// Returns the error for a request that cannot be proposed, because the body would be too large
+    /// to decode or because page images are waiting for a checkpoint.
     fn refusal(&self, bytes: usize) -> Option<WriteError> {
         let room = BODY_BYTES_MAX - HEAD_BYTES_MAX;
-        let wide = |bytes: usize| u64::try_from(bytes).expect("a size fits 64 bits");
+        let wide = |bytes: usize| u64::try_from(bytes).expect("a size fits in 64 bits");
         if bytes > room {
             let (bytes, limit_bytes) = (wide(bytes), wide(room));
             Some(WriteError::TooLarge { bytes, limit_bytes })
@@ -82,8 +86,9 @@ impl StatementEpoch {
         }
     }
 
-    /// Takes up newer rules once all members know them, and asks no more then. Until that, what a member of the first release would do
-    /// otherwise is refused.
+    /// Adopts newer rules once all members support them, and stops checking once it has the latest
+    /// rules. Until then, rejects requests that a member of the first release would execute
+    /// differently.
     fn check_rules(&mut self, request: &Request) -> Result<(), WriteError> {
         if self.rules == Rules::default() {
             return Ok(());
@@ -93,7 +98,7 @@ impl StatementEpoch {
         let what = if known.is_none() && self.rules == Rules::V1 && ends_first_release(request) {
             "EXPLAIN can't be part of a transaction"
         } else if self.rules < request.oldest_rules(&self.settings) {
-            "a request can't switch foreign keys or hold BEGIN and COMMIT"
+            "a request can't change foreign key enforcement or contain BEGIN and COMMIT"
         } else {
             return Ok(());
         };
@@ -101,7 +106,8 @@ impl StatementEpoch {
         Err(WriteError::Unsupported { what })
     }
 
-    /// What goes into the log of a batch of many statements.
+    /// Returns the body for a batch with many statements, compressed if the rules allow it, and
+    /// caches the batch.
     fn bulk(&self, batch: Batch, plain: Bytes) -> Bytes {
         let body = match batch.rules >= Rules::V3 {
             true => packed(plain),

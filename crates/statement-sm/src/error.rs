@@ -1,4 +1,4 @@
-//! What can go wrong with statement mode on one node.
+//! Node-local errors of statement mode.
 
 use sqlrep_core::{MachineError, Retry};
 use sqlrep_replica::ReplicaError;
@@ -6,44 +6,46 @@ use sqlrep_sql::SqlFailure;
 use sqlrep_vfs::VfsError;
 use std::sync::Arc;
 
-/// Why this node can't follow. None of them is ever an answer to a client (safety rule 36: replies and failures).
+/// An error that keeps this node from applying the log. It is never returned to a client (safety
+/// rule 36: replies and failures).
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StatementError {
-    /// A committed command that this release can't read.
-    #[error("an entry's body can't be read: {what}")]
+    /// This release cannot decode a committed entry.
+    #[error("failed to decode the body of a log entry: {what}")]
     Body {
-        /// What doesn't fit.
+        /// A description of the problem.
         what: String,
     },
-    /// Replicated state beside the pages that this release can't read.
-    #[error("the state beside the pages can't be read: {what}")]
+    /// This release cannot decode the replicated metadata of statement mode.
+    #[error("invalid statement mode metadata: {what}")]
     Side {
-        /// What doesn't fit.
+        /// A description of the problem.
         what: String,
     },
-    /// SQLite failed in a way that says nothing about the statement.
+    /// SQLite failed for a reason unrelated to the statement.
     #[error(transparent)]
     Sql(#[from] SqlFailure),
-    /// The pages.
+    /// The replica or its page store failed.
     #[error(transparent)]
     Replica(#[from] ReplicaError),
-    /// The apply connection was lost in the middle between two reset points, so that its history is no longer that of
-    /// the other nodes (safety rule 33: reset points). A restart begins at a reset point and heals it.
+    /// The apply connection was closed between two reset points, so its history no longer matches
+    /// that of the other nodes (safety rule 33: reset points). A restart recovers by replaying from
+    /// a reset point.
     #[error(
         "the apply connection was lost between two reset points; restart this node to replay from the last one ({cause})"
     )]
     HistoryLost {
-        /// How it was lost.
+        /// The error that closed the connection.
         #[source]
         cause: Arc<StatementError>,
     },
 }
 
 impl StatementError {
-    /// Whether the same call may be made again. [`Retry::Safe`] is what heals by itself, such as a full disk; a failure of
-    /// SQLite itself is tried once more at most (safety rule 36: replies and failures), which is what `core` makes of
-    /// [`Retry::Useless`].
+    /// Returns whether the call can be retried. Transient conditions, such as a full disk, are
+    /// [`Retry::Safe`]. A failure of SQLite itself is [`Retry::Useless`], which `core` retries at
+    /// most once (safety rule 36: replies and failures).
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {
@@ -58,7 +60,7 @@ impl StatementError {
         }
     }
 
-    /// Whether a write or sync failed, so that the process has to stop.
+    /// Whether a disk write or sync failed, in which case the process must stop.
     #[must_use]
     pub fn is_final(&self) -> bool {
         match self {

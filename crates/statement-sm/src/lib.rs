@@ -1,33 +1,45 @@
-//! Statement mode: the log carries SQL, and every node executes it.
+//! Statement mode: the log contains SQL, and every node executes it.
 //!
 //! ```text
-//!  leader:      Epoch::run ─ run ─ run ─ seal     requests in order, one stamp, one seed, one earlier checksum: a body
-//!                                                  │ log, quorum
-//!  every node:  prepare   each request on the apply connection, as its own transaction or transactions
-//!               finish    one entry end; behind a reset point the connection is closed
+//!  leader:      Epoch::run   collects requests in order
+//!               Epoch::seal  encodes them with a timestamp, a seed and an earlier checksum
+//!                    │ log, quorum
+//!  every node:  prepare      executes the requests on the apply connection
+//!               finish       makes the result visible; closes the connection at a reset point
 //! ```
+//!
+//! Consecutive requests that only change rows may share an SQLite transaction. Every other request
+//! runs in transactions of its own.
 //!
 //! # Why replicas stay byte-identical
 //!
-//! | what could differ | and why it doesn't |
+//! | possible difference | prevention |
 //! | --- | --- |
-//! | `'now'` | the body's stamp; the leader's clock only proposes it (safety rule 39: time stamps) |
-//! | `random()`, `randomblob()` | grow from the body's seed and the request's place |
-//! | `last_insert_rowid()`, `changes()` | count from zero for each request; the reply's counters are replicated state |
-//! | how requests were gathered | the unit of commit is the request, never the entry |
-//! | how long a connection lives | at reset points every node closes it; restarts and installs begin there (safety rule 33: reset points) |
-//! | SQLite's own version in page 1 | written as a constant (safety rule 32: SQLite versions) |
-//! | limits, budgets | cluster settings, the same on every node, changed between two entries |
-//! | the memory limit | recorded in the body (safety rule 45: memory of statements) |
+//! | `'now'` | the entry records the time (safety rule 39: time stamps) |
+//! | `random()`, `randomblob()` | seeded from the entry's seed and the request's index |
+//! | `last_insert_rowid()`, `changes()` | reset per request; reply counters are replicated state |
+//! | transaction boundaries | determined by the entry (safety rule 44: shared transactions) |
+//! | connection history | every node reopens the connection (safety rule 33: reset points) |
+//! | SQLite's version in page 1 | written as a constant (safety rule 32: SQLite versions) |
+//! | limits and budgets | cluster settings, which change only between two entries |
+//! | the memory limit | recorded in the entry (safety rule 45: memory of statements) |
 //!
-//! It is checked, too: bodies carry the leader's checksum of an earlier entry, and every node compares (safety rule 31:
-//! divergence). Judging who is wrong isn't done here.
+//! The grouping of requests into transactions affects the bytes of the database. It depends only on
+//! the entry, the database and the cluster settings, so it is the same on every node. Restarts and
+//! snapshot installs always resume from a reset point.
 //!
-//! **Invariants.** 1. Nothing but log entries runs on the apply connection. 2. Only reset points, and ends behind them
-//! without SQL, are anchors: durable positions and snapshots are taken there. 3. An SQL error is a reply, a failure of
-//! this node never is (safety rule 36: replies and failures).
+//! As a further check, each entry contains the leader's checksum of an earlier entry, which every
+//! node compares with its own (safety rule 31: divergence). `core` decides which node has diverged.
 //!
-//! It doesn't touch pages, decide what SQL a client may run, or know who leads.
+//! # Invariants
+//!
+//! 1. Only log entries run on the apply connection.
+//! 2. Checkpoints and snapshots are taken only at anchors: reset points, and the entries without
+//!    SQL that directly follow them.
+//! 3. An SQL error is a reply. A node-local failure never is (safety rule 36: replies and
+//!    failures).
+//!
+//! This crate does not access pages, decide which SQL is allowed, or track leadership.
 #![forbid(unsafe_code)]
 
 mod apply;
@@ -49,18 +61,20 @@ pub use side::last_stamp;
 use sqlrep_env::UnixMillis;
 use sqlrep_sql::Request;
 
-/// When an entry's body was made, by its leader's clock; none of one that is a part of a body, or isn't this release's.
+/// Returns the leader's timestamp in an entry's body. Returns `None` if the entry holds only part
+/// of a body, or if this release cannot decode it.
 #[must_use]
 pub fn stamp(body: &[u8]) -> Option<UnixMillis> {
     let batch = batch::Batch::decode(body).ok()?;
     Some(UnixMillis(batch.stamp_unix_ms))
 }
 
-/// The requests of an entry's body, for people; none of one that is a part of a body.
+/// Returns the requests in an entry's body, for display. The result is empty if the entry holds
+/// only part of a body.
 ///
 /// # Errors
 ///
-/// It is none of this release's.
+/// [`StatementError::Body`] if this release cannot decode the body.
 pub fn requests(body: &[u8]) -> Result<Vec<Request>, StatementError> {
     match parts::Part::read(&bytes::Bytes::copy_from_slice(body))? {
         Some(_) => Ok(Vec::new()),

@@ -1,4 +1,4 @@
-//! Statement mode's part of the state machine.
+//! The state machine of statement mode.
 
 use crate::apply::Apply;
 use crate::batch::Batch;
@@ -16,7 +16,7 @@ use sqlrep_vfs::check_engine;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-/// Statement mode on one node.
+/// The statement mode state machine of one node.
 pub struct StatementMachine {
     replica: Arc<Replica>,
     settings: Mutex<Arc<SqlSettings>>,
@@ -26,26 +26,30 @@ pub struct StatementMachine {
     mismatches: AtomicU64,
     known: Mutex<KnownRules>,
     proposed: Arc<Proposed>,
-    /// Asked before an entry is run.
+    /// Decides, before each entry, whether to execute the entry.
     runs: OnceLock<Box<dyn Fn(EntryId) -> bool + Send + Sync>>,
-    /// Fingerprint of the SQLite that executes (safety rule 32: SQLite versions).
+    /// Fingerprint of the SQLite build (safety rule 32: SQLite versions).
     engine: u64,
 }
 
 impl StatementMachine {
-    /// On an open replica, at its durable position. `settings` are the cluster's, and so the same on every node: a fresh node
-    /// has them from whoever forms the cluster, a joining one from the cluster, a restarted one from its own files.
+    /// Opens the state machine at the durable position of `replica`.
+    ///
+    /// `settings` must be the cluster's settings. A founding node gets them from the node that
+    /// bootstraps the cluster, a joining node from the cluster, and a restarted node from its own
+    /// files.
     ///
     /// # Errors
     ///
-    /// State of another release, settings that SQLite doesn't take, or the store's. Damaged pages are none: this state is
-    /// distrusted then.
+    /// Fails on metadata from an incompatible release, on invalid settings and on store errors.
+    /// Corrupt pages do not cause an error; the replica is marked as untrusted instead.
     pub fn open(replica: Arc<Replica>, settings: SqlSettings) -> Result<Arc<Self>, StatementError> {
         let side = Side::decode(&replica.mode_side())?;
-        // Settings that can't work are said now and not by the first entry.
+        // Open a writer now, so that invalid settings fail at startup rather than at the first
+        // entry.
         let opened = Writer::open(replica.store(), replica.env(), &settings);
         match opened.map(drop).map_err(ReplicaError::from) {
-            // The member is out of service from its first moment on, and repairs this.
+            // The member starts out of service and then repairs its database.
             Err(error) if error.is_damage() => replica.distrust(&error.to_string())?,
             opened => opened?,
         }
@@ -63,21 +67,25 @@ impl StatementMachine {
         }))
     }
 
-    /// Tells, whenever it is asked, the newest rules that every member of the cluster knows: this node proposes no entry under newer
-    /// ones, unless one stands in the log already. None: a member may be of the first release, which doesn't survive every entry that
-    /// later ones do; those are refused. Without a call: the newest.
+    /// Sets a callback that returns the latest rules that every member supports. This node proposes
+    /// no entry under newer rules, unless the log already contains such an entry. By default, the
+    /// latest rules are used.
+    ///
+    /// The callback returns `None` if a member may be running the first release. Requests that
+    /// could crash that release are then rejected.
     pub fn rules_known_by_all(&self, known: impl Fn() -> Option<Rules> + Send + Sync + 'static) {
         *self.known() = Arc::new(known);
     }
 
-    /// Asks `runs` before each entry; one that isn't to be run changes nothing, and what this node holds is compared with the others' behind
-    /// it. The first call counts.
+    /// Sets a filter that is called before each entry. If the filter returns false, the entry is
+    /// skipped, and this node's state is then compared with that of the other nodes. Only the first
+    /// call of this method has an effect.
     pub fn ask_before_each(&self, runs: impl Fn(EntryId) -> bool + Send + Sync + 'static) {
-        // Whoever asks a second time hears the first one's answers.
         self.runs.get_or_init(|| Box::new(runs));
     }
 
-    /// Runs what follows under other settings. Every node is told them between the same two entries.
+    /// Applies new settings to later entries. Every node must call this between the same two
+    /// entries.
     pub fn set_settings(&self, settings: &SqlSettings) {
         let mut current = self.settings.lock().unwrap_or_else(PoisonError::into_inner);
         *current = Arc::new(settings.clone());
@@ -89,14 +97,14 @@ impl StatementMachine {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The pages and their readers.
+    /// Returns the replica, which holds the pages and their readers.
     #[must_use]
     pub fn replica(&self) -> &Arc<Replica> {
         &self.replica
     }
 
-    /// How often the leader's checksum of an earlier entry differed from this node's (safety rule 31: divergence). Zero on a
-    /// healthy node.
+    /// Returns the number of times that the leader's checksum of an earlier entry differed from
+    /// this node's (safety rule 31: divergence). The count is zero on a healthy node.
     #[must_use]
     pub fn checksum_mismatches(&self) -> u64 {
         Mode::checksum_mismatches(self)
@@ -122,7 +130,7 @@ impl Mode for StatementMachine {
     fn lead(&self, _: EpochId) -> (StatementEpoch, Box<dyn Interrupt>) {
         let settings = self.settings.lock().unwrap_or_else(PoisonError::into_inner);
         let side = Side::decode(&self.replica.mode_side());
-        let side = side.expect("it was read when it was installed, or written by this release");
+        let side = side.expect("the metadata was validated on install or written by this release");
         let epoch = StatementEpoch::begin(
             self.replica.clone(),
             settings.clone(),

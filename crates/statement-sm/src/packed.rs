@@ -1,10 +1,11 @@
-//! A body of many statements, packed: they repeat their text, and each byte of an entry is sent to every node and synced there.
+//! Compression of bodies with many statements. Such statements tend to repeat their text, and every
+//! byte of an entry is sent to every node and synced to its disk.
 //!
 //! | size | field |
 //! | ---: | --- |
-//! | 1 | 254, where a plain body has the number of its rules |
-//! | 4 | bytes of the plain body, u32, at most [`WHOLE_BYTES_MAX`] |
-//! | rest | the plain body as one LZ4 block |
+//! | 1 | 254, in place of the rules version of an uncompressed body |
+//! | 4 | length of the uncompressed body, u32, at most [`UNSPLIT_BYTES_MAX`] |
+//! | rest | the body as one LZ4 block |
 
 use crate::StatementError;
 use crate::parts::WHOLE_BYTES_MAX;
@@ -13,9 +14,12 @@ use std::borrow::Cow;
 
 const FORMAT: u8 = 254;
 
-/// Packs a body of one entry, if that makes it shorter.
+/// Compresses a body that fits in one entry. Returns it unchanged if compression saves nothing.
 pub(crate) fn packed(body: Bytes) -> Bytes {
-    assert!(body.len() <= WHOLE_BYTES_MAX, "no node would unpack it");
+    assert!(
+        body.len() <= WHOLE_BYTES_MAX,
+        "the body exceeds the size that nodes can decompress"
+    );
     let block = lz4_flex::block::compress_prepend_size(&body);
     match 1 + block.len() < body.len() {
         true => [&[FORMAT], &block[..]].concat().into(),
@@ -23,23 +27,25 @@ pub(crate) fn packed(body: Bytes) -> Bytes {
     }
 }
 
-/// The plain body, of a packed one or of itself.
+/// Decompresses `body`, or returns it unchanged if it is not compressed.
 pub(crate) fn unpacked(body: &[u8]) -> Result<Cow<'_, [u8]>, StatementError> {
     let [FORMAT, rest @ ..] = body else {
         return Ok(body.into());
     };
     let malformed = |why: &dyn std::fmt::Display| StatementError::Body {
-        what: format!("it can't be unpacked: {why}"),
+        what: format!("decompression failed: {why}"),
     };
     let sized = lz4_flex::block::uncompressed_size(rest);
     let (length, block) = sized.map_err(|error| malformed(&error))?;
     if length > WHOLE_BYTES_MAX {
-        return Err(malformed(&format_args!("it would have {length} bytes")));
+        return Err(malformed(&format_args!(
+            "the declared length of {length} bytes exceeds the limit"
+        )));
     }
     let plain = lz4_flex::block::decompress(block, length).map_err(|error| malformed(&error))?;
     match plain.len() == length {
         true => Ok(plain.into()),
-        false => Err(malformed(&"it is shorter than it says")),
+        false => Err(malformed(&"the data is shorter than its declared length")),
     }
 }
 
@@ -48,9 +54,10 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The bytes of `docs/formats.md`, "A packed batch": two literals, a match of 19 at distance 1, five literals.
+    /// Checks the bytes given in `docs/formats.md` for a compressed batch: two literals, a match of
+    /// length 19 at distance 1, and five literals.
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let bytes = b"\xfe\x1a\0\0\0\x2f\x03a\x01\0\0\x50aaaaa";
         let plain = [&[3][..], &[b'a'; 25]].concat();
         assert_eq!(unpacked(bytes).unwrap(), plain);
@@ -58,12 +65,12 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_is_not_true_is_refused() {
+    fn wrong_declared_length_is_rejected() {
         for (bytes, why) in [
             (&b"\xfe\x01\0\0\x01\x10a"[..], "16777217 bytes"),
-            (b"\xfe\x02\0\0\0\x10a", "shorter than it says"),
-            (b"\xfe\0\0\0\0\x10a", "can't be unpacked"),
-            (b"\xfe\x01", "can't be unpacked"),
+            (b"\xfe\x02\0\0\0\x10a", "shorter than its declared length"),
+            (b"\xfe\0\0\0\0\x10a", "decompression failed"),
+            (b"\xfe\x01", "decompression failed"),
         ] {
             let error = unpacked(bytes).unwrap_err().to_string();
             assert!(error.contains(why), "{error}");
@@ -72,7 +79,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_body_comes_back_and_never_grows(piece: Vec<u8>, times in 0..20_usize) {
+        fn body_round_trips_and_never_grows(piece: Vec<u8>, times in 0..20_usize) {
             let plain = [vec![3], piece.repeat(times)].concat();
             let body = packed(plain.clone().into());
             prop_assert!(body.len() <= plain.len());
@@ -80,7 +87,7 @@ mod tests {
         }
 
         #[test]
-        fn any_block_is_read_without_a_panic(length: u8, block: Vec<u8>) {
+        fn arbitrary_blocks_do_not_panic(length: u8, block: Vec<u8>) {
             let body = [vec![FORMAT, length, 0, 0, 0], block].concat();
             if let Ok(plain) = unpacked(&body) {
                 prop_assert_eq!(plain.len(), usize::from(length));

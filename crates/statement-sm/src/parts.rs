@@ -1,30 +1,32 @@
-//! A body that is too long for one entry of the log: in parts, each an entry of its own, executed with the last one.
+//! Splits a body that is too long for one log entry into parts. Each part is an entry, and the body
+//! is executed with the last part.
 //!
 //! | size | field |
 //! | ---: | --- |
-//! | 1 | 255, where a whole body has the number of its rules |
-//! | 8 | set, u64: drawn for this body |
-//! | 4 | number of the part, u32, from 1 |
-//! | 4 | of so many, u32 |
+//! | 1 | 255, in place of the rules version of an unsplit body |
+//! | 8 | set id, u64, generated randomly for this body |
+//! | 4 | part number, u32, starting at 1 |
+//! | 4 | number of parts, u32 |
 //! | rest | the next bytes of the body |
 //!
-//! Invariant: what comes of a set follows from the log alone: all its parts, in order, with no other body and no other term between
-//! them; else it is refused on every node. While some are missing no entry's end is durable or sent.
+//! Invariant: whether a split body is executed depends only on the log. All parts must appear in
+//! order and in the same term, with no other body between them. Otherwise every node rejects the
+//! body. While parts are missing, no checkpoint or snapshot is taken at any entry.
 
 use crate::StatementError;
 use bytes::{BufMut, Bytes, BytesMut};
 use sqlrep_core::Term;
 
-/// A longer body is split. An entry of this size holds up no other for long.
+/// Maximum size of a part. An entry of this size does not delay other entries for long.
 const PART_BYTES_MAX: usize = 8 << 20;
 
-/// Up to here a body is one entry, as the first release had them.
+/// Maximum size of a body that is not split. The first release used the same limit for an entry.
 pub(crate) const WHOLE_BYTES_MAX: usize = 16 << 20;
 
 const FORMAT: u8 = 255;
 const HEAD_BYTES: usize = 17;
 
-/// A body on its way into the log.
+/// The parts of a body that remain to be proposed.
 pub(crate) struct Split {
     set: u64,
     left: Bytes,
@@ -33,7 +35,7 @@ pub(crate) struct Split {
 }
 
 impl Split {
-    /// None for a body that is one entry.
+    /// Returns `None` if `body` fits in one entry.
     pub(crate) fn of(body: &Bytes, set: u64) -> Option<Self> {
         let of = u32::try_from(body.len().div_ceil(PART_BYTES_MAX)).ok()?;
         (body.len() > WHOLE_BYTES_MAX).then(|| Self {
@@ -44,7 +46,7 @@ impl Split {
         })
     }
 
-    /// The next part, and how many follow; none behind the last one.
+    /// Returns the next part and the number of parts that follow it, or `None` after the last part.
     pub(crate) fn next(&mut self) -> Option<(Bytes, u32)> {
         if self.left.is_empty() {
             return None;
@@ -61,7 +63,7 @@ impl Split {
     }
 }
 
-/// One part, as the log has it.
+/// One part, decoded from a log entry.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Part {
     set: u64,
@@ -71,20 +73,24 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    /// None if the body is whole.
+    /// Decodes a part. Returns `None` if `body` is not a part.
     pub(crate) fn read(body: &Bytes) -> Result<Option<Self>, StatementError> {
         if body.first() != Some(&FORMAT) {
             return Ok(None);
         }
         let malformed = || StatementError::Body {
-            what: "a part that can't be".to_owned(),
+            what: "invalid part of a split body".to_owned(),
         };
         let head = body.first_chunk::<HEAD_BYTES>().ok_or_else(malformed)?;
         let number = |at: usize| {
-            let bytes = head[at..].first_chunk().expect("the head has them");
+            let bytes = head[at..]
+                .first_chunk()
+                .expect("the field lies within the header");
             u32::from_le_bytes(*bytes)
         };
-        let set = head[1..].first_chunk().expect("the head has them");
+        let set = head[1..]
+            .first_chunk()
+            .expect("the field lies within the header");
         let part = Self {
             set: u64::from_le_bytes(*set),
             number: number(9),
@@ -96,7 +102,7 @@ impl Part {
     }
 }
 
-/// The parts of a set that came so far.
+/// The parts of a body that have been received so far.
 pub(crate) struct Gathered {
     term: Term,
     set: u64,
@@ -104,19 +110,20 @@ pub(crate) struct Gathered {
     parts: Vec<Bytes>,
 }
 
-/// What a part makes of its set.
+/// The result of adding a part.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Came {
-    /// There is more to come.
+    /// More parts are needed.
     More,
-    /// This is the body.
+    /// The body is complete.
     Whole(Vec<u8>),
-    /// Parts before it are missing, on every node.
+    /// Earlier parts are missing. They are missing on every node.
     Missing,
 }
 
 impl Gathered {
-    /// Takes a part of an entry of `term`. The same entry may come again before its end was kept.
+    /// Adds a part from an entry of `term`. The same entry may be passed again if it was prepared
+    /// but not finished.
     pub(crate) fn take(gathered: &mut Option<Self>, part: Part, term: Term) -> Came {
         let Part {
             set,
@@ -148,7 +155,7 @@ impl Gathered {
         }
     }
 
-    /// Whether parts are missing of which an entry of `term` may still bring the next.
+    /// Whether the body is incomplete and an entry of `term` could still supply the next part.
     pub(crate) fn goes_on(&self, term: Option<Term>) -> bool {
         self.parts.len() < self.of as usize && term == Some(self.term)
     }
@@ -181,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_body_comes_back_and_a_short_one_isn_t_split() {
+    fn long_body_round_trips_and_short_body_is_not_split() {
         let body = body();
         assert!(Split::of(&body.slice(1..), 7).is_none());
         let parts = parts(&body, 7);
@@ -201,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_or_another_term_or_set_ends_it() {
+    fn gap_or_different_term_or_set_discards_the_parts() {
         let (one, other) = (parts(&body(), 7), parts(&body(), 8));
         let term = Term(3);
         let comes = |second: &Bytes, second_term| {
@@ -217,9 +224,9 @@ mod tests {
         assert_eq!(comes(&other[0], term), (Came::More, true));
     }
 
-    /// The bytes of `docs/formats.md`, "A batch in parts".
+    /// Checks the bytes given in `docs/formats.md` for a split batch.
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let parts = parts(&body(), 7);
         assert_eq!(
             parts[1][..20],
@@ -229,7 +236,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
+        fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
             let bytes = Bytes::from([&[FORMAT][..], &bytes].concat());
             if let Ok(part) = Part::read(&bytes) {
                 prop_assert!(part.unwrap().number >= 1);

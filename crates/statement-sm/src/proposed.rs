@@ -1,7 +1,8 @@
-//! The leader's newest batch of many statements, kept from its seal until it is applied: to free them, and to decode them again, takes a
-//! quarter of the time that running them does.
+//! Caches the leader's latest large batch from when it is sealed until it is applied. Freeing the
+//! statements and decoding them again would take a quarter as long as executing them.
 //!
-//! Invariant: what is handed out is what the body in the log decodes to. It is known by the hash of all its bytes, never by its place.
+//! Invariant: the returned batch equals the decoded body in the log. The cache is keyed by a hash
+//! of the whole body, never by a log position.
 
 use crate::StatementError;
 use crate::batch::Batch;
@@ -14,22 +15,22 @@ pub(crate) struct Proposed(Mutex<Option<(u128, Batch)>>);
 
 impl Proposed {
     fn kept(&self) -> MutexGuard<'_, Option<(u128, Batch)>> {
-        // One value, set at once.
+        // Poisoning is harmless: every update is a single assignment.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `batch` was sealed as `body`.
+    /// Caches `batch`, which was sealed as `body`.
     pub(crate) fn keep(&self, batch: Batch, body: &[u8]) {
         *self.kept() = Some((xxh3_128(body), batch));
     }
 
-    /// The batch of a committed body, whoever sealed it.
+    /// Returns the batch for a committed body, from the cache or by decoding the body.
     pub(crate) fn batch_of(&self, body: &[u8]) -> Result<Batch, StatementError> {
         let kept = self.kept().take_if(|(hash, _)| *hash == xxh3_128(body));
         kept.map_or_else(|| Batch::decode(body), |(_, batch)| Ok(batch))
     }
 
-    /// Its leadership is over: it may never be committed.
+    /// Clears the cache when leadership ends, because the batch may never be committed.
     pub(crate) fn forget(&self) {
         *self.kept() = None;
     }
@@ -53,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_handed_out_for_its_own_body_alone() {
+    fn cached_batch_is_returned_only_for_its_own_body() {
         let [own, other] = ["SELECT 1", "SELECT 2"].map(batch);
         let proposed = Proposed::default();
         proposed.keep(own.clone(), &own.encode());

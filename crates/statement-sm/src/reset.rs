@@ -1,31 +1,34 @@
-//! When the leader flags an entry as a reset point.
+//! Decides which entries the leader flags as reset points.
 //!
-//! After a flagged entry every node closes and reopens its apply connection, so that the connection's history since
-//! then is the same everywhere, after a restart and after an install too (safety rule 33: reset points). Durable
-//! positions and snapshots are taken at reset points only, so they also bound how much a restart replays.
+//! After a flagged entry, every node reopens its apply connection. The connection's history is then
+//! the same on all nodes, even after a restart or a snapshot install (safety rule 33: reset
+//! points). Checkpoints and snapshots are taken only at reset points, so their frequency also
+//! bounds how much a restart replays.
 
 use sqlrep_env::Moment;
 use std::time::Duration;
 
-/// Entries, bytes of entries, time, bytes of page images since the durable position: without an anchor no checkpoint can write
-/// them. Lower ones cost reopened connections, higher ones replay and memory.
+/// The limits between two reset points: entries, entry bytes, time, and bytes of page images, which
+/// no checkpoint can write until there is an anchor. Lower limits reopen the connection more often.
+/// Higher limits cost replay time and memory.
 const ENTRIES_MAX: u32 = 64;
 const BYTES_MAX: usize = 4 << 20;
 const AGE_MAX: Duration = Duration::from_secs(1);
 const IMAGE_BYTES_MAX: u64 = 16 << 20;
 
-/// What a leader has sealed since its last reset point.
+/// Tracks the entries that the leader has sealed since the last reset point.
 #[derive(Debug)]
 pub(crate) struct ResetClock {
     entries: u32,
     bytes: usize,
-    /// What had gathered then, or less if a checkpoint came meanwhile.
+    /// The size of the page images at the last reset point, or less if a checkpoint has run since.
     image_bytes: u64,
     since: Moment,
 }
 
 impl ResetClock {
-    /// A leadership begins. Its first entry is flagged: how far back the last reset point is, only the former leader counted.
+    /// Starts tracking for a new leader. Its first entry is flagged, because only the previous
+    /// leader knew how far back the last reset point is.
     pub(crate) fn begin(now: Moment) -> Self {
         Self {
             entries: ENTRIES_MAX - 1,
@@ -42,7 +45,8 @@ impl ResetClock {
         }
     }
 
-    /// Counts an entry of `bytes` and tells whether it is to be flagged. `image_bytes` have gathered since the durable position.
+    /// Counts an entry of `bytes` bytes and returns whether to flag it. `image_bytes` is the size
+    /// of the page images that have accumulated since the durable position.
     pub(crate) fn count(&mut self, bytes: usize, image_bytes: u64, now: Moment) -> bool {
         self.entries += 1;
         self.bytes += bytes;
@@ -62,9 +66,9 @@ impl ResetClock {
 mod tests {
     use super::*;
 
-    /// Rule 33: at least every 64 entries, 4 MiB or 1 s an entry is a reset point.
+    /// Rule 33: there is a reset point at least every 64 entries, 4 MiB or 1 s.
     #[test]
-    fn entries_bytes_and_time_each_flag() {
+    fn entry_count_bytes_and_time_each_trigger_a_reset_point() {
         let at = |seconds| Moment(Duration::from_secs(seconds));
         let mut clock = ResetClock::start(0, at(0));
         let flagged: Vec<u32> = (1..=200).filter(|_| clock.count(1, 0, at(0))).collect();
@@ -84,9 +88,9 @@ mod tests {
         );
     }
 
-    /// Rule 11: images that no checkpoint may write yet don't gather without bound.
+    /// Rule 11: page images that cannot be checkpointed yet do not accumulate without limit.
     #[test]
-    fn images_flag_and_a_checkpoint_takes_them_back() {
+    fn page_images_trigger_a_reset_point_and_a_checkpoint_lowers_the_baseline() {
         let mut clock = ResetClock::start(0, Moment::default());
         let mib = [15, 16, 31, 32, 2, 17, 18, 19];
         let flagged = mib.map(|mib: u64| clock.count(1, mib << 20, Moment::default()));

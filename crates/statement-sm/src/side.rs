@@ -1,16 +1,17 @@
-//! Statement mode's own replicated state beside the pages.
+//! The replicated metadata that statement mode stores alongside the pages.
 //!
 //! | offset | size | field, little-endian |
 //! | ---: | ---: | --- |
 //! | 0 | 1 | format version, 1 |
-//! | 1 | 8 | last stamp, milliseconds since the Unix epoch |
-//! | 9 | 8 | rowid of the last INSERT of the database's writer |
-//! | 17 | 8 | rows of the last INSERT, UPDATE or DELETE |
+//! | 1 | 8 | last timestamp, in milliseconds since the Unix epoch |
+//! | 9 | 8 | rowid of the last INSERT into the database |
+//! | 17 | 8 | number of rows changed by the last INSERT, UPDATE or DELETE |
 //!
-//! Format 3 has one byte more at offset 1: the newest [`Rules`] by which an entry was run, from 2 on. So a release that doesn't know them
-//! refuses the state by name.
+//! Format 3 inserts one byte at offset 1: the latest [`Rules`] version, 2 or higher, under which an
+//! entry has run. A release that does not support that version rejects the metadata and names the
+//! version in its error.
 //!
-//! Before the first entry there is none: the bytes are empty.
+//! Before the first entry, the metadata is empty.
 
 use crate::StatementError;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -18,13 +19,13 @@ use sqlrep_env::UnixMillis;
 use sqlrep_sql::Rules;
 
 const FORMAT: u8 = 1;
-/// Two is page mode's.
+/// Format 2 belongs to page mode.
 const FORMAT_WITH_RULES: u8 = 3;
 
-/// What the next entry starts from.
+/// The state that carries over from one entry to the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Side {
-    /// The newest that an entry had.
+    /// The latest rules that any applied entry used.
     pub(crate) rules: Rules,
     pub(crate) last_stamp: UnixMillis,
     pub(crate) last_insert_id: i64,
@@ -64,16 +65,18 @@ impl Side {
             [FORMAT, fields @ ..] => (1, fields),
             [FORMAT_WITH_RULES, rules, fields @ ..] => (*rules, fields),
             [format, ..] => {
-                let what =
-                    format!("format {format}; this release reads {FORMAT} and {FORMAT_WITH_RULES}");
+                let what = format!(
+                    "unsupported format {format}; this release reads formats {FORMAT} and \
+                         {FORMAT_WITH_RULES}"
+                );
                 return Err(damaged(what));
             }
         };
-        let newer = || damaged(format!("rules {rules} of a newer release"));
+        let newer = || damaged(format!("execution rules {rules} require a newer release"));
         let rules = Rules::numbered(rules).ok_or_else(newer)?;
         let fields: &[u8; 24] = fields
             .try_into()
-            .map_err(|_| damaged(format!("{} bytes", bytes.len())))?;
+            .map_err(|_| damaged(format!("unexpected length of {} bytes", bytes.len())))?;
         let (words, _) = fields.as_chunks::<8>();
         Ok(Self {
             rules,
@@ -84,11 +87,11 @@ impl Side {
     }
 }
 
-/// The last stamp in a version's metadata of this mode.
+/// Returns the timestamp of the last entry from encoded statement mode metadata.
 ///
 /// # Errors
 ///
-/// State of another release.
+/// [`StatementError::Side`] if this release cannot decode the metadata.
 pub fn last_stamp(side: &[u8]) -> Result<UnixMillis, StatementError> {
     Ok(Side::decode(side)?.last_stamp)
 }
@@ -98,9 +101,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The bytes of `docs/formats.md`, "Statement mode's metadata".
+    /// Checks the bytes given in `docs/formats.md` for the metadata of statement mode.
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let mut side = Side {
             rules: Rules::V1,
             last_stamp: UnixMillis(1),
@@ -115,14 +118,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_comes_back(first: bool, stamp: u64, last_insert_id: i64, rows_affected: u64) {
+        fn metadata_round_trips(first: bool, stamp: u64, last_insert_id: i64, rows_affected: u64) {
             let rules = if first { Rules::V1 } else { Rules::V2 };
             let side = Side { rules, last_stamp: UnixMillis(stamp), last_insert_id, rows_affected };
             prop_assert_eq!(Side::decode(&side.encode()).unwrap(), side);
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
+        fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
             let whole = match bytes[..] {
                 [] => true,
                 [1, ..] => bytes.len() == 25,

@@ -1,4 +1,4 @@
-//! One machine on a simulated disk, without Raft: the test is the log.
+//! Test fixture: one state machine on a simulated disk, without Raft. The test supplies the log.
 
 use bytes::Bytes;
 use sqlrep_core::{
@@ -13,7 +13,7 @@ use sqlrep_statement_sm::{StatementEpoch, StatementMachine};
 use sqlrep_store::{Options, PageNumber, PinKind, Store};
 use std::sync::Arc;
 
-/// One node of a log that the test keeps.
+/// A node whose log entries the test supplies.
 pub(crate) struct Bed {
     pub(crate) disk: SimulatedDisk,
     pub(crate) env: Env,
@@ -47,7 +47,7 @@ pub(crate) fn begin(machine: &StatementMachine) -> StatementEpoch {
     machine.lead(epoch).0
 }
 
-/// One body of all `requests`.
+/// Seals all `requests` into one body.
 pub(crate) fn sealed(epoch: &mut StatementEpoch, requests: &[Request]) -> Bytes {
     for request in requests {
         assert!(
@@ -55,7 +55,7 @@ pub(crate) fn sealed(epoch: &mut StatementEpoch, requests: &[Request]) -> Bytes 
             "{request:?}"
         );
     }
-    let sealed = epoch.seal().expect("something was taken in");
+    let sealed = epoch.seal().expect("the epoch has accepted requests");
     assert_eq!(sealed.parts_left, 0);
     sealed.body
 }
@@ -79,7 +79,8 @@ impl Bed {
         }
     }
 
-    /// The node after a loss of power: what is in no checkpoint has to come from the log again.
+    /// Returns the node after a power loss. Entries after the last checkpoint must be applied
+    /// again.
     pub(crate) fn crashed(&self, loss: Loss) -> Self {
         Self::on(
             self.disk.crash(loss),
@@ -88,7 +89,7 @@ impl Bed {
         )
     }
 
-    /// Executes a body, without its end.
+    /// Executes a body without finishing its entry.
     pub(crate) fn prepare(&self, index: u64, body: &Bytes) -> Result<Vec<Reply>, MachineError> {
         let command = Committed {
             id: id(index),
@@ -101,7 +102,7 @@ impl Bed {
         }
     }
 
-    /// Ends the entry at `index`.
+    /// Finishes the entry at `index`.
     pub(crate) fn finish(&self, index: u64) {
         let side = format!("core {index}").into();
         let end = EntryEnd {
@@ -119,7 +120,7 @@ impl Bed {
         replies
     }
 
-    /// Leads for one entry of one request, at the next index; nothing but an SQL error may go wrong.
+    /// Seals one request and applies it at the next index. Only SQL errors are tolerated.
     pub(crate) fn write(&self, sql: &str) -> Reply {
         let body = sealed(&mut begin(&self.machine), &[Request::execute(sql)]);
         self.apply(self.next(), &body).remove(0)
@@ -138,7 +139,7 @@ impl Bed {
         end.id.map(|id| id.index.0)
     }
 
-    /// Takes over `from`'s newest snapshot.
+    /// Installs the latest snapshot of `from`.
     pub(crate) fn install(&self, from: &Self) {
         let mut source = from.machine.snapshot(Which::Newest).unwrap().unwrap();
         let mut sink = self.machine.receive(source.end()).unwrap();
@@ -153,12 +154,12 @@ impl Bed {
         self.machine.replica().store().committed().checksum.0
     }
 
-    /// Every page of the applied end.
+    /// Returns all pages as of the last applied entry.
     pub(crate) fn pages(&self) -> Vec<Vec<u8>> {
         pages(&self.machine)
     }
 
-    /// The first column of the first row, as a reader sees it.
+    /// Returns the first value of a query on a reader.
     pub(crate) fn value(&self, sql: &str) -> Value {
         value(&self.machine, &self.settings, sql)
     }
@@ -189,7 +190,7 @@ pub(crate) fn limits() -> sqlrep_sql::ReadLimits {
     sqlrep_sql::ReadLimits::default()
 }
 
-/// Replies without what nodes may differ in: how long they took.
+/// Clears the execution times in a reply, which differ between nodes.
 pub(crate) fn timeless(mut reply: Reply) -> Reply {
     for outcome in &mut reply.outcomes {
         match outcome {
@@ -201,15 +202,15 @@ pub(crate) fn timeless(mut reply: Reply) -> Reply {
     reply
 }
 
-/// The error of a reply's last outcome.
+/// Returns the error message of a reply's last outcome.
 pub(crate) fn error_of(reply: &Reply) -> &str {
     match reply.outcomes.last() {
         Some(Outcome::Failed(error)) => &error.message,
-        other => panic!("no error: {other:?}"),
+        other => panic!("expected an error, found {other:?}"),
     }
 }
 
-/// Panics if anything in it failed.
+/// Asserts that no outcome is an error.
 pub(crate) fn good(reply: &Reply) {
     for outcome in &reply.outcomes {
         assert!(!matches!(outcome, Outcome::Failed(_)), "{outcome:?}");

@@ -18,13 +18,13 @@ use std::time::Duration;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
-/// Where a node's log comes from when it starts.
+/// A provider of Raft logs for starting nodes.
 pub(crate) trait Logs {
-    /// The log of `node`, whose data directory is `disk`; what it held before is there again.
+    /// Opens the log of `node`, whose data directory is `disk`, with its previous contents.
     fn open(&self, node: u64, disk: &SimulatedDisk, env: &Env) -> Arc<dyn LogStore>;
 }
 
-/// Logs that outlive their members, and power losses too.
+/// In-memory logs that survive restarts and power losses.
 #[derive(Default)]
 pub(crate) struct MemoryLogs(Mutex<BTreeMap<u64, MemoryLog>>);
 
@@ -34,7 +34,7 @@ impl Logs for MemoryLogs {
     }
 }
 
-/// Logs on the members' disks, beside the pages.
+/// Logs on the members' simulated disks, alongside the pages.
 pub(crate) struct DiskLogs;
 
 impl Logs for DiskLogs {
@@ -58,7 +58,7 @@ impl MemoryLogs {
     }
 }
 
-/// One member with what it runs on.
+/// A member with its disk, state machine and log.
 pub(crate) struct Node {
     pub(crate) id: u64,
     pub(crate) disk: SimulatedDisk,
@@ -73,7 +73,7 @@ pub(crate) struct Cluster<L> {
     pub(crate) seed: u64,
     pub(crate) logs: L,
     pub(crate) nodes: BTreeMap<u64, Node>,
-    /// Starts so far, so that no two lives of a node have one entropy.
+    /// Number of node starts so far. It gives each start a different random seed.
     starts: u64,
 }
 
@@ -143,14 +143,14 @@ impl<L: Logs> Cluster<L> {
         );
     }
 
-    /// Stops a member and answers its disk.
+    /// Stops a member and returns its disk.
     pub(crate) async fn stop(&mut self, id: u64) -> SimulatedDisk {
         let node = self.nodes.remove(&id).unwrap();
         node.member.stop().await;
         node.disk
     }
 
-    /// Stops all, as a deployment that restarts does, and starts them again.
+    /// Stops all members and starts them again.
     pub(crate) async fn restart(&mut self) {
         let ids: Vec<u64> = self.nodes.keys().copied().collect();
         let mut disks = Vec::new();
@@ -158,12 +158,12 @@ impl<L: Logs> Cluster<L> {
             disks.push((*id, self.stop(*id).await));
         }
         for (id, disk) in disks {
-            // What a stopped process leaves, and its lock is free.
+            // Keeps all written data but releases the lock, as a process exit does.
             self.start(id, disk.crash(sqlrep_disk::Loss::Nothing)).await;
         }
     }
 
-    /// The member that can confirm that it leads.
+    /// Waits for a member that can confirm its leadership, and returns it.
     pub(crate) async fn leader(&self) -> &Node {
         for _ in 0..2000 {
             for node in self.nodes.values() {
@@ -178,10 +178,10 @@ impl<L: Logs> Cluster<L> {
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        panic!("nobody leads after 20 s");
+        panic!("no leader after 20 s");
     }
 
-    /// Writes through the leader; what is certainly not done is tried again.
+    /// Writes through the leader, and retries errors that are safe to retry.
     pub(crate) async fn write(&self, request: Request) -> (Reply, EntryId) {
         for _ in 0..100 {
             match self.leader().await.write(request.clone()).await {
@@ -192,14 +192,15 @@ impl<L: Logs> Cluster<L> {
                 }
             }
         }
-        panic!("not written in 100 tries");
+        panic!("the write failed 100 times");
     }
 
     pub(crate) async fn execute(&self, sql: &str) -> Reply {
         self.write(Request::execute(sql)).await.0
     }
 
-    /// Waits until all members have applied the same entry, and checks that all pages are equal. Answers their checksum.
+    /// Waits until all members have applied the same entry, checks that their pages are equal, and
+    /// returns the checksum.
     pub(crate) async fn agreed(&self) -> u64 {
         for _ in 0..2000 {
             let ends: Vec<_> = self
@@ -241,7 +242,7 @@ impl<L: Logs> Cluster<L> {
         first.machine.replica().store().committed().checksum.0
     }
 
-    /// The first column of the first row on every node; the same on all.
+    /// Returns the first value of a query, and checks that it is the same on every node.
     pub(crate) fn value(&self, sql: &str) -> Value {
         let mut values = self
             .nodes
@@ -254,14 +255,17 @@ impl<L: Logs> Cluster<L> {
 }
 
 impl Cluster<MemoryLogs> {
-    /// Members on logs in memory.
+    /// Forms a cluster with in-memory logs.
     pub(crate) async fn of(size: u64, seed: u64) -> Self {
         Self::form(size, seed, MemoryLogs::default(), SqlSettings::default()).await
     }
 
-    /// Takes a stopped node everything it had.
+    /// Deletes the log of a stopped node.
     pub(crate) fn forget(&self, id: u64) {
-        assert!(!self.nodes.contains_key(&id), "it is stopped before");
+        assert!(
+            !self.nodes.contains_key(&id),
+            "the node must be stopped first"
+        );
         self.logs.forget(id);
     }
 }
@@ -275,7 +279,6 @@ impl Node {
     pub(crate) fn checkpoint(&self) -> EntryId {
         let log_durable = self.log.durable().unwrap();
         let end = self.machine.checkpoint(log_durable, true).unwrap();
-        end.id
-            .expect("the first entry of a leadership is a reset point")
+        end.id.expect("a leader's first entry is a reset point")
     }
 }

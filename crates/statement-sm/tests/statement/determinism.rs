@@ -1,4 +1,4 @@
-//! The same log gives the same bytes, whatever a node went through meanwhile.
+//! The same log produces the same bytes, regardless of restarts and snapshot installs.
 
 use super::bed::*;
 use bytes::Bytes;
@@ -7,7 +7,7 @@ use sqlrep_disk::Loss;
 use sqlrep_env::{Entropy, SimulatedEntropy};
 use sqlrep_sql::{Outcome, Parameter, Reply, Request, Rules, Shape, SqlSettings, Statement, Value};
 
-/// Schema and statements over everything that could depend on a node.
+/// A schema and statements that use every feature whose result could depend on the node.
 const SCHEMA: [&str; 12] = [
     "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, a, b TEXT DEFAULT CURRENT_TIMESTAMP, c BLOB)",
     "CREATE INDEX t_a ON t(a)",
@@ -59,7 +59,7 @@ const STATEMENTS: [&str; 31] = [
     "INSERT INTO nowhere VALUES (1)",
 ];
 
-/// A client's request, by chance.
+/// Generates a random request.
 fn request(luck: &SimulatedEntropy) -> Request {
     let pick = |limit: usize| usize::try_from(luck.next() % u64::try_from(limit).unwrap()).unwrap();
     let one = || Statement::text(STATEMENTS[pick(STATEMENTS.len())]);
@@ -91,7 +91,7 @@ fn request(luck: &SimulatedEntropy) -> Request {
     }
 }
 
-/// A log of bodies, made by `bed`, whose pages behind each entry are those that others have to show.
+/// A log that a leader produced, with the replies and checksums that other nodes must reproduce.
 struct Log {
     bodies: Vec<Bytes>,
     replies: Vec<Vec<Reply>>,
@@ -127,7 +127,7 @@ impl Log {
         log
     }
 
-    /// Applies the entry behind the applied end and compares.
+    /// Applies the next entry and compares the results. Returns false at the end of the log.
     fn step(&self, bed: &Bed) -> bool {
         let place = usize::try_from(bed.next()).unwrap() - 1;
         let Some(body) = self.bodies.get(place) else {
@@ -147,14 +147,15 @@ impl Log {
         assert_eq!(
             bed.checksum(),
             self.checksums[place],
-            "pages behind entry {}",
+            "pages after entry {}",
             index(place)
         );
         true
     }
 }
 
-/// What a node is told that goes through restarts and installs; it answers what the leader answered, and shows the same bytes.
+/// Applies a log on a node that restarts and installs snapshots at random, and checks that its
+/// replies and pages match the leader's. Returns the replies.
 fn lived(seed: u64, schema: &[&str], steps_max: u64) -> Vec<Reply> {
     let luck = SimulatedEntropy::new(seed);
     let bed = |salt| {
@@ -197,25 +198,27 @@ fn lived(seed: u64, schema: &[&str], steps_max: u64) -> Vec<Reply> {
     log.replies.concat()
 }
 
-/// Rules 33, 34 and 38: nodes that restart from a checkpoint and replay, or take over a snapshot and go on, give the same
-/// replies and the same pages behind every entry: FTS5, R-Tree, AUTOINCREMENT, triggers, VACUUM, ALTER and chance included.
+/// Rules 33, 34 and 38: nodes that replay from a checkpoint or continue from a snapshot produce the
+/// same replies and pages after every entry. This covers FTS5, R-Tree, AUTOINCREMENT, triggers,
+/// VACUUM, ALTER and random numbers.
 #[test]
-fn restarts_and_installs_do_not_show_in_the_bytes() {
+fn restarts_and_installs_do_not_affect_the_bytes() {
     (1..=2).for_each(|seed| drop(lived(seed, &SCHEMA, SqlSettings::default().steps_max)));
 }
 
-/// Rule 44: the same without virtual tables, so that requests share transactions, and give that up for errors and the budget.
+/// Rule 44: without virtual tables, requests share transactions, and fall back to separate ones
+/// after errors and budget overruns.
 #[test]
-fn restarts_and_installs_do_not_show_in_what_is_shared() {
+fn restarts_and_installs_do_not_affect_shared_transactions() {
     let schema = Vec::from_iter(SCHEMA.into_iter().filter(|sql| !sql.contains("VIRTUAL")));
     lived(1, &schema, SqlSettings::default().steps_max);
     lived(3, &schema, 2_000);
 }
 
-/// Rule 37: which statements pass the budget is the same on a long-running node and on one that has just replayed or installed,
-/// with full-text search, R-Trees and triggers.
+/// Rule 37: the same statements exceed the budget on a long-running node and on one that has just
+/// replayed the log or installed a snapshot, with full-text search, R-Trees and triggers.
 #[test]
-fn restarts_and_installs_do_not_show_in_the_budget() {
+fn restarts_and_installs_do_not_affect_the_budget() {
     for seed in 3..=4 {
         let replies = lived(seed, &SCHEMA, 2_000);
         let outcomes = replies.iter().flat_map(|reply| &reply.outcomes);
@@ -225,7 +228,8 @@ fn restarts_and_installs_do_not_show_in_the_budget() {
     }
 }
 
-/// Requests whose result doesn't hang on stamp, seed or the apply connection's history.
+/// Generates a request whose result does not depend on the time, the seed or the connection's
+/// history.
 fn plain(luck: &SimulatedEntropy) -> Request {
     let n = luck.next() % 1000;
     let sql = match n % 8 {
@@ -243,7 +247,8 @@ fn plain(luck: &SimulatedEntropy) -> Request {
     }
 }
 
-/// A node that has applied the same requests under these rules, gathered into entries of such sizes; and their replies.
+/// Applies a fixed sequence of requests under `rules`, in entries of the given sizes. Returns the
+/// node and the replies.
 fn gathered(rules: Rules, sizes: &dyn Fn() -> usize) -> (Bed, Vec<Reply>) {
     let luck = SimulatedEntropy::new(5);
     let mut requests = vec![Request::execute(
@@ -268,32 +273,36 @@ fn by_chance() -> impl Fn() -> usize {
     move || 1 + usize::try_from(sizes.next() % 9).unwrap()
 }
 
-/// Where each request is a transaction by itself, how they were gathered into entries doesn't show in the bytes.
+/// Without shared transactions, the batching of requests into entries does not affect the bytes.
 #[test]
-fn gathering_does_not_show_in_the_bytes() {
+fn batching_does_not_affect_the_bytes() {
     let pages = |sizes: &dyn Fn() -> usize| gathered(Rules::V3, sizes).0.pages();
     let alone = pages(&|| 1);
     assert!(alone.len() > 20);
     assert!(pages(&|| 1000) == alone, "all in one entry");
-    assert!(pages(&by_chance()) == alone, "by chance");
+    assert!(pages(&by_chance()) == alone, "random batch sizes");
 }
 
-/// Rule 44: where they share transactions, the bytes hang on the entries, which all nodes have alike; nothing else does.
+/// Rule 44: with shared transactions, the batching affects the bytes, but not the replies or rows.
+/// All nodes have the same entries.
 #[test]
-fn gathering_shows_in_no_reply_and_no_row() {
+fn batching_changes_no_reply_and_no_row() {
     let rows = "SELECT group_concat(id || ' ' || a || ' ' || hex(b)) FROM t";
     let (alone, its_replies) = gathered(Rules::V3, &|| 1);
     for sizes in [&by_chance() as &dyn Fn() -> usize, &|| 1000] {
         let (bed, replies) = gathered(Rules::V4, sizes);
         assert_eq!(replies, its_replies);
         assert_eq!(bed.value(rows), alone.value(rows));
-        assert!(bed.pages() != alone.pages(), "some were shared");
+        assert!(
+            bed.pages() != alone.pages(),
+            "some transactions were shared"
+        );
     }
 }
 
-/// Equal requests in one body get chance of their own each; a transaction sees one time.
+/// Identical requests in one body get different random numbers but the same time.
 #[test]
-fn each_request_has_its_own_chance_and_all_have_one_time() {
+fn requests_of_an_entry_have_different_seeds_and_the_same_time() {
     let bed = Bed::new(8);
     good(&bed.write("CREATE TABLE t(luck, at)"));
     let mut epoch = begin(&bed.machine);

@@ -1,11 +1,11 @@
-//! Failures of one node, and SQL that would be one for all.
+//! Node-local failures while applying entries.
 
 use super::bed::*;
 use sqlrep_core::{Retry, StateMachine};
 use sqlrep_disk::{Fault, Loss, Operation};
 use sqlrep_sql::{Request, Value};
 
-/// A node with two tables in its base file, behind a reset point, and a body that reads one of them.
+/// Creates a node with two tables, checkpointed at a reset point.
 fn checkpointed(seed: u64) -> Bed {
     let bed = Bed::new(seed);
     let filled = |name: &str| {
@@ -27,9 +27,10 @@ fn count(table: &str) -> String {
     format!("SELECT count(*) FROM {table}")
 }
 
-/// Rule 36: a read error of this node's disk is no reply; behind a reset point the entry is tried again and succeeds.
+/// Rule 36: a disk read error produces no reply. Directly after a reset point, the entry can be
+/// retried and succeeds.
 #[test]
-fn a_failing_disk_gives_no_reply_and_a_second_try_behind_a_reset_point_is_exact() {
+fn entry_after_a_reset_point_can_be_retried_after_a_disk_error() {
     let (bed, other) = (checkpointed(1), checkpointed(1));
     let requests = [
         Request::execute("UPDATE two SET b = 1 WHERE a = 1"),
@@ -54,13 +55,14 @@ fn a_failing_disk_gives_no_reply_and_a_second_try_behind_a_reset_point_is_exact(
     assert_eq!(bed.value(&whole), Value::Integer(25));
 }
 
-/// Rules 33 and 36: in the middle between two reset points a failure costs the connection's history. The node refuses to go on
-/// with bytes of its own; a restart replays from the reset point and is equal again.
+/// Rules 33 and 36: a failure between two reset points loses the connection's history. The node
+/// stops applying entries rather than diverge. A restart replays from the reset point and restores
+/// identical pages.
 #[test]
 fn a_failure_between_reset_points_stops_the_node_until_it_restarts() {
     let (bed, other) = (checkpointed(2), checkpointed(2));
     let mut epoch = begin(&other.machine);
-    // The first entry of a leadership is a reset point, the next ones aren't.
+    // A leader's first entry is a reset point, and the next entries are not.
     let first = sealed(
         &mut epoch,
         &[Request::execute("UPDATE one SET b = 2 WHERE a = 1")],
@@ -85,7 +87,7 @@ fn a_failure_between_reset_points_stops_the_node_until_it_restarts() {
     assert_eq!(
         bed.value("SELECT b FROM one WHERE a = 1"),
         Value::Integer(3),
-        "readers go on"
+        "reads still work"
     );
     let again = bed.crashed(Loss::Nothing);
     assert_eq!(again.machine.applied().id, Some(id(1)));
@@ -95,9 +97,9 @@ fn a_failure_between_reset_points_stops_the_node_until_it_restarts() {
     assert_eq!(again.pages(), other.pages());
 }
 
-/// Rule 16: an install heals it too.
+/// Rule 16: installing a snapshot also recovers from a lost history.
 #[test]
-fn an_install_begins_a_new_history() {
+fn snapshot_install_starts_a_new_history() {
     let (bed, other) = (checkpointed(3), checkpointed(3));
     let mut epoch = begin(&other.machine);
     let bodies = ["one", "one", "two"].map(|table| {
@@ -128,9 +130,9 @@ fn an_install_begins_a_new_history() {
     assert_eq!(bed.pages(), other.pages());
 }
 
-/// Rule 7: a page that reads back wrong is never an SQL error.
+/// Rule 7: a corrupt page is never reported as an SQL error.
 #[test]
-fn a_rotten_page_is_no_reply() {
+fn corrupt_page_produces_no_reply() {
     let bed = checkpointed(4);
     let disk = bed.disk.crash(Loss::Nothing);
     let base = disk

@@ -1,4 +1,4 @@
-//! What one machine does with the bodies that an epoch made.
+//! Tests of a single state machine that applies the bodies sealed by an epoch.
 
 use super::bed::*;
 use bytes::Bytes;
@@ -25,7 +25,7 @@ fn written(reply: &Reply) -> (i64, u64) {
 }
 
 #[test]
-fn requests_travel_in_one_body_and_come_back_as_one_reply_each() {
+fn requests_share_one_body_and_get_one_reply_each() {
     let bed = Bed::new(1);
     let mut epoch = begin(&bed.machine);
     let requests = [
@@ -54,7 +54,7 @@ fn an_empty_request_needs_no_entry() {
 }
 
 #[test]
-fn what_no_node_could_decode_is_refused_before_it_is_proposed() {
+fn oversized_request_is_rejected_before_it_is_proposed() {
     let bed = Bed::new(3);
     let mut epoch = begin(&bed.machine);
     let large = |mib: usize| Request {
@@ -75,7 +75,8 @@ fn what_no_node_could_decode_is_refused_before_it_is_proposed() {
     ));
 }
 
-/// Rule 26, for statements: a long body comes in parts, and a start from between two of them would lose the first ones.
+/// Rule 26, for statements: a long body is split into parts. No checkpoint lies between two parts,
+/// because a restart from there would lose the earlier parts.
 #[test]
 fn a_long_body_is_executed_with_its_last_part() {
     let bed = Bed::new(41);
@@ -123,7 +124,7 @@ fn a_long_body_is_executed_with_its_last_part() {
     let length = "SELECT group_concat(length(a)) FROM t";
     assert_eq!(bed.value(length), Value::Text("17825792".to_owned()));
 
-    // Of another one the rest never comes, and what follows is as if it hadn't begun.
+    // A second body is never completed, and has no effect on later entries.
     let cut = long("y");
     assert!(matches!(part(&bed, 5, &cut[0]), Applied::Part));
     assert!(matches!(part(&bed, 6, &cut[2]), Applied::Refused));
@@ -140,7 +141,7 @@ fn a_long_body_is_executed_with_its_last_part() {
     assert!(bed.checkpoint() >= Some(6));
 }
 
-/// Rule 4: nothing of an entry is visible before its end.
+/// Rule 4: an entry's changes are invisible until the entry is finished.
 #[test]
 fn an_entry_is_invisible_until_it_is_finished() {
     let bed = Bed::new(4);
@@ -156,7 +157,8 @@ fn an_entry_is_invisible_until_it_is_finished() {
     assert_eq!(bed.value("SELECT count(*) FROM t"), Value::Integer(1));
 }
 
-/// Rule 15: only reset points, and ends behind them without SQL, become durable or are sent.
+/// Rule 15: checkpoints and snapshots are taken only at reset points, and at the entries without
+/// SQL that directly follow them.
 #[test]
 fn positions_and_snapshots_are_taken_at_reset_points() {
     let bed = Bed::new(5);
@@ -164,15 +166,19 @@ fn positions_and_snapshots_are_taken_at_reset_points() {
     assert_eq!(
         bed.checkpoint(),
         Some(1),
-        "no SQL ran yet: members alone make a position"
+        "an entry without SQL is an anchor before any SQL has run"
     );
     let mut epoch = begin(&bed.machine);
     let mut next = |sql: &str| sealed(&mut epoch, &[Request::execute(sql)]);
-    // The first entry of a leadership is a reset point.
+    // A leader's first entry is a reset point.
     bed.apply(2, &next("CREATE TABLE t(a)"));
     assert_eq!(bed.checkpoint(), Some(2));
     bed.finish(3);
-    assert_eq!(bed.checkpoint(), Some(3), "no SQL behind it");
+    assert_eq!(
+        bed.checkpoint(),
+        Some(3),
+        "no SQL has run since the reset point"
+    );
     bed.apply(4, &next("INSERT INTO t VALUES (1)"));
     bed.finish(5);
     assert_eq!(bed.checkpoint(), Some(3), "the connection has a history");
@@ -181,14 +187,19 @@ fn positions_and_snapshots_are_taken_at_reset_points() {
     for index in 6..69 {
         bed.apply(index, &next("INSERT INTO t VALUES (1)"));
     }
-    assert_eq!(bed.checkpoint(), Some(68), "64 entries are a reset point");
+    assert_eq!(
+        bed.checkpoint(),
+        Some(68),
+        "there is a reset point every 64 entries"
+    );
     let again = bed.crashed(Loss::Everything);
     assert_eq!(again.machine.applied().id, Some(id(68)));
     assert_eq!(again.value("SELECT count(*) FROM t"), Value::Integer(64));
 }
 
-/// Rule 11: with memory used up and nowhere to move images to, a leader proposes nothing until a checkpoint has made room; where
-/// none can, because no reset point came yet, it goes on to one.
+/// Rule 11: when memory is exhausted and images cannot be spilled, the leader proposes nothing
+/// until a checkpoint frees memory. If there is no reset point to checkpoint yet, it continues
+/// until the next one.
 #[test]
 fn a_leader_waits_for_a_checkpoint_when_memory_is_used_up() {
     let disk = SimulatedDisk::new(17);
@@ -219,7 +230,7 @@ fn a_leader_waits_for_a_checkpoint_when_memory_is_used_up() {
             }
             Step::Refused(WriteError::Overloaded) => {
                 waited += 1;
-                // Not asked for by force: used up memory makes it due.
+                // The checkpoint is not forced: exhausted memory makes it due.
                 let before = bed.durable();
                 bed.machine.checkpoint(id(u64::MAX), false).unwrap();
                 assert!(bed.durable() > before);
@@ -231,7 +242,8 @@ fn a_leader_waits_for_a_checkpoint_when_memory_is_used_up() {
     assert_eq!(bed.value("SELECT count(*) FROM t"), Value::Integer(300));
 }
 
-/// Rule 38: counters of replies are replicated state, through a restart and an install; a statement that sets none repeats them.
+/// Rule 38: reply counters are replicated state and survive a restart and a snapshot install. A
+/// statement that sets no counter repeats the previous values.
 #[test]
 fn counters_of_replies_survive_restart_and_install() {
     let bed = Bed::new(6);
@@ -253,7 +265,7 @@ fn counters_of_replies_survive_restart_and_install() {
     }
 }
 
-/// Rule 32: page 1 doesn't tell which SQLite wrote it.
+/// Rule 32: page 1 does not reveal which SQLite version wrote it.
 #[test]
 fn page_one_carries_a_constant_version() {
     let bed = Bed::new(8);
@@ -263,7 +275,7 @@ fn page_one_carries_a_constant_version() {
     assert_eq!(page_one[96..100], constant);
 }
 
-/// A node whose wall clock is `ahead` of the others'.
+/// Creates a node whose wall clock is `ahead` of the other nodes' clocks.
 fn ahead(seed: u64, ahead: Duration) -> Bed {
     let clock = SimulatedClock::counting();
     clock.jump(ahead);
@@ -274,10 +286,10 @@ fn ahead(seed: u64, ahead: Duration) -> Bed {
     Bed::on(SimulatedDisk::new(seed), env, SqlSettings::default())
 }
 
-/// Rule 39: stamps don't go back when leadership moves to a node whose clock is behind, unless by more than 10 s; the last
-/// stamp survives a restart.
+/// Rule 39: timestamps do not go backward when leadership moves to a node with a slower clock,
+/// unless the difference exceeds 10 s. The last timestamp survives a restart.
 #[test]
-fn time_goes_back_for_sql_only_from_an_implausible_stamp() {
+fn sql_time_goes_backward_only_after_an_implausible_timestamp() {
     for (seconds, goes_back) in [(0, false), (9, false), (60, true)] {
         let fast = ahead(9, Duration::from_secs(seconds));
         let slow = Bed::new(10);
@@ -309,7 +321,8 @@ fn time_goes_back_for_sql_only_from_an_implausible_stamp() {
     }
 }
 
-/// Rule 31: a node that differs from the leader sees it in the next body that names a later entry.
+/// Rule 31: a node that has diverged from the leader detects this from the checksum in the next
+/// body.
 #[test]
 fn a_checksum_of_an_earlier_entry_is_compared() {
     let (leader, equal, other) = (Bed::new(11), Bed::new(12), Bed::new(13));
@@ -318,7 +331,7 @@ fn a_checksum_of_an_earlier_entry_is_compared() {
     let first = next("CREATE TABLE t(a)");
     leader.apply(1, &first);
     equal.apply(1, &first);
-    // What rot or a bug does: the same entry, another result.
+    // Simulate corruption or a bug: the same entry produces a different result.
     other.apply(
         1,
         &sealed(
@@ -337,7 +350,8 @@ fn a_checksum_of_an_earlier_entry_is_compared() {
     assert_eq!(other.machine.checksum_mismatches(), 3);
 }
 
-/// Every node holds the replies of an entry at once: together they are bounded, by what every node counts alike.
+/// Every node holds all replies of an entry at once, so their total size is limited, identically on
+/// every node.
 #[test]
 fn the_replies_of_one_entry_are_bounded_together() {
     let settings = SqlSettings {
@@ -371,7 +385,7 @@ fn the_replies_of_one_entry_are_bounded_together() {
     assert_eq!(
         beds[0].value("SELECT count(*) FROM t"),
         Value::Integer(6),
-        "refused, undone"
+        "the rejected requests were rolled back"
     );
     assert_eq!(beds[0].pages(), beds[1].pages());
 }
@@ -385,7 +399,7 @@ fn a_body_of_another_release_is_not_skipped() {
     assert!(error.to_string().contains("format 9"), "{error}");
 }
 
-/// Items that `core` has an answer for are left out.
+/// Requests that `core` marks as skipped, because it already has their replies, are not executed.
 #[test]
 fn skipped_items_are_not_executed() {
     let bed = Bed::new(15);
@@ -399,7 +413,7 @@ fn skipped_items_are_not_executed() {
         skip: &[false, true, false, false, true],
     };
     let Applied::Replies(replies) = bed.machine.prepare(command).unwrap() else {
-        panic!("it is executed");
+        panic!("the entry was not executed");
     };
     let outcomes = Vec::from_iter(replies.iter().map(|reply| reply.outcomes.len()));
     assert_eq!(outcomes, [1, 0, 1, 1, 0, 1, 1]);
@@ -411,7 +425,7 @@ fn skipped_items_are_not_executed() {
 }
 
 #[test]
-fn requests_and_replies_travel_between_nodes() {
+fn requests_and_replies_round_trip() {
     let bed = Bed::new(16);
     let request = Request::execute("SELECT 1");
     let bytes = bed.machine.encode_request(&request);

@@ -1,8 +1,5 @@
-//! Statement mode: one machine played by hand, then members of a cluster in one process.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
+//! Tests of statement mode, with a single state machine and with an in-process cluster.
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 mod bed;
 mod cluster;

@@ -1,4 +1,4 @@
-//! Machines under Raft.
+//! Tests of the state machine under Raft.
 
 use super::bed::*;
 use super::cluster::*;
@@ -24,7 +24,10 @@ async fn writes_and_replies(size: u64) {
         .write(Request::execute("INSERT INTO t(a) VALUES (1)"))
         .await;
     assert!(error_of(&reply).contains("UNIQUE"), "{reply:?}");
-    assert!(second > first, "an SQL error is a reply to an entry too");
+    assert!(
+        second > first,
+        "a request with an SQL error also has a log entry"
+    );
     cluster.agreed().await;
     assert_eq!(cluster.value("SELECT count(*) FROM t"), Value::Integer(1));
 }
@@ -35,13 +38,13 @@ async fn one_voter_writes_and_replies() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn three_voters_write_and_reply_alike() {
+async fn three_voters_write_and_reply_identically() {
     writes_and_replies(3).await;
 }
 
-/// Requests that come at once gather into a few entries; every node gives the same bytes for them.
+/// Concurrent requests are batched into a few entries, and every node produces the same bytes.
 #[tokio::test(start_paused = true)]
-async fn requests_at_once_give_equal_bytes_everywhere() {
+async fn concurrent_requests_produce_equal_bytes_on_all_nodes() {
     let cluster = Cluster::of(3, 2).await;
     cluster
         .board
@@ -85,7 +88,8 @@ async fn fill(cluster: &Cluster<MemoryLogs>, from: u32, to: u32) {
     }
 }
 
-/// Rule 33: a restart begins at a checkpointed reset point, replays the log and gives the same bytes.
+/// Rule 33: a restart begins at a checkpointed reset point, replays the log and produces the same
+/// bytes.
 #[tokio::test(start_paused = true)]
 async fn a_restart_replays_the_log_to_the_same_bytes() {
     for size in [1, 3] {
@@ -113,9 +117,10 @@ async fn a_restart_replays_the_log_to_the_same_bytes() {
     }
 }
 
-/// Rules 3 and 15: a member that lost everything gets a snapshot, since the log before it is gone, and follows on from there.
+/// Rules 3 and 15: a member that has lost its data receives a snapshot, because the log has been
+/// purged, and then follows the log.
 #[tokio::test(start_paused = true)]
-async fn an_emptied_member_gets_a_snapshot_and_follows_on() {
+async fn emptied_member_gets_a_snapshot_and_catches_up() {
     let mut cluster = Cluster::of(3, 4).await;
     good(
         &cluster
@@ -156,13 +161,13 @@ async fn an_emptied_member_gets_a_snapshot_and_follows_on() {
         .store()
         .stats()
         .generation;
-    assert!(installed > never, "by a snapshot");
+    assert!(installed > never, "the member installed a snapshot");
 }
 
-/// Rule 37: SQL without end is stopped by the budget, on every node alike, and again in every replay: the cluster stays
-/// writable.
+/// Rule 37: the step budget stops an endless statement on every node and in every replay, and the
+/// cluster stays writable.
 #[tokio::test(start_paused = true)]
-async fn poison_is_a_reply_and_the_cluster_goes_on() {
+async fn endless_statement_fails_and_the_cluster_stays_writable() {
     let settings = SqlSettings {
         steps_max: 20_000,
         ..SqlSettings::default()
@@ -184,7 +189,7 @@ async fn poison_is_a_reply_and_the_cluster_goes_on() {
     }
     let before = cluster.agreed().await;
     for round in 0..2 {
-        // The second time without a checkpoint behind the poison: it is replayed.
+        // There is no checkpoint after the endless statements, so the restart replays them.
         cluster.restart().await;
         good(&cluster.execute("INSERT INTO u VALUES (2)").await);
         good(&cluster.execute("DELETE FROM u WHERE a = 2").await);
@@ -199,6 +204,6 @@ async fn poison_is_a_reply_and_the_cluster_goes_on() {
     assert_ne!(
         cluster.agreed().await,
         before,
-        "the change counter moved on"
+        "the change counter has advanced"
     );
 }

@@ -1,4 +1,4 @@
-//! Rule 45: the memory limit travels in the log entry and has the same effect on every node.
+//! Rule 45: the memory limit is recorded in the log entry and has the same effect on every node.
 
 use crate::bed::{Bed, begin, sealed, timeless};
 use bytes::Bytes;
@@ -7,7 +7,8 @@ use sqlrep_sql::{Outcome, Reply, Request, Rules, Value};
 
 const LIMIT: u64 = 8 << 20;
 
-/// Needs `bytes` and a little more. What fits exactly depends on the state of SQLite's caches.
+/// Returns an INSERT that needs slightly more than `bytes` of memory. The exact amount depends on
+/// the state of SQLite's caches.
 fn insert(bytes: u64) -> Request {
     Request::execute(format!(
         "INSERT INTO t SELECT length(CAST(zeroblob({bytes} + 0 * sum(length(a))) AS TEXT)) FROM big"
@@ -61,7 +62,7 @@ fn all_nodes_agree_at_the_exact_limit_whatever_their_history() {
             assert_eq!(bed.value("SELECT count(*) FROM big"), Value::Integer(1));
         }
     };
-    // This node has another limit of its own, and loses power halfway.
+    // This node is configured with a different limit, and loses power halfway.
     let follower = Bed::new(3);
     follower.machine.replica().sql_memory().configure(4 * LIMIT);
     replay(&follower, log.len() / 2);

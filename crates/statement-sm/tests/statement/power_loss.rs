@@ -1,4 +1,4 @@
-//! A cluster in one process loses power as a whole, and one seed tells the whole story.
+//! Power loss on all nodes of an in-process cluster. Each run is determined by its seed.
 
 use super::cluster::*;
 use sqlrep_core::{IdempotencyKey, Route, Written};
@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// What happened, in order, with the simulated time.
+/// A list of events with their simulated times.
 struct Trace {
     since: Instant,
     lines: Vec<String>,
@@ -22,7 +22,7 @@ impl Trace {
     }
 }
 
-/// A few clients at once; each notes what it was told.
+/// Runs rounds of concurrent writes and records each reply in the trace.
 async fn load<L: Logs>(
     cluster: &Cluster<L>,
     trace: &mut Trace,
@@ -71,7 +71,7 @@ async fn load<L: Logs>(
     }
 }
 
-/// Power goes, everywhere at once.
+/// Cuts the power on all nodes at once, then restarts them.
 async fn lose_power<L: Logs>(cluster: &mut Cluster<L>, luck: &SimulatedEntropy) {
     let ids: Vec<u64> = cluster.nodes.keys().copied().collect();
     ids.iter().for_each(|id| {
@@ -85,7 +85,7 @@ async fn lose_power<L: Logs>(cluster: &mut Cluster<L>, luck: &SimulatedEntropy) 
             0 => Loss::Everything,
             _ => Loss::Random { seed: luck.next() },
         };
-        // From here on every call of the old process fails.
+        // From this point on, every disk call of the old process fails.
         disks.push((*id, cluster.nodes[id].disk.crash(loss)));
     }
     for id in ids {
@@ -97,21 +97,25 @@ async fn lose_power<L: Logs>(cluster: &mut Cluster<L>, luck: &SimulatedEntropy) 
     }
 }
 
-/// A write of `n`, and its key.
+/// Returns a request that inserts `n`, and its idempotency key.
 fn keyed(n: u64) -> (Request, Option<IdempotencyKey>) {
     let insert = Request::execute(format!("INSERT INTO acknowledged VALUES ({n})"));
     let key = IdempotencyKey::new(&format!("acknowledged {n}"));
     (insert, Some(key.unwrap()))
 }
 
-/// Every write is sent again under its key: those that were acknowledged are known, and each is there once.
+/// Retries every write with its key. Acknowledged writes must be recognized, and each row must
+/// exist exactly once.
 async fn again<L: Logs>(cluster: &Cluster<L>, all: &[u64], acknowledged: &[u64]) {
     let leader = cluster.leader().await;
     for n in all {
         let (insert, key) = keyed(*n);
         let written = leader.member.write_keyed(insert, key, Route::Here, SECOND);
         let replayed = written.await.unwrap().replayed;
-        assert!(replayed || !acknowledged.contains(n), "{n} is forgotten");
+        assert!(
+            replayed || !acknowledged.contains(n),
+            "the key of acknowledged write {n} was lost"
+        );
     }
     cluster.agreed().await;
     let counts = "SELECT count(*) || ' of ' || count(DISTINCT n) FROM acknowledged";
@@ -119,8 +123,7 @@ async fn again<L: Logs>(cluster: &Cluster<L>, all: &[u64], acknowledged: &[u64])
     assert_eq!(cluster.value(counts), Value::Text(expected));
 }
 
-/// Writes that are under way when the power goes, and what their clients were told. Those numbered in the answer were
-/// acknowledged.
+/// Cuts the power while writes are in flight. Returns the numbers of the acknowledged writes.
 async fn cut_off<L: Logs>(
     cluster: &mut Cluster<L>,
     luck: &SimulatedEntropy,
@@ -147,12 +150,12 @@ async fn cut_off<L: Logs>(
     acknowledged
 }
 
-/// When the power goes.
+/// The moment of the power loss.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum When {
-    /// Everybody has applied everything.
+    /// After all nodes have applied all entries.
     Pause,
-    /// In the middle of writes.
+    /// While writes are in flight.
     Load,
 }
 
@@ -179,7 +182,7 @@ async fn story<L: Logs>(seed: u64, logs: L, when: When) -> Vec<String> {
             assert_eq!(
                 cluster.agreed().await,
                 before,
-                "everything, and nothing else"
+                "the database is unchanged by the power loss"
             );
         } else {
             let from = 1000 * blackout;
@@ -233,18 +236,21 @@ fn twice<L: Logs>(seed: u64, logs: impl Fn() -> L) {
     assert_eq!(first.len(), second.len());
 }
 
-/// Every node loses power at once, again and again: everything is there again, and the same seed tells the same story to the
-/// millisecond, whatever log the members keep.
+/// Repeated power losses on all nodes lose no data. The same seed produces the same trace to the
+/// millisecond, with either kind of log.
 #[test]
-fn blackouts_lose_nothing_and_one_seed_is_one_story() {
+fn power_loss_loses_nothing_and_runs_are_reproducible() {
     (1..=3).for_each(|seed| twice(seed, || DiskLogs));
     twice(21, MemoryLogs::default);
 }
 
-/// Rules 5 and 28: the power goes in the middle of writes: what was acknowledged is there, the rest is there or not, the same
-/// everywhere; sent again under its key, each is there once, and what was acknowledged before any blackout is known.
-/// (Which of the rest is, and when, isn't the seed's alone: tokio wakes the many that wait for one watch in an order of its own.)
+/// Rules 5 and 28: after a power loss during writes, acknowledged writes are present, and each
+/// other write is either present on all nodes or on none. When all writes are retried with their
+/// keys, each row exists once, and every acknowledged write is recognized.
+///
+/// The seed alone does not determine which unacknowledged writes survive, because tokio wakes the
+/// waiters of a watch channel in an unspecified order.
 #[test]
-fn blackouts_under_load_keep_what_was_acknowledged() {
+fn power_loss_under_load_keeps_acknowledged_writes() {
     (3..=5).for_each(|seed| drop(told(seed, DiskLogs, When::Load)));
 }

@@ -1,4 +1,4 @@
-//! Entries that other releases proposed, and what nobody foresaw.
+//! Entries proposed by other releases, and internal errors.
 
 use super::bed::*;
 use sqlrep_core::{Epoch, StateMachine, Step, WriteError};
@@ -14,19 +14,19 @@ fn transaction(texts: &[&str]) -> Request {
     }
 }
 
-/// A cluster in which some member only knows the first rules.
+/// Creates a node in a cluster where another member may be running the first release.
 fn mixed(seed: u64) -> Bed {
     let bed = Bed::new(seed);
     bed.machine.rules_known_by_all(|| None);
     bed
 }
 
-/// What the first release put into the log, and could never apply: it is refused now, and everything around it is done, on every
-/// node and after a restart alike.
+/// The first release could propose an entry that it crashed on. The offending request is rejected
+/// and the other requests are executed, identically on every node and after a restart.
 #[test]
-fn an_entry_that_ended_every_node_is_applied() {
+fn entry_that_crashed_the_first_release_is_applied() {
     let beds = [Bed::new(1), Bed::new(1)];
-    // The newest version whose fields are those of the first.
+    // V4 is the latest version with the same fields as V1.
     beds[0].machine.rules_known_by_all(|| Some(Rules::V4));
     let table = Request::execute("CREATE TABLE t(a)");
     let body = sealed(&mut begin(&beds[0].machine), &[table]);
@@ -38,7 +38,7 @@ fn an_entry_that_ended_every_node_is_applied() {
         Request::execute("INSERT INTO t VALUES (3)"),
     ];
     let mut body = sealed(&mut begin(&beds[0].machine), &requests).to_vec();
-    // As that release wrote it: the bytes are alike.
+    // Apart from the version byte, the first release wrote the same bytes.
     body[0] = Rules::V1.number();
     let body = body.into();
     let replies = beds[0].apply(2, &body);
@@ -66,9 +66,9 @@ fn an_entry_that_ended_every_node_is_applied() {
     assert_eq!(beds[0].pages(), again.pages());
 }
 
-/// The newest rules begin when all members know them, and never end.
+/// Newer rules take effect once all members support them, and are never reverted.
 #[test]
-fn an_entry_names_the_rules_that_all_members_know() {
+fn entry_uses_the_rules_that_all_members_support() {
     let bed = mixed(2);
     let mut epoch = begin(&bed.machine);
     let poison = transaction(&["EXPLAIN RELEASE x"]);
@@ -87,16 +87,16 @@ fn an_entry_names_the_rules_that_all_members_know() {
     assert_eq!(body[0], 2);
     bed.apply(2, &body).iter().for_each(good);
     assert_eq!(bed.checkpoint(), Some(2));
-    // A member that isn't heard of yet changes nothing, after a restart either.
+    // A member of unknown version does not lower the rules, even after a restart.
     let again = bed.crashed(Loss::Everything);
     again.machine.rules_known_by_all(|| None);
     let body = sealed(&mut begin(&again.machine), &[Request::execute("SELECT 1")]);
     assert_eq!(body[0], 2);
 }
 
-/// The leader runs what it sealed, the others what they decode.
+/// The leader executes its cached batch, and the follower executes the decoded body.
 #[test]
-fn many_statements_are_packed_once_all_members_can_read_that() {
+fn large_batches_are_compressed_once_all_members_support_it() {
     let mut texts = vec!["CREATE TABLE t(a)"];
     texts.extend(["INSERT INTO t VALUES (random())"; 1000]);
     let requests = [transaction(&texts)];
@@ -116,9 +116,9 @@ fn many_statements_are_packed_once_all_members_can_read_that() {
     }
 }
 
-/// Rule 44: the bytes differ, so an entry of older rules is run as its release ran it.
+/// Rule 44: sharing changes the bytes, so an entry with older rules must run without sharing.
 #[test]
-fn requests_share_a_transaction_once_all_members_do_that() {
+fn requests_share_a_transaction_once_all_members_support_it() {
     let mut texts = ["INSERT INTO t VALUES (random())"; 9];
     texts[3] = "CREATE INDEX i ON t(a)";
     let applied = |known, commits| {
@@ -127,7 +127,7 @@ fn requests_share_a_transaction_once_all_members_do_that() {
         good(&bed.write("CREATE TABLE t(a)"));
         let body = sealed(&mut begin(&bed.machine), &texts.map(Request::execute));
         let Value::Integer(before) = bed.value("PRAGMA data_version") else {
-            panic!("it is a number");
+            panic!("data_version is not an integer");
         };
         let replies = Vec::from_iter(bed.apply(2, &body).into_iter().map(timeless));
         let after = Value::Integer(before + commits);
