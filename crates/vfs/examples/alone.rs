@@ -1,12 +1,14 @@
-//! A database without Raft: SQLite on the page store in a folder, made durable by a checkpoint after each transaction.
+//! A database without Raft: SQLite on a page store in a directory, made durable by a checkpoint
+//! after each transaction.
 //!
 //! ```text
-//! cargo run --example alone -- FOLDER
+//! cargo run --example standalone_store -- DIRECTORY
 //! ```
 //!
-//! It starts itself as a child that writes and kills itself in the middle of a transaction, then recovers what the child
-//! left and shows it. What was acknowledged is there, the torn transaction is not.
-#![allow(clippy::print_stdout, reason = "an example shows what it does")]
+//! The example starts itself as a child process, which writes some rows and aborts in the middle of
+//! a transaction. The parent then recovers the database and prints it. The acknowledged writes are
+//! present, and the unfinished transaction is not.
+#![allow(clippy::print_stdout, reason = "the example prints its progress")]
 
 use sqlrep_disk::{Disk, RealDisk};
 use sqlrep_env::Env;
@@ -19,14 +21,14 @@ use std::sync::Arc;
 
 type Answer<T> = Result<T, Box<dyn Error>>;
 
-/// A store, and the one connection that writes to it.
+/// A store and its write connection.
 pub(crate) struct Alone {
     store: Arc<Store>,
     writer: Connection,
 }
 
 impl Alone {
-    /// Opens, or makes, the database on `disk`. What a crash left is recovered here.
+    /// Opens or creates the database on `disk`, recovering from a crash if necessary.
     pub(crate) fn open(disk: Arc<dyn Disk>, env: &Env) -> Answer<Self> {
         let store = Store::open(Options {
             page_size: Some(PageSize::DEFAULT),
@@ -39,7 +41,7 @@ impl Alone {
         Ok(Self { store, writer })
     }
 
-    /// Runs SQL as one transaction. When this returns it is durable.
+    /// Runs SQL as one transaction, which is durable when this function returns.
     pub(crate) fn run(&self, sql: &str) -> Answer<()> {
         self.writer
             .sqlite()
@@ -48,7 +50,8 @@ impl Alone {
         self.checkpoint()
     }
 
-    /// Ends the entry that the transaction is. With Raft this is the place of the log's entry.
+    /// Finishes the transaction as a log entry. With Raft, the position would be that of the entry
+    /// in the log.
     fn finish(&self) -> Answer<()> {
         let last = self.store.committed().position;
         let finish = Finish {
@@ -64,7 +67,7 @@ impl Alone {
         Ok(())
     }
 
-    /// Writes everything finished into the base file.
+    /// Writes all finished entries to the base file.
     fn checkpoint(&self) -> Answer<()> {
         let newest = self.store.committed().position;
         let Some(mut checkpoint) = self.store.begin_checkpoint(newest) else {
@@ -74,13 +77,13 @@ impl Alone {
         Ok(())
     }
 
-    /// A transaction that nobody finishes.
+    /// Begins a transaction and leaves it uncommitted.
     pub(crate) fn begin_and_forget(&self) -> Answer<()> {
         let sql = "BEGIN; INSERT INTO note(text) VALUES ('never acknowledged')";
         Ok(self.writer.sqlite().execute_batch(sql)?)
     }
 
-    /// All notes, in order.
+    /// Returns all notes in order.
     pub(crate) fn notes(&self) -> Answer<Vec<String>> {
         let mut statement = self
             .writer
@@ -91,7 +94,7 @@ impl Alone {
     }
 }
 
-/// Writes a few notes; `acknowledged` hears of each once it is durable.
+/// Writes five notes, and calls `acknowledged` for each once it is durable.
 pub(crate) fn write(alone: &Alone, mut acknowledged: impl FnMut(u32)) -> Answer<()> {
     alone.run("CREATE TABLE IF NOT EXISTS note(id INTEGER PRIMARY KEY, text)")?;
     for number in 1..=5 {
@@ -101,20 +104,20 @@ pub(crate) fn write(alone: &Alone, mut acknowledged: impl FnMut(u32)) -> Answer<
     Ok(())
 }
 
-/// The child: writes, and dies in the middle of a transaction.
+/// The child process: writes the notes, then aborts in the middle of a transaction.
 fn die(folder: &Path) -> Answer<()> {
     let alone = Alone::open(Arc::new(RealDisk::open(folder)?), &Env::real())?;
     write(&alone, |number| println!("child: note {number} is durable"))?;
     alone.begin_and_forget()?;
-    println!("child: dies in the middle of a transaction");
+    println!("child: aborting in the middle of a transaction");
     std::process::abort();
 }
 
-/// The parent: lets a child die, then recovers.
+/// The parent process: runs the child, then recovers the database.
 fn recover(folder: &Path) -> Answer<()> {
     let program = std::env::current_exe()?;
     let died = Command::new(program).arg("--die").arg(folder).status()?;
-    println!("parent: the child ended with {died}");
+    println!("parent: the child exited with {died}");
     let alone = Alone::open(Arc::new(RealDisk::open(folder)?), &Env::real())?;
     for note in alone.notes()? {
         println!("parent: recovered {note:?}");
@@ -128,7 +131,7 @@ fn main() -> ExitCode {
     let done = match arguments[..] {
         ["--die", folder] => die(Path::new(folder)),
         [folder] => recover(Path::new(folder)),
-        _ => Err("usage: alone FOLDER".into()),
+        _ => Err("usage: standalone_store DIRECTORY".into()),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,13 +1,14 @@
-//! Transactions much larger than memory on a store of this machine: an INSERT of so many bytes, an UPDATE of every row of it, and
-//! a VACUUM; with the memory that it took.
+//! Runs transactions that are much larger than the memory limit on a local store, and reports their
+//! memory use: an INSERT of MIB mebibytes, an UPDATE of every row, and a VACUUM.
 //!
 //! ```text
-//! cargo run --release --example large_transactions -- FOLDER [MIB]
+//! cargo run --release --example large_transactions -- DIRECTORY [MIB]
 //! ```
 //!
-//! It prints a line for each, with the most memory that the process had until then (VmHWM, on Linux), and fails if that
-//! was more than 512 MiB. FOLDER has to have room for about six times MIB; it is left as it is then.
-#![allow(clippy::print_stdout, reason = "an example shows what it does")]
+//! The example prints one line per statement, with the peak memory of the process so far (VmHWM on
+//! Linux), and fails if the peak exceeds 512 MiB. DIRECTORY needs about six times MIB of free
+//! space, and is not cleaned up afterwards.
+#![allow(clippy::print_stdout, reason = "the example prints its progress")]
 
 use sqlrep_disk::RealDisk;
 use sqlrep_env::Env;
@@ -33,7 +34,7 @@ fn main() -> ExitCode {
             .parse()
             .map_err(Into::into)
             .and_then(|mib| run(Path::new(folder), mib)),
-        _ => Err("usage: large_transactions FOLDER [MIB]".into()),
+        _ => Err("usage: large_transactions DIRECTORY [MIB]".into()),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -47,7 +48,7 @@ fn main() -> ExitCode {
 fn run(folder: &Path, mib: u64) -> Answer<()> {
     let env = Env::real();
     let store = Store::open(Options::new(Arc::new(RealDisk::open(folder)?)))?;
-    println!("statement   seconds   database MiB   transaction MiB in memory, most   VmHWM MiB");
+    println!("statement   seconds   database MiB   peak transaction MiB in memory    VmHWM MiB");
     let mut began = env.clock.now();
     tell(&store, &env, mib, |writer, sql| {
         let seconds = env.clock.now().since(began).as_secs_f64();
@@ -57,7 +58,7 @@ fn run(folder: &Path, mib: u64) -> Answer<()> {
     })
 }
 
-/// Runs each of the three on `store` and makes it durable; `done` hears of each.
+/// Runs each statement on `store`, makes it durable, and calls `done`.
 pub(crate) fn tell(
     store: &Arc<Store>,
     env: &Env,
@@ -86,7 +87,7 @@ pub(crate) fn tell(
     Ok(())
 }
 
-/// Ends the entry that the transaction is, and makes it durable.
+/// Finishes the transaction as a log entry and makes it durable.
 fn finish(store: &Store) -> Result<(), StoreError> {
     let last = store.committed().position;
     let index = last.map_or(0, |last| last.index + 1);
@@ -114,12 +115,15 @@ fn report(store: &Store, writer: &Connection, sql: &str, seconds: f64) -> Answer
     let process_mib = process / MIB;
     println!("{verb:9} {seconds:9.1} {database:14} {transaction:33} {process_mib:11}");
     if process > MEMORY_BYTES_MAX {
-        return Err(format!("it took {process_mib} MiB of memory").into());
+        return Err(format!(
+            "the process used {process_mib} MiB of memory, which exceeds the limit"
+        )
+        .into());
     }
     Ok(())
 }
 
-/// The most memory that this process ever had; none where the system doesn't tell.
+/// Returns the peak memory use of this process, or `None` if the system does not report it.
 fn most_memory_bytes() -> Answer<Option<u64>> {
     let Ok(status) = std::fs::read_to_string("/proc/self/status") else {
         return Ok(None);

@@ -1,12 +1,13 @@
-//! SQLite's result codes as errors of our own functions.
+//! SQLite result codes as a Rust error type.
 
 use rusqlite::ffi;
 use std::ffi::c_int;
 
-/// A result code other than `SQLITE_OK`, on its way back to SQLite.
+/// A result code other than `SQLITE_OK`, to be returned to SQLite.
 ///
-/// Invariant: what leaves `xRead`, `xWrite`, `FCNTL_SYNC` or `FCNTL_COMMIT_PHASETWO` is of the `IOERR` or `FULL` family.
-/// Only those make the pager drop its cache, which a refused commit has to (`pager_error`).
+/// Invariant: errors from `xRead`, `xWrite`, `FCNTL_SYNC` and `FCNTL_COMMIT_PHASETWO` belong to the
+/// `IOERR` or `FULL` family. Only these codes make the pager drop its cache (`pager_error`), which
+/// is required after a rejected commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Code(pub(crate) c_int);
 
@@ -20,7 +21,7 @@ impl Code {
     pub(crate) const READ_ONLY: Self = Self(ffi::SQLITE_READONLY);
     pub(crate) const NOT_FOUND: Self = Self(ffi::SQLITE_NOTFOUND);
 
-    /// The result code for SQLite.
+    /// Converts `result` to a result code for SQLite.
     pub(crate) fn of(result: Result<(), Self>) -> c_int {
         result.map_or_else(|code| code.0, |()| ffi::SQLITE_OK)
     }

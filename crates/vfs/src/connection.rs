@@ -1,4 +1,4 @@
-//! An SQLite connection on a store.
+//! An SQLite connection to a page store.
 
 use crate::context::Context;
 use crate::counters::Counters;
@@ -18,28 +18,30 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// What a request of a long-lived reader may allocate even if the pool is full: its page cache and
-/// a small statement.
+/// Memory that a request on a long-lived reader may allocate even if the pool is full. It covers
+/// the page cache and a small statement.
 const READER_ALLOWANCE: Allowance = Allowance::PerRequest(3 << 20);
 
-/// What a session's connection may hold even if the pool is full.
+/// Memory that a session's connection may hold even if the pool is full.
 const SESSION_ALLOWANCE: Allowance = Allowance::Total(128 << 10);
 
-/// What a connection sees and may do.
+/// The kind of a connection, which determines the version it sees and whether it can write.
 #[derive(Clone)]
 #[non_exhaustive]
 pub enum Kind {
-    /// Works on the newest version, finished or not, and publishes each commit as the next one. At most one per store.
+    /// Works on the latest version, even if its entry is not finished, and publishes each commit as
+    /// a new version. A store has at most one writer.
     Writer {
-        /// Put [`PAGE_ONE_VERSION`](crate::PAGE_ONE_VERSION) in place of SQLite's version into page 1, so that replicas that
-        /// execute the same statements on different builds get the same bytes (safety rule 32: SQLite versions).
+        /// Whether to write [`PAGE_ONE_VERSION`](crate::PAGE_ONE_VERSION) into page 1 instead of
+        /// SQLite's version, so that replicas with different builds produce the same bytes (safety
+        /// rule 32: SQLite versions).
         normalize_version: bool,
     },
-    /// Sees the newest entry end, anew for each transaction. Writing fails with `SQLITE_READONLY`.
+    /// Starts each transaction on the latest applied entry. Writes fail with `SQLITE_READONLY`.
     Reader,
-    /// Sees this version, always. Writing fails with `SQLITE_READONLY`.
+    /// Always sees the pinned version. Writes fail with `SQLITE_READONLY`.
     ReaderAt(Arc<Pin>),
-    /// Writes over this version; nobody else ever sees it.
+    /// Writes on top of the pinned version. No other connection ever sees the changes.
     Private(Arc<Pin>),
 }
 
@@ -80,7 +82,8 @@ impl Kind {
     }
 }
 
-/// One connection: it may move between threads, but one at a time uses it.
+/// A connection to a page store. It can move between threads, but only one thread can use it at a
+/// time.
 ///
 /// Invariant: `sqlite` is dropped before `registration`, whose VFS it uses.
 pub struct Connection {
@@ -95,12 +98,12 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Opens SQLite on `store`. Time and randomness come from `env`, unless [`set_time`](Self::set_time) and
-    /// [`set_random`](Self::set_random) say otherwise.
+    /// Opens SQLite on `store`. Time and randomness come from `env`, unless they are overridden
+    /// with [`set_time`](Self::set_time) and [`set_random`](Self::set_random).
     ///
     /// # Errors
     ///
-    /// What SQLite or the store said.
+    /// Returns errors from SQLite and from the store.
     pub fn open(store: &Arc<Store>, env: &Env, kind: Kind) -> Result<Self, VfsError> {
         allocator::install();
         match kind.is_replayed() {
@@ -146,16 +149,16 @@ impl Connection {
         })
     }
 
-    /// The connection itself, for everything that SQL does.
+    /// Returns the underlying SQLite connection.
     #[must_use]
     pub fn sqlite(&self) -> &rusqlite::Connection {
         &self.sqlite
     }
 
-    /// The same, to set hooks, functions and limits.
+    /// Returns the underlying SQLite connection, for setting hooks, functions and limits.
     ///
-    /// Replacing the value by another connection isn't what this is for: it does no harm, but the VFS of this one is then
-    /// never freed.
+    /// Do not replace the connection through this reference. Doing so is safe, but leaks this
+    /// connection's VFS.
     pub fn sqlite_mut(&mut self) -> &mut rusqlite::Connection {
         &mut self.sqlite
     }
@@ -208,123 +211,132 @@ impl Connection {
         released.map_err(|source| failure(&self.context, "release SQLite's caches", source))
     }
 
-    /// Stops what the connection runs, from any thread.
+    /// Returns a handle that interrupts the running statement from any thread.
     #[must_use]
     pub fn interrupt_handle(&self) -> InterruptHandle {
         self.sqlite.get_interrupt_handle()
     }
 
-    /// How many prepared statements to keep.
+    /// Sets the capacity of the prepared statement cache.
     pub fn set_statement_cache_capacity(&self, statements: usize) {
         self.sqlite
             .set_prepared_statement_cache_capacity(statements);
     }
 
-    /// What `'now'` is from the next statement on; none asks the clock once for each.
+    /// Sets the value of `'now'` for subsequent statements. With `None`, each statement reads the
+    /// clock once.
     pub fn set_time(&self, now: Option<UnixMillis>) {
         self.context.set_time(now);
     }
 
-    /// Begins the sequence of `seed` for `random()` and `randomblob()`; none draws from the environment's entropy.
+    /// Seeds `random()` and `randomblob()`. With `None`, they use the environment's entropy.
     pub fn set_random(&self, seed: Option<u64>) {
         self.context.random().set_seed(seed);
     }
 
-    /// From the next statement on the math functions of SQL are those of the machine's C library, as in SQLite itself, and not
-    /// ours, which give the same on every machine. No statement of this connection may be running.
+    /// Selects the math functions for subsequent statements: those of the host's C library, as in
+    /// stock SQLite, or this crate's, which return the same results on every host. No statement may
+    /// be running on this connection.
     pub fn set_host_math(&self, on: bool) {
         if self.host_math.swap(on, Ordering::Relaxed) != on {
-            // What is compiled may hang on values that the other ones gave.
+            // Compiled statements may depend on results of the previous functions.
             self.sqlite.flush_prepared_statement_cache();
         }
     }
 
-    /// How many distinct pages one transaction may change; without a call there is no limit. It is judged once, at the
-    /// commit, so that the verdict is the same wherever the same statements run (safety rule 36: replies and failures).
+    /// Limits the number of distinct pages that a transaction may change. By default there is no
+    /// limit. The limit is checked once, at commit, so that the result is the same on every node
+    /// that runs the same statements (safety rule 36: replies and failures).
     pub fn set_transaction_pages_max(&self, pages_max: u32) {
         self.context.set_transaction_pages_max(pages_max);
     }
 
-    /// Whether the open transaction is beyond that limit already, by the pages alone that SQLite's cache had no room for.
+    /// Whether the open transaction already exceeds the page limit, counting only the pages that
+    /// SQLite has spilled from its cache.
     #[must_use]
     pub fn has_spilled_too_much(&self) -> bool {
         self.context.is_too_large()
     }
 
-    /// From here on `last_insert_rowid()`, `changes()` and `total_changes()`, in SQL and here, count from zero (safety rule 38:
-    /// counters).
+    /// Resets `last_insert_rowid()`, `changes()` and `total_changes()` to zero, both in SQL and in
+    /// the methods of this type (safety rule 38: counters).
     ///
     /// # Errors
     ///
-    /// What SQLite said, such as an authorizer that doesn't let [`COUNTERS_TABLE`](crate::COUNTERS_TABLE) pass.
+    /// Returns SQLite's error, for example if an authorizer denies access to
+    /// [`COUNTERS_TABLE`](crate::COUNTERS_TABLE).
     pub fn reset_counters(&self) -> Result<(), VfsError> {
         let reset = self.counters.reset(&self.sqlite, self.writes);
         reset.map_err(|source| failure(&self.context, "reset a connection's counters", source))
     }
 
-    /// Rows that the last INSERT, UPDATE or DELETE changed.
+    /// Returns the number of rows that the last INSERT, UPDATE or DELETE changed.
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.sqlite.changes()
     }
 
-    /// Rows changed since the counters were reset, those of triggers included.
+    /// Returns the number of rows changed since the counters were reset, including changes by
+    /// triggers.
     #[must_use]
     pub fn total_changes(&self) -> u64 {
         self.counters.since_reset(&self.sqlite)
     }
 
-    /// The row id of the last INSERT.
+    /// Returns the rowid of the last INSERT.
     #[must_use]
     pub fn last_insert_rowid(&self) -> i64 {
         self.counters.last_rowid(&self.sqlite)
     }
 
-    /// A statement begins. Nothing that SQL can see changes.
+    /// Marks the start of a statement for [`inserted_rowid`](Self::inserted_rowid). SQL cannot
+    /// observe this call.
     pub fn begin_statement(&self) {
         self.counters.begin_statement(&self.sqlite);
     }
 
-    /// The row id of the last row that was inserted since [`begin_statement`](Self::begin_statement), but for those of
-    /// triggers, whose row ids SQLite forgets. The row id 2^63-1 isn't seen.
+    /// Returns the rowid of the last row inserted since [`begin_statement`](Self::begin_statement).
+    /// Rows inserted by triggers are excluded, because SQLite does not keep their rowids. The rowid
+    /// 2^63-1 is reported as `None`.
     #[must_use]
     pub fn inserted_rowid(&self) -> Option<i64> {
         Counters::inserted(&self.sqlite)
     }
 
-    /// The newest version that a commit published since the last call.
+    /// Returns the latest version that a commit has published since the last call.
     #[must_use]
     pub fn take_published(&self) -> Option<Version> {
         self.context.take_published()
     }
 
-    /// Distinct pages of each transaction that was committed since the last call, added up. As with the limit of one
-    /// transaction, it is the same wherever the same statements run.
+    /// Returns the number of distinct pages per transaction, summed over the transactions committed
+    /// since the last call. The count is the same on every node that runs the same statements.
     #[must_use]
     pub fn take_pages_committed(&self) -> u64 {
         self.context.take_pages_committed()
     }
 
-    /// What its transactions hold, and where.
+    /// Returns the number of bytes that this connection's transactions hold in memory and on disk.
     #[must_use]
     pub fn transaction_bytes(&self) -> TransactionBytes {
         self.context.room().bytes()
     }
 
-    /// Why this VFS refused the last commit, if it did. None behind an `SQLITE_FULL` means that the error was SQLite's own.
+    /// Takes the reason why the VFS rejected the last commit. After `SQLITE_FULL`, `None` means
+    /// that the error came from SQLite itself.
     #[must_use]
     pub fn take_refusal(&self) -> Option<Refusal> {
         self.context.take_refusal()
     }
 
-    /// The store's first error since the last call. It reached SQL as `SQLITE_IOERR`.
+    /// Takes the first store error since the last call. SQLite reported it as `SQLITE_IOERR`.
     #[must_use]
     pub fn take_store_error(&self) -> Option<StoreError> {
         self.context.take_store_error()
     }
 
-    /// What a callback of SQLite panicked with. From then on every read and write of this connection fails with
-    /// `SQLITE_IOERR`; close it.
+    /// Returns the message of a panic in an SQLite callback. After a panic, every read and write
+    /// fails with `SQLITE_IOERR`, and the connection must be closed.
     #[must_use]
     pub fn panic_message(&self) -> Option<String> {
         self.context.panic_message()
@@ -354,7 +366,7 @@ fn open_sqlite(
     rusqlite::Connection::open_with_flags_and_vfs(path, flags, registration.name())
 }
 
-/// SQLite's error, or the store's behind it.
+/// Returns the store error that caused an SQLite error, or else the SQLite error itself.
 fn failure(context: &Context, operation: &'static str, source: rusqlite::Error) -> VfsError {
     match context.take_store_error() {
         Some(source) => VfsError::Store { operation, source },

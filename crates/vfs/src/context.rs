@@ -1,4 +1,5 @@
-//! What a connection and its VFS callbacks share: store, time, and the notes that SQLite's result codes have no room for.
+//! State that a connection shares with its VFS callbacks: the store, the current time, and the
+//! details that SQLite's result codes cannot carry.
 
 use crate::code::Code;
 use crate::error::Refusal;
@@ -12,37 +13,38 @@ use std::any::Any;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Shared between a [`Connection`](crate::Connection) and the callbacks that SQLite makes for it.
+/// State shared between a [`Connection`](crate::Connection) and its SQLite callbacks.
 ///
-/// Nearly always used by one thread at a time; the locks are for SQLite's sorter threads, which ask for the time.
+/// It is almost always used by one thread at a time. The locks exist for SQLite's sorter threads,
+/// which read the time.
 pub(crate) struct Context {
     store: Arc<Store>,
     clock: Arc<dyn Clock>,
     random: Random,
-    /// Memory for its transactions.
+    /// The memory budget of the connection's transactions.
     room: Arc<Room>,
-    /// Memory that SQLite allocates.
+    /// Accounts for the memory that SQLite allocates.
     meter: Arc<Meter>,
-    /// None: the clock's reading.
+    /// The fixed current time. If `None`, the clock is read.
     stamp: Mutex<Option<UnixMillis>>,
     notes: Mutex<Notes>,
-    /// Distinct pages that one transaction may change.
+    /// Maximum number of distinct pages that a transaction may change.
     transaction_pages_max: AtomicU32,
-    /// The open transaction has written more of them.
+    /// Whether the open transaction has exceeded `transaction_pages_max`.
     is_too_large: AtomicBool,
-    /// The main file is open, so SQLite may call the VFS.
+    /// Whether the main file is open, in which case SQLite may call the VFS.
     open: AtomicBool,
-    /// A callback panicked: its state is unknown, every later call fails.
+    /// Whether a callback has panicked. The state is then unknown, and every later call fails.
     poisoned: AtomicBool,
 }
 
-/// What callbacks leave for the connection's owner.
+/// Results that the callbacks record for the owner of the connection.
 #[derive(Default)]
 struct Notes {
     published: Option<Version>,
     pages_committed: u64,
     refusal: Option<Refusal>,
-    /// The first since it was taken: later ones follow from it.
+    /// The first error since the last one was taken. Later errors are consequences of it.
     store_error: Option<StoreError>,
     panic: Option<String>,
 }
@@ -110,7 +112,7 @@ impl Context {
         time::julian_ms(self.now())
     }
 
-    /// What SQL sees as random.
+    /// Returns the generator for SQL's random functions.
     pub(crate) fn random(&self) -> &Random {
         &self.random
     }
@@ -124,7 +126,7 @@ impl Context {
         self.transaction_pages_max.load(Ordering::Relaxed)
     }
 
-    /// The open transaction has written so many distinct pages by now.
+    /// Records the number of distinct pages that the open transaction has written so far.
     pub(crate) fn written(&self, pages: u64) {
         let is_too_large = pages > u64::from(self.transaction_pages_max());
         self.is_too_large.store(is_too_large, Ordering::Relaxed);
@@ -134,7 +136,7 @@ impl Context {
         self.is_too_large.load(Ordering::Relaxed)
     }
 
-    /// Notes the store's error and says `code` to SQLite.
+    /// Records a store error and returns `code` for SQLite.
     pub(crate) fn failed(&self, error: StoreError, code: Code) -> Code {
         self.notes().store_error.get_or_insert(error);
         code
@@ -148,13 +150,13 @@ impl Context {
         self.notes().pages_committed += pages;
     }
 
-    /// Notes why a commit is refused and says `code` to SQLite.
+    /// Records why a commit was rejected and returns `code` for SQLite.
     pub(crate) fn refused(&self, refusal: Refusal, code: Code) -> Code {
         self.notes().refusal = Some(refusal);
         code
     }
 
-    /// A write transaction begins: size and refusal of the one before are history.
+    /// Starts a write transaction, clearing the size and the rejection of the previous one.
     pub(crate) fn begin_transaction(&self) {
         self.written(0);
         self.notes().refusal = None;
@@ -184,7 +186,7 @@ impl Context {
         self.open.load(Ordering::Acquire)
     }
 
-    /// Notes what a callback panicked with. From here on the connection does nothing more.
+    /// Records a callback's panic message. All later calls on the connection fail.
     pub(crate) fn poison(&self, payload: &(dyn Any + Send)) {
         let text = payload
             .downcast_ref::<&str>()

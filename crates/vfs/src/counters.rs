@@ -1,14 +1,16 @@
-//! Counting from zero: `last_insert_rowid()`, `changes()` and `total_changes()` since a reset.
+//! Resettable versions of `last_insert_rowid()`, `changes()` and `total_changes()`.
 //!
-//! A request sees only its own work, whatever the connection did before (safety rule 38: counters). SQLite has a call
-//! to set the first; the second is zero behind a statement that deletes nothing; the third never goes back, so ours
-//! subtracts what it was at the reset.
+//! A request sees only its own changes, regardless of what the connection did before (safety rule
+//! 38: counters). SQLite has an API to set the last rowid. `changes()` is reset by running a DELETE
+//! that deletes nothing. `total_changes()` never decreases, so it is replaced by a function that
+//! subtracts its value at the last reset.
 //!
-//! Whether a statement set `last_insert_rowid()` can't be seen by comparing: it may set the value that was there. So each
-//! begins with a row id that stands for none, and the SQL function shows what it was before until there is a new one.
+//! Comparing values cannot show whether a statement set `last_insert_rowid()`, because the
+//! statement may set the same value again. Each statement therefore starts with a sentinel rowid,
+//! and the SQL function returns the previous value until a row is inserted.
 //!
-//! Zeroing `changes()` for real, rather than hiding it, matters in triggers: at the end of a trigger SQLite puts back the
-//! value from before, which may be older than the reset.
+//! `changes()` must really be reset, not just masked. At the end of a trigger, SQLite restores the
+//! earlier value, which could predate the reset.
 
 use rusqlite::functions::{self, FunctionFlags};
 use rusqlite::types::ValueRef;
@@ -22,16 +24,17 @@ use std::ffi::{CStr, c_int};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-/// The table whose emptying sets `changes()` to zero. It is empty, belongs to no schema and only
-/// [`Connection::reset_counters`](crate::Connection::reset_counters) uses it; an authorizer has to let that statement pass.
+/// The name of an empty virtual table, from which
+/// [`Connection::reset_counters`](crate::Connection::reset_counters) deletes to reset `changes()`.
+/// The table belongs to no schema and has no other use. An authorizer must allow that DELETE.
 pub const COUNTERS_TABLE: &str = "sqlrep_counters";
 
 const ZERO_CHANGES: &str = "DELETE FROM sqlrep_counters";
 
-/// What SQLite's last row id is while the statement inserted nothing itself.
+/// The sentinel that SQLite's last rowid holds until the statement inserts a row.
 const NOTHING_INSERTED: i64 = i64::MAX;
 
-/// The counters behind SQL's functions.
+/// The state of the SQL counter functions.
 #[derive(Clone, Default)]
 pub(crate) struct Counters(Arc<Bases>);
 
@@ -44,7 +47,7 @@ struct Bases {
 }
 
 impl Counters {
-    /// Puts table and functions into a fresh connection.
+    /// Registers the virtual table and the functions on a new connection.
     pub(crate) fn install(&self, sqlite: &Connection) -> Result<()> {
         const MODULE: &Module<'static, Nothing> = &Module::update_module();
         sqlite.create_module(COUNTERS_TABLE, MODULE, None)?;
@@ -63,7 +66,8 @@ impl Counters {
         let own = self.clone();
         let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
         sqlite.create_scalar_function(name, 0, flags, move |call: &mut functions::Context<'_>| {
-            // SAFETY: the connection is asked for a number while it runs this very function, and not kept.
+            // SAFETY: the connection is only used to read a counter while it runs this function,
+            // and the reference is not kept.
             let sqlite = unsafe { call.get_connection() }?;
             Ok(answer(&own, &sqlite))
         })
@@ -74,10 +78,10 @@ impl Counters {
         sqlite
             .total_changes()
             .checked_sub(base)
-            .expect("SQLite never counts back")
+            .expect("SQLite's total_changes never decreases")
     }
 
-    /// From here on everything counts from zero. `writes`: without it nothing but the row id can have been set.
+    /// Resets all counters to zero. If `writes` is false, only the rowid can have been set.
     pub(crate) fn reset(&self, sqlite: &Connection, writes: bool) -> Result<()> {
         set_rowid(sqlite, 0);
         if writes {
@@ -95,7 +99,7 @@ impl Counters {
         set_rowid(sqlite, NOTHING_INSERTED);
     }
 
-    /// The row id that the statement set.
+    /// Returns the rowid that the current statement set, if any.
     pub(crate) fn inserted(sqlite: &Connection) -> Option<i64> {
         Some(sqlite.last_insert_rowid()).filter(|rowid| *rowid != NOTHING_INSERTED)
     }
@@ -112,13 +116,13 @@ fn set_rowid(sqlite: &Connection, rowid: i64) {
     unsafe { ffi::sqlite3_set_last_insert_rowid(handle, rowid) };
 }
 
-/// The empty table.
+/// The virtual table, which is always empty.
 #[repr(C)]
 struct Nothing {
     base: ffi::sqlite3_vtab,
 }
 
-// SAFETY: `repr(C)` with SQLite's part first, as the trait asks.
+// SAFETY: the struct is `repr(C)` and starts with SQLite's base struct, as the trait requires.
 unsafe impl VTab<'_> for Nothing {
     type Aux = ();
     type Cursor = NoRows;
@@ -174,7 +178,7 @@ struct NoRows {
     base: ffi::sqlite3_vtab_cursor,
 }
 
-// SAFETY: `repr(C)` with SQLite's part first, as the trait asks.
+// SAFETY: the struct is `repr(C)` and starts with SQLite's base struct, as the trait requires.
 unsafe impl VTabCursor for NoRows {
     fn filter(&mut self, _number: c_int, _text: Option<&str>, _args: &Filters<'_>) -> Result<()> {
         Ok(())

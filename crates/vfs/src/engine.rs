@@ -1,56 +1,60 @@
-//! The SQLite that this program is linked with: is it one we can stand on?
+//! Checks that the linked SQLite library is suitable.
 //!
-//! It is meant to be the one that `libsqlite3-sys` brings, as it builds it. A program that embeds these crates may set flags, or link another,
-//! so what it got is checked when a node starts, not assumed.
+//! The expected library is the one bundled with `libsqlite3-sys`, built with its default options.
+//! An embedding application may set other flags or link another library, so a node checks the
+//! library at startup.
 
 use crate::error::VfsError;
 use crate::{allocator, math};
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The oldest version whose behaviour the capture of pages was verified on, as `sqlite3_libversion_number` counts.
+/// The oldest version on which page capture was verified, in the format of
+/// `sqlite3_libversion_number`.
 const VERSION_MIN: i32 = 3_051_003;
 
-/// What SQL here relies on, as `PRAGMA compile_options` names it.
+/// Required compile options, as `PRAGMA compile_options` names them.
 const NEEDED: [&str; 3] = ["ENABLE_COLUMN_METADATA", "ENABLE_FTS5", "ENABLE_RTREE"];
 
-/// What it may not be built with, and what that would do.
+/// Unsupported compile options, each with its effect.
 const UNWANTED: [(&str, &str); 3] = [
-    // All page caches behind one mutex: half the speed of parallel reads (measured).
+    // This option puts all page caches under one mutex, which halved concurrent read throughput in
+    // measurements.
     (
         "ENABLE_MEMORY_MANAGEMENT",
         "which makes readers wait for each other",
     ),
-    ("OMIT_LOCALTIME", "which takes 'localtime' out of SQL"),
+    ("OMIT_LOCALTIME", "which removes the 'localtime' modifier"),
     (
         "UNTESTABLE",
-        "which makes 'localtime' in SQL that of the machine",
+        "which makes 'localtime' use the host's time zone",
     ),
 ];
 
-/// What SQLite this is.
+/// The identity of the linked SQLite library.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Engine {
-    /// Such as `3.54.1`.
+    /// The version, such as `3.54.1`.
     pub version: String,
     /// Check-in date and hash of the sources.
     pub source_id: String,
-    /// As `PRAGMA compile_options` lists them, sorted.
+    /// The output of `PRAGMA compile_options`, sorted.
     pub compile_options: Vec<String>,
-    /// Hash over source id, compile options and results of the math functions. Where it differs between nodes, equal statements may
-    /// give different bytes (safety rule 32: SQLite versions).
+    /// A hash of the source id, the compile options and sample results of the math functions. Nodes
+    /// with different fingerprints may produce different bytes for the same statements (safety rule
+    /// 32: SQLite versions).
     pub fingerprint: u64,
 }
 
-/// Says which SQLite this program is linked with.
+/// Checks and identifies the linked SQLite library.
 ///
 /// # Errors
 ///
-/// [`VfsError::Engine`] with what is missing, if it can't be used.
+/// [`VfsError::Engine`] if the library is unsuitable.
 pub fn check_engine() -> Result<Engine, VfsError> {
     allocator::install();
     let (version, source_id, compile_options) = ask().map_err(|source| VfsError::Sqlite {
-        operation: "ask SQLite for its version",
+        operation: "query the SQLite version",
         source,
     })?;
     if let Some(reason) = fault(rusqlite::version_number(), &compile_options) {
@@ -80,23 +84,23 @@ fn ask() -> rusqlite::Result<(String, String, Vec<String>)> {
     Ok((version, source_id, options.collect::<Result<_, _>>()?))
 }
 
-/// What is wrong with such an engine.
+/// Returns the reason why a library with this version and these options is unsuitable, if any.
 fn fault(version_number: i32, options: &[String]) -> Option<String> {
     let has = |name: &str| {
         let mut names = options.iter();
         names.any(|option| option.split('=').next() == Some(name))
     };
     if version_number < VERSION_MIN {
-        return Some("at least 3.51.3 is needed; update libsqlite3-sys".to_owned());
+        return Some("version 3.51.3 or later is required; update libsqlite3-sys".to_owned());
     }
     if options.iter().any(|option| option == "THREADSAFE=0") || !has("THREADSAFE") {
         return Some(
-            "it is built for one thread only; build it with SQLITE_THREADSAFE=1".to_owned(),
+            "it was built without thread safety; build it with SQLITE_THREADSAFE=1".to_owned(),
         );
     }
     if let Some((name, effect)) = UNWANTED.iter().find(|(name, _)| has(name)) {
         return Some(format!(
-            "it is built with SQLITE_{name}, {effect}; take it out of LIBSQLITE3_FLAGS"
+            "it was built with SQLITE_{name}, {effect}; remove the option from LIBSQLITE3_FLAGS"
         ));
     }
     let missing: Vec<_> = NEEDED.iter().filter(|name| !has(name)).collect();
@@ -108,7 +112,7 @@ fn fault(version_number: i32, options: &[String]) -> Option<String> {
         .map(|name| format!("SQLITE_{name}"))
         .collect();
     Some(format!(
-        "it is built without {}; link the one that libsqlite3-sys brings, which has that",
+        "it was built without {}; use the SQLite bundled with libsqlite3-sys",
         flags.join(" ")
     ))
 }
@@ -117,9 +121,9 @@ fn fault(version_number: i32, options: &[String]) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// Rule 32: nodes tell each other which engine they run.
+    /// Rule 32: nodes report their SQLite build to each other.
     #[test]
-    fn the_engine_of_this_workspace_will_do() {
+    fn bundled_sqlite_is_suitable() {
         let engine = check_engine().unwrap();
         assert_eq!(engine, check_engine().unwrap());
         assert!(engine.version.starts_with("3."));
@@ -128,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn each_fault_is_named_with_what_to_do() {
+    fn each_unsuitable_build_is_reported() {
         let good: Vec<String> = NEEDED
             .iter()
             .map(|name| (*name).to_owned())

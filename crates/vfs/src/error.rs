@@ -1,37 +1,37 @@
-//! What can go wrong with a connection, and why a commit was refused.
+//! Connection errors, and the reasons for rejecting a commit.
 
 use sqlrep_env::Retry;
 use sqlrep_store::{StoreError, Version};
 use std::fmt;
 
-/// Why a connection couldn't be opened or set.
+/// An error while opening or configuring a connection.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum VfsError {
-    /// The SQLite that this program is linked with can't be used.
-    #[error("SQLite {version} of this build can't be used: {reason}")]
+    /// The linked SQLite library is unsuitable.
+    #[error("the linked SQLite {version} can't be used: {reason}")]
     Engine {
-        /// What `sqlite3_libversion` says.
+        /// The result of `sqlite3_libversion`.
         version: String,
-        /// What is missing or too much, and where it is set.
+        /// The problem with the build, and how to fix it.
         reason: String,
     },
-    /// SQLite took no VFS.
-    #[error("SQLite didn't accept the VFS of a new connection (code {code})")]
+    /// SQLite failed to register the VFS.
+    #[error("failed to register the VFS of a new connection (SQLite code {code})")]
     Register {
         /// SQLite's result code.
         code: i32,
     },
-    /// SQLite refused a step of opening or setting.
-    #[error("can't {operation}: {source}")]
+    /// SQLite failed while the connection was being opened or configured.
+    #[error("failed to {operation}: {source}")]
     Sqlite {
         /// The operation that failed.
         operation: &'static str,
         /// SQLite's error.
         source: rusqlite::Error,
     },
-    /// The store failed under a step of opening or setting.
-    #[error("can't {operation}: {source}")]
+    /// The store failed while the connection was being opened or configured.
+    #[error("failed to {operation}: {source}")]
     Store {
         /// The operation that failed.
         operation: &'static str,
@@ -41,7 +41,7 @@ pub enum VfsError {
 }
 
 impl VfsError {
-    /// Whether the same call may be made again.
+    /// Returns whether the call can be retried.
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {
@@ -52,27 +52,28 @@ impl VfsError {
     }
 }
 
-/// Why this VFS refused a commit. SQLite has rolled the transaction back, nothing of it will ever be seen, and
-/// the connection is good for the next one.
+/// The reason why the VFS rejected a commit. SQLite has rolled the transaction back, none of its
+/// changes will become visible, and the connection remains usable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refusal {
     /// The transaction changed more pages than [`set_transaction_pages_max`](crate::Connection::set_transaction_pages_max)
     /// allows. SQLite reports `SQLITE_FULL`.
     TooLarge {
-        /// Distinct pages it changed.
+        /// Number of distinct pages that the transaction changed.
         pages: u64,
         /// The limit.
         pages_max: u32,
     },
-    /// Another writer published meanwhile. SQLite reports `SQLITE_IOERR`.
+    /// Another writer published a version during the transaction. SQLite reports `SQLITE_IOERR`.
     Overtaken {
-        /// The version that the transaction was computed on.
+        /// The version on which the transaction started.
         began_on: Version,
-        /// The newest one.
+        /// The store's latest version.
         newest: Version,
     },
-    /// The store took no version; [`take_store_error`](crate::Connection::take_store_error) has its reason. SQLite reports
+    /// The store failed to publish the version.
+    /// [`take_store_error`](crate::Connection::take_store_error) returns the cause. SQLite reports
     /// `SQLITE_IOERR`.
     StoreFailed,
 }
@@ -86,10 +87,10 @@ impl fmt::Display for Refusal {
             ),
             Self::Overtaken { began_on, newest } => write!(
                 f,
-                "the transaction was computed on version {}, but another writer published version {}",
+                "the transaction started on version {}, but another writer published version {}",
                 began_on.0, newest.0
             ),
-            Self::StoreFailed => f.write_str("the page store failed to take the transaction"),
+            Self::StoreFailed => f.write_str("the page store failed to publish the transaction"),
         }
     }
 }

@@ -1,10 +1,14 @@
-//! The io_methods of open files, the main one and the temporary ones: from C to an [`OpenFile`] and back. Unsafe code, nothing
-//! else.
+//! The `sqlite3_io_methods` of the main file and of temporary files. This module contains only the
+//! unsafe glue between C and [`OpenFile`].
 //!
-//! Version 1 of the methods: no shared memory, so SQLite can't switch to a WAL; no mapped pages.
+//! The methods are of version 1. They have no shared memory, so SQLite cannot switch to WAL mode,
+//! and no memory-mapped pages.
 //!
-//! What all functions here rely on (SQLite's contract for `sqlite3_io_methods`): `file` was set up by [`attach`] with an `F`, and
-//! `xClose` hasn't run; one thread at a time uses it; pointers to buffers and results are valid for the length of the call.
+//! # The I/O method contract
+//!
+//! All functions here rely on SQLite's contract for `sqlite3_io_methods`: [`attach`] has
+//! initialized `file` with an `F`, and `xClose` has not run; only one thread uses the file at a
+//! time; and pointers to buffers and results are valid for the duration of the call.
 
 use crate::code::Code;
 use crate::context::Context;
@@ -17,7 +21,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::slice;
 use std::sync::Arc;
 
-/// What SQLite calls on an open file, in safe code. Errors are as [`Code`] has them.
+/// The safe interface of an open file. Errors must satisfy the invariant of [`Code`].
 pub(crate) trait OpenFile: Sized {
     fn context(&self) -> &Context;
 
@@ -25,34 +29,35 @@ pub(crate) trait OpenFile: Sized {
 
     fn size_bytes(&self) -> u64;
 
-    /// Fills `buf`; what lies past the end is zeros and a short read.
+    /// Fills `buf`. Past the end of the file, it fills in zeros and reports a short read.
     fn read(&self, offset: u64, buf: &mut [u8]) -> Result<(), Code>;
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), Code>;
 
     fn truncate(&mut self, size_bytes: u64) -> Result<(), Code>;
 
-    /// Takes a lock at least as strong as `level`; a file that nobody shares has none.
+    /// Acquires a lock of at least `level`. Files that are not shared need no lock.
     fn lock(&mut self, _level: c_int) -> Result<(), Code> {
         Ok(())
     }
 
-    /// Goes back to `level`.
+    /// Downgrades the lock to `level`.
     fn unlock(&mut self, _level: c_int) {}
 
-    /// SQLite has closed the file.
+    /// Called after SQLite has closed the file.
     fn closed(_context: &Context) {}
 }
 
-/// What SQLite allocates for an open file: its own part first, then ours.
+/// The memory that SQLite allocates for an open file: SQLite's base struct, followed by a pointer
+/// to the Rust state.
 #[repr(C)]
 struct Handle<F> {
     base: ffi::sqlite3_file,
-    /// Owned; freed by `xClose`.
+    /// Owned by the handle and freed by `xClose`.
     inner: *mut F,
 }
 
-/// Bytes that SQLite has to allocate.
+/// The size that SQLite must allocate for a file handle.
 pub(crate) const HANDLE_BYTES: usize = size_of::<Handle<MainFile>>();
 const _: () = assert!(size_of::<Handle<TemporaryFile>>() == HANDLE_BYTES);
 
@@ -85,31 +90,33 @@ const fn methods<F: OpenFile>(control: Control) -> ffi::sqlite3_io_methods {
     }
 }
 
-/// Makes `main` the content of `file`.
+/// Initializes `file` as the main file.
 ///
 /// # Safety
 ///
-/// As [`attach`].
+/// See [`attach`].
 pub(crate) unsafe fn attach_main(file: *mut ffi::sqlite3_file, main: MainFile) {
     main.context().set_open(true);
-    // SAFETY: the caller's promise; the methods are those of a `MainFile`.
+    // SAFETY: the caller meets the requirements of `attach`, and `MAIN` has the methods for a
+    // `MainFile`.
     unsafe { attach(file, &MAIN, main) };
 }
 
-/// Makes `temporary` the content of `file`.
+/// Initializes `file` as a temporary file.
 ///
 /// # Safety
 ///
-/// As [`attach`].
+/// See [`attach`].
 pub(crate) unsafe fn attach_temporary(file: *mut ffi::sqlite3_file, temporary: TemporaryFile) {
-    // SAFETY: the caller's promise; the methods are those of a `TemporaryFile`.
+    // SAFETY: the caller meets the requirements of `attach`, and `TEMPORARY` has the methods for a
+    // `TemporaryFile`.
     unsafe { attach(file, &TEMPORARY, temporary) };
 }
 
 /// # Safety
 ///
-/// `file` points to at least [`HANDLE_BYTES`] writable bytes, aligned as SQLite aligns an `sqlite3_file`, and isn't open. `methods` are
-/// those of an `F`.
+/// `file` must point to at least [`HANDLE_BYTES`] writable bytes, aligned as SQLite aligns an
+/// `sqlite3_file`, and must not be open. `methods` must be the methods for an `F`.
 unsafe fn attach<F>(
     file: *mut ffi::sqlite3_file,
     methods: &'static ffi::sqlite3_io_methods,
@@ -119,23 +126,26 @@ unsafe fn attach<F>(
         base: ffi::sqlite3_file { pMethods: methods },
         inner: Box::into_raw(Box::new(inner)),
     };
-    // SAFETY: the caller gives room for a handle; what was there needs no drop.
+    // SAFETY: the caller provides space for a handle, and the previous contents need no drop.
     unsafe { file.cast::<Handle<F>>().write(handle) };
 }
 
-/// The open file behind `file`.
+/// Returns the Rust state of `file`.
 ///
 /// # Safety
 ///
-/// As at the head of the module; the reference ends with the call of SQLite that it is made in.
+/// The I/O method contract must hold, and the reference must not outlive the current call from
+/// SQLite.
 unsafe fn open_file<'call, F>(file: *mut ffi::sqlite3_file) -> &'call mut F {
-    // SAFETY: only files that `attach` set up with an `F` have these methods, and it wrote a whole handle there.
+    // SAFETY: only files that `attach` initialized with an `F` have these methods, and `attach`
+    // wrote a complete handle.
     let inner = unsafe { (*file.cast::<Handle<F>>()).inner };
-    // SAFETY: `inner` lives until `xClose`, and no other call on this file runs meanwhile.
+    // SAFETY: `inner` lives until `xClose`, and no other call on this file runs concurrently.
     unsafe { &mut *inner }
 }
 
-/// Runs a method so that a panic doesn't cross into C: the file answers `failure` from then on.
+/// Runs a method and keeps a panic from unwinding into C. After a panic, every call returns
+/// `failure`.
 fn run<F: OpenFile>(
     open: &mut F,
     failure: Code,
@@ -155,14 +165,15 @@ fn run<F: OpenFile>(
 
 /// # Safety
 ///
-/// As at the head of the module.
+/// The I/O method contract must hold.
 unsafe extern "C" fn x_close<F: OpenFile>(file: *mut ffi::sqlite3_file) -> c_int {
-    // SAFETY: only files that `attach` set up with an `F` have these methods, and it wrote a whole handle there.
+    // SAFETY: only files that `attach` initialized with an `F` have these methods, and `attach`
+    // wrote a complete handle.
     let inner = unsafe { (*file.cast::<Handle<F>>()).inner };
-    // SAFETY: it came from `Box::into_raw` in `attach`, and SQLite closes a file once.
+    // SAFETY: `inner` came from `Box::into_raw` in `attach`, and SQLite closes a file only once.
     let inner = unsafe { Box::from_raw(inner) };
     let context = inner.shared_context();
-    // Dropping it gives pins back to the store, and memory to the connection.
+    // Dropping the file releases its pins in the store and its share of the transaction memory.
     let closed = catch_unwind(AssertUnwindSafe(move || drop(inner)));
     F::closed(&context);
     closed.map_or_else(
@@ -176,7 +187,7 @@ unsafe extern "C" fn x_close<F: OpenFile>(file: *mut ffi::sqlite3_file) -> c_int
 
 /// # Safety
 ///
-/// As at the head of the module; `buf` has room for `amount` bytes.
+/// The I/O method contract must hold, and `buf` must have space for `amount` bytes.
 unsafe extern "C" fn x_read<F: OpenFile>(
     file: *mut ffi::sqlite3_file,
     buf: *mut c_void,
@@ -186,16 +197,16 @@ unsafe extern "C" fn x_read<F: OpenFile>(
     let (Ok(amount), Ok(offset)) = (usize::try_from(amount), u64::try_from(offset)) else {
         return ffi::SQLITE_IOERR_READ;
     };
-    // SAFETY: `file` is as the head of the module has it.
+    // SAFETY: `file` satisfies the I/O method contract.
     let open = unsafe { open_file::<F>(file) };
-    // SAFETY: SQLite gives room for `amount` bytes that nobody else uses meanwhile.
+    // SAFETY: SQLite provides `amount` bytes that nothing else accesses during the call.
     let buf = unsafe { slice::from_raw_parts_mut(buf.cast::<u8>(), amount) };
     run(open, Code::READ, |open| open.read(offset, buf))
 }
 
 /// # Safety
 ///
-/// As at the head of the module; `bytes` has `amount` bytes.
+/// The I/O method contract must hold, and `bytes` must point to `amount` bytes.
 unsafe extern "C" fn x_write<F: OpenFile>(
     file: *mut ffi::sqlite3_file,
     bytes: *const c_void,
@@ -205,16 +216,16 @@ unsafe extern "C" fn x_write<F: OpenFile>(
     let (Ok(amount), Ok(offset)) = (usize::try_from(amount), u64::try_from(offset)) else {
         return ffi::SQLITE_IOERR_WRITE;
     };
-    // SAFETY: `file` is as the head of the module has it.
+    // SAFETY: `file` satisfies the I/O method contract.
     let open = unsafe { open_file::<F>(file) };
-    // SAFETY: SQLite gives `amount` bytes that nobody changes meanwhile.
+    // SAFETY: SQLite provides `amount` bytes that nothing modifies during the call.
     let bytes = unsafe { slice::from_raw_parts(bytes.cast::<u8>(), amount) };
     run(open, Code::WRITE, |open| open.write(offset, bytes))
 }
 
 /// # Safety
 ///
-/// As at the head of the module.
+/// The I/O method contract must hold.
 unsafe extern "C" fn x_truncate<F: OpenFile>(
     file: *mut ffi::sqlite3_file,
     size_bytes: i64,
@@ -222,33 +233,34 @@ unsafe extern "C" fn x_truncate<F: OpenFile>(
     let Ok(size_bytes) = u64::try_from(size_bytes) else {
         return ffi::SQLITE_IOERR_TRUNCATE;
     };
-    // SAFETY: `file` is as the head of the module has it.
+    // SAFETY: `file` satisfies the I/O method contract.
     let open = unsafe { open_file::<F>(file) };
     run(open, Code::TRUNCATE, |open| open.truncate(size_bytes))
 }
 
-/// Nothing to do: pages become durable in the log, and in the base file by the store's checkpoints; temporary files never.
+/// Does nothing. The log and the store's checkpoints make pages durable, and temporary files need
+/// no durability.
 ///
 /// # Safety
 ///
-/// None needed: it touches nothing.
+/// No requirements: the arguments are unused.
 unsafe extern "C" fn x_sync(_file: *mut ffi::sqlite3_file, _flags: c_int) -> c_int {
     ffi::SQLITE_OK
 }
 
 /// # Safety
 ///
-/// As at the head of the module; `size_bytes` can be written.
+/// The I/O method contract must hold, and `size_bytes` must be valid for writes.
 unsafe extern "C" fn x_file_size<F: OpenFile>(
     file: *mut ffi::sqlite3_file,
     size_bytes: *mut i64,
 ) -> c_int {
-    // SAFETY: `file` is as the head of the module has it.
+    // SAFETY: `file` satisfies the I/O method contract.
     let open = unsafe { open_file::<F>(file) };
     let failure = Code(ffi::SQLITE_IOERR_FSTAT);
     run(open, failure, |open| {
         let size = i64::try_from(open.size_bytes()).map_err(|_| failure)?;
-        // SAFETY: SQLite gives room for the result.
+        // SAFETY: SQLite passes a valid pointer for the result.
         unsafe { size_bytes.write(size) };
         Ok(())
     })
@@ -256,18 +268,18 @@ unsafe extern "C" fn x_file_size<F: OpenFile>(
 
 /// # Safety
 ///
-/// As at the head of the module.
+/// The I/O method contract must hold.
 unsafe extern "C" fn x_lock<F: OpenFile>(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
-    // SAFETY: `file` is as the head of the module has it.
+    // SAFETY: `file` satisfies the I/O method contract.
     let open = unsafe { open_file::<F>(file) };
     run(open, Code(ffi::SQLITE_IOERR_LOCK), |open| open.lock(level))
 }
 
 /// # Safety
 ///
-/// As at the head of the module.
+/// The I/O method contract must hold.
 unsafe extern "C" fn x_unlock<F: OpenFile>(file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
-    // SAFETY: `file` is as the head of the module has it.
+    // SAFETY: `file` satisfies the I/O method contract.
     let open = unsafe { open_file::<F>(file) };
     run(open, Code(ffi::SQLITE_IOERR_UNLOCK), |open| {
         open.unlock(level);
@@ -275,38 +287,39 @@ unsafe extern "C" fn x_unlock<F: OpenFile>(file: *mut ffi::sqlite3_file, level: 
     })
 }
 
-/// Nobody else's lock is ever seen: versions isolate.
+/// Always reports that no other connection holds a lock, because versions provide the isolation.
 ///
 /// # Safety
 ///
-/// `reserved` can be written.
+/// `reserved` must be valid for writes.
 unsafe extern "C" fn x_check_reserved_lock(
     _file: *mut ffi::sqlite3_file,
     reserved: *mut c_int,
 ) -> c_int {
-    // SAFETY: SQLite gives room for the result.
+    // SAFETY: SQLite passes a valid pointer for the result.
     unsafe { reserved.write(0) };
     ffi::SQLITE_OK
 }
 
 /// # Safety
 ///
-/// As at the head of the module; `argument` is what SQLite documents for `operation`.
+/// The I/O method contract must hold, and `argument` must be what SQLite documents for `operation`.
 unsafe extern "C" fn x_file_control(
     file: *mut ffi::sqlite3_file,
     operation: c_int,
     argument: *mut c_void,
 ) -> c_int {
-    // SAFETY: `file` is as the head of the module has it.
+    // SAFETY: `file` satisfies the I/O method contract.
     let main = unsafe { open_file::<MainFile>(file) };
     match operation {
         ffi::SQLITE_FCNTL_SYNC => run(main, Code::COMMIT, |main| main.judge()),
         ffi::SQLITE_FCNTL_COMMIT_PHASETWO => run(main, Code::COMMIT, MainFile::commit),
         ffi::SQLITE_FCNTL_PRAGMA => {
-            // SAFETY: with this operation SQLite passes an array that begins with these three strings.
+            // SAFETY: for this operation, SQLite passes an array that begins with these three
+            // strings.
             let strings = unsafe { &mut *argument.cast::<PragmaStrings>() };
             run(main, Code(ffi::SQLITE_ERROR), |main| {
-                // SAFETY: they are that array's.
+                // SAFETY: `strings` is the array of `SQLITE_FCNTL_PRAGMA`.
                 unsafe { judge_pragma(main, strings) }
             })
         }
@@ -314,11 +327,11 @@ unsafe extern "C" fn x_file_control(
     }
 }
 
-/// A temporary file knows none.
+/// Temporary files support no file controls.
 ///
 /// # Safety
 ///
-/// None needed: it touches nothing.
+/// No requirements: the arguments are unused.
 unsafe extern "C" fn x_no_file_control(
     _file: *mut ffi::sqlite3_file,
     _operation: c_int,
@@ -327,7 +340,8 @@ unsafe extern "C" fn x_no_file_control(
     ffi::SQLITE_NOTFOUND
 }
 
-/// Room for a message, the pragma's name, its value or null.
+/// The argument of `SQLITE_FCNTL_PRAGMA`: a slot for an error message, the pragma's name, and its
+/// value or null.
 type PragmaStrings = [*mut c_char; 3];
 
 /// # Safety
@@ -335,37 +349,41 @@ type PragmaStrings = [*mut c_char; 3];
 /// `strings` is the array of `SQLITE_FCNTL_PRAGMA`.
 unsafe fn judge_pragma(main: &MainFile, strings: &mut PragmaStrings) -> Result<(), Code> {
     let [message, name, value] = strings;
-    // SAFETY: a name is always there, ends with a zero and lives as long as the call.
+    // SAFETY: the name is never null, is NUL-terminated, and lives for the duration of the call.
     let name = unsafe { CStr::from_ptr(*name) }.to_string_lossy();
     let value = if value.is_null() {
         None
     } else {
-        // SAFETY: it isn't null, so it ends with a zero and lives as long as the call.
+        // SAFETY: the value is not null, so it is NUL-terminated and lives for the duration of the
+        // call.
         Some(unsafe { CStr::from_ptr(*value) }.to_string_lossy())
     };
     let Some(text) = pragma::refusal(&name, value.as_deref(), main.page_size()) else {
         return Err(Code::NOT_FOUND);
     };
-    let text = CString::new(text).expect("no zero: SQLite's strings have none, nor have ours");
-    // SAFETY: the format takes one string, and gets one that ends with a zero. SQLite frees the copy.
+    let text = CString::new(text).expect("neither SQLite's strings nor the messages contain NUL");
+    // SAFETY: the format takes one string, and the argument is NUL-terminated. SQLite frees the
+    // copy.
     *message = unsafe { ffi::sqlite3_mprintf(c"%s".as_ptr(), text.as_ptr()) };
     Err(Code(ffi::SQLITE_ERROR))
 }
 
-/// One sector never spans two pages, or SQLite would write neighbours of changed pages.
+/// Returns a sector size that never spans two pages. Otherwise SQLite would also write the
+/// neighbors of changed pages.
 ///
 /// # Safety
 ///
-/// None needed: it touches nothing.
+/// No requirements: the argument is unused.
 unsafe extern "C" fn x_sector_size(_file: *mut ffi::sqlite3_file) -> c_int {
     512
 }
 
-/// Parts of overflow pages may be read past the page cache; writing a page harms no neighbour.
+/// Reports that parts of overflow pages can be read without the page cache, and that writing a page
+/// never damages its neighbors.
 ///
 /// # Safety
 ///
-/// None needed: it touches nothing.
+/// No requirements: the argument is unused.
 unsafe extern "C" fn x_device_characteristics(_file: *mut ffi::sqlite3_file) -> c_int {
     ffi::SQLITE_IOCAP_SUBPAGE_READ | ffi::SQLITE_IOCAP_POWERSAFE_OVERWRITE
 }

@@ -1,22 +1,26 @@
-//! Images of changed pages on their way to a commit: in memory while the connection has room, else in a scratch file.
+//! Storage for the images of changed pages until commit. Images are kept in memory up to the
+//! connection's budget, and in a scratch file beyond it.
 //!
-//! An image stays where it was put first; one in the file is checked against its hash when it comes back. A failure of
-//! the file is this node's, never an answer (safety rule 36: replies and failures).
+//! An image never moves between memory and the file. An image in the file is verified against its
+//! hash when it is read. A failure of the file is a node-local failure, never an SQL error (safety
+//! rule 36: replies and failures).
 
 use crate::room::Room;
 use sqlrep_store::{Image, PageNumber, ScratchFile, Store, StoreError, page_hash};
 use std::sync::Arc;
 
-/// An image that [`Images`] keeps; given back by [`Images::release`].
+/// A handle to an image in [`Images`]. It must be freed with [`Images::release`].
 #[derive(Debug)]
 pub(crate) enum Kept {
     Memory(Image),
     File { slot: u32, hash: u64 },
 }
 
-/// The images of one writer's layers.
+/// The page images of one writer's layers.
 ///
-/// Invariants: 1. Each slot below `slots` is in `free` or belongs to one [`Kept`]. 2. Without such a one there is no file.
+/// Invariants:
+/// 1. Each slot below `slots` is either in `free` or belongs to exactly one [`StoredImage`].
+/// 2. The file exists only while a slot is in use.
 pub(crate) struct Images {
     store: Arc<Store>,
     room: Arc<Room>,
@@ -62,7 +66,7 @@ impl Images {
         }
     }
 
-    /// Puts a newer image of the page in its place.
+    /// Replaces a stored image with a newer image of the same page.
     pub(crate) fn replace(
         &self,
         page: PageNumber,
@@ -80,7 +84,9 @@ impl Images {
     }
 
     fn file(&self) -> &ScratchFile {
-        self.file.as_ref().expect("a slot is in a file")
+        self.file
+            .as_ref()
+            .expect("the scratch file exists while a slot is in use")
     }
 
     fn write(&self, slot: u32, image: &Image) -> Result<(), StoreError> {
@@ -107,7 +113,7 @@ impl Images {
         Err(StoreError::Corrupt {
             file: file.path().to_owned(),
             offset,
-            what: format!("the image of page {page} has another hash"),
+            what: format!("hash mismatch in the image of page {page}"),
         })
     }
 
@@ -129,7 +135,7 @@ pub(crate) mod tests {
     use sqlrep_disk::{Fault, Operation, SimulatedDisk};
     use sqlrep_store::{Options, PageSize};
 
-    /// Images of 512 bytes on `disk`, with room for `memory` of them.
+    /// Creates storage for 512-byte images on `disk`, with a memory budget of `memory` images.
     pub(crate) fn images(disk: &SimulatedDisk, memory: u64) -> (Images, Arc<Room>) {
         let store = Store::open(Options {
             page_size: PageSize::new(512),
@@ -148,7 +154,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn images_come_back_from_where_they_are_and_room_is_given_back() {
+    fn images_are_read_from_memory_or_file_and_their_space_is_released() {
         let disk = SimulatedDisk::new(1);
         let (mut images, room) = images(&disk, 1);
         let kept = [1, 2, 3].map(|number: u32| {
@@ -180,9 +186,10 @@ pub(crate) mod tests {
         );
     }
 
-    /// Rule 36: what the scratch file lost or refused is an error, not an image.
+    /// Rule 36: a failed write or corrupt data in the scratch file is an error, never a wrong
+    /// image.
     #[test]
-    fn a_file_that_fails_is_an_error_and_keeps_nothing() {
+    fn scratch_file_failure_is_an_error_and_leaks_nothing() {
         let disk = SimulatedDisk::new(2);
         let (mut images, _) = images(&disk, 0);
         disk.inject(Fault::full(1).only(Operation::Write).under("tmp"));

@@ -1,33 +1,34 @@
-//! Pages laid over a database: a transaction's own pages over the version it began on, a private writer's
-//! over the version that it pinned.
+//! An overlay of changed pages. A transaction has a layer over the version it started on, and a
+//! private writer has a layer over its pinned version.
 //!
-//! Promise: reading through a layer gives what a file would give after the same writes and cuts.
-//! It doesn't know what lies below. Its images are with the writer's [`Images`], in memory or not; whoever ends a layer
-//! gives them back.
+//! Reading through a layer returns what a file would return after the same writes and truncations.
+//! A layer has no access to the database below it. Its page images are stored in the writer's
+//! [`Images`], and the owner of the layer must release them.
 
 use crate::images::{Images, Kept};
 use sqlrep_store::{Image, PageCount, PageNumber, StoreError};
 use std::collections::BTreeMap;
 
-/// Where a page's bytes are.
+/// The location of a page's contents.
 #[derive(Debug)]
 pub(crate) enum Place<'a> {
     /// In the layer.
     Here(&'a Kept),
-    /// Nowhere: the database grew over it without writing it. It reads as zeros.
+    /// The database grew past the page without writing it, so it reads as zeros.
     Zeros,
-    /// In what lies below.
+    /// In the database below the layer.
     Below,
     /// Past the end of the database.
     PastEnd,
 }
 
-/// Changed pages, and the size that they belong to.
+/// A set of changed pages, and the resulting size of the database.
 ///
 /// Invariants:
 /// 1. No page above `count` is in `pages`.
-/// 2. `floor <= count`, and `floor` is the smallest size that the database had since the layer began: what lies below
-///    shows through up to `floor` only. A page that was cut off and grown over again doesn't come back.
+/// 2. `floor` is the smallest size that the database has had since the layer was created, so
+///    `floor <= count`. Pages from below are visible only up to `floor`. A truncated page does not
+///    reappear when the database grows again.
 #[derive(Debug)]
 pub(crate) struct Layer {
     pages: BTreeMap<PageNumber, Kept>,
@@ -36,7 +37,7 @@ pub(crate) struct Layer {
 }
 
 impl Layer {
-    /// Nothing changed yet, over a database of `count` pages.
+    /// Creates an empty layer over a database of `count` pages.
     pub(crate) fn over(count: PageCount) -> Self {
         Self {
             pages: BTreeMap::new(),
@@ -49,7 +50,7 @@ impl Layer {
         self.count
     }
 
-    /// Distinct pages changed.
+    /// Returns the number of distinct changed pages.
     pub(crate) fn len(&self) -> usize {
         self.pages.len()
     }
@@ -70,7 +71,7 @@ impl Layer {
         }
     }
 
-    /// Changes a page. After an error it is as before, or unreadable.
+    /// Writes a page. After an error, the page is either unchanged or unreadable.
     pub(crate) fn write(
         &mut self,
         images: &mut Images,
@@ -88,7 +89,7 @@ impl Layer {
         Ok(())
     }
 
-    /// Cuts the database, or grows it by zeros.
+    /// Truncates the database, or extends it with zeros.
     pub(crate) fn resize(&mut self, images: &mut Images, count: PageCount) {
         if let Some(first_gone) = count.0.checked_add(1).and_then(PageNumber::new) {
             let gone = self.pages.split_off(&first_gone);
@@ -98,7 +99,7 @@ impl Layer {
         self.floor.0 = self.floor.0.min(count.0);
     }
 
-    /// Takes over what `upper`, a layer over this one, changed.
+    /// Applies the changes of `upper`, which must be a layer over this layer.
     pub(crate) fn merge(&mut self, images: &mut Images, upper: Self) {
         self.resize(images, upper.floor);
         self.count = upper.count;
@@ -109,14 +110,14 @@ impl Layer {
         }
     }
 
-    /// Ends the layer.
+    /// Discards the layer and releases its images.
     pub(crate) fn release(self, images: &mut Images) {
         self.pages
             .into_values()
             .for_each(|kept| images.release(kept));
     }
 
-    /// Distinct pages that this layer and `upper` over it change together.
+    /// Returns the number of distinct pages changed by this layer and by `upper` together.
     pub(crate) fn len_with(&self, upper: &Self) -> usize {
         let both = upper
             .pages
@@ -126,8 +127,11 @@ impl Layer {
         self.len() + upper.len() - both
     }
 
-    /// All changed pages, ascending. Those that the database grew over without writing are given as `zeros`: unsaid,
-    /// each replica would fill them with what its file has there. `skipped` is never one of them (the lock page).
+    /// Returns all changed pages in ascending order.
+    ///
+    /// Pages that the database grew past without writing are returned as `zeros`. Otherwise each
+    /// replica would keep whatever its own file contains there. The lock page, `skipped`, is
+    /// excluded.
     pub(crate) fn changes<'a>(
         &'a self,
         images: &'a Images,
@@ -176,7 +180,7 @@ mod tests {
         ]
     }
 
-    /// A file: one byte per page.
+    /// Applies `steps` to `layer` and to a model file with one byte per page.
     fn apply(file: &mut Vec<u8>, images: &mut Images, layer: &mut Layer, steps: &[Step]) {
         for step in steps {
             match *step {
@@ -210,10 +214,11 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(256))]
 
-        /// Two layers over a base, one after the other merged, read as a file does; and the captured changes over the base
-        /// give that file too, wherever the images are.
+        /// Two stacked layers read like a file, both before and after they are merged. Applying the
+        /// captured changes to the base produces the same file, whether the images are in memory or
+        /// not.
         #[test]
-        fn layers_read_as_a_file_does(
+        fn layers_read_like_a_file(
             memory in 0..9_u64,
             base in 0..8_u32,
             first in proptest::collection::vec(step(), 0..12),

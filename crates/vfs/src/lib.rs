@@ -1,65 +1,80 @@
-//! SQLite's VFS over the page store: connections whose database file is a version of the store.
+//! An SQLite VFS on top of the page store. Each connection sees a version of the store as its
+//! database file.
 //!
-//! SQLite believes that it reads and writes one file. It reads pages of a pinned version, and what it writes
-//! becomes the next version when it commits. There is no journal that outlives its transaction, no WAL, no shared memory, no file
-//! lock: the store has versions instead, and durability is the business of whoever finishes entries on it.
+//! SQLite reads the pages of a pinned version, and each commit becomes the store's next version.
+//! Versions replace the WAL, shared memory and file locks, and no journal outlives its transaction.
+//! The code that finishes log entries on the store is responsible for durability.
 //!
 //! ```text
-//!   SQL ── rusqlite::Connection ── pager ── io_methods (file) ──┬─ reader:  Pin::read at its version
-//!                                    │                          └─ writer:  own layer, then the newest version
-//!                                    │                                       └─ COMMIT_PHASETWO ─► Store::publish
-//!                                    │                          └─ temporary: journal, sorts, VACUUM's own database
-//!                                    └── sqlite3_vfs (register): time, and what is opened
+//!   SQL ── pager ─┬─ io_methods (file) ─┬─ reader:    reads its pinned version
+//!                 │                     ├─ writer:    reads its layer, then the latest version;
+//!                 │                     │             publishes the layer at COMMIT_PHASETWO
+//!                 │                     └─ temporary: journals, sorts, VACUUM's database
+//!                 └─ sqlite3_vfs (register): opens files and provides the time
 //! ```
 //!
-//! # A transaction, as the VFS sees it
+//! # A transaction from the VFS's point of view
 //!
-//! | SQLite | calls | and here |
+//! | SQLite | call | effect |
 //! | --- | --- | --- |
-//! | begins to read | `xLock(SHARED)` | a reader pins the newest entry end; a writer notes the newest version |
-//! | spills its cache, or commits | `xWrite`, whole pages | into the transaction's layer, never into the store |
-//! | has written everything | `FCNTL_SYNC` | the last point to refuse: too many pages |
-//! | has cut the file | `FCNTL_COMMIT_PHASETWO` | the layer is published as one version |
-//! | rolls back | `xUnlock` with a layer still there | the layer is dropped whole |
-//! | has read | `xUnlock(NONE)` | the reader unpins |
+//! | starts reading | `xLock(SHARED)` | a reader pins a version; a writer records the latest one |
+//! | spills its cache, or commits | `xWrite` | whole pages go to the transaction's layer |
+//! | has written all pages | `FCNTL_SYNC` | the last chance to reject a transaction as too large |
+//! | has truncated the file | `FCNTL_COMMIT_PHASETWO` | the layer is published as one version |
+//! | rolls back | `xUnlock` while a layer exists | the whole layer is discarded |
+//! | finishes reading | `xUnlock(NONE)` | a reader releases its pin |
 //!
-//! What it holds until then (the layer, the rollback journal, temporary files) is in memory up to
-//! [`transaction_bytes_max`](sqlrep_store::Options::transaction_bytes_max), beyond that in scratch files of the store's disk. Where something is
-//! has no say in an answer or in a byte of the database, and a scratch file that fails is a failure of this node (safety rule 36: replies and
+//! A transaction's layer, rollback journal and temporary files stay in memory up to
+//! [`transaction_bytes_max`](sqlrep_store::Options::transaction_bytes_max). The excess goes to
+//! scratch files on the store's disk. Spilling never changes a result or a byte of the database,
+//! and the failure of a scratch file is a node-local failure (safety rule 36: replies and
 //! failures).
 //!
-//! # Who may call what
+//! # Concurrency
 //!
-//! A [`Connection`] moves between threads but isn't shared by them. Any number of readers run beside a writer
-//! and never wait for it. At most one writer at a time publishes on a store; a transaction whose version is no
-//! longer the newest at its commit is refused ([`Refusal::Overtaken`]), so a mistake there costs no data.
-//! Before pages are taken out of the store's newest versions (an abort), the writer is closed: its cache would
-//! survive the test that SQLite makes.
+//! A [`Connection`] can move between threads but cannot be shared. Any number of readers run
+//! concurrently with a writer and never wait for it.
 //!
-//! # Hardly anything is global
+//! Only one writer at a time may publish to a store. As a safeguard against data loss, a commit is
+//! rejected if its base is no longer the latest version ([`Refusal::Overtaken`]).
 //!
-//! Each connection registers a `sqlite3_vfs` of its own name, because that object is what SQLite asks for the
-//! time. So time and randomness belong to a connection: [`Connection::set_time`], [`Connection::set_random`].
-//! Local time is the one thing that SQLite has once in a process. Ours belongs to what runs on a thread within [`LocalTime::enter`]; all else, the
-//! program's own use of SQLite included, keeps the machine's. SQLite's random numbers are the process's, too: `locale` seeds them for
-//! the moment in which a connection is opened.
+//! The writer must be closed before the store's latest versions are aborted, because SQLite would
+//! not notice that its page cache is stale.
 //!
-//! SQLite's allocator is global too. Ours (`allocator`) counts only what is allocated while a
-//! connection's [`Meter`] is active on the thread.
+//! # Process-wide state
 //!
-//! # No flags
+//! Each connection registers its own `sqlite3_vfs`, because SQLite gets the current time from the
+//! VFS. Time and randomness are therefore per connection: see [`Connection::set_time`] and
+//! [`Connection::set_random`]. Three things in SQLite are process-wide:
 //!
-//! SQLite is taken as `libsqlite3-sys` builds it, and what that lacks is here: the math functions, the table `sqlite_dbpage`.
+//! - The local time function. This crate's replacement applies only on a thread that is within
+//!   [`LocalTime::enter`]. All other code, including the application's own use of SQLite, gets the
+//!   host's local time.
+//! - SQLite's internal random generator. The `locale` module seeds it while a connection is being
+//!   opened.
+//! - The memory allocator. This crate's allocator counts only the allocations made while a
+//!   connection's [`Meter`] is active on the thread.
 //!
-//! # Why unsafe
+//! # Build options
 //!
-//! SQLite calls us through C function pointers and hands over raw buffers: memory in `allocator`,
-//! files and the VFS in `register` and `file`, functions and
-//! tables in `math`, `pages`, `counters`, `locale` and `local_time`; each hands on to safe code at once. A panic never leaves an
-//! `extern "C"` function: it is caught. One of a file or the VFS makes the connection answer every later call with an I/O error, one of a function is
-//! that call's error. The signal handlers in `fatal` are here too, because no other crate may contain unsafe code.
+//! This crate uses SQLite as `libsqlite3-sys` builds it by default. It implements the two features
+//! that this build lacks: the math functions and the `sqlite_dbpage` table.
 //!
-//! It doesn't do: deciding what SQL a client may run, Raft, durability, waiting.
+//! # Unsafe code
+//!
+//! SQLite calls this crate through C function pointers and passes raw buffers. The callbacks are in
+//! `allocator` (memory), `register` and `file` (the VFS and its files), and `math`, `pages`,
+//! `counters`, `locale` and `local_time` (functions and tables). Each callback immediately
+//! delegates to safe code.
+//!
+//! Panics are caught and never unwind out of an `extern "C"` function. After a panic in a file or
+//! VFS method, every later call on the connection fails with an I/O error. A panic in an SQL
+//! function fails only that call.
+//!
+//! The signal handlers in `fatal` are here because no other crate may contain unsafe code.
+//!
+//! This crate does not decide which SQL is allowed, is independent of Raft, and never waits for a
+//! lock held by another connection.
 
 mod allocator;
 mod code;
@@ -74,7 +89,10 @@ mod images;
 mod layer;
 #[cfg_attr(
     target_env = "musl",
-    allow(deprecated, reason = "musl's time_t is what it says since 1.2")
+    allow(
+        deprecated,
+        reason = "time_t has had the declared width since musl 1.2"
+    )
 )]
 mod local_time;
 mod locale;
@@ -106,5 +124,5 @@ pub use room::TransactionBytes;
 pub use settings::PRAGMAS;
 pub use writer::PAGE_ONE_VERSION;
 
-/// The SQLite binding that this workspace uses; programs must not link a second one.
+/// The SQLite binding that sqlrep uses. An application must not link a second copy.
 pub use rusqlite;

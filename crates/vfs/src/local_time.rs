@@ -1,13 +1,20 @@
-//! What `'localtime'` and `'utc'` mean in SQL: the same on every node, wherever it stands.
+//! Makes the `'localtime'` and `'utc'` modifiers behave the same on every node, regardless of the
+//! host's time zone.
 //!
-//! SQLite asks the process for the local time, so replicas in two time zones would write different rows (safety rule 35: local values). It
-//! has one place for another function, for all connections of the process (`SQLITE_TESTCTRL_LOCALTIME_FAULT`). Ours stands there from the
-//! first [`Connection`](crate::Connection) on. It answers by the rule that a thread is [in](LocalTime::enter), and everybody else, such as
-//! a program that embeds this crate and uses SQLite for itself, goes on getting the machine's local time.
+//! SQLite normally uses the time zone of the process, so replicas in different zones would write
+//! different rows (safety rule 35: local values). It has one process-wide hook for replacing that
+//! function (`SQLITE_TESTCTRL_LOCALTIME_FAULT`), which the first [`Connection`](crate::Connection)
+//! installs. The hook uses the time zone that the current thread has [entered](LocalTime::enter).
+//! Other code, such as an embedding application's own use of SQLite, still gets the host's local
+//! time.
 //!
-//! Limits: a function of the program's that uses SQLite itself, while a statement of ours calls it, sees the statement's local time. A
-//! program that puts its own function into SQLite's place takes ours out. SQLite asks for seconds of the years 1970 to 2037 only: an instant
-//! outside of them it moves by years into 2000 to 2003, and its answer back.
+//! # Limitations
+//!
+//! - If an application-defined function uses SQLite itself, it sees the time zone of the calling
+//!   statement.
+//! - An application that installs its own hook replaces this one.
+//! - SQLite calls the hook only for the years 1970 to 2037. It shifts other instants by whole years
+//!   into 2000 to 2003, and shifts the result back.
 
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
@@ -20,8 +27,9 @@ use std::fmt;
 use std::panic::catch_unwind;
 use std::sync::Once;
 
-/// A rule for local time that needs nothing of the machine. As text it is `UTC`, the default, or what POSIX has for the variable TZ:
-/// `IST-5:30` is always 5:30 ahead of UTC, `CET-1CEST,M3.5.0,M10.5.0/3` has summers.
+/// A time zone that does not depend on the host. Its text form is `UTC` (the default) or a POSIX TZ
+/// string. For example, `IST-5:30` is always 5:30 ahead of UTC, and `CET-1CEST,M3.5.0,M10.5.0/3`
+/// has daylight saving time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct LocalTime {
@@ -32,7 +40,7 @@ pub struct LocalTime {
 const UTC: &str = "UTC";
 
 thread_local! {
-    /// The rule of what runs on this thread; none is the machine's.
+    /// The time zone of the current thread. `None` means the host's time zone.
     static RULE: RefCell<Option<TimeZone>> = const { RefCell::new(None) };
 }
 
@@ -55,7 +63,8 @@ impl TryFrom<String> for LocalTime {
         match TimeZone::posix(&text) {
             Ok(rule) => Ok(Self { text, rule }),
             Err(error) => Err(format!(
-                "local_time can't be {text:?}: it is UTC or a rule such as CET-1CEST,M3.5.0,M10.5.0/3 ({error})"
+                "invalid local_time {text:?}: expected UTC or a POSIX TZ string such as \
+                 CET-1CEST,M3.5.0,M10.5.0/3 ({error})"
             )),
         }
     }
@@ -74,7 +83,8 @@ impl fmt::Display for LocalTime {
 }
 
 impl LocalTime {
-    /// Until the scope is dropped, on the same thread, this is SQLite's local time there.
+    /// Makes this SQLite's time zone on the current thread. The returned scope must be dropped on
+    /// the same thread.
     #[must_use]
     pub fn enter(&self) -> LocalTimeScope {
         LocalTimeScope {
@@ -82,7 +92,7 @@ impl LocalTime {
         }
     }
 
-    /// Whether it is the default.
+    /// Whether this is UTC, the default.
     #[must_use]
     pub fn is_utc(&self) -> bool {
         self.text == UTC
@@ -93,7 +103,7 @@ fn at(rule: &TimeZone, unix_seconds: i64) -> Result<DateTime, Error> {
     Timestamp::from_second(unix_seconds).map(|at| rule.to_datetime(at))
 }
 
-/// The rule that stood before; it stands again when this is dropped.
+/// A guard that restores the thread's previous time zone when it is dropped.
 #[derive(Debug)]
 pub struct LocalTimeScope {
     before: Option<TimeZone>,
@@ -107,18 +117,19 @@ impl Drop for LocalTimeScope {
 
 type Ask = unsafe extern "C" fn(*const c_void, *mut c_void) -> c_int;
 
-/// Puts our function into SQLite's place for it, once. SQLite takes it in two steps: a statement of another connection that asks for the
-/// local time between them is told that there is none.
+/// Installs the hook once. SQLite does this in two steps, and a statement on another connection
+/// that needs the local time between them fails with "local time unavailable".
 pub(crate) fn install() {
     static ONCE: Once = Once::new();
     const ASK_ANOTHER: c_int = 2;
     ONCE.call_once(|| {
         let ask: Ask = x_local_time;
-        // SAFETY: these are the arguments of this control; the function is there as long as the program.
+        // SAFETY: this test control takes an int and a function of this type, and the function
+        // lives as long as the process.
         let code = unsafe {
             ffi::sqlite3_test_control(ffi::SQLITE_TESTCTRL_LOCALTIME_FAULT, ASK_ANOTHER, ask)
         };
-        assert_eq!(code, ffi::SQLITE_OK, "it has no error");
+        assert_eq!(code, ffi::SQLITE_OK, "this test control cannot fail");
     });
 }
 
@@ -128,18 +139,18 @@ pub(crate) fn install() {
 unsafe extern "C" fn x_local_time(seconds: *const c_void, out: *mut c_void) -> c_int {
     const NONE: c_int = 1;
     let (seconds, out) = (seconds.cast::<libc::time_t>(), out.cast::<libc::tm>());
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees that `seconds` points to a `time_t`.
     let asked = unsafe { *seconds };
     let answer = catch_unwind(|| {
-        // A thread that ends has no rule any more.
+        // The thread-local may already be destroyed if the thread is exiting.
         let rule = RULE.try_with(|rule| rule.borrow().clone()).ok().flatten();
         rule.map(|rule| at(&rule, asked))
     });
     match answer {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller guarantees that both pointers are valid.
         Ok(None) => unsafe { of_the_machine(seconds, out) },
         Ok(Some(Ok(at))) => {
-            // SAFETY: the caller's promise.
+            // SAFETY: the caller guarantees that `out` points to a `struct tm`.
             write(at, unsafe { &mut *out });
             0
         }
@@ -147,7 +158,7 @@ unsafe extern "C" fn x_local_time(seconds: *const c_void, out: *mut c_void) -> c
     }
 }
 
-/// What SQLite takes from it.
+/// Fills in the fields of `out` that SQLite reads.
 fn write(at: DateTime, out: &mut libc::tm) {
     out.tm_year = c_int::from(at.year()) - 1900;
     out.tm_mon = c_int::from(at.month()) - 1;
@@ -162,7 +173,7 @@ fn write(at: DateTime, out: &mut libc::tm) {
 /// As [`x_local_time`].
 #[cfg(not(windows))]
 unsafe fn of_the_machine(seconds: *const libc::time_t, out: *mut libc::tm) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees that both pointers are valid.
     let answer = unsafe { libc::localtime_r(seconds, out) };
     answer.is_null().into()
 }
@@ -172,7 +183,7 @@ unsafe fn of_the_machine(seconds: *const libc::time_t, out: *mut libc::tm) -> c_
 /// As [`x_local_time`].
 #[cfg(windows)]
 unsafe fn of_the_machine(seconds: *const libc::time_t, out: *mut libc::tm) -> c_int {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees that both pointers are valid.
     unsafe { libc::localtime_s(out, seconds) }
 }
 
@@ -186,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_holds_in_its_scope_and_nowhere_else() {
+    fn time_zone_applies_only_in_its_scope_and_thread() {
         install();
         let sqlite = Connection::open_in_memory().unwrap();
         let local = "SELECT datetime(1720000000, 'unixepoch', 'localtime')";
@@ -222,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn summers_follow_a_rule_and_names_of_places_are_refused() {
+    fn daylight_saving_rules_work_and_zone_names_are_rejected() {
         install();
         let sqlite = Connection::open_in_memory().unwrap();
         let berlin = LocalTime::try_from("CET-1CEST,M3.5.0,M10.5.0/3".to_owned()).unwrap();
@@ -239,7 +250,7 @@ mod tests {
         }
         for text in ["Europe/Berlin", "", "utc", "+5", "CET-1CEST,M3"] {
             let refused = LocalTime::try_from(text.to_owned()).unwrap_err();
-            assert!(refused.contains("local_time can't be"), "{refused}");
+            assert!(refused.contains("invalid local_time"), "{refused}");
         }
     }
 }

@@ -1,10 +1,12 @@
-//! Opening connections that give the same for `fts5_locale()` (<https://sqlite.org/fts5.html>).
+//! Makes `fts5_locale()` return the same result on every node (<https://sqlite.org/fts5.html>).
 //!
-//! FTS5 marks its result with sixteen bytes that it draws from SQLite's own random numbers when a connection is opened. The mark never
-//! reaches a full-text table, but a statement can store it elsewhere, and then nodes that run the same SQL differ. So SQLite draws by a
-//! fixed seed while such a connection is opened.
+//! FTS5 prefixes the function's result with a 16-byte marker, which it takes from SQLite's random
+//! generator when a connection is opened. The marker never reaches a full-text table, but a
+//! statement can store it elsewhere, and nodes would then diverge. The generator is therefore given
+//! a fixed seed while a replicated connection is opened.
 //!
-//! These numbers belong to the whole process: somebody else may draw one in between. The mark tells, and the connection is opened again.
+//! The generator is process-wide, so another thread may consume random numbers at the same time.
+//! The marker is then different, and the connection is opened again.
 
 use crate::{Connection, VfsError};
 use rusqlite::ffi;
@@ -12,14 +14,15 @@ use std::ffi::c_int;
 use std::ptr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// What connections are marked with, once two in a row agree; held while one is opened.
+/// The expected marker, set once two consecutive connections agree. The lock is held while a
+/// connection is opened.
 static MARK: Mutex<Option<String>> = Mutex::new(None);
 
 const SEED: c_int = 1;
-/// SQLite's own way again.
+/// Restores SQLite's default seeding.
 const UNSEEDED: c_int = 0;
 
-/// Opens until the connection has the mark that all others have.
+/// Calls `open` repeatedly until the connection has the expected marker.
 pub(crate) fn open_marked(
     open: impl Fn() -> Result<Connection, VfsError>,
 ) -> Result<Connection, VfsError> {
@@ -32,7 +35,7 @@ pub(crate) fn open_marked(
         seed(UNSEEDED);
         let connection = opened?;
         let found = mark_of(connection.sqlite()).map_err(|source| VfsError::Sqlite {
-            operation: "look how SQLite marks a locale",
+            operation: "read the FTS5 locale marker",
             source,
         })?;
         if mark.is_none() && last.as_ref() == Some(&found) {
@@ -52,7 +55,8 @@ fn mark_of(sqlite: &rusqlite::Connection) -> rusqlite::Result<String> {
 
 fn seed(seed: c_int) {
     let no_connection = ptr::null_mut::<ffi::sqlite3>();
-    // SAFETY: with this operation SQLite takes an int and a connection or null, and changes nothing but its generator, under its lock.
+    // SAFETY: for this operation SQLite takes an int and a connection or null. It changes only its
+    // generator, under its own lock.
     let code =
         unsafe { ffi::sqlite3_test_control(ffi::SQLITE_TESTCTRL_PRNG_SEED, seed, no_connection) };
     debug_assert_eq!(code, ffi::SQLITE_OK);

@@ -1,4 +1,5 @@
-//! The database file as SQLite sees it: locks, offsets and file controls in, pages out. Safe code; `file` calls it.
+//! The database file as SQLite sees it. This module translates locks, byte offsets and file
+//! controls into page operations. It is safe code, called from `file`.
 
 use crate::code::Code;
 use crate::context::Context;
@@ -10,18 +11,20 @@ use sqlrep_store::{PageCount, PageNumber, PageSize};
 use std::ffi::c_int;
 use std::sync::Arc;
 
-/// What a connection may do with the file.
+/// The access that a connection has to the file.
 pub(crate) enum Role {
-    /// See a version.
+    /// Reads a version.
     Reader(Reader),
-    /// Make versions, published or private.
+    /// Creates versions, which are either published or private.
     Writer(Writer),
 }
 
-/// One open main file. It has no lock that others see: versions isolate, the lock says only where SQLite stands.
+/// An open main file. Its lock is invisible to other connections and only tracks SQLite's state,
+/// because versions provide the isolation.
 pub(crate) struct MainFile {
     context: Arc<Context>,
-    /// One of `SQLITE_LOCK_NONE` to `SQLITE_LOCK_EXCLUSIVE`, which SQLite orders by number.
+    /// The lock level, from `SQLITE_LOCK_NONE` to `SQLITE_LOCK_EXCLUSIVE`. Stronger locks have
+    /// higher values.
     lock: c_int,
     role: Role,
 }
@@ -57,7 +60,7 @@ impl MainFile {
         Some((page, usize::try_from(offset % page_bytes).ok()?))
     }
 
-    /// `FCNTL_SYNC`: everything is written, the file isn't cut yet.
+    /// Handles `FCNTL_SYNC`: all pages are written, but the file is not truncated yet.
     pub(crate) fn judge(&self) -> Result<(), Code> {
         match &self.role {
             Role::Reader(_) => Ok(()),
@@ -65,7 +68,7 @@ impl MainFile {
         }
     }
 
-    /// `FCNTL_COMMIT_PHASETWO`: the file is cut, the transaction is complete.
+    /// Handles `FCNTL_COMMIT_PHASETWO`: the file is truncated and the transaction is complete.
     pub(crate) fn commit(&mut self) -> Result<(), Code> {
         match &mut self.role {
             Role::Reader(_) => Ok(()),
@@ -87,7 +90,8 @@ impl OpenFile for MainFile {
         u64::from(self.count().0) * self.context.page_bytes_u64()
     }
 
-    /// Any part of one page: SQLite reads 16 bytes of page 1 to test its cache, and parts of overflow pages.
+    /// Reads any range within one page. SQLite reads 16 bytes of page 1 to validate its cache, and
+    /// reads parts of overflow pages.
     fn read(&self, offset: u64, buf: &mut [u8]) -> Result<(), Code> {
         let (page, within) = self.locate(offset).ok_or(Code::READ)?;
         if within + buf.len() > self.context.page_bytes() {
@@ -99,7 +103,7 @@ impl OpenFile for MainFile {
         }
     }
 
-    /// Whole pages only, and only under EXCLUSIVE: anything else isn't what the pager does.
+    /// Writes a whole page under the EXCLUSIVE lock. The pager makes no other kind of write.
     fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), Code> {
         let (page, within) = self.locate(offset).ok_or(Code::WRITE)?;
         let Role::Writer(writer) = &mut self.role else {
@@ -125,7 +129,7 @@ impl OpenFile for MainFile {
         Ok(())
     }
 
-    /// Takes a lock at least as strong as `level`.
+    /// Acquires a lock of at least `level`.
     fn lock(&mut self, level: c_int) -> Result<(), Code> {
         if level <= self.lock {
             return Ok(());
@@ -146,7 +150,7 @@ impl OpenFile for MainFile {
         Ok(())
     }
 
-    /// Goes back to `level`, SHARED or NONE.
+    /// Downgrades the lock to `level`, which is SHARED or NONE.
     fn unlock(&mut self, level: c_int) {
         if level >= self.lock {
             return;

@@ -1,13 +1,16 @@
-//! SQLite's math functions (<https://sqlite.org/lang_mathfunc.html>), which a bundled SQLite is built without.
+//! SQLite's math functions (<https://sqlite.org/lang_mathfunc.html>), which the bundled SQLite
+//! lacks.
 //!
-//! Arguments are judged as SQLite judges them, by its own calls: text that looks like a number is one, anything else gives NULL, and so does
-//! what has no result. The numbers come from the crate `libm`, whose code is the same on every processor, where C libraries differ in
-//! the last bit. Results are part of the format of replicated databases, so the version of `libm` is pinned and
-//! [`probe`] is tested to stay as it is.
+//! Arguments are converted by SQLite's own API, so they behave as in SQLite: numeric text counts as
+//! a number, and any other argument or an undefined result gives NULL.
 //!
-//! A connection can be [switched](crate::Connection::set_host_math) to the functions of the machine's C library, which SQLite itself calls.
+//! The results come from the `libm` crate, which computes the same values on every processor,
+//! whereas C libraries differ in the last bit. Results are stored in replicated databases, so the
+//! version of `libm` is pinned and a test checks that [`probe`] does not change. A connection can
+//! be [switched](crate::Connection::set_host_math) to the host's C library, which stock SQLite
+//! uses.
 //!
-//! Unsafe code, since rusqlite hands on no value as SQLite converts it.
+//! This module needs unsafe code because rusqlite does not expose SQLite's numeric conversions.
 
 use rusqlite::{Connection, Error, Result, ffi};
 use std::f64::consts::PI;
@@ -18,9 +21,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use xxhash_rust::xxh3::Xxh3;
 
-/// The functions that SQLite's own are made of.
+/// The C library functions that SQLite's built-in math functions call.
 mod host {
-    // SAFETY: these are the C standard's functions over doubles; they touch no memory of ours.
+    // SAFETY: these are standard C functions on doubles, and they access no memory of this program.
     unsafe extern "C" {
         pub(super) safe fn acos(x: f64) -> f64;
         pub(super) safe fn acosh(x: f64) -> f64;
@@ -46,19 +49,19 @@ mod host {
 type One = fn(f64) -> f64;
 type Two = fn(f64, f64) -> f64;
 
-/// What a function makes of its arguments.
+/// The implementation of a function.
 #[derive(Clone, Copy)]
 enum Rule {
     Pi,
-    /// An integer stays what it is.
+    /// A rounding function. An integer argument is returned unchanged.
     Round(One),
-    /// Exact, or rounded in one way only: alike everywhere.
+    /// A function whose result is exact or correctly rounded, and thus the same on every host.
     One(One),
     Two(Two),
-    /// Ours, and the C library's.
+    /// A function with two implementations: `libm`'s and the C library's.
     EitherOne(One, One),
     EitherTwo(Two, Two),
-    /// The same for a logarithm, which has none of what isn't above zero.
+    /// A logarithm with two implementations. It is undefined for arguments that are not positive.
     Log(One, One),
     /// `log(B, X)`.
     LogOf,
@@ -78,7 +81,7 @@ const fn function(name: &'static CStr, arguments: c_int, rule: Rule) -> Function
     }
 }
 
-/// All that SQLITE_ENABLE_MATH_FUNCTIONS adds.
+/// All functions that SQLITE_ENABLE_MATH_FUNCTIONS adds.
 static FUNCTIONS: [Function; 30] = [
     function(c"acos", 1, Rule::EitherOne(libm::acos, |x| host::acos(x))),
     function(
@@ -141,21 +144,21 @@ static FUNCTIONS: [Function; 30] = [
 enum Number {
     Integer(i64),
     Real(f64),
-    /// No number, though SQLite may find one at its beginning.
+    /// A non-numeric value, with the number that SQLite parses from its prefix.
     Other(f64),
 }
 
 impl Number {
     fn real(self) -> Option<f64> {
         match self {
-            #[allow(clippy::cast_precision_loss, reason = "SQLite rounds it as well")]
+            #[allow(clippy::cast_precision_loss, reason = "SQLite rounds in the same way")]
             Self::Integer(integer) => Some(integer as f64),
             Self::Real(real) => Some(real),
             Self::Other(_) => None,
         }
     }
 
-    /// Whatever it is.
+    /// Converts the value to a real number, even if it is not numeric.
     fn forced(self) -> f64 {
         match self {
             Self::Other(real) => real,
@@ -164,7 +167,7 @@ impl Number {
     }
 }
 
-/// What a function answers; none is NULL, and so is what isn't a number.
+/// The result of a function. Both `None` and NaN become NULL.
 #[derive(Clone, Copy)]
 enum Answer {
     Integer(i64),
@@ -192,7 +195,7 @@ impl Rule {
             Self::LogOf => {
                 let log = either(libm::log, |x| host::log(x));
                 let base = positive(log(positive(real(0)?)?))?;
-                // SQLite looks at the type of the base only.
+                // SQLite checks only the type of the base.
                 log(positive(arguments.get(1)?.forced())?) / base
             }
         };
@@ -204,23 +207,23 @@ fn positive(x: f64) -> Option<f64> {
     (x > 0.0).then_some(x)
 }
 
-/// What SQLite keeps for a function of a connection.
+/// The user data of a function that is registered on a connection.
 struct Registered {
     rule: Rule,
     host: Arc<AtomicBool>,
 }
 
-/// Gives a connection that this crate didn't open the math functions that its own have, so that it reads databases whose indexes and
-/// checks use them.
+/// Adds the math functions to a connection that this crate did not open, so that the connection can
+/// read databases whose indexes and constraints use them.
 ///
 /// # Errors
 ///
-/// What SQLite said, such as that a statement of this connection runs.
+/// Returns SQLite's error, for example if a statement is running on the connection.
 pub fn add_math_functions(sqlite: &Connection) -> Result<()> {
     install(sqlite, &Arc::default())
 }
 
-/// Puts all functions into a connection; they ask `host` at each call.
+/// Registers all functions on a connection. Each call reads `host` to select the implementation.
 pub(crate) fn install(sqlite: &Connection, host: &Arc<AtomicBool>) -> Result<()> {
     FUNCTIONS
         .iter()
@@ -228,14 +231,14 @@ pub(crate) fn install(sqlite: &Connection, host: &Arc<AtomicBool>) -> Result<()>
 }
 
 fn register(sqlite: &Connection, function: &Function, host: Arc<AtomicBool>) -> Result<()> {
-    // As SQLite's own: indexes, generated columns and checks may use them.
+    // Like SQLite's own, the functions may be used in indexes, generated columns and constraints.
     let flags = ffi::SQLITE_UTF8 | ffi::SQLITE_DETERMINISTIC | ffi::SQLITE_INNOCUOUS;
     let rule = function.rule;
     let registered = Box::into_raw(Box::new(Registered { rule, host }));
     // SAFETY: the handle is only used for the call below, while `sqlite` is borrowed.
     let handle = unsafe { sqlite.handle() };
-    // SAFETY: the connection is open, the name ends with a zero, and SQLite calls `x_destroy` on `registered` once, also when it
-    // refuses the function.
+    // SAFETY: the connection is open and the name is NUL-terminated. SQLite calls `x_destroy` on
+    // `registered` exactly once, even if registration fails.
     let code = unsafe {
         ffi::sqlite3_create_function_v2(
             handle,
@@ -257,49 +260,51 @@ fn register(sqlite: &Connection, function: &Function, host: Arc<AtomicBool>) -> 
 
 /// # Safety
 ///
-/// SQLite calls it with what [`register`] gave it, once.
+/// `registered` must be the pointer that [`register`] passed to SQLite, and the function must be
+/// called only once.
 unsafe extern "C" fn x_destroy(registered: *mut c_void) {
-    // SAFETY: it came from `Box::into_raw`, and SQLite has forgotten it.
+    // SAFETY: the pointer came from `Box::into_raw`, and SQLite no longer uses it.
     drop(unsafe { Box::from_raw(registered.cast::<Registered>()) });
 }
 
 /// # Safety
 ///
-/// SQLite calls it for a function that [`register`] registered, with `count` arguments.
+/// Only SQLite may call this, for a function that [`register`] registered, with `count` arguments.
 unsafe extern "C" fn x_function(
     context: *mut ffi::sqlite3_context,
     count: c_int,
     arguments: *mut *mut ffi::sqlite3_value,
 ) {
-    // SAFETY: `context` is that of the running call.
+    // SAFETY: `context` belongs to the current call.
     let registered = unsafe { ffi::sqlite3_user_data(context) }.cast::<Registered>();
-    // SAFETY: it lives as long as the function is registered, and is only ever shared.
+    // SAFETY: the user data lives as long as the function is registered, and is only accessed
+    // through shared references.
     let registered = unsafe { &*registered };
     let mut numbers = [Number::Other(0.0); 2];
     let count = usize::try_from(count).unwrap_or(0).min(numbers.len());
     if count > 0 {
-        // SAFETY: SQLite gives as many values.
+        // SAFETY: SQLite passes at least `count` values.
         let values = unsafe { slice::from_raw_parts(arguments, count) };
         for (number, value) in numbers.iter_mut().zip(values) {
-            // SAFETY: it is an argument of the running call.
+            // SAFETY: `value` is an argument of the current call.
             *number = unsafe { number_of(*value) };
         }
     }
     let host = registered.host.load(Ordering::Relaxed);
     let answer = catch_unwind(|| registered.rule.answer(&numbers[..count], host));
     match answer {
-        // A function that sets nothing answers NULL.
+        // A function that sets no result returns NULL.
         Ok(None) => {}
         Ok(Some(Answer::Integer(integer))) => {
-            // SAFETY: `context` is that of the running call.
+            // SAFETY: `context` belongs to the current call.
             unsafe { ffi::sqlite3_result_int64(context, integer) };
         }
         Ok(Some(Answer::Real(real))) => {
-            // SAFETY: `context` is that of the running call.
+            // SAFETY: `context` belongs to the current call.
             unsafe { ffi::sqlite3_result_double(context, real) };
         }
         Err(_) => {
-            // SAFETY: `context` is that of the running call.
+            // SAFETY: `context` belongs to the current call.
             unsafe { ffi::sqlite3_result_error_code(context, ffi::SQLITE_INTERNAL) };
         }
     }
@@ -307,20 +312,21 @@ unsafe extern "C" fn x_function(
 
 /// # Safety
 ///
-/// `value` is an argument of the function that SQLite calls.
+/// `value` must be an argument of the current function call from SQLite.
 unsafe fn number_of(value: *mut ffi::sqlite3_value) -> Number {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees that `value` is an argument of the current call.
     match unsafe { ffi::sqlite3_value_numeric_type(value) } {
-        // SAFETY: the caller's promise.
+        // SAFETY: `value` is an argument of the current call.
         ffi::SQLITE_INTEGER => Number::Integer(unsafe { ffi::sqlite3_value_int64(value) }),
-        // SAFETY: the caller's promise.
+        // SAFETY: `value` is an argument of the current call.
         ffi::SQLITE_FLOAT => Number::Real(unsafe { ffi::sqlite3_value_double(value) }),
-        // SAFETY: the caller's promise.
+        // SAFETY: `value` is an argument of the current call.
         _ => Number::Other(unsafe { ffi::sqlite3_value_double(value) }),
     }
 }
 
-/// A hash over what our functions make of some numbers: nodes whose functions differ tell each other.
+/// Returns a hash of the functions' results for sample inputs. Nodes compare it to detect differing
+/// implementations.
 pub(crate) fn probe() -> u64 {
     const NUMBERS: [f64; 12] = [
         1e-300, 1e-9, 0.1, 0.5, 0.7, 0.999, 1.1, 2.5, 10.0, 123.456, 7e5, 3e200,
@@ -331,7 +337,7 @@ pub(crate) fn probe() -> u64 {
             for y in [x, -x, 0.3, 3.0] {
                 let arguments = [Number::Real(y), Number::Real(x)];
                 let real = match function.rule.answer(&arguments, false) {
-                    // Which bits a NaN has is the processor's business.
+                    // The bit pattern of a NaN depends on the processor.
                     Some(Answer::Real(real)) if !real.is_nan() => real,
                     _ => 0.0,
                 };
@@ -362,9 +368,9 @@ mod tests {
         }
     }
 
-    /// What SQLite answers when it is built with SQLITE_ENABLE_MATH_FUNCTIONS.
+    /// The expected values are those of SQLite built with SQLITE_ENABLE_MATH_FUNCTIONS.
     #[test]
-    fn arguments_are_judged_as_sqlite_judges_them() {
+    fn arguments_are_converted_as_in_sqlite() {
         is("ceil(5)", 5);
         is("ceil('5')", 5);
         is("ceiling(4.2)", 5.0);
@@ -427,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn schemas_may_use_them_as_in_a_stock_build() {
+    fn schemas_can_use_math_functions() {
         let sqlite = sqlite(false);
         sqlite
             .execute_batch(
@@ -444,10 +450,10 @@ mod tests {
         assert_eq!(row, "3.0 4.0");
     }
 
-    /// What the functions give is in replicated databases: a `libm` that gives something else needs another version of the
-    /// format, as the C library's functions have one.
+    /// The results are stored in replicated databases. A `libm` with different results requires a
+    /// new format version, just as the C library's functions have their own.
     #[test]
-    fn results_are_fixed_for_ever() {
+    fn results_are_stable() {
         assert_eq!(probe(), 10_390_706_356_128_680_032);
     }
 }

@@ -1,7 +1,9 @@
-//! The table `sqlite_dbpage` (<https://sqlite.org/dbpage.html>): the pages of the database that a reader sees, as rows.
+//! The `sqlite_dbpage` virtual table (<https://sqlite.org/dbpage.html>), which exposes the pages of
+//! a reader's database as rows.
 //!
-//! A bundled SQLite is built without it. Name, columns and meaning are SQLite's, with two differences: it can't be written, whatever the
-//! connection is set to, and a connection that writes can't read it: its newest pages are in SQLite's cache.
+//! The bundled SQLite lacks this table. This implementation differs from SQLite's in two ways. It
+//! is read-only regardless of the connection's settings. A write connection cannot read it, because
+//! that connection's latest pages are in SQLite's cache.
 
 use crate::random::integer_of;
 use rusqlite::types::ValueRef;
@@ -20,14 +22,15 @@ const PGNO: c_int = 0;
 const DATA: c_int = 1;
 const SCHEMA: c_int = 2;
 
-/// Bits of a plan: the schema is given, the page number is given.
+/// Flags of a query plan: the schema is constrained, or the page number is constrained.
 const BY_SCHEMA: c_int = 2;
 const BY_PGNO: c_int = 1;
 
-/// SQLite never uses the page with this byte (<https://sqlite.org/fileformat2.html>, section 1.4).
+/// SQLite never uses the page that contains this offset (<https://sqlite.org/fileformat2.html>,
+/// section 1.4).
 const LOCK_BYTE: i64 = 0x4000_0000;
 
-/// Puts the table into a fresh connection.
+/// Registers the table on a new connection.
 pub(crate) fn install(sqlite: &Connection, page_bytes: u32, writes: bool) -> Result<()> {
     const MODULE: &Module<'static, Pages> = &Module::update_module();
     let aux = Aux { page_bytes, writes };
@@ -43,12 +46,12 @@ struct Aux {
 #[repr(C)]
 struct Pages {
     base: ffi::sqlite3_vtab,
-    /// Of the connection that has this table.
+    /// The connection that owns this table.
     sqlite: *mut ffi::sqlite3,
     aux: Aux,
 }
 
-// SAFETY: `repr(C)` with SQLite's part first, as the trait asks.
+// SAFETY: the struct is `repr(C)` and starts with SQLite's base struct, as the trait requires.
 unsafe impl VTab<'_> for Pages {
     type Aux = Aux;
     type Cursor = Cursor;
@@ -62,14 +65,14 @@ unsafe impl VTab<'_> for Pages {
         _arguments: &[&[u8]],
     ) -> Result<(Cow<'static, CStr>, Self)> {
         db.config(VTabConfig::DirectOnly)?;
-        // So that SQLite holds its shared lock, and with it one version, while the table is read.
+        // This makes SQLite hold its shared lock, and thus one version, while the table is read.
         db.config(VTabConfig::UsesAllSchemas)?;
-        // SAFETY: the table lives no longer than its connection.
+        // SAFETY: the table does not outlive its connection.
         let sqlite = unsafe { db.handle() };
         let table = Self {
             base: ffi::sqlite3_vtab::default(),
             sqlite,
-            aux: *aux.expect("it was registered with one"),
+            aux: *aux.expect("the module is registered with auxiliary data"),
         };
         let columns = c"CREATE TABLE x(pgno INTEGER PRIMARY KEY, data BLOB, schema HIDDEN)";
         Ok((Cow::Borrowed(columns), table))
@@ -132,7 +135,7 @@ impl CreateVTab<'_> for Pages {
     const KIND: VTabKind = VTabKind::EponymousOnly;
 }
 
-/// As SQLite's own says on a connection that is set to be defensive.
+/// Writes fail with the same error as SQLite's own table on a defensive connection.
 impl UpdateVTab<'_> for Pages {
     fn delete(&mut self, _row: ValueRef<'_>) -> Result<()> {
         Err(read_only())
@@ -151,7 +154,7 @@ fn read_only() -> Error {
     Error::ModuleError("read-only".to_owned())
 }
 
-/// The pages from `pgno` to `last`.
+/// A cursor over the pages from `pgno` to `last`.
 #[repr(C)]
 struct Cursor {
     base: ffi::sqlite3_vtab_cursor,
@@ -166,11 +169,12 @@ impl Cursor {
         i64::from(self.aux.page_bytes)
     }
 
-    /// The open main file and what can be called on it.
+    /// Returns the open main file and its methods.
     fn file(&self) -> Result<(*mut ffi::sqlite3_file, &ffi::sqlite3_io_methods)> {
         let mut file = ptr::null_mut::<ffi::sqlite3_file>();
         let out = (&raw mut file).cast::<c_void>();
-        // SAFETY: the connection is open: it runs a statement that uses this cursor. `out` has room for the pointer.
+        // SAFETY: the connection is open, because it is running a statement that uses this cursor.
+        // `out` is valid for writing a pointer.
         let code = unsafe {
             ffi::sqlite3_file_control(
                 self.sqlite,
@@ -182,30 +186,36 @@ impl Cursor {
         checked(code)?;
         // SAFETY: SQLite's file object lives as long as its connection.
         let methods = unsafe { (*file).pMethods };
-        // SAFETY: the main file is open while a connection is, and its methods are a constant of this crate.
+        // SAFETY: the main file stays open as long as the connection, and its methods are a static
+        // of this crate.
         let methods = unsafe { methods.as_ref() }.ok_or_else(|| refused(ffi::SQLITE_IOERR))?;
         Ok((file, methods))
     }
 
     fn count(&self) -> Result<i64> {
         let (file, methods) = self.file()?;
-        let size = methods.xFileSize.expect("our files have all of version 1");
+        let size = methods
+            .xFileSize
+            .expect("the main file implements all version 1 methods");
         let mut bytes = 0;
-        // SAFETY: `file` is open, `bytes` can be written.
+        // SAFETY: `file` is open, and `bytes` is valid for writes.
         checked(unsafe { size(file, &raw mut bytes) })?;
         Ok(bytes / self.page_bytes())
     }
 
     fn page(&self) -> Result<Vec<u8>> {
-        let mut page = vec![0; usize::try_from(self.page_bytes()).expect("at most 64 KiB")];
+        let mut page =
+            vec![0; usize::try_from(self.page_bytes()).expect("a page is at most 64 KiB")];
         if self.pgno == LOCK_BYTE / self.page_bytes() + 1 {
             return Ok(page);
         }
         let (file, methods) = self.file()?;
-        let read = methods.xRead.expect("our files have all of version 1");
-        let bytes = c_int::try_from(page.len()).expect("at most 64 KiB");
+        let read = methods
+            .xRead
+            .expect("the main file implements all version 1 methods");
+        let bytes = c_int::try_from(page.len()).expect("a page is at most 64 KiB");
         let offset = (self.pgno - 1) * self.page_bytes();
-        // SAFETY: `file` is open, `page` has room for as many bytes.
+        // SAFETY: `file` is open, and `page` is `bytes` bytes long.
         checked(unsafe { read(file, page.as_mut_ptr().cast::<c_void>(), bytes, offset) })?;
         Ok(page)
     }
@@ -222,7 +232,7 @@ fn checked(code: c_int) -> Result<()> {
     }
 }
 
-// SAFETY: `repr(C)` with SQLite's part first, as the trait asks.
+// SAFETY: the struct is `repr(C)` and starts with SQLite's base struct, as the trait requires.
 unsafe impl VTabCursor for Cursor {
     fn filter(&mut self, plan: c_int, _text: Option<&str>, given: &Filters<'_>) -> Result<()> {
         (self.pgno, self.last) = (1, 0);
@@ -233,7 +243,7 @@ unsafe impl VTabCursor for Cursor {
         let mut given = given.iter();
         if plan & BY_SCHEMA != 0 {
             let schema = given.next().and_then(|schema| schema.as_str().ok());
-            // The temporary database of a connection that only reads has no pages.
+            // The TEMP database of a read-only connection has no pages.
             if !schema.is_some_and(|schema| schema.eq_ignore_ascii_case("main")) {
                 return Ok(());
             }

@@ -1,17 +1,18 @@
-//! The pragmas that this VFS can't live with.
+//! Rejects the pragmas that are incompatible with this VFS.
 //!
-//! What a client may set is for the authorizer above to say; here is refused only what would break the capture of
-//! pages, or reach beyond the connection. SQLite asks while it prepares the statement, pragma functions included.
+//! The authorizer in `sqlrep-sql` decides what a client may set. This module rejects only pragmas
+//! that would break page capture or affect other connections. SQLite consults it while preparing a
+//! statement, including table-valued pragma functions.
 
 use sqlrep_store::PageSize;
 
-/// Why the pragma is refused; none if SQLite may go on with it.
+/// Returns the error message if the pragma is rejected, or `None` if SQLite may process it.
 pub(crate) fn refusal(name: &str, value: Option<&str>, page_size: PageSize) -> Option<String> {
     let name = name.to_ascii_lowercase();
     let value = value.map(str::to_ascii_lowercase);
     let (allowed, reason) = rule(&name)?;
     match &value {
-        // Asking is harmless, but some pragmas act without a value.
+        // Reading a value is harmless, but some pragmas perform an action even without a value.
         None if !ACTS_ALONE.contains(&name.as_str()) => None,
         Some(value) if allowed.contains(&value.as_str()) => None,
         Some(value) if name == "page_size" && *value == page_size.bytes().to_string() => None,
@@ -21,29 +22,33 @@ pub(crate) fn refusal(name: &str, value: Option<&str>, page_size: PageSize) -> O
 
 const ACTS_ALONE: [&str; 1] = ["wal_checkpoint"];
 
-/// The values that a pragma may be set to, and why to no other; none if it is none of ours.
+/// Returns the allowed values of a pragma and the reason for rejecting others, or `None` if the
+/// pragma is unrestricted.
 fn rule(name: &str) -> Option<(&'static [&'static str], &'static str)> {
-    let no_wal = "the database has no WAL, the replicated log is it";
-    let whole_process = "it is a setting of the whole process";
+    let no_wal = "the replicated log replaces the WAL";
+    let whole_process = "it is a process-wide setting";
     Some(match name {
         "journal_mode" => (
             &["delete", "memory"],
-            "a commit is captured from the page cache",
+            "commits are captured from the page cache",
         ),
-        // EXCLUSIVE stops the change counter, by which caches notice a new version.
+        // EXCLUSIVE stops updates of the change counter, which caches use to detect a new version.
         "locking_mode" => (&["normal"], "readers and the writer never lock each other"),
         "synchronous" => (&["off", "0"], "the replicated log makes commits durable"),
-        // SQLite would report success, and the connection would be broken (tried).
-        "page_size" => (&[], "it is fixed when the database is made"),
+        // SQLite would report success and leave the connection broken (confirmed by experiment).
+        "page_size" => (&[], "the page size is fixed when the database is created"),
         "mmap_size" => (
             &["0"],
             "pages are versions in memory, there is no file to map",
         ),
-        "cache_spill" => (&[], "what a transaction writes would hang on the cache"),
+        "cache_spill" => (
+            &[],
+            "the pages that a transaction writes would depend on the cache",
+        ),
         "wal_checkpoint" | "wal_autocheckpoint" => (&[], no_wal),
         "writable_schema" => (
             &["off", "0", "no", "false"],
-            "the schema changes by SQL only",
+            "the schema can only be changed by DDL statements",
         ),
         "temp_store_directory" | "data_store_directory" => (&[], whole_process),
         "soft_heap_limit" | "hard_heap_limit" => (&[], whole_process),
@@ -56,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fixed_setting_may_be_asked_for_and_set_to_what_it_is() {
+    fn fixed_setting_can_be_read_and_set_to_its_current_value() {
         let page_size = PageSize::new(4096).unwrap();
         let refused = |name: &str, value: Option<&str>| refusal(name, value, page_size).is_some();
         assert!(!refused("journal_mode", None));

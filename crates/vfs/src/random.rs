@@ -1,8 +1,8 @@
-//! `random()` and `randomblob()` of one connection.
+//! Per-connection implementations of `random()` and `randomblob()`.
 //!
-//! SQLite's own draw from one generator of the whole process, so two replicas would never agree (safety rule 34: random
-//! numbers). Ours draw from a seed, or from the machine's entropy. The sequence of a seed is part of the format of
-//! replicated databases: replicas draw it on different builds.
+//! SQLite's own functions use a process-wide generator, so replicas would never agree (safety rule
+//! 34: random numbers). These functions use either a seed or the host's entropy. The sequence for a
+//! given seed must never change, because replicas generate it with different builds.
 
 use crate::context::Context;
 use crate::meter::read_value;
@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// Bytes requested from the entropy source at a time, because each request is a system call.
 const BUFFER_BYTES: usize = 512;
 
-/// Where a connection's random bits come from.
+/// A connection's source of random bytes.
 pub(crate) struct Random {
     entropy: Arc<dyn Entropy>,
     state: Mutex<State>,
@@ -81,9 +81,10 @@ fn split_mix(state: &mut u64) -> u64 {
     word ^ (word >> 31)
 }
 
-/// Puts our two functions over SQLite's.
+/// Overrides SQLite's `random()` and `randomblob()`.
 pub(crate) fn install(sqlite: &Connection, context: &Arc<Context>) -> Result<()> {
-    // Column defaults and triggers may use them, though the schema isn't trusted.
+    // INNOCUOUS lets column defaults and triggers call the functions although `trusted_schema` is
+    // off.
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
     let own = context.clone();
     sqlite.create_scalar_function("random", 0, flags, move |_| {
@@ -105,39 +106,40 @@ pub(crate) fn install(sqlite: &Connection, context: &Arc<Context>) -> Result<()>
     })
 }
 
-/// As SQLite does it: `abs()` of the result never overflows.
+/// Maps random bits to an integer as SQLite does, so that `abs()` of the result cannot overflow.
 fn integer(word: u64) -> i64 {
     let word = word.cast_signed();
     if word < 0 { -(word & i64::MAX) } else { word }
 }
 
-/// A blob has at least one byte.
+/// Returns the length of the result. As in SQLite, it is at least one byte.
 fn blob_bytes(asked: i64) -> usize {
     usize::try_from(asked.max(1)).unwrap_or(usize::MAX)
 }
 
 fn value_bytes_max(call: &functions::Context<'_>) -> Result<usize> {
-    // SAFETY: the connection is asked for a number while it runs this very function, and not kept.
+    // SAFETY: the connection is only used to read a limit while it runs this function, and the
+    // reference is not kept.
     let sqlite = unsafe { call.get_connection() }?;
     let max = sqlite.limit(Limit::SQLITE_LIMIT_LENGTH)?;
     Ok(usize::try_from(max).unwrap_or(0))
 }
 
-/// A value as SQLite turns it into an integer (`sqlite3_value_int64`).
+/// Converts a value to an integer as `sqlite3_value_int64` does.
 pub(crate) fn integer_of(value: ValueRef<'_>) -> i64 {
     match value {
         ValueRef::Null => 0,
         ValueRef::Integer(integer) => integer,
         #[allow(
             clippy::cast_possible_truncation,
-            reason = "SQLite, too, cuts the fraction off and stops at the largest integer"
+            reason = "SQLite also truncates the fraction and saturates"
         )]
         ValueRef::Real(real) => real as i64,
         ValueRef::Text(text) | ValueRef::Blob(text) => leading_integer(text),
     }
 }
 
-/// The integer that `text` begins with, behind white space; 0 if there is none.
+/// Parses the integer at the start of `text`, after any whitespace. Returns 0 if there is none.
 fn leading_integer(text: &[u8]) -> i64 {
     let text = text.trim_ascii_start();
     let (negative, digits) = match text {
@@ -190,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sequence_of_a_seed_is_fixed_for_ever() {
+    fn seeded_sequence_is_stable() {
         let random = Random::new(Arc::new(SimulatedEntropy::new(1)));
         random.set_seed(Some(1_234_567));
         // The reference implementation's first outputs.
@@ -204,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_are_read_as_sqlite_reads_them() {
+    fn arguments_are_converted_as_in_sqlite() {
         let sqlite = Connection::open_in_memory().unwrap();
         for literal in [
             "NULL", "7", "-3", "2.9", "-2.9", "1e30", "'12abc'", "' 4'", "'x'", "x'3132'", "'-5'",

@@ -1,30 +1,31 @@
-//! The main file of a connection that only reads: a pinned version of the store.
+//! The main file of a read-only connection, backed by a pinned version of the store.
 
 use crate::code::Code;
 use crate::context::Context;
 use sqlrep_store::{PageCount, PageNumber, Pin, PinKind, StoreError};
 use std::sync::Arc;
 
-/// Which version a reader sees.
+/// The version that a reader sees.
 pub(crate) enum Reader {
-    /// The newest entry end, pinned while SQLite holds a lock.
+    /// The latest applied entry, pinned while SQLite holds a lock.
     ///
-    /// Invariant: `pinned` is there while the lock is SHARED, so one transaction sees one version.
+    /// Invariant: `pinned` is set while the lock is SHARED, so a transaction sees a single version.
     Newest { pinned: Option<Pin> },
-    /// Always this one.
+    /// A fixed version.
     At(Arc<Pin>),
 }
 
 impl Reader {
-    /// SQLite takes SHARED.
+    /// Called when SQLite acquires the SHARED lock.
     pub(crate) fn share(&mut self, context: &Context) {
         if let Self::Newest { pinned } = self {
             pinned.get_or_insert_with(|| context.store().pin(PinKind::Sql));
         }
     }
 
-    /// SQLite lets go. It also does so in the middle of a request when a statement exceeds a memory
-    /// limit. The version then stays pinned for the next transaction, which continues the request.
+    /// Called when SQLite releases its lock. SQLite also does this in the middle of a request if a
+    /// statement exceeds a memory limit. The version then stays pinned for the next transaction,
+    /// which continues the request.
     pub(crate) fn release(&mut self, context: &Context) {
         if let Self::Newest { pinned } = self
             && !context.meter().is_exceeded()
@@ -33,7 +34,8 @@ impl Reader {
         }
     }
 
-    /// The pinned version; without a lock (SQLite reads the header once when it opens the file), the newest for the moment.
+    /// Calls `act` with the pinned version. SQLite reads the header once without a lock when it
+    /// opens the file; that read uses a temporary pin on the latest version.
     fn with_pin<T>(&self, context: &Context, act: impl FnOnce(&Pin) -> T) -> T {
         match self {
             Self::At(pin) => act(pin),

@@ -1,11 +1,16 @@
-//! The `sqlite3_vfs` of one connection: registering it, and what SQLite calls on it. Unsafe code, nothing else.
+//! Registration and callbacks of a connection's `sqlite3_vfs`. This module contains only unsafe
+//! glue.
 //!
-//! Ours are the main file and, of a connection that writes, its journal and its temporary files; a reader's temporary files go to
-//! the machine's own VFS: they may be as large as the answer to any question, and have no business in the data directory. SQLite takes the time of a statement from its
-//! connection's VFS, which is why there is one for each.
+//! Each connection has its own VFS, because SQLite gets a statement's current time from the VFS.
+//! The VFS handles the main file and, for a write connection, the journal and temporary files. A
+//! reader's temporary files go to the host's default VFS, because they can be as large as any query
+//! result and do not belong in the data directory.
 //!
-//! What all functions here rely on (SQLite's contract for `sqlite3_vfs`): `vfs` is registered by [`Registration::new`] and not
-//! yet freed; strings end with a zero; pointers to results are valid for the length of the call. Sorter threads call, too.
+//! # The VFS contract
+//!
+//! All functions here rely on SQLite's contract for `sqlite3_vfs`: [`Registration::new`] has
+//! registered `vfs`, and it has not been freed; strings are NUL-terminated; and pointers to results
+//! are valid for the duration of the call. Sorter threads may also call these functions.
 
 use crate::context::Context;
 use crate::error::VfsError;
@@ -20,47 +25,49 @@ use std::slice;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The name of the main file: the only one that this VFS opens. It is what `PRAGMA database_list` shows.
+/// The name of the main file, as shown by `PRAGMA database_list`. The VFS opens no other database.
 pub(crate) const MAIN_FILE: &CStr = c"main";
 
-/// Bytes of a path, with the `-journal` that SQLite appends and room to spare.
+/// Maximum path length. It covers the name and SQLite's `-journal` suffix with a margin.
 const PATH_BYTES_MAX: c_int = 64;
 
-/// Numbers the VFS objects: SQLite finds them by name.
+/// A counter for unique VFS names. SQLite looks up a VFS by name.
 static NAMES: AtomicU64 = AtomicU64::new(1);
 
-/// What the callbacks of one VFS work on.
+/// The state that the callbacks of one VFS use.
 struct Shared {
     context: Arc<Context>,
-    /// What the main file will be; taken when SQLite opens it, so there is one.
+    /// The role of the main file. Opening the file takes it, so only one main file can be opened.
     role: Mutex<Option<Role>>,
     writes: bool,
-    /// The machine's VFS, for temporary files of readers. SQLite never frees it.
+    /// The host's default VFS, used for the temporary files of readers. SQLite never frees it.
     machine: *mut ffi::sqlite3_vfs,
 }
 
 /// A registered VFS.
 ///
 /// Invariants:
-/// 1. `vfs`, `name` and `shared` are owned, and stay where they are until no SQLite connection uses the VFS.
-/// 2. While registered, only SQLite writes to `*vfs` (it links it into its list).
+/// 1. `vfs`, `name` and `shared` are owned, and do not move until no SQLite connection uses the
+///    VFS.
+/// 2. While the VFS is registered, only SQLite writes to `*vfs`, to link it into its list.
 pub(crate) struct Registration {
     vfs: *mut ffi::sqlite3_vfs,
     name: *mut c_char,
     shared: *mut Shared,
 }
 
-// SAFETY: SQLite's list of VFS objects has a mutex, so any thread may unregister; `Shared` is made of types that
-// threads may share (asserted below), but for `machine`, which SQLite itself uses from all threads.
+// SAFETY: a mutex protects SQLite's list of VFS objects, so any thread may unregister one. All
+// fields of `Shared` are `Send` and `Sync` (asserted below), except for `host_vfs`, which SQLite
+// itself uses from all threads.
 unsafe impl Send for Registration {}
 
 const fn shared_by_threads<T: Send + Sync>() {}
 const _: () = shared_by_threads::<(Arc<Context>, Mutex<Option<Role>>)>();
 
 impl Registration {
-    /// Registers a VFS whose main file plays `role`.
+    /// Registers a VFS whose main file has the given `role`.
     pub(crate) fn new(context: Arc<Context>, role: Role) -> Result<Self, VfsError> {
-        // SAFETY: a null name asks for the default VFS, the one of the machine; SQLite initializes itself if need be.
+        // SAFETY: a null name requests the default VFS. SQLite initializes itself if necessary.
         let machine = unsafe { ffi::sqlite3_vfs_find(ptr::null()) };
         if machine.is_null() {
             return Err(VfsError::Register {
@@ -68,7 +75,7 @@ impl Registration {
             });
         }
         let number = NAMES.fetch_add(1, Ordering::Relaxed);
-        let name = CString::new(format!("sqlrep-{number}")).expect("a number has no zero byte");
+        let name = CString::new(format!("sqlrep-{number}")).expect("the name contains no NUL byte");
         let name = name.into_raw();
         let shared = Box::into_raw(Box::new(Shared {
             context,
@@ -80,7 +87,7 @@ impl Registration {
         let machine_handle_bytes = unsafe { (*machine).szOsFile };
         let vfs = Box::into_raw(Box::new(vfs(name, shared, machine_handle_bytes)));
         let registration = Self { vfs, name, shared };
-        // SAFETY: `vfs` is whole and lives until `drop` unregisters it.
+        // SAFETY: `vfs` is fully initialized and lives until `drop` unregisters it.
         let code = unsafe { ffi::sqlite3_vfs_register(vfs, 0) };
         if code == ffi::SQLITE_OK {
             Ok(registration)
@@ -90,28 +97,30 @@ impl Registration {
     }
 
     pub(crate) fn name(&self) -> &CStr {
-        // SAFETY: it came from a `CString` and lives as long as `self`.
+        // SAFETY: `name` came from a `CString` and lives as long as `self`.
         unsafe { CStr::from_ptr(self.name) }
     }
 }
 
 impl Drop for Registration {
-    /// Frees the VFS, unless its main file is still open: then somebody kept SQLite's connection (by swapping it out of ours, or by
-    /// leaking a statement of it), and freeing would pull the VFS away under it.
+    /// Frees the VFS, unless its main file is still open. That happens if the application swapped
+    /// out the SQLite connection or leaked one of its statements, and the connection may then still
+    /// use the VFS.
     fn drop(&mut self) {
         // SAFETY: `shared` came from `Box::into_raw` and isn't freed before the end of this function.
         let open = unsafe { &*self.shared }.context.is_open();
         if open {
             return;
         }
-        // SAFETY: `vfs` is a whole VFS object; unregistering one that isn't in the list does nothing.
+        // SAFETY: `vfs` is a fully initialized VFS object. Unregistering a VFS that is not in the
+        // list has no effect.
         let code = unsafe { ffi::sqlite3_vfs_unregister(self.vfs) };
-        assert!(code == ffi::SQLITE_OK, "SQLite always unregisters");
-        // SAFETY: it came from `Box::into_raw`, and no connection uses it any more.
+        assert!(code == ffi::SQLITE_OK, "unregistering a VFS cannot fail");
+        // SAFETY: `vfs` came from `Box::into_raw`, and no connection uses it any more.
         drop(unsafe { Box::from_raw(self.vfs) });
-        // SAFETY: it came from `CString::into_raw`, and the VFS that pointed to it is gone.
+        // SAFETY: `name` came from `CString::into_raw`, and the VFS that pointed to it is gone.
         drop(unsafe { CString::from_raw(self.name) });
-        // SAFETY: it came from `Box::into_raw`, and the VFS that pointed to it is gone.
+        // SAFETY: `shared` came from `Box::into_raw`, and the VFS that pointed to it is gone.
         drop(unsafe { Box::from_raw(self.shared) });
     }
 }
@@ -120,7 +129,7 @@ fn vfs(name: *const c_char, shared: *mut Shared, machine_handle_bytes: c_int) ->
     let handle_bytes = c_int::try_from(file::HANDLE_BYTES).expect("a handle is two pointers");
     ffi::sqlite3_vfs {
         iVersion: 2,
-        // Temporary files are opened in the same allocation.
+        // The host's VFS opens temporary files in the same allocation, so it must fit both handles.
         szOsFile: handle_bytes.max(machine_handle_bytes),
         mxPathname: PATH_BYTES_MAX,
         pNext: ptr::null_mut(),
@@ -147,15 +156,16 @@ fn vfs(name: *const c_char, shared: *mut Shared, machine_handle_bytes: c_int) ->
 
 /// # Safety
 ///
-/// As at the head of the module; the reference ends with the call of SQLite that it is made in.
+/// The VFS contract must hold, and the reference must not outlive the current call from SQLite.
 unsafe fn shared<'call>(vfs: *mut ffi::sqlite3_vfs) -> &'call Shared {
-    // SAFETY: `vfs` is one of ours, so `pAppData` is its `Shared`, which lives as long.
+    // SAFETY: this module created `vfs`, so `pAppData` is its `Shared`, which lives as long as
+    // `vfs`.
     let shared = unsafe { (*vfs).pAppData }.cast::<Shared>();
-    // SAFETY: as above; everybody only ever has shared references to it.
+    // SAFETY: as above, and `Shared` is only accessed through shared references.
     unsafe { &*shared }
 }
 
-/// Runs a callback so that a panic doesn't cross into C.
+/// Runs a callback and keeps a panic from unwinding into C.
 fn run(context: &Context, failure: c_int, call: impl FnOnce() -> c_int) -> c_int {
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|payload| {
         context.poison(&*payload);
@@ -165,7 +175,8 @@ fn run(context: &Context, failure: c_int, call: impl FnOnce() -> c_int) -> c_int
 
 /// # Safety
 ///
-/// As at the head of the module; `file` has `szOsFile` bytes; `out_flags` is null or can be written.
+/// The VFS contract must hold, `file` must point to `szOsFile` bytes, and `out_flags` must be null
+/// or valid for writes.
 unsafe extern "C" fn x_open(
     vfs: *mut ffi::sqlite3_vfs,
     name: *const c_char,
@@ -173,31 +184,34 @@ unsafe extern "C" fn x_open(
     flags: c_int,
     out_flags: *mut c_int,
 ) -> c_int {
-    // SAFETY: `vfs` is as the head of the module has it.
+    // SAFETY: `vfs` satisfies the VFS contract.
     let shared = unsafe { shared(vfs) };
     if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
         // SAFETY: these are SQLite's arguments for a main file.
         return unsafe { open_main(shared, file, flags, out_flags) };
     }
-    // SAFETY: a null `pMethods` says that the file isn't open, should the machine's VFS be gone.
+    // SAFETY: `file` is SQLite's allocation for the file. A null `pMethods` marks it as not open,
+    // in case the host's VFS is not called.
     unsafe { (*file).pMethods = ptr::null() };
     let temporary = ffi::SQLITE_OPEN_TEMP_DB
         | ffi::SQLITE_OPEN_TRANSIENT_DB
         | ffi::SQLITE_OPEN_TEMP_JOURNAL
         | ffi::SQLITE_OPEN_SUBJOURNAL;
     if shared.writes && flags & (temporary | ffi::SQLITE_OPEN_MAIN_JOURNAL) != 0 {
-        // SAFETY: these are SQLite's arguments for a file that nobody else sees.
+        // SAFETY: these are SQLite's arguments for a journal or temporary file of a write
+        // connection.
         return unsafe { open_temporary(shared, file, flags, out_flags) };
     }
     if flags & temporary == 0 {
-        // A reader's journal, or a WAL: there is none.
+        // A reader has no journal, and no connection has a WAL.
         return ffi::SQLITE_CANTOPEN;
     }
     // SAFETY: SQLite's VFS objects live as long as the process.
     let Some(open) = (unsafe { (*shared.machine).xOpen }) else {
         return ffi::SQLITE_CANTOPEN;
     };
-    // SAFETY: SQLite's own arguments, for a VFS whose `szOsFile` is at most ours.
+    // SAFETY: the arguments are SQLite's own, and the host VFS's `szOsFile` does not exceed that of
+    // this VFS.
     unsafe { open(shared.machine, name, file, flags, out_flags) }
 }
 
@@ -210,16 +224,17 @@ unsafe fn open_main(
     flags: c_int,
     out_flags: *mut c_int,
 ) -> c_int {
-    // SAFETY: `file` is SQLite's room for an open file; null says that it isn't open yet.
+    // SAFETY: `file` is SQLite's allocation for the file. A null `pMethods` marks it as not open
+    // yet.
     unsafe { (*file).pMethods = ptr::null() };
     let role = shared.role.lock();
     let Some(role) = role.unwrap_or_else(PoisonError::into_inner).take() else {
-        // A second main file would be an attached one.
+        // A second main file would be an attached database.
         return ffi::SQLITE_CANTOPEN;
     };
     let main = MainFile::new(shared.context.clone(), role);
     let read_only = main.is_read_only();
-    // SAFETY: `szOsFile` has room for a handle, and the file isn't open.
+    // SAFETY: `szOsFile` is large enough for a handle, and the file is not open.
     unsafe { file::attach_main(file, main) };
     if !out_flags.is_null() {
         let access = ffi::SQLITE_OPEN_READONLY | ffi::SQLITE_OPEN_READWRITE;
@@ -228,7 +243,7 @@ unsafe fn open_main(
         } else {
             ffi::SQLITE_OPEN_READWRITE
         };
-        // SAFETY: it isn't null, so it can be written.
+        // SAFETY: `out_flags` is not null, so it is valid for writes.
         unsafe { out_flags.write(flags & !access | granted) };
     }
     ffi::SQLITE_OK
@@ -244,20 +259,20 @@ unsafe fn open_temporary(
     out_flags: *mut c_int,
 ) -> c_int {
     let temporary = TemporaryFile::new(shared.context.clone());
-    // SAFETY: `szOsFile` has room for a handle, and the file isn't open.
+    // SAFETY: `szOsFile` is large enough for a handle, and the file is not open.
     unsafe { file::attach_temporary(file, temporary) };
     if !out_flags.is_null() {
-        // SAFETY: it isn't null, so it can be written.
+        // SAFETY: `out_flags` is not null, so it is valid for writes.
         unsafe { out_flags.write(flags) };
     }
     ffi::SQLITE_OK
 }
 
-/// Nothing is left to delete: a journal went when SQLite closed it.
+/// Does nothing, because a journal is discarded when SQLite closes it.
 ///
 /// # Safety
 ///
-/// None needed: it touches nothing.
+/// No requirements: the arguments are unused.
 unsafe extern "C" fn x_delete(
     _vfs: *mut ffi::sqlite3_vfs,
     _name: *const c_char,
@@ -266,50 +281,52 @@ unsafe extern "C" fn x_delete(
     ffi::SQLITE_OK
 }
 
-/// No journal is ever hot, and no WAL exists: what a transaction left undone is dropped with its layer.
+/// Reports that no file exists. There is never a hot journal or a WAL, because an unfinished
+/// transaction is discarded with its layer.
 ///
 /// # Safety
 ///
-/// `exists` can be written.
+/// `exists` must be valid for writes.
 unsafe extern "C" fn x_access(
     _vfs: *mut ffi::sqlite3_vfs,
     _name: *const c_char,
     _flags: c_int,
     exists: *mut c_int,
 ) -> c_int {
-    // SAFETY: SQLite gives room for the result.
+    // SAFETY: SQLite passes a valid pointer for the result.
     unsafe { exists.write(0) };
     ffi::SQLITE_OK
 }
 
-/// The main file is the only name there is: attaching another ends here.
+/// Accepts only the name of the main file, so an attempt to attach another file fails here.
 ///
 /// # Safety
 ///
-/// As at the head of the module; `out` has room for `out_bytes`.
+/// The VFS contract must hold, and `out` must have space for `out_bytes` bytes.
 unsafe extern "C" fn x_full_pathname(
     _vfs: *mut ffi::sqlite3_vfs,
     name: *const c_char,
     out_bytes: c_int,
     out: *mut c_char,
 ) -> c_int {
-    // SAFETY: `name` ends with a zero.
+    // SAFETY: `name` is NUL-terminated.
     let name = unsafe { CStr::from_ptr(name) };
     let bytes = MAIN_FILE.to_bytes_with_nul();
     let room = usize::try_from(out_bytes).unwrap_or(0);
     if name != MAIN_FILE || bytes.len() > room {
         return ffi::SQLITE_CANTOPEN;
     }
-    // SAFETY: there is room for as many bytes, and SQLite's buffer isn't our constant.
+    // SAFETY: the check above shows that `out` is large enough, and SQLite's buffer does not
+    // overlap the constant.
     unsafe { ptr::copy_nonoverlapping(bytes.as_ptr(), out.cast::<u8>(), bytes.len()) };
     ffi::SQLITE_OK
 }
 
-/// Extensions are never loaded by name; a null means that.
+/// Always returns null, because loading extensions is not supported.
 ///
 /// # Safety
 ///
-/// None needed: it touches nothing.
+/// No requirements: the arguments are unused.
 unsafe extern "C" fn x_dl_open(
     _vfs: *mut ffi::sqlite3_vfs,
     _filename: *const c_char,
@@ -319,7 +336,7 @@ unsafe extern "C" fn x_dl_open(
 
 /// # Safety
 ///
-/// `message` has room for `message_bytes`.
+/// `message` must have space for `message_bytes` bytes.
 unsafe extern "C" fn x_dl_error(
     _vfs: *mut ffi::sqlite3_vfs,
     message_bytes: c_int,
@@ -327,18 +344,19 @@ unsafe extern "C" fn x_dl_error(
 ) {
     let text = c"extensions can't be loaded into a replicated database".to_bytes_with_nul();
     if usize::try_from(message_bytes).is_ok_and(|room| room >= text.len()) {
-        // SAFETY: there is room for as many bytes, and SQLite's buffer isn't our constant.
+        // SAFETY: the check above shows that `message` is large enough, and SQLite's buffer does
+        // not overlap the constant.
         unsafe { ptr::copy_nonoverlapping(text.as_ptr(), message.cast::<u8>(), text.len()) };
     }
 }
 
 type Symbol = unsafe extern "C" fn(*mut ffi::sqlite3_vfs, *mut c_void, *const c_char);
 
-/// Never called: nothing was loaded.
+/// Never called, because no library is ever loaded.
 ///
 /// # Safety
 ///
-/// None needed: it touches nothing.
+/// No requirements: the arguments are unused.
 unsafe extern "C" fn x_dl_sym(
     _vfs: *mut ffi::sqlite3_vfs,
     _library: *mut c_void,
@@ -347,28 +365,28 @@ unsafe extern "C" fn x_dl_sym(
     None
 }
 
-/// Never called: nothing was loaded.
+/// Never called, because no library is ever loaded.
 ///
 /// # Safety
 ///
-/// None needed: it touches nothing.
+/// No requirements: the arguments are unused.
 unsafe extern "C" fn x_dl_close(_vfs: *mut ffi::sqlite3_vfs, _library: *mut c_void) {}
 
-/// SQLite seeds the one generator of the process from its default VFS, so it hardly calls this; what SQL sees as random is
-/// set by `random`.
+/// Rarely called, because SQLite seeds its process-wide generator from the default VFS. The
+/// `random` module provides SQL's random functions.
 ///
 /// # Safety
 ///
-/// As at the head of the module; `out` has room for `out_bytes`.
+/// The VFS contract must hold, and `out` must have space for `out_bytes` bytes.
 unsafe extern "C" fn x_randomness(
     vfs: *mut ffi::sqlite3_vfs,
     out_bytes: c_int,
     out: *mut c_char,
 ) -> c_int {
-    // SAFETY: `vfs` is as the head of the module has it.
+    // SAFETY: `vfs` satisfies the VFS contract.
     let context = unsafe { shared(vfs) }.context.as_ref();
     let bytes = usize::try_from(out_bytes).unwrap_or(0);
-    // SAFETY: SQLite gives room for as many bytes.
+    // SAFETY: SQLite provides space for `out_bytes` bytes.
     let out = unsafe { slice::from_raw_parts_mut(out.cast::<u8>(), bytes) };
     run(context, 0, || {
         context.random().fill(out);
@@ -376,24 +394,24 @@ unsafe extern "C" fn x_randomness(
     })
 }
 
-/// Nothing here is ever busy, so nothing waits.
+/// Returns immediately. This VFS never reports a busy lock, so there is nothing to wait for.
 ///
 /// # Safety
 ///
-/// None needed: it touches nothing.
+/// No requirements: no pointer is dereferenced.
 unsafe extern "C" fn x_sleep(_vfs: *mut ffi::sqlite3_vfs, microseconds: c_int) -> c_int {
     microseconds
 }
 
 /// # Safety
 ///
-/// As at the head of the module; `now` can be written.
+/// The VFS contract must hold, and `now` must be valid for writes.
 unsafe extern "C" fn x_current_time(vfs: *mut ffi::sqlite3_vfs, now: *mut f64) -> c_int {
-    // SAFETY: `vfs` is as the head of the module has it.
+    // SAFETY: `vfs` satisfies the VFS contract.
     let context = unsafe { shared(vfs) }.context.as_ref();
     run(context, ffi::SQLITE_ERROR, || {
         let days = context.now_julian_days();
-        // SAFETY: SQLite gives room for the result.
+        // SAFETY: SQLite passes a valid pointer for the result.
         unsafe { now.write(days) };
         ffi::SQLITE_OK
     })
@@ -401,23 +419,23 @@ unsafe extern "C" fn x_current_time(vfs: *mut ffi::sqlite3_vfs, now: *mut f64) -
 
 /// # Safety
 ///
-/// As at the head of the module; `now` can be written.
+/// The VFS contract must hold, and `now` must be valid for writes.
 unsafe extern "C" fn x_current_time_int64(vfs: *mut ffi::sqlite3_vfs, now: *mut i64) -> c_int {
-    // SAFETY: `vfs` is as the head of the module has it.
+    // SAFETY: `vfs` satisfies the VFS contract.
     let context = unsafe { shared(vfs) }.context.as_ref();
     run(context, ffi::SQLITE_ERROR, || {
         let ms = context.now_julian_ms();
-        // SAFETY: SQLite gives room for the result.
+        // SAFETY: SQLite passes a valid pointer for the result.
         unsafe { now.write(ms) };
         ffi::SQLITE_OK
     })
 }
 
-/// No call of ours leaves an error of the operating system behind.
+/// Always returns 0, because this VFS records no operating system errors.
 ///
 /// # Safety
 ///
-/// None needed: it touches nothing.
+/// No requirements: the arguments are unused.
 unsafe extern "C" fn x_get_last_error(
     _vfs: *mut ffi::sqlite3_vfs,
     _bytes: c_int,

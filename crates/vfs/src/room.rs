@@ -1,25 +1,26 @@
-//! How much memory one connection takes for what its transactions and statements hold until they end.
+//! The memory budget for the changed pages and temporary files of one connection.
 //!
-//! Promise: the bytes given out never exceed the limit. Who gets none keeps his bytes in a scratch file; that changes
-//! no answer and no byte of the database (safety rules 33 (reset points) and 36 (replies and failures)).
+//! Reservations never exceed the limit. Data that does not fit goes to a scratch file, which
+//! changes no result and no byte of the database (safety rules 33 (reset points) and 36 (replies
+//! and failures)).
 
 use crate::memory_pool::MemoryPool;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// What a connection that writes holds of its transactions, in bytes: changed pages, the rollback journal, and temporary files of
-/// its statements.
+/// The space that a write connection uses for changed pages, the rollback journal and temporary
+/// files, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TransactionBytes {
-    /// In memory now.
+    /// Bytes currently in memory.
     pub memory: u64,
-    /// The most there has been.
+    /// The peak value of `memory`.
     pub memory_most: u64,
-    /// Written to scratch files, ever.
+    /// Total bytes written to scratch files.
     pub scratch_written: u64,
 }
 
-/// The memory of one connection.
+/// A memory budget with usage statistics.
 #[derive(Debug)]
 pub(crate) struct Room {
     bytes_max: u64,
@@ -28,7 +29,7 @@ pub(crate) struct Room {
     scratch_written: AtomicU64,
     /// The pool from which the same bytes are reserved, if the connection shares one.
     pool: OnceLock<Arc<MemoryPool>>,
-    /// The part of `taken` that is reserved there. The rest was taken before `join_pool`.
+    /// The part of `taken` that is reserved from the pool. The rest was taken before `join_pool`.
     pooled: AtomicU64,
 }
 
@@ -49,7 +50,7 @@ impl Room {
         self.pool.get_or_init(|| pool);
     }
 
-    /// Takes so many bytes if there are as many left, and answers whether there were.
+    /// Reserves `bytes` bytes. Returns false if they do not fit.
     pub(crate) fn take(&self, bytes: u64) -> bool {
         let order = Ordering::Relaxed;
         let more = |taken: u64| {
@@ -73,7 +74,7 @@ impl Room {
 
     pub(crate) fn give_back(&self, bytes: u64) {
         let before = self.taken.fetch_sub(bytes, Ordering::Relaxed);
-        assert!(before >= bytes, "more was given back than taken");
+        assert!(before >= bytes, "more memory was released than reserved");
         if let Some(pool) = self.pool.get() {
             let pooled = self.pooled.load(Ordering::Relaxed).min(bytes);
             self.pooled.fetch_sub(pooled, Ordering::Relaxed);
@@ -97,7 +98,7 @@ impl Room {
 
 impl Drop for Room {
     fn drop(&mut self) {
-        // A connection that closes drops its page images without giving them back.
+        // A closing connection drops its page images without releasing their reservations.
         self.give_back(self.bytes().memory);
     }
 }
@@ -107,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_is_given_out_than_there_is() {
+    fn reservations_never_exceed_the_limit() {
         let room = Room::new(10);
         assert!(room.take(6) && !room.take(5) && room.take(4) && !room.take(1));
         room.give_back(6);

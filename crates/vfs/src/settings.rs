@@ -1,29 +1,29 @@
-//! What every connection is set to before its first statement.
+//! The initial configuration of every connection.
 //!
-//! Two reasons: pages must come out of the pager the way the capture needs it, and SQL from clients is a
-//! stranger's code. Which SQL they may run is decided above, by an authorizer.
+//! The settings make the pager write pages as page capture requires, and harden the connection
+//! against untrusted SQL. The authorizer in `sqlrep-sql` decides which SQL clients may run.
 
 use crate::context::Context;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, Result};
 
-/// On or off from the start; foreign keys may be switched later.
+/// Initial values of the connection options. Foreign keys may be enabled later.
 const CONFIG: [(DbConfig, bool); 7] = [
-    // Neither the schema table nor shadow tables nor raw pages can be written by SQL.
+    // Prevents SQL from writing to the schema table, shadow tables and raw pages.
     (DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true),
-    // What a schema calls must be harmless: it may have been written by another client.
+    // The schema may call only innocuous functions, because another client may have written it.
     (DbConfig::SQLITE_DBCONFIG_TRUSTED_SCHEMA, false),
     (DbConfig::SQLITE_DBCONFIG_WRITABLE_SCHEMA, false),
     (DbConfig::SQLITE_DBCONFIG_ENABLE_FTS3_TOKENIZER, false),
-    // As SQLite has it by default; `libsqlite3-sys` turns it round.
+    // SQLite's default, which `libsqlite3-sys` reverses.
     (DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false),
-    // VACUUM lifts these two for its own temporary file.
+    // VACUUM overrides these two options for its temporary database.
     (DbConfig::SQLITE_DBCONFIG_ENABLE_ATTACH_CREATE, false),
     (DbConfig::SQLITE_DBCONFIG_ENABLE_ATTACH_WRITE, false),
 ];
 
-/// What connections answer to the pragmas that operators ask for: name, of one that reads, of one that writes. There is no
-/// journal on disk, no WAL, and nothing to wait for, whatever their names say.
+/// The values of the pragmas that operators commonly inspect, as (name, value on a reader, value on
+/// a writer). Despite these values, there is no journal on disk, no WAL and no lock to wait for.
 pub const PRAGMAS: [(&str, &str, &str); 4] = [
     ("busy_timeout", "5000", "5000"),
     ("journal_mode", "delete", "delete"),
@@ -31,20 +31,22 @@ pub const PRAGMAS: [(&str, &str, &str); 4] = [
     ("wal_autocheckpoint", "1000", "1000"),
 ];
 
-/// Sets a fresh connection.
+/// Configures a new connection.
 pub(crate) fn apply(sqlite: &Connection, context: &Context, writes: bool) -> Result<()> {
     for (config, on) in CONFIG {
         sqlite.set_db_config(config, on)?;
     }
     sqlite.load_extension_disable()?;
     let page_bytes = context.page_size().bytes();
-    // The page size before anything reads the file: SQLite would read an empty database by its default size.
+    // Set the page size before the first read. SQLite would otherwise use its default size for an
+    // empty database.
     sqlite.execute_batch(&format!(
         "PRAGMA page_size={page_bytes}; PRAGMA mmap_size=0; PRAGMA cell_size_check=ON;"
     ))?;
     if writes {
-        // DELETE: the journal is a temporary file of ours. Not OFF: ROLLBACK and the undoing of a failed statement need it.
-        // FILE: temporary files are ours, too.
+        // With `journal_mode=DELETE` the journal is a temporary file of this VFS. `OFF` would break
+        // ROLLBACK and the undoing of failed statements. `temp_store=FILE` sends temporary files
+        // through this VFS too.
         sqlite.execute_batch(
             "PRAGMA journal_mode=DELETE; PRAGMA synchronous=OFF; PRAGMA temp_store=FILE;",
         )?;

@@ -1,11 +1,13 @@
-//! Files that SQLite makes for a connection that writes, and that nobody else ever sees: the rollback journal and its
-//! sub-journal, VACUUM's temporary database, sorts.
+//! The private files of a write connection: the rollback journal, the statement journal, VACUUM's
+//! temporary database and sorter files.
 //!
-//! Promise: it reads as a file does. Its front is in memory while the connection has room, the rest in a scratch file. What the
-//! scratch file fails at is noted as a failure of this node: it is never taken for an answer of SQLite's, a full disk neither
-//! (safety rule 36: replies and failures).
+//! Each behaves like a regular file. Its first bytes (the front) are in memory, up to the
+//! connection's budget, and the rest (the back) is in a scratch file. Any error of the scratch
+//! file, including a full disk, is recorded as a node-local failure and is never mistaken for an
+//! SQL error (safety rule 36: replies and failures).
 //!
-//! It ends with its handle: no transaction is ever undone by another process, so no journal is ever hot.
+//! A file is discarded when its handle is closed. No other process ever rolls a transaction back,
+//! so there are no hot journals.
 
 use crate::code::Code;
 use crate::context::Context;
@@ -14,11 +16,16 @@ use sqlrep_store::{ScratchFile, StoreError};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The front takes memory in pieces of so many bytes.
+/// The in-memory front grows in chunks of this size.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Invariants: 1. `front_bytes` are taken from the connection's room, as many as the pieces of `front` may hold; what they lack is
-/// zeros. 2. Byte `front_bytes + n` of the file is byte n of `back`. 3. Once there is a back, the front grows no more.
+/// A temporary file.
+///
+/// Invariants:
+/// 1. `front_bytes` is the capacity of the chunks in `front`, and is reserved from the connection's
+///    budget. The unwritten end of a chunk reads as zeros.
+/// 2. Byte `front_bytes + n` of the file is byte `n` of `back`.
+/// 3. Once `back` exists, the front no longer grows.
 pub(crate) struct TemporaryFile {
     context: Arc<Context>,
     front: Vec<Vec<u8>>,
@@ -38,7 +45,7 @@ impl TemporaryFile {
         }
     }
 
-    /// Takes memory for the file up to `end`, as far as there is some.
+    /// Extends the front up to the offset `end`, as far as the budget allows.
     fn widen_front(&mut self, end: u64) {
         let piece_bytes = PIECE_BYTES as u64;
         while self.back.is_none() && self.front_bytes < end && self.context.room().take(piece_bytes)
@@ -48,7 +55,7 @@ impl TemporaryFile {
         }
     }
 
-    /// How many of `length` bytes at `offset` lie in the front.
+    /// Returns how many of the `length` bytes at `offset` lie in the front.
     fn in_front(&self, offset: u64, length: usize) -> usize {
         let left = self.front_bytes.saturating_sub(offset);
         usize::try_from(left).map_or(length, |left| left.min(length))
@@ -71,7 +78,10 @@ impl TemporaryFile {
         if self.back.is_none() {
             self.back = Some(self.context.store().scratch_file()?);
         }
-        let back = self.back.as_ref().expect("it was just made");
+        let back = self
+            .back
+            .as_ref()
+            .expect("the scratch file was just created");
         back.write(offset - self.front_bytes, bytes)?;
         self.context.room().note_scratch(bytes.len());
         Ok(())
@@ -96,16 +106,16 @@ impl TemporaryFile {
     }
 }
 
-/// Bytes that lie in one piece of the front.
+/// A byte range that lies within one chunk of the front.
 struct Part {
     piece: usize,
-    /// In the piece.
+    /// The range in the chunk.
     within: Range<usize>,
-    /// In the caller's bytes.
+    /// The range in the caller's buffer.
     bytes: Range<usize>,
 }
 
-/// Cuts `length` bytes of the front at `offset` where pieces end.
+/// Splits the `length` bytes at `offset` at chunk boundaries.
 fn parts(offset: u64, length: usize) -> impl Iterator<Item = Part> {
     let mut done = 0;
     std::iter::from_fn(move || {
@@ -161,7 +171,7 @@ impl OpenFile for TemporaryFile {
         Ok(())
     }
 
-    /// Cuts the file. It never grows by this: SQLite writes where it wants to have bytes.
+    /// Truncates the file. It never extends the file, because SQLite extends files by writing.
     fn truncate(&mut self, size_bytes: u64) -> Result<(), Code> {
         if size_bytes >= self.size_bytes {
             return Ok(());
@@ -218,9 +228,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// Wherever its bytes are, it reads as a file does.
+        /// The file behaves like a regular file, whether its bytes are in memory or on disk.
         #[test]
-        fn it_reads_as_a_file_does(
+        fn temporary_file_reads_like_a_regular_file(
             pieces in 0..4_u64,
             steps in proptest::collection::vec(step(), 1..12),
             at in 0..300_000_usize,

@@ -1,4 +1,4 @@
-//! Time as SQLite counts it.
+//! Conversions to SQLite's Julian day representation of time.
 
 use sqlrep_env::UnixMillis;
 
@@ -8,8 +8,8 @@ const UNIX_EPOCH_JULIAN_MS: u64 = 210_866_760_000_000;
 /// The last instant that SQLite's date functions print: 9999-12-31 23:59:59.999.
 const JULIAN_MS_MAX: u64 = 464_269_060_799_999;
 
-/// `at` in milliseconds since the Julian day 0, which is what `xCurrentTimeInt64` answers. What lies behind the year 9999
-/// reads as its end.
+/// Converts `at` to milliseconds since Julian day 0, for `xCurrentTimeInt64`. Times after the year
+/// 9999 are clamped to the end of that year.
 pub(crate) fn julian_ms(at: UnixMillis) -> i64 {
     let ms = at.0.saturating_add(UNIX_EPOCH_JULIAN_MS).min(JULIAN_MS_MAX);
     i64::try_from(ms).expect("bounded by the year 9999")
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_epoch_and_the_end_are_those_that_sqlite_prints() {
+    fn epoch_and_maximum_match_sqlite() {
         let sqlite = rusqlite::Connection::open_in_memory().unwrap();
         let print = |ms: u64| -> String {
             let days = julian_days(UnixMillis(ms));

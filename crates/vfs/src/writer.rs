@@ -1,9 +1,11 @@
-//! The main file of a connection that writes: a transaction's layer over the newest version, or over a private one.
+//! The main file of a write connection: a transaction's layer over the latest version, or over a
+//! private version.
 //!
-//! A spilled cache and a commit look alike to a VFS, so nothing written reaches the store before
-//! `COMMIT_PHASETWO`, behind the cut of the file. A layer that is still there when SQLite goes back to SHARED
-//! belongs to a rollback. What a large transaction changes is in memory up to the connection's room, beyond it in a
-//! scratch file, and goes to the store page by page.
+//! A VFS cannot distinguish a cache spill from a commit. Nothing therefore reaches the store before
+//! `COMMIT_PHASETWO`, which follows the truncation of the file. If a layer still exists when SQLite
+//! drops to SHARED, the transaction was rolled back. The changes of a large transaction are kept in
+//! memory up to the connection's budget and in a scratch file beyond it, and are passed to the
+//! store page by page.
 
 use crate::code::Code;
 use crate::context::Context;
@@ -14,32 +16,37 @@ use crate::reader::read_pinned;
 use sqlrep_store::{Image, PageCount, PageNumber, Pin, StoreError, Version};
 use std::sync::Arc;
 
-/// What stands in bytes 96 to 99 of page 1 in place of SQLite's own version number, if the writer normalizes: the oldest
-/// version that this crate accepts. Part of the format of replicated databases (safety rule 32: SQLite versions).
+/// The value that a normalizing writer stores in bytes 96 to 99 of page 1 instead of SQLite's
+/// version number. It is the oldest version that this crate accepts, and is part of the format of
+/// replicated databases (safety rule 32: SQLite versions).
 pub const PAGE_ONE_VERSION: u32 = 3_051_003;
 
-/// Where SQLite keeps the number of the version that last wrote the database.
+/// Offset in page 1 of the SQLite version that last wrote the database.
 const VERSION_OFFSET: usize = 96;
 
-/// Where page 1 counts the transactions that wrote the file.
+/// Offset in page 1 of the file change counter.
 const CHANGE_COUNTER_OFFSET: usize = 24;
 
-/// What a transaction is computed on.
+/// The version on which a transaction runs.
 enum Base {
-    /// The newest version of the store, noted when SQLite took SHARED.
+    /// The store's latest version, recorded when SQLite acquired the SHARED lock.
     Newest { held: Option<(Version, PageCount)> },
-    /// A pinned version and what earlier transactions of this connection put over it. Never published.
+    /// A pinned version plus the changes of this connection's earlier transactions, which are never
+    /// published.
     Private { pin: Arc<Pin>, overlay: Layer },
 }
 
-/// Invariant: `transaction` is there from the first write of a transaction until its commit or the end of its lock.
+/// The state of a write connection's main file.
+///
+/// Invariant: `transaction` is set from the first write of a transaction until the commit, or until
+/// the lock is released.
 pub(crate) struct Writer {
     base: Base,
     transaction: Option<Layer>,
     /// Page images of all layers.
     images: Images,
     normalize_version: bool,
-    /// A page of zeros, shared by all that need one.
+    /// A shared page of zeros.
     zeros: Image,
 }
 
@@ -63,21 +70,21 @@ impl Writer {
         }
     }
 
-    /// SQLite takes SHARED.
+    /// Called when SQLite acquires the SHARED lock.
     pub(crate) fn share(&mut self, context: &Context) {
         if let Base::Newest { held } = &mut self.base {
             *held = Some(context.store().newest());
         }
     }
 
-    /// SQLite goes back to SHARED or further: what wasn't committed is gone.
+    /// Called when SQLite drops to SHARED or lower. Discards uncommitted changes.
     pub(crate) fn roll_back(&mut self) {
         if let Some(transaction) = self.transaction.take() {
             transaction.release(&mut self.images);
         }
     }
 
-    /// SQLite lets go.
+    /// Called when SQLite releases its lock.
     pub(crate) fn release(&mut self) {
         if let Base::Newest { held } = &mut self.base {
             *held = None;
@@ -97,7 +104,7 @@ impl Writer {
         transaction.unwrap_or_else(|| self.base_count(context))
     }
 
-    /// The transaction's layer, begun if need be, and where its images are.
+    /// Returns the transaction's layer, creating it if necessary, and the image storage.
     fn layer(&mut self, context: &Context) -> (&mut Layer, &mut Images) {
         let count = self.base_count(context);
         let layer = self.transaction.get_or_insert_with(|| Layer::over(count));
@@ -119,7 +126,7 @@ impl Writer {
         }
     }
 
-    /// Copies a part of an image of a layer.
+    /// Copies part of a stored image into `buf`.
     fn copy(
         &self,
         context: &Context,
@@ -155,8 +162,9 @@ impl Writer {
         read.map_err(|error| context.failed(error, Code::READ))
     }
 
-    /// Never refuses: whether and when a page is spilled hangs on the cache, the verdict on a transaction must not (safety
-    /// rule 36: replies and failures). It fails only where this node does.
+    /// Writes a page to the transaction's layer. The page limit is not checked here, because spills
+    /// depend on the cache and the outcome of a transaction must not (safety rule 36: replies and
+    /// failures). Only node-local failures cause an error.
     pub(crate) fn write(
         &mut self,
         context: &Context,
@@ -182,7 +190,7 @@ impl Writer {
         layer.resize(images, count);
     }
 
-    /// `FCNTL_SYNC`: the last point at which SQLite rolls back cleanly.
+    /// Checks the page limit at `FCNTL_SYNC`, the last point at which SQLite rolls back cleanly.
     pub(crate) fn judge(&self, context: &Context) -> Result<(), Code> {
         let pages_max = context.transaction_pages_max();
         let pages = self.pages_changed();
@@ -203,8 +211,9 @@ impl Writer {
         u64::try_from(pages).expect("page numbers have 32 bits")
     }
 
-    /// Whether this `FCNTL_SYNC` is a commit's. A rollback of a spilled transaction makes the same call; but a commit has
-    /// counted up the change counter in page 1, a rollback has put the old page 1 back.
+    /// Whether this `FCNTL_SYNC` belongs to a commit. The rollback of a spilled transaction makes
+    /// the same call. A commit has incremented the change counter in page 1, whereas a rollback has
+    /// restored the old page 1.
     fn commits(&self, context: &Context) -> Result<bool, Code> {
         let first = PageNumber::new(1).expect("1 is not 0");
         let transaction = self.transaction.as_ref();
@@ -214,14 +223,15 @@ impl Writer {
         let (mut before, mut after) = ([0; 4], [0; 4]);
         self.copy(context, first, kept, (CHANGE_COUNTER_OFFSET, &mut after))?;
         match self.read_base(context, first, CHANGE_COUNTER_OFFSET, &mut before) {
-            // An empty database: its first transaction.
+            // A short read means that this is the first transaction of an empty database.
             Ok(()) | Err(Code::SHORT_READ) => {}
             Err(code) => return Err(code),
         }
         Ok(after != before)
     }
 
-    /// `FCNTL_COMMIT_PHASETWO`: the transaction is complete, the cut of the file included.
+    /// Handles `FCNTL_COMMIT_PHASETWO`: the transaction is complete, including the truncation of
+    /// the file.
     pub(crate) fn commit(&mut self, context: &Context) -> Result<(), Code> {
         let pages_changed = self.pages_changed();
         let Some(transaction) = self.transaction.take() else {

@@ -1,11 +1,11 @@
-//! The example's own code, on a disk that loses power in the middle of a transaction.
+//! Runs the `standalone_store` example on a simulated disk that loses power at every possible call.
 #![allow(
     clippy::unwrap_used,
     reason = "a test says what went wrong by panicking"
 )]
 
 #[path = "../examples/alone.rs"]
-#[allow(dead_code, reason = "the example's command line isn't run here")]
+#[allow(dead_code, reason = "the example's main function is not used here")]
 mod alone;
 
 use alone::{Alone, write};
@@ -14,7 +14,7 @@ use sqlrep_env::Env;
 use std::sync::Arc;
 
 #[test]
-fn what_was_acknowledged_is_there_after_a_power_loss_and_nothing_else() {
+fn exactly_the_acknowledged_writes_survive_a_power_loss() {
     for call in 1.. {
         let disk = SimulatedDisk::new(call);
         disk.crash_at(call);

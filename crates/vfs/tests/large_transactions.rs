@@ -1,11 +1,11 @@
-//! The example's own code, with less of everything: what is in memory is counted.
+//! Runs the `large_transactions` example at a smaller scale and checks its memory use.
 #![allow(
     clippy::unwrap_used,
     reason = "a test says what went wrong by panicking"
 )]
 
 #[path = "../examples/large_transactions.rs"]
-#[allow(dead_code, reason = "the example's command line isn't run here")]
+#[allow(dead_code, reason = "the example's main function is not used here")]
 mod large_transactions;
 
 use large_transactions::tell;
@@ -17,9 +17,10 @@ use std::sync::Arc;
 const TRANSACTION_BYTES: u64 = 2 << 20;
 const VERSION_BYTES: u64 = 8 << 20;
 
-/// Rules 11 and 26: an INSERT, an UPDATE of every row and a VACUUM of 64 MiB in 2 MiB for the transaction and 8 for versions.
+/// Rules 11 and 26: a 64 MiB INSERT, an UPDATE of every row and a VACUUM run with 2 MiB of
+/// transaction memory and 8 MiB of version memory.
 #[test]
-fn transactions_of_64_mib_take_the_memory_they_are_given() {
+fn transactions_of_64_mib_stay_within_their_memory_limits() {
     let folder = tempfile::tempdir().unwrap();
     let store = Store::open(Options {
         transaction_bytes_max: TRANSACTION_BYTES,
@@ -39,7 +40,8 @@ fn transactions_of_64_mib_take_the_memory_they_are_given() {
     .unwrap();
     let database_bytes = u64::from(store.newest().1.0) * 4096;
     assert!(database_bytes > 64 << 20, "{database_bytes}");
-    // The layer; then the journal, too; then VACUUM's database with them.
+    // The INSERT spills its layer, the UPDATE also its journal, and VACUUM also its temporary
+    // database.
     let each: Vec<u64> = scratch_bytes
         .windows(2)
         .map(|two| (two[1] - two[0]) >> 20)

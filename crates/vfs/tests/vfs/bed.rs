@@ -1,4 +1,4 @@
-//! A store with a log that the test plays itself: each `commit` is an entry.
+//! Test fixture: a store without Raft. Each call of `commit` finishes a log entry.
 
 use crate::script::digest;
 use sqlrep_disk::SimulatedDisk;
@@ -10,14 +10,14 @@ use sqlrep_store::{
 use sqlrep_vfs::{Connection, Kind};
 use std::sync::Arc;
 
-/// How much room a store has.
+/// The memory limits of a store.
 #[derive(Clone, Copy)]
 pub(crate) enum Limits {
     /// The defaults.
     Roomy,
-    /// Hardly any for versions, in memory and in the spill file.
+    /// Very little space for versions, both in memory and in the spill file.
     Tight,
-    /// So many bytes of memory for a transaction.
+    /// The given number of bytes of transaction memory.
     Transaction(u64),
 }
 
@@ -62,7 +62,7 @@ impl Bed {
         Self::on(disk, Env::inline(7), page_bytes, limits).unwrap()
     }
 
-    /// What the next process finds on `disk`.
+    /// Opens the store on an existing `disk`, as after a restart.
     pub(crate) fn on(
         disk: SimulatedDisk,
         env: Env,
@@ -85,12 +85,12 @@ impl Bed {
         self.open(Kind::Reader)
     }
 
-    /// Ends an entry at the newest version.
+    /// Finishes an entry at the latest version.
     pub(crate) fn commit(&self) -> Arc<EntryEnd> {
         self.commit_at(self.store.newest().0)
     }
 
-    /// Ends an entry at `version`.
+    /// Finishes an entry at `version`.
     pub(crate) fn commit_at(&self, version: Version) -> Arc<EntryEnd> {
         self.try_commit_at(version).unwrap()
     }
@@ -110,7 +110,7 @@ impl Bed {
         self.store.finish(finish)
     }
 
-    /// The newest version as a file, for a plain SQLite.
+    /// Returns the latest version as the bytes of a database file.
     pub(crate) fn file(&self) -> Vec<u8> {
         let page_bytes = self.store.page_size().bytes() as usize;
         let pages = 1..=self.store.newest().1.0;
@@ -122,7 +122,8 @@ impl Bed {
         file
     }
 
-    /// A plain SQLite finds the newest version sound, and in it what has `digest`.
+    /// Checks with plain SQLite that the latest version passes `integrity_check` and has the digest
+    /// `expected`.
     pub(crate) fn check_copy(&self, expected: u64) {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("copy.db");
@@ -138,7 +139,7 @@ impl Bed {
     }
 }
 
-/// The first column of the first row.
+/// Returns the first value of a query.
 pub(crate) fn one<T: rusqlite::types::FromSql>(connection: &Connection, sql: &str) -> T {
     let answer = connection.sqlite().query_row(sql, [], |row| row.get(0));
     answer.unwrap_or_else(|error| panic!("{sql}: {error}"))
@@ -149,13 +150,13 @@ pub(crate) fn run(connection: &Connection, sql: &str) {
     done.unwrap_or_else(|error| panic!("{sql}: {error}"));
 }
 
-/// The error's text, without SQLite's code.
+/// Runs `sql`, which must fail, and returns the error message.
 pub(crate) fn error_of(connection: &Connection, sql: &str) -> String {
     let error = connection.sqlite().execute_batch(sql).unwrap_err();
     error.to_string()
 }
 
-/// Rows of a table, and whether its indexes and the whole database are sound.
+/// Whether `PRAGMA integrity_check` passes.
 pub(crate) fn sound(connection: &Connection) -> bool {
     one::<String>(connection, "PRAGMA integrity_check") == "ok"
 }

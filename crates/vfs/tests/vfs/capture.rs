@@ -1,4 +1,4 @@
-//! What becomes a version: whole pages, all of them, and the size.
+//! Page capture: a version contains every changed page and the size of the database.
 
 use crate::bed::{Bed, error_of, one, run, sound};
 use sqlrep_disk::{RealDisk, SimulatedDisk};
@@ -68,7 +68,7 @@ fn a_transaction_without_changes_makes_no_version() {
     assert_eq!(before, Some(bed.store.newest().0));
 }
 
-/// VACUUM cuts the file behind `FCNTL_SYNC`: what is captured there would be too long.
+/// VACUUM truncates the file after `FCNTL_SYNC`, so a capture at that point would be too long.
 #[test]
 fn vacuum_shrinks_the_version() {
     let bed = Bed::new(1024);
@@ -115,7 +115,7 @@ fn incremental_vacuum_shrinks_step_by_step() {
     assert!(sound(&writer));
 }
 
-/// Pages that go to the freelist in the transaction that added them are never written: captured they are zeros.
+/// SQLite never writes pages that a transaction adds and then frees. They are captured as zeros.
 #[test]
 fn growth_without_a_write_is_captured_as_zeros() {
     let bed = Bed::new(1024);
@@ -131,7 +131,7 @@ fn growth_without_a_write_is_captured_as_zeros() {
     let zeros = (before.0 + 1..=after.0).filter(|number| page(&bed, *number) == [0; 1024]);
     assert!(
         zeros.count() > 10,
-        "no page grew unwritten: this test tests nothing"
+        "the test is ineffective: no page was added without being written"
     );
     assert!(sound(&writer));
     bed.commit();
@@ -139,7 +139,7 @@ fn growth_without_a_write_is_captured_as_zeros() {
 }
 
 #[test]
-fn a_table_dropped_and_made_again_reads_as_new() {
+fn dropped_and_recreated_table_reads_correctly() {
     let bed = Bed::new(1024);
     let writer = bed.writer();
     run(&writer, "PRAGMA auto_vacuum=FULL; CREATE TABLE t(a)");
@@ -161,7 +161,7 @@ fn a_table_dropped_and_made_again_reads_as_new() {
     assert!(sound(&bed.reader()));
 }
 
-/// Rule 32: page 1 doesn't tell which SQLite wrote it.
+/// Rule 32: page 1 does not reveal which SQLite version wrote it.
 #[test]
 fn a_normalizing_writer_hides_sqlites_version() {
     for normalize_version in [true, false] {
@@ -183,15 +183,15 @@ fn a_normalizing_writer_hides_sqlites_version() {
         assert_eq!(version, expected);
         assert_ne!(
             PAGE_ONE_VERSION, own,
-            "with this SQLite the test tests nothing"
+            "the test is ineffective with this SQLite version"
         );
         assert!(sound(&writer));
     }
 }
 
-/// Readers and writers may be opened before there is a database.
+/// Readers and writers can be opened while the database is still empty.
 #[test]
-fn every_page_size_works_from_an_empty_database_on() {
+fn every_page_size_works_starting_from_an_empty_database() {
     for page_bytes in [512, 1024, 2048, 4096, 8192, 16384, 32768, 65536] {
         let bed = Bed::new(page_bytes);
         let (reader, writer) = (bed.reader(), bed.writer());
@@ -225,7 +225,7 @@ fn every_page_size_works_from_an_empty_database_on() {
 }
 
 #[test]
-fn sorts_and_temporary_tables_go_to_the_machines_own_files() {
+fn sorts_and_temporary_tables_publish_no_version() {
     let bed = Bed::new(1024);
     let writer = bed.writer();
     run(
@@ -249,9 +249,10 @@ fn sorts_and_temporary_tables_go_to_the_machines_own_files() {
     assert_eq!(bed.store.newest(), pages);
 }
 
-/// SQLite leaves out the page with the lock byte, at 1 GiB, and so do we: in versions, sums and files.
+/// SQLite skips the page that contains the lock byte at 1 GiB. Versions, checksums and files skip
+/// it too.
 #[test]
-fn a_database_grows_over_the_lock_page() {
+fn database_grows_past_the_lock_page() {
     let folder = tempfile::tempdir().unwrap();
     let open = || {
         Store::open(Options {
@@ -299,7 +300,8 @@ fn a_database_grows_over_the_lock_page() {
     assert_eq!(before.0, 5);
 }
 
-/// Makes the database `count` pages long with pages that belong to nothing, as a crash of SQLite itself may leave them.
+/// Extends the database to `count` pages with unreferenced pages, as a crash of SQLite can leave
+/// them.
 fn grow(bed: &Bed, count: u32) {
     let one = PageNumber::new(1).unwrap();
     let mut header = page(bed, 1);

@@ -1,4 +1,4 @@
-//! Rule 38: counting from zero, compared with a connection that was just opened.
+//! Rule 38: after a reset, the counters match those of a new connection.
 
 use crate::bed::{Bed, one, run};
 use proptest::prelude::*;
@@ -33,11 +33,11 @@ const STATEMENTS: [&str; 12] = [
     "INSERT INTO log SELECT * FROM counts",
     "INSERT INTO log SELECT changes(), total_changes(), last_insert_rowid()",
     "REPLACE INTO t VALUES (2, 3), (4, 5)",
-    // Fails in its second row.
+    // Fails at its second row.
     "INSERT INTO t VALUES (1000, 1), (1000, 2)",
 ];
 
-/// Runs a request and gives all that it could see of the counters.
+/// Runs a request and returns every counter value that it could observe.
 fn request(sqlite: &rusqlite::Connection, statements: &[usize]) -> Vec<String> {
     let mut seen = Vec::new();
     let mut look = |sqlite: &rusqlite::Connection| {
@@ -68,9 +68,10 @@ fn request(sqlite: &rusqlite::Connection, statements: &[usize]) -> Vec<String> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// A used connection whose counters were reset answers as a fresh one, in triggers and views, too.
+    /// After a reset, a used connection returns the same counters as a new one, also in triggers
+    /// and views.
     #[test]
-    fn a_reset_connection_counts_as_a_fresh_one(
+    fn reset_connection_counts_like_a_new_connection(
         requests in proptest::collection::vec(proptest::collection::vec(0..STATEMENTS.len(), 0..6), 1..6),
     ) {
         let bed = Bed::new(1024);
@@ -96,10 +97,10 @@ proptest! {
     }
 }
 
-/// At the end of a trigger SQLite puts `changes()` back to what it was before the statement. Hidden behind a
-/// comparison of totals, the value from before the reset would come back there.
+/// At the end of a trigger, SQLite restores the value that `changes()` had before the statement. If
+/// the reset only masked that value, it would reappear here.
 #[test]
-fn nothing_from_before_the_reset_comes_back_behind_a_trigger() {
+fn value_from_before_the_reset_does_not_reappear_after_a_trigger() {
     let bed = Bed::new(1024);
     let writer = bed.writer();
     run(&writer, SCHEMA);
@@ -136,7 +137,7 @@ fn a_reset_makes_no_version_and_works_on_readers_and_in_transactions() {
 }
 
 #[test]
-fn the_table_behind_it_is_empty_and_stays_so() {
+fn counters_table_is_always_empty() {
     let bed = Bed::new(1024);
     let writer = bed.writer();
     let rows: i64 = one(&writer, "SELECT count(*) FROM sqlrep_counters");

@@ -1,4 +1,4 @@
-//! The random histories again, with a power loss at any call to the disk, recovery included.
+//! Random histories with a power loss at any disk call, including during recovery.
 
 use crate::bed::{Bed, Limits, sound};
 use crate::runner::Runner;
@@ -7,14 +7,14 @@ use sqlrep_disk::{Loss, SimulatedDisk};
 use sqlrep_env::Env;
 use sqlrep_store::{Checksum, Position};
 
-/// One script, and what a run of it without a crash recorded.
+/// A script and the results of running it without a crash.
 struct History {
     script: Script,
     page_bytes: u32,
     limits: Limits,
-    /// By index of the entry.
+    /// The checksum after each entry.
     checksums: Vec<Checksum>,
-    /// Calls to the disk until the schema was made, and in all.
+    /// The number of disk calls after the schema was created, and at the end.
     first_call: u64,
     calls: u64,
 }
@@ -39,8 +39,8 @@ impl History {
         }
     }
 
-    /// Runs until the process dies in the `nth` call, loses power, dies again while it recovers, and comes back.
-    /// Returns whether the second death, too, really struck.
+    /// Crashes at the `nth` disk call, loses power, may crash again during recovery, and then
+    /// recovers. Returns whether the second crash happened.
     fn crash(&self, nth: u64, dice: &Dice) -> bool {
         let bed = Bed::with(self.page_bytes, self.limits);
         let durable = {
@@ -73,7 +73,8 @@ impl History {
         (disk.crash(loss(dice)), again)
     }
 
-    /// The content is that of the recorded position, no checkpoint is lost, and replaying the rest leads to the end.
+    /// Checks that the contents match the recorded position, that no checkpoint was lost, and that
+    /// replaying the remaining entries produces the final state.
     fn check(&self, bed: &Bed, durable: Option<Position>, last: Option<Position>) {
         let end = bed.store.committed();
         assert!(end.position >= durable && end.position <= last, "{end:?}");
@@ -114,7 +115,8 @@ fn loss(dice: &Dice) -> Loss {
     }
 }
 
-/// Tries 60 deaths, spread over the run so that every kind of call is hit; answers how often recovery died, too.
+/// Tries 60 crash points, spread over the run to hit every kind of call. Returns how often recovery
+/// crashed too.
 fn crash_anywhere(seed: u64, page_bytes: u32, limits: Limits) -> u32 {
     let history = History::record(seed, page_bytes, limits);
     let dice = Dice::new(seed);
@@ -126,17 +128,18 @@ fn crash_anywhere(seed: u64, page_bytes: u32, limits: Limits) -> u32 {
     deaths.sum()
 }
 
-/// Rule 1: a crash at any point, recovery included, leaves a database that is exact at a recorded position.
+/// Rule 1: a crash at any point, including during recovery, leaves the exact database of a recorded
+/// position.
 #[test]
-fn after_a_power_loss_the_database_is_that_of_a_recorded_position() {
+fn power_loss_leaves_the_database_of_a_recorded_position() {
     let seeds = [(21, 4096), (22, 512)];
     let again = seeds.map(|(seed, page_bytes)| crash_anywhere(seed, page_bytes, Limits::Roomy));
     assert!(again.iter().sum::<u32>() > 10, "{again:?}");
 }
 
-/// Rules 1 and 26: the same while transactions are in scratch files.
+/// Rules 1 and 26: recovery is also exact when transactions spill to scratch files.
 #[test]
-fn after_a_power_loss_nothing_is_left_of_scratch_files() {
+fn power_loss_leaves_no_scratch_files() {
     let seeds = [(23, 4096), (24, 16384)];
     let limits = Limits::Transaction(0);
     let again = seeds.map(|(seed, page_bytes)| crash_anywhere(seed, page_bytes, limits));

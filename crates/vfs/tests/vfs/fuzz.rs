@@ -1,4 +1,5 @@
-//! Random histories against a plain SQLite, with readers on other threads and checkpoints in between.
+//! Compares random histories with plain SQLite, with concurrent readers and interleaved
+//! checkpoints.
 
 use crate::bed::{Bed, Limits, one, run, sound};
 use crate::runner::{Counts, Runner};
@@ -8,17 +9,17 @@ use sqlrep_vfs::Connection;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-/// What readers on other threads did.
+/// State shared with the reader threads.
 #[derive(Default)]
 struct Readers {
     stop: AtomicBool,
     reads: AtomicU32,
-    /// Reads that the store ended to make room.
+    /// Number of reads whose pin the store revoked to free memory.
     ended: AtomicU32,
 }
 
 impl Readers {
-    /// One transaction: money adds up, and nothing moves while it lasts.
+    /// Checks in one transaction that the balances add up and that the snapshot does not change.
     fn read(&self, reader: &Connection, number: u32) -> rusqlite::Result<()> {
         let sqlite = reader.sqlite();
         sqlite.execute_batch("BEGIN")?;
@@ -28,25 +29,27 @@ impl Readers {
         let length = "SELECT count(*) || '/' || total(length(v)) || '/' || total(id) FROM t";
         let before: String = sqlite.query_row(length, [], |row| row.get(0))?;
         if number.is_multiple_of(20) {
-            // FTS5 checks what it remembers of the index, unless a query made it look again; a plain SQLite does so too.
+            // FTS5 checks its cached view of the index unless a query has refreshed it. Plain
+            // SQLite does the same.
             let words = "SELECT count(*) FROM words WHERE words MATCH 'all'";
             sqlite.query_row(words, [], |row| row.get::<_, i64>(0))?;
             let sound: String = sqlite.query_row("PRAGMA integrity_check", [], |row| row.get(0))?;
             if sound != "ok" {
-                // An ended read is told in the answer, too.
+                // A revoked pin can also show up in the result of the check.
                 return Err(rusqlite::Error::UserFunctionError(sound.into()));
             }
         }
         std::thread::yield_now();
         let after: String = sqlite.query_row(length, [], |row| row.get(0))?;
-        assert_eq!(before, after, "the snapshot moved");
+        assert_eq!(before, after, "the snapshot changed");
         sqlite.execute_batch("COMMIT")
     }
 
     fn run(&self, reader: &Connection) {
         run(reader, "PRAGMA cache_size=20");
         let mut number = 0;
-        // A few in any case: on a busy machine the history may be over before a reader has begun.
+        // Always run a few reads, because on a busy host the script may finish before a reader
+        // starts.
         while number < 6 || !self.stop.load(Ordering::Acquire) {
             number += 1;
             if let Err(error) = self.read(reader, number) {
@@ -56,7 +59,8 @@ impl Readers {
                     "{error}: {reason:?}"
                 );
                 self.ended.fetch_add(1, Ordering::Relaxed);
-                // Else two readers that begin again at once keep the writer from its locks for minutes.
+                // Without a pause, two readers that retry immediately can starve the writer for
+                // minutes.
                 std::thread::park_timeout(Duration::from_millis(20));
                 if !reader.sqlite().is_autocommit() {
                     run(reader, "ROLLBACK");
@@ -67,7 +71,7 @@ impl Readers {
     }
 }
 
-/// Stops the readers also when a check fails.
+/// Stops the readers on drop, even if an assertion fails.
 struct StopAtEnd<'a>(&'a Readers);
 
 impl Drop for StopAtEnd<'_> {
@@ -114,7 +118,7 @@ fn fuzz(seed: u64, page_bytes: u32, limits: Limits) -> (Counts, u32) {
 }
 
 #[test]
-fn random_histories_equal_those_of_a_plain_sqlite() {
+fn random_histories_match_plain_sqlite() {
     let mut total = Counts::default();
     for (seed, page_bytes) in [
         (1, 4096),
@@ -145,18 +149,20 @@ fn random_histories_equal_those_of_a_plain_sqlite() {
     assert!(total.checkpoints > 20, "{total:?}");
 }
 
-/// Rule 11: with little memory for versions and little spill, old readers are ended, and nobody reads wrong bytes.
+/// Rule 11: with little memory and spill space for versions, old reads are aborted, and no read
+/// returns wrong bytes.
 #[test]
-fn random_histories_are_right_when_versions_have_little_room() {
+fn random_histories_are_correct_with_little_version_memory() {
     for (seed, page_bytes) in [(11, 4096), (12, 1024)] {
         let (counts, ended) = fuzz(seed, page_bytes, Limits::Tight);
         println!("seed {seed}: {counts:?}, {ended} reads ended");
     }
 }
 
-/// Rule 26: buffer, journal, sub-journal and VACUUM's database of each transaction in scratch files, or some of them.
+/// Rule 26: some or all of each transaction's pages, journals and VACUUM database are in scratch
+/// files.
 #[test]
-fn random_histories_are_right_when_transactions_have_little_room() {
+fn random_histories_are_correct_with_little_transaction_memory() {
     let mut total = Counts::default();
     for (seed, page_bytes, room) in [
         (31, 4096, 0),

@@ -1,10 +1,10 @@
-//! Readers see entry ends, whole and unmoving.
+//! Readers see only finished entries, and a snapshot never changes.
 
 use crate::bed::{Bed, error_of, one, run, sound};
 use sqlrep_vfs::Kind;
 
 #[test]
-fn a_reader_sees_a_transaction_when_its_entry_ends() {
+fn reader_sees_a_transaction_once_its_entry_is_finished() {
     let bed = Bed::new(4096);
     let (writer, reader) = (bed.writer(), bed.reader());
     run(&writer, "CREATE TABLE t(a); INSERT INTO t VALUES (1)");
@@ -40,7 +40,7 @@ fn a_readers_transaction_stays_on_its_version() {
 }
 
 #[test]
-fn a_reader_at_a_version_never_moves() {
+fn pinned_reader_keeps_its_version() {
     let bed = Bed::new(4096);
     let writer = bed.writer();
     run(&writer, "CREATE TABLE t(a); INSERT INTO t VALUES (1)");
@@ -60,7 +60,7 @@ fn a_reader_cant_write() {
     run(&bed.writer(), "CREATE TABLE t(a)");
     bed.commit();
     for reader in [bed.reader(), bed.open(Kind::ReaderAt(bed.pin()))] {
-        // A client may unset query_only; it isn't what protects.
+        // Turning off `query_only` must not allow writes.
         run(&reader, "PRAGMA query_only=OFF");
         for sql in [
             "INSERT INTO t VALUES (1)",
@@ -79,7 +79,7 @@ fn a_reader_cant_write() {
 }
 
 #[test]
-fn readers_share_nothing_but_the_store() {
+fn concurrent_readers_never_go_backward() {
     let bed = Bed::new(4096);
     let writer = bed.writer();
     run(&writer, "CREATE TABLE t(a)");
@@ -103,10 +103,10 @@ fn readers_share_nothing_but_the_store() {
     });
 }
 
-/// An abort takes versions away and the writer is opened anew: the change counter, the schema cookie and the size can be
-/// equal in the aborted and the new history, so an old cache would pass SQLite's test.
+/// After an abort the writer is reopened. The change counter, the schema cookie and the size can be
+/// equal in the aborted and the new history, so SQLite would consider a stale cache valid.
 #[test]
-fn after_an_abort_a_new_writer_sees_nothing_of_it() {
+fn new_writer_sees_no_aborted_changes() {
     let bed = Bed::new(4096);
     let writer = bed.writer();
     run(&writer, "CREATE TABLE t(a); INSERT INTO t VALUES ('old')");

@@ -1,4 +1,4 @@
-//! Threads, closing, panics: what must hold around the unsafe code.
+//! Properties that the unsafe code relies on: threads, closing and panics.
 
 use crate::bed::{Bed, error_of, one, run, sound};
 use rusqlite::{ErrorCode, OpenFlags};
@@ -6,7 +6,7 @@ use sqlrep_env::{Clock, Moment, UnixMillis};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The name of a connection's VFS, as its `Debug` tells.
+/// Extracts the name of a connection's VFS from its `Debug` output.
 fn vfs_name(connection: &sqlrep_vfs::Connection) -> String {
     let text = format!("{connection:?}");
     text.split('"').nth(1).unwrap().to_owned()
@@ -19,7 +19,7 @@ fn vfs_is_registered(name: &str) -> bool {
 }
 
 #[test]
-fn a_closed_connection_leaves_nothing_behind() {
+fn closing_a_connection_unregisters_its_vfs() {
     let bed = Bed::new(4096);
     let handles = Arc::strong_count(&bed.store);
     let writer = bed.writer();
@@ -91,9 +91,9 @@ fn another_thread_interrupts_a_statement() {
     assert!(sound(&writer));
 }
 
-/// Safe code can take SQLite's connection out of ours; its VFS must outlive it.
+/// Safe code can swap out the inner SQLite connection. The VFS must outlive that connection.
 #[test]
-fn a_connection_that_was_swapped_out_goes_on_working() {
+fn swapped_out_connection_keeps_working() {
     let bed = Bed::new(4096);
     let mut writer = bed.writer();
     run(&writer, "CREATE TABLE t(a)");
@@ -111,7 +111,8 @@ fn a_connection_that_was_swapped_out_goes_on_working() {
     assert_eq!(one::<i64>(&bed.writer(), "SELECT count(*) FROM t"), 1);
 }
 
-/// A statement that is never finalized keeps SQLite's connection open, and so its VFS.
+/// A statement that is never finalized keeps the SQLite connection open, so the VFS must stay
+/// registered.
 #[test]
 fn a_leaked_statement_leaks_the_vfs_with_it() {
     let bed = Bed::new(4096);
@@ -123,7 +124,7 @@ fn a_leaked_statement_leaks_the_vfs_with_it() {
     assert!(vfs_is_registered(&name));
 }
 
-/// A clock that panics while `armed`.
+/// A clock that panics while its flag is set.
 struct Broken(AtomicBool);
 
 impl Clock for Broken {
@@ -138,7 +139,7 @@ impl Clock for Broken {
 }
 
 #[test]
-fn a_panic_in_a_callback_ends_the_connection_and_nothing_else() {
+fn panic_in_a_callback_poisons_only_its_connection() {
     let mut bed = Bed::new(4096);
     let clock = Arc::new(Broken(AtomicBool::new(false)));
     bed.env.clock = clock.clone();
@@ -150,7 +151,7 @@ fn a_panic_in_a_callback_ends_the_connection_and_nothing_else() {
     assert_eq!(writer.panic_message(), None);
     let before = bed.store.newest();
     clock.0.store(true, Ordering::Release);
-    // The statement's time reads as null; its commit is refused.
+    // The statement gets NULL as the time, and its commit fails.
     let error = writer
         .sqlite()
         .execute_batch("INSERT INTO t(a) VALUES (2)")

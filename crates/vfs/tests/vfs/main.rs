@@ -1,6 +1,6 @@
-//! SQLite on the page store, from outside: what SQL sees, what becomes a version, what survives.
+//! Tests of SQLite on the page store: isolation, page capture and crash recovery.
 
-#![allow(clippy::unwrap_used, reason = "a test that can't go on has failed")]
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 mod bed;
 mod capture;

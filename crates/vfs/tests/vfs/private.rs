@@ -1,4 +1,4 @@
-//! A private writer: SQL runs for real, nobody sees it.
+//! Private writers, whose changes no other connection sees.
 
 use crate::bed::{Bed, one, run, sound};
 use sqlrep_vfs::{Kind, Refusal};
@@ -27,7 +27,7 @@ fn a_private_writer_works_over_its_version_and_publishes_nothing() {
         one::<i64>(&private, "SELECT sum(a) FROM t WHERE typeof(a) = 'integer'"),
         4
     );
-    // Shrinks and grows again over pages of the pinned version.
+    // Shrink the database, then grow it again over pages of the pinned version.
     run(
         &private,
         "DELETE FROM t WHERE typeof(a) = 'blob'; DROP TABLE own; VACUUM",
@@ -47,7 +47,7 @@ fn a_private_writer_works_over_its_version_and_publishes_nothing() {
 }
 
 #[test]
-fn its_limit_counts_all_it_changed() {
+fn page_limit_covers_all_transactions_of_a_private_writer() {
     let bed = Bed::new(1024);
     run(&bed.writer(), "CREATE TABLE t(a)");
     bed.commit();

@@ -1,4 +1,5 @@
-//! Commits that this VFS refuses, at both points where it can, and pragmas.
+//! Commits and pragmas that the VFS rejects. A commit can be rejected at `FCNTL_SYNC` and at
+//! `FCNTL_COMMIT_PHASETWO`.
 
 use crate::bed::{Bed, error_of, one, run, sound};
 use rusqlite::ErrorCode;
@@ -19,15 +20,15 @@ fn code_of(connection: &Connection, sql: &str) -> ErrorCode {
     error.sqlite_error_code().unwrap()
 }
 
-/// Rule 36: the size of a transaction is judged once, at its commit, by distinct pages.
+/// Rule 36: the size of a transaction is checked once, at commit, by counting distinct pages.
 #[test]
-fn a_transaction_over_the_limit_is_refused_at_its_commit_and_harms_nothing() {
+fn oversized_transaction_is_rejected_at_commit_without_effect() {
     let bed = Bed::new(4096);
     let writer = bed.writer();
     run(&writer, "CREATE TABLE t(a); INSERT INTO t VALUES ('first')");
     bed.commit();
     writer.set_transaction_pages_max(20);
-    // A cache of ten pages spills, a large one doesn't: one verdict.
+    // A cache of ten pages spills and a large cache does not. The result must be the same.
     for cache in [10, 2000] {
         run(&writer, &format!("PRAGMA cache_size={cache}; BEGIN"));
         run(&writer, &fill(400));
@@ -55,7 +56,7 @@ fn a_transaction_over_the_limit_is_refused_at_its_commit_and_harms_nothing() {
 }
 
 #[test]
-fn a_vacuum_over_the_limit_is_refused_and_harms_nothing() {
+fn oversized_vacuum_is_rejected_without_effect() {
     let bed = Bed::new(1024);
     let writer = bed.writer();
     run(&writer, "CREATE TABLE t(a)");
@@ -79,10 +80,10 @@ fn a_vacuum_over_the_limit_is_refused_and_harms_nothing() {
     assert!(sound(&writer));
 }
 
-/// The call by which a commit is refused is made by a rollback, too, with as many pages: it has put back those that were
-/// changed and spilled.
+/// A rollback also calls `FCNTL_SYNC`, with the same number of pages, because it has restored the
+/// pages that were spilled.
 #[test]
-fn the_rollback_of_a_transaction_over_the_limit_is_no_refusal() {
+fn rollback_of_an_oversized_transaction_is_not_rejected() {
     let bed = Bed::new(4096);
     let writer = bed.writer();
     run(&writer, "CREATE TABLE t(a); PRAGMA cache_size=10");
@@ -100,7 +101,7 @@ fn the_rollback_of_a_transaction_over_the_limit_is_no_refusal() {
 }
 
 #[test]
-fn sqlites_own_full_is_no_refusal() {
+fn sqlite_full_from_sqlite_is_not_a_vfs_rejection() {
     let bed = Bed::new(4096);
     let writer = bed.writer();
     run(
@@ -113,15 +114,15 @@ fn sqlites_own_full_is_no_refusal() {
     assert_eq!(writer.take_refusal(), None);
 }
 
-/// Refusing behind the cut of the file, too, leaves the connection good.
+/// A rejection after the file has been truncated also leaves the connection usable.
 #[test]
-fn a_transaction_that_another_writer_overtook_is_refused() {
+fn transaction_overtaken_by_another_writer_is_rejected() {
     let bed = Bed::new(4096);
     let writer = bed.writer();
     run(&writer, "CREATE TABLE t(a); INSERT INTO t VALUES (1)");
     run(&writer, "BEGIN; UPDATE t SET a = 2");
     let (began_on, count) = bed.store.newest();
-    // Another writer's transaction, which changed no page.
+    // Simulate another writer's transaction that changes no page.
     let change = Change {
         pages: BTreeMap::new(),
         count,
@@ -141,7 +142,7 @@ fn a_transaction_that_another_writer_overtook_is_refused() {
 }
 
 #[test]
-fn pragmas_that_would_break_the_capture_are_refused_with_a_reason() {
+fn pragmas_that_would_break_page_capture_are_rejected() {
     let bed = Bed::new(4096);
     let writer = bed.writer();
     run(&writer, "CREATE TABLE t(a)");
@@ -154,14 +155,17 @@ fn pragmas_that_would_break_the_capture_are_refused_with_a_reason() {
                 "captured from the page cache",
             ),
             ("PRAGMA locking_mode=EXCLUSIVE", "never lock each other"),
-            ("PRAGMA page_size=8192; VACUUM", "when the database is made"),
+            (
+                "PRAGMA page_size=8192; VACUUM",
+                "when the database is created",
+            ),
             ("PRAGMA synchronous=FULL", "makes commits durable"),
-            ("PRAGMA wal_checkpoint", "has no WAL"),
-            ("PRAGMA wal_checkpoint(TRUNCATE)", "has no WAL"),
+            ("PRAGMA wal_checkpoint", "replaces the WAL"),
+            ("PRAGMA wal_checkpoint(TRUNCATE)", "replaces the WAL"),
             ("PRAGMA mmap_size=1000000", "no file to map"),
-            ("PRAGMA cache_spill=OFF", "hang on the cache"),
-            ("PRAGMA writable_schema=ON", "by SQL only"),
-            ("PRAGMA soft_heap_limit=1", "whole process"),
+            ("PRAGMA cache_spill=OFF", "depend on the cache"),
+            ("PRAGMA writable_schema=ON", "by DDL statements"),
+            ("PRAGMA soft_heap_limit=1", "process-wide"),
             ("/* */ pragma synchronous(full)", "makes commits durable"),
             ("ATTACH 'other.db' AS other", "unable to open database"),
             ("ATTACH 'main' AS other", "unable to open database"),
@@ -181,7 +185,7 @@ fn pragmas_that_would_break_the_capture_are_refused_with_a_reason() {
 }
 
 #[test]
-fn extensions_and_raw_pages_are_refused() {
+fn extensions_and_raw_page_writes_are_rejected() {
     let bed = Bed::new(4096);
     let writer = bed.writer();
     run(&writer, "CREATE TABLE t(a)");
@@ -193,7 +197,7 @@ fn extensions_and_raw_pages_are_refused() {
     let schema = "UPDATE sqlite_schema SET sql = '' WHERE name = 't'";
     assert!(error_of(&writer, schema).contains("may not be modified"));
     let handle = writer.sqlite();
-    // SAFETY: nothing can be loaded, which is what is tested.
+    // SAFETY: the VFS cannot load any library, which is what this test checks.
     let _guard = unsafe { rusqlite::LoadExtensionGuard::new(handle) }.unwrap();
     // SAFETY: as above.
     let loaded = unsafe { handle.load_extension("no-such-extension", None::<&str>) };
@@ -201,9 +205,9 @@ fn extensions_and_raw_pages_are_refused() {
     assert!(error.contains("can't be loaded"), "{error}");
 }
 
-/// What `/status` tells of connections is what they answer.
+/// The pragma values that `/status` reports match those of real connections.
 #[test]
-fn pragmas_are_what_connections_answer() {
+fn pragmas_constant_matches_the_connections() {
     let bed = Bed::new(4096);
     let (reader, writer) = (bed.reader(), bed.writer());
     let answer = |connection: &Connection, name: &str| {

@@ -1,4 +1,4 @@
-//! Runs a script on a store, up to the first error of the disk.
+//! Runs a script on a store until the first disk error.
 
 use crate::bed::Bed;
 use crate::script::{Ending, Script, Statement, Step, Transaction, schema};
@@ -8,7 +8,7 @@ use std::error::Error;
 
 type Done = Result<(), Box<dyn Error>>;
 
-/// What really happened in a run: a fuzz that never rolled back has tested nothing.
+/// Counts of the operations in a run, used to check that the fuzzer exercised each of them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) commits: u32,
@@ -18,24 +18,24 @@ pub(crate) struct Counts {
     pub(crate) entries: u32,
     pub(crate) checkpoints: u32,
     pub(crate) vacuums: u32,
-    /// Bytes that went to scratch files.
+    /// Bytes written to scratch files.
     pub(crate) scratch_bytes: u64,
 }
 
 pub(crate) struct Runner<'a> {
     bed: &'a Bed,
-    /// None only while it is opened anew.
+    /// `None` only while the writer is being reopened.
     writer: Option<Connection>,
-    /// Finished transactions that belong to no entry yet.
+    /// Committed transactions that are not yet part of an entry.
     waiting: Vec<Version>,
     checkpoint: Option<Checkpoint>,
-    /// The newest position whose checkpoint was done.
+    /// The position of the last completed checkpoint.
     pub(crate) durable: Option<Position>,
     pub(crate) counts: Counts,
 }
 
 impl<'a> Runner<'a> {
-    /// Opens the writer on an empty database and makes the schema, as the entry 0.
+    /// Opens the writer on an empty database and creates the schema as entry 0.
     pub(crate) fn start(bed: &'a Bed) -> Result<Self, Box<dyn Error>> {
         let writer = Connection::open(&bed.store, &bed.env, Bed::WRITER)?;
         schema().run(writer.sqlite())?;
@@ -51,7 +51,9 @@ impl<'a> Runner<'a> {
     }
 
     fn writer(&self) -> &Connection {
-        self.writer.as_ref().expect("it is there between steps")
+        self.writer
+            .as_ref()
+            .expect("the writer is open between steps")
     }
 
     /// Runs the script; `after_entry` is called with the index of each entry.
@@ -69,12 +71,12 @@ impl<'a> Runner<'a> {
             self.checkpoint()?;
         }
         let bytes = self.writer().transaction_bytes();
-        assert_eq!(bytes.memory, 0, "a transaction left something behind");
+        assert_eq!(bytes.memory, 0, "a transaction leaked memory");
         self.counts.scratch_bytes += bytes.scratch_written;
         Ok(())
     }
 
-    /// The store's own error, if one is behind what SQL says.
+    /// Takes the store error that caused an SQLite error, if any.
     fn failed(&self) -> Option<StoreError> {
         self.writer().take_store_error()
     }
@@ -107,7 +109,9 @@ impl<'a> Runner<'a> {
                 sqlite.execute_batch(&format!("SAVEPOINT s; {sql}; ROLLBACK TO s; RELEASE s"))?;
             }
             Statement::Fails(sql) => {
-                let error = sqlite.execute_batch(sql).expect_err("it can't succeed");
+                let error = sqlite
+                    .execute_batch(sql)
+                    .expect_err("the statement must fail");
                 if let Some(store) = self.failed() {
                     return Err(store.into());
                 }
@@ -133,7 +137,7 @@ impl<'a> Runner<'a> {
         assert_eq!(self.bed.store.newest(), before);
         let refusal = writer.take_refusal();
         match answer {
-            // Nothing was changed.
+            // The transaction changed no page.
             Ok(()) => assert_eq!(refusal, None),
             Err(error) => {
                 if let Some(store) = self.failed() {
@@ -163,12 +167,12 @@ impl<'a> Runner<'a> {
         let version = newest.unwrap_or_else(|| self.bed.store.committed().version);
         let end = self.bed.try_commit_at(version)?;
         self.counts.entries += 1;
-        Ok(end.position.expect("it was given one").index)
+        Ok(end.position.expect("a finished entry has a position").index)
     }
 
     fn abort(&mut self) -> Done {
         self.counts.scratch_bytes += self.writer().transaction_bytes().scratch_written;
-        // The writer first: its cache would survive.
+        // Close the writer first, because its cache would outlive the aborted versions.
         self.writer = None;
         self.bed.store.abort();
         self.waiting.clear();

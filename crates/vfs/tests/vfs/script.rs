@@ -1,6 +1,8 @@
-//! A random history of transactions, entries, aborts and checkpoints, and what a plain SQLite makes of it.
+//! Generates a random history of transactions, entries, aborts and checkpoints, and computes its
+//! expected results with plain SQLite.
 //!
-//! A script is drawn before it runs and hangs on nothing but its seed: so it can run again with a crash at any call.
+//! A script is generated before it runs and depends only on its seed, so it can be rerun with a
+//! crash at any call.
 
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
@@ -8,7 +10,7 @@ use sqlrep_env::{Entropy, SimulatedEntropy};
 use std::fmt::Write;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Money that transfers move between accounts: its sum never changes.
+/// The total balance of all accounts, which transfers never change.
 pub(crate) const MONEY: i64 = 100 * 100;
 
 const SCHEMA: &str = "
@@ -39,16 +41,16 @@ impl Dice {
 
 pub(crate) enum Statement {
     Plain(String),
-    /// Inside a savepoint that is rolled back.
+    /// Runs inside a savepoint that is rolled back.
     Undone(String),
-    /// Fails in its last row.
+    /// Fails at its last row.
     Fails(String),
 }
 
 pub(crate) enum Ending {
     Commit,
     RollBack,
-    /// Refused by the VFS at its commit.
+    /// The VFS rejects the commit.
     Refused,
 }
 
@@ -61,13 +63,13 @@ pub(crate) struct Transaction {
 pub(crate) enum Step {
     Transaction(Transaction),
     Vacuum,
-    /// An entry of the first `transactions` that wait.
+    /// Finishes an entry with the first `transactions` pending transactions.
     Entry {
         transactions: usize,
     },
-    /// What waits is dropped.
+    /// Discards the pending transactions.
     Abort,
-    /// Begins a checkpoint, or does the next step of the one under way.
+    /// Begins a checkpoint, or runs the next step of the checkpoint in progress.
     Checkpoint,
 }
 
@@ -93,12 +95,12 @@ impl Unit {
     }
 }
 
-/// A script, and what must be there after each of its entries.
+/// A script and the expected contents after each of its entries.
 pub(crate) struct Script {
     pub(crate) steps: Vec<Step>,
-    /// By index of the entry; the first makes the schema.
+    /// The committed SQL of each entry. The first entry creates the schema.
     pub(crate) entries: Vec<Vec<Unit>>,
-    /// Content after each entry.
+    /// The digest of the contents after each entry.
     pub(crate) digests: Vec<u64>,
 }
 
@@ -122,7 +124,7 @@ impl Script {
         script
     }
 
-    /// Finds out which unit ends up in which entry.
+    /// Assigns each committed unit to its entry.
     fn gather(&mut self) {
         let mut waiting = Vec::new();
         for step in &self.steps {
@@ -155,7 +157,7 @@ fn vacuum() -> Unit {
 }
 
 impl Transaction {
-    /// What stays of it.
+    /// Returns the statements that take effect, or `None` if the transaction does not commit.
     fn unit(&self) -> Option<Unit> {
         let sql = self
             .statements
@@ -255,8 +257,8 @@ fn sql(dice: &Dice) -> String {
     }
 }
 
-/// Hash over the schema and everything that a client can read. Shadow tables stay out: FTS5 lays them out as its
-/// connection's history has it, and a plain SQLite has another history.
+/// Hashes the schema and all data that a client can read. Shadow tables are excluded, because their
+/// layout depends on the connection's history, which differs in plain SQLite.
 pub(crate) fn digest(sqlite: &Connection) -> u64 {
     let mut text = String::new();
     rows(

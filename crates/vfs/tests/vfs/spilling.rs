@@ -1,4 +1,5 @@
-//! Transactions without memory: the same bytes, the same answers, and a failing scratch file is no answer.
+//! Spilling to scratch files changes neither bytes nor results, and a scratch file failure is never
+//! an SQL error.
 
 use crate::bed::{Bed, Limits, one, run, sound};
 use crate::script::Script;
@@ -7,7 +8,8 @@ use sqlrep_disk::{Fault, Operation};
 use sqlrep_store::StoreError;
 use sqlrep_vfs::{Connection, Kind};
 
-/// What every large thing does at least once: inserts, updates with and without a way back, sorts, an index, a cut.
+/// A workload with each kind of large operation: inserts, committed and rolled-back updates, sorts,
+/// an index and a truncation.
 const STORY: [&str; 9] = [
     "CREATE TABLE t(id INTEGER PRIMARY KEY, v TEXT UNIQUE, n INT)",
     "INSERT INTO t WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 2000) \
@@ -28,7 +30,8 @@ fn bed(bytes_max: u64, page_bytes: u32) -> (Bed, Connection) {
     (bed, writer)
 }
 
-/// Rule 33: how much memory there is for a transaction, and so what is spilled when, has no say in a byte of the database.
+/// Rule 33: the amount of transaction memory, and thus what is spilled, does not affect any byte of
+/// the database.
 #[test]
 fn databases_are_equal_whatever_was_spilled() {
     for page_bytes in [1024, 16384] {
@@ -37,7 +40,7 @@ fn databases_are_equal_whatever_was_spilled() {
             (0, "delete"),
             (200_000, "delete"),
             (1 << 30, "delete"),
-            // SQLite's own, in memory.
+            // SQLite's own in-memory journal.
             (1 << 30, "memory"),
         ] {
             let (bed, writer) = bed(bytes_max, page_bytes);
@@ -61,7 +64,7 @@ fn databases_are_equal_whatever_was_spilled() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(8))]
 
-    /// Rule 33: the same for random histories and any bound.
+    /// Rule 33: the bytes are also equal for random histories and any memory limit.
     #[test]
     fn random_databases_are_equal_whatever_was_spilled(seed: u64, bytes_max in 0..400_000_u64, cache in 1..40_u32) {
         let script = Script::draw(seed, 60);
@@ -77,7 +80,8 @@ proptest! {
     }
 }
 
-/// Runs the story; a statement that fails for its scratch file is told so, leaves nothing, and is done again.
+/// Runs the workload with `fault` injected. A statement that hits the fault must report a store
+/// error and have no effect, and is then retried.
 fn story_with(bed: &Bed, writer: &Connection, fault: &Fault, struck: &mut u32) {
     for sql in STORY {
         let before = bed.store.newest();
@@ -103,10 +107,10 @@ fn story_with(bed: &Bed, writer: &Connection, fault: &Fault, struck: &mut u32) {
     }
 }
 
-/// Rule 36: a scratch file that can't be written or read is a failure of this node, at whichever call it happens; what was answered is
-/// the same as ever, and the connection goes on.
+/// Rule 36: a scratch file error at any call is a node-local failure. The final results are
+/// unchanged, and the connection stays usable.
 #[test]
-fn a_scratch_file_that_fails_is_never_an_answer() {
+fn scratch_file_failure_is_a_node_local_failure() {
     let (plain, writer) = bed(1 << 30, 1024);
     STORY.iter().for_each(|sql| run(&writer, sql));
     let expected = (digest_of(&writer), plain.file().len());
@@ -134,7 +138,7 @@ fn digest_of(writer: &Connection) -> String {
     one(writer, sql)
 }
 
-/// A private writer's commits stay where they were put, and its later ones find them there.
+/// A private writer's later transactions can read the spilled pages of its earlier commits.
 #[test]
 fn a_private_writer_spills_too() {
     let digests = [0, 100_000, 1 << 30].map(|bytes_max| {

@@ -1,4 +1,4 @@
-//! Time and randomness belong to a connection.
+//! Per-connection time, random numbers and built-in functions.
 
 use crate::bed::{Bed, error_of, one, run};
 use sqlrep_env::{SimulatedClock, UnixMillis};
@@ -9,7 +9,7 @@ use std::time::Duration;
 const NEW_YEAR: UnixMillis = UnixMillis(1_767_225_600_000);
 
 #[test]
-fn now_is_what_the_connection_was_told_everywhere_in_sql() {
+fn set_time_applies_everywhere_in_sql() {
     let bed = Bed::new(4096);
     let (writer, other) = (bed.writer(), bed.writer());
     writer.set_time(Some(NEW_YEAR));
@@ -41,7 +41,7 @@ fn now_is_what_the_connection_was_told_everywhere_in_sql() {
 }
 
 #[test]
-fn without_a_stamp_now_is_the_clocks_and_stands_still_within_a_statement() {
+fn default_time_comes_from_the_clock_and_is_fixed_per_statement() {
     let mut bed = Bed::new(4096);
     let clock = Arc::new(SimulatedClock::counting());
     bed.env.clock = clock.clone();
@@ -56,7 +56,7 @@ fn without_a_stamp_now_is_the_clocks_and_stands_still_within_a_statement() {
     assert_eq!(one::<i64>(&writer, equal), 1);
 }
 
-/// Rule 34: `random()` and `randomblob()` are ours on every connection.
+/// Rule 34: `random()` and `randomblob()` follow the connection's seed.
 #[test]
 fn random_numbers_follow_from_the_seed_everywhere_in_sql() {
     let draw = || {
@@ -92,7 +92,7 @@ fn random_numbers_follow_from_the_seed_everywhere_in_sql() {
 }
 
 #[test]
-fn a_random_blob_is_bounded_like_any_value() {
+fn randomblob_respects_the_length_limit() {
     let bed = Bed::new(4096);
     let writer = bed.writer();
     assert_eq!(one::<i64>(&writer, "SELECT length(randomblob(NULL))"), 1);
@@ -103,9 +103,10 @@ fn a_random_blob_is_bounded_like_any_value() {
     }
 }
 
-/// Every connection has them, whatever SQLite was built with, and each can be switched by itself.
+/// Every connection has the math functions, regardless of the SQLite build, and can be switched to
+/// the host's independently.
 #[test]
-fn math_functions_are_ours_until_a_connection_is_switched() {
+fn math_functions_use_libm_unless_switched_to_the_host() {
     let bed = Bed::new(4096);
     let writer = bed.writer();
     run(
@@ -117,7 +118,7 @@ fn math_functions_are_ours_until_a_connection_is_switched() {
     let found = "SELECT a FROM t INDEXED BY i WHERE pow(a, 2) = 9";
     assert_eq!(one::<i64>(&reader, found), 3);
     assert!(error_of(&writer, "INSERT INTO t VALUES (10000)").contains("CHECK"));
-    // Where the C library and libm differ in the last bit, if they do on this machine.
+    // Use inputs for which the C library and libm may differ in the last bit.
     let sum = "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 300) \
                SELECT group_concat(printf('%!.20g', exp(i / 7.0)), ' ') FROM i";
     let ours = one::<String>(&reader, sum);
@@ -137,9 +138,10 @@ fn math_functions_are_ours_until_a_connection_is_switched() {
     assert_eq!(one::<String>(&reader, sum), ours);
 }
 
-/// What is stored of it has to be the same on every node and in every release.
+/// The marker can be stored in the database, so it must be the same on every node and in every
+/// release.
 #[test]
-fn a_locale_is_marked_alike_on_connections_that_run_the_same() {
+fn fts5_locale_marker_is_stable_on_replicated_connections() {
     let marked = || {
         let writer = Bed::new(4096).open(Kind::Writer {
             normalize_version: true,
@@ -151,7 +153,7 @@ fn a_locale_is_marked_alike_on_connections_that_run_the_same() {
 }
 
 #[test]
-fn the_pages_that_a_reader_sees_are_a_table() {
+fn sqlite_dbpage_returns_the_pages_of_a_reader() {
     for page_bytes in [512, 4096] {
         let bed = Bed::new(page_bytes);
         let writer = bed.writer();
