@@ -1,81 +1,83 @@
-//! What can go wrong, with the line of the file where there is one.
+//! Errors, with the line number in the file where one applies.
 
 use rusqlite::ffi;
 use std::io;
 
-/// Why a file couldn't be read, run or written.
+/// An error while reading, running or writing a script or table.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ScriptError {
     /// The file couldn't be read.
-    #[error("the file can't be read: {source}")]
+    #[error("failed to read the file: {source}")]
     Read {
-        /// What the machine said.
+        /// The I/O error.
         source: io::Error,
     },
     /// The dump couldn't be written.
-    #[error("the dump can't be written: {source}")]
+    #[error("failed to write the dump: {source}")]
     Write {
-        /// What the machine said.
+        /// The I/O error.
         source: io::Error,
     },
-    /// A packed file is damaged or cut short.
-    #[error("the file is packed by gzip and can't be unpacked: {source}")]
+    /// A compressed file is corrupt or truncated.
+    #[error("failed to decompress the gzip file: {source}")]
     Packed {
-        /// What is wrong with it.
+        /// The decompression error.
         source: io::Error,
     },
-    /// It is a known kind of file without lines.
-    #[error("the file isn't text but {what}")]
+    /// The file has a known binary format.
+    #[error("expected a text file, but found {what}")]
     NotText {
-        /// What it is, and what to do with it.
+        /// The detected format, and how to convert it.
         what: &'static str,
     },
-    /// Some bytes are no characters.
-    #[error("line {line}: bytes that are no {encoding}; save the file as UTF-8")]
+    /// The file contains bytes that are invalid in its encoding.
+    #[error("line {line}: invalid {encoding} data; save the file as UTF-8")]
     Encoding {
-        /// Where they are.
+        /// The line of the invalid bytes.
         line: u64,
-        /// What the file is written in, up to there.
+        /// The encoding of the file up to that point.
         encoding: &'static str,
     },
-    /// A character that ends every text for SQLite.
-    #[error("line {line}: a NUL character; the file is damaged, or it isn't text")]
+    /// The file contains a NUL character, at which SQLite would stop reading.
+    #[error("line {line}: unexpected NUL character; the file is corrupt or is not text")]
     Nul {
-        /// Where it is.
+        /// The line of the NUL character.
         line: u64,
     },
-    /// A statement or row is longer than any may be.
+    /// A statement or row exceeds the size limit.
     #[error(
-        "line {line}: {what} that begins here is longer than {limit_bytes} bytes; a quote may be missing in it"
+        "line {line}: {what} that begins here is longer than {limit_bytes} bytes; a closing \
+         quote may be missing"
     )]
     TooLong {
-        /// Where it begins.
+        /// The line on which the statement or row begins.
         line: u64,
-        /// What is too long.
+        /// Either "the statement" or "the row".
         what: &'static str,
-        /// How long it may be.
+        /// The size limit.
         limit_bytes: usize,
     },
-    /// A quote has no second one.
-    #[error("line {line}: {what} that begins here has no end: a {quote} is missing")]
+    /// A quote is never closed.
+    #[error("line {line}: {what} that begins here is unterminated: a {quote} is missing")]
     Open {
-        /// Where the statement or row begins that has it.
+        /// The line on which the statement or row begins.
         line: u64,
-        /// What begins there.
+        /// Either "the statement" or "the row".
         what: &'static str,
-        /// The character that would end it.
+        /// The missing closing quote.
         quote: char,
     },
-    /// For SQL a comment goes on up to a line feed, and the file has none.
+    /// The file has a `--` comment but no line feed to end it.
     #[error(
-        "the file's lines end in CR alone, so a comment hides all that follows it; save it with other line ends"
+        "the file uses CR line endings, so a -- comment hides the rest of the file; save it with \
+         LF or CRLF line endings"
     )]
     LineEnds,
-    /// A command that only the `sqlite3` program knows.
-    #[error("line {line}: {command} is a command of the sqlite3 program and no SQL; remove it")]
+    /// The script contains a dot-command of the `sqlite3` shell.
+    #[error("line {line}: {command} is a command of the sqlite3 shell, not SQL; remove it")]
     DotCommand {
-        /// Where it is.
+        /// The line of the command.
         line: u64,
         /// The command.
         command: String,
@@ -83,71 +85,72 @@ pub enum ScriptError {
     /// A statement isn't allowed in a script.
     #[error("line {line}: {statement}: {reason}")]
     Refused {
-        /// Where it begins.
+        /// The line on which the statement begins.
         line: u64,
-        /// Its first words.
+        /// The first words of the statement.
         statement: String,
-        /// What isn't allowed, by name.
+        /// The reason for the rejection.
         reason: String,
     },
-    /// SQLite refused a statement, or failed at it.
+    /// A statement failed in SQLite.
     #[error("line {line}: {statement}: {message}")]
     Statement {
-        /// Where it begins.
+        /// The line on which the statement begins.
         line: u64,
-        /// Its first words.
+        /// The first words of the statement.
         statement: String,
         /// Extended result code.
         code: i32,
-        /// SQLite's text.
+        /// SQLite's error message.
         message: String,
     },
-    /// The file ends before its transaction does.
+    /// The file ends inside a transaction.
     #[error(
-        "the BEGIN in line {line} has no COMMIT: the file is cut short, and nothing of it was kept"
+        "the BEGIN in line {line} has no COMMIT: the file is truncated, and no changes were kept"
     )]
     Unfinished {
-        /// Where the transaction begins.
+        /// The line on which the transaction begins.
         line: u64,
     },
-    /// A table has no row at all.
-    #[error("the file is empty: its first row has to name the columns")]
+    /// A table file has no rows, not even a header.
+    #[error("the file is empty: expected a header row with the column names")]
     NoHeader,
-    /// A table is wider than SQLite's.
-    #[error("line {line}: {found} columns, and a table has at most {limit}")]
+    /// A table has more columns than SQLite allows.
+    #[error("line {line}: found {found} columns, but a table can have at most {limit}")]
     Columns {
-        /// Where the header is.
+        /// The line of the header.
         line: u64,
-        /// Columns that it names.
+        /// The number of columns in the header.
         found: usize,
-        /// Columns that it may name.
+        /// The maximum number of columns.
         limit: usize,
     },
     /// A row has more fields than the header.
     #[error(
-        "line {line}: {found} fields, but the first row names {expected} columns; a field with a {delimiter:?} in it needs quotes around it"
+        "line {line}: found {found} fields, but the first row names {expected} columns; a field \
+         that contains {delimiter:?} must be quoted"
     )]
     Fields {
-        /// Where the row begins.
+        /// The line on which the row begins.
         line: u64,
-        /// Its fields.
+        /// The number of fields in the row.
         found: usize,
-        /// The header's.
+        /// The number of columns in the header.
         expected: usize,
-        /// What separates them.
+        /// The field delimiter.
         delimiter: char,
     },
-    /// SQLite failed at something that no statement of a script asked for.
-    #[error("can't {operation}: {source}")]
+    /// An SQLite operation failed that was not a statement of the script.
+    #[error("failed to {operation}: {source}")]
     Sqlite {
-        /// What failed.
+        /// The operation that failed.
         operation: &'static str,
-        /// What SQLite said.
+        /// SQLite's error.
         source: rusqlite::Error,
     },
 }
 
-/// Result codes that tell of the machine, or of the moment, and not of the statement.
+/// Result codes caused by the environment or by a transient condition, not by the statement.
 const OUTSIDE: [i32; 13] = [
     ffi::SQLITE_INTERNAL,
     ffi::SQLITE_PERM,
@@ -165,7 +168,7 @@ const OUTSIDE: [i32; 13] = [
 ];
 
 impl ScriptError {
-    /// Whether the file is to blame: the same one fails again, anywhere.
+    /// Whether the input is at fault, so that the same file would fail again on any host.
     #[must_use]
     pub fn is_input(&self) -> bool {
         match self {
@@ -175,7 +178,7 @@ impl ScriptError {
         }
     }
 
-    /// The line of the file that it tells of.
+    /// Returns the line of the file that the error refers to, if any.
     #[must_use]
     pub fn line(&self) -> Option<u64> {
         match self {
@@ -194,12 +197,12 @@ impl ScriptError {
     }
 }
 
-/// Names what we wanted from SQLite.
+/// Returns a function that wraps an SQLite error with the name of the failed operation.
 pub(crate) fn failed(operation: &'static str) -> impl Fn(rusqlite::Error) -> ScriptError {
     move |source| ScriptError::Sqlite { operation, source }
 }
 
-/// SQLite's code and text, without the SQL that they are about.
+/// Returns SQLite's extended result code and message, without the SQL text.
 pub(crate) fn said(error: &rusqlite::Error) -> (i32, String) {
     match error {
         rusqlite::Error::SqliteFailure(error, Some(message)) => {
@@ -218,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_is_nobodys_text() {
+    fn full_disk_is_not_an_input_error() {
         let of = |code| ScriptError::Statement {
             line: 3,
             statement: "INSERT".to_owned(),

@@ -1,20 +1,19 @@
-//! SQLite databases as SQL text and back, and the tables of spreadsheets. Knows a connection and files; nothing of clusters.
+//! Dumps SQLite databases as SQL text, runs SQL scripts, and reads CSV and TSV files. This crate
+//! works on a plain connection and is independent of the cluster.
 //!
 //! ```text
-//!  database ─► dump ─► SQL text ─► run ─► database        equal to the first one
-//!                        │
-//!                     [Script]   the statements of any SQL text, as people and programs save it
-//!                     [Table]    the rows of CSV and TSV files, for an import
+//!  database ─► dump ─► SQL text ─► run ─► an equal database
 //! ```
 //!
-//! | | promises | memory |
+//! | item | guarantee | memory use |
 //! | --- | --- | --- |
-//! | [`dump`] | one snapshot; SQL that this SQLite, older ones and the `sqlite3` program read back exactly | a row |
-//! | [`Script`] | statements end where SQLite's shell ends them | the longest statement |
-//! | [`run()`] | all of a script or nothing; what reaches out of the database is refused | the longest statement |
-//! | [`Table`] | what a spreadsheet shows, with line numbers | a row |
+//! | [`dump`] | one snapshot, which older SQLite versions also read back exactly | one row |
+//! | [`Script`] | splits statements as the SQLite shell does | one statement |
+//! | [`run()`] | atomic; rejects access to anything outside the database | one statement |
+//! | [`Table`] | returns the rows that a spreadsheet shows, with line numbers | one row |
 //!
-//! Files may be in UTF-8 or UTF-16, packed by gzip or not. Every error tells whether the file is to blame, and its line.
+//! Files may be UTF-8 or UTF-16, and may be compressed with gzip. Every error reports whether the
+//! input is at fault, and the line number if there is one.
 #![forbid(unsafe_code)]
 
 mod dump;

@@ -1,7 +1,7 @@
-//! The statements of an SQL text of any size, one after the other.
+//! Streams the statements of an SQL text of any size.
 //!
-//! Kept in memory are the statement that is read and one part of the file. What stands between two statements, comments and
-//! single `;`, belongs to none.
+//! Only the current statement and one chunk of the file are held in memory. Comments and extra
+//! semicolons between statements are skipped.
 
 use crate::ScriptError;
 use crate::text::{More, Text, newlines};
@@ -9,22 +9,23 @@ use sqlrep_lexer::{Boundary, StatementSplitter};
 use std::io::Read;
 use std::ops::Range;
 
-/// SQLite reads no longer one.
+/// Maximum length of a statement in bytes, which is SQLite's own limit.
 pub const STATEMENT_BYTES_MAX: usize = 1_000_000_000;
 
-/// Characters of a statement that a message shows.
+/// Number of characters of a statement that are shown in an error message.
 const SHOWN_CHARS: usize = 60;
 
 /// One statement of a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Statement {
-    /// The line on which it begins; the first is 1.
+    /// The line on which the statement begins, counted from 1.
     pub line: u64,
-    /// With its `;`, if it has one.
+    /// The text of the statement, including its `;` if it has one.
     pub sql: String,
 }
 
-/// An SQL text that is read statement by statement. It may be UTF-8 or UTF-16, with a byte-order mark or without, and packed by gzip.
+/// An iterator over the statements of an SQL script. The script may be UTF-8 or UTF-16, with or
+/// without a byte-order mark, and may be compressed with gzip.
 ///
 /// ```
 /// let text = "-- two statements\nCREATE TABLE t (a);\nINSERT INTO t VALUES (';')";
@@ -36,29 +37,29 @@ pub struct Script<R: Read> {
     text: Text<R>,
     more: More,
     splitter: StatementSplitter,
-    /// Read, from the current statement on.
+    /// The text read so far, starting no later than the current statement.
     buffer: String,
-    /// Scanned up to here.
+    /// The offset up to which `buffer` has been scanned.
     at: usize,
-    /// Where the current statement begins.
+    /// The offset at which the current statement begins.
     begin: Option<usize>,
-    /// Up to where lines were counted, and the line there.
+    /// The offset up to which lines have been counted. `line` is the line number at that offset.
     counted: usize,
     line: u64,
-    /// The text has a CR.
+    /// Whether the text contains a carriage return.
     has_returns: bool,
-    /// Its end was met, or an error.
+    /// Whether the end of the input or an error has been reached.
     over: bool,
 }
 
-/// A statement within the buffer.
+/// The location of a statement in the buffer.
 pub(crate) struct Found {
     pub(crate) line: u64,
     bytes: Range<usize>,
 }
 
 impl<R: Read> Script<R> {
-    /// Nothing is read yet.
+    /// Creates the iterator without reading from `input`.
     #[must_use]
     pub fn new(input: R) -> Self {
         Self {
@@ -75,13 +76,13 @@ impl<R: Read> Script<R> {
         }
     }
 
-    /// Bytes taken from the file so far, as it is stored.
+    /// Returns the number of bytes read from the input so far, before decompression.
     #[must_use]
     pub fn bytes_read(&self) -> u64 {
         self.text.bytes_read()
     }
 
-    /// The next statement. It stays in the buffer until the next call.
+    /// Finds the next statement, which stays in the buffer until the next call.
     pub(crate) fn find(&mut self) -> Result<Option<Found>, ScriptError> {
         if self.over {
             return Ok(None);
@@ -152,7 +153,7 @@ impl<R: Read> Script<R> {
         Ok(())
     }
 
-    /// The last statement may lack its `;`.
+    /// Handles the end of the input. The last statement may lack its `;`.
     fn finish(&mut self) -> Result<Option<Found>, ScriptError> {
         if self.splitter.is_in_line_comment() && self.has_returns && self.text.line() == 1 {
             return Err(ScriptError::LineEnds);
@@ -168,7 +169,8 @@ impl<R: Read> Script<R> {
     }
 
     fn dot_command(&mut self) -> ScriptError {
-        // What follows may not be read yet. An error there comes later in the file than this one.
+        // Read the rest of the command for the message. A read error is ignored, because it occurs
+        // later in the file than the error being reported.
         while self.more == More::Maybe && self.buffer.len() < self.at + 4 * SHOWN_CHARS {
             if self.read_more().is_err() {
                 break;
@@ -198,7 +200,7 @@ impl<R: Read> Iterator for Script<R> {
     }
 }
 
-/// The first words of a statement, for messages.
+/// Returns the first words of a statement, for error messages.
 pub(crate) fn first_words(sql: &str) -> String {
     let sql = sql.trim_end_matches(|last: char| last == ';' || last.is_ascii_whitespace());
     let shown: String = sql.chars().take(SHOWN_CHARS).collect();
@@ -217,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn statements_come_with_their_lines() {
+    fn statements_have_line_numbers() {
         let text = "\r\n-- first\r\nSELECT 1,\r\n'\r\n;';;;\n/*\n*/ SELECT 2; SELECT\n3";
         let expected = [
             (3, "SELECT 1,\r\n'\r\n;';"),
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_comes_behind_an_error() {
+    fn iteration_stops_after_an_error() {
         for (text, line, words) in [
             (
                 "SELECT 1;\n.mode csv\nSELECT 2;",
@@ -255,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comment_without_an_end_hides_nothing() {
+    fn comment_with_cr_line_endings_does_not_hide_statements() {
         let of = |text: &str| Script::new(text.as_bytes()).last().unwrap();
         let error = of("SELECT 1;\r-- two\rSELECT 2;\r").unwrap_err();
         assert!(matches!(error, ScriptError::LineEnds), "{error}");
@@ -264,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_comment_isnt_kept() {
+    fn long_comments_are_not_buffered() {
         let text = format!(
             "/*{}*/\n--{}\nSELECT 1;",
             "\n*".repeat(1 << 20),

@@ -1,13 +1,13 @@
-//! The bytes of a file: counted as they are read, and unpacked where gzip has packed them.
+//! Reads and counts the bytes of a file, and decompresses them if the file is gzipped.
 
 use crate::ScriptError;
 use flate2::read::MultiGzDecoder;
 use std::io::{self, Chain, Cursor, Read};
 
-/// How a file packed by gzip begins.
+/// The magic number of a gzip file.
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 
-/// A file, begun again behind the look at its first bytes.
+/// The input, with the bytes that were read to detect gzip put back in front.
 type Start<R> = Chain<Cursor<Vec<u8>>, Counted<R>>;
 
 pub(crate) enum Source<R> {
@@ -17,7 +17,7 @@ pub(crate) enum Source<R> {
     Packed(Box<MultiGzDecoder<Start<R>>>),
 }
 
-/// Counts what is read through it.
+/// A reader that counts the bytes it reads.
 pub(crate) struct Counted<R> {
     input: R,
     bytes: u64,
@@ -36,7 +36,7 @@ impl<R: Read> Source<R> {
         Self::Unread(Some(Counted { input, bytes: 0 }))
     }
 
-    /// Bytes taken from the file itself, packed or not.
+    /// Returns the number of bytes read from the input, before decompression.
     pub(crate) fn bytes_read(&self) -> u64 {
         match self {
             Self::Unread(input) => input.as_ref().map_or(0, |input| input.bytes),
@@ -45,7 +45,8 @@ impl<R: Read> Source<R> {
         }
     }
 
-    /// Adds unpacked bytes to `into`, at least `least` and at most `most`; fewer than `least` only at the file's end.
+    /// Appends between `least` and `most` decompressed bytes to `into`. Appends fewer than `least`
+    /// only at the end of the file.
     pub(crate) fn read(
         &mut self,
         into: &mut Vec<u8>,
@@ -97,7 +98,7 @@ impl<R: Read> Source<R> {
     }
 }
 
-/// Reads until `least` bytes are there, or the end; a signal ends no read.
+/// Reads until `least` bytes have arrived or the input ends. Interrupted reads are retried.
 fn fill(input: &mut impl Read, into: &mut [u8], least: usize) -> io::Result<usize> {
     let mut filled = 0;
     while filled < least {

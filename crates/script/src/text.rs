@@ -1,48 +1,53 @@
-//! Characters of a file as people have it: UTF-8, or UTF-16 as Windows writes it, with or without a byte-order mark.
+//! Decodes a text file in UTF-8 or UTF-16, with or without a byte-order mark.
 //!
-//! A table may be in Windows-1252 too. Nothing marks such a file: it is taken for one if the first bytes beyond ASCII are no
-//! UTF-8, nor are most of those that follow. What isn't text is named, with its line.
+//! A table may also be in Windows-1252, which has no marker. That encoding is assumed if the first
+//! non-ASCII bytes are invalid UTF-8, and so are most of those that follow. Input that is not text
+//! causes an error with its line number.
 
 use crate::ScriptError;
 use crate::source::Source;
 use encoding_rs::{Decoder, DecoderResult, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use std::io::Read;
 
-/// Bytes read at once.
+/// Maximum number of bytes per read.
 const CHUNK_BYTES: usize = 1 << 16;
 
-/// Enough to tell what a file is.
+/// Number of leading bytes needed to detect the file type.
 const HEAD_BYTES: usize = 16;
 
-/// Files that people take for text, by their first bytes.
+/// The magic numbers of binary formats that are often mistaken for text, with a description of
+/// each.
 const OTHERS: [(&[u8], &str); 5] = [
     (b"SQLite format 3\0", "a SQLite database"),
     (
         b"PK\x03\x04",
-        "a ZIP archive, as workbooks are (.xlsx, .ods); save the sheet as CSV",
+        "a ZIP archive, such as an .xlsx or .ods workbook; save the sheet as CSV",
     ),
     (
         b"\xd0\xcf\x11\xe0",
         "an Excel workbook (.xls); save the sheet as CSV",
     ),
-    (b"\x28\xb5\x2f\xfd", "packed by zstd; unpack it first"),
-    (b"\xfd7zXZ\0", "packed by xz; unpack it first"),
+    (
+        b"\x28\xb5\x2f\xfd",
+        "a zstd-compressed file; decompress it first",
+    ),
+    (b"\xfd7zXZ\0", "an xz-compressed file; decompress it first"),
 ];
 
 pub(crate) struct Text<R> {
     source: Source<R>,
-    /// Read, and not decoded yet.
+    /// Bytes that have been read but not yet decoded.
     raw: Vec<u8>,
-    /// The file has no more bytes than `raw`.
+    /// Whether the input has no bytes beyond those in `raw`.
     ended: bool,
     encoding: Encoding,
-    /// May be in Windows-1252, as long as all of it was ASCII.
+    /// Whether the file may be Windows-1252. This is possible only while all text so far is ASCII.
     maybe_windows: bool,
-    /// Of what comes next.
+    /// The line number of the next character.
     line: u64,
-    /// Comes behind all that is good.
+    /// An error to return once the valid text before it has been returned.
     error: Option<ScriptError>,
-    /// All of it was given, or an error.
+    /// Whether all text, or an error, has been returned.
     over: bool,
 }
 
@@ -50,11 +55,11 @@ enum Encoding {
     /// Nothing was read yet.
     Unknown,
     Utf8,
-    /// Every other one.
+    /// UTF-16 or Windows-1252.
     Decoded(Decoder),
 }
 
-/// Whether there may be more.
+/// Whether more text may follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum More {
     Maybe,
@@ -62,7 +67,7 @@ pub(crate) enum More {
 }
 
 impl<R: Read> Text<R> {
-    /// `maybe_windows`: it may be in Windows-1252.
+    /// Creates a decoder. `maybe_windows` allows the fallback to Windows-1252.
     pub(crate) fn new(input: R, maybe_windows: bool) -> Self {
         Self {
             source: Source::new(input),
@@ -80,12 +85,12 @@ impl<R: Read> Text<R> {
         self.source.bytes_read()
     }
 
-    /// The line of what comes next.
+    /// Returns the line number of the next character.
     pub(crate) fn line(&self) -> u64 {
         self.line
     }
 
-    /// What the file is written in, as far as it was read.
+    /// Returns the name of the encoding detected so far.
     pub(crate) fn encoding(&self) -> &'static str {
         match &self.encoding {
             Encoding::Unknown | Encoding::Utf8 => "UTF-8",
@@ -94,7 +99,8 @@ impl<R: Read> Text<R> {
         }
     }
 
-    /// Adds the next characters to `into`. An error comes once all that stands before it was given, and ends the text.
+    /// Appends the next characters to `into`. An error is returned only after all text before it,
+    /// and ends the input.
     pub(crate) fn read(&mut self, into: &mut String) -> Result<More, ScriptError> {
         if self.over {
             return Ok(More::None);
@@ -150,7 +156,7 @@ impl<R: Read> Text<R> {
         Ok(())
     }
 
-    /// Tells the encoding by the first bytes, and drops a byte-order mark.
+    /// Detects the encoding from the first bytes, and removes a byte-order mark.
     fn recognize(&mut self) -> Result<(), ScriptError> {
         let is = |(head, _): &&(&[u8], &str)| self.raw.starts_with(head);
         if let Some((_, what)) = OTHERS.iter().find(is) {
@@ -162,7 +168,7 @@ impl<R: Read> Text<R> {
             [0xef, 0xbb, 0xbf, ..] => (Encoding::Utf8, 3),
             [0xff, 0xfe, ..] => (little(), 2),
             [0xfe, 0xff, ..] => (big(), 2),
-            // The first character of a script or table is ASCII, or near to it.
+            // Without a mark, assume that the first character of a script or table is below U+0100.
             [1..=255, 0, ..] => (little(), 0),
             [0, 1..=255, ..] => (big(), 0),
             _ => (Encoding::Utf8, 0),
@@ -173,7 +179,7 @@ impl<R: Read> Text<R> {
         Ok(())
     }
 
-    /// Answers whether all of it is text.
+    /// Decodes `raw` into `into`. Returns false if it contains invalid bytes.
     fn decode(&mut self, into: &mut String) -> bool {
         match &mut self.encoding {
             Encoding::Unknown => true,
@@ -210,7 +216,8 @@ impl<R: Read> Text<R> {
     }
 }
 
-/// A single wrong byte among characters of UTF-8 is damage.
+/// Whether `bytes` look like Windows-1252. A single invalid byte among valid UTF-8 characters
+/// indicates corruption instead.
 fn is_windows(bytes: &[u8]) -> bool {
     let (mut characters, mut others) = (0, 0);
     for part in bytes.utf8_chunks() {
@@ -229,7 +236,7 @@ pub(crate) fn newlines(text: &str) -> u64 {
 mod tests {
     use super::*;
 
-    /// Gives a few bytes at a time.
+    /// A reader that returns a few bytes at a time.
     struct Slow<'a>(&'a [u8], usize);
 
     impl Read for Slow<'_> {
@@ -277,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn windows_1252_is_only_what_cant_be_utf8() {
+    fn windows_1252_is_used_only_if_the_text_cannot_be_utf8() {
         let (all, error) = read(b"name;caf\xe9\nM\xfcller;\x80 5\n", 5, true);
         assert_eq!(all, "name;café\nMüller;€ 5\n");
         assert!(error.is_none());
@@ -300,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn what_isnt_text_is_named() {
+    fn binary_input_is_reported() {
         let (_, error) = read(b"SQLite format 3\0\x10\0", 100, false);
         assert!(error.unwrap().to_string().contains("a SQLite database"));
         let (all, error) = read(b"a\nb\0c\n", 100, false);

@@ -1,30 +1,34 @@
-//! Values as SQL that gives exactly them again, in this SQLite, in older ones and in its shell.
+//! Formats values as SQL literals that read back exactly, also in older SQLite versions and in the
+//! SQLite shell.
 //!
-//! Three things have to be gone around:
+//! Three problems need workarounds:
 //!
-//! - The shell reads lines: it drops a CR before a line feed and ends at a NUL. Editors and mail change line ends too. So none of
-//!   them stands in a text; `replace` puts them in.
-//! - A text may hold bytes that are no characters. They come back by a CAST.
-//! - Older versions of SQLite read some decimals as the double beside the nearest one: 3.40 one in 5000, and more than one in ten near
-//!   zero. 17 digits are read right, and so are fewer that aren't halfway between two doubles.
+//! - The shell reads line by line. It drops a CR before a line feed and stops at a NUL, and editors
+//!   and mail programs change line endings too. These three characters are therefore written as
+//!   placeholders, which `replace` converts back.
+//! - A text value may contain invalid bytes. Such a value is written as a BLOB with a CAST.
+//! - Older SQLite versions parse some decimals as a neighbor of the nearest double. In 3.40 this
+//!   affects one value in 5000, and more than one in ten near zero. Decimals with 17 digits are
+//!   parsed correctly, and so are shorter ones that are not close to halfway between two doubles.
 
 use super::out::Out;
 use crate::ScriptError;
 use std::io::Write;
 
-/// Nearer to zero 17 digits aren't always read right.
+/// Below this magnitude, even 17 digits are not always parsed correctly.
 const SMALL: f64 = 1e-290;
 
-/// 2^512: a division by it is exact.
+/// 2^512. Dividing by it is exact.
 const SCALE: f64 = 1.340_780_792_994_259_7e154;
 
-/// Ten to the power of this is a double, to the next one it isn't.
+/// The largest power of ten that a double represents exactly.
 const EXACT_POWER: u64 = 22;
 
-/// Integers up to this one are doubles.
+/// All integers up to this value are exactly representable as doubles.
 const EXACT_INTEGER: u64 = 1 << 53;
 
-/// Characters that no line of a dump may hold, each with the letter that stands for it and its code.
+/// Characters that must not appear in a literal, each with its placeholder letter and its code
+/// point.
 const HIDDEN: [(char, char, u8); 3] = [('\n', 'n', 10), ('\r', 'r', 13), ('\0', '0', 0)];
 
 impl<W: Write> Out<W> {
@@ -50,7 +54,7 @@ impl<W: Write> Out<W> {
         self.put(b"'")
     }
 
-    /// A text as it is stored in UTF-8.
+    /// Writes a text value from a UTF-8 database.
     pub(super) fn text(&mut self, bytes: &[u8]) -> Result<(), ScriptError> {
         match std::str::from_utf8(bytes) {
             Ok(text) => self.characters(text),
@@ -58,7 +62,7 @@ impl<W: Write> Out<W> {
         }
     }
 
-    /// A text as it is stored in UTF-16.
+    /// Writes a text value from a UTF-16 database.
     pub(super) fn wide_text(&mut self, bytes: &[u8], order: Order) -> Result<(), ScriptError> {
         let units = bytes.chunks_exact(2).map(|two| match order {
             Order::Little => u16::from_le_bytes([two[0], two[1]]),
@@ -70,7 +74,8 @@ impl<W: Write> Out<W> {
         }
     }
 
-    /// Right in a database with the same encoding; nothing else could hold it.
+    /// Writes invalid text as a CAST. It reads back correctly only in a database with the same
+    /// encoding, and no other database could hold it.
     fn cast(&mut self, bytes: &[u8]) -> Result<(), ScriptError> {
         self.put(b"CAST(")?;
         self.blob(bytes)?;
@@ -98,7 +103,7 @@ impl<W: Write> Out<W> {
         Ok(())
     }
 
-    /// A string literal of what may stand in a line.
+    /// Writes a string literal. `text` must not contain CR, LF or NUL.
     pub(super) fn quoted(&mut self, text: &str) -> Result<(), ScriptError> {
         self.put(b"'")?;
         for part in text.split_inclusive('\'') {
@@ -111,14 +116,14 @@ impl<W: Write> Out<W> {
     }
 }
 
-/// In which order UTF-16 has its bytes.
+/// The byte order of UTF-16 text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Order {
     Little,
     Big,
 }
 
-/// What stands for a hidden character: nothing that the text has already.
+/// Returns a placeholder for an escaped character that does not already occur in `text`.
 fn mark(text: &str, short: char) -> String {
     let plain = format!("\\{short}");
     let mut numbered = (1..).map(|number| format!("{plain}{number}_"));
@@ -144,7 +149,8 @@ fn real(value: f64) -> String {
     }
 }
 
-/// Whether a decimal is nearer to `value` than to the middle between it and the next double, by more than a reader's error.
+/// Whether `decimal` is far enough from the midpoint between `value` and the adjacent double that a
+/// parser's rounding error cannot change the result.
 fn is_safe(value: f64, decimal: &str) -> bool {
     if value.fract() == 0.0 && value.abs() < 1e15 {
         return true;
@@ -192,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn common_values_look_as_people_write_them() {
+    fn common_values_are_formatted_naturally() {
         for (value, expected) in [
             (0.0, "0.0"),
             (-1.5, "-1.5"),
@@ -221,7 +227,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(2000))]
 
         #[test]
-        fn every_double_comes_back(bits in any::<u64>(), digits in 0_u32..1_000_000_000, decimals in 0..12) {
+        fn every_double_round_trips(bits in any::<u64>(), digits in 0_u32..1_000_000_000, decimals in 0..12) {
             let sqlite = rusqlite::Connection::open_in_memory().unwrap();
             let small = f64::from_bits(bits & 0x801f_ffff_ffff_ffff);
             let short = f64::from(digits) / 10_f64.powi(decimals);
@@ -234,7 +240,7 @@ mod tests {
         }
 
         #[test]
-        fn every_text_comes_back(text in "[\\\\nr0'1_\n\r\0é]{0,12}") {
+        fn every_text_round_trips(text in "[\\\\nr0'1_\n\r\0é]{0,12}") {
             let sqlite = rusqlite::Connection::open_in_memory().unwrap();
             let literal = written(|out| out.text(text.as_bytes()));
             prop_assert!(!literal.contains(['\n', '\r', '\0']));

@@ -1,26 +1,27 @@
-//! A whole database as SQL text, from one snapshot.
+//! Dumps a database as SQL text from a single snapshot.
 //!
 //! ```text
 //!  PRAGMA foreign_keys=OFF;            as in the dumps of sqlite3 and rqlite
 //!  BEGIN TRANSACTION;
-//!  PRAGMA user_version=5;              what the file's header holds, where it isn't the default
-//!  CREATE TABLE t (a);                 tables by name, each with its rows
+//!  PRAGMA user_version=5;              header fields that differ from their defaults
+//!  CREATE TABLE t (a);                 tables sorted by name, each followed by its rows
 //!  INSERT INTO "t" VALUES(1);
-//!  DELETE FROM "sqlite_sequence"; …    SQLite's own tables
-//!  CREATE INDEX i ON t (a);            indexes, triggers and views in the order in which they were made
+//!  DELETE FROM "sqlite_sequence"; …    SQLite's internal tables
+//!  CREATE INDEX i ON t (a);            indexes, triggers and views, in order of creation
 //!  COMMIT;
 //! ```
 //!
-//! One row is in memory at a time.
+//! Only one row is held in memory at a time.
 //!
-//! A virtual table is written into `sqlite_schema`, and what it keeps is in its shadow tables: they are dumped as all others. So
-//! its module needn't be there, and nothing is indexed anew.
+//! A virtual table is inserted directly into `sqlite_schema`, and its shadow tables are dumped like
+//! ordinary tables. Loading the dump therefore needs no module and rebuilds no index.
 //!
-//! Rows of a table without an INTEGER PRIMARY KEY get their numbers by themselves. Behind a gap the number is written too, since
-//! an FTS table may refer to it.
+//! In a table without an INTEGER PRIMARY KEY, rowids are normally left for SQLite to assign. After
+//! a gap the rowid is written explicitly, because an FTS table may refer to it.
 //!
-//! Not kept: page size and auto-vacuum. A database whose schema isn't UTF-8 can't be dumped, and a value can't be read back whose
-//! literal is longer than [`STATEMENT_BYTES_MAX`](crate::STATEMENT_BYTES_MAX).
+//! The page size and the auto-vacuum mode are not preserved. A schema that is not valid UTF-8
+//! cannot be dumped, and a literal longer than [`STATEMENT_BYTES_MAX`](crate::STATEMENT_BYTES_MAX)
+//! cannot be read back.
 
 mod literal;
 mod out;
@@ -36,19 +37,21 @@ use schema::{Filter, Table, quoted};
 use sqlrep_lexer::terminator;
 use std::io::Write;
 
-/// What a dump holds.
+/// A summary of a dump.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Dumped {
-    /// Tables, without SQLite's own.
+    /// Number of tables, excluding SQLite's internal tables.
     pub tables: u64,
-    /// Their rows.
+    /// Total number of rows in those tables.
     pub rows: u64,
-    /// Names that were asked for and don't exist.
+    /// The requested names that do not exist.
     pub missing: Vec<String>,
 }
 
-/// Writes a database as SQL text, which [`run`](crate::run()) and the `sqlite3` program read: as a whole, or some tables with their
-/// indexes and triggers, and views. Names are trimmed and empty ones dropped; none means all.
+/// Writes a database as SQL text that [`run`](crate::run()) and the `sqlite3` shell can load.
+///
+/// `tables` selects tables, with their indexes and triggers, and views. The names are trimmed, and
+/// empty names are ignored. If no name remains, the whole database is dumped.
 ///
 /// ```
 /// let sqlite = rusqlite::Connection::open_in_memory()?;
@@ -62,7 +65,8 @@ pub struct Dumped {
 ///
 /// # Errors
 ///
-/// [`ScriptError::Write`], and [`ScriptError::Sqlite`] if the database can't be read.
+/// [`ScriptError::Write`] if `out` fails, and [`ScriptError::Sqlite`] if the database cannot be
+/// read.
 pub fn dump(
     connection: &Connection,
     tables: &[String],
@@ -83,7 +87,7 @@ pub fn dump(
     Ok(dump.dumped)
 }
 
-/// A read transaction, within the connection's own if it has one.
+/// A read transaction, nested in the connection's open transaction if there is one.
 struct Snapshot<'c>(&'c Connection);
 
 impl<'c> Snapshot<'c> {
@@ -96,18 +100,19 @@ impl<'c> Snapshot<'c> {
 
 impl Drop for Snapshot<'_> {
     fn drop(&mut self) {
-        // Nothing was written; at worst the connection stays in a transaction, and says so.
+        // Nothing was written. If the release fails, the connection merely stays in a transaction,
+        // which the caller can detect.
         drop(self.0.execute_batch("RELEASE sqlrep_dump"));
     }
 }
 
 struct Dump<'c, W: Write> {
     sqlite: &'c Connection,
-    /// Of a database in UTF-16.
+    /// The byte order if the database is UTF-16.
     order: Option<Order>,
     filter: Filter,
     out: Out<W>,
-    /// The dump has switched it on.
+    /// Whether the dump has turned on `writable_schema`.
     writable_schema: bool,
     dumped: Dumped,
 }
@@ -137,7 +142,7 @@ impl<W: Write> Dump<'_, W> {
         self.out.put(b"COMMIT;\n")
     }
 
-    /// What the file's header says; it has to stand before the first table.
+    /// Writes the pragmas for the database header, which must precede the first table.
     fn header(&mut self) -> Result<(), ScriptError> {
         match self.order {
             None => {}
@@ -180,7 +185,7 @@ impl<W: Write> Dump<'_, W> {
         self.out.put(terminator(sql).as_bytes())
     }
 
-    /// From here on SQLite's own tables may be written.
+    /// Turns on `writable_schema`, so that later statements can write SQLite's internal tables.
     fn write_schema(&mut self) -> Result<(), ScriptError> {
         if !std::mem::replace(&mut self.writable_schema, true) {
             self.out.put(b"PRAGMA writable_schema=ON;\n")?;
@@ -188,7 +193,7 @@ impl<W: Write> Dump<'_, W> {
         Ok(())
     }
 
-    /// Writes the rows and answers how many there are.
+    /// Writes the rows of `table` and returns their number.
     fn rows(&mut self, table: &Table) -> Result<u64, ScriptError> {
         let sql = table.select(self.order.is_some());
         let select = self.sqlite.prepare(&sql);
@@ -212,7 +217,7 @@ impl<W: Write> Dump<'_, W> {
                 }
                 _ => self.out.put(plain.as_bytes())?,
             }
-            // Below 0 SQLite goes on otherwise.
+            // After a negative rowid, SQLite does not reliably assign the next integer.
             next = number.and_then(|given| (given >= 0).then_some(given)?.checked_add(1));
             self.values(row, first, first + table.columns.len())?;
             count += 1;
@@ -232,7 +237,8 @@ impl<W: Write> Dump<'_, W> {
                 (ValueRef::Real(value), _) => self.out.real(value)?,
                 (ValueRef::Text(bytes), None) => self.out.text(bytes)?,
                 (ValueRef::Blob(bytes), None) => self.out.blob(bytes)?,
-                // As `schema::column` asks for them.
+                // In a UTF-16 database, `schema::column` selects BLOBs as hex text and text as
+                // BLOBs.
                 (ValueRef::Text(digits), Some(_)) => {
                     self.out.put(b"X'")?;
                     self.out.put(digits)?;
@@ -244,7 +250,8 @@ impl<W: Write> Dump<'_, W> {
         self.out.put(b");\n")
     }
 
-    /// The highest numbers that AUTOINCREMENT has given. The table is there as soon as one with AUTOINCREMENT is.
+    /// Writes the AUTOINCREMENT counters. SQLite creates `sqlite_sequence` together with the first
+    /// AUTOINCREMENT table.
     fn sequence(&mut self) -> Result<(), ScriptError> {
         if self.filter.is_all() {
             self.out.put(b"DELETE FROM \"sqlite_sequence\";\n")?;
@@ -263,7 +270,8 @@ impl<W: Write> Dump<'_, W> {
         Ok(())
     }
 
-    /// What ANALYZE found. It makes the tables, of which not every SQLite has the second.
+    /// Writes the statistics of ANALYZE. Running ANALYZE creates their tables, but not every SQLite
+    /// build creates `sqlite_stat4`.
     fn statistics(&mut self) -> Result<(), ScriptError> {
         let first = Table::own("sqlite_stat1", &["tbl", "idx", "stat"]);
         let second = ["tbl", "idx", "neq", "nlt", "ndlt", "sample"];
@@ -282,7 +290,7 @@ impl<W: Write> Dump<'_, W> {
         Ok(())
     }
 
-    /// Indexes, triggers and views.
+    /// Writes indexes, triggers and views.
     fn others(&mut self) -> Result<(), ScriptError> {
         for sql in schema::others(self.sqlite, &self.filter)? {
             self.create(&sql)?;

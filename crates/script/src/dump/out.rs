@@ -1,9 +1,9 @@
-//! Where a dump goes.
+//! The buffered output of a dump.
 
 use crate::ScriptError;
 use std::io::{BufWriter, Write};
 
-/// Bytes gathered before they are written.
+/// Size of the output buffer.
 const BUFFER_BYTES: usize = 1 << 16;
 
 pub(super) struct Out<W: Write> {

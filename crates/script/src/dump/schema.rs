@@ -1,4 +1,4 @@
-//! What a database holds, and in which form its rows are asked for.
+//! Reads the schema of a database, and builds the queries that read its rows.
 
 use super::literal::Order;
 use crate::ScriptError;
@@ -6,25 +6,25 @@ use crate::error::failed;
 use crate::table::COLUMNS_MAX;
 use rusqlite::{Connection, OptionalExtension};
 
-/// Names that the number of a row has, where no column has them.
+/// The aliases of the rowid. A column with the same name hides an alias.
 const ROWIDS: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
 pub(super) struct Table {
     pub(super) name: String,
     pub(super) sql: String,
     pub(super) is_virtual: bool,
-    /// Has AUTOINCREMENT.
+    /// Whether the table uses AUTOINCREMENT.
     pub(super) counts: bool,
-    /// The name of the rows' number, where it isn't one of the columns.
+    /// A usable alias of the rowid, if the rowid is not one of the columns.
     pub(super) rowid: Option<&'static str>,
-    /// Without generated ones.
+    /// The column names, excluding generated columns.
     pub(super) columns: Vec<String>,
-    /// By what its rows are put in order, where it has row numbers.
+    /// The ORDER BY expression, if the table has a rowid.
     order: Option<String>,
 }
 
 impl Table {
-    /// One that SQLite keeps for itself.
+    /// Describes one of SQLite's internal tables.
     pub(super) fn own(name: &str, columns: &[&str]) -> Self {
         Self {
             name: name.to_owned(),
@@ -37,14 +37,14 @@ impl Table {
         }
     }
 
-    /// The rows' number, if it is to be kept, and the columns.
+    /// Returns the column list, preceded by the rowid if it has to be preserved.
     pub(super) fn all_columns(&self) -> String {
         let names = self.columns.iter().map(|name| quoted(name));
         let rowid = self.rowid.map(str::to_owned);
         rowid.into_iter().chain(names).collect::<Vec<_>>().join(",")
     }
 
-    /// The query for its rows.
+    /// Returns the query that reads the table's rows. `wide` is set for a UTF-16 database.
     pub(super) fn select(&self, wide: bool) -> String {
         let names = self.columns.iter().map(|name| column(&quoted(name), wide));
         let rowid = self.rowid.map(str::to_owned);
@@ -59,8 +59,9 @@ impl Table {
     }
 }
 
-/// SQLite gives a text of a database in UTF-16 as UTF-8, and loses what can't be told in it. So such a text is asked for as a blob,
-/// and a blob in digits.
+/// Returns the expression that selects a column. SQLite converts UTF-16 text to UTF-8, which loses
+/// invalid sequences. In a UTF-16 database, text is therefore selected as a BLOB, and a BLOB as hex
+/// text.
 fn column(name: &str, wide: bool) -> String {
     match wide {
         false => name.to_owned(),
@@ -74,9 +75,9 @@ pub(super) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// Which tables are asked for.
+/// The selection of tables to dump.
 pub(super) struct Filter {
-    /// None: all.
+    /// The requested names. An empty list selects everything.
     names: Vec<String>,
     found: Vec<String>,
 }
@@ -98,7 +99,7 @@ impl Filter {
         Ok(filter)
     }
 
-    /// A virtual table is nothing without its shadow tables.
+    /// Adds the shadow tables of the selected virtual tables, which hold their data.
     fn add_shadows(&mut self, sqlite: &Connection) -> Result<(), ScriptError> {
         if self.is_all() {
             return Ok(());
@@ -140,7 +141,7 @@ fn list<T>(
     rows.map_err(failed("read the schema"))
 }
 
-/// Of a database in UTF-16.
+/// Returns the byte order of a UTF-16 database, or `None` for UTF-8.
 pub(super) fn text_order(sqlite: &Connection) -> Result<Option<Order>, ScriptError> {
     let encoding = sqlite.pragma_query_value(None, "encoding", |row| row.get::<_, String>(0));
     match encoding.map_err(failed("read the header"))?.as_str() {
@@ -150,7 +151,7 @@ pub(super) fn text_order(sqlite: &Connection) -> Result<Option<Order>, ScriptErr
     }
 }
 
-/// Tables by name, without SQLite's own.
+/// Returns the selected tables sorted by name, excluding SQLite's internal tables.
 pub(super) fn tables(sqlite: &Connection, filter: &Filter) -> Result<Vec<Table>, ScriptError> {
     let sql = "SELECT name, sql, coalesce(rootpage, 0) = 0 FROM main.sqlite_master
         WHERE type = 'table' AND sql IS NOT NULL AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY name";
@@ -219,7 +220,8 @@ fn describe(sqlite: &Connection, table: &mut Table) -> rusqlite::Result<()> {
     Ok(())
 }
 
-/// An INTEGER PRIMARY KEY that is the row's number needs none.
+/// Whether the primary key has its own index. An INTEGER PRIMARY KEY that aliases the rowid has
+/// none.
 fn has_key_index(sqlite: &Connection, table: &str) -> rusqlite::Result<bool> {
     let sql = "SELECT 1 FROM pragma_index_list(?1, 'main') WHERE origin = 'pk'";
     let found = sqlite
@@ -229,7 +231,7 @@ fn has_key_index(sqlite: &Connection, table: &str) -> rusqlite::Result<bool> {
     Ok(found.is_some())
 }
 
-/// The tables' rows in `sqlite_sequence`.
+/// Returns the rows of `sqlite_sequence` for the selected tables.
 pub(super) fn sequence(
     sqlite: &Connection,
     filter: &Filter,
@@ -251,7 +253,8 @@ pub(super) fn is_empty(sqlite: &Connection, table: &Table) -> Result<bool, Scrip
     Ok(found.is_empty())
 }
 
-/// How indexes, triggers and views were made, in their order: a trigger on a view stands behind it.
+/// Returns the CREATE statements of indexes, triggers and views in order of creation, so that a
+/// trigger on a view follows the view.
 pub(super) fn others(sqlite: &Connection, filter: &Filter) -> Result<Vec<String>, ScriptError> {
     let sql = "SELECT tbl_name, sql FROM main.sqlite_master
         WHERE type IN ('index', 'trigger', 'view') AND sql IS NOT NULL ORDER BY rowid";

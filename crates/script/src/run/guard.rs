@@ -1,18 +1,19 @@
-//! What a script may touch, asked by SQLite itself: the authorizer.
+//! The authorizer that restricts what a script may access.
 //!
-//! SQLite asks while it compiles a statement, before anything of it happens, and again for what virtual tables and the functions
-//! of pragmas run for themselves. So comments, views and triggers hide nothing.
+//! SQLite calls the authorizer while it compiles a statement, before the statement has any effect.
+//! It calls it again for the internal statements of virtual tables and pragma functions. Comments,
+//! views and triggers therefore cannot hide an action.
 //!
-//! Statements that belong to the script's frame are only noted: BEGIN, COMMIT, `PRAGMA foreign_keys`.
+//! BEGIN, COMMIT and `PRAGMA foreign_keys` are only recorded here. The runner handles them itself.
 
 use rusqlite::ffi;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The savepoint around a script.
+/// The name of the savepoint that encloses a script.
 pub(super) const SAVEPOINT: &str = "sqlrep_script";
 
-/// Modules whose tables are all in the database.
+/// Virtual table modules that store all their data in the database.
 const MODULES: [&str; 8] = [
     "fts3",
     "fts4",
@@ -24,7 +25,7 @@ const MODULES: [&str; 8] = [
     "rtree_i32",
 ];
 
-/// Functions that reach files or code. Not every SQLite has them.
+/// Functions that access files or load code. Not every SQLite build has them.
 const OUTSIDE_FUNCTIONS: [&str; 5] = [
     "edit",
     "fts3_tokenizer",
@@ -33,7 +34,7 @@ const OUTSIDE_FUNCTIONS: [&str; 5] = [
     "writefile",
 ];
 
-/// Pragmas that reach files outside of the database, or all of the process.
+/// Pragmas that access files outside the database or affect the whole process.
 const OUTSIDE_PRAGMAS: [&str; 4] = [
     "data_store_directory",
     "hard_heap_limit",
@@ -41,8 +42,8 @@ const OUTSIDE_PRAGMAS: [&str; 4] = [
     "temp_store_directory",
 ];
 
-/// Pragmas that change what the database holds, or what later statements do. All others only answer, or tune a connection: they
-/// are passed over.
+/// Pragmas that change the contents of the database or the behavior of later statements. All other
+/// pragmas only read values or tune the connection, and are ignored.
 const HONOURED_PRAGMAS: [&str; 10] = [
     "application_id",
     "auto_vacuum",
@@ -60,7 +61,7 @@ const HONOURED_PRAGMAS: [&str; 10] = [
 /// rather than ignored. `case_sensitive_like` could corrupt indexes that use LIKE.
 const UNSUPPORTED_PRAGMAS: [&str; 2] = ["case_sensitive_like", "query_only"];
 
-/// What a statement does to the script's frame.
+/// A statement that the runner handles itself instead of passing it to SQLite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Act {
     Begin,
@@ -79,32 +80,32 @@ pub(super) enum Savepoint {
     RollBackTo(String),
 }
 
-/// What was seen while a statement was compiled.
+/// Properties of a statement that the authorizer observed during compilation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Seen {
-    /// Why it was refused.
+    /// The reason why the statement was denied.
     pub(super) refusal: Option<String>,
     pub(super) act: Option<Act>,
     pub(super) savepoint: Option<Savepoint>,
-    /// It creates, alters or drops something: SQLite writes the schema for it.
+    /// Whether the statement is DDL, for which SQLite itself writes the schema table.
     pub(super) defines: bool,
-    /// The schema gets rows.
+    /// Whether the statement inserts into the schema table.
     pub(super) inserts_schema: bool,
-    /// Its rows are changed or deleted.
+    /// Whether the statement updates or deletes rows of the schema table.
     pub(super) changes_schema: bool,
-    /// The virtual table that it makes.
+    /// The virtual table that the statement creates.
     pub(super) virtual_table: Option<String>,
 }
 
-/// Who asks SQLite for something.
+/// The kind of work that SQLite is doing on the connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
-    /// We do.
+    /// Running the runner's own statements.
     #[default]
     Own,
-    /// A statement of the script is compiled.
+    /// Compiling a statement of the script.
     Compile,
-    /// It runs.
+    /// Running a statement of the script.
     Run,
 }
 
@@ -114,7 +115,7 @@ struct State {
     seen: Seen,
 }
 
-/// Shared between a run and its connection's authorizer.
+/// Authorizer state, shared between the runner and the authorizer callback.
 #[derive(Clone, Default)]
 pub(super) struct Guard(Arc<Mutex<State>>);
 
@@ -129,7 +130,7 @@ impl Guard {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Every change under this lock is one assignment.
+        // Poisoning is harmless: every update under this lock is a single assignment.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -144,14 +145,14 @@ impl Guard {
         };
     }
 
-    /// What was compiled runs from here on.
+    /// Enters [`Phase::Run`] and returns what was observed during compilation.
     pub(super) fn run(&self) -> Seen {
         let mut state = self.state();
         state.phase = Phase::Run;
         std::mem::take(&mut state.seen)
     }
 
-    /// Why something was refused while a statement ran.
+    /// Takes the reason for a denial during the current statement.
     pub(super) fn refusal(&self) -> Option<String> {
         self.state().seen.refusal.take()
     }
@@ -164,7 +165,7 @@ impl Guard {
             Phase::Run => false,
         };
         if let Some(what) = outside(&asked.action) {
-            let reason = format!("{what} isn't allowed: a script stays within its database");
+            let reason = format!("{what} isn't allowed: a script can only access its own database");
             state.seen.refusal = Some(reason);
             return Authorization::Deny;
         }
@@ -192,18 +193,18 @@ fn unsupported_pragma(action: &AuthAction<'_>) -> Option<&'static str> {
     }
 }
 
-/// The name of what reaches outside of the database.
+/// Returns a description of `action` if it accesses something outside the database.
 fn outside(action: &AuthAction<'_>) -> Option<String> {
     let is_one =
         |names: &[&str], name: &str| names.iter().any(|one| one.eq_ignore_ascii_case(name));
     match *action {
         AuthAction::Attach { .. } => Some("ATTACH".to_owned()),
         AuthAction::Detach { .. } => Some("DETACH".to_owned()),
-        // A file name that has yet to be computed.
+        // ATTACH and DETACH are reported as unknown actions if their argument is an expression.
         AuthAction::Unknown { code, .. } => Some(match code {
             ffi::SQLITE_ATTACH => "ATTACH".to_owned(),
             ffi::SQLITE_DETACH => "DETACH".to_owned(),
-            other => format!("an action of SQLite's that is unknown here ({other})"),
+            other => format!("the unknown SQLite action {other}"),
         }),
         AuthAction::Function {
             function_name: name,
@@ -222,7 +223,7 @@ fn outside(action: &AuthAction<'_>) -> Option<String> {
     }
 }
 
-/// What SQLite does with a part of a statement.
+/// Whether SQLite should perform an action or skip it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Note {
     Do,
@@ -307,7 +308,7 @@ fn is_schema(table: &str) -> bool {
     names.iter().any(|name| name.eq_ignore_ascii_case(table))
 }
 
-/// As SQLite reads a switch.
+/// Parses a boolean pragma value as SQLite does.
 fn is_on(value: &str) -> bool {
     let on = ["on", "yes", "true"];
     value.parse::<u64>().is_ok_and(|number| number != 0)

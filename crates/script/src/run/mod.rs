@@ -1,25 +1,26 @@
-//! Running a script as one unit: all of it is kept, or nothing.
+//! Runs a script atomically.
 //!
 //! ```text
-//!  SAVEPOINT ─► statement by statement ─► the schema is read again ─► RELEASE     any error: back to the savepoint
+//!  SAVEPOINT ─► run each statement ─► reload the schema ─► RELEASE     (on error: roll back)
 //! ```
 //!
-//! The script's own BEGIN and COMMIT only have to match: a file that was cut short ends before its COMMIT, and is refused.
+//! The script's own BEGIN and COMMIT only have to be balanced. This detects a truncated file, which
+//! ends before its COMMIT. As in SQLite, a SAVEPOINT outside a transaction counts as a BEGIN.
 //!
-//! A SAVEPOINT outside of a transaction counts as a BEGIN, as in SQLite.
-//!
-//! | in a script | here |
+//! | statement | handling |
 //! | --- | --- |
-//! | ATTACH, DETACH, VACUUM INTO, functions, pragmas and virtual tables that reach files or the process | refused by name |
-//! | ROLLBACK | refused: `.dump` ends so where it met errors |
-//! | `PRAGMA foreign_keys` | as in the `sqlite3` program: off until the script says otherwise, and fixed within a transaction |
-//! | `PRAGMA case_sensitive_like=ON`, `query_only=ON` | rejected: ignoring them would change the result |
-//! | VACUUM, pragmas that tune a connection | passed over |
-//! | INSERT into `sqlite_schema` | a virtual table at a time, as dumps have them |
-//! | rows of a SELECT | read and dropped |
+//! | ATTACH, DETACH, VACUUM INTO | rejected |
+//! | functions, pragmas and virtual tables that access files or the process | rejected |
+//! | ROLLBACK | rejected, because `.dump` ends with it after an error |
+//! | `PRAGMA foreign_keys` | as in the shell: initially off, and fixed within a transaction |
+//! | `PRAGMA case_sensitive_like=ON`, `query_only=ON` | rejected; ignoring them changes results |
+//! | VACUUM, pragmas that tune the connection | ignored |
+//! | INSERT into `sqlite_schema` | allowed for one virtual table at a time, as in dumps |
+//! | SELECT | executed; the rows are discarded |
 //!
-//! Whatever the script sets on the connection is set back, and its authorizer is removed. One thing SQLite doesn't take back: an
-//! empty database keeps the encoding and page size that a failed script chose for it, until the connection is closed.
+//! Afterwards the connection's settings are restored and the authorizer is removed. There is one
+//! exception: if a failed script set the encoding or page size of an empty database, SQLite keeps
+//! them until the connection is closed.
 
 mod guard;
 mod text;
@@ -32,26 +33,30 @@ use rusqlite::config::DbConfig;
 use std::io::Read;
 use text::{Frame, Text, refused_by_sqlite};
 
-/// How many bytes are read between two reports.
+/// Number of input bytes between two progress reports.
 pub const PROGRESS_BYTES: u64 = 1 << 20;
 
-/// Switches that a script may need otherwise, and what they are while one begins.
+/// Connection options that are saved and restored, each with its initial value for a script. `None`
+/// keeps the current value.
 const SWITCHES: [(DbConfig, Option<bool>); 5] = [
-    // Set by the caller's choice.
+    // The caller chooses the initial value.
     (DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, None),
-    // It keeps dumps of virtual tables from being read.
+    // Defensive mode would prevent loading dumps of virtual tables.
     (DbConfig::SQLITE_DBCONFIG_DEFENSIVE, Some(false)),
     (DbConfig::SQLITE_DBCONFIG_WRITABLE_SCHEMA, Some(false)),
-    // Old schemas have strings in double quotes.
+    // Old schemas contain double-quoted strings.
     (DbConfig::SQLITE_DBCONFIG_DQS_DDL, Some(true)),
     (DbConfig::SQLITE_DBCONFIG_LEGACY_ALTER_TABLE, None),
 ];
 
-/// The same, where SQLite has only a pragma.
+/// Pragmas that are saved and restored, because SQLite has no connection option for them.
 const PRAGMAS: [&str; 2] = ["ignore_check_constraints", "recursive_triggers"];
 
-/// Runs a script on a database and answers how many statements it has. It may be written as [`Script`] reads it, with a transaction
-/// of its own as dumps have it or without. `progress` is told how many bytes of the file are read, every [`PROGRESS_BYTES`] and at the end.
+/// Runs a script on a database and returns the number of its statements.
+///
+/// The input may be in any format that [`Script`] reads. It may contain its own transaction, as a
+/// dump does. `progress` is called with the number of bytes read so far, after every
+/// [`PROGRESS_BYTES`] and at the end.
 ///
 /// ```
 /// let mut sqlite = rusqlite::Connection::open_in_memory()?;
@@ -64,7 +69,8 @@ const PRAGMAS: [&str; 2] = ["ignore_check_constraints", "recursive_triggers"];
 ///
 /// # Errors
 ///
-/// What is wrong with the file or with a statement, with its line. The database is as it was before then.
+/// Returns the first error in the file or in a statement, with its line number. The database is
+/// then unchanged.
 pub fn run(
     connection: &mut Connection,
     input: impl Read,
@@ -101,7 +107,8 @@ pub fn run_with_foreign_keys(
     Ok(statements)
 }
 
-/// A script under way. Dropping it undoes what it did, and sets the connection back.
+/// A script in progress. Dropping it rolls back uncommitted changes and restores the connection's
+/// settings.
 struct Run<'c> {
     sqlite: &'c mut Connection,
     guard: Guard,
@@ -126,7 +133,8 @@ impl<'c> Run<'c> {
         Ok(run)
     }
 
-    /// Reads no schema: a script may still choose the encoding of an empty database.
+    /// Configures the connection without loading the schema, so that a script can still set the
+    /// encoding of an empty database.
     fn prepare(&mut self, foreign_keys: bool) -> rusqlite::Result<()> {
         self.guard.install(self.sqlite)?;
         for name in PRAGMAS {
@@ -171,7 +179,8 @@ impl<'c> Run<'c> {
         Ok(())
     }
 
-    /// Makes all connections read the schema again, and this one now: what is wrong with it is found while it can be undone.
+    /// Makes all connections reload the schema. This connection reloads it immediately, so that an
+    /// invalid schema is detected while the script can still be rolled back.
     fn show_schema(&mut self) -> rusqlite::Result<()> {
         let (sqlite, main) = (&*self.sqlite, Some("main"));
         let version = sqlite.pragma_query_value(main, "schema_version", |row| row.get::<_, i64>(0));
@@ -192,7 +201,7 @@ impl<'c> Run<'c> {
 impl Drop for Run<'_> {
     fn drop(&mut self) {
         self.guard.own();
-        // Where SQLite has undone the whole transaction by itself there is no savepoint left, and nothing to do.
+        // This fails harmlessly if SQLite has already rolled back the whole transaction.
         drop(self.undo());
         for (switch, value) in &self.switches {
             drop(self.sqlite.set_db_config(*switch, *value));

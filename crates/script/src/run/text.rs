@@ -1,4 +1,4 @@
-//! One statement of a script: what it is for, and whether it may run.
+//! Checks and runs one statement of a script.
 
 use super::guard::{Act, Guard, Savepoint, Seen};
 use crate::ScriptError;
@@ -9,18 +9,19 @@ use rusqlite::fallible_iterator::FallibleIterator;
 use rusqlite::{Batch, Connection, Statement, ffi};
 
 const ONLY_VIRTUAL_TABLES: &str =
-    "only a virtual table may be written into the schema, one at a time as dumps do";
+    "the schema table can only be written to insert one virtual table at a time, as dumps do";
 
-/// What a script has said of itself.
+/// The state of a script that carries over between its statements.
 #[derive(Debug, Default)]
 pub(super) struct Frame {
-    /// The line of its BEGIN, up to its COMMIT.
+    /// The line of the script's BEGIN, until the matching COMMIT.
     pub(super) begun: Option<u64>,
-    /// Its open savepoints, outermost first, each with its line.
+    /// The open savepoints with their lines, outermost first.
     savepoints: Vec<(String, u64)>,
-    /// Where its newest statement begins.
+    /// The line on which the current statement begins.
     pub(super) line: u64,
-    /// It wrote into the schema, and the connection doesn't know.
+    /// Whether the script has written to the schema table, so that the connection must reload the
+    /// schema.
     pub(super) wrote_schema: bool,
 }
 
@@ -31,7 +32,7 @@ impl Frame {
         self.begun.or(outermost)
     }
 
-    /// Follows a savepoint statement that SQLite has run.
+    /// Updates the savepoint stack after SQLite has run a savepoint statement.
     fn track(&mut self, savepoint: Savepoint) {
         let newest = |name: &str| {
             let mut open = self.savepoints.iter();
@@ -64,13 +65,14 @@ pub(super) fn refused_by_sqlite(line: u64, sql: &str, error: &rusqlite::Error) -
 }
 
 impl<'r> Text<'r> {
-    /// SQLite may see several statements where its shell sees one: behind a CREATE TRIGGER that is broken.
+    /// Runs the text. After a malformed CREATE TRIGGER, SQLite may find several statements where
+    /// the splitter found one.
     pub(super) fn run(&self, frame: &mut Frame) -> Result<(), ScriptError> {
         match vacuum(self.sql) {
             Some(Vacuum::IntoFile) => {
-                return Err(
-                    self.refused("VACUUM INTO isn't allowed: a script stays within its database")
-                );
+                return Err(self.refused(
+                    "VACUUM INTO isn't allowed: a script can only access its own database",
+                ));
             }
             Some(Vacuum::InPlace) => return Ok(()),
             None => {}
@@ -78,7 +80,7 @@ impl<'r> Text<'r> {
         let mut batch = Batch::new(self.sqlite, self.sql);
         while let Some((statement, seen)) = self.compile(&mut batch)? {
             match seen.act {
-                // It only describes the statement.
+                // EXPLAIN only describes the statement.
                 _ if statement.is_explain() != 0 => {}
                 Some(act) => self.act(act, frame)?,
                 None if seen.defines => self.step(statement)?,
@@ -106,7 +108,7 @@ impl<'r> Text<'r> {
         }
     }
 
-    /// What the guard refused, or SQLite.
+    /// Converts an SQLite error, preferring the authorizer's reason if it denied an action.
     fn failed(&self, error: &rusqlite::Error) -> ScriptError {
         match self.guard.refusal() {
             Some(reason) => self.refused(&reason),
@@ -126,7 +128,8 @@ impl<'r> Text<'r> {
         }
     }
 
-    /// The `sqlite3` program dumps a DELETE from `sqlite_sequence` also where no table with AUTOINCREMENT is left that makes it.
+    /// Whether `error` comes from clearing a missing `sqlite_sequence`. The `sqlite3` shell dumps
+    /// that DELETE even if no AUTOINCREMENT table remains to create the table.
     fn clears_no_sequence(&self, error: &rusqlite::Error) -> bool {
         let words: Vec<String> = first_words(self.sql)
             .split(' ')
@@ -142,7 +145,8 @@ impl<'r> Text<'r> {
         Ok(())
     }
 
-    /// The frame of a script, with SQLite's own words where it doesn't fit.
+    /// Handles transaction control and foreign key pragmas. Misuse fails with SQLite's own
+    /// messages.
     fn act(&self, act: Act, frame: &mut Frame) -> Result<(), ScriptError> {
         let wrong = |message: &str| ScriptError::Statement {
             line: self.line,
@@ -162,7 +166,8 @@ impl<'r> Text<'r> {
             (Act::Commit, None) => return Err(wrong("cannot commit - no transaction is active")),
             (Act::Rollback, _) => {
                 return Err(self.refused(
-                    "nothing would be kept; the sqlite3 program ends a dump so if the database has errors",
+                    "the script rolls back its changes; the sqlite3 shell ends a dump this way \
+                     if the database has errors",
                 ));
             }
             (Act::ForeignKeys(on), None) => {
@@ -175,14 +180,16 @@ impl<'r> Text<'r> {
                 let set = self.sqlite.pragma_update(None, "defer_foreign_keys", false);
                 set.map_err(|error| self.failed(&error))?;
             }
-            // SQLite ignores the first. Before the second it would have rejected the violations at
-            // the script's COMMIT, so they have to remain until ours.
+            // SQLite ignores `foreign_keys` in a transaction. Outside a transaction, it would
+            // already have reported deferred violations at the script's COMMIT, so they must stay
+            // pending until the real commit.
             (Act::ForeignKeys(_), Some(_)) | (Act::StopDeferring, None) => {}
         }
         Ok(())
     }
 
-    /// Runs an INSERT into `sqlite_schema`, and looks at what came in: one virtual table, by SQLite's own reading.
+    /// Runs an INSERT into `sqlite_schema`, and verifies with SQLite's parser that it added exactly
+    /// one virtual table.
     fn add_virtual_table(&self, statement: Statement<'_>) -> Result<(), ScriptError> {
         let (rows, last) = self.schema_end()?;
         self.step(statement)?;
@@ -202,7 +209,7 @@ impl<'r> Text<'r> {
         }
     }
 
-    /// How many rows the schema has, and the highest number of one.
+    /// Returns the number of rows in the schema table and its highest rowid.
     fn schema_end(&self) -> Result<(i64, i64), ScriptError> {
         self.guard.own();
         let sql = "SELECT count(*), coalesce(max(rowid), 0) FROM sqlite_master";
@@ -213,7 +220,8 @@ impl<'r> Text<'r> {
     }
 }
 
-/// Of this statement the authorizer isn't told.
+/// A VACUUM statement. It is detected from the text, because SQLite does not call the authorizer
+/// for it.
 enum Vacuum {
     InPlace,
     IntoFile,

@@ -1,9 +1,10 @@
-//! Rows of empty fields: spreadsheets write thousands of them below a table. So they are given only once a full row follows.
+//! Holds back blank rows until a non-blank row follows, because spreadsheets often write thousands
+//! of blank rows at the end of a table.
 
 use super::Row;
 use std::collections::VecDeque;
 
-/// Runs that are kept; what is more is no end of a table.
+/// Maximum number of runs to hold back. Beyond it, the blank rows are assumed to be data.
 const RUNS_MAX: usize = 1 << 12;
 
 #[derive(Debug, Default)]
@@ -11,7 +12,7 @@ pub(super) struct Blanks {
     runs: VecDeque<Run>,
 }
 
-/// Equal rows in lines that follow each other.
+/// A run of identical blank rows on consecutive lines.
 #[derive(Debug)]
 struct Run {
     line: u64,
@@ -21,7 +22,7 @@ struct Run {
 }
 
 impl Blanks {
-    /// Answers with an earlier one where there are too many.
+    /// Holds back a blank row. Returns the oldest held row if there are too many runs.
     pub(super) fn keep(&mut self, row: Row) -> Option<Row> {
         let fields = row.fields.len();
         match self.runs.back_mut() {

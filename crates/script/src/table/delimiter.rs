@@ -1,17 +1,19 @@
-//! What separates the fields of a table: said by its first line, or found.
+//! Determines the field delimiter of a table, from a `sep=` line or by detection.
 //!
-//! Found is what cuts most rows into the same number of fields, two or more. So a comma within numbers doesn't count where a
-//! semicolon separates them.
+//! Detection picks the delimiter that splits the most rows into the same number of fields, which
+//! must be at least two. A decimal comma is therefore not mistaken for the delimiter in a file that
+//! uses semicolons.
 
 use csv_core::{ReadFieldResult, ReaderBuilder};
 
-/// Where two cut the rows equally well the first one counts: a tab or semicolon is rare in names of columns.
+/// The candidates. On a tie the earlier one wins, because tabs and semicolons are rare in column
+/// names.
 const KNOWN: [u8; 3] = [b'\t', b';', b','];
 
-/// Rows that are looked at.
+/// Number of rows that detection examines.
 const SAMPLE_ROWS: usize = 100;
 
-/// What Excel's first line `sep=;` says, and the bytes of that line.
+/// Parses a first line such as Excel's `sep=;`. Returns the delimiter and the length of the line.
 pub(super) fn said(text: &str) -> Option<(u8, usize)> {
     let line = text.split(['\r', '\n']).next()?;
     let said = line.strip_prefix('"').unwrap_or(line);
@@ -22,7 +24,7 @@ pub(super) fn said(text: &str) -> Option<(u8, usize)> {
     (is_alone && delimiter != b'"').then_some((delimiter, line.len()))
 }
 
-/// `whole`: nothing follows the text.
+/// Detects the delimiter. `whole` is set if `text` is the entire file.
 pub(super) fn find(text: &str, whole: bool) -> u8 {
     let mut best = (0.0, b',');
     for delimiter in KNOWN {
@@ -34,7 +36,7 @@ pub(super) fn find(text: &str, whole: bool) -> u8 {
     best.1
 }
 
-/// The share of rows that have as many fields as most.
+/// Returns the fraction of rows that have the most common number of fields.
 fn share(widths: &[usize]) -> f64 {
     let like = |width: &usize| widths.iter().filter(|other| *other == width).count();
     let most = widths.iter().filter(|width| **width > 1).map(like).max();
@@ -56,7 +58,7 @@ fn widths(text: &str, whole: bool, delimiter: u8) -> Vec<usize> {
                 }
             }
             ReadFieldResult::OutputFull => {}
-            // The parser takes an empty rest for the end.
+            // The parser treats empty input as the end of the file.
             ReadFieldResult::InputEmpty if whole => {}
             ReadFieldResult::InputEmpty | ReadFieldResult::End => break,
         }

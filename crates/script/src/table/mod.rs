@@ -1,18 +1,18 @@
-//! The rows of a table as spreadsheets and databases save them: CSV in its dialects, and TSV.
+//! Reads CSV and TSV files as spreadsheets and databases export them.
 //!
-//! | of the file | read as |
+//! | input | handling |
 //! | --- | --- |
-//! | encoding | UTF-8, UTF-16; Windows-1252 where the first bytes beyond ASCII are no UTF-8 |
-//! | a comma, semicolon or tab between fields | found by itself; Excel's first line `sep=;` says it, and is no row |
-//! | fields in `"` | may hold line ends, doubled quotes and what separates fields |
-//! | line ends | CRLF, LF, CR |
-//! | empty lines; rows of empty fields at the end | dropped |
-//! | columns without a name at the end, where no row has anything | dropped |
-//! | a row with fewer fields than the header | says so |
-//! | one with more | an error |
+//! | encoding | UTF-8 or UTF-16; Windows-1252 if the first non-ASCII bytes are invalid UTF-8 |
+//! | delimiter | comma, semicolon or tab; detected, or taken from a first line such as `sep=;` |
+//! | fields in `"` | may contain line breaks, doubled quotes and the delimiter |
+//! | line endings | CRLF, LF or CR |
+//! | empty lines, and trailing rows of empty fields | skipped |
+//! | trailing columns without a name or any value | skipped |
+//! | a row with fewer fields than the header | reported in [`Row::missing`] |
+//! | a row with more fields than the header | an error |
 //!
-//! Values are text, as they stand there. Names of columns have no space around them; they may be empty or equal, which is for whoever
-//! makes a table of them.
+//! Values are returned as text, unchanged. Column names are trimmed. They may be empty or
+//! duplicated, which the caller must handle when it creates a table.
 
 mod blank;
 mod delimiter;
@@ -23,23 +23,24 @@ use blank::Blanks;
 use csv_core::{ReadRecordResult, Reader};
 use std::io::Read;
 
-/// Columns that a table may have, as in SQLite.
+/// Maximum number of columns, the same as in SQLite.
 pub const COLUMNS_MAX: usize = 2000;
 
-/// Bytes of a row, as UTF-8 with its quotes.
+/// Maximum size of a row in bytes of UTF-8, including quotes.
 pub const ROW_BYTES_MAX: usize = 16 << 20;
 
-/// What is looked at to find what separates the fields.
+/// Number of bytes that are examined to detect the delimiter.
 const SAMPLE_BYTES: usize = 1 << 16;
 
 /// One row of a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// The line on which it begins; the first of the file is 1.
+    /// The line on which the row begins, counted from 1.
     pub line: u64,
-    /// One for each column, less the missing ones.
+    /// One value per column, except for the missing columns.
     pub fields: Vec<String>,
-    /// How many of the last columns the row doesn't have. SQLite's shell warns, and takes NULL for them.
+    /// Number of trailing columns that the row lacks. The SQLite shell warns about them and uses
+    /// NULL.
     pub missing: usize,
 }
 
@@ -57,17 +58,18 @@ pub struct Table<R: Read> {
     records: Records<R>,
     header: Vec<String>,
     blanks: Blanks,
-    /// Read already, and to be given behind the blank rows.
+    /// A row that has been read, and is returned after the held-back blank rows.
     next: Option<Row>,
     over: bool,
 }
 
 impl<R: Read> Table<R> {
-    /// Reads up to the header.
+    /// Reads the input up to and including the header row.
     ///
     /// # Errors
     ///
-    /// [`ScriptError::NoHeader`] if there is no row, [`ScriptError::Columns`], and what [`Iterator::next`] says.
+    /// [`ScriptError::NoHeader`] if there are no rows, [`ScriptError::Columns`] if there are too
+    /// many columns, and any error that reading a row can return.
     pub fn new(input: R) -> Result<Self, ScriptError> {
         let mut records = Records::new(input)?;
         let mut header = loop {
@@ -98,25 +100,25 @@ impl<R: Read> Table<R> {
         })
     }
 
-    /// The names of the columns.
+    /// Returns the column names.
     #[must_use]
     pub fn header(&self) -> &[String] {
         &self.header
     }
 
-    /// What stands between the fields.
+    /// Returns the field delimiter.
     #[must_use]
     pub fn delimiter(&self) -> char {
         char::from(self.records.delimiter)
     }
 
-    /// What the file is written in, as far as it was read: "Windows-1252" is a guess.
+    /// Returns the name of the encoding detected so far. "Windows-1252" is a heuristic guess.
     #[must_use]
     pub fn encoding(&self) -> &'static str {
         self.records.text.encoding()
     }
 
-    /// Bytes taken from the file so far, as it is stored.
+    /// Returns the number of bytes read from the input so far, before decompression.
     #[must_use]
     pub fn bytes_read(&self) -> u64 {
         self.records.text.bytes_read()
@@ -169,7 +171,7 @@ impl Row {
         self.fields.iter().all(String::is_empty)
     }
 
-    /// Drops empty fields at the end that are more than `columns`.
+    /// Removes trailing empty fields beyond the first `columns` fields.
     fn cut(&mut self, columns: usize) {
         let full = self.fields.iter().rposition(|field| !field.is_empty());
         let full = full.map_or(0, |last| last + 1);
@@ -177,17 +179,17 @@ impl Row {
     }
 }
 
-/// The file's rows as they stand there.
+/// A reader of the raw records of a file.
 struct Records<R> {
     text: Text<R>,
     more: More,
     buffer: String,
-    /// Taken from the buffer.
+    /// The offset up to which `buffer` has been consumed.
     at: usize,
     delimiter: u8,
     parser: Reader,
     line: u64,
-    /// The last byte was a CR: a line feed behind it is no new line.
+    /// Whether the last byte was a CR, in which case a following LF does not start another line.
     after_return: bool,
     fields: Vec<u8>,
     ends: Vec<usize>,
@@ -245,7 +247,7 @@ impl<R: Read> Records<R> {
                 ReadRecordResult::Record => break,
                 ReadRecordResult::OutputFull => self.fields.resize(2 * self.fields.len(), 0),
                 ReadRecordResult::OutputEndsFull => self.ends.resize(2 * self.ends.len(), 0),
-                // A line end that ends no row is within quotes.
+                // If the final line feed did not end the row, it is inside quotes.
                 ReadRecordResult::InputEmpty | ReadRecordResult::End if last => {
                     return Err(ScriptError::Open {
                         line,
@@ -280,7 +282,7 @@ impl<R: Read> Records<R> {
         }
     }
 
-    /// Answers whether anything follows.
+    /// Skips line breaks and returns whether more input follows.
     fn skip_line_ends(&mut self) -> Result<bool, ScriptError> {
         loop {
             match self.buffer.as_bytes().get(self.at) {
@@ -292,7 +294,7 @@ impl<R: Read> Records<R> {
         }
     }
 
-    /// With nothing left in the buffer.
+    /// Refills the buffer, which must have been fully consumed.
     fn read_more(&mut self) -> Result<(), ScriptError> {
         self.buffer.clear();
         self.at = 0;

@@ -1,4 +1,4 @@
-//! Files as programs save them, each with what it means.
+//! Tests with CSV and TSV files in the forms that common programs export.
 
 use super::*;
 use proptest::prelude::*;
@@ -56,7 +56,7 @@ fn every_dialect_gives_the_same_table() {
 }
 
 #[test]
-fn a_comma_within_numbers_separates_nothing() {
+fn decimal_comma_is_not_a_delimiter() {
     let mut table = Table::new("a;b\n1,5;2,5\n1,25;3,125\n".as_bytes()).unwrap();
     assert_eq!(table.delimiter(), ';');
     assert_eq!(table.next().unwrap().unwrap().fields, ["1,5", "2,5"]);
@@ -67,7 +67,7 @@ fn a_comma_within_numbers_separates_nothing() {
 }
 
 #[test]
-fn the_first_line_of_excel_is_no_row() {
+fn excel_sep_line_is_not_a_row() {
     for first in ["sep=|", "SEP=|", "\"sep=|\""] {
         for end in ["\n", "\r\n", "\r"] {
             let text = format!("{first}{end}a|b{end}1,2|3;4{end}");
@@ -80,7 +80,7 @@ fn the_first_line_of_excel_is_no_row() {
 }
 
 #[test]
-fn rows_keep_their_lines_and_say_what_they_lack() {
+fn rows_report_their_line_and_missing_fields() {
     let text = "a, b ,c,,\r\n\r\n1,\"x\r\ny\",3,,\r\n2\r\n,,\r\n  \r\n\r\n3,4,5\r\n,,\r\n";
     let expected = [
         row(3, &["1", "x\r\ny", "3"], 0),
@@ -96,7 +96,7 @@ fn rows_keep_their_lines_and_say_what_they_lack() {
 }
 
 #[test]
-fn what_isnt_a_table_is_named_with_its_line() {
+fn invalid_table_is_reported_with_its_line() {
     let wide = ",x".repeat(COLUMNS_MAX + 1);
     for (text, line, words) in [
         ("", None, "the file is empty"),
@@ -132,7 +132,7 @@ fn what_isnt_a_table_is_named_with_its_line() {
 }
 
 #[test]
-fn windows_1252_is_told() {
+fn windows_1252_is_detected() {
     let mut table = Table::new(&b"Name;Stra\xdfe\nJ\xf6rg;\x80\n"[..]).unwrap();
     assert_eq!(table.header(), ["Name", "Straße"]);
     assert_eq!(table.next().unwrap().unwrap().fields, ["Jörg", "€"]);
@@ -141,7 +141,7 @@ fn windows_1252_is_told() {
 
 proptest! {
     #[test]
-    fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), text in "[a,;\t\"\r\n=\0é ]{0,60}") {
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), text in "[a,;\t\"\r\n=\0é ]{0,60}") {
         for bytes in [&bytes[..], text.as_bytes()] {
             if let Ok(table) = Table::new(bytes) {
                 let width = table.header().len();

@@ -1,9 +1,9 @@
-//! Databases that are hard to write down as SQL.
+//! Databases that are difficult to dump as SQL.
 
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-/// Each with its name and the SQL that makes it.
+/// The name of each database and the SQL that creates it.
 pub(crate) const ALL: [(&str, &str); 20] = [
     ("empty", ""),
     (
@@ -137,8 +137,8 @@ pub(crate) fn dumped(sqlite: &Connection) -> String {
     String::from_utf8(text).unwrap()
 }
 
-/// Everything that SELECT tells, without a dump: the schema, and every row of every table with its number and types. An empty table
-/// of SQLite's own is none.
+/// Reads the contents with SELECT, independently of the dump code: the schema, and every row with
+/// its rowid and types. Empty internal tables are ignored.
 pub(crate) fn contents(sqlite: &Connection) -> Vec<String> {
     let schema = "SELECT type, name, tbl_name, sql FROM sqlite_master WHERE name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY type, name";
     let mut all = rows(sqlite, schema);

@@ -1,8 +1,8 @@
-//! Whole databases and files through the crate, and through the `sqlite3` program where it is installed.
+//! End-to-end tests of dumps and scripts, including against the `sqlite3` shell if it is installed.
 #![allow(
     clippy::unwrap_used,
     clippy::print_stdout,
-    reason = "a test says what went wrong by panicking, and that it was skipped"
+    reason = "tests report failures by panicking, and print a line when they are skipped"
 )]
 
 mod databases;

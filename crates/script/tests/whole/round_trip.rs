@@ -1,16 +1,16 @@
-//! A database, its dump, the database made of it, and that one's dump.
+//! Round trips: dump a database, load the dump, and dump the result again.
 
 use crate::databases::{ALL, contents, dumped, made, memory, rows};
 use rusqlite::config::DbConfig;
 use sqlrep_script::{dump, run};
 
 #[test]
-fn every_database_comes_back_exactly() {
+fn every_database_round_trips_exactly() {
     for (name, sql) in ALL {
         let first = made(sql);
         let text = dumped(&first);
         let mut second = memory();
-        // Its schema is read, and it may be stricter than the first one.
+        // Load the schema first, and make the target connection stricter than the source.
         assert!(rows(&second, "SELECT * FROM sqlite_master").is_empty());
         for (switch, on) in [
             (DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true),
@@ -26,9 +26,9 @@ fn every_database_comes_back_exactly() {
     }
 }
 
-/// The tables' own connection knows them at once, and so do others.
+/// The loading connection and other connections see the virtual tables immediately.
 #[test]
-fn virtual_tables_work_behind_a_run() {
+fn virtual_tables_work_after_loading_a_dump() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("db");
     let mut second = rusqlite::Connection::open(&file).unwrap();
@@ -56,7 +56,7 @@ fn virtual_tables_work_behind_a_run() {
 }
 
 #[test]
-fn some_tables_come_with_what_belongs_to_them() {
+fn partial_dump_includes_dependent_objects() {
     let sqlite = made(
         "PRAGMA user_version = 5;
          CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO t VALUES (7);

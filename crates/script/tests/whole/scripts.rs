@@ -1,4 +1,4 @@
-//! Scripts as people have them: in every encoding, with what they shouldn't do, and broken ones.
+//! Running scripts: encodings, forbidden statements and malformed input.
 
 use crate::databases::{ALL, contents, dumped, made, memory, rows};
 use flate2::{Compression, write::GzEncoder};
@@ -23,7 +23,7 @@ fn utf16(text: &str, order: fn(u16) -> [u8; 2]) -> Vec<u8> {
 }
 
 #[test]
-fn every_encoding_makes_the_same_database() {
+fn every_encoding_produces_the_same_database() {
     for (name, sql) in ALL {
         let first = made(sql);
         let text = dumped(&first);
@@ -46,7 +46,7 @@ fn every_encoding_makes_the_same_database() {
             if let Err(error) = run(&mut second, &bytes[..], |_| {}) {
                 panic!("{name}: {error}");
             }
-            // A line end within a CREATE is that of the file.
+            // Line breaks inside a CREATE statement keep the style of the file.
             let plain = |rows: Vec<String>| rows.join("\n").replace("\\r\\n", "\\n");
             assert_eq!(plain(contents(&second)), plain(contents(&first)), "{name}");
         }
@@ -54,7 +54,7 @@ fn every_encoding_makes_the_same_database() {
 }
 
 #[test]
-fn what_people_write_does_the_same_as_without_a_frame() {
+fn scripts_have_the_same_effect_as_in_plain_sqlite() {
     for (name, sql) in ALL {
         let mut sqlite = memory();
         if let Err(error) = ran(&mut sqlite, sql) {
@@ -72,7 +72,7 @@ fn what_people_write_does_the_same_as_without_a_frame() {
 }
 
 #[test]
-fn what_reaches_outside_is_refused_by_name_before_anything_happens() {
+fn external_access_is_rejected_by_name_without_effect() {
     let folder = tempfile::tempdir().unwrap();
     let outside = folder.path().join("outside");
     let file = outside.display();
@@ -101,7 +101,7 @@ fn what_reaches_outside_is_refused_by_name_before_anything_happens() {
             "the module csv",
         ),
         ("RELEASE sqlrep_script".to_owned(), "savepoint"),
-        ("ROLLBACK".to_owned(), "nothing would be kept"),
+        ("ROLLBACK".to_owned(), "the script rolls back its changes"),
     ] {
         let mut sqlite = made("CREATE TABLE t (a)");
         let error = ran(
@@ -141,7 +141,7 @@ fn a_broken_script_changes_nothing_and_names_its_line() {
         (
             "DROP TABLE t;\nBEGIN;\nCREATE TABLE u (a);\n",
             2,
-            "the BEGIN in line 2 has no COMMIT: the file is cut short",
+            "the BEGIN in line 2 has no COMMIT: the file is truncated",
         ),
         (
             "BEGIN;\nBEGIN;",
@@ -152,7 +152,7 @@ fn a_broken_script_changes_nothing_and_names_its_line() {
         (
             "DROP TABLE t;\n.headers on\n",
             2,
-            ".headers on is a command of the sqlite3 program",
+            ".headers on is a command of the sqlite3 shell",
         ),
         (
             "DROP TABLE t;\nINSERT INTO t VALUES ('",
@@ -172,22 +172,22 @@ fn a_broken_script_changes_nothing_and_names_its_line() {
         (
             "PRAGMA writable_schema=ON;\nUPDATE sqlite_schema SET sql='x';",
             2,
-            "only a virtual table",
+            "one virtual table at a time",
         ),
         (
             "PRAGMA writable_schema=ON;\nDELETE FROM sqlite_schema;",
             2,
-            "only a virtual table",
+            "one virtual table at a time",
         ),
         (
             "PRAGMA writable_schema=ON;\nINSERT INTO sqlite_schema VALUES ('table','u','u',2,'CREATE TABLE u (a)');",
             2,
-            "only a virtual table",
+            "one virtual table at a time",
         ),
         (
             "PRAGMA writable_schema=ON;\nINSERT INTO sqlite_schema VALUES ('table','u','u',0,'CREATE TABLE u (a)');",
             2,
-            "only a virtual table",
+            "one virtual table at a time",
         ),
         (
             "PRAGMA writable_schema=ON;\nINSERT INTO sqlite_schema VALUES ('table','u','u',0,'CREATE VIRTUAL TABLE u USING zipfile (x)');",
@@ -211,7 +211,7 @@ fn a_broken_script_changes_nothing_and_names_its_line() {
 }
 
 #[test]
-fn foreign_keys_are_as_in_the_sqlite3_program() {
+fn foreign_keys_behave_as_in_the_sqlite3_shell() {
     let tables = "CREATE TABLE p (id PRIMARY KEY); CREATE TABLE c (a REFERENCES p ON DELETE CASCADE, b REFERENCES p DEFERRABLE INITIALLY DEFERRED);";
     let orphan = "INSERT INTO c (a) VALUES (1);";
     for (script, works) in [
@@ -241,7 +241,7 @@ fn foreign_keys_are_as_in_the_sqlite3_program() {
 }
 
 #[test]
-fn a_connection_is_as_it_was_behind_a_script() {
+fn connection_settings_are_restored_after_a_script() {
     let script = "PRAGMA writable_schema=ON; PRAGMA legacy_alter_table=ON; PRAGMA recursive_triggers=ON; PRAGMA ignore_check_constraints=ON;
         PRAGMA journal_mode=MEMORY; PRAGMA cache_size=7; PRAGMA user_version=3; CREATE TABLE s (a CHECK (a > 0)); INSERT INTO s VALUES (-1); VACUUM; SELECT 1;";
     let settings = [
@@ -279,9 +279,9 @@ fn a_connection_is_as_it_was_behind_a_script() {
     assert_eq!(rows(&sqlite, "SELECT a FROM s").len(), 1);
 }
 
-/// What newer versions of the `sqlite3` program write.
+/// A dump in the format of recent versions of the `sqlite3` shell.
 #[test]
-fn a_dump_of_today_is_read() {
+fn dump_of_a_recent_sqlite3_shell_loads() {
     let dump = "/* WARNING: Script requires that SQLITE_DBCONFIG_DEFENSIVE be disabled */
 PRAGMA foreign_keys=OFF;
 BEGIN TRANSACTION;
@@ -311,7 +311,7 @@ COMMIT;
 }
 
 #[test]
-fn progress_tells_the_bytes_of_the_file() {
+fn progress_reports_input_bytes() {
     let mut script = "CREATE TABLE t (a);\n".to_owned();
     script.push_str(
         &"INSERT INTO t VALUES ('some text that is neither long nor short');\n".repeat(50_000),
@@ -333,7 +333,7 @@ fn progress_tells_the_bytes_of_the_file() {
     );
 }
 
-/// Gives as many bytes at once as it is told.
+/// A reader that returns chunks of the given sizes.
 struct Parts<'a>(&'a [u8], std::iter::Cycle<std::slice::Iter<'a, usize>>);
 
 impl Read for Parts<'_> {
@@ -354,7 +354,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
     #[test]
-    fn where_a_file_is_cut_changes_nothing(
+    fn chunk_boundaries_do_not_affect_the_result(
         pieces in prop::collection::vec(
             prop::sample::select(vec![
                 ";", "'", "''", "\"", "`", "[", "]", "-", "--", "/", "*", "/*", "*/", "\n", "\r\n", " ", "\u{feff}", "é", "😀", ".", "\0", "x",
@@ -376,7 +376,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..100), gzip in any::<bool>()) {
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..100), gzip in any::<bool>()) {
         let bytes = if gzip { [&[0x1f, 0x8b, 8, 0][..], &bytes].concat() } else { bytes };
         let mut sqlite = memory();
         drop(run(&mut sqlite, &bytes[..], |_| {}));

@@ -1,4 +1,5 @@
-//! The `sqlite3` program as the judge: it reads our dumps, and we read its.
+//! Compatibility with the `sqlite3` shell: it loads this crate's dumps, and this crate loads the
+//! shell's dumps.
 
 use crate::databases::{ALL, contents, dumped, made, memory};
 use rusqlite::Connection;
@@ -6,8 +7,8 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-/// Databases of whose contents the program's own dump loses something, in 3.40: NUL characters, the sign of -0.0, row numbers,
-/// and white space behind an index.
+/// Databases that the shell's own dump does not preserve in version 3.40. It loses NUL characters,
+/// the sign of -0.0, rowids, and whitespace after an index definition.
 const LOSES: [&str; 6] = [
     "values",
     "control characters",
@@ -17,27 +18,27 @@ const LOSES: [&str; 6] = [
     "UTF-16le",
 ];
 
-/// It writes bytes that are no characters as they are.
+/// The database with invalid text, which the shell dumps as raw bytes.
 const NO_TEXT: &str = "no characters";
 
-/// None where the program isn't installed.
+/// Runs the shell. Returns `None` if it is not installed.
 fn shell(file: &Path, arguments: &[&str], input: &str) -> Option<Output> {
     let mut command = Command::new("sqlite3");
     command.arg("-batch").arg(file).args(arguments);
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let Ok(mut child) = command.stderr(Stdio::piped()).spawn() else {
-        println!("skipped: there is no sqlite3 program here");
+        println!("skipped: the sqlite3 shell is not installed");
         return None;
     };
     let mut stdin = child.stdin.take().unwrap();
-    // With a command among its arguments it reads nothing.
+    // The write may fail, because the shell ignores its input if a command is given as an argument.
     drop(stdin.write_all(input.as_bytes()));
     drop(stdin);
     Some(child.wait_with_output().unwrap())
 }
 
 #[test]
-fn it_reads_our_dumps_exactly() {
+fn shell_loads_dumps_exactly() {
     let folder = tempfile::tempdir().unwrap();
     for (name, sql) in ALL {
         let first = made(sql);
@@ -55,7 +56,7 @@ fn it_reads_our_dumps_exactly() {
 }
 
 #[test]
-fn we_read_its_dumps() {
+fn dumps_of_the_shell_load() {
     let folder = tempfile::tempdir().unwrap();
     for (name, sql) in ALL {
         let file = folder.path().join(name);
