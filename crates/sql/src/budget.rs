@@ -19,11 +19,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Number of steps between two calls of the progress handler.
-const LOOK_STEPS: i32 = 1_000;
+const PROGRESS_INTERVAL_STEPS: i32 = 1_000;
 
 /// Limit on the total steps of a request, including internal statements, as a multiple of the
 /// budget.
-const ALL: u64 = 2;
+const TOTAL_STEPS_FACTOR: u64 = 2;
 
 /// A cancellation token for a writer, usable from any thread. Once the token is stopped, the
 /// running statement fails promptly, and so does every later statement.
@@ -44,10 +44,10 @@ impl Stop {
 }
 
 #[derive(Default)]
-struct Looks {
+struct ProgressState {
     stop: Stop,
     /// The cancellation token of the open interactive transaction, if there is one.
-    own_stop: Mutex<Option<Stop>>,
+    transaction_stop: Mutex<Option<Stop>>,
     left: AtomicU64,
     counting: AtomicBool,
     stopped: AtomicBool,
@@ -55,7 +55,7 @@ struct Looks {
 
 /// The remaining step budget of the current request.
 pub(crate) struct Budget {
-    looks: Arc<Looks>,
+    progress: Arc<ProgressState>,
     steps_max: u64,
     steps_left: u64,
 }
@@ -66,15 +66,18 @@ impl Budget {
         steps_max: u64,
         stop: Stop,
     ) -> rusqlite::Result<Self> {
-        let looks = Looks {
+        let progress = ProgressState {
             stop,
-            ..Looks::default()
+            ..ProgressState::default()
         };
-        let looks = Arc::new(looks);
-        let own = looks.clone();
-        sqlite.progress_handler(LOOK_STEPS, Some(move || own.look()))?;
+        let progress = Arc::new(progress);
+        let own = progress.clone();
+        sqlite.progress_handler(
+            PROGRESS_INTERVAL_STEPS,
+            Some(move || own.should_interrupt()),
+        )?;
         Ok(Self {
-            looks,
+            progress,
             steps_max,
             steps_left: steps_max,
         })
@@ -82,21 +85,23 @@ impl Budget {
 
     /// Sets an additional cancellation token. `None` leaves only the token that the writer was
     /// opened with.
-    pub(crate) fn stop_by(&self, stop: Option<Stop>) {
-        *self.looks.own_stop() = stop;
+    pub(crate) fn set_transaction_stop(&self, stop: Option<Stop>) {
+        *self.progress.transaction_stop() = stop;
     }
 
     /// Whether either cancellation token has been stopped.
     pub(crate) fn is_stopped(&self) -> bool {
-        self.looks.is_stopped()
+        self.progress.is_stopped()
     }
 
     /// Resets the budget at the start of a request.
     pub(crate) fn refill(&mut self) {
         self.steps_left = self.steps_max;
-        let looks = self.steps_max * ALL / u64::from(LOOK_STEPS.unsigned_abs()) + 1;
-        self.looks.left.store(looks, Ordering::Relaxed);
-        self.looks.counting.store(false, Ordering::Relaxed);
+        let calls = self.steps_max * TOTAL_STEPS_FACTOR
+            / u64::from(PROGRESS_INTERVAL_STEPS.unsigned_abs())
+            + 1;
+        self.progress.left.store(calls, Ordering::Relaxed);
+        self.progress.counting.store(false, Ordering::Relaxed);
     }
 
     /// Returns the number of steps that the request has used. If a statement was interrupted, the
@@ -111,34 +116,40 @@ impl Budget {
 
     pub(crate) fn begin(&self, statement: &Statement<'_>) {
         statement.reset_status(VmStep);
-        self.looks.stopped.store(false, Ordering::Relaxed);
-        self.looks.counting.store(true, Ordering::Relaxed);
+        self.progress.stopped.store(false, Ordering::Relaxed);
+        self.progress.counting.store(true, Ordering::Relaxed);
     }
 
     /// Charges the steps of a finished statement. Returns false if they exceed the remaining
     /// budget.
     pub(crate) fn end(&mut self, statement: &Statement<'_>) -> bool {
-        self.looks.counting.store(false, Ordering::Relaxed);
+        self.progress.counting.store(false, Ordering::Relaxed);
         let steps = u64::from(statement.get_status(VmStep).cast_unsigned());
-        let stopped = self.looks.stopped.load(Ordering::Relaxed);
+        let stopped = self.progress.stopped.load(Ordering::Relaxed);
         let enough = !stopped && steps <= self.steps_left;
         self.steps_left = self.steps_left.saturating_sub(steps);
         enough
     }
 }
 
-impl Looks {
-    fn own_stop(&self) -> MutexGuard<'_, Option<Stop>> {
+impl ProgressState {
+    fn transaction_stop(&self) -> MutexGuard<'_, Option<Stop>> {
         // Poisoning is harmless: every update is a single assignment.
-        self.own_stop.lock().unwrap_or_else(PoisonError::into_inner)
+        self.transaction_stop
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_stopped(&self) -> bool {
-        let own = || self.own_stop().as_ref().is_some_and(Stop::is_stopped);
+        let own = || {
+            self.transaction_stop()
+                .as_ref()
+                .is_some_and(Stop::is_stopped)
+        };
         self.stop.is_stopped() || own()
     }
 
-    fn look(&self) -> bool {
+    fn should_interrupt(&self) -> bool {
         if self.is_stopped() {
             return true;
         }

@@ -12,7 +12,7 @@
 
 use crate::Rules;
 use crate::guard::{Facts, Guard};
-use crate::pragma::Act;
+use crate::pragma::PragmaAction;
 use rusqlite::fallible_iterator::FallibleIterator;
 use rusqlite::{Batch, Connection, Statement};
 
@@ -31,7 +31,7 @@ pub(crate) fn next<'c>(
     }
     let statement = match compiled {
         Err(error) if guard.has_denied() => {
-            let explain = described(guard, batch);
+            let explain = compile_as_explain(guard, batch);
             Some(explain.ok_or(error)?)
         }
         compiled => compiled?,
@@ -40,25 +40,25 @@ pub(crate) fn next<'c>(
         return Ok(None);
     };
     if statement.is_explain() != 0 {
-        return Ok(Some((statement, Facts::of_explain())));
+        return Ok(Some((statement, Facts::for_explain())));
     }
     let facts = guard.facts();
-    let Some(Act::Nothing(Some(name))) = facts.act else {
+    let Some(PragmaAction::Ignore(Some(name))) = facts.action else {
         return Ok(Some((statement, facts)));
     };
     guard.compile();
-    let asked = sqlite.prepare(&format!("PRAGMA {name}"))?;
-    Ok(Some((asked, guard.facts())))
+    let read_pragma = sqlite.prepare(&format!("PRAGMA {name}"))?;
+    Ok(Some((read_pragma, guard.facts())))
 }
 
 /// Recompiles a denied statement and returns it if it is an EXPLAIN.
-fn described<'c>(guard: &Guard, batch: &mut Batch<'c, '_>) -> Option<Statement<'c>> {
-    let refused = guard.take_denial();
+fn compile_as_explain<'c>(guard: &Guard, batch: &mut Batch<'c, '_>) -> Option<Statement<'c>> {
+    let denial = guard.take_denial();
     guard.describe();
     let compiled = batch.next().ok().flatten();
     let explain = compiled.filter(|statement| statement.is_explain() != 0);
     if explain.is_none() {
-        guard.deny(refused);
+        guard.deny(denial);
     }
     explain
 }

@@ -11,9 +11,9 @@
 //! Aggregates, collations and virtual tables are not supported, and a running function cannot be
 //! interrupted.
 
-use crate::caught::panic_text;
 use crate::guard::{OUTSIDE_FUNCTIONS, RESERVED};
-use crate::{SqlFailure, Value, verdict};
+use crate::panics::panic_text;
+use crate::{SqlFailure, Value, classify_error};
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::{Connection, ffi};
 use std::fmt;
@@ -78,12 +78,12 @@ impl Functions {
     /// [`SqlFailure::Function`] for the first invalid function.
     pub fn check(&self) -> Result<(), SqlFailure> {
         let own = built_in().map_err(|error| {
-            let (code, message) = verdict::parts(error);
+            let (code, message) = classify_error::code_and_message(error);
             SqlFailure::Sqlite { code, message }
         })?;
-        for (place, one) in self.0.iter().enumerate() {
-            let twice = self.0[..place].iter().any(|other| other.is(one));
-            if let Some(reason) = one.fault(&own, twice) {
+        for (index, one) in self.0.iter().enumerate() {
+            let twice = self.0[..index].iter().any(|other| other.is(one));
+            if let Some(reason) = one.validation_error(&own, twice) {
                 let name = one.name.clone();
                 return Err(SqlFailure::Function { name, reason });
             }
@@ -99,7 +99,7 @@ impl Functions {
     pub fn install(&self, sqlite: &Connection) -> Result<(), SqlFailure> {
         for one in &self.0 {
             one.install(sqlite).map_err(|error| {
-                let (code, message) = verdict::parts(error);
+                let (code, message) = classify_error::code_and_message(error);
                 SqlFailure::Sqlite { code, message }
             })?;
         }
@@ -119,7 +119,7 @@ impl Function {
         self.name.eq_ignore_ascii_case(&other.name) && self.arguments == other.arguments
     }
 
-    fn fault(&self, built_in: &[String], twice: bool) -> Option<String> {
+    fn validation_error(&self, built_in: &[String], twice: bool) -> Option<String> {
         let lower = self.name.to_ascii_lowercase();
         if lower.is_empty() || lower.len() > NAME_BYTES_MAX || lower.contains('\0') {
             return Some(format!(
@@ -151,17 +151,17 @@ impl Function {
         let own = self.clone();
         let arguments = self.arguments.map_or(-1, i32::from);
         sqlite.create_scalar_function(self.name.as_str(), arguments, flags, move |context| {
-            own.called(context)
+            own.invoke(context)
         })
     }
 
-    fn called(&self, context: &Context<'_>) -> rusqlite::Result<Value> {
-        let argument = |place| sqlrep_vfs::read_value(|| context.get_raw(place)).map(Value::from);
+    fn invoke(&self, context: &Context<'_>) -> rusqlite::Result<Value> {
+        let argument = |index| sqlrep_vfs::read_value(|| context.get_raw(index)).map(Value::from);
         let arguments = (0..context.len()).map(argument);
         let arguments: Vec<Value> = arguments.collect::<rusqlite::Result<_>>()?;
         // After a panic, the function is responsible for the consistency of its own state.
-        let called = catch_unwind(AssertUnwindSafe(|| (self.call)(&arguments)));
-        called
+        let result = catch_unwind(AssertUnwindSafe(|| (self.call)(&arguments)));
+        result
             .unwrap_or_else(|panic| {
                 let (name, text) = (&self.name, panic_text(&*panic));
                 Err(format!("the function {name} panicked: {text}"))

@@ -9,7 +9,7 @@
 //! The authorizer does not keep readers from writing. A reader's connection is read-only, and
 //! SQLite reports which statements would write.
 
-use crate::pragma::{self, Act, Held, Role};
+use crate::pragma::{self, PragmaAction, PragmaContext, Role};
 use crate::{Rules, SqlSettings, step};
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
 use sqlrep_vfs::LocalTimeScope;
@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     /// Running the server's own statements.
-    Own,
+    Internal,
     /// Compiling a client's statement.
     Compile,
     /// Recompiling a denied statement to find out whether it is an EXPLAIN.
@@ -41,7 +41,7 @@ pub(crate) enum SavepointStep {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Facts {
     /// Whether the authorizer was called at all.
-    pub(crate) any: bool,
+    pub(crate) authorizer_called: bool,
     /// Whether the statement changes rows directly, as opposed to through a trigger.
     pub(crate) changes_rows: bool,
     /// Whether the statement changes the schema or the query planner's statistics.
@@ -50,11 +50,11 @@ pub(crate) struct Facts {
     pub(crate) selects: bool,
     /// Whether authorization depends on more than the SQL text, such as the request's transaction
     /// mode.
-    pub(crate) special: bool,
+    pub(crate) needs_reauthorization: bool,
     /// Whether the statement is an EXPLAIN.
     pub(crate) explains: bool,
     /// Set if the statement is a PRAGMA, or the BEGIN or COMMIT that encloses the request.
-    pub(crate) act: Option<Act>,
+    pub(crate) action: Option<PragmaAction>,
     /// Whether the statement creates a TEMP table, view or trigger.
     pub(crate) temporary: bool,
     /// Whether the statement changes the TEMP database, and whether it changes anything else.
@@ -86,7 +86,7 @@ struct State {
 pub(crate) struct Guard {
     state: Arc<Mutex<State>>,
     role: Role,
-    held: Arc<Held>,
+    pragma_context: Arc<PragmaContext>,
 }
 
 /// Prefix of the names that are reserved for the server.
@@ -124,7 +124,7 @@ pub(crate) const OUTSIDE_FUNCTIONS: [&str; 6] = [
 impl Guard {
     pub(crate) fn new(role: Role, settings: &SqlSettings, page_bytes: u32) -> Self {
         let state = State {
-            phase: Phase::Own,
+            phase: Phase::Internal,
             rules: Rules::default(),
             transaction: false,
             enclosed: false,
@@ -136,7 +136,7 @@ impl Guard {
         Self {
             state: Arc::new(Mutex::new(state)),
             role,
-            held: Arc::new(Held {
+            pragma_context: Arc::new(PragmaContext {
                 settings: settings.clone(),
                 page_bytes,
             }),
@@ -144,19 +144,21 @@ impl Guard {
     }
 
     /// Sets the rules that apply to subsequent statements.
-    pub(crate) fn keep_to(&self, rules: Rules) {
+    pub(crate) fn set_rules(&self, rules: Rules) {
         self.state().rules = rules;
     }
 
     /// Authorizes a pragma that sets a value.
-    pub(crate) fn act(&self, name: &str, value: &str) -> Result<Act, String> {
-        pragma::statement(name, Some(value), self.role, &self.held)
+    pub(crate) fn authorize_pragma(&self, name: &str, value: &str) -> Result<PragmaAction, String> {
+        pragma::statement(name, Some(value), self.role, &self.pragma_context)
     }
 
     /// Installs the authorizer on a connection.
     pub(crate) fn install(&self, sqlite: &mut rusqlite::Connection) -> rusqlite::Result<()> {
         let own = self.clone();
-        sqlite.authorizer(Some(move |asked: AuthContext<'_>| own.answer(&asked)))
+        sqlite.authorizer(Some(move |context: AuthContext<'_>| {
+            own.authorize(&context)
+        }))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -199,14 +201,14 @@ impl Guard {
     }
 
     fn enter_local_time(&self, state: &mut State) {
-        let enter = || self.held.settings.local_time.enter();
+        let enter = || self.pragma_context.settings.local_time.enter();
         state.local_time.get_or_insert_with(enter);
     }
 
-    /// Returns to [`Phase::Own`], in which everything is allowed.
-    pub(crate) fn own(&self) {
+    /// Returns to [`Phase::Internal`], in which everything is allowed.
+    pub(crate) fn enter_internal(&self) {
         let mut state = self.state();
-        state.phase = Phase::Own;
+        state.phase = Phase::Internal;
         state.local_time = None;
         state.vacuum = false;
     }
@@ -230,27 +232,30 @@ impl Guard {
         self.state().denial = reason;
     }
 
-    fn answer(&self, asked: &AuthContext<'_>) -> Authorization {
+    fn authorize(&self, context: &AuthContext<'_>) -> Authorization {
         let mut state = self.state();
         match state.phase {
-            Phase::Own => return Authorization::Allow,
-            Phase::Describe => return described(&asked.action),
+            Phase::Internal => return Authorization::Allow,
+            Phase::Describe => return authorize_explain(&context.action),
             Phase::Compile | Phase::Run => {}
         }
         if state.phase == Phase::Compile {
-            state.facts.note(asked);
+            state.facts.record(context);
         }
-        let verdict =
-            self.temporary(&state, asked)
-                .and_then(|()| match self.act_of(&state, &asked.action) {
-                    None => self.judge(&state, &asked.action).map(|()| None),
-                    Some(act) => act.map(Some),
-                });
-        match verdict {
+        let decision = self.check_temporary(&state, context).and_then(|()| {
+            match self.server_action(&state, &context.action) {
+                None => self.check_action(&state, &context.action).map(|()| None),
+                Some(act) => act.map(Some),
+            }
+        });
+        match decision {
             Ok(act) => {
-                state.facts.act = state.facts.act.or(act);
+                state.facts.action = state.facts.action.or(act);
                 match act {
-                    None | Some(Act::Run | Act::Look | Act::DataVersion) => Authorization::Allow,
+                    None
+                    | Some(
+                        PragmaAction::Run | PragmaAction::RunLocal | PragmaAction::DataVersion,
+                    ) => Authorization::Allow,
                     // SQLite would apply the pragma at compile time. The server applies it later
                     // instead.
                     Some(_) => Authorization::Ignore,
@@ -265,7 +270,11 @@ impl Guard {
 
     /// Returns the action for a statement that the server handles itself, or `None` for other
     /// statements.
-    fn act_of(&self, state: &State, action: &AuthAction<'_>) -> Option<Result<Act, String>> {
+    fn server_action(
+        &self,
+        state: &State,
+        action: &AuthAction<'_>,
+    ) -> Option<Result<PragmaAction, String>> {
         if state.phase != Phase::Compile || state.rules < Rules::V2 {
             return None;
         }
@@ -273,13 +282,20 @@ impl Guard {
             AuthAction::Pragma {
                 pragma_name: name,
                 pragma_value: value,
-            } => Some(pragma::statement(name, value, self.role, &self.held)),
-            AuthAction::Transaction { .. } if state.enclosed => Some(Ok(Act::Nothing(None))),
+            } => Some(pragma::statement(
+                name,
+                value,
+                self.role,
+                &self.pragma_context,
+            )),
+            AuthAction::Transaction { .. } if state.enclosed => {
+                Some(Ok(PragmaAction::Ignore(None)))
+            }
             _ => None,
         }
     }
 
-    fn judge(&self, state: &State, action: &AuthAction<'_>) -> Result<(), String> {
+    fn check_action(&self, state: &State, action: &AuthAction<'_>) -> Result<(), String> {
         use AuthAction as A;
         match *action {
             A::Pragma { pragma_name, .. }
@@ -290,9 +306,9 @@ impl Guard {
             A::Pragma {
                 pragma_name,
                 pragma_value,
-            } => self.pragma(state, pragma_name, pragma_value),
-            A::Function { function_name } => self.function(function_name),
-            A::Read { table_name, .. } => self.read(state, table_name),
+            } => self.check_pragma(state, pragma_name, pragma_value),
+            A::Function { function_name } => self.check_function(function_name),
+            A::Read { table_name, .. } => self.check_read(state, table_name),
             A::CreateTable { table_name }
             | A::CreateTempTable { table_name }
             | A::CreateView {
@@ -301,14 +317,14 @@ impl Guard {
             | A::Insert { table_name }
             | A::Update { table_name, .. }
             | A::Delete { table_name }
-            | A::DropTable { table_name } => unreserved(table_name),
+            | A::DropTable { table_name } => check_not_reserved(table_name),
             A::CreateVtable {
                 table_name,
                 module_name,
-            } => unreserved(table_name).and_then(|()| module(module_name)),
-            A::Attach { filename } => attach(state, filename),
+            } => check_not_reserved(table_name).and_then(|()| check_module(module_name)),
+            A::Attach { filename } => check_attach(state, filename),
             A::Detach { .. } if state.phase == Phase::Run && state.vacuum => Ok(()),
-            A::Detach { .. } => Err(attached()),
+            A::Detach { .. } => Err(attach_message()),
             A::Transaction { .. } if state.phase == Phase::Run && state.vacuum => Ok(()),
             A::Transaction { .. } => Err(transaction_control()),
             A::Savepoint { .. } if state.transaction => Ok(()),
@@ -319,11 +335,11 @@ impl Guard {
 
     /// Checks the restrictions on TEMP objects. `CREATE TABLE temp.t` also creates a TEMP object;
     /// the authorizer sees it as an insert into the TEMP schema table.
-    fn temporary(&self, state: &State, asked: &AuthContext<'_>) -> Result<(), String> {
+    fn check_temporary(&self, state: &State, context: &AuthContext<'_>) -> Result<(), String> {
         use AuthAction as A;
-        let in_temp = asked.database_name == Some("temp");
+        let in_temp = context.database_name == Some("temp");
         let allowed = state.rules >= Rules::V2 && self.role != Role::Reader;
-        match asked.action {
+        match context.action {
             A::CreateVtable { .. } if in_temp => {}
             _ if allowed => return Ok(()),
             A::CreateTempIndex { .. }
@@ -344,7 +360,7 @@ impl Guard {
         .to_owned())
     }
 
-    fn function(&self, name: &str) -> Result<(), String> {
+    fn check_function(&self, name: &str) -> Result<(), String> {
         let lower = name.to_ascii_lowercase();
         if OUTSIDE_FUNCTIONS.contains(&lower.as_str()) {
             return Err(format!(
@@ -365,9 +381,9 @@ impl Guard {
     }
 
     /// Authorizes a pragma that a table-valued function reads, or any pragma under [`Rules::V1`].
-    fn pragma(&self, state: &State, name: &str, value: Option<&str>) -> Result<(), String> {
+    fn check_pragma(&self, state: &State, name: &str, value: Option<&str>) -> Result<(), String> {
         if state.rules < Rules::V2 {
-            return pragma::first::judge(name, value, self.role, &self.held.settings);
+            return pragma::v1::authorize(name, value, self.role, &self.pragma_context.settings);
         }
         // ALTER TABLE runs this pragma internally to check existing rows against a new column.
         if state.facts.alters && name.eq_ignore_ascii_case("quick_check") {
@@ -376,13 +392,13 @@ impl Guard {
         pragma::function(name, self.role)
     }
 
-    fn read(&self, state: &State, table: &str) -> Result<(), String> {
+    fn check_read(&self, state: &State, table: &str) -> Result<(), String> {
         let lower = table.to_ascii_lowercase();
         // An ordinary table may also have a name that starts with `pragma_`.
         if let Some(name) = lower.strip_prefix("pragma_")
             && (state.rules < Rules::V2 || pragma::exists(name))
         {
-            return self.pragma(state, name, None);
+            return self.check_pragma(state, name, None);
         }
         if lower == "sqlite_dbpage" && self.role != Role::Reader {
             return Err(
@@ -390,13 +406,13 @@ impl Guard {
                     .to_owned(),
             );
         }
-        unreserved(table)
+        check_not_reserved(table)
     }
 }
 
 /// Allows everything except pragmas, which are ignored because they can take effect at compile
 /// time.
-fn described(action: &AuthAction<'_>) -> Authorization {
+fn authorize_explain(action: &AuthAction<'_>) -> Authorization {
     match action {
         AuthAction::Pragma { .. } => Authorization::Ignore,
         _ => Authorization::Allow,
@@ -406,19 +422,19 @@ fn described(action: &AuthAction<'_>) -> Authorization {
 impl Facts {
     /// Returns the facts of an EXPLAIN, regardless of the statement that it explains. An EXPLAIN is
     /// never cached.
-    pub(crate) fn of_explain() -> Self {
+    pub(crate) fn for_explain() -> Self {
         Self {
-            any: true,
-            special: true,
+            authorizer_called: true,
+            needs_reauthorization: true,
             explains: true,
             ..Self::default()
         }
     }
 
-    fn note(&mut self, asked: &AuthContext<'_>) {
+    fn record(&mut self, context: &AuthContext<'_>) {
         use AuthAction as A;
-        self.any = true;
-        match asked.action {
+        self.authorizer_called = true;
+        match context.action {
             A::Select
             | A::Read { .. }
             | A::Function { .. }
@@ -426,28 +442,28 @@ impl Facts {
             | A::Savepoint { .. }
             | A::Pragma { .. }
             | A::Transaction { .. } => {}
-            _ if asked.database_name == Some("temp") => self.changes.0 = true,
+            _ if context.database_name == Some("temp") => self.changes.0 = true,
             _ => self.changes.1 = true,
         }
-        match asked.action {
+        match context.action {
             A::Select => self.selects = true,
             A::Insert { table_name } | A::Delete { table_name } | A::Update { table_name, .. } => {
                 if is_schema(table_name) {
                     self.changes_schema = true;
-                } else if asked.accessor.is_none() {
+                } else if context.accessor.is_none() {
                     self.changes_rows = true;
                 }
             }
             A::CreateTable { table_name } | A::CreateTempTable { table_name } => {
                 self.changes_schema = true;
-                self.temporary |= matches!(asked.action, A::CreateTempTable { .. });
+                self.temporary |= matches!(context.action, A::CreateTempTable { .. });
                 self.created_table = Some(table_name.to_owned());
             }
             A::Savepoint {
                 operation,
                 savepoint_name,
             } => {
-                self.special = true;
+                self.needs_reauthorization = true;
                 let name = savepoint_name.to_owned();
                 self.savepoint = match operation {
                     TransactionOperation::Begin => Some(SavepointStep::Begin(name)),
@@ -456,11 +472,11 @@ impl Facts {
                     _ => None,
                 };
             }
-            A::Pragma { .. } | A::Transaction { .. } => self.special = true,
+            A::Pragma { .. } | A::Transaction { .. } => self.needs_reauthorization = true,
             A::AlterTable { .. } => (self.changes_schema, self.alters) = (true, true),
             A::CreateView { view_name } | A::CreateTempView { view_name } => {
                 self.changes_schema = true;
-                self.temporary |= matches!(asked.action, A::CreateTempView { .. });
+                self.temporary |= matches!(context.action, A::CreateTempView { .. });
                 self.created_view = Some(view_name.to_owned());
             }
             A::CreateTempTrigger { .. } => (self.changes_schema, self.temporary) = (true, true),
@@ -483,25 +499,29 @@ impl Facts {
     /// Whether the statement changes how foreign keys are enforced.
     pub(crate) fn sets_foreign_keys(&self) -> bool {
         matches!(
-            self.act,
-            Some(Act::ForeignKeys(_) | Act::DeferForeignKeys(_))
+            self.action,
+            Some(PragmaAction::ForeignKeys(_) | PragmaAction::DeferForeignKeys(_))
         )
     }
 
     /// Whether the statement is read-only. Node-local pragmas are checked separately, because
     /// SQLite reports even a read of `journal_mode` as a write.
     pub(crate) fn reads(&self, statement: &rusqlite::Statement<'_>) -> bool {
-        step::reads(statement) || self.act == Some(Act::Look)
+        step::reads(statement) || self.action == Some(PragmaAction::RunLocal)
     }
 
     /// Whether the statement's result may differ between nodes or between runs.
-    pub(crate) fn answers_apart(&self) -> bool {
-        self.explains || matches!(self.act, Some(Act::Look | Act::DataVersion))
+    pub(crate) fn is_node_local(&self) -> bool {
+        self.explains
+            || matches!(
+                self.action,
+                Some(PragmaAction::RunLocal | PragmaAction::DataVersion)
+            )
     }
 
     /// Whether the compiled statement may be cached.
     pub(crate) fn cacheable(&self) -> bool {
-        self.any && !self.changes_schema && !self.special
+        self.authorizer_called && !self.changes_schema && !self.needs_reauthorization
     }
 }
 
@@ -516,7 +536,7 @@ fn is_schema(table: &str) -> bool {
     .any(|name| name.eq_ignore_ascii_case(table))
 }
 
-fn unreserved(table: &str) -> Result<(), String> {
+fn check_not_reserved(table: &str) -> Result<(), String> {
     let start = table.get(..RESERVED.len());
     if start.is_some_and(|start| start.eq_ignore_ascii_case(RESERVED)) {
         return Err(format!(
@@ -526,7 +546,7 @@ fn unreserved(table: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn module(name: &str) -> Result<(), String> {
+fn check_module(name: &str) -> Result<(), String> {
     if MODULES.iter().any(|own| own.eq_ignore_ascii_case(name)) {
         return Ok(());
     }
@@ -536,9 +556,9 @@ fn module(name: &str) -> Result<(), String> {
     ))
 }
 
-fn attach(state: &State, file: &str) -> Result<(), String> {
+fn check_attach(state: &State, file: &str) -> Result<(), String> {
     if state.phase == Phase::Compile {
-        return Err(attached());
+        return Err(attach_message());
     }
     if !file.is_empty() {
         return Err(
@@ -549,10 +569,10 @@ fn attach(state: &State, file: &str) -> Result<(), String> {
     if state.vacuum {
         return Ok(());
     }
-    Err(vacuum_alone())
+    Err(vacuum_not_alone_message())
 }
 
-fn attached() -> String {
+fn attach_message() -> String {
     "ATTACH and DETACH aren't allowed: a node has one database".to_owned()
 }
 
@@ -562,7 +582,7 @@ pub(crate) fn transaction_control() -> String {
         .to_owned()
 }
 
-pub(crate) fn vacuum_alone() -> String {
+pub(crate) fn vacuum_not_alone_message() -> String {
     "VACUUM has to be a request of its own: one statement, without transaction".to_owned()
 }
 

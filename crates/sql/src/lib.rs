@@ -43,28 +43,28 @@
 #![forbid(unsafe_code)]
 
 mod budget;
-mod caught;
+mod classify_error;
 mod compile;
 mod deprecated;
-mod drawn;
 mod error;
 mod functions;
 mod guard;
 mod memory;
+mod nondeterminism;
 mod outline;
+mod panics;
 mod pragma;
-mod read_room;
 mod reader;
 mod replay;
 mod reply;
 mod request;
+mod result_memory;
 mod rules;
 mod settings;
 mod step;
 mod text;
 mod vacuum;
 mod value;
-mod verdict;
 mod writer;
 
 pub use budget::Stop;
@@ -72,7 +72,7 @@ pub use deprecated::*;
 pub use error::SqlFailure;
 pub use functions::Functions;
 pub use reader::{Cancel, InterruptHandle, READ_BYTES_MAX, READ_ROWS_MAX, ReadLimits, Reader};
-pub use replay::{Digest, Replay, ReplayScene};
+pub use replay::{Digest, Replay, ReplayContext};
 pub use reply::{Outcome, Reply, Rows, SqlError, Written};
 pub use request::{Begin, Parameter, Request, Shape, Statement};
 pub use rules::Rules;
@@ -80,18 +80,21 @@ pub use settings::SqlSettings;
 pub use sqlrep_lexer::{StatementSplitter, tokens};
 pub use text::makes_temporary;
 pub use value::Value;
-pub use writer::{Counters, Draft, Drafted, Held, Scene, Shared, Writer, uses_fail};
+pub use writer::{
+    Counters, Draft, ExecutionContext, OpenTransaction, SharedOutcome, TransactionReply, Writer,
+    uses_fail,
+};
 
+use classify_error::{Halt, reject};
 use rusqlite::ffi;
 use std::time::Duration;
-use verdict::{Halt, refuse};
 
 fn check_count(request: &Request, statements_max: u32) -> Result<(), Halt> {
     let count = request.statements.len();
     if count as u64 <= u64::from(statements_max) {
         return Ok(());
     }
-    Err(refuse(
+    Err(reject(
         ffi::SQLITE_TOOBIG,
         format!(
             "the request has {count} statements, more than {statements_max} (statements_max); split it"
@@ -100,24 +103,24 @@ fn check_count(request: &Request, statements_max: u32) -> Result<(), Halt> {
 }
 
 /// Converts an SQL error to an outcome, and propagates a node-local failure.
-fn failed(halt: Halt) -> Result<Outcome, SqlFailure> {
+fn into_outcome(halt: Halt) -> Result<Outcome, SqlFailure> {
     match halt {
-        Halt::Refused(error) => Ok(Outcome::Failed(error)),
+        Halt::Rejected(error) => Ok(Outcome::Failed(error)),
         Halt::Failed(failure) => Err(failure),
     }
 }
 
-fn would_write() -> Halt {
-    refuse(
+fn write_in_query_error() -> Halt {
+    reject(
         ffi::SQLITE_READONLY,
         "attempt to change database via query operation",
     )
 }
 
-fn timed(mut outcome: Outcome, took_now: Duration) -> Outcome {
+fn with_duration(mut outcome: Outcome, duration: Duration) -> Outcome {
     match &mut outcome {
         Outcome::Written(Written { took, .. }) | Outcome::Rows(Rows { took, .. }) => {
-            *took = took_now;
+            *took = duration;
         }
         Outcome::Failed(_) => {}
     }

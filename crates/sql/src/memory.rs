@@ -4,7 +4,7 @@
 //! A real allocation failure doesn't pass through here: it remains a failure of this node.
 
 use crate::SqlFailure;
-use crate::verdict::{Halt, refuse};
+use crate::classify_error::{Halt, reject};
 use rusqlite::ffi;
 use sqlrep_vfs::{Connection, MemoryExceeded};
 
@@ -32,12 +32,12 @@ pub(crate) fn exceeded<T>(result: Result<T, Halt>, reason: MemoryExceeded) -> Ha
             "the statement needs more than {max} bytes of memory ({setting}); process fewer rows \
              or smaller values at a time"
         );
-        refuse(ffi::SQLITE_TOOBIG, message)
+        reject(ffi::SQLITE_TOOBIG, message)
     };
     match reason {
         MemoryExceeded::RequestLimit(max) => too_large(max, "write_memory_bytes_max"),
         MemoryExceeded::PoolSize(max) => too_large(max, "this node's --memory"),
-        _ => refuse(
+        _ => reject(
             ffi::SQLITE_NOMEM,
             "other queries and transactions are using the memory that the statement needs (this \
              node's --memory); try again later, or process fewer rows at a time",

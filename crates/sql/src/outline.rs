@@ -7,8 +7,8 @@
 //!
 //! Access control is independent of these checks and is done by the authorizer.
 
-use crate::pragma::{Act, is_on};
-use crate::verdict::{Halt, refuse};
+use crate::classify_error::{Halt, reject};
+use crate::pragma::{PragmaAction, is_on};
 use crate::{Statement, guard};
 use rusqlite::ffi;
 use sqlrep_lexer::{Pragma, StatementKind, Tokens, WHITESPACE, classify, statements, unquote};
@@ -25,7 +25,7 @@ enum Part {
 
 /// The transaction and foreign key state at the start of a statement list.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct ListContext {
     /// Whether the whole list runs in one transaction.
     pub(crate) transaction: bool,
     /// Whether the list's own BEGIN and COMMIT delimit that transaction ([`is_enclosed`]).
@@ -86,60 +86,64 @@ pub(crate) fn only_sets_foreign_keys(list: &[Statement]) -> bool {
 /// span the whole list. `act` authorizes a pragma, given its name and value.
 pub(crate) fn check(
     list: &[Statement],
-    place: Place,
-    act: impl Fn(&str, &str) -> Result<Act, String>,
+    context: ListContext,
+    act: impl Fn(&str, &str) -> Result<PragmaAction, String>,
 ) -> Result<(), Halt> {
-    let mut now = place;
-    let mut idle = Idle::default();
+    let mut state = context;
+    let mut trailing = TrailingPragmas::default();
     // Whether SQLite would ignore a `foreign_keys=OFF` that later statements may rely on.
     let mut ignored = false;
     for part in parts(list) {
-        let late = now.transaction && now.is_used;
+        let late = state.transaction && state.is_used;
         match part {
-            Part::Other if ignored => return Err(whole(TOO_LATE)),
+            Part::Other if ignored => return Err(reject_request(TOO_LATE)),
             Part::Other => {
-                now.is_used = true;
-                idle = Idle::default();
+                state.is_used = true;
+                trailing = TrailingPragmas::default();
             }
             Part::Pragma {
                 name,
                 value: Some(value),
-            } => match act(&name, &value).map_err(|reason| whole(&reason))? {
+            } => match act(&name, &value).map_err(|reason| reject_request(&reason))? {
                 // SQLite ignores this pragma in a transaction. That matters only if a statement
                 // follows.
-                Act::ForeignKeys(false) if late && now.foreign_keys => {
-                    if place.cluster.is_none() {
-                        return Err(whole(TOO_LATE));
+                PragmaAction::ForeignKeys(false) if late && state.foreign_keys => {
+                    if context.cluster.is_none() {
+                        return Err(reject_request(TOO_LATE));
                     }
-                    (ignored, idle.foreign_keys) = (true, Some(false));
+                    (ignored, trailing.foreign_keys) = (true, Some(false));
                 }
-                Act::ForeignKeys(_) if late => {}
-                Act::ForeignKeys(on) => (now.foreign_keys, idle.foreign_keys) = (on, Some(on)),
-                Act::DeferForeignKeys(on) => idle.deferred = on,
+                PragmaAction::ForeignKeys(_) if late => {}
+                PragmaAction::ForeignKeys(on) => {
+                    (state.foreign_keys, trailing.foreign_keys) = (on, Some(on))
+                }
+                PragmaAction::DeferForeignKeys(on) => trailing.deferred = on,
                 _ => {}
             },
             Part::Pragma { value: None, .. } => {}
             Part::Begin | Part::Commit | Part::Rollback => {
-                if place.cluster.is_some() && !place.enclosed {
-                    return Err(whole(&guard::transaction_control()));
+                if context.cluster.is_some() && !context.enclosed {
+                    return Err(reject_request(&guard::transaction_control()));
                 }
             }
         }
     }
-    match place.cluster {
-        Some(enforces) if idle.misleads(enforces, now.is_used) => Err(whole(IN_VAIN)),
+    match context.cluster {
+        Some(enforces) if trailing.misleads(enforces, state.is_used) => {
+            Err(reject_request(NO_FOLLOWING_STATEMENT))
+        }
         _ => Ok(()),
     }
 }
 
 /// Foreign key pragmas that no other statement follows.
 #[derive(Default)]
-struct Idle {
+struct TrailingPragmas {
     foreign_keys: Option<bool>,
     deferred: bool,
 }
 
-impl Idle {
+impl TrailingPragmas {
     /// Whether the client evidently expects these pragmas to apply to later requests. A pragma
     /// after other statements is usually a tool restoring what it assumes to be the default. That
     /// is harmless, unless the tool expects enforcement to stay off, which could lose rows.
@@ -153,11 +157,11 @@ impl Idle {
 const TOO_LATE: &str = "PRAGMA foreign_keys=OFF has no effect within a transaction: send it before the first other statement of the request \
      or session";
 
-const IN_VAIN: &str = "a setting of foreign keys holds for the rest of its request or session, and nothing stands behind this one: send it with the \
+const NO_FOLLOWING_STATEMENT: &str = "a setting of foreign keys holds for the rest of its request or session, and nothing stands behind this one: send it with the \
      statements that count on it. What holds for all requests is a setting of the whole cluster";
 
-fn whole(reason: &str) -> Halt {
-    refuse(
+fn reject_request(reason: &str) -> Halt {
+    reject(
         ffi::SQLITE_AUTH,
         format!("{reason}. Nothing of the request was done"),
     )
@@ -168,19 +172,22 @@ fn whole(reason: &str) -> Halt {
 fn parts(list: &[Statement]) -> impl Iterator<Item = Part> {
     let mut plain = None;
     list.iter()
-        .flat_map(move |statement| of_text(&statement.sql, &mut plain))
+        .flat_map(move |statement| classify_text(&statement.sql, &mut plain))
 }
 
 /// Classifies the statements of one text. The text is split only if a relevant keyword appears
 /// where a statement could start. `plain` caches the previous text if it had no such keyword.
-fn of_text<'a>(sql: &'a str, plain: &mut Option<&'a str>) -> Box<dyn Iterator<Item = Part> + 'a> {
+fn classify_text<'a>(
+    sql: &'a str,
+    plain: &mut Option<&'a str>,
+) -> Box<dyn Iterator<Item = Part> + 'a> {
     if *plain == Some(sql) {
         return Box::new(std::iter::empty());
     }
-    let mut behind = sql.match_indices(';').map(|(at, _)| &sql[at + 1..]);
-    if may_begin(sql) || behind.any(may_begin) {
+    let mut after_semicolons = sql.match_indices(';').map(|(at, _)| &sql[at + 1..]);
+    if may_begin(sql) || after_semicolons.any(may_begin) {
         *plain = None;
-        return Box::new(statements(sql).map(of_statement));
+        return Box::new(statements(sql).map(classify_statement));
     }
     *plain = Some(sql);
     let has_statement = StatementKind::of(sql) != StatementKind::Empty;
@@ -205,7 +212,7 @@ fn may_begin(sql: &str) -> bool {
     words.iter().any(begins)
 }
 
-fn of_statement(sql: &str) -> Part {
+fn classify_statement(sql: &str) -> Part {
     match classify(sql) {
         (StatementKind::Begin, _) => Part::Begin,
         (StatementKind::Commit, _) => Part::Commit,
@@ -281,13 +288,17 @@ mod tests {
             ("PRAGMA", "", None),
         ] {
             let (name, value) = (name.to_owned(), value.map(str::to_owned));
-            assert_eq!(of_statement(sql), Part::Pragma { name, value }, "{sql}");
+            assert_eq!(
+                classify_statement(sql),
+                Part::Pragma { name, value },
+                "{sql}"
+            );
         }
     }
 
-    fn checked(texts: &[&str], transaction: bool, cluster: bool) -> bool {
+    fn is_accepted(texts: &[&str], transaction: bool, cluster: bool) -> bool {
         let list = list(texts);
-        let place = Place {
+        let context = ListContext {
             transaction,
             enclosed: is_enclosed(&list),
             is_used: false,
@@ -295,12 +306,12 @@ mod tests {
             cluster: Some(cluster),
         };
         let act = |name: &str, value: &str| match name {
-            "foreign_keys" => Ok(Act::ForeignKeys(value == "ON")),
-            "defer_foreign_keys" => Ok(Act::DeferForeignKeys(value == "ON")),
+            "foreign_keys" => Ok(PragmaAction::ForeignKeys(value == "ON")),
+            "defer_foreign_keys" => Ok(PragmaAction::DeferForeignKeys(value == "ON")),
             "bad" => Err("no".to_owned()),
-            _ => Ok(Act::Nothing(None)),
+            _ => Ok(PragmaAction::Ignore(None)),
         };
-        check(&list, place, act).is_ok()
+        check(&list, context, act).is_ok()
     }
 
     #[test]
@@ -312,7 +323,7 @@ mod tests {
             for cluster in [false, true] {
                 let good = |texts: &[&str]| {
                     assert!(
-                        checked(texts, transaction, cluster),
+                        is_accepted(texts, transaction, cluster),
                         "{texts:?} {transaction} {cluster}"
                     );
                 };
@@ -329,17 +340,17 @@ mod tests {
                     &["COMMIT"],
                     &["BEGIN", "INSERT"],
                 ] {
-                    assert!(!checked(texts, transaction, cluster), "{texts:?}");
+                    assert!(!is_accepted(texts, transaction, cluster), "{texts:?}");
                 }
             }
         }
-        assert!(!checked(&["INSERT", OFF, "DROP"], true, true));
-        assert!(checked(&["INSERT", OFF, "DROP"], false, true));
-        assert!(!checked(&["INSERT", OFF], false, true));
-        assert!(!checked(&["INSERT", OFF], true, true));
-        assert!(checked(&[ON, "INSERT", OFF], true, false));
-        assert!(!checked(&[ON, "INSERT", OFF, "DROP"], true, false));
-        assert!(checked(&["INSERT", ON], false, false));
+        assert!(!is_accepted(&["INSERT", OFF, "DROP"], true, true));
+        assert!(is_accepted(&["INSERT", OFF, "DROP"], false, true));
+        assert!(!is_accepted(&["INSERT", OFF], false, true));
+        assert!(!is_accepted(&["INSERT", OFF], true, true));
+        assert!(is_accepted(&[ON, "INSERT", OFF], true, false));
+        assert!(!is_accepted(&[ON, "INSERT", OFF, "DROP"], true, false));
+        assert!(is_accepted(&["INSERT", ON], false, false));
     }
 
     /// Every node checks every request, so the check must take linear time. A quadratic scan of
@@ -358,7 +369,7 @@ mod tests {
         #[test]
         fn no_input_panics(text in "(BEGIN|;|PRAGMA|END|TRIGGER|CREATE|=|\\(| |'|\\PC){0,12}") {
             let list = list(&[&text]);
-            let _either = (is_enclosed(&list), checked(&[&text], true, true));
+            let _either = (is_enclosed(&list), is_accepted(&[&text], true, true));
         }
     }
 }

@@ -7,15 +7,15 @@
 //!    statement opens a table, and never an EXPLAIN, whose listing points into the freed schema. So
 //!    the cache is flushed when the schema cookie changes, and an EXPLAIN is never cached.
 
-use crate::caught::caught;
+use crate::classify_error::{self, Halt, reject};
 use crate::compile;
 use crate::guard::{Facts, Guard};
 use crate::memory;
-use crate::pragma::{self, Act, Role};
-use crate::read_room::Drawn;
-use crate::step::{self, Arguments, Full, Room, StepError};
+use crate::panics::catch_panic;
+use crate::pragma::{self, PragmaAction, Role};
+use crate::result_memory::ResultReservation;
+use crate::step::{self, Arguments, Exceeded, ResultBudget, StepError};
 use crate::text;
-use crate::verdict::{self, Halt, refuse};
 use crate::{
     Functions, Outcome, Reply, Request, Rules, Shape, SqlFailure, SqlSettings, Statement, Written,
 };
@@ -36,20 +36,20 @@ pub const READ_ROWS_MAX: u64 = 1_000_000;
 pub const READ_BYTES_MAX: u64 = 64 << 20;
 
 /// Capacity of a reader's prepared statement cache.
-const STATEMENTS_KEPT: usize = 128;
+const STATEMENT_CACHE_CAPACITY: usize = 128;
 
 /// The server's statements around each read. They share the statement cache with client statements.
 const BEGIN: &str = "BEGIN";
 const ROLL_BACK: &str = "ROLLBACK";
 const SCHEMA_COOKIE: &str = "PRAGMA schema_version";
-const OWN: [&str; 3] = [BEGIN, ROLL_BACK, SCHEMA_COOKIE];
+const INTERNAL_STATEMENTS: [&str; 3] = [BEGIN, ROLL_BACK, SCHEMA_COOKIE];
 
 /// A text with more semicolons bypasses the statement cache. To find out whether a text is a single
 /// statement, rusqlite recurses once per statement, which would overflow the stack.
 const CACHED_SEMICOLONS_MAX: usize = 16;
 
 /// Number of steps between two deadline checks, about ten microseconds.
-const LOOK_STEPS: i32 = 1_000;
+const PROGRESS_INTERVAL_STEPS: i32 = 1_000;
 
 /// A cancellation token for reads, usable from any thread.
 #[derive(Clone, Debug, Default)]
@@ -131,14 +131,14 @@ impl Deadline {
     }
 
     /// Returns the error for a read that timed out or was cancelled.
-    fn refusal(&self) -> Halt {
+    fn to_error(&self) -> Halt {
         let cancelled = self.until().cancel.is_cancelled();
         let text = if cancelled {
             "interrupted"
         } else {
             "query timeout"
         };
-        refuse(ffi::SQLITE_INTERRUPT, text)
+        reject(ffi::SQLITE_INTERRUPT, text)
     }
 }
 
@@ -220,14 +220,14 @@ impl Reader {
         let set = |sqlite: &mut rusqlite::Connection| {
             settings.apply(sqlite)?;
             sqlite.execute_batch("PRAGMA query_only=ON")?;
-            sqlite.progress_handler(LOOK_STEPS, Some(move || own.passed()))?;
+            sqlite.progress_handler(PROGRESS_INTERVAL_STEPS, Some(move || own.passed()))?;
             guard.install(sqlite)
         };
         set(connection.sqlite_mut()).map_err(|error| {
-            let (code, message) = verdict::parts(error);
+            let (code, message) = classify_error::code_and_message(error);
             SqlFailure::Sqlite { code, message }
         })?;
-        connection.set_statement_cache_capacity(STATEMENTS_KEPT);
+        connection.set_statement_cache_capacity(STATEMENT_CACHE_CAPACITY);
         Ok(Self {
             connection,
             store: store.clone(),
@@ -262,7 +262,7 @@ impl Reader {
                 moment: limits.run_until,
                 cancel: limits.cancel.clone(),
             });
-            reader.statements(request, limits)
+            reader.run_statements(request, limits)
         })
     }
 
@@ -273,8 +273,8 @@ impl Reader {
     ) -> Result<T, SqlFailure> {
         let meter = self.connection.meter().clone();
         meter.count(|| {
-            let result = caught(|| act(self));
-            self.guard.own();
+            let result = catch_panic(|| act(self));
+            self.guard.enter_internal();
             self.deadline.set(Until::default());
             let ended = self.end().and_then(|()| memory::release(&self.connection));
             result.and_then(|value| ended.map(|()| value))
@@ -292,7 +292,7 @@ impl Reader {
         let reads = |one: &rusqlite::Statement<'_>, facts: &Facts| {
             facts.reads(one) && !facts.sets_foreign_keys()
         };
-        self.all(request, request.transaction, reads, text::only_reads)
+        self.check_all(request, request.transaction, reads, text::only_reads)
     }
 
     /// Whether `request` needs the writer when it runs in an open transaction, because it writes,
@@ -309,13 +309,14 @@ impl Reader {
         let reads = |one: &rusqlite::Statement<'_>, facts: &Facts| {
             facts.reads(one) && facts.savepoint.is_none() && !facts.sets_foreign_keys()
         };
-        let refused_here = |sql: &str| !text::makes_temporary(sql);
-        self.all(request, true, reads, refused_here).map(|all| !all)
+        let fails_on_writer_too = |sql: &str| !text::makes_temporary(sql);
+        self.check_all(request, true, reads, fails_on_writer_too)
+            .map(|all| !all)
     }
 
     /// Whether `what` holds for every statement that compiles, and `otherwise` holds for every text
     /// that fails to compile.
-    fn all(
+    fn check_all(
         &mut self,
         request: &Request,
         transaction: bool,
@@ -327,11 +328,11 @@ impl Reader {
             reader.snapshot()?;
             let meter = reader.connection.meter();
             meter.begin_request();
-            let (result, exceeded) = meter.enforce(|| reader.each(request, what, otherwise));
+            let (result, exceeded) = meter.enforce(|| reader.check_each(request, what, otherwise));
             let Some(reason) = exceeded else {
                 return result;
             };
-            crate::failed(memory::exceeded(result.map_err(Halt::from), reason))?;
+            crate::into_outcome(memory::exceeded(result.map_err(Halt::from), reason))?;
             reader.resume()?;
             // The connection that runs the request will report the error, unless it has more
             // memory.
@@ -346,7 +347,7 @@ impl Reader {
         if !self.connection.sqlite().is_autocommit() {
             return Ok(());
         }
-        self.guard.own();
+        self.guard.enter_internal();
         // The deadline must not interrupt our own statements.
         let until = std::mem::take(&mut *self.deadline.until());
         let resumed = self.snapshot();
@@ -361,8 +362,12 @@ impl Reader {
     /// read.
     fn begin(&mut self, request: &Request) -> Result<(), SqlFailure> {
         let newest = Some(self.store.committed().version);
-        let is_lone = matches!(&request.statements[..], [one] if text::is_one_select(&one.sql));
-        if !(is_lone && self.schema_of == newest && self.connection.sqlite().is_autocommit()) {
+        let is_single_select =
+            matches!(&request.statements[..], [one] if text::is_one_select(&one.sql));
+        if !(is_single_select
+            && self.schema_of == newest
+            && self.connection.sqlite().is_autocommit())
+        {
             self.snapshot()?;
             self.schema_of = newest;
         }
@@ -374,16 +379,16 @@ impl Reader {
         let sqlite = self.connection.sqlite();
         let begin = || {
             if !sqlite.is_autocommit() {
-                self.own(ROLL_BACK)?;
+                self.run_internal(ROLL_BACK)?;
             }
-            self.own(BEGIN)?;
+            self.run_internal(BEGIN)?;
             // Reading a table makes SQLite reload the schema if it has changed.
             let read_schema = "SELECT 1 FROM sqlite_schema LIMIT 1";
             sqlite.prepare_cached(read_schema)?.exists([])?;
             let mut cookie = sqlite.prepare_cached(SCHEMA_COOKIE)?;
             cookie.query_row([], |row| row.get(0))
         };
-        let cookie = begin().map_err(|error| self.local(error))?;
+        let cookie = begin().map_err(|error| self.local_failure(error))?;
         if self.schema_cookie.replace(cookie) != Some(cookie) {
             sqlite.flush_prepared_statement_cache();
         }
@@ -399,41 +404,46 @@ impl Reader {
         if sqlite.is_autocommit() {
             return Ok(());
         }
-        self.own(ROLL_BACK).map_err(|error| self.local(error))
+        self.run_internal(ROLL_BACK)
+            .map_err(|error| self.local_failure(error))
     }
 
     /// Runs one of the server's own statements through the statement cache.
-    fn own(&self, sql: &'static str) -> rusqlite::Result<()> {
+    fn run_internal(&self, sql: &'static str) -> rusqlite::Result<()> {
         let mut statement = self.connection.sqlite().prepare_cached(sql)?;
         statement.execute([]).map(drop)
     }
 
     /// Converts an error of one of the server's own statements, which is always a node-local
     /// failure.
-    fn local(&self, error: rusqlite::Error) -> SqlFailure {
-        match verdict::judge(&self.connection, &self.guard, error) {
+    fn local_failure(&self, error: rusqlite::Error) -> SqlFailure {
+        match classify_error::classify(&self.connection, &self.guard, error) {
             Halt::Failed(failure) => failure,
-            Halt::Refused(error) => SqlFailure::Sqlite {
+            Halt::Rejected(error) => SqlFailure::Sqlite {
                 code: error.code,
                 message: error.message,
             },
         }
     }
 
-    fn statements(&mut self, request: &Request, limits: &ReadLimits) -> Result<Reply, SqlFailure> {
+    fn run_statements(
+        &mut self,
+        request: &Request,
+        limits: &ReadLimits,
+    ) -> Result<Reply, SqlFailure> {
         let mut reply = Reply::default();
-        let mut room = Room {
+        let mut budget = ResultBudget {
             rows: limits.rows_max,
             bytes: limits.bytes_max,
-            shared: limits.room.as_ref().map(Drawn::of),
+            shared: limits.room.as_ref().map(ResultReservation::new),
         };
         if let Err(halt) = crate::check_count(request, self.statements_max) {
-            reply.outcomes.push(crate::failed(halt)?);
+            reply.outcomes.push(crate::into_outcome(halt)?);
             return Ok(reply);
         }
         for statement in &request.statements {
             self.connection.trim_statement_cache();
-            let run = || self.text(statement, request, limits, &mut room);
+            let run = || self.run_text(statement, request, limits, &mut budget);
             let (mut result, exceeded) = self.connection.meter().enforce(run);
             if let Some(reason) = exceeded {
                 result = Err(memory::exceeded(result, reason));
@@ -442,7 +452,7 @@ impl Reader {
             match result {
                 Ok(outcome) => reply.outcomes.extend(outcome),
                 Err(halt) => {
-                    reply.outcomes.push(crate::failed(halt)?);
+                    reply.outcomes.push(crate::into_outcome(halt)?);
                     if request.transaction || self.deadline.passed.load(Ordering::Relaxed) {
                         break;
                     }
@@ -455,7 +465,7 @@ impl Reader {
     /// Implements `PRAGMA data_version` with the change counter in the database header. SQLite's
     /// own value is specific to a connection, and each read may use a different connection.
     fn data_version(&self) -> Result<rusqlite::Statement<'_>, Halt> {
-        self.guard.own();
+        self.guard.enter_internal();
         let sqlite = self.connection.sqlite();
         let header = "SELECT substr(data, 25, 4) FROM sqlite_dbpage WHERE pgno = 1";
         let read = sqlite.query_row(header, [], |row| row.get::<_, [u8; 4]>(0));
@@ -464,32 +474,36 @@ impl Reader {
             Err(rusqlite::Error::QueryReturnedNoRows) => Ok(0),
             read => read.map(u32::from_be_bytes),
         };
-        let answer = |counter| sqlite.prepare(&format!("SELECT {counter} AS data_version"));
-        counter.and_then(answer).map_err(|error| self.judge(error))
+        let prepare_result = |counter| sqlite.prepare(&format!("SELECT {counter} AS data_version"));
+        counter
+            .and_then(prepare_result)
+            .map_err(|error| self.classify(error))
     }
 
     /// Runs an SQL text, which may contain several statements, and returns the outcome of the last
     /// statement.
-    fn text(
+    fn run_text(
         &self,
         statement: &Statement,
         request: &Request,
         limits: &ReadLimits,
-        room: &mut Room,
+        budget: &mut ResultBudget,
     ) -> Result<Option<Outcome>, Halt> {
         step::check_text(&statement.sql)?;
         let mut arguments = Arguments::new(&statement.parameters);
         let sqlite = self.connection.sqlite();
         self.guard.compile();
         // The server's own cached statements were never authorized, so clients must not reuse them.
-        let kept = !OWN.contains(&statement.sql.trim())
+        let cacheable = !INTERNAL_STATEMENTS.contains(&statement.sql.trim())
             && statement.sql.matches(';').count() <= CACHED_SEMICOLONS_MAX;
-        match kept.then(|| sqlite.prepare_cached(&statement.sql)) {
-            Some(Ok(mut one)) if one.is_explain() == 0 && !self.guard.facts().special => {
+        match cacheable.then(|| sqlite.prepare_cached(&statement.sql)) {
+            Some(Ok(mut one))
+                if one.is_explain() == 0 && !self.guard.facts().needs_reauthorization =>
+            {
                 if !step::reads(&one) {
-                    return Err(crate::would_write());
+                    return Err(crate::write_in_query_error());
                 }
-                let outcome = self.one(&mut one, &mut arguments, request, limits, room);
+                let outcome = self.run_statement(&mut one, &mut arguments, request, limits, budget);
                 return outcome;
             }
             Some(Ok(one)) => one.discard(),
@@ -499,75 +513,75 @@ impl Reader {
         let mut batch = Batch::new(sqlite, &statement.sql);
         loop {
             let next = compile::next(sqlite, &self.guard, &mut batch, Rules::default());
-            let Some((mut one, facts)) = next.map_err(|error| self.judge(error))? else {
+            let Some((mut one, facts)) = next.map_err(|error| self.classify(error))? else {
                 return Ok(last);
             };
             if !facts.reads(&one) {
-                return Err(crate::would_write());
+                return Err(crate::write_in_query_error());
             }
-            match facts.act {
-                Some(Act::ForeignKeys(on)) if on != self.foreign_keys => {
-                    let reason = pragma::only_where_it_writes(on);
-                    return Err(refuse(ffi::SQLITE_AUTH, reason));
+            match facts.action {
+                Some(PragmaAction::ForeignKeys(on)) if on != self.foreign_keys => {
+                    let reason = pragma::query_cannot_set_foreign_keys(on);
+                    return Err(reject(ffi::SQLITE_AUTH, reason));
                 }
-                Some(Act::DataVersion) => one = self.data_version()?,
+                Some(PragmaAction::DataVersion) => one = self.data_version()?,
                 _ => {}
             }
-            last = self.one(&mut one, &mut arguments, request, limits, room)?;
+            last = self.run_statement(&mut one, &mut arguments, request, limits, budget)?;
         }
     }
 
-    fn one(
+    fn run_statement(
         &self,
         statement: &mut rusqlite::Statement<'_>,
         arguments: &mut Arguments<'_>,
         request: &Request,
         limits: &ReadLimits,
-        room: &mut Room,
+        budget: &mut ResultBudget,
     ) -> Result<Option<Outcome>, Halt> {
         if statement.column_count() == 0 && statement.expanded_sql().is_none() {
             return Ok(None);
         }
         arguments.bind(statement)?;
         if self.deadline.passed() {
-            return Err(self.deadline.refusal());
+            return Err(self.deadline.to_error());
         }
         self.guard.run(false);
         let began = self.deadline.clock.now();
-        let answers = request.shape != Shape::Execute && statement.column_count() > 0;
-        let ran = if answers || request.shape == Shape::Query {
-            step::rows(statement, request.qualify_columns, room).map(Outcome::Rows)
+        let returns_rows = request.shape != Shape::Execute && statement.column_count() > 0;
+        let ran = if returns_rows || request.shape == Shape::Query {
+            step::rows(statement, request.qualify_columns, budget).map(Outcome::Rows)
         } else {
             step::run(statement).map(|()| Outcome::Written(Written::default()))
         };
-        self.guard.own();
+        self.guard.enter_internal();
         let outcome = ran.map_err(|error| match error {
-            StepError::Sqlite(error) => self.judge(error),
-            StepError::Full(Full::Rows) => too_much("rows", limits.rows_max),
-            StepError::Full(Full::Bytes) => too_much("bytes", limits.bytes_max),
-            StepError::Full(Full::Shared) => refuse(
+            StepError::Sqlite(error) => self.classify(error),
+            StepError::Exceeded(Exceeded::Rows) => result_too_large("rows", limits.rows_max),
+            StepError::Exceeded(Exceeded::Bytes) => result_too_large("bytes", limits.bytes_max),
+            StepError::Exceeded(Exceeded::Shared) => reject(
                 ffi::SQLITE_NOMEM,
                 "the memory limit for the results of concurrent queries is reached; try again \
                  later, or request fewer rows with LIMIT",
             ),
         })?;
-        Ok(Some(crate::timed(
+        Ok(Some(crate::with_duration(
             outcome,
             self.deadline.clock.now().since(began),
         )))
     }
 
-    fn judge(&self, error: rusqlite::Error) -> Halt {
+    fn classify(&self, error: rusqlite::Error) -> Halt {
         if error.sqlite_error_code() != Some(rusqlite::ErrorCode::OperationInterrupted) {
-            return verdict::judge(&self.connection, &self.guard, error);
+            return classify_error::classify(&self.connection, &self.guard, error);
         }
         if self.deadline.passed.load(Ordering::Relaxed) {
-            return self.deadline.refusal();
+            return self.deadline.to_error();
         }
-        refuse(ffi::SQLITE_INTERRUPT, "interrupted")
+        reject(ffi::SQLITE_INTERRUPT, "interrupted")
     }
 
-    fn each(
+    fn check_each(
         &self,
         request: &Request,
         what: impl Fn(&rusqlite::Statement<'_>, &Facts) -> bool,
@@ -581,11 +595,13 @@ impl Reader {
                     Ok(Some((one, facts))) if !what(&one, &facts) => return Ok(false),
                     Ok(Some(_)) => {}
                     Ok(None) => break,
-                    Err(error) => match verdict::judge(&self.connection, &self.guard, error) {
-                        Halt::Refused(_) if otherwise(&statement.sql) => break,
-                        Halt::Refused(_) => return Ok(false),
-                        Halt::Failed(failure) => return Err(failure),
-                    },
+                    Err(error) => {
+                        match classify_error::classify(&self.connection, &self.guard, error) {
+                            Halt::Rejected(_) if otherwise(&statement.sql) => break,
+                            Halt::Rejected(_) => return Ok(false),
+                            Halt::Failed(failure) => return Err(failure),
+                        }
+                    }
                 }
             }
         }
@@ -599,8 +615,8 @@ impl fmt::Debug for Reader {
     }
 }
 
-fn too_much(what: &str, max: u64) -> Halt {
-    refuse(
+fn result_too_large(what: &str, max: u64) -> Halt {
+    reject(
         ffi::SQLITE_TOOBIG,
         format!("the result has more than {max} {what}; request fewer rows with LIMIT"),
     )

@@ -8,7 +8,7 @@
 //!
 //! The replay itself is in `writer::replay`.
 
-use crate::{Outcome, Rows, Scene, SqlError, Value, Written};
+use crate::{ExecutionContext, Outcome, Rows, SqlError, Value, Written};
 use serde::{Deserialize, Serialize};
 use sqlrep_env::UnixMillis;
 use std::fmt;
@@ -18,34 +18,35 @@ use xxhash_rust::xxh3::Xxh3;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replay {
     /// The execution context of each statement in the request.
-    pub scenes: Vec<ReplayScene>,
+    pub scenes: Vec<ReplayContext>,
     /// The result of [`Digest::finish`] over the outcomes of the statements.
     pub digest: [u8; 16],
 }
 
 /// The current time and random seed with which a statement ran.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplayScene {
+#[serde(rename = "ReplayScene")]
+pub struct ReplayContext {
     /// Milliseconds since the Unix epoch.
     pub stamp_unix_ms: u64,
     /// The seed of `random()` and `randomblob()`.
     pub seed: u64,
 }
 
-impl From<Scene> for ReplayScene {
-    fn from(scene: Scene) -> Self {
+impl From<ExecutionContext> for ReplayContext {
+    fn from(context: ExecutionContext) -> Self {
         Self {
-            stamp_unix_ms: scene.now.0,
-            seed: scene.seed,
+            stamp_unix_ms: context.now.0,
+            seed: context.seed,
         }
     }
 }
 
-impl From<ReplayScene> for Scene {
-    fn from(scene: ReplayScene) -> Self {
+impl From<ReplayContext> for ExecutionContext {
+    fn from(context: ReplayContext) -> Self {
         Self {
-            now: UnixMillis(scene.stamp_unix_ms),
-            seed: scene.seed,
+            now: UnixMillis(context.stamp_unix_ms),
+            seed: context.seed,
         }
     }
 }
@@ -250,8 +251,8 @@ mod tests {
     proptest! {
         #[test]
         fn execution_context_round_trips(stamp_unix_ms: u64, seed: u64) {
-            let scene = ReplayScene { stamp_unix_ms, seed };
-            prop_assert_eq!(ReplayScene::from(Scene::from(scene)), scene);
+            let context = ReplayContext { stamp_unix_ms, seed };
+            prop_assert_eq!(ReplayContext::from(ExecutionContext::from(context)), context);
         }
     }
 }

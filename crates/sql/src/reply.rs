@@ -162,6 +162,6 @@ impl SqlError {
     #[must_use]
     pub fn is_constraint_violation(&self) -> bool {
         self.code & 0xff == rusqlite::ffi::SQLITE_CONSTRAINT
-            && self.message != crate::drawn::LARGEST_ROWID
+            && self.message != crate::nondeterminism::LARGEST_ROWID
     }
 }

@@ -44,7 +44,7 @@ impl Rules {
 
     /// Returns the rules with this version number, or `None` if this release does not know them.
     #[must_use]
-    pub const fn numbered(number: u8) -> Option<Self> {
+    pub const fn from_number(number: u8) -> Option<Self> {
         match number {
             1 => Some(Self::V1),
             2 => Some(Self::V2),
@@ -62,12 +62,12 @@ mod tests {
 
     #[test]
     fn numbers_ascend_and_the_default_is_the_newest() {
-        let all: Vec<Rules> = (0..=u8::MAX).filter_map(Rules::numbered).collect();
+        let all: Vec<Rules> = (0..=u8::MAX).filter_map(Rules::from_number).collect();
         assert!(all.is_sorted());
         assert_eq!(all.last(), Some(&Rules::default()));
         assert!(
             all.iter()
-                .all(|one| Rules::numbered(one.number()) == Some(*one))
+                .all(|one| Rules::from_number(one.number()) == Some(*one))
         );
     }
 }

@@ -1,7 +1,7 @@
 //! Executes one compiled statement: binds its parameters, steps it and collects its rows.
 
-use crate::read_room::Drawn;
-use crate::verdict::{Halt, refuse};
+use crate::classify_error::{Halt, reject};
+use crate::result_memory::ResultReservation;
 use crate::{Parameter, Rows, Value};
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Row, Statement, ToSql, ffi};
@@ -43,21 +43,21 @@ impl<'a> Arguments<'a> {
             let Some(value) = named.or_else(|| self.next_positional()) else {
                 let given = self.all.len();
                 let text = format!("not enough args to execute query: want {wanted} got {given}");
-                return Err(refuse(ffi::SQLITE_RANGE, text));
+                return Err(reject(ffi::SQLITE_RANGE, text));
             };
             let bound = statement.raw_bind_parameter(index, value);
             bound.map_err(|error| {
-                let (code, message) = crate::verdict::parts(error);
-                refuse(code, message)
+                let (code, message) = crate::classify_error::code_and_message(error);
+                reject(code, message)
             })?;
         }
         Ok(())
     }
 
     fn named(&self, sigil_and_name: &str) -> Option<&'a Value> {
-        let asked = sigil_and_name.get(1..)?;
+        let wanted_name = sigil_and_name.get(1..)?;
         self.all.iter().rev().find_map(|one| match one {
-            Parameter::Named(name, value) if name == asked => Some(value),
+            Parameter::Named(name, value) if name == wanted_name => Some(value),
             _ => None,
         })
     }
@@ -89,24 +89,24 @@ impl From<ValueRef<'_>> for Value {
 
 /// The remaining allowance for result rows, across all statements of a request.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(crate) struct ResultBudget {
     pub(crate) rows: u64,
     pub(crate) bytes: u64,
     /// The reservation in the budget shared with concurrent requests, if there is such a budget.
-    pub(crate) shared: Option<Drawn>,
+    pub(crate) shared: Option<ResultReservation>,
 }
 
-impl Room {
-    fn take(&mut self, bytes: u64) -> Result<(), Full> {
-        self.bytes = self.bytes.checked_sub(bytes).ok_or(Full::Bytes)?;
-        let fits = self.shared.as_mut().is_none_or(|room| room.take(bytes));
-        fits.then_some(()).ok_or(Full::Shared)
+impl ResultBudget {
+    fn take(&mut self, bytes: u64) -> Result<(), Exceeded> {
+        self.bytes = self.bytes.checked_sub(bytes).ok_or(Exceeded::Bytes)?;
+        let fits = self.shared.as_mut().is_none_or(|budget| budget.take(bytes));
+        fits.then_some(()).ok_or(Exceeded::Shared)
     }
 }
 
 /// The result limit that was exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Full {
+pub(crate) enum Exceeded {
     Rows,
     Bytes,
     Shared,
@@ -115,7 +115,7 @@ pub(crate) enum Full {
 /// The reason why a statement did not run to completion.
 pub(crate) enum StepError {
     Sqlite(rusqlite::Error),
-    Full(Full),
+    Exceeded(Exceeded),
 }
 
 impl From<rusqlite::Error> for StepError {
@@ -124,9 +124,9 @@ impl From<rusqlite::Error> for StepError {
     }
 }
 
-impl From<Full> for StepError {
-    fn from(full: Full) -> Self {
-        Self::Full(full)
+impl From<Exceeded> for StepError {
+    fn from(exceeded: Exceeded) -> Self {
+        Self::Exceeded(exceeded)
     }
 }
 
@@ -142,14 +142,14 @@ pub(crate) fn run(statement: &mut Statement<'_>) -> Result<(), StepError> {
 pub(crate) fn rows(
     statement: &mut Statement<'_>,
     tables: bool,
-    room: &mut Room,
+    budget: &mut ResultBudget,
 ) -> Result<Rows, StepError> {
     let mut table = None;
     let mut rows = statement.raw_query();
     while let Some(row) = rows.next()? {
         let row_statement: &Statement<'_> = row.as_ref();
         let table = table.get_or_insert_with(|| columns(row_statement, tables));
-        take(row, table, room)?;
+        take(row, table, budget)?;
     }
     drop(rows);
     Ok(table.unwrap_or_else(|| columns(statement, tables)))
@@ -179,14 +179,14 @@ fn columns(statement: &Statement<'_>, tables: bool) -> Rows {
     }
 }
 
-fn take(row: &Row<'_>, table: &mut Rows, room: &mut Room) -> Result<(), StepError> {
-    room.rows = room.rows.checked_sub(1).ok_or(Full::Rows)?;
+fn take(row: &Row<'_>, table: &mut Rows, budget: &mut ResultBudget) -> Result<(), StepError> {
+    budget.rows = budget.rows.checked_sub(1).ok_or(Exceeded::Rows)?;
     let mut values = Vec::with_capacity(table.columns.len());
     for index in 0..table.columns.len() {
         let value =
             read_value(|| row.get_ref(index))?.expect("the index is below the column count");
         let bytes = size_of::<Value>() + heap_bytes(value);
-        room.take(bytes as u64)?;
+        budget.take(bytes as u64)?;
         values.push(value.into());
     }
     table.values.push(values);
@@ -205,7 +205,7 @@ fn heap_bytes(value: ValueRef<'_>) -> usize {
 pub(crate) fn check_text(sql: &str) -> Result<(), Halt> {
     match sql.bytes().position(|byte| byte == 0) {
         None => Ok(()),
-        Some(at) => Err(refuse(
+        Some(at) => Err(reject(
             ffi::SQLITE_ERROR,
             format!("the SQL text has a NUL character at byte {at}; bind it as a parameter"),
         )),

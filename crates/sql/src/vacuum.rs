@@ -9,7 +9,7 @@ use crate::step;
 use sqlrep_lexer::StatementKind;
 
 pub(crate) fn is_vacuum(statement: &rusqlite::Statement<'_>, facts: &Facts) -> bool {
-    let quiet = !facts.any && !step::reads(statement);
+    let quiet = !facts.authorizer_called && !step::reads(statement);
     let named = |sql: String| StatementKind::of(&sql) == StatementKind::Vacuum;
     // `expanded_sql` fails only if the parameters make the text too long, and VACUUM has none.
     quiet && statement.expanded_sql().is_some_and(named)

@@ -13,40 +13,39 @@
 //!    fails outside a transaction leaves the same changes as it would in SQLite.
 //! 3. No reply depends on a clock, a cache or thread scheduling.
 
-mod again;
-mod between;
+mod determinism;
 mod draft;
 mod effect;
 mod foreign_keys;
-mod held;
+mod internal_error;
 mod memory;
 mod open;
-mod repeatable;
+mod open_transaction;
 mod replay;
+mod reset;
 mod savepoints;
 mod shared;
+mod statement_reuse;
 mod temporary;
-mod unforeseen;
 
 pub use draft::Draft;
 pub use effect::uses_fail;
-pub use held::{Drafted, Held};
-pub use shared::Shared;
+pub use open_transaction::{OpenTransaction, TransactionReply};
+pub use shared::SharedOutcome;
 
 use crate::budget::Budget;
+use crate::classify_error::{self, Halt, reject};
 use crate::compile;
-use crate::drawn::Marks;
-use crate::guard::{Facts, Guard, vacuum_alone};
-use crate::step::{self, Arguments, Full, Room, StepError};
+use crate::guard::{Facts, Guard, vacuum_not_alone_message};
+use crate::nondeterminism::RowidMonitor;
+use crate::step::{self, Arguments, Exceeded, ResultBudget, StepError};
 use crate::vacuum::is_vacuum;
-use crate::verdict::{self, Halt, refuse};
 use crate::{
     Outcome, Reply, Request, Rules, Shape, SqlError, SqlFailure, SqlSettings, Statement, Written,
 };
-use again::Again;
 use effect::Effect;
 use foreign_keys::ForeignKeys;
-use open::Opening;
+use open::OpenParameters;
 use rusqlite::fallible_iterator::FallibleIterator;
 use rusqlite::{Batch, ErrorCode, ffi};
 use savepoints::Savepoints;
@@ -54,25 +53,26 @@ use serde::{Deserialize, Serialize};
 use sqlrep_env::{Clock, Moment, UnixMillis};
 use sqlrep_store::Version;
 use sqlrep_vfs::Connection;
+use statement_reuse::ReusedStatement;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Capacity of a writer's prepared statement cache.
-const STATEMENTS_KEPT: usize = 256;
+const STATEMENT_CACHE_CAPACITY: usize = 256;
 
 /// Limit on the total size of an entry's replies, as a multiple of `reply_bytes_max`. Every node
 /// holds all of these replies in memory at the same time.
-const ENTRY_REPLIES: u64 = 4;
+const ENTRY_REPLY_FACTOR: u64 = 4;
 
 /// Limits on an entry's total steps and changed pages, as a multiple of the limits of one request.
 /// They keep an entry from running for hours or exhausting memory. The request that crosses a limit
 /// completes, and later requests are not started.
-const ENTRY_WORK: u64 = 2;
+const ENTRY_WORK_FACTOR: u64 = 2;
 
 /// The current time and random seed with which a request runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Scene {
+pub struct ExecutionContext {
     /// The entry's time stamp.
     pub now: UnixMillis,
     /// The seed of `random()` and `randomblob()`.
@@ -92,31 +92,31 @@ pub struct Counters {
 /// The connection that executes writes.
 pub struct Writer {
     connection: Connection,
-    run: Run,
-    opening: Opening,
+    state: WriterState,
+    parameters: OpenParameters,
     /// The latest version published by a previous connection, which was closed after an internal
     /// error.
     published: Cell<Option<Version>>,
     /// The last internal error, until [`take_internal_error`](Self::take_internal_error) takes it.
-    unforeseen: Option<String>,
+    internal_error: Option<String>,
 }
 
 /// The state of a writer, apart from its connection.
-struct Run {
+struct WriterState {
     /// Whether other nodes execute the same statements.
     replayed: bool,
     rules: Rules,
     guard: Guard,
     budget: Budget,
-    marks: Arc<Marks>,
+    rowid_monitor: Arc<RowidMonitor>,
     clock: Arc<dyn Clock>,
     /// The start time of the next statement, which is taken to be the end time of the previous one.
     began: Moment,
     settings: SqlSettings,
     /// The cacheable single-statement texts, with the facts that the authorizer collected.
-    known: BTreeMap<String, Facts>,
+    cached_facts: BTreeMap<String, Facts>,
     /// Total length of those texts.
-    known_bytes: usize,
+    cached_bytes: usize,
     /// The limit of [`Writer::set_memory_limit`].
     memory_bytes_max: u64,
     /// The open savepoints of the current request.
@@ -129,11 +129,11 @@ struct Run {
     virtual_tables: Option<bool>,
     /// Whether TEMP tables, views or triggers may exist.
     temporary: bool,
-    room: Room,
+    result_budget: ResultBudget,
     /// The byte allowance for result rows at the start of the request.
-    room_given: u64,
+    result_bytes_given: u64,
     /// Bytes left for the replies of this entry.
-    entry_room: u64,
+    entry_reply_bytes: u64,
     /// Steps left for this entry.
     entry_steps: u64,
     /// Pages left for this entry.
@@ -144,25 +144,25 @@ struct Run {
     /// Whether the request has exhausted its budget.
     spent: bool,
     /// Flags for the session's current SQL text.
-    marked: Marked,
+    flags: TextFlags,
     /// Whether a statement of this request has set `last_insert_id` and `rows_affected`,
     /// respectively.
-    set: (bool, bool),
+    counters_set: (bool, bool),
 }
 
 /// Flags that describe the statements of one SQL text.
 #[derive(Clone, Copy, Debug, Default)]
-struct Marked {
+struct TextFlags {
     /// Whether a statement could write or used a savepoint.
-    touched: bool,
+    may_write: bool,
     /// Like `may_write`, but ignores statements that only change TEMP objects.
-    lasting: bool,
+    may_write_main: bool,
     /// Whether the server, rather than SQLite, rejected a statement. SQLite has not rolled back the
     /// changes of such a statement.
-    ruled: bool,
+    rejected_by_server: bool,
     /// Whether the result of the last statement is not reproducible. For example, EXPLAIN shows
     /// addresses and page numbers.
-    described: bool,
+    irreproducible: bool,
 }
 
 impl Writer {
@@ -177,35 +177,35 @@ impl Writer {
     pub fn run(
         &mut self,
         request: &Request,
-        scene: Scene,
+        context: ExecutionContext,
         counters: &mut Counters,
     ) -> Result<Reply, SqlFailure> {
         let before = *counters;
         let mut outcomes = Vec::new();
-        let ran = self.caught(|run, connection| {
-            run.request(connection, request, scene, counters, &mut outcomes)
+        let result = self.catch_panic(|state, connection| {
+            state.run_request(connection, request, context, counters, &mut outcomes)
         });
         // Evaluate this only once, because another thread may stop the writer at any time.
-        let unforeseen = ran
+        let internal_error = result
             .as_ref()
-            .is_err_and(|failure| self.is_unforeseen(failure));
-        self.run.spent |= unforeseen;
-        self.run.guard.own();
-        self.run.charge_entry();
-        let Err(failure) = ran else {
+            .is_err_and(|failure| self.is_internal_error(failure));
+        self.state.spent |= internal_error;
+        self.state.guard.enter_internal();
+        self.state.charge_entry();
+        let Err(failure) = result else {
             return Ok(Reply { outcomes });
         };
-        let newest = self.run.rules >= Rules::V2;
-        if request.transaction || !unforeseen || (newest && request.is_transaction()) {
+        let since_v2 = self.state.rules >= Rules::V2;
+        if request.transaction || !internal_error || (since_v2 && request.is_transaction()) {
             *counters = before;
         }
-        if !unforeseen {
+        if !internal_error {
             // Report the original failure, even if the rollback fails too.
-            drop(self.run.roll_back(&self.connection));
+            drop(self.state.roll_back(&self.connection));
             return Err(failure);
         }
         outcomes.truncate(request.statements.len().saturating_sub(1));
-        outcomes.push(Outcome::Failed(self.renew(&failure)?));
+        outcomes.push(Outcome::Failed(self.reopen(&failure)?));
         Ok(Reply { outcomes })
     }
 
@@ -217,24 +217,26 @@ impl Writer {
 
     /// Like [`begin_entry`](Self::begin_entry), for an entry that was proposed under `rules`.
     pub fn begin_entry_under(&mut self, rules: Rules) {
-        self.keep_to(rules);
-        let run = &mut self.run;
-        let each = run.settings.reply_bytes_max;
-        run.entry_room = each.saturating_mul(ENTRY_REPLIES).min(run.memory_limit());
-        run.entry_steps = run.settings.steps_max.saturating_mul(ENTRY_WORK);
-        run.entry_pages = u64::from(run.settings.transaction_pages_max) * ENTRY_WORK;
+        self.set_rules(rules);
+        let state = &mut self.state;
+        let each = state.settings.reply_bytes_max;
+        state.entry_reply_bytes = each
+            .saturating_mul(ENTRY_REPLY_FACTOR)
+            .min(state.memory_limit());
+        state.entry_steps = state.settings.steps_max.saturating_mul(ENTRY_WORK_FACTOR);
+        state.entry_pages = u64::from(state.settings.transaction_pages_max) * ENTRY_WORK_FACTOR;
         // Discard the page count of an aborted entry.
-        let _given_up = self.connection.take_pages_committed();
+        let _aborted = self.connection.take_pages_committed();
     }
 
     /// Switches to `rules`, and discards statements that were compiled under different rules.
-    fn keep_to(&mut self, rules: Rules) {
-        if self.run.rules != rules {
-            self.run.forget(&self.connection);
+    fn set_rules(&mut self, rules: Rules) {
+        if self.state.rules != rules {
+            self.state.clear_cache(&self.connection);
         }
-        self.run.rules = rules;
-        self.run.guard.keep_to(rules);
-        self.run.apply_memory_limit(&self.connection);
+        self.state.rules = rules;
+        self.state.guard.set_rules(rules);
+        self.state.apply_memory_limit(&self.connection);
         self.connection.set_host_math(rules == Rules::V1);
     }
 
@@ -246,43 +248,43 @@ impl Writer {
     }
 }
 
-impl Run {
-    fn request(
+impl WriterState {
+    fn run_request(
         &mut self,
         connection: &Connection,
         request: &Request,
-        scene: Scene,
+        context: ExecutionContext,
         counters: &mut Counters,
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), SqlFailure> {
-        self.begin(connection, request.transaction, scene)?;
+        self.begin(connection, request.transaction, context)?;
         let may_begin = crate::check_count(request, self.settings.statements_max)
             .and_then(|()| self.check_entry(connection));
         if let Err(halt) = may_begin {
-            outcomes.push(crate::failed(halt)?);
+            outcomes.push(crate::into_outcome(halt)?);
             return Ok(());
         }
-        let outlined = match self.outlined(request) {
-            Ok(outlined) => outlined,
+        let checked = match self.check_outline(request) {
+            Ok(checked) => checked,
             Err(halt) => {
-                outcomes.push(crate::failed(halt)?);
+                outcomes.push(crate::into_outcome(halt)?);
                 return Ok(());
             }
         };
-        let request = &*outlined;
+        let request = &*checked;
         if let Some(replay) = &request.replay {
             let reply = self.replay(connection, request, replay, counters)?;
             *outcomes = reply.outcomes;
             return Ok(());
         }
         if request.transaction {
-            return self.transaction(connection, request, counters, outcomes);
+            return self.run_transaction(connection, request, counters, outcomes);
         }
-        let mut again = None;
+        let mut reused = None;
         for statement in &request.statements {
-            match self.text(connection, statement, request, counters, &mut again) {
+            match self.run_text(connection, statement, request, counters, &mut reused) {
                 Ok(outcome) => outcomes.extend(outcome),
-                Err(halt) => outcomes.push(crate::failed(halt)?),
+                Err(halt) => outcomes.push(crate::into_outcome(halt)?),
             }
             if self.spent {
                 break;
@@ -292,7 +294,7 @@ impl Run {
     }
 
     /// Runs a request atomically. If the COMMIT fails, its error replaces the last outcome.
-    fn transaction(
+    fn run_transaction(
         &mut self,
         connection: &Connection,
         request: &Request,
@@ -300,34 +302,40 @@ impl Run {
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), SqlFailure> {
         let before = *counters;
-        let ran = self.statements(connection, request, counters, outcomes);
-        let Err(halt) = ran else {
+        let result = self.run_statements(connection, request, counters, outcomes);
+        let Err(halt) = result else {
             return Ok(());
         };
-        let failed = crate::failed(halt)?;
+        let failed = crate::into_outcome(halt)?;
         self.roll_back(connection)
-            .map_err(|error| self.local(connection, error))?;
+            .map_err(|error| self.local_failure(connection, error))?;
         // The rollback may have reverted the schema that cached statements were compiled for.
-        self.forget(connection);
+        self.clear_cache(connection);
         *counters = before;
         outcomes.push(failed);
         Ok(())
     }
 
-    fn statements(
+    fn run_statements(
         &mut self,
         connection: &Connection,
         request: &Request,
         counters: &mut Counters,
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), Halt> {
-        self.own(connection, "BEGIN IMMEDIATE")
-            .map_err(|error| self.local(connection, error))?;
-        let mut again = None;
+        self.run_internal(connection, "BEGIN IMMEDIATE")
+            .map_err(|error| self.local_failure(connection, error))?;
+        let mut reused = None;
         for statement in &request.statements {
-            outcomes.extend(self.text(connection, statement, request, counters, &mut again)?);
+            outcomes.extend(self.run_text(
+                connection,
+                statement,
+                request,
+                counters,
+                &mut reused,
+            )?);
         }
-        drop(again);
+        drop(reused);
         let ended = self
             .savepoints
             .check()
@@ -336,34 +344,34 @@ impl Run {
     }
 
     fn commit(&self, connection: &Connection) -> Result<(), Halt> {
-        self.own(connection, "COMMIT")
-            .map_err(|error| self.judge(connection, error))
+        self.run_internal(connection, "COMMIT")
+            .map_err(|error| self.classify(connection, error))
     }
 
     /// Runs an SQL text, which may contain several statements, and returns the outcome of the last
     /// statement.
-    fn text<'c, 'r>(
+    fn run_text<'c, 'r>(
         &mut self,
         connection: &'c Connection,
         statement: &'r Statement,
         request: &Request,
         counters: &mut Counters,
-        again: &mut Option<Again<'c, 'r>>,
+        reused: &mut Option<ReusedStatement<'c, 'r>>,
     ) -> Result<Option<Outcome>, Halt> {
         let mut arguments = Arguments::new(&statement.parameters);
-        self.find(connection, &statement.sql, again)?;
-        if let Some(Again {
+        self.find_reusable(connection, &statement.sql, reused)?;
+        if let Some(ReusedStatement {
             facts, statement, ..
-        }) = again
+        }) = reused
         {
-            let mut call = Call {
+            let mut call = StatementCall {
                 connection,
                 request,
                 facts,
                 arguments: &mut arguments,
                 counters,
             };
-            return self.one(statement, &mut call).map(Some);
+            return self.run_statement(statement, &mut call).map(Some);
         }
         step::check_text(&statement.sql)?;
         let sqlite = connection.sqlite();
@@ -372,112 +380,115 @@ impl Run {
         let mut keep = None;
         let mut batch = Batch::new(sqlite, &statement.sql);
         loop {
-            let next = self.within_memory(connection, |run| {
-                let next = compile::next(sqlite, &run.guard, &mut batch, run.rules);
-                next.map_err(|error| run.judge(connection, error))
+            let next = self.within_memory(connection, |state| {
+                let next = compile::next(sqlite, &state.guard, &mut batch, state.rules);
+                next.map_err(|error| state.classify(connection, error))
             })?;
             let Some((mut one, facts)) = next else {
                 break;
             };
             count += 1;
             let vacuum = is_vacuum(&one, &facts);
-            if vacuum && !(count == 1 && stands_alone(request) && matches!(batch.next(), Ok(None)))
+            if vacuum
+                && !(count == 1
+                    && is_single_autocommit_text(request)
+                    && matches!(batch.next(), Ok(None)))
             {
-                return Err(refuse(ffi::SQLITE_AUTH, vacuum_alone()));
+                return Err(reject(ffi::SQLITE_AUTH, vacuum_not_alone_message()));
             }
-            let mut call = Call {
+            let mut call = StatementCall {
                 connection,
                 request,
                 facts: &facts,
                 arguments: &mut arguments,
                 counters,
             };
-            let ran = self.one(&mut one, &mut call);
+            let result = self.run_statement(&mut one, &mut call);
             if facts.changes_schema || vacuum {
-                self.forget(connection);
+                self.clear_cache(connection);
             }
-            last = Some(ran?);
+            last = Some(result?);
             self.savepoints.track(facts.savepoint.as_ref());
             keep = Some(facts).filter(|facts| count == 1 && facts.cacheable());
         }
         if let Some(facts) = keep {
-            self.remember(connection, &statement.sql, facts);
+            self.add_to_cache(connection, &statement.sql, facts);
         }
         Ok(last)
     }
 
-    fn remember(&mut self, connection: &Connection, sql: &str, facts: Facts) {
-        if self.known.len() >= STATEMENTS_KEPT {
-            self.forget(connection);
+    fn add_to_cache(&mut self, connection: &Connection, sql: &str, facts: Facts) {
+        if self.cached_facts.len() >= STATEMENT_CACHE_CAPACITY {
+            self.clear_cache(connection);
         }
-        self.known_bytes += sql.len();
-        self.known.insert(sql.to_owned(), facts);
+        self.cached_bytes += sql.len();
+        self.cached_facts.insert(sql.to_owned(), facts);
     }
 
     /// Clears the statement cache. A statement that was compiled for an older schema takes two
     /// extra steps to detect the change, which would affect the step budget.
-    fn forget(&mut self, connection: &Connection) {
-        self.known.clear();
-        self.known_bytes = 0;
+    fn clear_cache(&mut self, connection: &Connection) {
+        self.cached_facts.clear();
+        self.cached_bytes = 0;
         self.virtual_tables = None;
         connection.sqlite().flush_prepared_statement_cache();
     }
 
     /// Runs one statement. It gets its own transaction unless the request is transactional or
     /// shares a transaction.
-    fn one(
+    fn run_statement(
         &mut self,
         statement: &mut rusqlite::Statement<'_>,
-        call: &mut Call<'_, '_>,
+        call: &mut StatementCall<'_, '_>,
     ) -> Result<Outcome, Halt> {
         let connection = call.connection;
         let reads = call.facts.reads(statement);
         if call.request.shape == Shape::Query && !reads {
-            return Err(crate::would_write());
+            return Err(crate::write_in_query_error());
         }
         let touches = !reads || call.facts.savepoint.is_some();
-        self.marked.touched |= touches;
-        self.marked.lasting |= touches && !call.facts.changes_only_temporary();
-        self.marked.described = call.facts.answers_apart();
-        if let Some(outcome) = self.carry_out(call)? {
+        self.flags.may_write |= touches;
+        self.flags.may_write_main |= touches && !call.facts.changes_only_temporary();
+        self.flags.irreproducible = call.facts.is_node_local();
+        if let Some(outcome) = self.execute_in_server(call)? {
             return Ok(outcome);
         }
         self.within_memory(connection, |_| call.arguments.bind(statement))?;
         self.temporary |= call.facts.temporary;
-        self.guard.own();
+        self.guard.enter_internal();
         let is_within = self.shares || call.request.transaction;
         let own_transaction = !is_within && !is_vacuum(statement, call.facts);
         if own_transaction {
             self.check_request(connection)?;
-            self.own(connection, "BEGIN IMMEDIATE")
-                .map_err(|error| self.local(connection, error))?;
+            self.run_internal(connection, "BEGIN IMMEDIATE")
+                .map_err(|error| self.local_failure(connection, error))?;
         }
         let total = connection.total_changes();
-        let ran = self.stepped(statement, call);
+        let result = self.step_statement(statement, call);
         if !own_transaction {
-            return ran.map(|(outcome, after)| {
+            return result.map(|(outcome, after)| {
                 *call.counters = after;
                 outcome
             });
         }
-        let ran = ran.and_then(|ran| self.commit(connection).map(|()| ran));
-        match ran {
+        let result = result.and_then(|result| self.commit(connection).map(|()| result));
+        match result {
             Ok((outcome, after)) => {
                 *call.counters = after;
                 self.note_commit(call, reads, total);
                 Ok(outcome)
             }
-            Err(halt) => Err(self.end_refused(connection, total, halt)),
+            Err(halt) => Err(self.end_failed(connection, total, halt)),
         }
     }
 
     /// Ends the transaction of a failed statement as SQLite would in autocommit mode. `OR FAIL`
     /// keeps the rows before the failing row, and the changes that triggers made for that row. With
     /// ABORT, SQLite has already undone the statement, so the commit changes nothing.
-    fn end_refused(&mut self, connection: &Connection, total: u64, halt: Halt) -> Halt {
-        let keeps = matches!(&halt, Halt::Refused(error) if error.code & 0xff == ffi::SQLITE_CONSTRAINT)
+    fn end_failed(&mut self, connection: &Connection, total: u64, halt: Halt) -> Halt {
+        let keeps = matches!(&halt, Halt::Rejected(error) if error.code & 0xff == ffi::SQLITE_CONSTRAINT)
             && connection.total_changes() != total
-            && !self.refused_rowid();
+            && !self.wrote_largest_rowid();
         if keeps && !connection.sqlite().is_autocommit() {
             match self.commit(connection) {
                 Ok(()) => {
@@ -485,74 +496,81 @@ impl Run {
                     return halt;
                 }
                 Err(Halt::Failed(failure)) => return failure.into(),
-                Err(Halt::Refused(_)) => {}
+                Err(Halt::Rejected(_)) => {}
             }
         }
         match self.roll_back(connection) {
             Ok(()) => halt,
-            Err(error) => self.local(connection, error).into(),
+            Err(error) => self.local_failure(connection, error).into(),
         }
     }
 
-    fn stepped(
+    fn step_statement(
         &mut self,
         statement: &mut rusqlite::Statement<'_>,
-        call: &mut Call<'_, '_>,
+        call: &mut StatementCall<'_, '_>,
     ) -> Result<(Outcome, Counters), Halt> {
         let connection = call.connection;
         connection.begin_statement();
-        self.marks.begin();
+        self.rowid_monitor.begin();
         let vacuum = is_vacuum(statement, call.facts);
-        let rows = self.run_limited(connection, vacuum, |run| {
-            run.guard.run(vacuum);
-            run.budget.begin(statement);
-            let ran = if answers_rows(call.request.shape, statement) {
-                step::rows(statement, call.request.qualify_columns, &mut run.room).map(Some)
+        let rows = self.run_limited(connection, vacuum, |state| {
+            state.guard.run(vacuum);
+            state.budget.begin(statement);
+            let result = if returns_rows(call.request.shape, statement) {
+                step::rows(
+                    statement,
+                    call.request.qualify_columns,
+                    &mut state.result_budget,
+                )
+                .map(Some)
             } else {
                 step::run(statement).map(|()| None)
             };
-            let enough = run.budget.end(statement);
-            run.guard.own();
-            run.judge_end(connection, ran, enough)
+            let within_budget = state.budget.end(statement);
+            state.guard.enter_internal();
+            state.classify_result(connection, result, within_budget)
         })?;
-        let checked = self.check_bytes(call);
+        let checked = self.check_changes(call);
         if let Err(halt) = checked.and_then(|()| self.check_columns(rows.as_ref())) {
-            self.marked.ruled = true;
+            self.flags.rejected_by_server = true;
             return Err(halt);
         }
-        let counters = self.counted(call);
+        let counters = self.updated_counters(call);
         let outcome = rows.map_or_else(|| written(counters), Outcome::Rows);
         let now = self.clock.now();
         let took = now.since(std::mem::replace(&mut self.began, now));
-        Ok((crate::timed(outcome, took), counters))
+        Ok((crate::with_duration(outcome, took), counters))
     }
 
     /// Determines the result of a statement. A node-local failure takes precedence over the step
     /// budget, and the budget over SQLite's error, because each is deterministic only if none of
     /// the preceding conditions occurred.
-    fn judge_end<T>(
+    fn classify_result<T>(
         &mut self,
         connection: &Connection,
-        ran: Result<T, StepError>,
-        enough: bool,
+        result: Result<T, StepError>,
+        within_budget: bool,
     ) -> Result<T, Halt> {
-        let ran = ran.map_err(|error| match error {
-            StepError::Sqlite(error) if !enough && is_interrupt(&error) => self.spend(),
-            StepError::Sqlite(error) => self.judge(connection, error),
-            StepError::Full(full) => self.too_much(full),
+        let result = result.map_err(|error| match error {
+            StepError::Sqlite(error) if !within_budget && is_interrupt(&error) => {
+                self.budget_exceeded()
+            }
+            StepError::Sqlite(error) => self.classify(connection, error),
+            StepError::Exceeded(exceeded) => self.result_too_large(exceeded),
         });
-        match ran {
+        match result {
             Err(Halt::Failed(failure)) => Err(failure.into()),
-            _ if !enough => Err(self.spend()),
-            ran => ran,
+            _ if !within_budget => Err(self.budget_exceeded()),
+            result => result,
         }
     }
 
-    fn spend(&mut self) -> Halt {
+    fn budget_exceeded(&mut self) -> Halt {
         self.spent = true;
-        self.marked.ruled = true;
+        self.flags.rejected_by_server = true;
         let max = self.settings.steps_max;
-        refuse(
+        reject(
             ffi::SQLITE_INTERRUPT,
             format!(
                 "the request takes more than {max} steps of SQLite's virtual machine (steps_max); split it, or add an index"
@@ -560,11 +578,11 @@ impl Run {
         )
     }
 
-    fn too_much(&mut self, full: Full) -> Halt {
-        debug_assert_eq!(full, Full::Bytes);
-        self.marked.ruled = true;
+    fn result_too_large(&mut self, exceeded: Exceeded) -> Halt {
+        debug_assert_eq!(exceeded, Exceeded::Bytes);
+        self.flags.rejected_by_server = true;
         let (max, setting) = self.reply_limit();
-        refuse(
+        reject(
             ffi::SQLITE_TOOBIG,
             format!(
                 "the request answers with more than {max} bytes ({setting}); ask for less, or send a query"
@@ -572,31 +590,31 @@ impl Run {
         )
     }
 
-    fn counted(&mut self, call: &Call<'_, '_>) -> Counters {
+    fn updated_counters(&mut self, call: &StatementCall<'_, '_>) -> Counters {
         let connection = call.connection;
         let mut counters = *call.counters;
         if let Some(rowid) = connection.inserted_rowid() {
             counters.last_insert_id = rowid;
-            self.set.0 = true;
-        } else if !self.replayed && self.marks.largest_rowid() {
+            self.counters_set.0 = true;
+        } else if !self.replayed && self.rowid_monitor.largest_rowid() {
             // The VFS uses this rowid to mean "nothing inserted", so it cannot report it.
             counters.last_insert_id = i64::MAX;
-            self.set.0 = true;
+            self.counters_set.0 = true;
         }
         if call.facts.changes_rows && !call.facts.changes_schema {
             counters.rows_affected = connection.changes();
-            self.set.1 = true;
+            self.counters_set.1 = true;
         }
         counters
     }
 
-    fn judge(&self, connection: &Connection, error: rusqlite::Error) -> Halt {
-        verdict::judge(connection, &self.guard, error)
+    fn classify(&self, connection: &Connection, error: rusqlite::Error) -> Halt {
+        classify_error::classify(connection, &self.guard, error)
     }
 
     /// Runs one of the server's own statements.
-    fn own(&self, connection: &Connection, sql: &str) -> rusqlite::Result<()> {
-        self.guard.own();
+    fn run_internal(&self, connection: &Connection, sql: &str) -> rusqlite::Result<()> {
+        self.guard.enter_internal();
         let mut statement = connection.sqlite().prepare_cached(sql)?;
         statement.execute([]).map(drop)
     }
@@ -605,21 +623,21 @@ impl Run {
         if connection.sqlite().is_autocommit() {
             return Ok(());
         }
-        self.own(connection, "ROLLBACK")
+        self.run_internal(connection, "ROLLBACK")
     }
 
     /// Converts an error of one of the server's own statements, which is always a node-local
     /// failure.
-    fn local(&self, connection: &Connection, error: rusqlite::Error) -> SqlFailure {
-        match self.judge(connection, error) {
+    fn local_failure(&self, connection: &Connection, error: rusqlite::Error) -> SqlFailure {
+        match self.classify(connection, error) {
             Halt::Failed(failure) => failure,
-            Halt::Refused(SqlError { code, message }) => SqlFailure::Sqlite { code, message },
+            Halt::Rejected(SqlError { code, message }) => SqlFailure::Sqlite { code, message },
         }
     }
 }
 
 /// The context in which one statement runs.
-struct Call<'a, 'p> {
+struct StatementCall<'a, 'p> {
     connection: &'a Connection,
     request: &'a Request,
     facts: &'a Facts,
@@ -627,11 +645,11 @@ struct Call<'a, 'p> {
     counters: &'a mut Counters,
 }
 
-fn stands_alone(request: &Request) -> bool {
+fn is_single_autocommit_text(request: &Request) -> bool {
     !request.transaction && request.statements.len() == 1
 }
 
-fn answers_rows(shape: Shape, statement: &rusqlite::Statement<'_>) -> bool {
+fn returns_rows(shape: Shape, statement: &rusqlite::Statement<'_>) -> bool {
     match shape {
         Shape::Query => true,
         Shape::Request => statement.column_count() > 0,
@@ -669,7 +687,7 @@ mod tests {
         });
         let (store, env) = (store.unwrap(), Env::inline(1));
         let mut writer = Writer::open(&store, &env, &SqlSettings::default()).unwrap();
-        let scene = Scene {
+        let context = ExecutionContext {
             now: UnixMillis(1),
             seed: 1,
         };
@@ -678,12 +696,12 @@ mod tests {
         let (request, mut counters) = (Request::execute(sql), Counters::default());
         disk.set_free_bytes(Some(1 << 20));
         writer.begin_entry();
-        let failure = writer.run(&request, scene, &mut counters).unwrap_err();
+        let failure = writer.run(&request, context, &mut counters).unwrap_err();
         assert!(matches!(failure, SqlFailure::Store { .. }), "{failure}");
         assert!(!failure.is_final(), "a full disk is recoverable");
         disk.set_free_bytes(None);
         writer.begin_entry();
-        let reply = writer.run(&request, scene, &mut counters).unwrap();
+        let reply = writer.run(&request, context, &mut counters).unwrap();
         assert!(
             matches!(reply.outcomes[..], [Outcome::Written(_)]),
             "{reply:?}"

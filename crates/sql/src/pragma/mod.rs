@@ -10,11 +10,11 @@
 //! `docs/compatibility.md` contains the same table, and a test compares the two. The error messages
 //! for writes are replicated state and must not be reworded (see [`crate::client_message`]).
 
-pub(crate) mod first;
 mod table;
+pub(crate) mod v1;
 
 use crate::SqlSettings;
-use table::{Asked, Given, Pragma};
+use table::{Pragma, ReadBehavior, SetBehavior};
 
 /// The role of the connection that runs a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,14 +28,14 @@ pub(crate) enum Role {
 
 /// The way in which a PRAGMA statement is executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Act {
+pub(crate) enum PragmaAction {
     Run,
     /// SQLite runs the pragma, and the result may differ between nodes.
-    Look,
+    RunLocal,
     /// The pragma reads `data_version`.
     DataVersion,
     /// The pragma has no effect. If SQLite would return a row, the named pragma is read instead.
-    Nothing(Option<&'static str>),
+    Ignore(Option<&'static str>),
     /// Turns foreign key enforcement on or off.
     ForeignKeys(bool),
     /// Chooses whether foreign keys are checked at COMMIT (true) or after each statement (false).
@@ -44,7 +44,7 @@ pub(crate) enum Act {
 
 /// The configuration that determines which pragma values are accepted.
 #[derive(Clone, Debug)]
-pub(crate) struct Held {
+pub(crate) struct PragmaContext {
     pub(crate) settings: SqlSettings,
     pub(crate) page_bytes: u32,
 }
@@ -58,12 +58,12 @@ pub(crate) fn statement(
     name: &str,
     value: Option<&str>,
     role: Role,
-    held: &Held,
-) -> Result<Act, String> {
+    pragma_context: &PragmaContext,
+) -> Result<PragmaAction, String> {
     let known = find(name)?;
     match value {
-        Some(value) if !known.takes_argument() => known.given(value, held),
-        _ => known.asked(role),
+        Some(value) if !known.takes_argument() => known.authorize_set(value, pragma_context),
+        _ => known.authorize_read(role),
     }
 }
 
@@ -74,10 +74,13 @@ pub(crate) fn statement(
 /// Returns the error message for the client.
 pub(crate) fn function(name: &str, role: Role) -> Result<(), String> {
     let known = find(name)?;
-    match (known.asked, role) {
-        (Asked::Alike, _) | (Asked::Apart | Asked::Long, Role::Reader | Role::Leader) => Ok(()),
-        (Asked::Apart | Asked::Long, Role::Writer) => Err(as_query(known.name)),
-        (Asked::Acts | Asked::DataVersion, _) => Err(format!(
+    match (known.on_read, role) {
+        (ReadBehavior::Deterministic, _)
+        | (ReadBehavior::NodeLocal | ReadBehavior::FullScan, Role::Reader | Role::Leader) => Ok(()),
+        (ReadBehavior::NodeLocal | ReadBehavior::FullScan, Role::Writer) => {
+            Err(query_only_message(known.name))
+        }
+        (ReadBehavior::NoOp | ReadBehavior::DataVersion, _) => Err(format!(
             "pragma_{} isn't allowed; use PRAGMA {0}",
             known.name
         )),
@@ -90,7 +93,7 @@ pub(crate) fn internal(name: &str) -> bool {
 }
 
 /// Returns the error message for a query that tries to override the cluster's foreign key setting.
-pub(crate) fn only_where_it_writes(on: bool) -> String {
+pub(crate) fn query_cannot_set_foreign_keys(on: bool) -> String {
     let is = if on { "OFF" } else { "ON" };
     format!(
         "PRAGMA foreign_keys can't be set by a query: the cluster setting is {is}, and only a \
@@ -110,7 +113,7 @@ fn find(name: &str) -> Result<&'static Pragma, String> {
     known.ok_or_else(|| format!("PRAGMA {name} isn't allowed: SQLite has none of this name"))
 }
 
-fn as_query(name: &str) -> String {
+fn query_only_message(name: &str) -> String {
     format!("PRAGMA {name} isn't allowed in a request that writes; send it as a query")
 }
 
@@ -131,45 +134,52 @@ pub(crate) fn is_on(value: &str) -> bool {
 
 impl Pragma {
     fn takes_argument(&self) -> bool {
-        matches!(self.given, Given::Argument)
+        matches!(self.on_set, SetBehavior::Argument)
     }
 
-    fn asked(&self, role: Role) -> Result<Act, String> {
-        match self.asked {
-            Asked::Alike => Ok(Act::Run),
-            Asked::Apart => Ok(Act::Look),
-            Asked::Long if role == Role::Writer => Err(as_query(self.name)),
-            Asked::Long => Ok(Act::Look),
-            Asked::DataVersion => Ok(Act::DataVersion),
-            Asked::Acts => Ok(Act::Nothing(None)),
+    fn authorize_read(&self, role: Role) -> Result<PragmaAction, String> {
+        match self.on_read {
+            ReadBehavior::Deterministic => Ok(PragmaAction::Run),
+            ReadBehavior::NodeLocal => Ok(PragmaAction::RunLocal),
+            ReadBehavior::FullScan if role == Role::Writer => Err(query_only_message(self.name)),
+            ReadBehavior::FullScan => Ok(PragmaAction::RunLocal),
+            ReadBehavior::DataVersion => Ok(PragmaAction::DataVersion),
+            ReadBehavior::NoOp => Ok(PragmaAction::Ignore(None)),
         }
     }
 
-    fn given(&self, value: &str, held: &Held) -> Result<Act, String> {
+    fn authorize_set(
+        &self,
+        value: &str,
+        pragma_context: &PragmaContext,
+    ) -> Result<PragmaAction, String> {
         let same = |same: bool, reason| match same {
-            true => Ok(Act::Nothing(None)),
-            false => Err(self.refused(reason)),
+            true => Ok(PragmaAction::Ignore(None)),
+            false => Err(self.rejection_message(reason)),
         };
-        match self.given {
-            Given::Argument | Given::Stored => Ok(Act::Run),
-            Given::Passed => Ok(Act::Nothing(None)),
-            Given::Answered => Ok(Act::Nothing(Some(self.name))),
-            Given::Only(values, reason) => {
+        match self.on_set {
+            SetBehavior::Argument | SetBehavior::Stored => Ok(PragmaAction::Run),
+            SetBehavior::Ignored => Ok(PragmaAction::Ignore(None)),
+            SetBehavior::Reported => Ok(PragmaAction::Ignore(Some(self.name))),
+            SetBehavior::Only(values, reason) => {
                 let is = values.iter().any(|one| one.eq_ignore_ascii_case(value));
                 same(is, reason)
             }
-            Given::PageSize => same(value == held.page_bytes.to_string(), table::FORMAT),
-            Given::RecursiveTriggers => {
-                let is = held.settings.recursive_triggers;
+            SetBehavior::PageSize => same(
+                value == pragma_context.page_bytes.to_string(),
+                table::FORMAT,
+            ),
+            SetBehavior::RecursiveTriggers => {
+                let is = pragma_context.settings.recursive_triggers;
                 same(is_on(value) == is, table::CLUSTER)
             }
-            Given::ForeignKeys => Ok(Act::ForeignKeys(is_on(value))),
-            Given::DeferForeignKeys => Ok(Act::DeferForeignKeys(is_on(value))),
-            Given::Refused(reason) => Err(self.refused(reason)),
+            SetBehavior::ForeignKeys => Ok(PragmaAction::ForeignKeys(is_on(value))),
+            SetBehavior::DeferForeignKeys => Ok(PragmaAction::DeferForeignKeys(is_on(value))),
+            SetBehavior::Rejected(reason) => Err(self.rejection_message(reason)),
         }
     }
 
-    fn refused(&self, reason: &str) -> String {
+    fn rejection_message(&self, reason: &str) -> String {
         format!("PRAGMA {} can't be set so: {reason}", self.name)
     }
 }
@@ -179,8 +189,8 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    fn held() -> Held {
-        Held {
+    fn pragma_context() -> PragmaContext {
+        PragmaContext {
             settings: SqlSettings::default(),
             page_bytes: 4096,
         }
@@ -188,23 +198,35 @@ mod tests {
 
     #[test]
     fn set_pragmas_are_applied_ignored_or_rejected() {
-        let set = |name, value| statement(name, Some(value), Role::Writer, &held());
-        assert_eq!(set("Foreign_Keys", "Off"), Ok(Act::ForeignKeys(false)));
-        assert_eq!(set("foreign_keys", "7"), Ok(Act::ForeignKeys(true)));
-        assert_eq!(set("foreign_keys", "256"), Ok(Act::ForeignKeys(false)));
+        let set = |name, value| statement(name, Some(value), Role::Writer, &pragma_context());
+        assert_eq!(
+            set("Foreign_Keys", "Off"),
+            Ok(PragmaAction::ForeignKeys(false))
+        );
+        assert_eq!(
+            set("foreign_keys", "7"),
+            Ok(PragmaAction::ForeignKeys(true))
+        );
+        assert_eq!(
+            set("foreign_keys", "256"),
+            Ok(PragmaAction::ForeignKeys(false))
+        );
         assert_eq!(
             set("defer_foreign_keys", "yes"),
-            Ok(Act::DeferForeignKeys(true))
+            Ok(PragmaAction::DeferForeignKeys(true))
         );
         assert_eq!(
             set("journal_mode", "wal"),
-            Ok(Act::Nothing(Some("journal_mode")))
+            Ok(PragmaAction::Ignore(Some("journal_mode")))
         );
-        assert_eq!(set("synchronous", "normal"), Ok(Act::Nothing(None)));
-        assert_eq!(set("page_size", "4096"), Ok(Act::Nothing(None)));
-        assert_eq!(set("recursive_triggers", "off"), Ok(Act::Nothing(None)));
-        assert_eq!(set("user_version", "3"), Ok(Act::Run));
-        assert_eq!(set("table_info", "t"), Ok(Act::Run));
+        assert_eq!(set("synchronous", "normal"), Ok(PragmaAction::Ignore(None)));
+        assert_eq!(set("page_size", "4096"), Ok(PragmaAction::Ignore(None)));
+        assert_eq!(
+            set("recursive_triggers", "off"),
+            Ok(PragmaAction::Ignore(None))
+        );
+        assert_eq!(set("user_version", "3"), Ok(PragmaAction::Run));
+        assert_eq!(set("table_info", "t"), Ok(PragmaAction::Run));
         for (name, value, reason) in [
             ("page_size", "8192", table::FORMAT),
             ("recursive_triggers", "1", table::CLUSTER),
@@ -229,8 +251,8 @@ mod tests {
             assert!(function("data_version", role).is_err());
             assert!(function("no_such", role).is_err());
             assert_eq!(
-                statement("journal_mode", None, role, &held()),
-                Ok(Act::Look)
+                statement("journal_mode", None, role, &pragma_context()),
+                Ok(PragmaAction::RunLocal)
             );
         }
         assert!(internal("Data_Version"));
@@ -255,11 +277,11 @@ mod tests {
     fn documentation_has_the_same_table() {
         let page = include_str!("../../../../docs/compatibility.md");
         let rows = table::ALL.iter().map(Pragma::row);
-        let lacking: Vec<String> = rows.filter(|row| !page.contains(row)).collect();
+        let missing: Vec<String> = rows.filter(|row| !page.contains(row)).collect();
         assert!(
-            lacking.is_empty(),
+            missing.is_empty(),
             "docs/compatibility.md is missing these rows:\n{}",
-            lacking.join("\n")
+            missing.join("\n")
         );
     }
 }

@@ -11,8 +11,8 @@
 //!
 //! Invariant: replaying the recorded statements on the pinned version produces the recorded digest.
 
-use super::replay::Text;
-use super::{Counters, Drafted, Held, Scene, Writer};
+use super::replay::TextResult;
+use super::{Counters, ExecutionContext, OpenTransaction, TransactionReply, Writer};
 use crate::budget::Stop;
 use crate::pragma::Role;
 use crate::replay::{Digest, Replay};
@@ -27,13 +27,13 @@ use std::sync::Arc;
 /// An optimistic transaction that has not been written to the log yet.
 pub struct Draft {
     writer: Writer,
-    held: Held,
-    kept: Kept,
+    transaction: OpenTransaction,
+    record: Record,
 }
 
 /// The record of the transaction that is proposed at commit.
 #[derive(Default)]
-struct Kept {
+struct Record {
     request: Request,
     replay: Replay,
     digest: Digest,
@@ -41,13 +41,13 @@ struct Kept {
     wrote: bool,
 }
 
-impl Kept {
-    fn keep(&mut self, statement: &Statement, scene: Scene, text: &Text) {
-        self.digest.add(text.shown());
+impl Record {
+    fn add(&mut self, statement: &Statement, context: ExecutionContext, text: &TextResult) {
+        self.digest.add(text.validated_outcome());
         self.bytes += statement.size_bytes();
         self.request.statements.push(statement.clone());
-        self.replay.scenes.push(scene.into());
-        self.wrote |= text.marked.lasting;
+        self.replay.scenes.push(context.into());
+        self.wrote |= text.flags.may_write_main;
     }
 }
 
@@ -88,17 +88,21 @@ impl Draft {
     }
 
     fn of(mut writer: Writer) -> Result<Self, SqlFailure> {
-        let held = Held::begin(&mut writer, Stop::default())?;
+        let transaction = OpenTransaction::begin(&mut writer, Stop::default())?;
         let request = Request {
             transaction: true,
             shape: Shape::Request,
             ..Request::default()
         };
-        let kept = Kept {
+        let record = Record {
             request,
-            ..Kept::default()
+            ..Record::default()
         };
-        Ok(Self { writer, held, kept })
+        Ok(Self {
+            writer,
+            transaction,
+            record,
+        })
     }
 
     /// Limits the transaction to `bytes_max`, as its replay will be, and reserves its memory from
@@ -120,13 +124,13 @@ impl Draft {
     /// Returns the number of SQL texts recorded for the commit.
     #[must_use]
     pub fn texts(&self) -> usize {
-        self.kept.request.statements.len()
+        self.record.request.statements.len()
     }
 
     /// Returns the size of the recorded texts, as [`Request::size_bytes`] computes it.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.kept.bytes
+        self.record.bytes
     }
 
     /// Runs the statements of `request`, each with a new context from `next_context`. Every
@@ -139,14 +143,19 @@ impl Draft {
     pub fn run(
         &mut self,
         request: &Request,
-        scene: impl FnMut() -> Scene,
-    ) -> Result<Drafted, SqlFailure> {
-        let Self { writer, held, kept } = self;
-        let drafted = held.texts(writer, request, scene, |statement, scene, text| {
-            kept.keep(statement, scene, text);
-        })?;
+        next_context: impl FnMut() -> ExecutionContext,
+    ) -> Result<TransactionReply, SqlFailure> {
+        let Self {
+            writer,
+            transaction,
+            record,
+        } = self;
+        let reply =
+            transaction.run_texts(writer, request, next_context, |statement, context, text| {
+                record.add(statement, context, text);
+            })?;
         memory::release(&writer.connection)?;
-        Ok(drafted)
+        Ok(reply)
     }
 
     /// Commits privately and returns the request to replicate, or `None` if no statement could have
@@ -160,19 +169,19 @@ impl Draft {
     /// Returns node-local failures, which end the transaction.
     pub fn commit(&mut self) -> Result<Result<Option<Request>, SqlError>, SqlFailure> {
         // A private commit must not affect the database's replicated counters.
-        let mut unheard = Counters::default();
-        if let Err(error) = self.held.commit(&mut self.writer, &mut unheard)? {
+        let mut ignored = Counters::default();
+        if let Err(error) = self.transaction.commit(&mut self.writer, &mut ignored)? {
             return Ok(Err(error));
         }
-        if !self.kept.wrote {
+        if !self.record.wrote {
             return Ok(Ok(None));
         }
-        let Kept {
+        let Record {
             mut request,
             mut replay,
             digest,
             ..
-        } = std::mem::take(&mut self.kept);
+        } = std::mem::take(&mut self.record);
         replay.digest = digest.finish();
         request.replay = Some(Box::new(replay));
         Ok(Ok(Some(request)))
@@ -181,7 +190,7 @@ impl Draft {
     /// Whether the transaction can still be committed.
     #[must_use]
     pub const fn is_open(&self) -> bool {
-        self.held.is_open()
+        self.transaction.is_open()
     }
 }
 

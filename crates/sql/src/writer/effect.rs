@@ -3,7 +3,7 @@
 //! Outside a transaction there are two such cases: a text of several statements fails after some
 //! of them were committed, or the FAIL conflict resolution keeps the changes made before the error.
 
-use super::{Call, Counters, Run, Scene, Writer};
+use super::{Counters, ExecutionContext, StatementCall, Writer, WriterState};
 use crate::{Outcome, Reply, Request, Rules, SqlFailure, tokens};
 use rusqlite::ffi;
 use sqlrep_vfs::Connection;
@@ -31,25 +31,25 @@ impl Writer {
     pub fn run_marked(
         &mut self,
         request: &Request,
-        scene: Scene,
+        context: ExecutionContext,
         counters: &mut Counters,
     ) -> Result<Reply, SqlFailure> {
-        let mut reply = self.run(request, scene, counters)?;
+        let mut reply = self.run(request, context, counters)?;
         // Idempotency records store replies, so all members must compute the same replies.
-        if self.run.rules < Rules::V5 {
+        if self.state.rules < Rules::V5 {
             return Ok(reply);
         }
         if self.failed_on_shared_reply_limit(&reply) {
             // Later requests of the entry must not overtake the retry.
-            self.run.entry_steps = 0;
+            self.state.entry_steps = 0;
             return Ok(Reply::not_started());
         }
         if !reply.all_failed() {
             return Ok(reply);
         }
-        let changed = match self.run.effect {
+        let changed = match self.state.effect {
             Effect::None => false,
-            Effect::TriggersRan => self.run.may_resolve_by_fail(&self.connection, request)?,
+            Effect::TriggersRan => self.state.may_resolve_by_fail(&self.connection, request)?,
             Effect::Changed => true,
         };
         if changed {
@@ -65,17 +65,17 @@ impl Writer {
             matches!(outcome, Outcome::Failed(error)
                 if error.code == ffi::SQLITE_TOOBIG && error.message.starts_with("the request answers"))
         };
-        self.run.effect == Effect::None
-            && self.run.room_given < self.run.reply_limit().0
-            && self.unforeseen.is_none()
+        self.state.effect == Effect::None
+            && self.state.result_bytes_given < self.state.reply_limit().0
+            && self.internal_error.is_none()
             && reply.outcomes.iter().any(too_big)
     }
 }
 
-impl Run {
+impl WriterState {
     /// Records a statement that succeeded in its own transaction. `total` is the value of
     /// `total_changes()` before the statement.
-    pub(super) fn note_commit(&mut self, call: &Call<'_, '_>, reads: bool, total: u64) {
+    pub(super) fn note_commit(&mut self, call: &StatementCall<'_, '_>, reads: bool, total: u64) {
         let only_rows = call.facts.changes_rows && !call.facts.changes_schema;
         let no_rows = only_rows && call.connection.total_changes() == total;
         if !reads && !no_rows && !call.facts.changes_only_temporary() {
@@ -112,7 +112,7 @@ impl Run {
             }
             Ok(false)
         };
-        search().map_err(|error| self.local(connection, error))
+        search().map_err(|error| self.local_failure(connection, error))
     }
 }
 

@@ -5,10 +5,10 @@
 //! become wrong. The server does apply the pragma if it precedes all other statements of the
 //! transaction, since no violations have been counted at that point.
 
-use super::{Call, Run};
-use crate::outline::{self, Place};
-use crate::pragma::Act;
-use crate::verdict::Halt;
+use super::{StatementCall, WriterState};
+use crate::classify_error::Halt;
+use crate::outline::{self, ListContext};
+use crate::pragma::PragmaAction;
 use crate::{Outcome, Request, Rules, SqlFailure};
 use rusqlite::config::DbConfig;
 use sqlrep_vfs::Connection;
@@ -34,24 +34,24 @@ impl ForeignKeys {
     }
 }
 
-impl Run {
+impl WriterState {
     /// Checks the statement list and returns the request to run, which is transactional if BEGIN
     /// and COMMIT enclose it. Rejects a request with a pragma that cannot take effect.
-    pub(super) fn outlined<'r>(&self, request: &'r Request) -> Result<Cow<'r, Request>, Halt> {
+    pub(super) fn check_outline<'r>(&self, request: &'r Request) -> Result<Cow<'r, Request>, Halt> {
         if self.rules < Rules::V2 || request.replay.is_some() {
             return Ok(Cow::Borrowed(request));
         }
         let enclosed = outline::is_enclosed(&request.statements);
         let enforces = self.settings.foreign_keys;
-        let place = Place {
+        let context = ListContext {
             transaction: request.transaction || enclosed,
             enclosed,
             is_used: false,
             foreign_keys: enforces,
             cluster: Some(enforces),
         };
-        let act = |name: &str, value: &str| self.guard.act(name, value);
-        outline::check(&request.statements, place, act)?;
+        let act = |name: &str, value: &str| self.guard.authorize_pragma(name, value);
+        outline::check(&request.statements, context, act)?;
         if !enclosed {
             return Ok(Cow::Borrowed(request));
         }
@@ -63,29 +63,34 @@ impl Run {
 
     /// Rejects a session's statements if they contain a pragma that cannot take effect.
     pub(super) fn check_call(&self, request: &Request) -> Result<(), Halt> {
-        let place = Place {
+        let context = ListContext {
             transaction: true,
             enclosed: false,
             is_used: self.keys.used,
             foreign_keys: self.keys.enforced,
             cluster: None,
         };
-        let act = |name: &str, value: &str| self.guard.act(name, value);
-        outline::check(&request.statements, place, act)
+        let act = |name: &str, value: &str| self.guard.authorize_pragma(name, value);
+        outline::check(&request.statements, context, act)
     }
 
     /// Executes a statement that the server handles itself. Returns `None` if SQLite must run it.
-    pub(super) fn carry_out(&mut self, call: &Call<'_, '_>) -> Result<Option<Outcome>, Halt> {
+    pub(super) fn execute_in_server(
+        &mut self,
+        call: &StatementCall<'_, '_>,
+    ) -> Result<Option<Outcome>, Halt> {
         let connection = call.connection;
-        match call.facts.act {
-            Some(Act::Nothing(_)) => {}
-            Some(Act::ForeignKeys(on)) => {
+        match call.facts.action {
+            Some(PragmaAction::Ignore(_)) => {}
+            Some(PragmaAction::ForeignKeys(on)) => {
                 self.enforce(connection, on, call.request.transaction)?;
             }
-            Some(Act::DeferForeignKeys(on)) => self
+            Some(PragmaAction::DeferForeignKeys(on)) => self
                 .defer(connection, on)
-                .map_err(|error| self.local(connection, error))?,
-            Some(Act::Run | Act::Look | Act::DataVersion) => return Ok(None),
+                .map_err(|error| self.local_failure(connection, error))?,
+            Some(PragmaAction::Run | PragmaAction::RunLocal | PragmaAction::DataVersion) => {
+                return Ok(None);
+            }
             None => {
                 self.keys.used = true;
                 return Ok(None);
@@ -105,22 +110,22 @@ impl Run {
         if on == self.keys.enforced || (transaction && self.keys.used) {
             return Ok(());
         }
-        self.switch(connection, on)
-            .map_err(|error| self.local(connection, error))
+        self.set_enforced(connection, on)
+            .map_err(|error| self.local_failure(connection, error))
     }
 
-    fn switch(&mut self, connection: &Connection, on: bool) -> rusqlite::Result<()> {
+    fn set_enforced(&mut self, connection: &Connection, on: bool) -> rusqlite::Result<()> {
         let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
         connection.sqlite().set_db_config(config, on)?;
         self.keys.enforced = on;
         // Cached statements were compiled with the previous setting.
-        self.forget(connection);
+        self.clear_cache(connection);
         Ok(())
     }
 
     /// Bypasses the statement cache, because the pragma takes effect when it is compiled.
     fn defer(&mut self, connection: &Connection, on: bool) -> rusqlite::Result<()> {
-        self.guard.own();
+        self.guard.enter_internal();
         let sql = format!("PRAGMA defer_foreign_keys={on}");
         connection.sqlite().execute_batch(&sql)?;
         self.keys.deferred = on;
@@ -136,8 +141,8 @@ impl Run {
             restored = self.defer(connection, false);
         }
         if restored.is_ok() && self.keys.enforced != enforced {
-            restored = self.switch(connection, enforced);
+            restored = self.set_enforced(connection, enforced);
         }
-        restored.map_err(|error| self.local(connection, error))
+        restored.map_err(|error| self.local_failure(connection, error))
     }
 }

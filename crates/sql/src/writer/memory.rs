@@ -5,13 +5,13 @@
 //! allocates depends on the connection's caches, which are equal on all nodes because the
 //! connection is reopened at every reset point (safety rule 33: reset points).
 
-use super::{Run, Writer};
-use crate::verdict::Halt;
+use super::{Writer, WriterState};
+use crate::classify_error::Halt;
 use crate::{Rules, memory};
 use sqlrep_vfs::Connection;
 
 /// Total length of the SQL texts that a writer remembers.
-const KNOWN_BYTES_MAX: usize = 2 << 20;
+const CACHED_BYTES_MAX: usize = 2 << 20;
 
 impl Writer {
     /// Limits the memory that SQLite may allocate for one request or held transaction. Initially
@@ -20,12 +20,12 @@ impl Writer {
     /// Call it before [`begin_entry`](Self::begin_entry). If other nodes execute the same entry,
     /// they must all use the same limit.
     pub fn set_memory_limit(&mut self, bytes_max: u64) {
-        self.run.memory_bytes_max = bytes_max;
-        self.run.apply_memory_limit(&self.connection);
+        self.state.memory_bytes_max = bytes_max;
+        self.state.apply_memory_limit(&self.connection);
     }
 }
 
-impl Run {
+impl WriterState {
     /// The limit under the current rules.
     pub(super) fn memory_limit(&self) -> u64 {
         match self.rules >= Rules::V5 {
@@ -69,7 +69,7 @@ impl Run {
             (result, None) => result,
             (Ok(value), Some(_)) if commits => Ok(value),
             (result, Some(reason)) => {
-                self.marked.ruled = true;
+                self.flags.rejected_by_server = true;
                 Err(memory::exceeded(result, reason))
             }
         }
@@ -79,9 +79,9 @@ impl Run {
     /// statement may be in use.
     pub(super) fn trim_statements(&mut self, connection: &Connection) {
         if self.rules >= Rules::V5
-            && (connection.trim_statement_cache() || self.known_bytes > KNOWN_BYTES_MAX)
+            && (connection.trim_statement_cache() || self.cached_bytes > CACHED_BYTES_MAX)
         {
-            self.forget(connection);
+            self.clear_cache(connection);
         }
     }
 }

@@ -1,12 +1,12 @@
 //! Opens the writer's connection, for statement mode or for page mode.
 
 use super::foreign_keys::ForeignKeys;
-use super::{Marked, Marks, Run, STATEMENTS_KEPT, Savepoints, Writer};
+use super::{RowidMonitor, STATEMENT_CACHE_CAPACITY, Savepoints, TextFlags, Writer, WriterState};
 use crate::budget::{Budget, Stop};
 use crate::guard::{Guard, VERSION_FUNCTIONS, version_function};
 use crate::pragma::Role;
-use crate::step::Room;
-use crate::{Functions, Rules, SqlFailure, SqlSettings, verdict};
+use crate::step::ResultBudget;
+use crate::{Functions, Rules, SqlFailure, SqlSettings, classify_error};
 use rusqlite::functions::FunctionFlags;
 use rusqlite::hooks::Action;
 use sqlrep_env::{Env, Moment};
@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 /// The parameters with which a writer was opened, kept so that it can be reopened.
 #[derive(Clone)]
-pub(super) struct Opening {
+pub(super) struct OpenParameters {
     pub(super) store: Arc<Store>,
     pub(super) env: Env,
     pub(super) settings: SqlSettings,
@@ -67,7 +67,7 @@ impl Writer {
     /// [`SqlFailure::Sqlite`] if SQLite rejects a function.
     pub fn with_functions(mut self, functions: &Functions) -> Result<Self, SqlFailure> {
         functions.install(self.connection.sqlite())?;
-        self.opening.functions = functions.clone();
+        self.parameters.functions = functions.clone();
         Ok(self)
     }
 
@@ -92,7 +92,7 @@ impl Writer {
         (kind, role): (Kind, Role),
         stop: Stop,
     ) -> Result<Self, SqlFailure> {
-        let opening = Opening {
+        let parameters = OpenParameters {
             store: store.clone(),
             env: env.clone(),
             settings: settings.clone(),
@@ -101,19 +101,19 @@ impl Writer {
             stop,
             functions: Functions::default(),
         };
-        let (connection, run) = opening.open()?;
+        let (connection, state) = parameters.open()?;
         Ok(Self {
             connection,
-            run,
-            opening,
+            state,
+            parameters,
             published: Cell::default(),
-            unforeseen: None,
+            internal_error: None,
         })
     }
 }
 
-impl Opening {
-    pub(super) fn open(&self) -> Result<(Connection, Run), SqlFailure> {
+impl OpenParameters {
+    pub(super) fn open(&self) -> Result<(Connection, WriterState), SqlFailure> {
         let (env, settings) = (&self.env, &self.settings);
         let opened = Connection::open(&self.store, env, self.kind.clone());
         let mut connection = opened.map_err(|source| SqlFailure::Connection {
@@ -121,21 +121,22 @@ impl Opening {
             source,
         })?;
         connection.set_transaction_pages_max(settings.transaction_pages_max);
-        connection.set_statement_cache_capacity(STATEMENTS_KEPT);
+        connection.set_statement_cache_capacity(STATEMENT_CACHE_CAPACITY);
         let sqlite = connection.sqlite_mut();
         let page_bytes = self.store.page_size().bytes();
         let guard = Guard::new(self.role, settings, page_bytes);
-        let installed = Run::install(sqlite, env, settings, (self.role, guard), self.stop.clone());
-        let run = installed.map_err(|error| {
-            let (code, message) = verdict::parts(error);
+        let installed =
+            WriterState::install(sqlite, env, settings, (self.role, guard), self.stop.clone());
+        let state = installed.map_err(|error| {
+            let (code, message) = classify_error::code_and_message(error);
             SqlFailure::Sqlite { code, message }
         })?;
         self.functions.install(connection.sqlite())?;
-        Ok((connection, run))
+        Ok((connection, state))
     }
 }
 
-impl Run {
+impl WriterState {
     fn install(
         sqlite: &mut rusqlite::Connection,
         env: &Env,
@@ -155,8 +156,8 @@ impl Run {
             })?;
         }
         let budget = Budget::install(sqlite, settings.steps_max, stop)?;
-        let marks = Arc::new(Marks::default());
-        let own = marks.clone();
+        let rowid_monitor = Arc::new(RowidMonitor::default());
+        let own = rowid_monitor.clone();
         sqlite.update_hook(Some(move |action, _: &str, _: &str, rowid| {
             // In page mode the rowid matters only for `last_insert_id`, so only inserts count.
             if replayed || action == Action::SQLITE_INSERT {
@@ -169,32 +170,32 @@ impl Run {
             rules: Rules::default(),
             guard,
             budget,
-            marks,
+            rowid_monitor,
             clock: env.clock.clone(),
             began: Moment::default(),
             settings: settings.clone(),
-            known: BTreeMap::new(),
-            known_bytes: 0,
+            cached_facts: BTreeMap::new(),
+            cached_bytes: 0,
             memory_bytes_max: u64::MAX,
             savepoints: Savepoints::default(),
             keys: ForeignKeys::enforced(settings.foreign_keys),
             shares: false,
             virtual_tables: None,
             temporary: false,
-            room: Room {
+            result_budget: ResultBudget {
                 rows: 0,
                 bytes: 0,
                 shared: None,
             },
-            room_given: 0,
-            entry_room: u64::MAX,
+            result_bytes_given: 0,
+            entry_reply_bytes: u64::MAX,
             entry_steps: u64::MAX,
             entry_pages: u64::MAX,
             request_pages: 0,
             effect: super::Effect::None,
             spent: false,
-            marked: Marked::default(),
-            set: (false, false),
+            flags: TextFlags::default(),
+            counters_set: (false, false),
         })
     }
 }

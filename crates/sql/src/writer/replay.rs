@@ -3,41 +3,43 @@
 //! Invariant: whether the transaction commits depends only on the database and the request, so
 //! every node reaches the same decision. A transaction that does not commit has no effect.
 
-use super::{Counters, Marked, Run};
-use crate::step::Room;
-use crate::verdict::Halt;
-use crate::{Digest, Outcome, Replay, Reply, Request, Scene, SqlError, SqlFailure, Statement};
+use super::{Counters, TextFlags, WriterState};
+use crate::classify_error::Halt;
+use crate::step::ResultBudget;
+use crate::{
+    Digest, ExecutionContext, Outcome, Replay, Reply, Request, SqlError, SqlFailure, Statement,
+};
 use sqlrep_vfs::Connection;
 
 /// The result of one SQL text in a session.
-pub(super) struct Text {
+pub(super) struct TextResult {
     /// `None` if the text contained no statement.
     pub(super) outcome: Option<Outcome>,
-    pub(super) marked: Marked,
+    pub(super) flags: TextFlags,
 }
 
-impl Text {
+impl TextResult {
     /// Returns the result of a text that hit an internal error.
     pub(super) fn failed(error: SqlError) -> Self {
-        let marked = Marked {
-            touched: true,
-            lasting: true,
-            ruled: true,
-            described: false,
+        let flags = TextFlags {
+            may_write: true,
+            may_write_main: true,
+            rejected_by_server: true,
+            irreproducible: false,
         };
         Self {
             outcome: Some(Outcome::Failed(error)),
-            marked,
+            flags,
         }
     }
 
     /// Returns the outcome that a replay must reproduce.
-    pub(super) fn shown(&self) -> Option<&Outcome> {
-        self.outcome.as_ref().filter(|_| !self.marked.described)
+    pub(super) fn validated_outcome(&self) -> Option<&Outcome> {
+        self.outcome.as_ref().filter(|_| !self.flags.irreproducible)
     }
 }
 
-impl Run {
+impl WriterState {
     /// Replays a session's statements. An empty reply means that they produced the same results and
     /// were committed.
     pub(super) fn replay(
@@ -49,27 +51,27 @@ impl Run {
     ) -> Result<Reply, SqlFailure> {
         self.open(connection)?;
         let mut own = Counters::default();
-        let same = self.same_again(connection, request, replay, &mut own)?;
+        let same = self.replay_matches(connection, request, replay, &mut own)?;
         // The rows of a replay are discarded, so they do not count toward the entry's reply limit.
-        self.room.bytes = self.room_given;
-        if same && self.ended_well(connection)? {
-            self.count(own, counters);
+        self.result_budget.bytes = self.result_bytes_given;
+        if same && self.try_commit(connection)? {
+            self.copy_counters(own, counters);
             return Ok(Reply::default());
         }
         self.roll_back(connection)
-            .map_err(|error| self.local(connection, error))?;
+            .map_err(|error| self.local_failure(connection, error))?;
         // The rollback may have reverted the schema that cached statements were compiled for.
-        self.forget(connection);
+        self.clear_cache(connection);
         Ok(Reply::conflict())
     }
 
     /// Begins the transaction of a session.
     pub(super) fn open(&self, connection: &Connection) -> Result<(), SqlFailure> {
-        self.own(connection, "BEGIN IMMEDIATE")
-            .map_err(|error| self.local(connection, error))
+        self.run_internal(connection, "BEGIN IMMEDIATE")
+            .map_err(|error| self.local_failure(connection, error))
     }
 
-    fn same_again(
+    fn replay_matches(
         &mut self,
         connection: &Connection,
         request: &Request,
@@ -80,22 +82,22 @@ impl Run {
             return Ok(false);
         }
         let mut digest = Digest::default();
-        for (statement, scene) in request.statements.iter().zip(&replay.scenes) {
-            self.room = self.whole_room();
-            let scene = Scene::from(*scene);
-            let text = self.session_text(connection, request, statement, scene, counters)?;
+        for (statement, context) in request.statements.iter().zip(&replay.scenes) {
+            self.result_budget = self.full_result_budget();
+            let context = ExecutionContext::from(*context);
+            let text = self.run_session_text(connection, request, statement, context, counters)?;
             // A text that the server rejected is never recorded, so a rejection here is a conflict.
-            if text.marked.ruled || connection.sqlite().is_autocommit() {
+            if text.flags.rejected_by_server || connection.sqlite().is_autocommit() {
                 return Ok(false);
             }
-            digest.add(text.shown());
+            digest.add(text.validated_outcome());
         }
         Ok(digest.finish() == replay.digest)
     }
 
     /// Returns the full allowance for the result rows of one SQL text.
-    pub(super) fn whole_room(&self) -> Room {
-        Room {
+    pub(super) fn full_result_budget(&self) -> ResultBudget {
+        ResultBudget {
             rows: u64::MAX,
             bytes: self.reply_limit().0,
             shared: None,
@@ -104,35 +106,35 @@ impl Run {
 
     /// Runs one SQL text in a session's open transaction. An SQL error becomes the text's outcome,
     /// and this function does not roll back.
-    pub(super) fn session_text(
+    pub(super) fn run_session_text(
         &mut self,
         connection: &Connection,
         request: &Request,
         statement: &Statement,
-        scene: Scene,
+        context: ExecutionContext,
         counters: &mut Counters,
-    ) -> Result<Text, SqlFailure> {
-        connection.set_time(Some(scene.now));
-        connection.set_random(Some(scene.seed));
-        self.marked = Marked::default();
-        let ran = self.text(connection, statement, request, counters, &mut None);
-        self.guard.own();
-        let outcome = match ran {
+    ) -> Result<TextResult, SqlFailure> {
+        connection.set_time(Some(context.now));
+        connection.set_random(Some(context.seed));
+        self.flags = TextFlags::default();
+        let result = self.run_text(connection, statement, request, counters, &mut None);
+        self.guard.enter_internal();
+        let outcome = match result {
             Ok(outcome) => outcome,
-            Err(halt) => Some(crate::failed(halt)?),
+            Err(halt) => Some(crate::into_outcome(halt)?),
         };
-        let marked = self.marked;
-        Ok(Text { outcome, marked })
+        let flags = self.flags;
+        Ok(TextResult { outcome, flags })
     }
 
-    fn ended_well(&mut self, connection: &Connection) -> Result<bool, SqlFailure> {
+    fn try_commit(&mut self, connection: &Connection) -> Result<bool, SqlFailure> {
         let ended = self
             .savepoints
             .check()
             .and_then(|()| self.commit(connection));
         match ended {
             Ok(()) => Ok(true),
-            Err(Halt::Refused(_)) => Ok(false),
+            Err(Halt::Rejected(_)) => Ok(false),
             Err(Halt::Failed(failure)) => Err(failure),
         }
     }

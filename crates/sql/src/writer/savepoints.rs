@@ -1,8 +1,8 @@
 //! The stack of open savepoints. As in SQLite, names are case-insensitive and may repeat, and a
 //! name refers to the most recent match.
 
+use crate::classify_error::{Halt, reject};
 use crate::guard::SavepointStep;
-use crate::verdict::{Halt, refuse};
 use rusqlite::ffi;
 
 #[derive(Default)]
@@ -36,7 +36,7 @@ impl Savepoints {
     pub(super) fn check(&self) -> Result<(), Halt> {
         match self.0.last() {
             None => Ok(()),
-            Some(name) => Err(refuse(
+            Some(name) => Err(reject(
                 ffi::SQLITE_ERROR,
                 format!("savepoint {name} is still open at the end of the transaction; RELEASE it"),
             )),

@@ -17,8 +17,8 @@
 //! database and the cluster settings. The choice affects the bytes of the database, so changing it
 //! requires new [`Rules`].
 
-use super::{Counters, Run, Scene, Writer};
-use crate::verdict::{Halt, refuse};
+use super::{Counters, ExecutionContext, Writer, WriterState};
+use crate::classify_error::{Halt, reject};
 use crate::{Reply, Request, Rules, SqlFailure, text};
 use rusqlite::ffi;
 use sqlrep_vfs::Connection;
@@ -28,7 +28,7 @@ const STATEMENTS_MAX: usize = 1024;
 
 /// The result of [`Writer::run_shared`].
 #[derive(Debug)]
-pub enum Shared {
+pub enum SharedOutcome {
     /// The leading requests were committed. There is one reply for each, and none contains an
     /// error.
     Done(Vec<Reply>),
@@ -51,33 +51,43 @@ impl Writer {
     pub fn run_shared(
         &mut self,
         requests: &[Request],
-        scene: impl FnMut(usize) -> Scene,
+        context_at: impl FnMut(usize) -> ExecutionContext,
         counters: &mut Counters,
-    ) -> Shared {
-        let Some(sharing) = self.sharing(requests) else {
-            return Shared::Apart(requests.len().min(1));
+    ) -> SharedOutcome {
+        let Some(sharing) = self.shareable_prefix(requests) else {
+            return SharedOutcome::Apart(requests.len().min(1));
         };
-        let before = (*counters, self.run.entry_room, self.run.entry_steps);
+        let before = (
+            *counters,
+            self.state.entry_reply_bytes,
+            self.state.entry_steps,
+        );
         let mut replies = Vec::with_capacity(sharing.len());
-        self.run.shares = true;
-        let ran = self.caught(|run, connection| {
-            let Err(halt) = run.shared(connection, sharing, scene, counters, &mut replies) else {
+        self.state.shares = true;
+        let result = self.catch_panic(|state, connection| {
+            let Err(halt) =
+                state.run_shared(connection, sharing, context_at, counters, &mut replies)
+            else {
                 return Ok(true);
             };
-            crate::failed(halt)?;
-            let undone = run.roll_back(connection).map(|()| false);
-            undone.map_err(|error| run.local(connection, error))
+            crate::into_outcome(halt)?;
+            let undone = state.roll_back(connection).map(|()| false);
+            undone.map_err(|error| state.local_failure(connection, error))
         });
-        self.run.shares = false;
-        self.run.guard.own();
-        if let Ok(true) = ran {
-            return Shared::Done(replies);
+        self.state.shares = false;
+        self.state.guard.enter_internal();
+        if let Ok(true) = result {
+            return SharedOutcome::Done(replies);
         }
-        (*counters, self.run.entry_room, self.run.entry_steps) = before;
+        (
+            *counters,
+            self.state.entry_reply_bytes,
+            self.state.entry_steps,
+        ) = before;
         let place = replies.len().min(sharing.len() - 1);
-        match ran.map(drop).or_else(|failure| self.recover(failure)) {
-            Ok(()) => Shared::Apart(sharing.len()),
-            Err(failure) => Shared::Failed { place, failure },
+        match result.map(drop).or_else(|failure| self.recover(failure)) {
+            Ok(()) => SharedOutcome::Apart(sharing.len()),
+            Err(failure) => SharedOutcome::Failed { place, failure },
         }
     }
 
@@ -87,11 +97,11 @@ impl Writer {
     /// Foreign keys disable sharing, because a deferred constraint is checked at COMMIT, by which
     /// time a later request may have fixed the violation. Application-defined functions disable
     /// sharing, because they may have side effects and a request may run twice.
-    fn sharing<'r>(&self, requests: &'r [Request]) -> Option<&'r [Request]> {
-        let Run {
+    fn shareable_prefix<'r>(&self, requests: &'r [Request]) -> Option<&'r [Request]> {
+        let WriterState {
             rules, settings, ..
-        } = &self.run;
-        if *rules < Rules::V4 || settings.foreign_keys || !self.opening.functions.is_empty() {
+        } = &self.state;
+        if *rules < Rules::V4 || settings.foreign_keys || !self.parameters.functions.is_empty() {
             return None;
         }
         let mut statements = 0;
@@ -110,11 +120,11 @@ impl Writer {
     /// Recovers from an internal error by reopening the connection. The error recurs when its
     /// request runs separately, and then becomes that request's outcome.
     fn recover(&mut self, failure: SqlFailure) -> Result<(), SqlFailure> {
-        if self.is_unforeseen(&failure) {
-            return self.renew(&failure).map(drop);
+        if self.is_internal_error(&failure) {
+            return self.reopen(&failure).map(drop);
         }
         // Report the original failure, even if the rollback fails too.
-        drop(self.run.roll_back(&self.connection));
+        drop(self.state.roll_back(&self.connection));
         Err(failure)
     }
 }
@@ -124,37 +134,43 @@ fn only_changes_rows(request: &Request) -> bool {
     request.replay.is_none() && texts.len() > 0 && texts.all(text::is_one_change)
 }
 
-impl Run {
+impl WriterState {
     /// Runs the requests and commits, stopping at the first SQL error. After an error, the
     /// transaction may still be open.
-    fn shared(
+    fn run_shared(
         &mut self,
         connection: &Connection,
         requests: &[Request],
-        mut scene: impl FnMut(usize) -> Scene,
+        mut context_at: impl FnMut(usize) -> ExecutionContext,
         counters: &mut Counters,
         replies: &mut Vec<Reply>,
     ) -> Result<(), Halt> {
         self.clean(connection)?;
         if self.has_virtual_tables(connection)? {
-            return Err(refuse(
+            return Err(reject(
                 ffi::SQLITE_ERROR,
                 "a shared transaction is not possible with virtual tables",
             ));
         }
-        self.own(connection, "BEGIN IMMEDIATE")
-            .map_err(|error| self.local(connection, error))?;
-        let mut again = None;
+        self.run_internal(connection, "BEGIN IMMEDIATE")
+            .map_err(|error| self.local_failure(connection, error))?;
+        let mut reused = None;
         for (place, request) in requests.iter().enumerate() {
-            self.set_scene(connection, request.transaction, scene(place))?;
+            self.set_context(connection, request.transaction, context_at(place))?;
             crate::check_count(request, self.settings.statements_max)?;
             self.check_entry(connection)?;
             let mut outcomes = Vec::with_capacity(request.statements.len());
             for statement in &request.statements {
-                outcomes.extend(self.text(connection, statement, request, counters, &mut again)?);
+                outcomes.extend(self.run_text(
+                    connection,
+                    statement,
+                    request,
+                    counters,
+                    &mut reused,
+                )?);
                 // Stop early. Otherwise only the COMMIT after all requests would detect the excess.
                 if connection.has_spilled_too_much() {
-                    return Err(refuse(
+                    return Err(reject(
                         ffi::SQLITE_FULL,
                         "the shared transaction changes too many pages",
                     ));
@@ -163,20 +179,20 @@ impl Run {
             self.charge_entry();
             replies.push(Reply { outcomes });
         }
-        drop(again);
+        drop(reused);
         self.commit(connection)
     }
 
     /// Virtual tables disable sharing. A full-text index flushes the buffered changes of one
     /// request during the next request, which alters the counters of the next request.
     fn has_virtual_tables(&mut self, connection: &Connection) -> Result<bool, SqlFailure> {
-        if let Some(known) = self.virtual_tables {
-            return Ok(known);
+        if let Some(cached_facts) = self.virtual_tables {
+            return Ok(cached_facts);
         }
         let sql = "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND ifnull(rootpage, 0) = 0";
         let found = connection.sqlite().prepare(sql);
         let found = found.and_then(|mut look| look.exists([]));
-        let found = found.map_err(|error| self.local(connection, error))?;
+        let found = found.map_err(|error| self.local_failure(connection, error))?;
         Ok(*self.virtual_tables.insert(found))
     }
 }

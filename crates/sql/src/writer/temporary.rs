@@ -1,24 +1,24 @@
 //! TEMP tables, views and triggers, which last until the end of their request or session. They are
 //! identical on all nodes, because the nodes run the same statements.
 
-use super::Run;
+use super::WriterState;
 use crate::SqlFailure;
 use sqlrep_vfs::Connection;
 
-impl Run {
+impl WriterState {
     /// Drops the TEMP objects of the previous request or session. No transaction may be open.
     pub(super) fn drop_temporary(&mut self, connection: &Connection) -> Result<(), SqlFailure> {
         if !std::mem::take(&mut self.temporary) {
             return Ok(());
         }
-        self.guard.own();
-        dropped(connection.sqlite()).map_err(|error| self.local(connection, error))?;
-        self.forget(connection);
+        self.guard.enter_internal();
+        drop_all(connection.sqlite()).map_err(|error| self.local_failure(connection, error))?;
+        self.clear_cache(connection);
         Ok(())
     }
 }
 
-fn dropped(sqlite: &rusqlite::Connection) -> rusqlite::Result<()> {
+fn drop_all(sqlite: &rusqlite::Connection) -> rusqlite::Result<()> {
     // Drop triggers first, because dropping a table or view also drops its triggers.
     let left = "SELECT type, name FROM sqlite_temp_schema WHERE type <> 'index' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' \
                 ORDER BY type = 'table', type = 'view'";

@@ -1,6 +1,6 @@
 //! Rule 37: the step budget.
 
-use crate::bed::{Bed, only, transaction, untimed};
+use crate::fixture::{Fixture, only, transaction, untimed};
 use rusqlite::ffi;
 use sqlrep_sql::{Outcome, Request, SqlSettings};
 
@@ -11,7 +11,7 @@ fn small(steps_max: u64) -> SqlSettings {
     }
 }
 
-fn spent(outcome: &Outcome) -> bool {
+fn exceeds_budget(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Failed(error)
         if error.code == ffi::SQLITE_INTERRUPT && error.message.contains("(steps_max)"))
 }
@@ -21,14 +21,15 @@ const ENDLESS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 F
 /// Rule 37: an endless statement is interrupted and has no effect.
 #[test]
 fn endless_statements_are_stopped() {
-    let mut bed = Bed::with(small(200_000));
-    bed.run("CREATE TABLE t(a); INSERT INTO t VALUES (1), (2), (3), (4), (5), (6), (7), (8), (9)");
-    bed.run(
+    let mut fixture = Fixture::with(small(200_000));
+    fixture
+        .run("CREATE TABLE t(a); INSERT INTO t VALUES (1), (2), (3), (4), (5), (6), (7), (8), (9)");
+    fixture.run(
         "CREATE TABLE deep(a); CREATE TRIGGER tr AFTER INSERT ON deep BEGIN \
              INSERT INTO t SELECT count(*) FROM t a, t b, t c, t d, t e, t f; END",
     );
-    bed.run(&format!("CREATE VIEW endless AS {ENDLESS} SELECT i FROM n"));
-    bed.run("CREATE VIRTUAL TABLE words USING fts5(i, content='endless', content_rowid='i')");
+    fixture.run(&format!("CREATE VIEW endless AS {ENDLESS} SELECT i FROM n"));
+    fixture.run("CREATE VIRTUAL TABLE words USING fts5(i, content='endless', content_rowid='i')");
     for sql in [
         format!("{ENDLESS} INSERT INTO t SELECT i FROM n"),
         format!("INSERT INTO t {ENDLESS} SELECT i FROM n"),
@@ -38,35 +39,35 @@ fn endless_statements_are_stopped() {
         // Here only an internal statement of the virtual table is endless.
         "INSERT INTO words(words) VALUES ('rebuild')".to_owned(),
     ] {
-        let before = bed.store.newest();
-        let outcome = bed.execute(&sql);
-        assert!(spent(&outcome), "{sql}: {outcome:?}");
-        assert_eq!(bed.store.newest(), before, "{sql}");
+        let before = fixture.store.newest();
+        let outcome = fixture.execute(&sql);
+        assert!(exceeds_budget(&outcome), "{sql}: {outcome:?}");
+        assert_eq!(fixture.store.newest(), before, "{sql}");
     }
-    assert_eq!(bed.run("INSERT INTO t VALUES (10)").rows_affected, 1);
-    assert_eq!(bed.text("SELECT count(*) FROM t"), "10");
-    assert_eq!(bed.text("PRAGMA integrity_check"), "ok");
+    assert_eq!(fixture.run("INSERT INTO t VALUES (10)").rows_affected, 1);
+    assert_eq!(fixture.text("SELECT count(*) FROM t"), "10");
+    assert_eq!(fixture.text("PRAGMA integrity_check"), "ok");
 }
 
 /// Rule 37: the budget applies per request, and a request ends when it is exhausted.
 #[test]
 fn a_request_has_one_budget() {
-    let mut bed = Bed::with(small(20_000));
-    bed.run("CREATE TABLE t(a)");
+    let mut fixture = Fixture::with(small(20_000));
+    fixture.run("CREATE TABLE t(a)");
     let some = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 500) \
                 INSERT INTO t SELECT i FROM n";
     let mut request = transaction(&[some; 10]);
-    let reply = bed.write(&request);
-    assert!(spent(reply.outcomes.last().unwrap()));
+    let reply = fixture.write(&request);
+    assert!(exceeds_budget(reply.outcomes.last().unwrap()));
     assert!((2..10).contains(&reply.outcomes.len()), "{reply:?}");
-    assert_eq!(bed.text("SELECT count(*) FROM t"), "0");
+    assert_eq!(fixture.text("SELECT count(*) FROM t"), "0");
     request.transaction = false;
-    let again = bed.write(&request);
+    let again = fixture.write(&request);
     assert_eq!(again.outcomes.len(), reply.outcomes.len());
     let kept = 500 * (again.outcomes.len() - 1);
-    assert_eq!(bed.text("SELECT count(*) FROM t"), kept.to_string());
+    assert_eq!(fixture.text("SELECT count(*) FROM t"), kept.to_string());
     request.statements.truncate(1);
-    assert!(!spent(&only(bed.write(&request))));
+    assert!(!exceeds_budget(&only(fixture.write(&request))));
 }
 
 const HISTORY: [&str; 8] = [
@@ -102,26 +103,26 @@ fn burner(rows: u32, columns: usize) -> [String; 2] {
 
 /// Whether `probe` fits in the budget after the statements of [`burner`]. The transaction is always
 /// rolled back, so the database is unchanged.
-fn fits(bed: &mut Bed, fresh: bool, probe: &str, rows: u32, columns: usize) -> bool {
+fn fits(fixture: &mut Fixture, fresh: bool, probe: &str, rows: u32, columns: usize) -> bool {
     if fresh {
-        bed.reopen();
+        fixture.reopen();
     }
     let [first, second] = burner(rows, columns);
-    let reply = bed.write(&transaction(&[&first, &second, probe, "oops"]));
+    let reply = fixture.write(&transaction(&[&first, &second, probe, "oops"]));
     let last = reply.outcomes.last().unwrap();
     assert!(matches!(last, Outcome::Failed(_)));
-    !spent(last)
+    !exceeds_budget(last)
 }
 
 /// Rule 37: the budget is exceeded at exactly the same step on a new and on a long-running
 /// connection, with full-text search and an R-Tree in triggers.
 #[test]
 fn budget_is_exact_on_new_and_used_connections() {
-    let mut fresh = Bed::with(small(20_000));
-    let mut used = Bed::with(small(20_000));
-    for bed in [&mut fresh, &mut used] {
+    let mut fresh = Fixture::with(small(20_000));
+    let mut used = Fixture::with(small(20_000));
+    for fixture in [&mut fresh, &mut used] {
         for sql in HISTORY {
-            bed.run(sql);
+            fixture.run(sql);
         }
     }
     for probe in PROBES {
@@ -140,22 +141,22 @@ fn budget_is_exact_on_new_and_used_connections() {
                 high = rows;
             }
         }
-        let verdicts: Vec<bool> = (0..40)
+        let results: Vec<bool> = (0..40)
             .map(|columns| fits(&mut fresh, true, probe, low, columns))
             .collect();
         let same: Vec<bool> = (0..40)
             .map(|columns| fits(&mut used, false, probe, low, columns))
             .collect();
-        assert_eq!(verdicts, same, "{probe}");
-        assert!(verdicts[0] && !verdicts[39], "{probe}: {verdicts:?}");
+        assert_eq!(results, same, "{probe}");
+        assert!(results[0] && !results[39], "{probe}: {results:?}");
     }
 }
 
 /// Rule 37: the same request on a fresh and on a used connection gives the same reply and the same bytes.
 #[test]
 fn exhausted_budget_leaves_the_same_database() {
-    let mut fresh = Bed::with(small(30_000));
-    let mut used = Bed::with(small(30_000));
+    let mut fresh = Fixture::with(small(30_000));
+    let mut used = Fixture::with(small(30_000));
     for sql in HISTORY
         .into_iter()
         .filter(|sql| !sql.contains("fts5") && !sql.contains("words"))
@@ -181,18 +182,18 @@ fn exhausted_budget_leaves_the_same_database() {
 const SOME: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 500) \
                     INSERT INTO t SELECT i FROM n";
 
-fn refused_by_entry(outcome: &Outcome) -> bool {
+fn rejected_by_entry(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Failed(error)
         if error.code == ffi::SQLITE_INTERRUPT && error.message.contains("same log entry"))
 }
 
 /// Runs ten requests in one entry and returns how many were executed.
-fn done_in_an_entry(bed: &mut Bed) -> usize {
-    bed.writer.begin_entry();
-    let replies: Vec<Outcome> = (0..10).map(|_| bed.execute(SOME)).collect();
-    let done = replies.iter().take_while(|one| !refused_by_entry(one));
+fn count_executed_in_entry(fixture: &mut Fixture) -> usize {
+    fixture.writer.begin_entry();
+    let replies: Vec<Outcome> = (0..10).map(|_| fixture.execute(SOME)).collect();
+    let done = replies.iter().take_while(|one| !rejected_by_entry(one));
     let done = done.count();
-    assert!(replies[done..].iter().all(refused_by_entry), "{replies:?}");
+    assert!(replies[done..].iter().all(rejected_by_entry), "{replies:?}");
     done
 }
 
@@ -200,22 +201,22 @@ fn done_in_an_entry(bed: &mut Bed) -> usize {
 /// and the next entry has the full limit again.
 #[test]
 fn entry_has_a_step_limit() {
-    let mut bed = Bed::with(small(20_000));
-    bed.run("CREATE TABLE t(a)");
-    let done = done_in_an_entry(&mut bed);
+    let mut fixture = Fixture::with(small(20_000));
+    fixture.run("CREATE TABLE t(a)");
+    let done = count_executed_in_entry(&mut fixture);
     assert!((2..10).contains(&done), "{done}");
     let rows = (500 * done).to_string();
-    assert_eq!(bed.text("SELECT count(*) FROM t"), rows);
+    assert_eq!(fixture.text("SELECT count(*) FROM t"), rows);
     // An interrupted statement counts as a whole budget, wherever it was interrupted.
-    bed.writer.begin_entry();
+    fixture.writer.begin_entry();
     for _ in 0..2 {
-        assert!(spent(
-            &bed.execute(&format!("INSERT INTO t {ENDLESS} SELECT i FROM n"))
+        assert!(exceeds_budget(
+            &fixture.execute(&format!("INSERT INTO t {ENDLESS} SELECT i FROM n"))
         ));
     }
-    assert!(refused_by_entry(&bed.execute("SELECT 1")));
-    bed.writer.begin_entry();
-    assert_eq!(bed.run("INSERT INTO t VALUES (1)").rows_affected, 1);
+    assert!(rejected_by_entry(&fixture.execute("SELECT 1")));
+    fixture.writer.begin_entry();
+    assert_eq!(fixture.run("INSERT INTO t VALUES (1)").rows_affected, 1);
 }
 
 /// Rule 37: an entry reaches its limit at exactly the same step on a new connection and on one that
@@ -225,14 +226,14 @@ fn an_entry_ends_at_the_same_step_on_used_connections() {
     let mut bounds = std::collections::BTreeSet::new();
     for steps_max in (9_000..20_000).step_by(250) {
         let run = |used: bool| {
-            let mut bed = Bed::with(small(steps_max));
-            bed.run("CREATE TABLE t(a)");
+            let mut fixture = Fixture::with(small(steps_max));
+            fixture.run("CREATE TABLE t(a)");
             if used {
-                done_in_an_entry(&mut bed);
-                bed.writer.begin_entry();
-                bed.run("DELETE FROM t");
+                count_executed_in_entry(&mut fixture);
+                fixture.writer.begin_entry();
+                fixture.run("DELETE FROM t");
             }
-            done_in_an_entry(&mut bed)
+            count_executed_in_entry(&mut fixture)
         };
         let done = run(false);
         assert_eq!(run(true), done, "{steps_max}");
@@ -248,19 +249,19 @@ fn an_entry_ends_at_the_same_step_on_used_connections() {
 /// consists of many transactions.
 #[test]
 fn entry_has_a_page_limit() {
-    let mut bed = Bed::with(SqlSettings {
+    let mut fixture = Fixture::with(SqlSettings {
         transaction_pages_max: 100,
         ..SqlSettings::default()
     });
-    bed.run("CREATE TABLE t(a)");
+    fixture.run("CREATE TABLE t(a)");
     let large = "INSERT INTO t VALUES (zeroblob(60 * 4096))";
     let mut request = transaction(&[large; 10]);
     request.transaction = false;
-    bed.writer.begin_entry();
-    let reply = bed.write(&request);
+    fixture.writer.begin_entry();
+    let reply = fixture.write(&request);
     let (last, done) = reply.outcomes.split_last().unwrap();
     // The request must not be sent again as a whole: its first statements are committed.
-    assert!(!refused_by_entry(last), "{last:?}");
+    assert!(!rejected_by_entry(last), "{last:?}");
     assert!(matches!(last, Outcome::Failed(error) if error.message.contains("remaining")));
     assert_eq!(
         done.len(),
@@ -268,10 +269,12 @@ fn entry_has_a_page_limit() {
         "the limit is 200 pages, and each statement changes at least 61"
     );
     assert!(done.iter().all(|one| matches!(one, Outcome::Written(_))));
-    assert!(refused_by_entry(&bed.execute("INSERT INTO t VALUES (1)")));
-    assert_eq!(bed.text("SELECT count(*) FROM t"), "4");
-    bed.writer.begin_entry();
-    assert_eq!(bed.run("INSERT INTO t VALUES (1)").rows_affected, 1);
+    assert!(rejected_by_entry(
+        &fixture.execute("INSERT INTO t VALUES (1)")
+    ));
+    assert_eq!(fixture.text("SELECT count(*) FROM t"), "4");
+    fixture.writer.begin_entry();
+    assert_eq!(fixture.run("INSERT INTO t VALUES (1)").rows_affected, 1);
 }
 
 /// Since version 5, the pages of other requests can't end a request between two statements.
@@ -279,18 +282,18 @@ fn entry_has_a_page_limit() {
 fn a_request_that_has_started_is_not_cut_short_by_other_requests() {
     let large = "INSERT INTO t VALUES (zeroblob(60 * 4096))";
     for (rules, rows) in [(sqlrep_sql::Rules::V4, "4"), (sqlrep_sql::Rules::V5, "6")] {
-        let mut bed = Bed::with(SqlSettings {
+        let mut fixture = Fixture::with(SqlSettings {
             transaction_pages_max: 100,
             ..SqlSettings::default()
         });
-        bed.run("CREATE TABLE t(a)");
-        bed.writer.begin_entry_under(rules);
+        fixture.run("CREATE TABLE t(a)");
+        fixture.writer.begin_entry_under(rules);
         let request = Request::execute([large; 3].join(";"));
         for _ in 0..2 {
-            assert!(!bed.write(&request).is_not_started(&request));
+            assert!(!fixture.write(&request).is_not_started(&request));
         }
         let single = Request::execute(large);
-        assert!(bed.write(&single).is_not_started(&single));
-        assert_eq!(bed.text("SELECT count(*) FROM t"), rows);
+        assert!(fixture.write(&single).is_not_started(&single));
+        assert_eq!(fixture.text("SELECT count(*) FROM t"), rows);
     }
 }

@@ -1,6 +1,6 @@
 //! The same requests give the same bytes and the same replies on every node.
 
-use crate::bed::{Bed, transaction, untimed};
+use crate::fixture::{Fixture, transaction, untimed};
 use sqlrep_sql::{Outcome, Request, Shape};
 
 /// Statements whose results could depend on the host, the time or the connection.
@@ -65,12 +65,12 @@ fn request(sql: &str) -> Request {
     request
 }
 
-fn compare(one: &mut Bed, other: &mut Bed, request: &Request) {
+fn compare(one: &mut Fixture, other: &mut Fixture, request: &Request) {
     let (mine, theirs) = (one.write(request), other.write(request));
     for outcome in &mine.outcomes {
-        let meant = matches!(outcome, Outcome::Failed(error) if error.message == "UNIQUE constraint failed: t.a");
+        let expected = matches!(outcome, Outcome::Failed(error) if error.message == "UNIQUE constraint failed: t.a");
         assert!(
-            meant || !matches!(outcome, Outcome::Failed(_)),
+            expected || !matches!(outcome, Outcome::Failed(_)),
             "{request:?}: {outcome:?}"
         );
     }
@@ -82,7 +82,7 @@ fn compare(one: &mut Bed, other: &mut Bed, request: &Request) {
 /// Rules 34, 35, 38: a connection with a long history and one opened for each request write the same bytes.
 #[test]
 fn connection_history_and_cache_do_not_affect_results() {
-    let (mut long, mut fresh) = (Bed::new(), Bed::new());
+    let (mut long, mut fresh) = (Fixture::new(), Fixture::new());
     for sql in SCRIPT {
         fresh.reopen();
         compare(&mut long, &mut fresh, &request(sql));
@@ -100,7 +100,7 @@ fn connection_history_and_cache_do_not_affect_results() {
             "oops",
         ]));
         long.counters = before;
-        long.repeat_number(2);
+        long.rewind_requests(2);
     }
     assert_eq!(long.text("PRAGMA integrity_check"), "ok");
 }
@@ -108,7 +108,7 @@ fn connection_history_and_cache_do_not_affect_results() {
 /// Rules 34, 35: full-text indexes are identical if the reset points are the same.
 #[test]
 fn full_text_indexes_are_the_same_with_the_same_reset_points() {
-    let (mut one, mut other) = (Bed::new(), Bed::new());
+    let (mut one, mut other) = (Fixture::new(), Fixture::new());
     for (number, sql) in WORDS.iter().enumerate() {
         compare(&mut one, &mut other, &request(sql));
         if number % 4 == 3 {
@@ -124,7 +124,7 @@ fn full_text_indexes_are_the_same_with_the_same_reset_points() {
 /// Runs the statements that are allowed in a transaction as one transaction.
 #[test]
 fn one_transaction_is_the_same_everywhere() {
-    let (mut one, mut other) = (Bed::new(), Bed::new());
+    let (mut one, mut other) = (Fixture::new(), Fixture::new());
     let script: Vec<&str> = SCRIPT
         .iter()
         .copied()
@@ -143,11 +143,11 @@ fn one_transaction_is_the_same_everywhere() {
 /// The execution context determines the time and the random numbers.
 #[test]
 fn sql_uses_the_time_and_seed_of_the_execution_context() {
-    let mut bed = Bed::new();
-    bed.run("CREATE TABLE t(at DEFAULT CURRENT_TIMESTAMP, r DEFAULT (random()))");
+    let mut fixture = Fixture::new();
+    fixture.run("CREATE TABLE t(at DEFAULT CURRENT_TIMESTAMP, r DEFAULT (random()))");
     for _ in 0..3 {
-        bed.run("INSERT INTO t DEFAULT VALUES");
+        fixture.run("INSERT INTO t DEFAULT VALUES");
     }
-    assert_eq!(bed.text("SELECT count(DISTINCT r) FROM t"), "3");
-    assert_eq!(bed.text("SELECT min(at) FROM t"), "2026-01-01 00:00:02");
+    assert_eq!(fixture.text("SELECT count(DISTINCT r) FROM t"), "3");
+    assert_eq!(fixture.text("SELECT min(at) FROM t"), "2026-01-01 00:00:02");
 }

@@ -1,6 +1,6 @@
 //! Differential tests against plain SQLite.
 
-use crate::bed::{Bed, transaction};
+use crate::fixture::{Fixture, transaction};
 use proptest::prelude::*;
 use sqlrep_sql::{Outcome, Request, Shape, Value};
 
@@ -39,7 +39,7 @@ fn statement() -> impl Strategy<Value = String> {
 }
 
 /// Returns the rows or the error of the last statement in plain SQLite.
-fn plainly(plain: &rusqlite::Connection, sql: &str) -> Result<Vec<Vec<Value>>, String> {
+fn run_plain(plain: &rusqlite::Connection, sql: &str) -> Result<Vec<Vec<Value>>, String> {
     use rusqlite::fallible_iterator::FallibleIterator;
     let message = |error: rusqlite::Error| match error {
         rusqlite::Error::SqlInputError { msg, .. } => msg,
@@ -62,7 +62,7 @@ fn plainly(plain: &rusqlite::Connection, sql: &str) -> Result<Vec<Vec<Value>>, S
     Ok(last)
 }
 
-fn ours(outcome: &Outcome) -> Result<Vec<Vec<Value>>, String> {
+fn our_result(outcome: &Outcome) -> Result<Vec<Vec<Value>>, String> {
     match outcome {
         Outcome::Written(_) => Ok(Vec::new()),
         Outcome::Rows(rows) => Ok(rows.values.clone()),
@@ -77,7 +77,7 @@ const TABLES: [&str; 4] = [
     "SELECT name FROM sqlite_schema ORDER BY name",
 ];
 
-fn counted(sql: &str) -> bool {
+fn uses_counters(sql: &str) -> bool {
     sql.contains("changes()") || sql.contains("last_insert_rowid()")
 }
 
@@ -88,22 +88,22 @@ proptest! {
     /// `OR FAIL`.
     #[test]
     fn statements_match_plain_sqlite(statements in proptest::collection::vec(statement(), 1..25)) {
-        let mut bed = Bed::new();
-        bed.run(SCHEMA);
+        let mut fixture = Fixture::new();
+        fixture.run(SCHEMA);
         let plain = rusqlite::Connection::open_in_memory().unwrap();
         plain.execute_batch(SCHEMA).unwrap();
         for sql in &statements {
             let mut request = Request::execute(sql.as_str());
             request.shape = Shape::Request;
-            let reply = bed.write(&request);
+            let reply = fixture.write(&request);
             prop_assert_eq!(reply.outcomes.len(), 1);
-            let expected = plainly(&plain, sql);
+            let expected = run_plain(&plain, sql);
             // Counters start at zero in each request, but not on the plain connection.
-            if !counted(sql) {
-                prop_assert_eq!(ours(&reply.outcomes[0]), expected, "{}", sql);
+            if !uses_counters(sql) {
+                prop_assert_eq!(our_result(&reply.outcomes[0]), expected, "{}", sql);
             }
             for table in TABLES {
-                prop_assert_eq!(bed.values(table), plainly(&plain, table).unwrap(), "{}", sql);
+                prop_assert_eq!(fixture.values(table), run_plain(&plain, table).unwrap(), "{}", sql);
             }
         }
     }
@@ -111,9 +111,9 @@ proptest! {
     /// A transaction either commits completely, or stops at the first error and is rolled back.
     #[test]
     fn transactions_match_plain_sqlite(statements in proptest::collection::vec(statement(), 1..8)) {
-        let mut bed = Bed::new();
-        bed.run(SCHEMA);
-        bed.run("INSERT INTO t VALUES (4, 4, 4)");
+        let mut fixture = Fixture::new();
+        fixture.run(SCHEMA);
+        fixture.run("INSERT INTO t VALUES (4, 4, 4)");
         let plain = rusqlite::Connection::open_in_memory().unwrap();
         plain.execute_batch(SCHEMA).unwrap();
         plain.execute_batch("INSERT INTO t VALUES (4, 4, 4)").unwrap();
@@ -121,11 +121,11 @@ proptest! {
         let texts: Vec<&str> = statements.iter().map(String::as_str).collect();
         let mut request = transaction(&texts);
         request.shape = Shape::Request;
-        let reply = bed.write(&request);
+        let reply = fixture.write(&request);
         for (outcome, sql) in reply.outcomes.iter().zip(&statements) {
-            let expected = plainly(&plain, sql);
-            if !counted(sql) {
-                prop_assert_eq!(ours(outcome), expected, "{}", sql);
+            let expected = run_plain(&plain, sql);
+            if !uses_counters(sql) {
+                prop_assert_eq!(our_result(outcome), expected, "{}", sql);
             }
         }
         let failed = matches!(reply.outcomes.last(), Some(Outcome::Failed(_)));
@@ -134,7 +134,7 @@ proptest! {
             plain.execute_batch(if failed { "ROLLBACK" } else { "COMMIT" }).unwrap();
         }
         for table in TABLES {
-            prop_assert_eq!(bed.values(table), plainly(&plain, table).unwrap());
+            prop_assert_eq!(fixture.values(table), run_plain(&plain, table).unwrap());
         }
     }
 }

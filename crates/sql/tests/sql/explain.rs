@@ -1,14 +1,14 @@
 //! EXPLAIN describes a statement without being treated as that statement.
 
-use crate::bed::{Bed, only, table, transaction};
+use crate::fixture::{Fixture, only, table, transaction};
 use sqlrep_env::UnixMillis;
-use sqlrep_sql::{Draft, Outcome, ReadLimits, Reply, Request, Scene, Statement, Value};
+use sqlrep_sql::{Draft, ExecutionContext, Outcome, ReadLimits, Reply, Request, Statement, Value};
 use sqlrep_store::PinKind;
 use std::sync::Arc;
 
 /// Statements that get special handling when they are executed: savepoints, transaction control,
 /// VACUUM, pragmas, and forbidden functions and objects.
-const DESCRIBED: [&str; 20] = [
+const EXPLAINED: [&str; 20] = [
     "SAVEPOINT x",
     "RELEASE x",
     "ROLLBACK TO x",
@@ -35,11 +35,11 @@ const DESCRIBED: [&str; 20] = [
 #[test]
 fn explained_statement_is_not_executed() {
     for explain in ["EXPLAIN", "/* a */ explain query plan"] {
-        for described in DESCRIBED {
-            let mut bed = Bed::new();
-            bed.run("CREATE TABLE t(a)");
+        for described in EXPLAINED {
+            let mut fixture = Fixture::new();
+            fixture.run("CREATE TABLE t(a)");
             let sql = format!("{explain} {described}");
-            let alone = bed.execute(&sql);
+            let alone = fixture.execute(&sql);
             assert!(matches!(alone, Outcome::Written(_)), "{sql}: {alone:?}");
             for statements in [
                 vec!["INSERT INTO t VALUES (1)", &sql],
@@ -47,17 +47,17 @@ fn explained_statement_is_not_executed() {
                 vec!["SAVEPOINT y", &sql, "RELEASE y", "INSERT INTO t VALUES (1)"],
             ] {
                 let count = statements.len();
-                let reply = bed.write(&transaction(&statements));
+                let reply = fixture.write(&transaction(&statements));
                 let failed = |outcome: &Outcome| matches!(outcome, Outcome::Failed(_));
                 assert!(!reply.outcomes.iter().any(failed), "{sql}: {reply:?}");
                 assert_eq!(reply.outcomes.len(), count, "{sql}");
             }
-            assert_eq!(bed.text("SELECT count(*) FROM t"), "3", "{sql}");
-            assert_eq!(bed.text("PRAGMA user_version"), "0", "{sql}");
-            assert_eq!(bed.text("PRAGMA foreign_keys"), "0", "{sql}");
+            assert_eq!(fixture.text("SELECT count(*) FROM t"), "3", "{sql}");
+            assert_eq!(fixture.text("PRAGMA user_version"), "0", "{sql}");
+            assert_eq!(fixture.text("PRAGMA foreign_keys"), "0", "{sql}");
             let names = "SELECT group_concat(name) FROM sqlite_schema";
-            assert_eq!(bed.text(names), "t", "{sql}");
-            assert!(matches!(bed.query(&sql), Outcome::Rows(_)), "{sql}");
+            assert_eq!(fixture.text(names), "t", "{sql}");
+            assert!(matches!(fixture.query(&sql), Outcome::Rows(_)), "{sql}");
         }
     }
 }
@@ -66,14 +66,14 @@ fn explained_statement_is_not_executed() {
 /// text are still rejected.
 #[test]
 fn explain_is_recognized_anywhere_in_a_text() {
-    let mut bed = Bed::new();
-    bed.run("CREATE TABLE t(a); EXPLAIN BEGIN; INSERT INTO t VALUES (1); EXPLAIN VACUUM");
-    assert_eq!(bed.text("SELECT count(*) FROM t"), "1");
+    let mut fixture = Fixture::new();
+    fixture.run("CREATE TABLE t(a); EXPLAIN BEGIN; INSERT INTO t VALUES (1); EXPLAIN VACUUM");
+    assert_eq!(fixture.text("SELECT count(*) FROM t"), "1");
     for sql in [
         "EXPLAIN BEGIN; BEGIN",
         "EXPLAIN PRAGMA encoding; PRAGMA encoding='UTF-16'",
     ] {
-        let reply = bed.write(&Request::execute(sql));
+        let reply = fixture.write(&Request::execute(sql));
         assert!(matches!(reply.outcomes[..], [Outcome::Failed(_)]), "{sql}");
     }
 }
@@ -82,10 +82,10 @@ fn explain_is_recognized_anywhere_in_a_text() {
 /// commit conflict.
 #[test]
 fn explain_in_a_session_causes_no_conflict() {
-    let mut bed = Bed::new();
-    bed.run("CREATE VIRTUAL TABLE words USING fts5(a)");
-    let pin = Arc::new(bed.store.pin(PinKind::Sql));
-    let mut draft = Draft::begin(&bed.store, &bed.env, &bed.settings, pin).unwrap();
+    let mut fixture = Fixture::new();
+    fixture.run("CREATE VIRTUAL TABLE words USING fts5(a)");
+    let pin = Arc::new(fixture.store.pin(PinKind::Sql));
+    let mut draft = Draft::begin(&fixture.store, &fixture.env, &fixture.settings, pin).unwrap();
     let texts = [
         "EXPLAIN SELECT * FROM words",
         "INSERT INTO words VALUES ('x')",
@@ -94,16 +94,16 @@ fn explain_in_a_session_causes_no_conflict() {
         statements: texts.map(Statement::text).into(),
         ..Request::default()
     };
-    let scene = || Scene {
+    let context = || ExecutionContext {
         now: UnixMillis(1),
         seed: 1,
     };
-    let ran = draft.run(&request, scene).unwrap();
+    let ran = draft.run(&request, context).unwrap();
     assert!(matches!(ran.reply.outcomes[0], Outcome::Rows(_)));
     let committed = draft.commit().unwrap().unwrap().unwrap();
-    bed.reopen();
-    assert_eq!(bed.write(&committed), Reply::default());
-    assert_eq!(bed.text("SELECT count(*) FROM words"), "1");
+    fixture.reopen();
+    assert_eq!(fixture.write(&committed), Reply::default());
+    assert_eq!(fixture.text("SELECT count(*) FROM words"), "1");
 }
 
 /// Returns the rows of an EXPLAIN without `Transaction`, which counts the connection's schema reloads.
@@ -122,19 +122,19 @@ fn a_reader_explains_against_the_current_schema() {
         "; -- a\n/* b */ EXPLAIN",
         "\u{feff}EXPLAIN/**/QUERY PLAN",
     ] {
-        let mut bed = Bed::new();
-        bed.run("CREATE TABLE t(a)");
+        let mut fixture = Fixture::new();
+        fixture.run("CREATE TABLE t(a)");
         let request = Request::query(format!("{explain} SELECT * FROM t WHERE a = 1"));
-        let mut reader = bed.reader();
+        let mut reader = fixture.reader();
         let mut run = || only(reader.run(&request, &ReadLimits::default()).unwrap());
         let before = listing(run());
 
-        bed.run("CREATE INDEX i ON t(a)");
+        fixture.run("CREATE INDEX i ON t(a)");
         let after = listing(run());
         assert_ne!(after, before, "{explain}");
-        assert_eq!(after, listing(only(bed.read(&request))), "{explain}");
+        assert_eq!(after, listing(only(fixture.read(&request))), "{explain}");
 
-        bed.run("DROP TABLE t");
+        fixture.run("DROP TABLE t");
         assert!(matches!(run(), Outcome::Failed(_)), "{explain}");
     }
 }

@@ -1,6 +1,6 @@
 //! Rule 36: the distinction between SQL errors and node-local failures.
 
-use crate::bed::{Bed, transaction};
+use crate::fixture::{Fixture, transaction};
 use proptest::prelude::*;
 use rusqlite::ffi;
 use sqlrep_env::Retry;
@@ -11,12 +11,12 @@ use sqlrep_sql::{
 /// Rule 36: an error that any client can provoke is an SQL error, whatever its SQLite code.
 #[test]
 fn deterministic_errors_are_part_of_the_reply() {
-    let mut bed = Bed::new();
-    bed.run("CREATE VIRTUAL TABLE boxes USING rtree(id, x0, x1)");
-    bed.run("INSERT INTO boxes VALUES (1, 2, 3), (4, 5, 6)");
-    bed.run("CREATE TABLE c(a)");
-    bed.run("CREATE VIRTUAL TABLE words USING fts5(a, content='c')");
-    bed.run("INSERT INTO c VALUES ('x')");
+    let mut fixture = Fixture::new();
+    fixture.run("CREATE VIRTUAL TABLE boxes USING rtree(id, x0, x1)");
+    fixture.run("INSERT INTO boxes VALUES (1, 2, 3), (4, 5, 6)");
+    fixture.run("CREATE TABLE c(a)");
+    fixture.run("CREATE VIRTUAL TABLE words USING fts5(a, content='c')");
+    fixture.run("INSERT INTO c VALUES ('x')");
     for (sql, code) in [
         (
             "INSERT INTO boxes VALUES ((SELECT id + 20 FROM boxes), 1, 2)",
@@ -30,28 +30,28 @@ fn deterministic_errors_are_part_of_the_reply() {
         ("SELECT abs(-9223372036854775808)", ffi::SQLITE_ERROR),
         ("SELECT json('{')", ffi::SQLITE_ERROR),
     ] {
-        let error = bed.error(sql);
+        let error = fixture.error(sql);
         assert_eq!(error.code & 0xff, code, "{sql}: {error:?}");
     }
-    assert_eq!(bed.text("SELECT count(*) FROM boxes"), "2");
+    assert_eq!(fixture.text("SELECT count(*) FROM boxes"), "2");
 }
 
 /// Rule 36: a disk failure produces no reply, and leaves the database and the counters unchanged.
 #[test]
 fn node_local_failure_produces_no_reply() {
-    let mut bed = Bed::new();
-    bed.run("CREATE TABLE t(a); INSERT INTO t SELECT zeroblob(100000)");
-    bed.run("INSERT INTO t VALUES (1)");
-    let before = (bed.counters, bed.store.newest());
-    bed.checkpoint();
-    bed.reopen();
-    let mut reader = bed.reader();
-    bed.break_pages();
+    let mut fixture = Fixture::new();
+    fixture.run("CREATE TABLE t(a); INSERT INTO t SELECT zeroblob(100000)");
+    fixture.run("INSERT INTO t VALUES (1)");
+    let before = (fixture.counters, fixture.store.newest());
+    fixture.checkpoint();
+    fixture.reopen();
+    let mut reader = fixture.reader();
+    fixture.break_pages();
     let request = transaction(&[
         "INSERT INTO t VALUES (2)",
         "SELECT sum(length(hex(a))) FROM t",
     ]);
-    let failure = bed.try_write(&request).unwrap_err();
+    let failure = fixture.try_write(&request).unwrap_err();
     assert!(
         matches!(
             failure,
@@ -59,7 +59,7 @@ fn node_local_failure_produces_no_reply() {
         ),
         "{failure}"
     );
-    assert_eq!((bed.counters, bed.store.newest()), before);
+    assert_eq!((fixture.counters, fixture.store.newest()), before);
     let failure = reader.run(
         &Request::query("SELECT sum(length(hex(a))) FROM t"),
         &ReadLimits::default(),
@@ -114,30 +114,37 @@ fn invalid_settings_are_rejected_by_name() {
 #[test]
 fn foreign_keys_and_recursive_triggers_follow_the_settings() {
     for on in [false, true] {
-        let mut bed = Bed::with(SqlSettings {
+        let mut fixture = Fixture::with(SqlSettings {
             foreign_keys: on,
             recursive_triggers: on,
             ..SqlSettings::default()
         });
-        bed.run("CREATE TABLE p(a INTEGER PRIMARY KEY); CREATE TABLE c(a REFERENCES p); \
+        fixture.run("CREATE TABLE p(a INTEGER PRIMARY KEY); CREATE TABLE c(a REFERENCES p); \
                  CREATE TABLE n(a); CREATE TRIGGER again AFTER INSERT ON n WHEN new.a < 5 BEGIN INSERT INTO n VALUES (new.a + 1); END");
         assert_eq!(
-            matches!(bed.execute("INSERT INTO c VALUES (1)"), Outcome::Failed(_)),
+            matches!(
+                fixture.execute("INSERT INTO c VALUES (1)"),
+                Outcome::Failed(_)
+            ),
             on
         );
-        bed.run("INSERT INTO n VALUES (1)");
+        fixture.run("INSERT INTO n VALUES (1)");
         assert_eq!(
-            bed.text("SELECT count(*) FROM n"),
+            fixture.text("SELECT count(*) FROM n"),
             if on { "5" } else { "2" }
         );
-        assert_eq!(bed.text("PRAGMA foreign_keys"), u8::from(on).to_string());
-        bed.run(if on {
+        assert_eq!(
+            fixture.text("PRAGMA foreign_keys"),
+            u8::from(on).to_string()
+        );
+        fixture.run(if on {
             "PRAGMA foreign_keys=ON"
         } else {
             "PRAGMA foreign_keys=OFF"
         });
         assert!(
-            bed.try_write(&Request::execute("PRAGMA recursive_triggers"))
+            fixture
+                .try_write(&Request::execute("PRAGMA recursive_triggers"))
                 .is_ok()
         );
     }
@@ -205,17 +212,17 @@ proptest! {
         transaction in any::<bool>(),
         shape in proptest::sample::select(&[Shape::Execute, Shape::Query, Shape::Request][..]),
     ) {
-        let mut bed = Bed::with(SqlSettings { steps_max: 10_000, ..SqlSettings::default() });
-        bed.run("CREATE TABLE t(a); INSERT INTO t VALUES (1); CREATE VIRTUAL TABLE words USING fts5(a)");
+        let mut fixture = Fixture::with(SqlSettings { steps_max: 10_000, ..SqlSettings::default() });
+        fixture.run("CREATE TABLE t(a); INSERT INTO t VALUES (1); CREATE VIRTUAL TABLE words USING fts5(a)");
         let mut statements: Vec<Statement> = texts.into_iter().map(Statement::text).collect();
         statements[0].parameters = vec![Parameter::Positional(Value::Null), Parameter::Named("n".to_owned(), Value::Integer(1))];
         let request = Request { statements, transaction, shape, qualify_columns: true, replay: None };
-        let mut reader = bed.reader();
+        let mut reader = fixture.reader();
         let limits = ReadLimits { rows_max: 1_000, ..ReadLimits::default() };
         prop_assert!(reader.run(&request, &limits).is_ok());
         prop_assert!(reader.is_read_only(&request).is_ok());
-        prop_assert!(bed.try_write(&request).is_ok());
-        prop_assert!(bed.try_write(&Request::execute("CREATE TABLE IF NOT EXISTS after(a)")).is_ok());
-        prop_assert_eq!(bed.text("PRAGMA integrity_check"), "ok");
+        prop_assert!(fixture.try_write(&request).is_ok());
+        prop_assert!(fixture.try_write(&Request::execute("CREATE TABLE IF NOT EXISTS after(a)")).is_ok());
+        prop_assert_eq!(fixture.text("PRAGMA integrity_check"), "ok");
     }
 }

@@ -2,19 +2,19 @@
 
 #![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
-mod bed;
 mod budget;
 mod counters;
 mod determinism;
 mod differential;
+mod execution;
 mod explain;
 mod failures;
+mod fixture;
 mod foreign_keys;
+mod internal_errors;
 mod memory;
 mod pragmas;
 mod reading;
-mod refusals;
-mod running;
+mod rejections;
 mod sessions;
 mod shared;
-mod unforeseen;

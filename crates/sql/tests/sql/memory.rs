@@ -1,10 +1,10 @@
 //! Rule 45: a statement that needs too much memory fails with an SQL error and changes nothing.
 
-use crate::bed::{Bed, only, table, transaction};
+use crate::fixture::{Fixture, only, table, transaction};
 use sqlrep_env::UnixMillis;
 use sqlrep_sql::{
-    Draft, Held, Outcome, Parameter, ReadLimits, Reader, Request, Rules, Scene, SqlError,
-    SqlSettings, Statement, Stop, Value,
+    Draft, ExecutionContext, OpenTransaction, Outcome, Parameter, ReadLimits, Reader, Request,
+    Rules, SqlError, SqlSettings, Statement, Stop, Value,
 };
 use sqlrep_store::PinKind;
 use sqlrep_vfs::MemoryPool;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 const LIMIT: u64 = 8 << 20;
 
-const SCENE: Scene = Scene {
+const SCENE: ExecutionContext = ExecutionContext {
     now: UnixMillis(1),
     seed: 1,
 };
@@ -66,11 +66,11 @@ fn assert_too_large(outcome: &Outcome, setting: &str) {
     assert!(named, "{message}");
 }
 
-fn limited_beds() -> [Bed; 2] {
-    Bed::both(&SqlSettings::default()).map(|mut bed| {
-        bed.writer.set_memory_limit(LIMIT);
-        bed.run("CREATE TABLE t(a)");
-        bed
+fn limited_fixtures() -> [Fixture; 2] {
+    Fixture::both(&SqlSettings::default()).map(|mut fixture| {
+        fixture.writer.set_memory_limit(LIMIT);
+        fixture.run("CREATE TABLE t(a)");
+        fixture
     })
 }
 
@@ -86,16 +86,16 @@ fn read(reader: &mut Reader, sql: &str) -> Outcome {
     only(reply.unwrap())
 }
 
-fn draft(bed: &Bed, pool: &Arc<MemoryPool>) -> Draft {
-    let pin = Arc::new(bed.store.pin(PinKind::Sql));
-    let draft = Draft::begin(&bed.store, &bed.env, &bed.settings, pin);
+fn draft(fixture: &Fixture, pool: &Arc<MemoryPool>) -> Draft {
+    let pin = Arc::new(fixture.store.pin(PinKind::Sql));
+    let draft = Draft::begin(&fixture.store, &fixture.env, &fixture.settings, pin);
     draft.unwrap().with_memory(LIMIT, pool)
 }
 
 #[test]
 fn a_query_is_bounded_by_the_pool() {
-    let (bed, pool) = (Bed::new(), MemoryPool::new(LIMIT / 2));
-    let mut reader = bed.reader().with_memory_pool(&pool);
+    let (fixture, pool) = (Fixture::new(), MemoryPool::new(LIMIT / 2));
+    let mut reader = fixture.reader().with_memory_pool(&pool);
     for sql in large_queries() {
         assert_too_large(&read(&mut reader, &sql), "--memory");
         assert_eq!(pool.bytes_reserved(), 0);
@@ -106,9 +106,9 @@ fn a_query_is_bounded_by_the_pool() {
 
 #[test]
 fn a_write_is_bounded_by_its_limit_in_both_modes() {
-    for mut bed in limited_beds() {
-        bed.run("CREATE VIRTUAL TABLE f USING fts5(a)");
-        let before = bed.checksum();
+    for mut fixture in limited_fixtures() {
+        fixture.run("CREATE VIRTUAL TABLE f USING fts5(a)");
+        let before = fixture.checksum();
         let create = |select| format!("CREATE TABLE large AS {select}");
         let mut writes: Vec<String> = large_queries().into_iter().map(create).collect();
         let words = "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c LIMIT 150000)";
@@ -120,11 +120,11 @@ fn a_write_is_bounded_by_its_limit_in_both_modes() {
         // SQLite writes a trailing zeroblob without allocating it.
         writes.retain(|sql| !sql.ends_with("zeroblob(30000000)"));
         for sql in writes {
-            assert_too_large(&bed.execute(&sql), "write_memory_bytes_max");
-            assert_eq!(bed.checksum(), before);
-            assert_eq!(bed.writer.take_unforeseen(), None);
+            assert_too_large(&fixture.execute(&sql), "write_memory_bytes_max");
+            assert_eq!(fixture.checksum(), before);
+            assert_eq!(fixture.writer.take_internal_error(), None);
         }
-        bed.run("INSERT INTO f VALUES ('word'); INSERT INTO f(f) VALUES ('integrity-check')");
+        fixture.run("INSERT INTO f VALUES ('word'); INSERT INTO f(f) VALUES ('integrity-check')");
     }
 }
 
@@ -136,21 +136,21 @@ fn only_the_statement_or_its_transaction_is_rolled_back() {
         large,
         "INSERT INTO t VALUES (3)",
     ];
-    for mut bed in limited_beds() {
-        let reply = bed.write(&transaction(&texts));
+    for mut fixture in limited_fixtures() {
+        let reply = fixture.write(&transaction(&texts));
         assert_eq!(reply.outcomes.len(), 2);
         assert_too_large(&reply.outcomes[1], "write_memory_bytes_max");
-        assert_eq!(bed.text("SELECT count(*) FROM t"), "0");
-        let reply = bed.write(&list(&texts));
+        assert_eq!(fixture.text("SELECT count(*) FROM t"), "0");
+        let reply = fixture.write(&list(&texts));
         assert_too_large(&reply.outcomes[1], "write_memory_bytes_max");
-        assert_eq!(bed.text("SELECT group_concat(a) FROM t"), "1,3");
+        assert_eq!(fixture.text("SELECT group_concat(a) FROM t"), "1,3");
     }
 }
 
 /// Raises the limit in small steps, so that allocations fail in many different places.
 #[test]
 fn a_statement_is_atomic_wherever_its_allocation_fails() {
-    let [mut bed, _] = limited_beds();
+    let [mut fixture, _] = limited_fixtures();
     for sql in [
         "CREATE TABLE u(id INTEGER PRIMARY KEY AUTOINCREMENT, b UNIQUE, c CHECK (c <> 0))",
         "CREATE VIRTUAL TABLE f USING fts5(a)",
@@ -167,53 +167,57 @@ fn a_statement_is_atomic_wherever_its_allocation_fails() {
         "DROP TABLE r",
         "VACUUM",
     ] {
-        let before = bed.checksum();
+        let before = fixture.checksum();
         let mut limit = 0;
         loop {
-            bed.writer.set_memory_limit(limit);
-            let outcome = bed.execute(sql);
-            assert_eq!(bed.writer.take_unforeseen(), None, "{sql} with {limit}");
+            fixture.writer.set_memory_limit(limit);
+            let outcome = fixture.execute(sql);
+            assert_eq!(
+                fixture.writer.take_internal_error(),
+                None,
+                "{sql} with {limit}"
+            );
             if !matches!(outcome, Outcome::Failed(_)) {
                 break;
             }
             // Result rows have their own message.
             let message = format!("{outcome:?}");
             assert!(message.contains("write_memory"), "{sql}: {message}");
-            assert_eq!(bed.checksum(), before, "{sql} with {limit}");
+            assert_eq!(fixture.checksum(), before, "{sql} with {limit}");
             limit += 200 + limit / 20;
         }
     }
-    assert_eq!(bed.text("PRAGMA integrity_check"), "ok");
-    assert_eq!(bed.text("SELECT count(*) FROM f"), "4");
+    assert_eq!(fixture.text("PRAGMA integrity_check"), "ok");
+    assert_eq!(fixture.text("SELECT count(*) FROM f"), "4");
 }
 
 #[test]
 fn entries_of_earlier_versions_have_no_limit() {
-    let [mut bed, _] = limited_beds();
+    let [mut fixture, _] = limited_fixtures();
     let sql = "INSERT INTO t SELECT length(printf('%.*c', 30000000, 'x'))";
-    bed.writer.begin_entry_under(Rules::V4);
-    bed.run(sql);
-    bed.writer.begin_entry_under(Rules::V5);
-    assert_too_large(&bed.execute(sql), "write_memory_bytes_max");
+    fixture.writer.begin_entry_under(Rules::V4);
+    fixture.run(sql);
+    fixture.writer.begin_entry_under(Rules::V5);
+    assert_too_large(&fixture.execute(sql), "write_memory_bytes_max");
 }
 
 #[test]
 fn work_that_streams_needs_little_memory() {
-    let [mut bed, _] = limited_beds();
+    let [mut fixture, _] = limited_fixtures();
     let rows = "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c LIMIT 12000)";
-    bed.run(&format!(
+    fixture.run(&format!(
         "{rows} INSERT INTO t SELECT printf('%0900d', i * 7919 % 12000) FROM c"
     ));
-    bed.run("CREATE INDEX i ON t(a)");
-    bed.run("VACUUM");
+    fixture.run("CREATE INDEX i ON t(a)");
+    fixture.run("VACUUM");
     // Each text is cached on its second use, and together they exceed the limit.
     let padding = "x".repeat(100_000);
     let texts = (0..200).map(|n| format!("SELECT {}, length('{padding}')", n / 2));
     let texts: Vec<String> = texts.collect();
     let request = list(&Vec::from_iter(texts.iter().map(String::as_str)));
-    let mut reader = bed.reader().with_memory_pool(&MemoryPool::new(LIMIT));
+    let mut reader = fixture.reader().with_memory_pool(&MemoryPool::new(LIMIT));
     let read = reader.run(&request, &ReadLimits::default()).unwrap();
-    for reply in [bed.write(&request), read] {
+    for reply in [fixture.write(&request), read] {
         let failed = |outcome: &&Outcome| matches!(outcome, Outcome::Failed(_));
         assert_eq!(reply.outcomes.iter().find(failed), None);
     }
@@ -221,8 +225,8 @@ fn work_that_streams_needs_little_memory() {
 
 #[test]
 fn the_rows_that_a_write_returns_are_bounded_too() {
-    let [mut bed, _] = limited_beds();
-    let error = bed.error(&over_rows(50, "INSERT INTO t SELECT v FROM c RETURNING a"));
+    let [mut fixture, _] = limited_fixtures();
+    let error = fixture.error(&over_rows(50, "INSERT INTO t SELECT v FROM c RETURNING a"));
     let message = error.message;
     assert!(message.contains("half of write_memory"), "{message}");
 }
@@ -230,22 +234,22 @@ fn the_rows_that_a_write_returns_are_bounded_too() {
 /// SQLite copies a parameter for each column when the column is read.
 #[test]
 fn reading_a_value_at_the_limit_is_an_sql_error() {
-    let bed = Bed::new();
+    let fixture = Fixture::new();
     let mut request = Request::query("");
     request.statements[0] = Statement {
         sql: format!("SELECT {}", vec!["?1"; 40].join(", ")),
         parameters: vec![Parameter::Positional(Value::Text("x".repeat(1 << 20)))],
     };
-    let mut reader = bed.reader().with_memory_pool(&MemoryPool::new(LIMIT));
+    let mut reader = fixture.reader().with_memory_pool(&MemoryPool::new(LIMIT));
     let reply = reader.run(&request, &ReadLimits::default()).unwrap();
     assert_too_large(&only(reply), "--memory");
 }
 
 #[test]
 fn classifying_a_statement_is_bounded_too() {
-    let [bed, _] = limited_beds();
+    let [fixture, _] = limited_fixtures();
     let pool = MemoryPool::new(1 << 20);
-    let mut reader = bed.reader().with_memory_pool(&pool);
+    let mut reader = fixture.reader().with_memory_pool(&pool);
     let rows = vec!["(1)"; 200_000].join(",");
     let select = Request::query(format!("SELECT * FROM (VALUES {rows})"));
     let insert = Request::execute(format!("INSERT INTO t VALUES {rows}"));
@@ -258,12 +262,12 @@ fn classifying_a_statement_is_bounded_too() {
 /// SQLite ends the read transaction when an allocation fails.
 #[test]
 fn a_request_keeps_its_snapshot_after_a_statement_exceeds_the_pool() {
-    let [bed, _] = limited_beds();
-    let reader = bed.reader().with_memory_pool(&MemoryPool::new(LIMIT));
-    let bed = Arc::new(std::sync::Mutex::new(bed));
+    let [fixture, _] = limited_fixtures();
+    let reader = fixture.reader().with_memory_pool(&MemoryPool::new(LIMIT));
+    let fixture = Arc::new(std::sync::Mutex::new(fixture));
     let mut functions = sqlrep_sql::Functions::default();
     functions.add("commit_a_row", Some(0), move |_| {
-        bed.lock().unwrap().run("INSERT INTO t VALUES (1)");
+        fixture.lock().unwrap().run("INSERT INTO t VALUES (1)");
         Ok(Value::Null)
     });
     let mut reader = reader.with_functions(&functions).unwrap();
@@ -283,14 +287,16 @@ fn a_request_keeps_its_snapshot_after_a_statement_exceeds_the_pool() {
 
 #[test]
 fn a_held_transaction_and_a_draft_end_at_the_limit() {
-    let [bed, mut leader] = limited_beds();
+    let [fixture, mut leader] = limited_fixtures();
     let large = "INSERT INTO t VALUES (printf('%.*c', 30000000, 'x'))";
     let request = list(&["INSERT INTO t VALUES (1)", large]);
-    let mut held = Held::begin(&mut leader.writer, Stop::default()).unwrap();
-    let on_leader = held.run(&mut leader.writer, &request, || SCENE).unwrap();
+    let mut open_transaction = OpenTransaction::begin(&mut leader.writer, Stop::default()).unwrap();
+    let on_leader = open_transaction
+        .run(&mut leader.writer, &request, || SCENE)
+        .unwrap();
     let pool = MemoryPool::new(4 * LIMIT);
-    let drafted = draft(&bed, &pool).run(&request, || SCENE).unwrap();
-    for result in [on_leader, drafted] {
+    let draft_result = draft(&fixture, &pool).run(&request, || SCENE).unwrap();
+    for result in [on_leader, draft_result] {
         assert_too_large(&result.reply.outcomes[1], "write_memory_bytes_max");
         assert!(!result.open);
     }
@@ -301,10 +307,10 @@ fn a_held_transaction_and_a_draft_end_at_the_limit() {
 
 #[test]
 fn idle_drafts_release_their_caches_when_the_pool_is_under_pressure() {
-    let [bed, _] = limited_beds();
+    let [fixture, _] = limited_fixtures();
     let pool = MemoryPool::new(LIMIT);
     let insert = Request::execute(over_rows(15, "INSERT INTO t SELECT v FROM c"));
-    let mut drafts: Vec<Draft> = (0..12).map(|_| draft(&bed, &pool)).collect();
+    let mut drafts: Vec<Draft> = (0..12).map(|_| draft(&fixture, &pool)).collect();
     for draft in &mut drafts {
         let result = draft.run(&insert, || SCENE).unwrap();
         assert!(matches!(only(result.reply), Outcome::Written(_)));

@@ -1,10 +1,10 @@
 //! Pragmas as drivers and tools send them, in both modes.
 
-use crate::bed::{Bed, table, transaction};
+use crate::fixture::{Fixture, table, transaction};
 use sqlrep_sql::{Outcome, Request, Shape, SqlSettings, Value};
 
 /// Pragmas that common SQLite drivers and frameworks send when they open a connection.
-const FIRST: [&str; 18] = [
+const STARTUP_PRAGMAS: [&str; 18] = [
     "PRAGMA foreign_keys=OFF",
     "PRAGMA encoding='UTF-8'",
     "PRAGMA journal_mode=WAL",
@@ -27,35 +27,42 @@ const FIRST: [&str; 18] = [
 
 #[test]
 fn pragmas_without_a_visible_effect_are_accepted() {
-    for mut bed in Bed::both(&SqlSettings::default()) {
-        bed.run("CREATE TABLE t(a)");
-        for sql in FIRST {
-            let alone = bed.execute(sql);
+    for mut fixture in Fixture::both(&SqlSettings::default()) {
+        fixture.run("CREATE TABLE t(a)");
+        for sql in STARTUP_PRAGMAS {
+            let alone = fixture.execute(sql);
             assert!(!matches!(alone, Outcome::Failed(_)), "{sql}: {alone:?}");
-            let reply = bed.write(&transaction(&[sql, "INSERT INTO t VALUES (1)"]));
+            let reply = fixture.write(&transaction(&[sql, "INSERT INTO t VALUES (1)"]));
             let failed = |outcome: &Outcome| matches!(outcome, Outcome::Failed(_));
             assert!(!reply.outcomes.iter().any(failed), "{sql}: {reply:?}");
-            let queried = bed.query(sql);
+            let queried = fixture.query(sql);
             assert!(matches!(queried, Outcome::Rows(_)), "{sql}: {queried:?}");
         }
-        assert_eq!(bed.text("SELECT count(*) FROM t"), FIRST.len().to_string());
-        assert_eq!(bed.text("PRAGMA integrity_check"), "ok");
+        assert_eq!(
+            fixture.text("SELECT count(*) FROM t"),
+            STARTUP_PRAGMAS.len().to_string()
+        );
+        assert_eq!(fixture.text("PRAGMA integrity_check"), "ok");
     }
 }
 
 /// If setting a pragma returns the value in effect in SQLite, it does so here too.
 #[test]
 fn ignored_pragma_returns_the_value_in_effect() {
-    for mut bed in Bed::both(&SqlSettings::default()) {
+    for mut fixture in Fixture::both(&SqlSettings::default()) {
         let request = Request {
             shape: Shape::Request,
             ..Request::execute("PRAGMA journal_mode=WAL")
         };
-        let rows = table(bed.write(&request).outcomes.remove(0));
+        let rows = table(fixture.write(&request).outcomes.remove(0));
         assert_eq!(rows.columns, ["journal_mode"]);
         assert_eq!(rows.values, [[Value::Text("delete".to_owned())]]);
-        assert_eq!(bed.text("PRAGMA journal_mode=WAL"), "delete");
-        assert!(table(bed.query("PRAGMA synchronous=OFF")).values.is_empty());
+        assert_eq!(fixture.text("PRAGMA journal_mode=WAL"), "delete");
+        assert!(
+            table(fixture.query("PRAGMA synchronous=OFF"))
+                .values
+                .is_empty()
+        );
     }
 }
 
@@ -63,22 +70,22 @@ fn ignored_pragma_returns_the_value_in_effect() {
 /// statement mode.
 #[test]
 fn every_pragma_can_be_read() {
-    for (mut bed, page) in Bed::both(&SqlSettings::default())
+    for (mut fixture, page) in Fixture::both(&SqlSettings::default())
         .into_iter()
         .zip([false, true])
     {
-        let names = bed.values("SELECT name FROM pragma_pragma_list");
+        let names = fixture.values("SELECT name FROM pragma_pragma_list");
         assert!(names.len() > 50);
         for name in names {
             let [Value::Text(name)] = &name[..] else {
                 panic!("{name:?}")
             };
             let sql = format!("PRAGMA {name}");
-            assert!(matches!(bed.query(&sql), Outcome::Rows(_)), "{sql}");
+            assert!(matches!(fixture.query(&sql), Outcome::Rows(_)), "{sql}");
             let long = ["integrity_check", "quick_check"].contains(&name.as_str());
-            let answer = bed.execute(&sql);
-            let refused = matches!(answer, Outcome::Failed(_));
-            assert_eq!(refused, long && !page, "{sql}: {answer:?}");
+            let outcome = fixture.execute(&sql);
+            let rejected = matches!(outcome, Outcome::Failed(_));
+            assert_eq!(rejected, long && !page, "{sql}: {outcome:?}");
         }
     }
 }
@@ -86,16 +93,16 @@ fn every_pragma_can_be_read() {
 /// `data_version` is equal on all connections until the next write.
 #[test]
 fn data_version_changes_with_the_data() {
-    for mut bed in Bed::both(&SqlSettings::default()) {
-        let mut seen = vec![bed.text("PRAGMA data_version")];
+    for mut fixture in Fixture::both(&SqlSettings::default()) {
+        let mut seen = vec![fixture.text("PRAGMA data_version")];
         for sql in [
             "CREATE TABLE t(a)",
             "INSERT INTO t VALUES (1)",
             "DELETE FROM t",
         ] {
-            bed.run(sql);
-            seen.push(bed.text("PRAGMA data_version"));
-            assert_eq!(seen.last(), Some(&bed.text("PRAGMA main.data_version")));
+            fixture.run(sql);
+            seen.push(fixture.text("PRAGMA data_version"));
+            assert_eq!(seen.last(), Some(&fixture.text("PRAGMA main.data_version")));
         }
         let count = seen.len();
         seen.dedup();
@@ -107,15 +114,15 @@ fn data_version_changes_with_the_data() {
 /// a write.
 #[test]
 fn add_column_validates_existing_rows() {
-    for mut bed in Bed::both(&SqlSettings::default()) {
-        bed.run("CREATE TABLE s(a INT) STRICT; INSERT INTO s VALUES (1), (5)");
+    for mut fixture in Fixture::both(&SqlSettings::default()) {
+        fixture.run("CREATE TABLE s(a INT) STRICT; INSERT INTO s VALUES (1), (5)");
         for column in [
             "b TEXT",
             "c INT CHECK (c > 0)",
             "d INT AS (a + 1) NOT NULL",
             "e TEXT NOT NULL DEFAULT 'x' CHECK (length(e) = 1)",
         ] {
-            bed.run(&format!("ALTER TABLE s ADD COLUMN {column}"));
+            fixture.run(&format!("ALTER TABLE s ADD COLUMN {column}"));
         }
         for (column, words) in [
             ("f INT DEFAULT 0 CHECK (f > 0)", "CHECK constraint failed"),
@@ -125,11 +132,11 @@ fn add_column_validates_existing_rows() {
             ),
             ("f INT DEFAULT 'x'", "type mismatch on DEFAULT"),
         ] {
-            let error = bed.error(&format!("ALTER TABLE s ADD COLUMN {column}"));
+            let error = fixture.error(&format!("ALTER TABLE s ADD COLUMN {column}"));
             assert!(error.message.contains(words), "{column}: {error}");
         }
         assert_eq!(
-            bed.text("SELECT group_concat(name) FROM pragma_table_xinfo('s')"),
+            fixture.text("SELECT group_concat(name) FROM pragma_table_xinfo('s')"),
             "a,b,c,d,e"
         );
     }
@@ -138,7 +145,7 @@ fn add_column_validates_existing_rows() {
 #[test]
 fn random_column_names_are_rejected_in_statement_mode() {
     const SAME: &str = "SELECT 1 AS a, 2 AS a, 3 AS a, 4 AS a, 5 AS a, 6 AS a";
-    let [mut statement, mut page] = Bed::both(&SqlSettings::default());
+    let [mut statement, mut page] = Fixture::both(&SqlSettings::default());
     for sql in [
         format!("CREATE TABLE t AS {SAME}"),
         format!("CREATE VIEW v AS {SAME}"),
@@ -165,9 +172,9 @@ fn random_column_names_are_rejected_in_statement_mode() {
 /// Only the names of real pragmas have a `pragma_` virtual table.
 #[test]
 fn table_name_can_start_with_pragma() {
-    for mut bed in Bed::both(&SqlSettings::default()) {
-        bed.run("CREATE TABLE pragma_rc(a); INSERT INTO pragma_rc VALUES (7)");
-        bed.run("INSERT INTO pragma_rc SELECT a + 1 FROM pragma_rc");
-        assert_eq!(bed.text("SELECT group_concat(a) FROM pragma_rc"), "7,8");
+    for mut fixture in Fixture::both(&SqlSettings::default()) {
+        fixture.run("CREATE TABLE pragma_rc(a); INSERT INTO pragma_rc VALUES (7)");
+        fixture.run("INSERT INTO pragma_rc SELECT a + 1 FROM pragma_rc");
+        assert_eq!(fixture.text("SELECT group_concat(a) FROM pragma_rc"), "7,8");
     }
 }

@@ -1,6 +1,6 @@
 //! Reads: snapshots, result limits and timeouts.
 
-use crate::bed::{Bed, only, table, transaction};
+use crate::fixture::{Fixture, only, table, transaction};
 use rusqlite::ffi;
 use sqlrep_sql::{Cancel, Outcome, ReadLimits, Reader, Request, Shape, SqlError, Statement, Value};
 use sqlrep_store::PinKind;
@@ -17,17 +17,17 @@ fn failed(outcome: Outcome) -> SqlError {
     }
 }
 
-fn seeded() -> Bed {
-    let mut bed = Bed::new();
-    bed.run("CREATE TABLE t(a); INSERT INTO t VALUES (1), (2), (3)");
-    bed
+fn seeded() -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.run("CREATE TABLE t(a); INSERT INTO t VALUES (1), (2), (3)");
+    fixture
 }
 
 #[test]
 fn each_request_sees_the_latest_version_unless_pinned() {
-    let mut bed = seeded();
-    let mut reader = bed.reader();
-    let pin = Arc::new(bed.store.pin(PinKind::Sql));
+    let mut fixture = seeded();
+    let mut reader = fixture.reader();
+    let pin = Arc::new(fixture.store.pin(PinKind::Sql));
     let limits = ReadLimits::default();
     let query = Request::query("SELECT * FROM t");
     assert_eq!(
@@ -36,13 +36,13 @@ fn each_request_sees_the_latest_version_unless_pinned() {
             .len(),
         3
     );
-    bed.run("ALTER TABLE t ADD COLUMN b DEFAULT 7");
-    bed.run("INSERT INTO t VALUES (4, 4)");
+    fixture.run("ALTER TABLE t ADD COLUMN b DEFAULT 7");
+    fixture.run("INSERT INTO t VALUES (4, 4)");
     // The statement was compiled for the old schema.
     let rows = table(only(reader.run(&query, &limits).unwrap()));
     assert_eq!(rows.columns, ["a", "b"]);
     assert_eq!(rows.values.len(), 4);
-    let mut old = Reader::open_at(&bed.store, &bed.env, &bed.settings, pin).unwrap();
+    let mut old = Reader::open_at(&fixture.store, &fixture.env, &fixture.settings, pin).unwrap();
     let rows = table(only(old.run(&query, &limits).unwrap()));
     assert_eq!((rows.columns.len(), rows.values.len()), (1, 3));
     let empty = Request::query("SELECT * FROM t WHERE 0");
@@ -53,8 +53,8 @@ fn each_request_sees_the_latest_version_unless_pinned() {
 /// On the second run nothing has changed, so the SELECT runs without an explicit transaction.
 #[test]
 fn single_select_sees_each_change_and_keeps_no_pin() {
-    let mut bed = seeded();
-    let mut reader = bed.reader();
+    let mut fixture = seeded();
+    let mut reader = fixture.reader();
     for (change, expected) in [
         ("CREATE VIEW v AS SELECT sum(a) FROM t", 6),
         ("INSERT INTO t VALUES (4)", 10),
@@ -62,41 +62,41 @@ fn single_select_sees_each_change_and_keeps_no_pin() {
         ("DROP VIEW v; CREATE VIEW v AS SELECT 2", 2),
         ("DROP VIEW v; CREATE TABLE v AS SELECT 3", 3),
     ] {
-        bed.run(change);
+        fixture.run(change);
         for _ in 0..2 {
             let reply = reader.run(&Request::query("SELECT * FROM v;"), &ReadLimits::default());
             let values = table(only(reply.unwrap())).values;
             assert_eq!(values, [[Value::Integer(expected)]], "{change}");
-            assert_eq!(bed.store.stats().pins, 0);
+            assert_eq!(fixture.store.stats().pins, 0);
         }
     }
 }
 
 #[test]
 fn error_ends_only_a_transactional_request() {
-    let bed = seeded();
+    let fixture = seeded();
     let mut request = transaction(&["SELECT 1", "SELEC", "SELECT 2"]);
     request.shape = Shape::Query;
-    assert_eq!(bed.read(&request).outcomes.len(), 2);
+    assert_eq!(fixture.read(&request).outcomes.len(), 2);
     request.transaction = false;
-    let outcomes = bed.read(&request).outcomes;
+    let outcomes = fixture.read(&request).outcomes;
     assert_eq!(outcomes.len(), 3);
     assert!(matches!(outcomes[2], Outcome::Rows(_)));
     request.statements = vec![Statement::text("SELECT 1; SELECT 2, 3; -- end")];
     assert_eq!(
-        table(only(bed.read(&request))).values,
+        table(only(fixture.read(&request))).values,
         [[2, 3].map(Value::Integer)]
     );
 }
 
 #[test]
 fn a_read_is_stopped_at_its_deadline() {
-    let bed = seeded();
-    let mut reader = bed.reader();
+    let fixture = seeded();
+    let mut reader = fixture.reader();
     let mut request = Request::query(ENDLESS);
     request.statements.push(Statement::text("SELECT 1"));
     let limits = ReadLimits {
-        run_until: Some(bed.env.clock.now().after(Duration::from_millis(5))),
+        run_until: Some(fixture.env.clock.now().after(Duration::from_millis(5))),
         ..ReadLimits::default()
     };
     let error = failed(only(reader.run(&request, &limits).unwrap()));
@@ -113,8 +113,8 @@ fn a_read_is_stopped_at_its_deadline() {
 
 #[test]
 fn cancelled_read_is_stopped() {
-    let bed = seeded();
-    let mut reader = bed.reader();
+    let fixture = seeded();
+    let mut reader = fixture.reader();
     let cancel = Cancel::default();
     let limits = ReadLimits {
         cancel: cancel.clone(),
@@ -133,8 +133,8 @@ fn cancelled_read_is_stopped() {
 
 #[test]
 fn a_read_is_interrupted_from_another_thread() {
-    let bed = seeded();
-    let mut reader = bed.reader();
+    let fixture = seeded();
+    let mut reader = fixture.reader();
     let handle = reader.interrupt_handle();
     let done = std::sync::atomic::AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -158,9 +158,9 @@ fn a_read_is_interrupted_from_another_thread() {
 
 #[test]
 fn results_are_bounded() {
-    let bed = seeded();
-    let mut reader = bed.reader();
-    let mut ask = |sql: &str, rows_max, bytes_max| {
+    let fixture = seeded();
+    let mut reader = fixture.reader();
+    let mut query = |sql: &str, rows_max, bytes_max| {
         let limits = ReadLimits {
             rows_max,
             bytes_max,
@@ -168,14 +168,17 @@ fn results_are_bounded() {
         };
         only(reader.run(&Request::query(sql), &limits).unwrap())
     };
-    assert!(matches!(ask("SELECT * FROM t", 3, 1_000), Outcome::Rows(_)));
-    let error = failed(ask("SELECT * FROM t", 2, 1_000));
+    assert!(matches!(
+        query("SELECT * FROM t", 3, 1_000),
+        Outcome::Rows(_)
+    ));
+    let error = failed(query("SELECT * FROM t", 2, 1_000));
     assert_eq!(error.code, ffi::SQLITE_TOOBIG);
     assert_eq!(
         error.message,
         "the result has more than 2 rows; request fewer rows with LIMIT"
     );
-    let error = failed(ask("SELECT zeroblob(2000)", 2, 1_000));
+    let error = failed(query("SELECT zeroblob(2000)", 2, 1_000));
     assert_eq!(
         error.message,
         "the result has more than 1000 bytes; request fewer rows with LIMIT"
@@ -184,8 +187,8 @@ fn results_are_bounded() {
 
 #[test]
 fn read_only_requests_are_classified_by_sqlite() {
-    let bed = seeded();
-    let mut reader = bed.reader();
+    let fixture = seeded();
+    let mut reader = fixture.reader();
     for (sql, reads) in [
         ("SELECT 1", true),
         ("WITH x AS (SELECT 1) SELECT * FROM x", true),
@@ -213,10 +216,10 @@ fn read_only_requests_are_classified_by_sqlite() {
         ("BEGIN", false),
         ("", true),
     ] {
-        let asked = reader.is_read_only(&Request::execute(sql)).unwrap();
-        assert_eq!(asked, reads, "{sql}");
+        let is_read_only = reader.is_read_only(&Request::execute(sql)).unwrap();
+        assert_eq!(is_read_only, reads, "{sql}");
     }
-    let rows = table(bed.query("EXPLAIN INSERT INTO t VALUES (1)"));
+    let rows = table(fixture.query("EXPLAIN INSERT INTO t VALUES (1)"));
     assert!(rows.values.len() > 3);
 }
 
@@ -224,8 +227,8 @@ fn read_only_requests_are_classified_by_sqlite() {
 /// same text.
 #[test]
 fn client_cannot_reuse_the_cached_transaction_statements() {
-    let bed = seeded();
-    let mut reader = bed.reader();
+    let fixture = seeded();
+    let mut reader = fixture.reader();
     let count = || "SELECT count(*) FROM t".to_owned();
     for own in ["BEGIN", "ROLLBACK", " ROLLBACK\n", "rollback"] {
         let statements = [count(), own.to_owned(), count()].map(Statement::text);
@@ -236,9 +239,9 @@ fn client_cannot_reuse_the_cached_transaction_statements() {
         };
         for _ in 0..2 {
             let reply = reader.run(&request, &ReadLimits::default()).unwrap();
-            let [first, refused, last] = <[Outcome; 3]>::try_from(reply.outcomes).unwrap();
+            let [first, rejected, last] = <[Outcome; 3]>::try_from(reply.outcomes).unwrap();
             assert!(
-                failed(refused).message.contains("transactions can't be"),
+                failed(rejected).message.contains("transactions can't be"),
                 "{own}"
             );
             assert_eq!(table(first).values, table(last).values, "{own}");
@@ -248,7 +251,7 @@ fn client_cannot_reuse_the_cached_transaction_statements() {
 
 #[test]
 fn values_keep_their_storage_class() {
-    let mut bed = seeded();
+    let mut fixture = seeded();
     let all = vec![
         Value::Null,
         Value::Integer(i64::MIN),
@@ -259,16 +262,16 @@ fn values_keep_their_storage_class() {
         Value::Blob(Vec::new()),
         Value::Text(String::new()),
     ];
-    bed.run("CREATE TABLE v(x)");
+    fixture.run("CREATE TABLE v(x)");
     for value in &all {
         let mut request = Request::execute("INSERT INTO v VALUES (?)");
         request.statements[0].parameters = vec![sqlrep_sql::Parameter::Positional(value.clone())];
-        bed.write(&request);
+        fixture.write(&request);
     }
-    let rows = bed.values("SELECT x FROM v ORDER BY rowid");
+    let rows = fixture.values("SELECT x FROM v ORDER BY rowid");
     let read: Vec<Value> = rows.into_iter().flatten().collect();
     assert_eq!(read, all);
-    let bad = bed.values("SELECT CAST(x'41FF42' AS TEXT)");
+    let bad = fixture.values("SELECT CAST(x'41FF42' AS TEXT)");
     assert_eq!(bad, [[Value::Text("A\u{fffd}B".to_owned())]]);
 }
 
@@ -280,18 +283,18 @@ fn a_cached_query_follows_a_view_that_reads_no_table() {
         "SELECT * FROM (SELECT N AS cN)",
         "WITH c(cN) AS (VALUES (N)) SELECT * FROM c",
     ] {
-        let mut bed = Bed::new();
-        let mut reader = bed.reader();
+        let mut fixture = Fixture::new();
+        let mut reader = fixture.reader();
         let request = Request::query("SELECT * FROM v");
         let mut run = || only(reader.run(&request, &ReadLimits::default()).unwrap());
         for number in 1..=3 {
             let view = view.replace('N', &number.to_string());
-            bed.run(&format!("DROP VIEW IF EXISTS v; CREATE VIEW v AS {view}"));
+            fixture.run(&format!("DROP VIEW IF EXISTS v; CREATE VIEW v AS {view}"));
             let rows = table(run());
             assert_eq!(rows.columns, [format!("c{number}")], "{view}");
             assert_eq!(rows.values, [[Value::Integer(number)]], "{view}");
         }
-        bed.run("DROP VIEW v");
+        fixture.run("DROP VIEW v");
         assert_eq!(failed(run()).message, "no such table: v", "{view}");
     }
 }
@@ -299,5 +302,5 @@ fn a_cached_query_follows_a_view_that_reads_no_table() {
 #[test]
 fn a_text_of_many_statements_doesnt_overflow_the_stack() {
     let sql = "SELECT 1;".repeat(20_000) + "SELECT 2";
-    assert_eq!(Bed::new().values(&sql), [[Value::Integer(2)]]);
+    assert_eq!(Fixture::new().values(&sql), [[Value::Integer(2)]]);
 }

@@ -1,16 +1,18 @@
 //! Optimistic session transactions, which run on a pinned version and are replayed from the log.
 
-use crate::bed::{Bed, only, table, untimed};
+use crate::fixture::{Fixture, only, table, untimed};
 use proptest::prelude::*;
 use rusqlite::ffi;
 use sqlrep_env::UnixMillis;
-use sqlrep_sql::{Draft, Outcome, Reply, Request, Scene, SqlError, SqlSettings, Statement, Value};
+use sqlrep_sql::{
+    Draft, ExecutionContext, Outcome, Reply, Request, SqlError, SqlSettings, Statement, Value,
+};
 use sqlrep_store::PinKind;
 use std::sync::Arc;
 
-fn draft(bed: &Bed) -> Draft {
-    let pin = Arc::new(bed.store.pin(PinKind::Sql));
-    Draft::begin(&bed.store, &bed.env, &bed.settings, pin).unwrap()
+fn draft(fixture: &Fixture) -> Draft {
+    let pin = Arc::new(fixture.store.pin(PinKind::Sql));
+    Draft::begin(&fixture.store, &fixture.env, &fixture.settings, pin).unwrap()
 }
 
 /// Runs each text with its own time and seed. The transaction must stay open.
@@ -26,18 +28,18 @@ fn attempt(draft: &mut Draft, texts: &[&str]) -> (Reply, bool) {
         ..Request::default()
     };
     let mut seed = draft.texts() as u64 * 100;
-    let scene = || {
+    let context = || {
         seed += 1;
-        Scene {
+        ExecutionContext {
             now: UnixMillis(1_800_000_000_000 + seed),
             seed,
         }
     };
-    let ran = draft.run(&request, scene).unwrap();
+    let ran = draft.run(&request, context).unwrap();
     (ran.reply, ran.open)
 }
 
-fn committed(draft: &mut Draft) -> Request {
+fn commit(draft: &mut Draft) -> Request {
     draft
         .commit()
         .unwrap()
@@ -45,7 +47,7 @@ fn committed(draft: &mut Draft) -> Request {
         .expect("the transaction has writes")
 }
 
-fn refused(draft: &mut Draft) -> SqlError {
+fn commit_error(draft: &mut Draft) -> SqlError {
     draft.commit().unwrap().unwrap_err()
 }
 
@@ -53,33 +55,40 @@ fn is_conflict(reply: &Reply) -> bool {
     matches!(&reply.outcomes[..], [Outcome::Failed(error)] if error.code == ffi::SQLITE_BUSY_SNAPSHOT)
 }
 
-fn ledger() -> Bed {
-    let mut bed = Bed::new();
-    bed.run("CREATE TABLE t (id INTEGER PRIMARY KEY, x NOT NULL)");
-    bed.run("INSERT INTO t VALUES (1, 10), (2, 20)");
-    bed
+fn seeded_fixture() -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.run("CREATE TABLE t (id INTEGER PRIMARY KEY, x NOT NULL)");
+    fixture.run("INSERT INTO t VALUES (1, 10), (2, 20)");
+    fixture
 }
 
 /// Rule 41: the replay produces the results that the session saw, including random values and
 /// times. No change is visible before the replay.
 #[test]
 fn replay_reproduces_the_session_results() {
-    let mut bed = ledger();
-    let mut draft = draft(&bed);
-    let drawn = "INSERT INTO t (x) VALUES (random() || strftime('%s %f', 'now')) RETURNING x";
-    let reply = run(&mut draft, &["SELECT sum(x) FROM t", drawn, drawn]);
-    let shown: Vec<_> = reply.outcomes[1..].to_vec();
-    assert_eq!(bed.values("SELECT count(*) FROM t"), [[Value::Integer(2)]]);
+    let mut fixture = seeded_fixture();
+    let mut draft = draft(&fixture);
+    let random_insert =
+        "INSERT INTO t (x) VALUES (random() || strftime('%s %f', 'now')) RETURNING x";
+    let reply = run(
+        &mut draft,
+        &["SELECT sum(x) FROM t", random_insert, random_insert],
+    );
+    let returned: Vec<_> = reply.outcomes[1..].to_vec();
+    assert_eq!(
+        fixture.values("SELECT count(*) FROM t"),
+        [[Value::Integer(2)]]
+    );
     assert_eq!(draft.texts(), 3);
 
-    let request = committed(&mut draft);
-    assert_eq!(bed.write(&request), Reply::default());
-    let stored = bed.values("SELECT x FROM t WHERE id > 2");
-    let shown: Vec<_> = shown
+    let request = commit(&mut draft);
+    assert_eq!(fixture.write(&request), Reply::default());
+    let stored = fixture.values("SELECT x FROM t WHERE id > 2");
+    let returned: Vec<_> = returned
         .into_iter()
         .flat_map(|one| table(one).values)
         .collect();
-    assert_eq!(stored, shown);
+    assert_eq!(stored, returned);
     assert_ne!(stored[0], stored[1], "each statement has its own seed");
 }
 
@@ -107,35 +116,42 @@ fn concurrent_change_to_the_results_is_a_conflict() {
             "INSERT INTO t (x) VALUES (2)",
         ),
     ] {
-        let mut bed = ledger();
-        let mut draft = draft(&bed);
+        let mut fixture = seeded_fixture();
+        let mut draft = draft(&fixture);
         run(&mut draft, &[read, "INSERT INTO t VALUES (9, 90)"]);
-        bed.execute(meanwhile);
-        let (before, counters) = (bed.checksum(), bed.counters);
-        let reply = bed.write(&committed(&mut draft));
+        fixture.execute(meanwhile);
+        let (before, counters) = (fixture.checksum(), fixture.counters);
+        let reply = fixture.write(&commit(&mut draft));
         assert!(is_conflict(&reply), "{read}: {reply:?}");
-        assert_eq!((bed.checksum(), bed.counters), (before, counters), "{read}");
+        assert_eq!(
+            (fixture.checksum(), fixture.counters),
+            (before, counters),
+            "{read}"
+        );
     }
 }
 
 /// Rule 41: data that the session did not read may change without a conflict.
 #[test]
 fn writes_elsewhere_are_no_conflict() {
-    let mut bed = ledger();
-    let mut draft = draft(&bed);
+    let mut fixture = seeded_fixture();
+    let mut draft = draft(&fixture);
     let texts = [
         "UPDATE t SET x = x + 1 WHERE id = 1",
         "CREATE TABLE u (y)",
         "INSERT INTO u VALUES (1), (2)",
     ];
     run(&mut draft, &texts);
-    bed.run("CREATE TABLE other (z)");
-    bed.run("INSERT INTO other VALUES (1)");
-    bed.run("UPDATE t SET x = 21 WHERE id = 2");
-    assert_eq!(bed.write(&committed(&mut draft)), Reply::default());
-    assert_eq!(bed.text("SELECT group_concat(x) FROM t"), "11,21");
+    fixture.run("CREATE TABLE other (z)");
+    fixture.run("INSERT INTO other VALUES (1)");
+    fixture.run("UPDATE t SET x = 21 WHERE id = 2");
+    assert_eq!(fixture.write(&commit(&mut draft)), Reply::default());
+    assert_eq!(fixture.text("SELECT group_concat(x) FROM t"), "11,21");
     assert_eq!(
-        (bed.counters.last_insert_id, bed.counters.rows_affected),
+        (
+            fixture.counters.last_insert_id,
+            fixture.counters.rows_affected
+        ),
         (2, 2)
     );
 }
@@ -143,7 +159,7 @@ fn writes_elsewhere_are_no_conflict() {
 /// No other connection can see TEMP objects, so nothing is written to the log.
 #[test]
 fn a_session_that_changed_only_temporary_tables_has_nothing_to_replicate() {
-    let bed = ledger();
+    let fixture = seeded_fixture();
     let texts = [
         "CREATE TEMP TABLE u AS SELECT x FROM t",
         "CREATE TEMP VIEW v AS SELECT x FROM u",
@@ -152,7 +168,7 @@ fn a_session_that_changed_only_temporary_tables_has_nothing_to_replicate() {
         "DELETE FROM u WHERE x = 10",
         "DROP VIEW v",
     ];
-    let mut only = draft(&bed);
+    let mut only = draft(&fixture);
     run(&mut only, &texts);
     assert_eq!(only.commit().unwrap(), Ok(None));
     for lasting in [
@@ -160,18 +176,18 @@ fn a_session_that_changed_only_temporary_tables_has_nothing_to_replicate() {
         "CREATE TABLE w AS SELECT x FROM u",
         "CREATE TEMP TRIGGER g AFTER INSERT ON u BEGIN DELETE FROM t; END; INSERT INTO u VALUES (1)",
     ] {
-        let mut both = draft(&bed);
+        let mut both = draft(&fixture);
         run(&mut both, &texts);
         run(&mut both, &[lasting]);
-        committed(&mut both);
+        commit(&mut both);
     }
 }
 
 /// Rule 38: a session's counters start at zero and reflect only its own statements.
 #[test]
 fn session_has_its_own_counters() {
-    let mut bed = ledger();
-    let mut draft = draft(&bed);
+    let mut fixture = seeded_fixture();
+    let mut draft = draft(&fixture);
     let own = "SELECT last_insert_rowid(), changes(), total_changes()";
     let reply = run(
         &mut draft,
@@ -180,13 +196,13 @@ fn session_has_its_own_counters() {
     let counted = |at: usize| table(reply.outcomes[at].clone()).values.remove(0);
     assert_eq!(counted(0), [0, 0, 0].map(Value::Integer));
     assert_eq!(counted(2), [8, 2, 2].map(Value::Integer));
-    assert_eq!(bed.write(&committed(&mut draft)), Reply::default());
+    assert_eq!(fixture.write(&commit(&mut draft)), Reply::default());
 }
 
 #[test]
 fn a_failed_statement_leaves_the_transaction_open() {
-    let mut bed = ledger();
-    let mut draft = draft(&bed);
+    let mut fixture = seeded_fixture();
+    let mut draft = draft(&fixture);
     let texts = [
         "INSERT INTO t VALUES (3, 30)",
         "INSERT INTO t VALUES (4, 40), (1, 0)",
@@ -198,36 +214,36 @@ fn a_failed_statement_leaves_the_transaction_open() {
     let failed = |outcome: &Outcome| matches!(outcome, Outcome::Failed(_));
     let failed: Vec<bool> = reply.outcomes.iter().map(failed).collect();
     assert_eq!(failed, [false, true, true, true, false]);
-    assert_eq!(bed.write(&committed(&mut draft)), Reply::default());
-    assert_eq!(bed.text("SELECT group_concat(id) FROM t"), "1,2,3,5");
+    assert_eq!(fixture.write(&commit(&mut draft)), Reply::default());
+    assert_eq!(fixture.text("SELECT group_concat(id) FROM t"), "1,2,3,5");
 }
 
 /// Rule 40: savepoints are tracked across the calls of a session, and must be released before it
 /// commits.
 #[test]
 fn savepoints_span_calls() {
-    let mut bed = ledger();
-    let mut draft = draft(&bed);
+    let mut fixture = seeded_fixture();
+    let mut draft = draft(&fixture);
     run(&mut draft, &["SAVEPOINT a", "DELETE FROM t"]);
     run(
         &mut draft,
         &["ROLLBACK TO a", "INSERT INTO t VALUES (3, 30)"],
     );
-    let error = refused(&mut draft);
+    let error = commit_error(&mut draft);
     assert!(
         error.message.contains("savepoint a is still open"),
         "{error}"
     );
     assert!(draft.is_open());
     run(&mut draft, &["RELEASE a"]);
-    assert_eq!(bed.write(&committed(&mut draft)), Reply::default());
-    assert_eq!(bed.text("SELECT group_concat(id) FROM t"), "1,2,3");
+    assert_eq!(fixture.write(&commit(&mut draft)), Reply::default());
+    assert_eq!(fixture.text("SELECT group_concat(id) FROM t"), "1,2,3");
 }
 
 #[test]
 fn rollback_by_sqlite_ends_the_transaction() {
-    let bed = ledger();
-    let mut draft = draft(&bed);
+    let fixture = seeded_fixture();
+    let mut draft = draft(&fixture);
     let texts = [
         "INSERT INTO t VALUES (3, 30)",
         "INSERT OR ROLLBACK INTO t VALUES (1, 0)",
@@ -239,7 +255,7 @@ fn rollback_by_sqlite_ends_the_transaction() {
         attempt(&mut draft, &["SELECT 1"]),
         (Reply::default(), false)
     );
-    assert_eq!(refused(&mut draft).code, ffi::SQLITE_ABORT);
+    assert_eq!(commit_error(&mut draft).code, ffi::SQLITE_ABORT);
 }
 
 /// Rule 36: a write that exceeds a server limit cannot be undone alone, so it ends the transaction.
@@ -250,16 +266,16 @@ fn write_that_exceeds_a_server_limit_ends_the_transaction() {
         reply_bytes_max: 2_000,
         ..SqlSettings::default()
     };
-    let mut bed = Bed::with(settings);
-    bed.run("CREATE TABLE t (x)");
+    let mut fixture = Fixture::with(settings);
+    fixture.run("CREATE TABLE t (x)");
     let large = "SELECT randomblob(3000)";
-    let mut one = draft(&bed);
+    let mut one = draft(&fixture);
     let reply = run(&mut one, &["INSERT INTO t VALUES (1)", large]);
     assert!(
         matches!(&reply.outcomes[1], Outcome::Failed(error) if error.code == ffi::SQLITE_TOOBIG)
     );
     assert_eq!(one.texts(), 1);
-    assert_eq!(bed.write(&committed(&mut one)), Reply::default());
+    assert_eq!(fixture.write(&commit(&mut one)), Reply::default());
 
     for texts in [
         [
@@ -275,10 +291,10 @@ fn write_that_exceeds_a_server_limit_ends_the_transaction() {
             "INSERT INTO t(rowid) VALUES (9223372036854775807)",
         ],
     ] {
-        let (reply, open) = attempt(&mut draft(&bed), &texts);
+        let (reply, open) = attempt(&mut draft(&fixture), &texts);
         assert!(!open, "{reply:?}");
     }
-    assert_eq!(bed.text("SELECT count(*) FROM t"), "1");
+    assert_eq!(fixture.text("SELECT count(*) FROM t"), "1");
 }
 
 #[test]
@@ -287,23 +303,23 @@ fn deferred_constraint_fails_at_commit_and_leaves_the_transaction_open() {
         foreign_keys: true,
         ..SqlSettings::default()
     };
-    let mut bed = Bed::with(settings);
-    bed.run("CREATE TABLE a (id INTEGER PRIMARY KEY)");
-    bed.run("CREATE TABLE b (a REFERENCES a DEFERRABLE INITIALLY DEFERRED)");
-    let mut draft = draft(&bed);
+    let mut fixture = Fixture::with(settings);
+    fixture.run("CREATE TABLE a (id INTEGER PRIMARY KEY)");
+    fixture.run("CREATE TABLE b (a REFERENCES a DEFERRABLE INITIALLY DEFERRED)");
+    let mut draft = draft(&fixture);
     run(&mut draft, &["INSERT INTO b VALUES (1)"]);
-    let error = refused(&mut draft);
+    let error = commit_error(&mut draft);
     assert_eq!(error.code & 0xff, ffi::SQLITE_CONSTRAINT);
     assert!(draft.is_open());
     run(&mut draft, &["INSERT INTO a VALUES (1)"]);
-    assert_eq!(bed.write(&committed(&mut draft)), Reply::default());
-    assert_eq!(bed.text("SELECT count(*) FROM b"), "1");
+    assert_eq!(fixture.write(&commit(&mut draft)), Reply::default());
+    assert_eq!(fixture.text("SELECT count(*) FROM b"), "1");
 }
 
 #[test]
 fn a_transaction_that_only_read_needs_no_entry() {
-    let bed = ledger();
-    let mut draft = draft(&bed);
+    let fixture = seeded_fixture();
+    let mut draft = draft(&fixture);
     run(&mut draft, &["SELECT * FROM t", "SELECT nothing"]);
     assert_eq!(draft.commit().unwrap(), Ok(None));
     assert!(!draft.is_open());
@@ -313,13 +329,13 @@ fn a_transaction_that_only_read_needs_no_entry() {
 /// committed.
 #[test]
 fn replay_with_missing_contexts_is_rejected() {
-    let mut bed = ledger();
-    let mut draft = draft(&bed);
+    let mut fixture = seeded_fixture();
+    let mut draft = draft(&fixture);
     run(&mut draft, &["DELETE FROM t", "DELETE FROM t"]);
-    let mut request = committed(&mut draft);
+    let mut request = commit(&mut draft);
     request.replay.as_mut().unwrap().scenes.pop();
-    assert!(is_conflict(&bed.write(&request)));
-    assert_eq!(bed.text("SELECT count(*) FROM t"), "2");
+    assert!(is_conflict(&fixture.write(&request)));
+    assert_eq!(fixture.text("SELECT count(*) FROM t"), "2");
 }
 
 fn text() -> impl Strategy<Value = String> {
@@ -353,8 +369,8 @@ proptest! {
         texts in proptest::collection::vec(text(), 1..12),
         meanwhile in proptest::option::of(text()),
     ) {
-        let (mut bed, mut other) = (ledger(), ledger());
-        let mut draft = draft(&bed);
+        let (mut fixture, mut other) = (seeded_fixture(), seeded_fixture());
+        let mut draft = draft(&fixture);
         let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
         run(&mut draft, &texts);
         let request = loop {
@@ -365,13 +381,13 @@ proptest! {
         };
         let Some(request) = request else { return Ok(()) };
         if let Some(sql) = &meanwhile {
-            bed.execute(sql);
+            fixture.execute(sql);
             other.execute(sql);
         }
-        bed.reopen();
-        let (one, two) = (bed.write(&request), other.write(&request));
+        fixture.reopen();
+        let (one, two) = (fixture.write(&request), other.write(&request));
         prop_assert_eq!(&one, &two);
-        prop_assert_eq!(bed.checksum(), other.checksum());
+        prop_assert_eq!(fixture.checksum(), other.checksum());
         prop_assert!(meanwhile.is_some() || one == Reply::default());
     }
 }
@@ -379,10 +395,10 @@ proptest! {
 /// The comparison ignores execution times.
 #[test]
 fn draft_returns_the_same_outcome_as_a_request() {
-    let mut bed = ledger();
+    let mut fixture = seeded_fixture();
     let sql = "INSERT INTO t VALUES (5, 5) RETURNING id, x";
-    let mut draft = draft(&bed);
-    let shown = untimed(run(&mut draft, &[sql]));
-    let direct = untimed(bed.write(&Request::execute(sql)));
-    assert_eq!(only(shown), only(direct));
+    let mut draft = draft(&fixture);
+    let returned = untimed(run(&mut draft, &[sql]));
+    let direct = untimed(fixture.write(&Request::execute(sql)));
+    assert_eq!(only(returned), only(direct));
 }

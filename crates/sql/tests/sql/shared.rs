@@ -1,11 +1,12 @@
 //! Compares requests that share a transaction with the same requests run separately.
 
-use crate::bed::{Bed, table, transaction, untimed};
+use crate::fixture::{Fixture, table, transaction, untimed};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use sqlrep_env::UnixMillis;
 use sqlrep_sql::{
-    Functions, Outcome, Replay, Reply, Request, Rules, Scene, Shared, SqlSettings, Value,
+    ExecutionContext, Functions, Outcome, Replay, Reply, Request, Rules, SharedOutcome,
+    SqlSettings, Value,
 };
 
 const SCHEMA: &str = "
@@ -24,70 +25,80 @@ const TABLES: [&str; 4] = [
     "SELECT * FROM sqlite_sequence",
 ];
 
-fn scene(place: usize) -> Scene {
-    Scene {
-        now: UnixMillis(1_767_225_600_000 + place as u64),
-        seed: place as u64,
+fn context(index: usize) -> ExecutionContext {
+    ExecutionContext {
+        now: UnixMillis(1_767_225_600_000 + index as u64),
+        seed: index as u64,
     }
 }
 
-fn bed(settings: SqlSettings) -> Bed {
-    let mut bed = Bed::with(settings);
-    bed.run(SCHEMA);
-    bed
+fn fixture(settings: SqlSettings) -> Fixture {
+    let mut fixture = Fixture::with(settings);
+    fixture.run(SCHEMA);
+    fixture
 }
 
 fn each(texts: &[&str]) -> Vec<Request> {
     texts.iter().map(|sql| Request::execute(*sql)).collect()
 }
 
-fn share(bed: &mut Bed, requests: &[Request]) -> Shared {
-    let shared = bed.writer.run_shared(requests, scene, &mut bed.counters);
-    bed.finish();
+fn share(fixture: &mut Fixture, requests: &[Request]) -> SharedOutcome {
+    let shared = fixture
+        .writer
+        .run_shared(requests, context, &mut fixture.counters);
+    fixture.finish();
     shared
 }
 
 /// Runs an entry and returns its replies. If `shares` is false, every request runs separately.
-fn entry(bed: &mut Bed, requests: &[Request], shares: bool) -> Vec<Reply> {
-    bed.writer.begin_entry();
+fn entry(fixture: &mut Fixture, requests: &[Request], shares: bool) -> Vec<Reply> {
+    fixture.writer.begin_entry();
     let mut replies = Vec::new();
     while replies.len() < requests.len() {
         let first = replies.len();
-        let (left, scene) = (&requests[first..], |place| scene(first + place));
-        let shared = shares.then(|| bed.writer.run_shared(left, scene, &mut bed.counters));
-        match shared.unwrap_or(Shared::Apart(1)) {
-            Shared::Done(done) => replies.extend(done),
-            Shared::Apart(count) => replies.extend((0..count).map(|place| {
-                let ran = bed
+        let (left, context) = (&requests[first..], |index| context(first + index));
+        let shared = shares.then(|| {
+            fixture
+                .writer
+                .run_shared(left, context, &mut fixture.counters)
+        });
+        match shared.unwrap_or(SharedOutcome::Apart(1)) {
+            SharedOutcome::Done(done) => replies.extend(done),
+            SharedOutcome::Apart(count) => replies.extend((0..count).map(|index| {
+                let ran = fixture
                     .writer
-                    .run(&left[place], scene(place), &mut bed.counters);
+                    .run(&left[index], context(index), &mut fixture.counters);
                 ran.unwrap()
             })),
-            Shared::Failed { failure, .. } => panic!("{failure}"),
+            SharedOutcome::Failed { failure, .. } => panic!("{failure}"),
         }
     }
-    bed.finish();
+    fixture.finish();
     replies.into_iter().map(untimed).collect()
 }
 
 /// Asserts that sharing does not change the results, and returns whether any transaction was
 /// shared.
-fn assert_as_apart(settings: &SqlSettings, entries: &[Vec<Request>]) -> bool {
-    let [mut sharing, mut apart] = [(); 2].map(|()| bed(settings.clone()));
+fn assert_same_as_separate(settings: &SqlSettings, entries: &[Vec<Request>]) -> bool {
+    let [mut sharing, mut separate] = [(); 2].map(|()| fixture(settings.clone()));
     for requests in entries {
         let replies = entry(&mut sharing, requests, true);
-        assert_eq!(replies, entry(&mut apart, requests, false), "{requests:?}");
-        assert_eq!(sharing.counters, apart.counters);
+        assert_eq!(
+            replies,
+            entry(&mut separate, requests, false),
+            "{requests:?}"
+        );
+        assert_eq!(sharing.counters, separate.counters);
         for sql in TABLES {
-            assert_eq!(sharing.values(sql), apart.values(sql), "{requests:?}");
+            assert_eq!(sharing.values(sql), separate.values(sql), "{requests:?}");
         }
     }
     assert_eq!(sharing.text("PRAGMA integrity_check"), "ok");
-    commits(&sharing) < commits(&apart)
+    commits(&sharing) < commits(&separate)
 }
 
-fn commits(bed: &Bed) -> u64 {
-    bed.text("PRAGMA data_version").parse().unwrap()
+fn commits(fixture: &Fixture) -> u64 {
+    fixture.text("PRAGMA data_version").parse().unwrap()
 }
 
 fn statement() -> impl Strategy<Value = String> {
@@ -141,19 +152,20 @@ proptest! {
     fn sharing_changes_no_reply_and_no_row(
         entries in proptest::collection::vec(proptest::collection::vec(request(), 1..7), 1..6),
     ) {
-        assert_as_apart(&SqlSettings::default(), &entries);
+        assert_same_as_separate(&SqlSettings::default(), &entries);
     }
 }
 
 #[test]
 fn requests_share_one_commit_but_not_context_or_counters() {
-    let mut bed = bed(SqlSettings::default());
+    let mut fixture = fixture(SqlSettings::default());
     let sql = "INSERT INTO log VALUES (last_insert_rowid(), changes() + total_changes(), random(), unixepoch('subsec')) RETURNING *";
-    let before = commits(&bed);
-    let Shared::Done(replies) = share(&mut bed, &each(&[sql, sql, sql, "VACUUM"])) else {
+    let before = commits(&fixture);
+    let SharedOutcome::Done(replies) = share(&mut fixture, &each(&[sql, sql, sql, "VACUUM"]))
+    else {
         panic!("the requests did not share a transaction");
     };
-    assert_eq!((replies.len(), commits(&bed)), (3, before + 1));
+    assert_eq!((replies.len(), commits(&fixture)), (3, before + 1));
     let row = |mut reply: Reply| table(reply.outcomes.remove(0)).values.remove(0);
     let rows = Vec::from_iter(replies.into_iter().map(row));
     let zeros = [Value::Integer(0), Value::Integer(0)];
@@ -177,7 +189,7 @@ fn tight() -> SqlSettings {
 /// count toward the entry's limits.
 #[test]
 fn sql_error_makes_all_requests_run_separately() {
-    for refused in [
+    for rejected in [
         "INSERT OR ROLLBACK INTO t(b) VALUES (1), (1)",
         "INSERT OR FAIL INTO t(b) VALUES (1), (1)",
         "INSERT INTO t(a) VALUES (9223372036854775807)",
@@ -185,37 +197,42 @@ fn sql_error_makes_all_requests_run_separately() {
         "DELETE FROM nothing",
         ENDLESS,
     ] {
-        let (mut bed, requests) = (bed(tight()), each(&[ROW, refused, ROW]));
-        let before = (bed.checksum(), bed.counters);
-        let shared = share(&mut bed, &requests);
-        assert!(matches!(shared, Shared::Apart(3)), "{refused}: {shared:?}");
-        assert_eq!((bed.checksum(), bed.counters), before);
-        assert!(!assert_as_apart(&tight(), &[requests]));
+        let (mut fixture, requests) = (fixture(tight()), each(&[ROW, rejected, ROW]));
+        let before = (fixture.checksum(), fixture.counters);
+        let shared = share(&mut fixture, &requests);
+        assert!(
+            matches!(shared, SharedOutcome::Apart(3)),
+            "{rejected}: {shared:?}"
+        );
+        assert_eq!((fixture.checksum(), fixture.counters), before);
+        assert!(!assert_same_as_separate(&tight(), &[requests]));
     }
     let long = "INSERT INTO log(a) WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 3000) SELECT max(i) FROM n";
     let requests = each(&[long, long, "DELETE FROM nothing", long, long, long, long]);
-    let replies = entry(&mut bed(tight()), &requests, false);
+    let replies = entry(&mut fixture(tight()), &requests, false);
     let is_done = |reply: &Reply| matches!(reply.outcomes[..], [Outcome::Written(_)]);
     assert!(is_done(&replies[3]) && !is_done(&replies[6]), "{replies:?}");
-    assert_as_apart(&tight(), &[requests]);
+    assert_same_as_separate(&tight(), &[requests]);
 }
 
 /// The requests after the one that exceeds the page limit are not started, because together they
 /// could fill the disk.
 #[test]
 fn oversized_shared_transaction_is_abandoned_early() {
-    let mut bed = bed(tight());
+    let mut fixture = fixture(tight());
     let requests = each(&["INSERT INTO log(a) VALUES (zeroblob(300000))"; 100]);
     let mut begun = 0;
-    let counted = |place| {
+    let counted = |index| {
         begun += 1;
-        scene(place)
+        context(index)
     };
-    let shared = bed.writer.run_shared(&requests, counted, &mut bed.counters);
-    assert!(matches!(shared, Shared::Apart(100)), "{shared:?}");
+    let shared = fixture
+        .writer
+        .run_shared(&requests, counted, &mut fixture.counters);
+    assert!(matches!(shared, SharedOutcome::Apart(100)), "{shared:?}");
     assert!((2..12).contains(&begun), "{begun}");
-    assert!(!assert_as_apart(&tight(), &[requests]));
-    assert!(assert_as_apart(&tight(), &[each(&[ROW; 10])]));
+    assert!(!assert_same_as_separate(&tight(), &[requests]));
+    assert!(assert_same_as_separate(&tight(), &[each(&[ROW; 10])]));
 }
 
 /// With more texts than the cache holds, the server's own statements are recompiled between
@@ -224,19 +241,22 @@ fn oversized_shared_transaction_is_abandoned_early() {
 fn sharing_works_with_more_texts_than_the_cache_holds() {
     let insert = |number| Request::execute(format!("INSERT INTO t(b) VALUES ({number})"));
     let requests = Vec::from_iter((0..600).map(insert));
-    assert!(assert_as_apart(&SqlSettings::default(), &[requests]));
+    assert!(assert_same_as_separate(
+        &SqlSettings::default(),
+        &[requests]
+    ));
 }
 
 /// Existing log entries depend on these decisions, so they must never change.
 #[test]
 fn choice_of_shared_requests_is_stable() {
     const ROW: &str = "INSERT INTO t DEFAULT VALUES";
-    let shared = |bed: &mut Bed, requests: &[Request]| match share(bed, requests) {
-        Shared::Done(replies) => replies.len(),
-        Shared::Apart(1) => 0,
+    let shared = |fixture: &mut Fixture, requests: &[Request]| match share(fixture, requests) {
+        SharedOutcome::Done(replies) => replies.len(),
+        SharedOutcome::Apart(1) => 0,
         other => panic!("{requests:?}: {other:?}"),
     };
-    let mut bed = bed(SqlSettings::default());
+    let mut fixture = fixture(SqlSettings::default());
     for (second, sharing) in [
         ("/* why */ update t SET c = 1 ;; \n", 3),
         ("replace INTO t(b) VALUES (1)", 3),
@@ -248,7 +268,7 @@ fn choice_of_shared_requests_is_stable() {
         ("", 0),
     ] {
         let requests = each(&[ROW, second, ROW]);
-        assert_eq!(shared(&mut bed, &requests), sharing, "{second}");
+        assert_eq!(shared(&mut fixture, &requests), sharing, "{second}");
     }
     let list = |statements, is_one| Request {
         transaction: is_one,
@@ -269,24 +289,24 @@ fn choice_of_shared_requests_is_stable() {
         (vec![list(1, false), list(0, false)], 0),
         (vec![list(1, false), replay], 0),
     ] {
-        assert_eq!(shared(&mut bed, &requests), sharing);
+        assert_eq!(shared(&mut fixture, &requests), sharing);
     }
-    bed.writer.begin_entry_under(Rules::V3);
-    assert_eq!(shared(&mut bed, &each(&[ROW; 2])), 0);
+    fixture.writer.begin_entry_under(Rules::V3);
+    assert_eq!(shared(&mut fixture, &each(&[ROW; 2])), 0);
 }
 
 /// Rule 44: the second request would fix the violation for which the first must be rejected.
 #[test]
 fn nothing_is_shared_where_foreign_keys_are_enforced() {
-    let mut bed = bed(SqlSettings {
+    let mut fixture = fixture(SqlSettings {
         foreign_keys: true,
         ..SqlSettings::default()
     });
-    bed.run("CREATE TABLE child(a REFERENCES t DEFERRABLE INITIALLY DEFERRED)");
+    fixture.run("CREATE TABLE child(a REFERENCES t DEFERRABLE INITIALLY DEFERRED)");
     let requests = each(&["INSERT INTO child VALUES (1)", ROW]);
-    let replies = entry(&mut bed, &requests, true);
+    let replies = entry(&mut fixture, &requests, true);
     assert!(matches!(replies[0].outcomes[..], [Outcome::Failed(_)]));
-    assert_eq!(bed.text("SELECT count(*) FROM child"), "0");
+    assert_eq!(fixture.text("SELECT count(*) FROM child"), "0");
 }
 
 #[test]
@@ -297,32 +317,37 @@ fn nothing_is_shared_while_there_is_a_virtual_table() {
     ]);
     let search = each(&["DROP TABLE words; CREATE VIRTUAL TABLE words USING fts5(text)"]);
     let mut entries = vec![search, words];
-    assert!(!assert_as_apart(&SqlSettings::default(), &entries));
+    assert!(!assert_same_as_separate(&SqlSettings::default(), &entries));
     let plain = each(&["DROP TABLE words; CREATE TABLE words(text)", ROW, ROW]);
     entries = [&entries[..], &[plain], &entries].concat();
-    assert!(assert_as_apart(&SqlSettings::default(), &entries));
+    assert!(assert_same_as_separate(&SqlSettings::default(), &entries));
 }
 
 #[test]
 fn application_functions_disable_sharing() {
-    let (mut bed, mut functions) = (Bed::leading(SqlSettings::default()), Functions::default());
+    let (mut fixture, mut functions) = (
+        Fixture::page_mode(SqlSettings::default()),
+        Functions::default(),
+    );
     functions.add("own", Some(0), |_| Ok(Value::Null));
-    bed.writer = bed.writer.with_functions(&functions).unwrap();
-    bed.run(SCHEMA);
-    let shared = share(&mut bed, &each(&[ROW; 2]));
-    assert!(matches!(shared, Shared::Apart(1)), "{shared:?}");
+    fixture.writer = fixture.writer.with_functions(&functions).unwrap();
+    fixture.run(SCHEMA);
+    let shared = share(&mut fixture, &each(&[ROW; 2]));
+    assert!(matches!(shared, SharedOutcome::Apart(1)), "{shared:?}");
 }
 
 /// Rule 36: after a panic, the requests run separately on a new connection.
 #[test]
 fn requests_run_separately_after_a_panic() {
-    let (mut bed, requests) = (bed(SqlSettings::default()), each(&[ROW; 3]));
-    let before = (bed.store.newest(), bed.counters);
-    let panics = |place| [scene(0)][place];
-    let shared = bed.writer.run_shared(&requests, panics, &mut bed.counters);
-    assert!(matches!(shared, Shared::Apart(3)), "{shared:?}");
-    assert_eq!((bed.store.newest(), bed.counters), before);
-    assert!(bed.writer.take_unforeseen().is_some());
-    entry(&mut bed, &requests, false);
-    assert_eq!(bed.text("SELECT count(*) FROM t"), "3");
+    let (mut fixture, requests) = (fixture(SqlSettings::default()), each(&[ROW; 3]));
+    let before = (fixture.store.newest(), fixture.counters);
+    let panics = |index| [context(0)][index];
+    let shared = fixture
+        .writer
+        .run_shared(&requests, panics, &mut fixture.counters);
+    assert!(matches!(shared, SharedOutcome::Apart(3)), "{shared:?}");
+    assert_eq!((fixture.store.newest(), fixture.counters), before);
+    assert!(fixture.writer.take_internal_error().is_some());
+    entry(&mut fixture, &requests, false);
+    assert_eq!(fixture.text("SELECT count(*) FROM t"), "3");
 }

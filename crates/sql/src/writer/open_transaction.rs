@@ -12,10 +12,10 @@
 //! The writer is either the leader's, whose commits are replicated, or the private writer of a
 //! [`Draft`](super::Draft). Nothing else may run on the writer while the transaction is open.
 
-use super::replay::Text;
-use super::{Counters, Run, Scene, Writer};
+use super::replay::TextResult;
+use super::{Counters, ExecutionContext, Writer, WriterState};
 use crate::budget::Stop;
-use crate::verdict::{Halt, refuse};
+use crate::classify_error::{Halt, reject};
 use crate::{Reply, Request, Shape, SqlError, SqlFailure, Statement};
 use rusqlite::ffi;
 use sqlrep_env::UnixMillis;
@@ -23,7 +23,7 @@ use sqlrep_vfs::Connection;
 
 /// The result of running statements in an open transaction.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Drafted {
+pub struct TransactionReply {
     /// One outcome for each SQL text that contains a statement.
     pub reply: Reply,
     /// Whether the transaction is still open. If not, it has been rolled back.
@@ -32,29 +32,29 @@ pub struct Drafted {
 
 /// An open transaction. The caller passes the same writer to each call.
 #[derive(Debug)]
-pub struct Held {
+pub struct OpenTransaction {
     /// The transaction's own counters, which start at zero (safety rule 38: counters).
     counters: Counters,
     open: bool,
 }
 
-impl Held {
+impl OpenTransaction {
     /// Begins a transaction on the latest version. `stop` cancels only this transaction.
     ///
     /// # Errors
     ///
     /// Returns node-local failures.
     pub fn begin(writer: &mut Writer, stop: Stop) -> Result<Self, SqlFailure> {
-        let nothing = Scene {
+        let context = ExecutionContext {
             now: UnixMillis(0),
             seed: 0,
         };
         let Writer {
-            connection, run, ..
+            connection, state, ..
         } = writer;
-        run.begin(connection, true, nothing)?;
-        run.open(connection)?;
-        run.budget.stop_by(Some(stop));
+        state.begin(connection, true, context)?;
+        state.open(connection)?;
+        state.budget.set_transaction_stop(Some(stop));
         Ok(Self {
             counters: Counters::default(),
             open: true,
@@ -72,27 +72,27 @@ impl Held {
         &mut self,
         writer: &mut Writer,
         request: &Request,
-        scene: impl FnMut() -> Scene,
-    ) -> Result<Drafted, SqlFailure> {
-        if let Err(halt) = crate::check_count(request, writer.run.settings.statements_max) {
-            let outcomes = vec![crate::failed(halt)?];
+        next_context: impl FnMut() -> ExecutionContext,
+    ) -> Result<TransactionReply, SqlFailure> {
+        if let Err(halt) = crate::check_count(request, writer.state.settings.statements_max) {
+            let outcomes = vec![crate::into_outcome(halt)?];
             let (reply, open) = (Reply { outcomes }, self.open);
-            return Ok(Drafted { reply, open });
+            return Ok(TransactionReply { reply, open });
         }
-        writer.run.budget.refill();
-        writer.run.spent = false;
-        self.texts(writer, request, scene, |_, _, _| ())
+        writer.state.budget.refill();
+        writer.state.spent = false;
+        self.run_texts(writer, request, next_context, |_, _, _| ())
     }
 
     /// Like [`run`](Self::run), but uses the remaining step budget. Calls `record` for each SQL
     /// text that becomes part of the transaction.
-    pub(super) fn texts(
+    pub(super) fn run_texts(
         &mut self,
         writer: &mut Writer,
         request: &Request,
-        mut scene: impl FnMut() -> Scene,
-        mut kept: impl FnMut(&Statement, Scene, &Text),
-    ) -> Result<Drafted, SqlFailure> {
+        mut next_context: impl FnMut() -> ExecutionContext,
+        mut record: impl FnMut(&Statement, ExecutionContext, &TextResult),
+    ) -> Result<TransactionReply, SqlFailure> {
         let request = Request {
             transaction: true,
             shape: Shape::Request,
@@ -100,11 +100,11 @@ impl Held {
             statements: request.statements.clone(),
             replay: None,
         };
-        writer.run.room = writer.run.whole_room();
+        writer.state.result_budget = writer.state.full_result_budget();
         let mut reply = Reply::default();
-        if let Err(halt) = writer.run.check_call(&request) {
-            reply.outcomes.push(crate::failed(halt)?);
-            return Ok(Drafted {
+        if let Err(halt) = writer.state.check_call(&request) {
+            reply.outcomes.push(crate::into_outcome(halt)?);
+            return Ok(TransactionReply {
                 reply,
                 open: self.open,
             });
@@ -113,40 +113,40 @@ impl Held {
             if !self.open {
                 break;
             }
-            let scene = scene();
-            let text = self.text(writer, &request, statement, scene);
+            let context = next_context();
+            let text = self.run_text(writer, &request, statement, context);
             let text = text.inspect_err(|_| self.open = false)?;
-            if self.open && !text.marked.ruled {
-                kept(statement, scene, &text);
+            if self.open && !text.flags.rejected_by_server {
+                record(statement, context, &text);
             }
             reply.outcomes.extend(text.outcome);
         }
         let open = self.open;
-        Ok(Drafted { reply, open })
+        Ok(TransactionReply { reply, open })
     }
 
-    fn text(
+    fn run_text(
         &mut self,
         writer: &mut Writer,
         request: &Request,
         statement: &Statement,
-        scene: Scene,
-    ) -> Result<Text, SqlFailure> {
+        context: ExecutionContext,
+    ) -> Result<TextResult, SqlFailure> {
         let counters = &mut self.counters;
-        let ran = writer.caught(|run, connection| {
-            run.session_text(connection, request, statement, scene, counters)
+        let result = writer.catch_panic(|state, connection| {
+            state.run_session_text(connection, request, statement, context, counters)
         });
-        let text = match ran {
+        let text = match result {
             Ok(text) => text,
-            Err(failure) if writer.is_unforeseen(&failure) => {
-                return Ok(Text::failed(self.renew(writer, &failure)?));
+            Err(failure) if writer.is_internal_error(&failure) => {
+                return Ok(TextResult::failed(self.reopen(writer, &failure)?));
             }
             Err(failure) => return Err(failure),
         };
         let connection = &writer.connection;
-        let refused = text.marked.ruled && text.marked.touched;
-        if connection.sqlite().is_autocommit() || refused {
-            self.take_back(writer)?;
+        let rejected_write = text.flags.rejected_by_server && text.flags.may_write;
+        if connection.sqlite().is_autocommit() || rejected_write {
+            self.abort(writer)?;
         }
         Ok(text)
     }
@@ -165,23 +165,25 @@ impl Held {
         counters: &mut Counters,
     ) -> Result<Result<(), SqlError>, SqlFailure> {
         let open = self.open;
-        let committed = writer.caught(|run, connection| match run.commit_held(connection, open) {
-            Err(Halt::Failed(failure)) => Err(failure),
-            told => Ok(told),
+        let committed = writer.catch_panic(|state, connection| {
+            match state.commit_open_transaction(connection, open) {
+                Err(Halt::Failed(failure)) => Err(failure),
+                result => Ok(result),
+            }
         });
         let committed = match committed {
-            Err(failure) if writer.is_unforeseen(&failure) => {
-                return Ok(Err(self.renew(writer, &failure)?));
+            Err(failure) if writer.is_internal_error(&failure) => {
+                return Ok(Err(self.reopen(writer, &failure)?));
             }
             committed => committed.unwrap_or_else(|failure| Err(failure.into())),
         };
         match committed {
             Ok(()) => {
                 self.end(writer);
-                writer.run.count(self.counters, counters);
+                writer.state.copy_counters(self.counters, counters);
                 Ok(Ok(()))
             }
-            Err(Halt::Refused(error)) => {
+            Err(Halt::Rejected(error)) => {
                 if writer.connection.sqlite().is_autocommit() {
                     self.end(writer);
                 }
@@ -200,31 +202,36 @@ impl Held {
     ///
     /// Returns node-local failures.
     pub fn roll_back(mut self, writer: &mut Writer) -> Result<(), SqlFailure> {
-        self.take_back(writer)
+        self.abort(writer)
     }
 
-    fn take_back(&mut self, writer: &mut Writer) -> Result<(), SqlFailure> {
+    fn abort(&mut self, writer: &mut Writer) -> Result<(), SqlFailure> {
         self.end(writer);
         let Writer {
-            connection, run, ..
+            connection, state, ..
         } = writer;
-        run.roll_back(connection)
-            .map_err(|error| run.local(connection, error))?;
+        state
+            .roll_back(connection)
+            .map_err(|error| state.local_failure(connection, error))?;
         // The rollback may have reverted the schema that cached statements were compiled for.
-        run.forget(connection);
+        state.clear_cache(connection);
         Ok(())
     }
 
     /// Ends the transaction after an internal error, and replaces the writer's connection.
-    fn renew(&mut self, writer: &mut Writer, failure: &SqlFailure) -> Result<SqlError, SqlFailure> {
+    fn reopen(
+        &mut self,
+        writer: &mut Writer,
+        failure: &SqlFailure,
+    ) -> Result<SqlError, SqlFailure> {
         self.end(writer);
-        writer.renew(failure)
+        writer.reopen(failure)
     }
 
     fn end(&mut self, writer: &Writer) {
         self.open = false;
-        writer.run.guard.own();
-        writer.run.budget.stop_by(None);
+        writer.state.guard.enter_internal();
+        writer.state.budget.set_transaction_stop(None);
     }
 
     /// Whether the transaction can still be committed.
@@ -234,10 +241,10 @@ impl Held {
     }
 }
 
-impl Run {
-    fn commit_held(&self, connection: &Connection, open: bool) -> Result<(), Halt> {
+impl WriterState {
+    fn commit_open_transaction(&self, connection: &Connection, open: bool) -> Result<(), Halt> {
         if !open {
-            return Err(refuse(
+            return Err(reject(
                 ffi::SQLITE_ABORT,
                 "the transaction was rolled back; begin another one",
             ));
@@ -248,11 +255,11 @@ impl Run {
     }
 
     /// Copies the session's last_insert_id and rows_affected to the database's counters.
-    pub(super) fn count(&self, own: Counters, counters: &mut Counters) {
-        if self.set.0 {
+    pub(super) fn copy_counters(&self, own: Counters, counters: &mut Counters) {
+        if self.counters_set.0 {
             counters.last_insert_id = own.last_insert_id;
         }
-        if self.set.1 {
+        if self.counters_set.1 {
             counters.rows_affected = own.rows_affected;
         }
     }

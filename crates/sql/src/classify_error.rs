@@ -10,7 +10,7 @@ use sqlrep_vfs::{Connection, Refusal};
 #[derive(Debug)]
 pub(crate) enum Halt {
     /// An SQL error, which becomes part of the reply.
-    Refused(SqlError),
+    Rejected(SqlError),
     /// A node-local failure, which produces no reply.
     Failed(SqlFailure),
 }
@@ -22,7 +22,7 @@ impl From<SqlFailure> for Halt {
 }
 
 /// Result codes that depend only on the statement and the contents of the database.
-const ANSWERS: [i32; 8] = [
+const SQL_ERROR_CODES: [i32; 8] = [
     ffi::SQLITE_ERROR,
     ffi::SQLITE_CONSTRAINT,
     ffi::SQLITE_MISMATCH,
@@ -38,11 +38,11 @@ const ANSWERS: [i32; 8] = [
 /// second for an INSERT that reads from the same tree. If these were node-local failures, one
 /// statement could take every node out of service. They do not mask corrupt pages, which are
 /// detected by their hashes.
-const OF_VIRTUAL_TABLES: [i32; 2] = [ffi::SQLITE_CORRUPT_VTAB, ffi::SQLITE_LOCKED_VTAB];
+const VIRTUAL_TABLE_ERROR_CODES: [i32; 2] = [ffi::SQLITE_CORRUPT_VTAB, ffi::SQLITE_LOCKED_VTAB];
 
 /// Creates an SQL error for a server restriction.
-pub(crate) fn refuse(code: i32, message: impl Into<String>) -> Halt {
-    Halt::Refused(SqlError {
+pub(crate) fn reject(code: i32, message: impl Into<String>) -> Halt {
+    Halt::Rejected(SqlError {
         code,
         message: message.into(),
     })
@@ -50,7 +50,7 @@ pub(crate) fn refuse(code: i32, message: impl Into<String>) -> Halt {
 
 /// Classifies an SQLite error. A cause that the authorizer or the VFS recorded is more specific,
 /// and takes precedence.
-pub(crate) fn judge(connection: &Connection, guard: &Guard, error: rusqlite::Error) -> Halt {
+pub(crate) fn classify(connection: &Connection, guard: &Guard, error: rusqlite::Error) -> Halt {
     if let Some(message) = connection.panic_message() {
         return SqlFailure::Panicked { message }.into();
     }
@@ -58,19 +58,19 @@ pub(crate) fn judge(connection: &Connection, guard: &Guard, error: rusqlite::Err
         return SqlFailure::Store { source }.into();
     }
     if let Some(reason) = guard.take_denial() {
-        return refuse(ffi::SQLITE_AUTH, reason);
+        return reject(ffi::SQLITE_AUTH, reason);
     }
     match connection.take_refusal() {
         Some(Refusal::TooLarge { pages_max, .. }) => {
-            return refuse(ffi::SQLITE_FULL, too_large(pages_max));
+            return reject(ffi::SQLITE_FULL, too_large(pages_max));
         }
         Some(refusal) => return SqlFailure::Commit { refusal }.into(),
         None => {}
     }
-    let (code, message) = parts(error);
+    let (code, message) = code_and_message(error);
     // The primary code is the lowest byte.
-    if ANSWERS.contains(&(code & 0xff)) || OF_VIRTUAL_TABLES.contains(&code) {
-        return refuse(code, message);
+    if SQL_ERROR_CODES.contains(&(code & 0xff)) || VIRTUAL_TABLE_ERROR_CODES.contains(&code) {
+        return reject(code, message);
     }
     SqlFailure::Sqlite { code, message }.into()
 }
@@ -84,7 +84,7 @@ fn too_large(pages_max: u32) -> String {
 }
 
 /// Returns the extended result code and SQLite's message.
-pub(crate) fn parts(error: rusqlite::Error) -> (i32, String) {
+pub(crate) fn code_and_message(error: rusqlite::Error) -> (i32, String) {
     match error {
         rusqlite::Error::SqliteFailure(error, Some(message)) => (error.extended_code, message),
         rusqlite::Error::SqliteFailure(error, None) => (error.extended_code, error.to_string()),

@@ -8,8 +8,8 @@
 //! The replication layer must check whether the other nodes got the same result
 //! ([`Writer::take_internal_error`]).
 
-use super::{Run, Writer};
-use crate::caught::caught;
+use super::{Writer, WriterState};
+use crate::panics::catch_panic;
 use crate::{SqlError, SqlFailure};
 use rusqlite::ffi;
 use sqlrep_vfs::Connection;
@@ -18,27 +18,29 @@ impl Writer {
     /// Returns the internal error that occurred since the last call, if any. The error may not have
     /// occurred on other nodes, so this node's state may have diverged from theirs.
     #[must_use]
-    pub fn take_unforeseen(&mut self) -> Option<String> {
-        self.unforeseen.take()
+    pub fn take_internal_error(&mut self) -> Option<String> {
+        self.internal_error.take()
     }
 
     /// Runs `act` and returns a panic as [`SqlFailure::Panicked`].
-    pub(super) fn caught<T>(
+    pub(super) fn catch_panic<T>(
         &mut self,
-        act: impl FnOnce(&mut Run, &Connection) -> Result<T, SqlFailure>,
+        act: impl FnOnce(&mut WriterState, &Connection) -> Result<T, SqlFailure>,
     ) -> Result<T, SqlFailure> {
         let Self {
-            connection, run, ..
+            connection, state, ..
         } = self;
         // `reopen` discards any state that a panic leaves inconsistent.
-        connection.meter().count(|| caught(|| act(run, connection)))
+        connection
+            .meter()
+            .count(|| catch_panic(|| act(state, connection)))
     }
 
     /// Whether `failure` is an internal error, as opposed to a disk failure or a cancellation.
-    pub(super) fn is_unforeseen(&self, failure: &SqlFailure) -> bool {
+    pub(super) fn is_internal_error(&self, failure: &SqlFailure) -> bool {
         match failure {
             SqlFailure::Sqlite { code, .. } => {
-                code & 0xff != ffi::SQLITE_INTERRUPT && !self.run.budget.is_stopped()
+                code & 0xff != ffi::SQLITE_INTERRUPT && !self.state.budget.is_stopped()
             }
             SqlFailure::Panicked { .. } => true,
             _ => false,
@@ -47,20 +49,20 @@ impl Writer {
 
     /// Replaces the failed connection, and keeps the entry's remaining limits. The returned error
     /// does not include the cause, so that it is identical on every node.
-    pub(super) fn renew(&mut self, failure: &SqlFailure) -> Result<SqlError, SqlFailure> {
-        let (connection, run) = self.opening.open()?;
+    pub(super) fn reopen(&mut self, failure: &SqlFailure) -> Result<SqlError, SqlFailure> {
+        let (connection, state) = self.parameters.open()?;
         let closed = std::mem::replace(&mut self.connection, connection);
-        let former = std::mem::replace(&mut self.run, run);
+        let former = std::mem::replace(&mut self.state, state);
         self.published
             .set(closed.take_published().or(self.published.get()));
         let pages = closed.take_pages_committed();
-        self.run.memory_bytes_max = former.memory_bytes_max;
-        self.keep_to(former.rules);
-        self.run.effect = former.effect;
-        self.run.entry_room = former.entry_room;
-        self.run.entry_steps = former.entry_steps;
-        self.run.entry_pages = former.entry_pages.saturating_sub(pages);
-        self.unforeseen = Some(failure.to_string());
+        self.state.memory_bytes_max = former.memory_bytes_max;
+        self.set_rules(former.rules);
+        self.state.effect = former.effect;
+        self.state.entry_reply_bytes = former.entry_reply_bytes;
+        self.state.entry_steps = former.entry_steps;
+        self.state.entry_pages = former.entry_pages.saturating_sub(pages);
+        self.internal_error = Some(failure.to_string());
         Ok(SqlError {
             code: ffi::SQLITE_INTERNAL,
             message: "the server failed inside while it ran this statement; nothing of it was done. The server's log tells \

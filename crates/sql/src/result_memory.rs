@@ -8,27 +8,27 @@ use sqlrep_env::{Room, Share};
 use std::sync::Arc;
 
 /// Minimum size of a reservation step, and the amount that each read may use without a reservation.
-const PIECE_BYTES: u64 = 64 << 10;
+const CHUNK_BYTES: u64 = 64 << 10;
 
 /// Memory reserved for a read's rows. It is released on drop.
 #[derive(Debug)]
-pub(crate) struct Drawn {
+pub(crate) struct ResultReservation {
     share: Share,
     left: u64,
 }
 
-impl Drawn {
-    pub(crate) fn of(room: &Arc<Room>) -> Self {
+impl ResultReservation {
+    pub(crate) fn new(budget: &Arc<Room>) -> Self {
         Self {
-            share: room.share(),
-            left: PIECE_BYTES,
+            share: budget.share(),
+            left: CHUNK_BYTES,
         }
     }
 
     /// Accounts for `bytes` more bytes. Returns false if the shared budget is exhausted.
     pub(crate) fn take(&mut self, bytes: u64) -> bool {
         if bytes > self.left {
-            let more = (bytes - self.left).max(PIECE_BYTES);
+            let more = (bytes - self.left).max(CHUNK_BYTES);
             if !usize::try_from(more).is_ok_and(|more| self.share.grow(more)) {
                 return false;
             }
@@ -45,22 +45,22 @@ mod tests {
 
     #[test]
     fn reads_share_the_budget_and_release_it_on_drop() {
-        let room = Room::new(usize::try_from(10 * PIECE_BYTES).unwrap());
-        let draw = || Drawn::of(&room);
-        let (mut one, mut other) = (draw(), draw());
-        assert!(one.take(PIECE_BYTES) && one.take(8 * PIECE_BYTES));
+        let budget = Room::new(usize::try_from(10 * CHUNK_BYTES).unwrap());
+        let reserve = || ResultReservation::new(&budget);
+        let (mut one, mut other) = (reserve(), reserve());
+        assert!(one.take(CHUNK_BYTES) && one.take(8 * CHUNK_BYTES));
         assert!(
-            !other.take(4 * PIECE_BYTES),
+            !other.take(4 * CHUNK_BYTES),
             "the other read holds the memory"
         );
-        assert!(other.take(2 * PIECE_BYTES) && other.take(PIECE_BYTES));
+        assert!(other.take(2 * CHUNK_BYTES) && other.take(CHUNK_BYTES));
         assert!(
-            draw().take(PIECE_BYTES),
+            reserve().take(CHUNK_BYTES),
             "the first chunk needs no reservation"
         );
-        assert!(!draw().take(PIECE_BYTES + 1));
+        assert!(!reserve().take(CHUNK_BYTES + 1));
         drop((one, other));
-        assert!(draw().take(11 * PIECE_BYTES));
-        assert!(!draw().take(u64::MAX));
+        assert!(reserve().take(11 * CHUNK_BYTES));
+        assert!(!reserve().take(u64::MAX));
     }
 }

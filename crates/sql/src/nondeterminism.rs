@@ -6,17 +6,17 @@
 //! Statements that would cause either are rejected.
 
 use crate::Rules;
-use crate::verdict::{Halt, refuse};
+use crate::classify_error::{Halt, reject};
 use rusqlite::ffi;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Records whether the update hook has seen the largest rowid since the statement started.
 #[derive(Default)]
-pub(crate) struct Marks {
+pub(crate) struct RowidMonitor {
     largest_rowid: AtomicBool,
 }
 
-impl Marks {
+impl RowidMonitor {
     pub(crate) fn begin(&self) {
         self.largest_rowid.store(false, Ordering::Relaxed);
     }
@@ -38,38 +38,38 @@ pub(crate) const LARGEST_ROWID: &str =
     "rowid 9223372036854775807 isn't allowed: behind it SQLite would choose rowids at random";
 
 pub(crate) fn largest_rowid() -> Halt {
-    refuse(ffi::SQLITE_CONSTRAINT_ROWID, LARGEST_ROWID)
+    reject(ffi::SQLITE_CONSTRAINT_ROWID, LARGEST_ROWID)
 }
 
 /// Whether a view, or a table created by CREATE TABLE AS, has a column whose name SQLite may have
 /// generated randomly.
-pub(crate) fn has_drawn_column(
+pub(crate) fn has_random_column(
     sqlite: &rusqlite::Connection,
-    made: &str,
+    object: &str,
     rules: Rules,
 ) -> rusqlite::Result<bool> {
     let sql = "SELECT name FROM pragma_table_info(?1)";
     let mut statement = sqlite.prepare_cached(sql)?;
-    let names = statement.query_map([made], |row| row.get(0))?;
+    let names = statement.query_map([object], |row| row.get(0))?;
     let names: Vec<String> = names.collect::<rusqlite::Result<_>>()?;
     Ok(match rules {
-        Rules::V1 => names.iter().any(|name| is_drawn(name)),
-        Rules::V2 | Rules::V3 | Rules::V4 | Rules::V5 => has_drawn(&names),
+        Rules::V1 => names.iter().any(|name| may_be_random(name)),
+        Rules::V2 | Rules::V3 | Rules::V4 | Rules::V5 => has_random_name(&names),
     })
 }
 
-pub(crate) fn drawn_column(made: &str) -> Halt {
-    refuse(
+pub(crate) fn random_column_error(object: &str) -> Halt {
+    reject(
         ffi::SQLITE_ERROR,
-        format!("{made}: more than four columns have the same name; name them with AS"),
+        format!("{object}: more than four columns have the same name; name them with AS"),
     )
 }
 
 /// Whether `names` contains a randomly generated name. Such a name always appears together with the
 /// names that end in `:1` to `:4`.
-pub(crate) fn has_drawn(names: &[String]) -> bool {
+pub(crate) fn has_random_name(names: &[String]) -> bool {
     let numbered = |name: &String| {
-        let (base, _) = name.rsplit_once(':').filter(|_| is_drawn(name))?;
+        let (base, _) = name.rsplit_once(':').filter(|_| may_be_random(name))?;
         Some((1..=4).all(|number| names.contains(&format!("{base}:{number}"))))
     };
     names.iter().filter_map(numbered).any(|all| all)
@@ -77,7 +77,7 @@ pub(crate) fn has_drawn(names: &[String]) -> bool {
 
 /// SQLite disambiguates duplicate column names with the suffixes `:1` to `:4`, and after that with
 /// a random number.
-fn is_drawn(column: &str) -> bool {
+fn may_be_random(column: &str) -> bool {
     let Some((_, number)) = column.rsplit_once(':') else {
         return false;
     };
@@ -93,10 +93,10 @@ mod tests {
     #[test]
     fn suffixes_above_four_may_be_random() {
         for name in ["a:5", "a:4294967295", ":99999999999999999999999", "a:b:7"] {
-            assert!(is_drawn(name), "{name}");
+            assert!(may_be_random(name), "{name}");
         }
         for name in ["a", "a:4", "a:", "a:x5", "a:-5", "5", "a:5 "] {
-            assert!(!is_drawn(name), "{name}");
+            assert!(!may_be_random(name), "{name}");
         }
     }
 
@@ -108,11 +108,11 @@ mod tests {
                 .map(|&name| name.to_owned())
                 .collect::<Vec<_>>()
         };
-        assert!(has_drawn(&names(&[
+        assert!(has_random_name(&names(&[
             "a", "a:1", "a:2", "a:3", "a:4", "a:912"
         ])));
         for other in [&["12:30"][..], &["a", "a:1", "a:2", "a:3", "a:4"], &[]] {
-            assert!(!has_drawn(&names(other)), "{other:?}");
+            assert!(!has_random_name(&names(other)), "{other:?}");
         }
     }
 }

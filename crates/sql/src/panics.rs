@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Runs `act` and returns a panic as [`SqlFailure::Panicked`]. After a panic, the caller must
 /// discard any state that `act` may have left inconsistent.
-pub(crate) fn caught<T>(act: impl FnOnce() -> Result<T, SqlFailure>) -> Result<T, SqlFailure> {
+pub(crate) fn catch_panic<T>(act: impl FnOnce() -> Result<T, SqlFailure>) -> Result<T, SqlFailure> {
     catch_unwind(AssertUnwindSafe(act)).unwrap_or_else(|panic| {
         let message = panic_text(&*panic).to_owned();
         Err(SqlFailure::Panicked { message })

@@ -12,7 +12,7 @@ use crate::SqlSettings;
 /// # Errors
 ///
 /// Returns the error message for the client.
-pub(crate) fn judge(
+pub(crate) fn authorize(
     name: &str,
     value: Option<&str>,
     role: Role,
@@ -26,8 +26,8 @@ pub(crate) fn judge(
         "schema_version" | "page_count" | "freelist_count" | "page_size" if value.is_none() => {
             Ok(())
         }
-        "foreign_keys" => switch(&name, value, settings.foreign_keys),
-        "recursive_triggers" => switch(&name, value, settings.recursive_triggers),
+        "foreign_keys" => check_boolean_setting(&name, value, settings.foreign_keys),
+        "recursive_triggers" => check_boolean_setting(&name, value, settings.recursive_triggers),
         "integrity_check" | "quick_check" | "table_list" | "database_list" | "function_list"
         | "module_list" | "collation_list" | "pragma_list" | "compile_options" => match role {
             Role::Reader | Role::Leader => Ok(()),
@@ -40,7 +40,7 @@ pub(crate) fn judge(
 }
 
 /// Allows reading a boolean cluster setting, and setting it to its current value.
-fn switch(name: &str, value: Option<&str>, is: bool) -> Result<(), String> {
+fn check_boolean_setting(name: &str, value: Option<&str>, is: bool) -> Result<(), String> {
     let Some(value) = value else {
         return Ok(());
     };
@@ -106,17 +106,17 @@ mod tests {
     #[test]
     fn only_listed_pragmas_are_allowed() {
         let settings = SqlSettings::default();
-        let refused = |name, value, role| judge(name, value, role, &settings).err();
-        assert_eq!(refused("Table_Info", Some("t"), Role::Writer), None);
-        assert_eq!(refused("user_version", Some("3"), Role::Writer), None);
-        assert_eq!(refused("integrity_check", None, Role::Reader), None);
-        assert!(refused("integrity_check", None, Role::Writer).is_some());
-        assert_eq!(refused("integrity_check", None, Role::Leader), None);
-        assert!(refused("journal_mode", Some("wal"), Role::Leader).is_some());
-        assert_eq!(refused("page_size", None, Role::Writer), None);
-        assert!(refused("page_size", Some("4096"), Role::Writer).is_some());
-        assert_eq!(refused("foreign_keys", Some("Off"), Role::Writer), None);
-        assert!(refused("foreign_keys", Some("ON"), Role::Reader).is_some());
+        let rejection = |name, value, role| authorize(name, value, role, &settings).err();
+        assert_eq!(rejection("Table_Info", Some("t"), Role::Writer), None);
+        assert_eq!(rejection("user_version", Some("3"), Role::Writer), None);
+        assert_eq!(rejection("integrity_check", None, Role::Reader), None);
+        assert!(rejection("integrity_check", None, Role::Writer).is_some());
+        assert_eq!(rejection("integrity_check", None, Role::Leader), None);
+        assert!(rejection("journal_mode", Some("wal"), Role::Leader).is_some());
+        assert_eq!(rejection("page_size", None, Role::Writer), None);
+        assert!(rejection("page_size", Some("4096"), Role::Writer).is_some());
+        assert_eq!(rejection("foreign_keys", Some("Off"), Role::Writer), None);
+        assert!(rejection("foreign_keys", Some("ON"), Role::Reader).is_some());
         for name in [
             "optimize",
             "auto_vacuum",
@@ -126,7 +126,7 @@ mod tests {
             "no_such",
         ] {
             for role in [Role::Writer, Role::Reader] {
-                let text = refused(name, None, role).unwrap();
+                let text = rejection(name, None, role).unwrap();
                 assert!(
                     text.starts_with(&format!("PRAGMA {name} isn't allowed: ")),
                     "{text}"

@@ -1,19 +1,21 @@
 //! The transition between two requests on one connection. The finished request is charged to its
 //! log entry, and the connection is reset so that the next request sees only the committed data.
 
-use super::{ENTRY_WORK, Effect, Run, Scene};
+use super::{ENTRY_WORK_FACTOR, Effect, ExecutionContext, WriterState};
+use crate::classify_error::{Halt, reject};
 use crate::reply::{NOT_STARTED, NOT_STARTED_BEFORE_V5};
-use crate::step::Room;
-use crate::verdict::{Halt, refuse};
+use crate::step::ResultBudget;
 use crate::{Rules, SqlFailure};
 use rusqlite::ffi;
 use sqlrep_vfs::Connection;
 
-impl Run {
+impl WriterState {
     /// Charges the request's reply bytes and steps to its entry.
     pub(super) fn charge_entry(&mut self) {
         // Saturate, because a replay that ended early may have more bytes left than it was given.
-        self.entry_room -= self.room_given.saturating_sub(self.room.bytes);
+        self.entry_reply_bytes -= self
+            .result_bytes_given
+            .saturating_sub(self.result_budget.bytes);
         let steps = self.budget.used(self.spent);
         self.entry_steps = self.entry_steps.saturating_sub(steps);
     }
@@ -31,7 +33,7 @@ impl Run {
             true => NOT_STARTED,
             false => NOT_STARTED_BEFORE_V5,
         };
-        Err(refuse(ffi::SQLITE_INTERRUPT, message))
+        Err(reject(ffi::SQLITE_INTERRUPT, message))
     }
 
     /// Checks that a running request may start another transaction. Since [`Rules::V5`] only the
@@ -43,12 +45,12 @@ impl Run {
         let pages = connection.take_pages_committed();
         self.entry_pages = self.entry_pages.saturating_sub(pages);
         self.request_pages += pages;
-        let max = u64::from(self.settings.transaction_pages_max) * ENTRY_WORK;
+        let max = u64::from(self.settings.transaction_pages_max) * ENTRY_WORK_FACTOR;
         if self.request_pages < max {
             return Ok(());
         }
         self.spent = true;
-        Err(refuse(
+        Err(reject(
             ffi::SQLITE_INTERRUPT,
             format!(
                 "the earlier statements of this request changed {max} or more pages \
@@ -62,43 +64,43 @@ impl Run {
         &mut self,
         connection: &Connection,
         transaction: bool,
-        scene: Scene,
+        context: ExecutionContext,
     ) -> Result<(), SqlFailure> {
         self.clean(connection)?;
-        self.set_scene(connection, transaction, scene)
+        self.set_context(connection, transaction, context)
     }
 
     /// Removes the state that the previous request or session left on the connection.
     pub(super) fn clean(&mut self, connection: &Connection) -> Result<(), SqlFailure> {
-        self.guard.own();
+        self.guard.enter_internal();
         self.budget.refill();
         self.roll_back(connection)
-            .map_err(|error| self.local(connection, error))?;
+            .map_err(|error| self.local_failure(connection, error))?;
         self.restore(connection)?;
         self.savepoints.clear();
         self.drop_temporary(connection)
     }
 
     /// Sets the time, seed and limits of a request, and resets the counters to zero.
-    pub(super) fn set_scene(
+    pub(super) fn set_context(
         &mut self,
         connection: &Connection,
         transaction: bool,
-        scene: Scene,
+        context: ExecutionContext,
     ) -> Result<(), SqlFailure> {
         self.began = self.clock.now();
-        self.guard.own();
+        self.guard.enter_internal();
         self.guard.begin(transaction);
-        connection.set_time(Some(scene.now));
-        connection.set_random(Some(scene.seed));
+        connection.set_time(Some(context.now));
+        connection.set_random(Some(context.seed));
         self.budget.refill();
         self.spent = false;
         self.effect = Effect::None;
-        self.set = (false, false);
-        self.room_given = self.reply_limit().0.min(self.entry_room);
-        self.room = Room {
+        self.counters_set = (false, false);
+        self.result_bytes_given = self.reply_limit().0.min(self.entry_reply_bytes);
+        self.result_budget = ResultBudget {
             rows: u64::MAX,
-            bytes: self.room_given,
+            bytes: self.result_bytes_given,
             shared: None,
         };
         let reset = connection.reset_counters();

@@ -1,26 +1,26 @@
 //! Rejected statements, with their codes and messages. A rejected statement changes nothing.
 
-use crate::bed::{Bed, only, transaction};
+use crate::fixture::{Fixture, only, transaction};
 use rusqlite::ffi;
 use sqlrep_sql::{Outcome, Request, Shape, SqlSettings};
 
 const SCHEMA: &str = "CREATE TABLE t(a INTEGER PRIMARY KEY, b UNIQUE); INSERT INTO t VALUES (1, 1); \
                       CREATE VIEW v AS SELECT sqlite_version() AS version";
 
-fn seeded() -> Bed {
-    let mut bed = Bed::new();
-    bed.run(SCHEMA);
-    bed
+fn seeded() -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.run(SCHEMA);
+    fixture
 }
 
 /// Checks that each statement fails with the given code and message fragment, and writes nothing.
-fn check(bed: &mut Bed, cases: &[(&str, i32, &str)]) {
+fn check(fixture: &mut Fixture, cases: &[(&str, i32, &str)]) {
     for (sql, code, words) in cases {
-        let before = bed.store.newest();
-        let error = bed.error(sql);
+        let before = fixture.store.newest();
+        let error = fixture.error(sql);
         assert!(error.message.contains(words), "{sql}: {error:?}");
         assert_eq!(error.code, *code, "{sql}: {error:?}");
-        assert_eq!(bed.store.newest(), before, "{sql}");
+        assert_eq!(fixture.store.newest(), before, "{sql}");
     }
 }
 
@@ -63,19 +63,22 @@ fn sql_errors_have_sqlite_messages_and_extended_codes() {
 
 #[test]
 fn empty_texts_have_no_outcome() {
-    let mut bed = seeded();
+    let mut fixture = seeded();
     for sql in ["", " ", ";", ";;", "-- nothing", "/* nothing */ ;"] {
         assert!(
-            bed.write(&Request::execute(sql)).outcomes.is_empty(),
+            fixture.write(&Request::execute(sql)).outcomes.is_empty(),
             "{sql}"
         );
-        assert!(bed.read(&Request::query(sql)).outcomes.is_empty(), "{sql}");
+        assert!(
+            fixture.read(&Request::query(sql)).outcomes.is_empty(),
+            "{sql}"
+        );
     }
 }
 
 #[test]
 fn limit_errors_name_the_limit() {
-    let mut bed = Bed::with(SqlSettings {
+    let mut fixture = Fixture::with(SqlSettings {
         sql_bytes_max: 2_000,
         columns_max: 16,
         expression_depth_max: 20,
@@ -87,13 +90,13 @@ fn limit_errors_name_the_limit() {
         reply_bytes_max: 2_000,
         ..SqlSettings::default()
     });
-    bed.run(SCHEMA);
+    fixture.run(SCHEMA);
     let long = format!("SELECT '{}'", "x".repeat(3_000));
     let deep = format!("SELECT 1{}", " + 1".repeat(30));
     let wide = format!("SELECT 1{}", ", 1".repeat(20));
     let arguments = format!("SELECT max(1{})", ", 1".repeat(10));
     check(
-        &mut bed,
+        &mut fixture,
         &[
             (&long, 18, "too long"),
             (&deep, 1, "Expression tree is too large (maximum depth 20)"),
@@ -123,7 +126,7 @@ fn limit_errors_name_the_limit() {
     );
     let mut many = Request::execute("SELECT 1");
     many.statements = vec![many.statements[0].clone(); 3];
-    for reply in [bed.write(&many), bed.read(&many)] {
+    for reply in [fixture.write(&many), fixture.read(&many)] {
         let Outcome::Failed(error) = only(reply) else {
             panic!()
         };
@@ -175,9 +178,9 @@ fn transaction_control_and_external_access_are_rejected() {
         ),
         ("CREATE TABLE SQLREP_x(a)", AUTH, "reserved for the server"),
     ];
-    let mut bed = seeded();
-    check(&mut bed, &cases);
-    bed.finish();
+    let mut fixture = seeded();
+    check(&mut fixture, &cases);
+    fixture.finish();
     let queries = [
         "CREATE TEMP TABLE x(a)",
         "CREATE TABLE temp.x(a)",
@@ -186,7 +189,7 @@ fn transaction_control_and_external_access_are_rejected() {
     ];
     let queries = queries.map(|sql| (sql, AUTH, "TEMP objects"));
     for (sql, code, words) in cases[..10].iter().chain(&queries) {
-        let error = bed.query_error(sql);
+        let error = fixture.query_error(sql);
         assert!(
             error.message.contains(words) && error.code == *code,
             "{sql}: {error:?}"
@@ -199,10 +202,10 @@ fn transaction_control_and_external_access_are_rejected() {
 #[test]
 fn node_local_pragmas_and_version_functions_are_rejected() {
     const AUTH: i32 = ffi::SQLITE_AUTH;
-    let mut bed = seeded();
-    bed.run("CREATE TABLE c(a CHECK (a != 3))");
+    let mut fixture = seeded();
+    fixture.run("CREATE TABLE c(a CHECK (a != 3))");
     check(
-        &mut bed,
+        &mut fixture,
         &[
             (
                 "PRAGMA locking_mode=EXCLUSIVE",
@@ -308,10 +311,10 @@ fn node_local_pragmas_and_version_functions_are_rejected() {
         "PRAGMA schema_version",
         "INSERT INTO t(b) SELECT name FROM pragma_table_info('t')",
     ] {
-        bed.run(sql);
+        fixture.run(sql);
     }
-    bed.run("PRAGMA user_version=7");
-    bed.run("PRAGMA application_id=9");
+    fixture.run("PRAGMA user_version=7");
+    fixture.run("PRAGMA application_id=9");
     for (sql, text) in [
         ("PRAGMA user_version", "7"),
         ("PRAGMA application_id", "9"),
@@ -322,9 +325,9 @@ fn node_local_pragmas_and_version_functions_are_rejected() {
         ("SELECT sqlite_version() = version FROM v", "1"),
         ("SELECT count(*) > 0 FROM pragma_table_list", "1"),
     ] {
-        assert_eq!(bed.text(sql), text, "{sql}");
+        assert_eq!(fixture.text(sql), text, "{sql}");
     }
-    let error = bed.query_error("PRAGMA user_version=8");
+    let error = fixture.query_error("PRAGMA user_version=8");
     assert_eq!(
         error.message,
         "attempt to change database via query operation"
@@ -334,7 +337,7 @@ fn node_local_pragmas_and_version_functions_are_rejected() {
 /// Rule 40: savepoints are allowed only in a transaction, and must be released before it ends.
 #[test]
 fn savepoints_are_balanced_within_a_transaction() {
-    let mut bed = seeded();
+    let mut fixture = seeded();
     let good = transaction(&[
         "SAVEPOINT a",
         "INSERT INTO t VALUES (2, 2)",
@@ -344,7 +347,7 @@ fn savepoints_are_balanced_within_a_transaction() {
         "RELEASE A",
         "SAVEPOINT c; RELEASE c",
     ]);
-    let reply = bed.write(&good);
+    let reply = fixture.write(&good);
     assert!(
         !reply
             .outcomes
@@ -352,7 +355,7 @@ fn savepoints_are_balanced_within_a_transaction() {
             .any(|one| matches!(one, Outcome::Failed(_))),
         "{reply:?}"
     );
-    assert_eq!(bed.text("SELECT count(*) FROM t"), "2");
+    assert_eq!(fixture.text("SELECT count(*) FROM t"), "2");
     for (statements, words) in [
         (
             &["SAVEPOINT a", "INSERT INTO t VALUES (4, 4)"][..],
@@ -375,26 +378,26 @@ fn savepoints_are_balanced_within_a_transaction() {
             "VACUUM has to be a request of its own",
         ),
     ] {
-        let before = bed.store.newest();
-        let reply = bed.write(&transaction(statements));
+        let before = fixture.store.newest();
+        let reply = fixture.write(&transaction(statements));
         assert_eq!(reply.outcomes.len(), statements.len());
         let Some(Outcome::Failed(error)) = reply.outcomes.last() else {
             panic!("{statements:?}: {reply:?}")
         };
         assert!(error.message.contains(words), "{error:?}");
-        assert_eq!(bed.store.newest(), before);
+        assert_eq!(fixture.store.newest(), before);
     }
-    assert_eq!(bed.text("SELECT count(*) FROM t"), "2");
+    assert_eq!(fixture.text("SELECT count(*) FROM t"), "2");
 }
 
 /// Rule 40: VACUUM must be a separate request, and VACUUM INTO is rejected.
 #[test]
 fn vacuum_must_run_alone_and_cannot_write_a_file() {
-    let mut bed = seeded();
-    bed.run("INSERT INTO t(b) SELECT randomblob(2000) FROM pragma_table_info('t')");
-    bed.run("DELETE FROM t WHERE a > 1");
+    let mut fixture = seeded();
+    fixture.run("INSERT INTO t(b) SELECT randomblob(2000) FROM pragma_table_info('t')");
+    fixture.run("DELETE FROM t WHERE a > 1");
     check(
-        &mut bed,
+        &mut fixture,
         &[
             (
                 "VACUUM INTO 'x.db'",
@@ -408,7 +411,7 @@ fn vacuum_must_run_alone_and_cannot_write_a_file() {
     );
     let mut two = Request::execute("VACUUM");
     two.statements = vec![two.statements[0].clone(); 2];
-    for outcome in bed.write(&two).outcomes {
+    for outcome in fixture.write(&two).outcomes {
         assert!(
             matches!(outcome, Outcome::Failed(error) if error.message.contains("a request of its own"))
         );
@@ -418,17 +421,17 @@ fn vacuum_must_run_alone_and_cannot_write_a_file() {
         " /* all */ vacuum main ; -- done",
         "EXPLAIN VACUUM",
     ] {
-        let before = bed.store.newest();
-        bed.execute(sql);
+        let before = fixture.store.newest();
+        fixture.execute(sql);
         assert_eq!(
-            bed.store.newest() > before,
+            fixture.store.newest() > before,
             !sql.starts_with("EXPLAIN"),
             "{sql}"
         );
     }
-    assert_eq!(bed.text("PRAGMA integrity_check"), "ok");
+    assert_eq!(fixture.text("PRAGMA integrity_check"), "ok");
     assert_eq!(
-        bed.query_error("VACUUM").message,
+        fixture.query_error("VACUUM").message,
         "attempt to change database via query operation"
     );
 }
@@ -436,14 +439,14 @@ fn vacuum_must_run_alone_and_cannot_write_a_file() {
 /// Rule 34: statements that would use SQLite's internal random generator are rejected.
 #[test]
 fn largest_rowid_and_random_column_names_are_rejected() {
-    let mut bed = seeded();
-    bed.run("CREATE TABLE auto(a INTEGER PRIMARY KEY AUTOINCREMENT, b)");
-    bed.run("CREATE VIRTUAL TABLE words USING fts5(w)");
-    bed.run("CREATE TRIGGER tr AFTER INSERT ON auto WHEN new.b = 7 BEGIN INSERT INTO t VALUES (9223372036854775807, 7); END");
+    let mut fixture = seeded();
+    fixture.run("CREATE TABLE auto(a INTEGER PRIMARY KEY AUTOINCREMENT, b)");
+    fixture.run("CREATE VIRTUAL TABLE words USING fts5(w)");
+    fixture.run("CREATE TRIGGER tr AFTER INSERT ON auto WHEN new.b = 7 BEGIN INSERT INTO t VALUES (9223372036854775807, 7); END");
     let rowid = "rowid 9223372036854775807 isn't allowed";
     let code = ffi::SQLITE_CONSTRAINT_ROWID;
     check(
-        &mut bed,
+        &mut fixture,
         &[
             ("INSERT INTO t VALUES (9223372036854775807, 2)", code, rowid),
             ("UPDATE t SET a = 9223372036854775807", code, rowid),
@@ -470,74 +473,74 @@ fn largest_rowid_and_random_column_names_are_rejected() {
             ),
         ],
     );
-    let reply = bed.write(&transaction(&[
+    let reply = fixture.write(&transaction(&[
         "INSERT INTO t VALUES (9223372036854775807, 2)",
         "DELETE FROM t",
     ]));
     assert_eq!(reply.outcomes.len(), 1);
-    bed.run("CREATE TABLE n AS SELECT 1 AS a, 2 AS a, 3 AS a");
-    bed.run("CREATE TABLE o(\"x:17\")");
-    bed.run("INSERT INTO t VALUES (9223372036854775806, 2)");
+    fixture.run("CREATE TABLE n AS SELECT 1 AS a, 2 AS a, 3 AS a");
+    fixture.run("CREATE TABLE o(\"x:17\")");
+    fixture.run("INSERT INTO t VALUES (9223372036854775806, 2)");
     // When rowids are exhausted, SQLite's own SQLITE_FULL is an SQL error (rule 36).
-    bed.run("UPDATE sqlite_sequence SET seq = 1");
-    bed.run("INSERT INTO auto(b) VALUES (1)");
-    bed.run("UPDATE sqlite_sequence SET seq = 9223372036854775807");
-    let error = bed.error("INSERT INTO auto(b) VALUES (2)");
+    fixture.run("UPDATE sqlite_sequence SET seq = 1");
+    fixture.run("INSERT INTO auto(b) VALUES (1)");
+    fixture.run("UPDATE sqlite_sequence SET seq = 9223372036854775807");
+    let error = fixture.error("INSERT INTO auto(b) VALUES (2)");
     assert_eq!(error.code, ffi::SQLITE_FULL);
 }
 
 /// Rule 36: an oversized transaction fails with an SQL error that names the limit.
 #[test]
 fn transaction_over_the_page_limit_is_rejected() {
-    let mut bed = Bed::with(SqlSettings {
+    let mut fixture = Fixture::with(SqlSettings {
         transaction_pages_max: 16,
         ..SqlSettings::default()
     });
-    bed.run("CREATE TABLE t(a)");
+    fixture.run("CREATE TABLE t(a)");
     let words = "the transaction changes more than 16 pages (transaction_pages_max); split it into smaller ones";
     let fill = "INSERT INTO t SELECT zeroblob(100000)";
-    check(&mut bed, &[(fill, ffi::SQLITE_FULL, words)]);
-    let reply = bed.write(&transaction(&["INSERT INTO t VALUES (1)", fill]));
+    check(&mut fixture, &[(fill, ffi::SQLITE_FULL, words)]);
+    let reply = fixture.write(&transaction(&["INSERT INTO t VALUES (1)", fill]));
     assert_eq!(reply.outcomes.len(), 2);
     assert!(matches!(&reply.outcomes[1], Outcome::Failed(error) if error.message == words));
-    bed.run("INSERT INTO t VALUES (1)");
-    assert_eq!(bed.text("SELECT count(*) FROM t"), "1");
+    fixture.run("INSERT INTO t VALUES (1)");
+    assert_eq!(fixture.text("SELECT count(*) FROM t"), "1");
 }
 
 #[test]
 fn a_deferred_constraint_fails_at_the_commit() {
-    let mut bed = Bed::with(SqlSettings {
+    let mut fixture = Fixture::with(SqlSettings {
         foreign_keys: true,
         ..SqlSettings::default()
     });
-    bed.run(
+    fixture.run(
         "CREATE TABLE p(a INTEGER PRIMARY KEY); \
              CREATE TABLE c(p REFERENCES p DEFERRABLE INITIALLY DEFERRED)",
     );
     let code = ffi::SQLITE_CONSTRAINT_FOREIGNKEY;
     check(
-        &mut bed,
+        &mut fixture,
         &[(
             "INSERT INTO c VALUES (1)",
             code,
             "FOREIGN KEY constraint failed",
         )],
     );
-    let reply = bed.write(&transaction(&["INSERT INTO c VALUES (1)", "SELECT 1"]));
+    let reply = fixture.write(&transaction(&["INSERT INTO c VALUES (1)", "SELECT 1"]));
     let [Outcome::Written(_), Outcome::Failed(error)] = &reply.outcomes[..] else {
         panic!("{reply:?}")
     };
     assert_eq!(error.message, "FOREIGN KEY constraint failed");
-    bed.write(&transaction(&[
+    fixture.write(&transaction(&[
         "INSERT INTO c VALUES (1)",
         "INSERT INTO p VALUES (1)",
     ]));
-    assert_eq!(bed.text("SELECT count(*) FROM c"), "1");
+    assert_eq!(fixture.text("SELECT count(*) FROM c"), "1");
 }
 
 #[test]
 fn a_query_never_writes() {
-    let mut bed = seeded();
+    let mut fixture = seeded();
     let mut query = Request::query("INSERT INTO t VALUES (2, 2) RETURNING a");
     for sql in [
         "DELETE FROM t",
@@ -547,7 +550,7 @@ fn a_query_never_writes() {
         "ANALYZE",
     ] {
         query.statements[0].sql = sql.to_owned();
-        for reply in [bed.read(&query), bed.write(&query)] {
+        for reply in [fixture.read(&query), fixture.write(&query)] {
             let Outcome::Failed(error) = only(reply) else {
                 panic!("{sql}")
             };
@@ -558,8 +561,8 @@ fn a_query_never_writes() {
             assert_eq!(error.code, ffi::SQLITE_READONLY);
         }
         query.shape = Shape::Request;
-        assert!(matches!(only(bed.read(&query)), Outcome::Failed(_)));
+        assert!(matches!(only(fixture.read(&query)), Outcome::Failed(_)));
         query.shape = Shape::Query;
     }
-    assert_eq!(bed.text("SELECT count(*) FROM t"), "1");
+    assert_eq!(fixture.text("SELECT count(*) FROM t"), "1");
 }

@@ -1,17 +1,17 @@
 //! Rejects statements whose effects or results would be random on each node in statement mode
 //! (safety rule 34: random numbers).
 
-use super::{Call, Run};
-use crate::drawn;
-use crate::verdict::Halt;
+use super::{StatementCall, WriterState};
+use crate::classify_error::Halt;
+use crate::nondeterminism;
 use crate::{Rows, Rules};
 use rusqlite::ErrorCode;
 
-impl Run {
+impl WriterState {
     /// Checks the changes of a statement before they are committed.
-    pub(super) fn check_bytes(&self, call: &Call<'_, '_>) -> Result<(), Halt> {
-        if self.refused_rowid() {
-            return Err(drawn::largest_rowid());
+    pub(super) fn check_changes(&self, call: &StatementCall<'_, '_>) -> Result<(), Halt> {
+        if self.wrote_largest_rowid() {
+            return Err(nondeterminism::largest_rowid());
         }
         let facts = call.facts;
         let table = facts.table_from_select().map(|name| ("CREATE TABLE", name));
@@ -23,16 +23,18 @@ impl Run {
         let Some((what, name)) = made.filter(|_| self.replayed) else {
             return Ok(());
         };
-        match drawn::has_drawn_column(call.connection.sqlite(), name, self.rules) {
+        match nondeterminism::has_random_column(call.connection.sqlite(), name, self.rules) {
             Ok(false) => Ok(()),
-            Ok(true) => Err(drawn::drawn_column(&format!("{what} {name}"))),
+            Ok(true) => Err(nondeterminism::random_column_error(&format!(
+                "{what} {name}"
+            ))),
             // A view may refer to objects that do not exist yet.
             Err(error)
                 if view.is_some() && error.sqlite_error_code() == Some(ErrorCode::Unknown) =>
             {
                 Ok(())
             }
-            Err(error) => Err(self.local(call.connection, error).into()),
+            Err(error) => Err(self.local_failure(call.connection, error).into()),
         }
     }
 
@@ -40,14 +42,14 @@ impl Run {
     pub(super) fn check_columns(&self, rows: Option<&Rows>) -> Result<(), Halt> {
         let replayed = self.replayed && self.rules >= Rules::V2;
         match rows {
-            Some(rows) if replayed && drawn::has_drawn(&rows.columns) => {
-                Err(drawn::drawn_column("the result"))
+            Some(rows) if replayed && nondeterminism::has_random_name(&rows.columns) => {
+                Err(nondeterminism::random_column_error("the result"))
             }
             _ => Ok(()),
         }
     }
 
-    pub(super) fn refused_rowid(&self) -> bool {
-        self.replayed && self.marks.largest_rowid()
+    pub(super) fn wrote_largest_rowid(&self) -> bool {
+        self.replayed && self.rowid_monitor.largest_rowid()
     }
 }

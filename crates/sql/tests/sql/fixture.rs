@@ -3,14 +3,14 @@
 use sqlrep_disk::{Fault, Operation, SimulatedDisk};
 use sqlrep_env::{Env, UnixMillis};
 use sqlrep_sql::{
-    Counters, Outcome, ReadLimits, Reader, Reply, Request, Rows, Scene, SqlError, SqlFailure,
-    SqlSettings, Statement, Stop, Value, Writer, Written,
+    Counters, ExecutionContext, Outcome, ReadLimits, Reader, Reply, Request, Rows, SqlError,
+    SqlFailure, SqlSettings, Statement, Stop, Value, Writer, Written,
 };
 use sqlrep_store::{Checksum, Finish, Options, PageSize, Position, Progress, Side, Store};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) struct Bed {
+pub(crate) struct Fixture {
     pub(crate) env: Env,
     disk: Arc<SimulatedDisk>,
     pub(crate) store: Arc<Store>,
@@ -20,7 +20,7 @@ pub(crate) struct Bed {
     requests: u64,
 }
 
-impl Bed {
+impl Fixture {
     pub(crate) fn new() -> Self {
         Self::with(SqlSettings::default())
     }
@@ -46,18 +46,23 @@ impl Bed {
     }
 
     /// Creates a fixture in page mode.
-    pub(crate) fn leading(settings: SqlSettings) -> Self {
-        let mut bed = Self::with(settings);
-        let led = Writer::lead(&bed.store, &bed.env, &bed.settings, Stop::default());
-        bed.writer = led.unwrap();
-        bed
+    pub(crate) fn page_mode(settings: SqlSettings) -> Self {
+        let mut fixture = Self::with(settings);
+        let led = Writer::lead(
+            &fixture.store,
+            &fixture.env,
+            &fixture.settings,
+            Stop::default(),
+        );
+        fixture.writer = led.unwrap();
+        fixture
     }
 
     /// Creates one fixture in statement mode and one in page mode.
     pub(crate) fn both(settings: &SqlSettings) -> [Self; 2] {
         [
             Self::with(settings.clone()),
-            Self::leading(settings.clone()),
+            Self::page_mode(settings.clone()),
         ]
     }
 
@@ -80,17 +85,17 @@ impl Bed {
 
     /// Rewinds the request counter, so that later requests reuse the times and seeds of the last
     /// `requests` requests.
-    pub(crate) fn repeat_number(&mut self, requests: u64) {
+    pub(crate) fn rewind_requests(&mut self, requests: u64) {
         self.requests -= requests;
     }
 
     pub(crate) fn try_write(&mut self, request: &Request) -> Result<Reply, SqlFailure> {
         self.requests += 1;
-        let scene = Scene {
+        let context = ExecutionContext {
             now: UnixMillis(1_767_225_600_000 + self.requests * 1_234),
             seed: self.requests,
         };
-        let reply = self.writer.run(request, scene, &mut self.counters)?;
+        let reply = self.writer.run(request, context, &mut self.counters)?;
         self.finish();
         Ok(reply)
     }
