@@ -20,12 +20,12 @@
 
 use crate::StatementError;
 use crate::batch::Batch;
-use crate::parts::{Came, Gathered, Part};
-use crate::side::Side;
+use crate::metadata::ModeMetadata;
+use crate::parts::{Part, PartOutcome, PartialBody};
 use sqlrep_core::{EntryEnd, EntryId, LogIndex, Mismatch, Term};
 use sqlrep_env::{Moment, UnixMillis};
 use sqlrep_replica::{Finished, Replica, Sink};
-use sqlrep_sql::{Counters, Reply, Shared, SqlSettings, Writer};
+use sqlrep_sql::{Counters, Reply, SharedOutcome, SqlSettings, Writer};
 use sqlrep_store::Version;
 use std::sync::Arc;
 
@@ -37,12 +37,12 @@ pub(crate) struct Apply {
     writer: Option<Writer>,
     history: History,
     /// The metadata as of the last applied entry.
-    side: Side,
+    metadata: ModeMetadata,
     prepared: Option<Prepared>,
     /// The parts received so far of a body that spans several entries.
-    gathered: Option<Gathered>,
+    partial: Option<PartialBody>,
     /// The internal error that occurred in the most recently prepared entry.
-    unforeseen: Option<String>,
+    internal_error: Option<String>,
     /// Number of leader checksums that differed from this node's.
     mismatches: u64,
     /// The latest checksum mismatch, until it is taken.
@@ -55,7 +55,7 @@ enum History {
     /// The connection has executed nothing, so it is equivalent to a new connection.
     None,
     /// The connection has executed exactly the entries in the log.
-    Whole,
+    Complete,
     /// The connection's history no longer matches the log.
     Lost(Arc<StatementError>),
 }
@@ -64,24 +64,28 @@ enum History {
 struct Prepared {
     began: Moment,
     version: Option<Version>,
-    side: Side,
+    metadata: ModeMetadata,
     reset: bool,
-    proof: Option<(u64, u64)>,
+    leader_checksum: Option<(u64, u64)>,
     history_before: History,
 }
 
 impl Apply {
     /// Starts at the last applied entry, which must be a reset point.
-    pub(crate) fn begin(replica: Arc<Replica>, settings: SqlSettings, side: Side) -> Self {
+    pub(crate) fn begin(
+        replica: Arc<Replica>,
+        settings: SqlSettings,
+        metadata: ModeMetadata,
+    ) -> Self {
         Self {
             replica,
             settings,
             writer: None,
             history: History::None,
-            side,
+            metadata,
             prepared: None,
-            gathered: None,
-            unforeseen: None,
+            partial: None,
+            internal_error: None,
             mismatches: 0,
             mismatch: None,
         }
@@ -95,18 +99,18 @@ impl Apply {
         self.mismatch.take()
     }
 
-    pub(crate) fn take_unforeseen(&mut self) -> Option<String> {
-        self.unforeseen.take()
+    pub(crate) fn take_internal_error(&mut self) -> Option<String> {
+        self.internal_error.take()
     }
 
     /// Skips an entry. The skip is reported as an internal error, because this node cannot know
     /// whether the other nodes skip the entry too.
-    pub(crate) fn pass_over(&mut self, entry: EntryId) {
-        self.unforeseen = Some(format!(
+    pub(crate) fn skip_entry(&mut self, entry: EntryId) {
+        self.internal_error = Some(format!(
             "entry {} was skipped at the operator's request",
             entry.index
         ));
-        self.gathered = None;
+        self.partial = None;
     }
 
     /// Applies new settings to later entries. Every node closes its connection at this point. As
@@ -115,20 +119,20 @@ impl Apply {
     pub(crate) fn set_settings(&mut self, settings: &SqlSettings) {
         self.settings = settings.clone();
         self.writer = None;
-        if let History::Whole = self.history {
+        if let History::Complete = self.history {
             self.history = History::None;
         }
     }
 
     /// Adds a part of a body that spans several entries.
-    pub(crate) fn take_part(&mut self, part: Part, term: Term) -> Came {
-        Gathered::take(&mut self.gathered, part, term)
+    pub(crate) fn add_part(&mut self, part: Part, term: Term) -> PartOutcome {
+        PartialBody::take(&mut self.partial, part, term)
     }
 
     /// Discards an incomplete body because a different body follows it in the log. The missing
     /// parts will never arrive.
-    pub(crate) fn no_part(&mut self) {
-        self.gathered = None;
+    pub(crate) fn discard_parts(&mut self) {
+        self.partial = None;
     }
 
     /// Executes a batch and returns one reply per request.
@@ -147,16 +151,16 @@ impl Apply {
             });
         }
         let began = self.replica.env().clock.now();
-        let history_before = std::mem::replace(&mut self.history, History::Whole);
+        let history_before = std::mem::replace(&mut self.history, History::Complete);
         match self.run(batch, skip) {
-            Ok((replies, side)) => {
+            Ok((replies, metadata)) => {
                 self.replica.store().close_version();
                 self.prepared = Some(Prepared {
                     began,
                     version: self.writer.as_ref().and_then(Writer::take_published),
-                    side,
+                    metadata,
                     reset: batch.reset,
-                    proof: batch.proof,
+                    leader_checksum: batch.leader_checksum,
                     history_before,
                 });
                 Ok(replies)
@@ -165,7 +169,11 @@ impl Apply {
         }
     }
 
-    fn run(&mut self, batch: &Batch, skip: &[bool]) -> Result<(Vec<Reply>, Side), StatementError> {
+    fn run(
+        &mut self,
+        batch: &Batch,
+        skip: &[bool],
+    ) -> Result<(Vec<Reply>, ModeMetadata), StatementError> {
         let writer = match &mut self.writer {
             Some(writer) => writer,
             closed => closed.insert(Writer::open(
@@ -178,40 +186,41 @@ impl Apply {
         writer.begin_entry_under(batch.rules);
         self.replica.store().open_version();
         let mut counters = Counters {
-            last_insert_id: self.side.last_insert_id,
-            rows_affected: self.side.rows_affected,
+            last_insert_id: self.metadata.last_insert_id,
+            rows_affected: self.metadata.rows_affected,
         };
         let (requests, mut replies) = (&batch.requests, Vec::new());
-        let skipped = (0..requests.len()).filter(|place| skip.get(*place) == Some(&true));
+        let skipped = (0..requests.len()).filter(|index| skip.get(*index) == Some(&true));
         for end in skipped.chain([requests.len()]) {
             while replies.len() < end {
                 let first = replies.len();
-                let scene = |place| batch.scene(first + place);
-                let apart = match writer.run_shared(&requests[first..end], scene, &mut counters) {
-                    Shared::Done(done) => {
-                        replies.extend(done);
-                        continue;
-                    }
-                    Shared::Apart(count) => &requests[first..first + count],
-                    Shared::Failed { failure, .. } => return Err(failure.into()),
-                };
-                for (place, request) in apart.iter().enumerate() {
-                    replies.push(writer.run_marked(request, scene(place), &mut counters)?);
-                    if let Some(what) = writer.take_unforeseen() {
+                let context = |index| batch.context(first + index);
+                let separate =
+                    match writer.run_shared(&requests[first..end], context, &mut counters) {
+                        SharedOutcome::Done(done) => {
+                            replies.extend(done);
+                            continue;
+                        }
+                        SharedOutcome::Apart(count) => &requests[first..first + count],
+                        SharedOutcome::Failed { failure, .. } => return Err(failure.into()),
+                    };
+                for (index, request) in separate.iter().enumerate() {
+                    replies.push(writer.run_marked(request, context(index), &mut counters)?);
+                    if let Some(what) = writer.take_internal_error() {
                         self.replica.failed_inside(&what);
-                        self.unforeseen = Some(what);
+                        self.internal_error = Some(what);
                     }
                 }
             }
             replies.extend((end < requests.len()).then(Reply::default));
         }
-        let side = Side {
-            rules: batch.rules.max(self.side.rules),
+        let metadata = ModeMetadata {
+            rules: batch.rules.max(self.metadata.rules),
             last_stamp: UnixMillis(batch.stamp_unix_ms),
             last_insert_id: counters.last_insert_id,
             rows_affected: counters.rows_affected,
         };
-        Ok((replies, side))
+        Ok((replies, metadata))
     }
 
     /// Discards an entry's changes and returns the error to report. The connection is closed first,
@@ -222,14 +231,14 @@ impl Apply {
         self.history = before;
         match self.history {
             History::None => error,
-            History::Whole | History::Lost(_) => self.lose(error),
+            History::Complete | History::Lost(_) => self.lose(error),
         }
     }
 
     fn lose(&mut self, error: StatementError) -> StatementError {
         let cause = match &self.history {
             History::Lost(cause) => cause.clone(),
-            History::None | History::Whole => Arc::new(error),
+            History::None | History::Complete => Arc::new(error),
         };
         self.history = History::Lost(cause.clone());
         StatementError::HistoryLost { cause }
@@ -241,27 +250,27 @@ impl Apply {
     pub(crate) fn finish(&mut self, end: EntryEnd) -> Result<(), StatementError> {
         let now = self.replica.env().clock.now();
         let term = end.id.map(|id| id.term);
-        let goes_on = |gathered: &Gathered| gathered.goes_on(term);
-        let gathers = self.gathered.as_ref().is_some_and(goes_on);
+        let can_continue = |partial: &PartialBody| partial.can_continue(term);
+        let awaits_parts = self.partial.as_ref().is_some_and(can_continue);
         // A restart between two parts would lose the earlier parts, so no anchor may lie there.
-        let untouched = matches!(self.history, History::None) && !gathers;
-        let (version, side, anchor, began) = match &self.prepared {
-            Some(done) => (done.version, done.side, done.reset, done.began),
-            None => (None, self.side, untouched, now),
+        let untouched = matches!(self.history, History::None) && !awaits_parts;
+        let (version, metadata, anchor, began) = match &self.prepared {
+            Some(done) => (done.version, done.metadata, done.reset, done.began),
+            None => (None, self.metadata, untouched, now),
         };
         self.replica.finish(Finished {
             version,
             end,
-            mode: side.encode(),
+            mode: metadata.encode(),
             anchor,
             took: now.since(began),
         })?;
-        self.side = side;
-        if !gathers {
-            self.gathered = None;
+        self.metadata = metadata;
+        if !awaits_parts {
+            self.partial = None;
         }
         if let Some(done) = self.prepared.take() {
-            self.compare(done.proof);
+            self.compare(done.leader_checksum);
             if done.reset {
                 (self.writer, self.history) = (None, History::None);
             }
@@ -270,34 +279,36 @@ impl Apply {
     }
 
     /// Compares the leader's checksum of an earlier entry with this node's checksum.
-    fn compare(&mut self, proof: Option<(u64, u64)>) {
-        let Some((index, theirs)) = proof else { return };
-        let Some(ours) = self.replica.store().checksum_at(index) else {
+    fn compare(&mut self, leader_checksum: Option<(u64, u64)>) {
+        let Some((index, leader)) = leader_checksum else {
+            return;
+        };
+        let Some(local) = self.replica.store().checksum_at(index) else {
             return; // The entry predates this process or the last snapshot install.
         };
-        if ours.0 != theirs {
+        if local.0 != leader {
             self.mismatches += 1;
             self.mismatch = Some(Mismatch {
                 index: LogIndex(index),
-                ours: ours.0,
-                recorded: theirs,
+                ours: local.0,
+                recorded: leader,
             });
         }
     }
 
     /// Installs a complete snapshot. A snapshot is always at a reset point.
     pub(crate) fn install(&mut self, sink: Sink) -> Result<(), StatementError> {
-        let side = Side::decode(sink.mode_side())?;
-        (self.prepared, self.gathered) = (None, None);
+        let metadata = ModeMetadata::decode(sink.mode_side())?;
+        (self.prepared, self.partial) = (None, None);
         self.writer = None;
         self.replica.store().abort();
         if let Err(error) = self.replica.install(sink) {
             return Err(match self.history {
                 History::None => error.into(),
-                History::Whole | History::Lost(_) => self.lose(error.into()),
+                History::Complete | History::Lost(_) => self.lose(error.into()),
             });
         }
-        (self.side, self.history) = (side, History::None);
+        (self.metadata, self.history) = (metadata, History::None);
         Ok(())
     }
 }

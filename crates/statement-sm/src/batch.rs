@@ -10,19 +10,19 @@
 //! body with many statements is compressed (`compression`).
 
 use crate::StatementError;
-use crate::packed::unpacked;
+use crate::compression::decompress;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sqlrep_env::UnixMillis;
 use sqlrep_replica::{codec, request_seed};
-use sqlrep_sql::{Request, Rules, Scene};
+use sqlrep_sql::{ExecutionContext, Request, Rules};
 
 /// Maximum size of a body. It fits the largest request that a cluster can allow, in a batch of its
 /// own.
 pub(crate) const BODY_BYTES_MAX: usize = 272 << 20;
 
 /// Maximum size of a body, excluding its requests.
-pub(crate) const HEAD_BYTES_MAX: usize = 64;
+pub(crate) const HEADER_BYTES_MAX: usize = 64;
 
 /// Minimum number of statements for which it pays to compress a batch and to cache it on the
 /// leader.
@@ -46,7 +46,7 @@ pub(crate) struct Batch {
     pub(crate) reset: bool,
     /// The index of an earlier entry and the leader's database checksum at that index. Each node
     /// compares the checksum with its own (safety rule 31: divergence).
-    pub(crate) proof: Option<(u64, u64)>,
+    pub(crate) leader_checksum: Option<(u64, u64)>,
     /// The requests, in execution order.
     pub(crate) requests: Vec<Request>,
 }
@@ -63,7 +63,7 @@ impl Batch {
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, StatementError> {
         let newest = Rules::default().number();
-        let bytes = unpacked(bytes)?;
+        let bytes = decompress(bytes)?;
         let decoded = if bytes.first() >= Some(&Rules::V5.number()) {
             codec::decode_in::<(u64, Self), BODY_BYTES_MAX>(newest, &bytes)
                 .map(|(format, (limit, batch))| (format, Some(limit), batch))
@@ -73,7 +73,7 @@ impl Batch {
         };
         let (format, memory_bytes_max, batch) =
             decoded.map_err(|what| StatementError::Body { what })?;
-        let rules = Rules::numbered(format).expect("every version up to the latest is known");
+        let rules = Rules::from_number(format).expect("every version up to the latest is known");
         Ok(Self {
             rules,
             memory_bytes_max,
@@ -87,10 +87,10 @@ impl Batch {
     }
 
     /// Returns the time and seed of the request at `index`.
-    pub(crate) fn scene(&self, place: usize) -> Scene {
-        Scene {
+    pub(crate) fn context(&self, index: usize) -> ExecutionContext {
+        ExecutionContext {
             now: UnixMillis(self.stamp_unix_ms),
-            seed: request_seed(self.seed, place),
+            seed: request_seed(self.seed, index),
         }
     }
 }
@@ -98,10 +98,10 @@ impl Batch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::parts::WHOLE_BYTES_MAX;
+    use crate::parts::UNSPLIT_BYTES_MAX;
     use proptest::prelude::*;
     use sqlrep_replica::messages::request_bytes;
-    use sqlrep_sql::{Parameter, Replay, ReplayScene, Shape, Statement, Value};
+    use sqlrep_sql::{Parameter, Replay, ReplayContext, Shape, Statement, Value};
 
     fn batch(requests: Vec<Request>) -> Batch {
         Batch {
@@ -110,7 +110,7 @@ mod tests {
             stamp_unix_ms: u64::MAX,
             seed: u64::MAX,
             reset: true,
-            proof: Some((u64::MAX, u64::MAX)),
+            leader_checksum: Some((u64::MAX, u64::MAX)),
             requests,
         }
     }
@@ -133,11 +133,12 @@ mod tests {
             });
         let statement = ("[ -~]{0,300}", proptest::collection::vec(parameter, 0..5))
             .prop_map(|(sql, parameters)| Statement { sql, parameters });
-        let scene = (any::<u64>(), any::<u64>()).prop_map(|(stamp_unix_ms, seed)| ReplayScene {
-            stamp_unix_ms,
-            seed,
-        });
-        let replay = (proptest::collection::vec(scene, 0..5), any::<[u8; 16]>())
+        let context =
+            (any::<u64>(), any::<u64>()).prop_map(|(stamp_unix_ms, seed)| ReplayContext {
+                stamp_unix_ms,
+                seed,
+            });
+        let replay = (proptest::collection::vec(context, 0..5), any::<[u8; 16]>())
             .prop_map(|(scenes, digest)| Replay { scenes, digest });
         (
             proptest::collection::vec(statement, 0..5),
@@ -156,13 +157,13 @@ mod tests {
     #[test]
     fn seeds_are_pinned() {
         let seeds: Vec<u64> = (0..3)
-            .map(|place| batch(Vec::new()).scene(place).seed)
+            .map(|index| batch(Vec::new()).context(index).seed)
             .collect();
         let one = Batch {
             seed: 1,
             ..batch(Vec::new())
         };
-        assert_eq!(one.scene(0).seed, 0x910a_2dec_8902_5cc1);
+        assert_eq!(one.context(0).seed, 0x910a_2dec_8902_5cc1);
         assert!(seeds[0] != seeds[1] && seeds[1] != seeds[2]);
     }
 
@@ -179,7 +180,7 @@ mod tests {
             }],
             ..Request::default()
         });
-        let parameters = vec![one; 2 * (WHOLE_BYTES_MAX - HEAD_BYTES_MAX) / each];
+        let parameters = vec![one; 2 * (UNSPLIT_BYTES_MAX - HEADER_BYTES_MAX) / each];
         let statement = Statement {
             sql: String::new(),
             parameters,
@@ -215,7 +216,7 @@ mod tests {
         requests[1].transaction = true;
         requests[2].qualify_columns = true;
         requests[2].replay = Some(Box::new(Replay {
-            scenes: vec![ReplayScene {
+            scenes: vec![ReplayContext {
                 stamp_unix_ms: 5,
                 seed: 6,
             }],
@@ -227,7 +228,7 @@ mod tests {
             stamp_unix_ms: 1 << 40,
             seed: 251,
             reset: true,
-            proof: Some((7, 8)),
+            leader_checksum: Some((7, 8)),
             requests: requests.into(),
         };
         let expected = b"\x01\xfd\0\0\0\0\0\x01\0\0\xfb\xfb\0\x01\x01\x07\x08\x03\
@@ -252,7 +253,7 @@ mod tests {
             let batch = batch(requests);
             let counted: usize = batch.requests.iter().map(request_bytes).sum();
             let bytes = batch.encode();
-            prop_assert!(bytes.len() <= counted + HEAD_BYTES_MAX);
+            prop_assert!(bytes.len() <= counted + HEADER_BYTES_MAX);
             prop_assert_eq!(Batch::decode(&bytes).unwrap(), batch);
         }
 

@@ -4,12 +4,12 @@
 //! Nothing is executed here, so there is nothing to abort or interrupt. When leadership ends,
 //! requests that have not been proposed are dropped.
 
-use crate::batch::{BODY_BYTES_MAX, Batch, HEAD_BYTES_MAX};
-use crate::packed::packed;
+use crate::batch::{BODY_BYTES_MAX, Batch, HEADER_BYTES_MAX};
+use crate::batch_cache::BatchCache;
+use crate::compression::compress;
+use crate::metadata::ModeMetadata;
 use crate::parts::Split;
-use crate::proposed::Proposed;
-use crate::reset::ResetClock;
-use crate::side::Side;
+use crate::reset::ResetTracker;
 use bytes::Bytes;
 use sqlrep_core::{Epoch, Sealed, Step, WriteError};
 use sqlrep_env::UnixMillis;
@@ -20,11 +20,11 @@ use std::sync::Arc;
 
 /// Returns the latest rules that all members support, or `None` if a member may be running the
 /// first release.
-pub(crate) type KnownRules = Arc<dyn Fn() -> Option<Rules> + Send + Sync>;
+pub(crate) type RulesProvider = Arc<dyn Fn() -> Option<Rules> + Send + Sync>;
 
 /// Whether `request` might crash a node of the first release, which treats EXPLAIN RELEASE as
 /// RELEASE.
-fn ends_first_release(request: &Request) -> bool {
+fn may_crash_first_release(request: &Request) -> bool {
     let explains = |statement: &Statement| statement.sql.to_ascii_uppercase().contains("EXPLAIN");
     request.transaction && request.statements.iter().any(explains)
 }
@@ -33,18 +33,18 @@ fn ends_first_release(request: &Request) -> bool {
 pub struct StatementEpoch {
     replica: Arc<Replica>,
     settings: Arc<SqlSettings>,
-    known: KnownRules,
+    rules_provider: RulesProvider,
     /// The rules of the next entry. They are never older than the rules of an earlier entry.
     rules: Rules,
     /// The timestamp of the last entry that was sealed, or applied before this leadership began.
     last_stamp: UnixMillis,
-    reset: ResetClock,
+    reset: ResetTracker,
     requests: Vec<Request>,
     /// The encoded size of `requests`.
     bytes: usize,
     /// A long body whose parts have not all been proposed yet.
     split: Option<Split>,
-    proposed: Arc<Proposed>,
+    batch_cache: Arc<BatchCache>,
 }
 
 impl StatementEpoch {
@@ -52,34 +52,34 @@ impl StatementEpoch {
     pub(crate) fn begin(
         replica: Arc<Replica>,
         settings: Arc<SqlSettings>,
-        side: Side,
-        known: KnownRules,
-        proposed: Arc<Proposed>,
+        metadata: ModeMetadata,
+        rules_provider: RulesProvider,
+        batch_cache: Arc<BatchCache>,
     ) -> Self {
         let now = replica.env().clock.now();
         Self {
             replica,
             settings,
-            known,
-            rules: side.rules,
-            last_stamp: side.last_stamp,
-            reset: ResetClock::begin(now),
+            rules_provider,
+            rules: metadata.rules,
+            last_stamp: metadata.last_stamp,
+            reset: ResetTracker::begin(now),
             requests: Vec::new(),
             bytes: 0,
             split: None,
-            proposed,
+            batch_cache,
         }
     }
 
     /// Returns the error for a request that cannot be proposed, because the body would be too large
     /// to decode or because page images are waiting for a checkpoint.
-    fn refusal(&self, bytes: usize) -> Option<WriteError> {
-        let room = BODY_BYTES_MAX - HEAD_BYTES_MAX;
-        let wide = |bytes: usize| u64::try_from(bytes).expect("a size fits in 64 bits");
-        if bytes > room {
-            let (bytes, limit_bytes) = (wide(bytes), wide(room));
+    fn rejection(&self, bytes: usize) -> Option<WriteError> {
+        let bytes_max = BODY_BYTES_MAX - HEADER_BYTES_MAX;
+        let to_u64 = |bytes: usize| u64::try_from(bytes).expect("a size fits in 64 bits");
+        if bytes > bytes_max {
+            let (bytes, limit_bytes) = (to_u64(bytes), to_u64(bytes_max));
             Some(WriteError::TooLarge { bytes, limit_bytes })
-        } else if self.bytes + bytes > room || self.replica.waits_for_checkpoint() {
+        } else if self.bytes + bytes > bytes_max || self.replica.waits_for_checkpoint() {
             Some(WriteError::Overloaded)
         } else {
             None
@@ -93,9 +93,10 @@ impl StatementEpoch {
         if self.rules == Rules::default() {
             return Ok(());
         }
-        let known = (self.known)();
+        let known = (self.rules_provider)();
         self.rules = self.rules.max(known.unwrap_or(Rules::V1));
-        let what = if known.is_none() && self.rules == Rules::V1 && ends_first_release(request) {
+        let what = if known.is_none() && self.rules == Rules::V1 && may_crash_first_release(request)
+        {
             "EXPLAIN can't be part of a transaction"
         } else if self.rules < request.oldest_rules(&self.settings) {
             "a request can't change foreign key enforcement or contain BEGIN and COMMIT"
@@ -108,12 +109,12 @@ impl StatementEpoch {
 
     /// Returns the body for a batch with many statements, compressed if the rules allow it, and
     /// caches the batch.
-    fn bulk(&self, batch: Batch, plain: Bytes) -> Bytes {
+    fn encode_bulk(&self, batch: Batch, plain: Bytes) -> Bytes {
         let body = match batch.rules >= Rules::V3 {
-            true => packed(plain),
+            true => compress(plain),
             false => plain,
         };
-        self.proposed.keep(batch, &body);
+        self.batch_cache.insert(batch, &body);
         body
     }
 
@@ -125,7 +126,7 @@ impl StatementEpoch {
 
 impl Drop for StatementEpoch {
     fn drop(&mut self) {
-        self.proposed.forget();
+        self.batch_cache.clear();
     }
 }
 
@@ -141,7 +142,7 @@ impl Epoch for StatementEpoch {
             return Step::Refused(error);
         }
         let bytes = request_bytes(&request);
-        if let Some(error) = self.refusal(bytes) {
+        if let Some(error) = self.rejection(bytes) {
             return Step::Refused(error);
         }
         self.bytes += bytes;
@@ -164,16 +165,16 @@ impl Epoch for StatementEpoch {
             stamp_unix_ms: self.stamp().0,
             seed: env.entropy.next(),
             reset: self.reset.count(bytes, images, env.clock.now()),
-            proof: end
+            leader_checksum: end
                 .position
                 .map(|position| (position.index, end.checksum.0)),
             requests: std::mem::take(&mut self.requests),
         };
         let body = batch.encode();
-        self.split = Split::of(&body, env.entropy.next());
+        self.split = Split::new(&body, env.entropy.next());
         match self.split {
             Some(_) => self.next_part(),
-            None if batch.is_bulk() => Some(Sealed::whole(self.bulk(batch, body))),
+            None if batch.is_bulk() => Some(Sealed::whole(self.encode_bulk(batch, body))),
             None => Some(Sealed::whole(body)),
         }
     }

@@ -44,19 +44,20 @@
 
 mod apply;
 mod batch;
+mod batch_cache;
+mod compression;
+mod deprecated;
 mod epoch;
 mod error;
 mod machine;
-mod packed;
+mod metadata;
 mod parts;
-mod proposed;
 mod reset;
-mod side;
 
 pub use epoch::StatementEpoch;
 pub use error::StatementError;
 pub use machine::StatementMachine;
-pub use side::last_stamp;
+pub use metadata::last_stamp;
 
 use sqlrep_env::UnixMillis;
 use sqlrep_sql::Request;

@@ -2,10 +2,10 @@
 
 use crate::apply::Apply;
 use crate::batch::Batch;
-use crate::epoch::KnownRules;
-use crate::parts::{Came, Part};
-use crate::proposed::Proposed;
-use crate::side::Side;
+use crate::batch_cache::BatchCache;
+use crate::epoch::RulesProvider;
+use crate::metadata::ModeMetadata;
+use crate::parts::{Part, PartOutcome};
 use crate::{StatementEpoch, StatementError};
 use sqlrep_core::{
     Applied, Committed, EntryEnd, EntryId, EpochId, Interrupt, Mismatch, NothingRuns,
@@ -24,10 +24,10 @@ pub struct StatementMachine {
     apply: Mutex<Apply>,
     /// A copy of the counter in `apply`, for status requests.
     mismatches: AtomicU64,
-    known: Mutex<KnownRules>,
-    proposed: Arc<Proposed>,
+    rules_provider: Mutex<RulesProvider>,
+    batch_cache: Arc<BatchCache>,
     /// Decides, before each entry, whether to execute the entry.
-    runs: OnceLock<Box<dyn Fn(EntryId) -> bool + Send + Sync>>,
+    entry_filter: OnceLock<Box<dyn Fn(EntryId) -> bool + Send + Sync>>,
     /// Fingerprint of the SQLite build (safety rule 32: SQLite versions).
     engine: u64,
 }
@@ -44,7 +44,7 @@ impl StatementMachine {
     /// Fails on metadata from an incompatible release, on invalid settings and on store errors.
     /// Corrupt pages do not cause an error; the replica is marked as untrusted instead.
     pub fn open(replica: Arc<Replica>, settings: SqlSettings) -> Result<Arc<Self>, StatementError> {
-        let side = Side::decode(&replica.mode_side())?;
+        let metadata = ModeMetadata::decode(&replica.mode_side())?;
         // Open a writer now, so that invalid settings fail at startup rather than at the first
         // entry.
         let opened = Writer::open(replica.store(), replica.env(), &settings);
@@ -54,15 +54,15 @@ impl StatementMachine {
             opened => opened?,
         }
         let engine = check_engine().map_err(ReplicaError::from)?.fingerprint;
-        let apply = Mutex::new(Apply::begin(replica.clone(), settings.clone(), side));
+        let apply = Mutex::new(Apply::begin(replica.clone(), settings.clone(), metadata));
         Ok(Arc::new(Self {
             replica,
             settings: Mutex::new(Arc::new(settings)),
             apply,
             mismatches: AtomicU64::new(0),
-            known: Mutex::new(Arc::new(|| Some(Rules::default()))),
-            proposed: Arc::default(),
-            runs: OnceLock::new(),
+            rules_provider: Mutex::new(Arc::new(|| Some(Rules::default()))),
+            batch_cache: Arc::default(),
+            entry_filter: OnceLock::new(),
             engine,
         }))
     }
@@ -73,15 +73,18 @@ impl StatementMachine {
     ///
     /// The callback returns `None` if a member may be running the first release. Requests that
     /// could crash that release are then rejected.
-    pub fn rules_known_by_all(&self, known: impl Fn() -> Option<Rules> + Send + Sync + 'static) {
-        *self.known() = Arc::new(known);
+    pub fn set_rules_provider(
+        &self,
+        rules_provider: impl Fn() -> Option<Rules> + Send + Sync + 'static,
+    ) {
+        *self.rules_provider() = Arc::new(rules_provider);
     }
 
     /// Sets a filter that is called before each entry. If the filter returns false, the entry is
     /// skipped, and this node's state is then compared with that of the other nodes. Only the first
     /// call of this method has an effect.
-    pub fn ask_before_each(&self, runs: impl Fn(EntryId) -> bool + Send + Sync + 'static) {
-        self.runs.get_or_init(|| Box::new(runs));
+    pub fn set_entry_filter(&self, entry_filter: impl Fn(EntryId) -> bool + Send + Sync + 'static) {
+        self.entry_filter.get_or_init(|| Box::new(entry_filter));
     }
 
     /// Applies new settings to later entries. Every node must call this between the same two
@@ -93,8 +96,10 @@ impl StatementMachine {
         self.replica.set_settings(settings);
     }
 
-    fn known(&self) -> MutexGuard<'_, KnownRules> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn rules_provider(&self) -> MutexGuard<'_, RulesProvider> {
+        self.rules_provider
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the replica, which holds the pages and their readers.
@@ -129,33 +134,38 @@ impl Mode for StatementMachine {
 
     fn lead(&self, _: EpochId) -> (StatementEpoch, Box<dyn Interrupt>) {
         let settings = self.settings.lock().unwrap_or_else(PoisonError::into_inner);
-        let side = Side::decode(&self.replica.mode_side());
-        let side = side.expect("the metadata was validated on install or written by this release");
+        let metadata = ModeMetadata::decode(&self.replica.mode_side());
+        let metadata =
+            metadata.expect("the metadata was validated on install or written by this release");
         let epoch = StatementEpoch::begin(
             self.replica.clone(),
             settings.clone(),
-            side,
-            self.known().clone(),
-            self.proposed.clone(),
+            metadata,
+            self.rules_provider().clone(),
+            self.batch_cache.clone(),
         );
         (epoch, Box::new(NothingRuns))
     }
 
     fn prepare(&self, command: Committed<'_>) -> Result<Applied<Reply>, StatementError> {
-        if self.runs.get().is_some_and(|runs| !runs(command.id)) {
-            self.apply().pass_over(command.id);
+        if self
+            .entry_filter
+            .get()
+            .is_some_and(|entry_filter| !entry_filter(command.id))
+        {
+            self.apply().skip_entry(command.id);
             return Ok(Applied::Refused);
         }
         let mut apply = self.apply();
         let batch = match Part::read(command.body)? {
             None => {
-                apply.no_part();
-                self.proposed.batch_of(command.body)?
+                apply.discard_parts();
+                self.batch_cache.take_or_decode(command.body)?
             }
-            Some(part) => match apply.take_part(part, command.id.term) {
-                Came::More => return Ok(Applied::Part),
-                Came::Missing => return Ok(Applied::Refused),
-                Came::Whole(body) => Batch::decode(&body)?,
+            Some(part) => match apply.add_part(part, command.id.term) {
+                PartOutcome::More => return Ok(Applied::Part),
+                PartOutcome::Missing => return Ok(Applied::Refused),
+                PartOutcome::Complete(body) => Batch::decode(&body)?,
             },
         };
         let replies = apply.prepare(&batch, command.skip)?;
@@ -182,7 +192,7 @@ impl Mode for StatementMachine {
     }
 
     fn unforeseen(&self) -> Option<String> {
-        self.apply().take_unforeseen()
+        self.apply().take_internal_error()
     }
 
     fn engine(&self) -> u64 {

@@ -21,45 +21,47 @@ use sqlrep_core::Term;
 const PART_BYTES_MAX: usize = 8 << 20;
 
 /// Maximum size of a body that is not split. The first release used the same limit for an entry.
-pub(crate) const WHOLE_BYTES_MAX: usize = 16 << 20;
+pub(crate) const UNSPLIT_BYTES_MAX: usize = 16 << 20;
 
 const FORMAT: u8 = 255;
-const HEAD_BYTES: usize = 17;
+const HEADER_BYTES: usize = 17;
 
 /// The parts of a body that remain to be proposed.
 pub(crate) struct Split {
     set: u64,
-    left: Bytes,
+    remaining: Bytes,
     next: u32,
-    of: u32,
+    count: u32,
 }
 
 impl Split {
     /// Returns `None` if `body` fits in one entry.
-    pub(crate) fn of(body: &Bytes, set: u64) -> Option<Self> {
-        let of = u32::try_from(body.len().div_ceil(PART_BYTES_MAX)).ok()?;
-        (body.len() > WHOLE_BYTES_MAX).then(|| Self {
+    pub(crate) fn new(body: &Bytes, set: u64) -> Option<Self> {
+        let count = u32::try_from(body.len().div_ceil(PART_BYTES_MAX)).ok()?;
+        (body.len() > UNSPLIT_BYTES_MAX).then(|| Self {
             set,
-            left: body.clone(),
+            remaining: body.clone(),
             next: 1,
-            of,
+            count,
         })
     }
 
     /// Returns the next part and the number of parts that follow it, or `None` after the last part.
     pub(crate) fn next(&mut self) -> Option<(Bytes, u32)> {
-        if self.left.is_empty() {
+        if self.remaining.is_empty() {
             return None;
         }
-        let bytes = self.left.split_to(self.left.len().min(PART_BYTES_MAX));
-        let mut part = BytesMut::with_capacity(HEAD_BYTES + bytes.len());
+        let bytes = self
+            .remaining
+            .split_to(self.remaining.len().min(PART_BYTES_MAX));
+        let mut part = BytesMut::with_capacity(HEADER_BYTES + bytes.len());
         part.put_u8(FORMAT);
         part.put_u64_le(self.set);
         part.put_u32_le(self.next);
-        part.put_u32_le(self.of);
+        part.put_u32_le(self.count);
         part.put(bytes);
         self.next += 1;
-        Some((part.freeze(), self.of + 1 - self.next))
+        Some((part.freeze(), self.count + 1 - self.next))
     }
 }
 
@@ -68,7 +70,7 @@ impl Split {
 pub(crate) struct Part {
     set: u64,
     number: u32,
-    of: u32,
+    count: u32,
     bytes: Bytes,
 }
 
@@ -81,83 +83,84 @@ impl Part {
         let malformed = || StatementError::Body {
             what: "invalid part of a split body".to_owned(),
         };
-        let head = body.first_chunk::<HEAD_BYTES>().ok_or_else(malformed)?;
+        let header = body.first_chunk::<HEADER_BYTES>().ok_or_else(malformed)?;
         let number = |at: usize| {
-            let bytes = head[at..]
+            let bytes = header[at..]
                 .first_chunk()
                 .expect("the field lies within the header");
             u32::from_le_bytes(*bytes)
         };
-        let set = head[1..]
+        let set = header[1..]
             .first_chunk()
             .expect("the field lies within the header");
         let part = Self {
             set: u64::from_le_bytes(*set),
             number: number(9),
-            of: number(13),
-            bytes: body.slice(HEAD_BYTES..),
+            count: number(13),
+            bytes: body.slice(HEADER_BYTES..),
         };
-        let can_be = (1..=part.of).contains(&part.number) && !part.bytes.is_empty();
-        can_be.then_some(Some(part)).ok_or_else(malformed)
+        let is_valid = (1..=part.count).contains(&part.number) && !part.bytes.is_empty();
+        is_valid.then_some(Some(part)).ok_or_else(malformed)
     }
 }
 
 /// The parts of a body that have been received so far.
-pub(crate) struct Gathered {
+pub(crate) struct PartialBody {
     term: Term,
     set: u64,
-    of: u32,
+    count: u32,
     parts: Vec<Bytes>,
 }
 
 /// The result of adding a part.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Came {
+pub(crate) enum PartOutcome {
     /// More parts are needed.
     More,
     /// The body is complete.
-    Whole(Vec<u8>),
+    Complete(Vec<u8>),
     /// Earlier parts are missing. They are missing on every node.
     Missing,
 }
 
-impl Gathered {
+impl PartialBody {
     /// Adds a part from an entry of `term`. The same entry may be passed again if it was prepared
     /// but not finished.
-    pub(crate) fn take(gathered: &mut Option<Self>, part: Part, term: Term) -> Came {
+    pub(crate) fn take(partial: &mut Option<Self>, part: Part, term: Term) -> PartOutcome {
         let Part {
             set,
             number,
-            of,
+            count,
             bytes,
         } = part;
         if number == 1 {
-            *gathered = Some(Self {
+            *partial = Some(Self {
                 term,
                 set,
-                of,
+                count,
                 parts: Vec::new(),
             });
         }
         let before = number as usize - 1;
-        let due = |now: &&mut Self| {
-            (now.term, now.set, now.of) == (term, set, of) && now.parts.len() >= before
+        let is_expected = |body_so_far: &&mut Self| {
+            (body_so_far.term, body_so_far.set, body_so_far.count) == (term, set, count)
+                && body_so_far.parts.len() >= before
         };
-        let Some(now) = gathered.as_mut().filter(due) else {
-            *gathered = None;
-            return Came::Missing;
+        let Some(body_so_far) = partial.as_mut().filter(is_expected) else {
+            *partial = None;
+            return PartOutcome::Missing;
         };
-        now.parts.truncate(before);
-        now.parts.push(bytes);
-        match number == of {
-            true => Came::Whole(now.parts.concat()),
-            false => Came::More,
+        body_so_far.parts.truncate(before);
+        body_so_far.parts.push(bytes);
+        match number == count {
+            true => PartOutcome::Complete(body_so_far.parts.concat()),
+            false => PartOutcome::More,
         }
     }
 
     /// Whether the body is incomplete and an entry of `term` could still supply the next part.
-    pub(crate) fn goes_on(&self, term: Option<Term>) -> bool {
-        self.parts.len() < self.of as usize && term == Some(self.term)
+    pub(crate) fn can_continue(&self, term: Option<Term>) -> bool {
+        self.parts.len() < self.count as usize && term == Some(self.term)
     }
 }
 
@@ -167,12 +170,12 @@ mod tests {
     use proptest::prelude::*;
 
     fn parts(body: &Bytes, set: u64) -> Vec<Bytes> {
-        let mut split = Split::of(body, set).unwrap();
-        let mut left = None;
+        let mut split = Split::new(body, set).unwrap();
+        let mut remaining = None;
         std::iter::from_fn(|| {
             let (part, follow) = split.next()?;
-            assert!(left.is_none_or(|before| follow + 1 == before));
-            left = Some(follow);
+            assert!(remaining.is_none_or(|before| follow + 1 == before));
+            remaining = Some(follow);
             Some(part)
         })
         .collect()
@@ -183,28 +186,28 @@ mod tests {
     }
 
     fn body() -> Bytes {
-        let numbers = (0..=255).cycle().take(WHOLE_BYTES_MAX + 1);
+        let numbers = (0..=255).cycle().take(UNSPLIT_BYTES_MAX + 1);
         numbers.collect::<Vec<u8>>().into()
     }
 
     #[test]
     fn long_body_round_trips_and_short_body_is_not_split() {
         let body = body();
-        assert!(Split::of(&body.slice(1..), 7).is_none());
+        assert!(Split::new(&body.slice(1..), 7).is_none());
         let parts = parts(&body, 7);
         assert_eq!(parts.len(), 3);
-        let mut gathered = None;
+        let mut partial = None;
         let term = Term(3);
         for again in [0, 0, 1] {
-            let came = Gathered::take(&mut gathered, part(&parts[again]), term);
-            assert_eq!(came, Came::More);
-            assert!(gathered.as_ref().unwrap().goes_on(Some(term)));
+            let outcome = PartialBody::take(&mut partial, part(&parts[again]), term);
+            assert_eq!(outcome, PartOutcome::More);
+            assert!(partial.as_ref().unwrap().can_continue(Some(term)));
         }
         for _ in 0..2 {
-            let came = Gathered::take(&mut gathered, part(&parts[2]), term);
-            assert!(came == Came::Whole(body.to_vec()));
+            let outcome = PartialBody::take(&mut partial, part(&parts[2]), term);
+            assert!(outcome == PartOutcome::Complete(body.to_vec()));
         }
-        assert!(!gathered.unwrap().goes_on(Some(term)));
+        assert!(!partial.unwrap().can_continue(Some(term)));
     }
 
     #[test]
@@ -212,16 +215,16 @@ mod tests {
         let (one, other) = (parts(&body(), 7), parts(&body(), 8));
         let term = Term(3);
         let comes = |second: &Bytes, second_term| {
-            let mut gathered = None;
-            Gathered::take(&mut gathered, part(&one[0]), term);
-            let came = Gathered::take(&mut gathered, part(second), second_term);
-            (came, gathered.is_some())
+            let mut partial = None;
+            PartialBody::take(&mut partial, part(&one[0]), term);
+            let outcome = PartialBody::take(&mut partial, part(second), second_term);
+            (outcome, partial.is_some())
         };
-        assert_eq!(comes(&one[1], term), (Came::More, true));
+        assert_eq!(comes(&one[1], term), (PartOutcome::More, true));
         for (second, second_term) in [(&one[2], term), (&other[1], term), (&one[1], Term(4))] {
-            assert_eq!(comes(second, second_term), (Came::Missing, false));
+            assert_eq!(comes(second, second_term), (PartOutcome::Missing, false));
         }
-        assert_eq!(comes(&other[0], term), (Came::More, true));
+        assert_eq!(comes(&other[0], term), (PartOutcome::More, true));
     }
 
     /// Checks the bytes given in `docs/formats.md` for a split batch.

@@ -18,7 +18,7 @@ const IMAGE_BYTES_MAX: u64 = 16 << 20;
 
 /// Tracks the entries that the leader has sealed since the last reset point.
 #[derive(Debug)]
-pub(crate) struct ResetClock {
+pub(crate) struct ResetTracker {
     entries: u32,
     bytes: usize,
     /// The size of the page images at the last reset point, or less if a checkpoint has run since.
@@ -26,7 +26,7 @@ pub(crate) struct ResetClock {
     since: Moment,
 }
 
-impl ResetClock {
+impl ResetTracker {
     /// Starts tracking for a new leader. Its first entry is flagged, because only the previous
     /// leader knew how far back the last reset point is.
     pub(crate) fn begin(now: Moment) -> Self {
@@ -70,18 +70,18 @@ mod tests {
     #[test]
     fn entry_count_bytes_and_time_each_trigger_a_reset_point() {
         let at = |seconds| Moment(Duration::from_secs(seconds));
-        let mut clock = ResetClock::start(0, at(0));
+        let mut clock = ResetTracker::start(0, at(0));
         let flagged: Vec<u32> = (1..=200).filter(|_| clock.count(1, 0, at(0))).collect();
         assert_eq!(flagged, [64, 128, 192]);
-        let mut clock = ResetClock::start(0, at(0));
+        let mut clock = ResetTracker::start(0, at(0));
         let counted = [BYTES_MAX - 1, 1, 1].map(|bytes| clock.count(bytes, 0, at(0)));
         assert_eq!(counted, [false, true, false]);
-        let mut clock = ResetClock::start(0, at(5));
+        let mut clock = ResetTracker::start(0, at(5));
         assert_eq!(
             [5, 6, 6].map(|seconds| clock.count(1, 0, at(seconds))),
             [false, true, false]
         );
-        let mut clock = ResetClock::begin(at(5));
+        let mut clock = ResetTracker::begin(at(5));
         assert_eq!(
             [5, 5].map(|seconds| clock.count(1, 0, at(seconds))),
             [true, false]
@@ -91,7 +91,7 @@ mod tests {
     /// Rule 11: page images that cannot be checkpointed yet do not accumulate without limit.
     #[test]
     fn page_images_trigger_a_reset_point_and_a_checkpoint_lowers_the_baseline() {
-        let mut clock = ResetClock::start(0, Moment::default());
+        let mut clock = ResetTracker::start(0, Moment::default());
         let mib = [15, 16, 31, 32, 2, 17, 18, 19];
         let flagged = mib.map(|mib: u64| clock.count(1, mib << 20, Moment::default()));
         assert_eq!(

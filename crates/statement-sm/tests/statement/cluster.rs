@@ -1,6 +1,6 @@
 //! Members of one cluster in one process, on one thread, with a paused clock and simulated disks.
 
-use super::bed::*;
+use super::fixture::*;
 use bytes::Bytes;
 use sqlrep_core::memory::{MemoryLog, Switchboard};
 use sqlrep_core::{
@@ -185,7 +185,7 @@ impl<L: Logs> Cluster<L> {
     pub(crate) async fn write(&self, request: Request) -> (Reply, EntryId) {
         for _ in 0..100 {
             match self.leader().await.write(request.clone()).await {
-                Ok(answer) => return answer,
+                Ok(response) => return response,
                 Err(error) => {
                     assert_eq!(error.retry(), sqlrep_core::Retry::Safe, "{error}");
                     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -201,7 +201,7 @@ impl<L: Logs> Cluster<L> {
 
     /// Waits until all members have applied the same entry, checks that their pages are equal, and
     /// returns the checksum.
-    pub(crate) async fn agreed(&self) -> u64 {
+    pub(crate) async fn await_agreement(&self) -> u64 {
         for _ in 0..2000 {
             let ends: Vec<_> = self
                 .nodes

@@ -1,6 +1,6 @@
 //! The same log produces the same bytes, regardless of restarts and snapshot installs.
 
-use super::bed::*;
+use super::fixture::*;
 use bytes::Bytes;
 use sqlrep_core::{Epoch, Step};
 use sqlrep_disk::Loss;
@@ -60,8 +60,9 @@ const STATEMENTS: [&str; 31] = [
 ];
 
 /// Generates a random request.
-fn request(luck: &SimulatedEntropy) -> Request {
-    let pick = |limit: usize| usize::try_from(luck.next() % u64::try_from(limit).unwrap()).unwrap();
+fn request(random: &SimulatedEntropy) -> Request {
+    let pick =
+        |limit: usize| usize::try_from(random.next() % u64::try_from(limit).unwrap()).unwrap();
     let one = || Statement::text(STATEMENTS[pick(STATEMENTS.len())]);
     match pick(6) {
         0 => Request {
@@ -98,57 +99,62 @@ struct Log {
     checksums: Vec<u64>,
 }
 
-fn index(place: usize) -> u64 {
-    u64::try_from(place).unwrap() + 1
+fn index(position: usize) -> u64 {
+    u64::try_from(position).unwrap() + 1
 }
 
 impl Log {
-    fn made_by(bed: &Bed, schema: &[&str], entries: usize, luck: &SimulatedEntropy) -> Self {
+    fn generate(
+        fixture: &Fixture,
+        schema: &[&str],
+        entries: usize,
+        random: &SimulatedEntropy,
+    ) -> Self {
         let mut log = Self {
             bodies: Vec::new(),
             replies: Vec::new(),
             checksums: Vec::new(),
         };
-        let mut epoch = begin(&bed.machine);
-        let mut gathered = Vec::from_iter(schema.iter().copied().map(Request::execute));
+        let mut epoch = begin(&fixture.machine);
+        let mut requests = Vec::from_iter(schema.iter().copied().map(Request::execute));
         for _ in 0..entries {
-            let body = sealed(&mut epoch, &gathered);
-            let replies = bed.apply(index(log.bodies.len()), &body);
+            let body = seal(&mut epoch, &requests);
+            let replies = fixture.apply(index(log.bodies.len()), &body);
             log.bodies.push(body);
             log.replies
-                .push(replies.into_iter().map(timeless).collect());
-            log.checksums.push(bed.checksum());
-            gathered = (0..=luck.next() % 6).map(|_| request(luck)).collect();
-            if luck.next().is_multiple_of(40) {
-                epoch = begin(&bed.machine);
+                .push(replies.into_iter().map(without_timing).collect());
+            log.checksums.push(fixture.checksum());
+            requests = (0..=random.next() % 6).map(|_| request(random)).collect();
+            if random.next().is_multiple_of(40) {
+                epoch = begin(&fixture.machine);
             }
         }
-        log.replies[0].iter().for_each(good);
+        log.replies[0].iter().for_each(assert_no_errors);
         log
     }
 
     /// Applies the next entry and compares the results. Returns false at the end of the log.
-    fn step(&self, bed: &Bed) -> bool {
-        let place = usize::try_from(bed.next()).unwrap() - 1;
-        let Some(body) = self.bodies.get(place) else {
+    fn step(&self, fixture: &Fixture) -> bool {
+        let position = usize::try_from(fixture.next()).unwrap() - 1;
+        let Some(body) = self.bodies.get(position) else {
             return false;
         };
-        let replies: Vec<_> = bed
-            .apply(index(place), body)
+        let replies: Vec<_> = fixture
+            .apply(index(position), body)
             .into_iter()
-            .map(timeless)
+            .map(without_timing)
             .collect();
         assert_eq!(
             replies,
-            self.replies[place],
+            self.replies[position],
             "replies of entry {}",
-            index(place)
+            index(position)
         );
         assert_eq!(
-            bed.checksum(),
-            self.checksums[place],
+            fixture.checksum(),
+            self.checksums[position],
             "pages after entry {}",
-            index(place)
+            index(position)
         );
         true
     }
@@ -156,28 +162,28 @@ impl Log {
 
 /// Applies a log on a node that restarts and installs snapshots at random, and checks that its
 /// replies and pages match the leader's. Returns the replies.
-fn lived(seed: u64, schema: &[&str], steps_max: u64) -> Vec<Reply> {
-    let luck = SimulatedEntropy::new(seed);
-    let bed = |salt| {
+fn run_with_restarts(seed: u64, schema: &[&str], steps_max: u64) -> Vec<Reply> {
+    let random = SimulatedEntropy::new(seed);
+    let fixture = |salt| {
         let settings = SqlSettings {
             steps_max,
             ..SqlSettings::default()
         };
-        Bed::with(salt + seed, settings)
+        Fixture::with(salt + seed, settings)
     };
-    let leader = bed(100);
-    let log = Log::made_by(&leader, schema, 150, &luck);
+    let leader = fixture(100);
+    let log = Log::generate(&leader, schema, 150, &random);
     let (mut restarts, mut installs) = (0, 0);
-    let mut node = bed(200);
+    let mut node = fixture(200);
     while log.step(&node) {
-        match luck.next() % 30 {
+        match random.next() % 30 {
             0 => {
                 node = node.crashed(Loss::Random { seed });
                 restarts += 1;
             }
             1..=3 => drop(node.checkpoint()),
             4 if node.durable().is_some() => {
-                let fresh = bed(300);
+                let fresh = fixture(300);
                 fresh.install(&node);
                 node = fresh;
                 installs += 1;
@@ -203,7 +209,13 @@ fn lived(seed: u64, schema: &[&str], steps_max: u64) -> Vec<Reply> {
 /// VACUUM, ALTER and random numbers.
 #[test]
 fn restarts_and_installs_do_not_affect_the_bytes() {
-    (1..=2).for_each(|seed| drop(lived(seed, &SCHEMA, SqlSettings::default().steps_max)));
+    (1..=2).for_each(|seed| {
+        drop(run_with_restarts(
+            seed,
+            &SCHEMA,
+            SqlSettings::default().steps_max,
+        ))
+    });
 }
 
 /// Rule 44: without virtual tables, requests share transactions, and fall back to separate ones
@@ -211,8 +223,8 @@ fn restarts_and_installs_do_not_affect_the_bytes() {
 #[test]
 fn restarts_and_installs_do_not_affect_shared_transactions() {
     let schema = Vec::from_iter(SCHEMA.into_iter().filter(|sql| !sql.contains("VIRTUAL")));
-    lived(1, &schema, SqlSettings::default().steps_max);
-    lived(3, &schema, 2_000);
+    run_with_restarts(1, &schema, SqlSettings::default().steps_max);
+    run_with_restarts(3, &schema, 2_000);
 }
 
 /// Rule 37: the same statements exceed the budget on a long-running node and on one that has just
@@ -220,7 +232,7 @@ fn restarts_and_installs_do_not_affect_shared_transactions() {
 #[test]
 fn restarts_and_installs_do_not_affect_the_budget() {
     for seed in 3..=4 {
-        let replies = lived(seed, &SCHEMA, 2_000);
+        let replies = run_with_restarts(seed, &SCHEMA, 2_000);
         let outcomes = replies.iter().flat_map(|reply| &reply.outcomes);
         let spent = |outcome: &&Outcome| matches!(outcome, Outcome::Failed(error) if error.message.contains("steps"));
         let spent = outcomes.clone().filter(spent).count();
@@ -230,8 +242,8 @@ fn restarts_and_installs_do_not_affect_the_budget() {
 
 /// Generates a request whose result does not depend on the time, the seed or the connection's
 /// history.
-fn plain(luck: &SimulatedEntropy) -> Request {
-    let n = luck.next() % 1000;
+fn plain(random: &SimulatedEntropy) -> Request {
+    let n = random.next() % 1000;
     let sql = match n % 8 {
         0 => format!("DELETE FROM t WHERE a % 10 = {}", n % 10),
         1 => format!("UPDATE t SET b = b || {n} WHERE a % 7 = {}", n % 7),
@@ -249,26 +261,26 @@ fn plain(luck: &SimulatedEntropy) -> Request {
 
 /// Applies a fixed sequence of requests under `rules`, in entries of the given sizes. Returns the
 /// node and the replies.
-fn gathered(rules: Rules, sizes: &dyn Fn() -> usize) -> (Bed, Vec<Reply>) {
-    let luck = SimulatedEntropy::new(5);
+fn apply_in_batches(rules: Rules, sizes: &dyn Fn() -> usize) -> (Fixture, Vec<Reply>) {
+    let random = SimulatedEntropy::new(5);
     let mut requests = vec![Request::execute(
         "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, a, b)",
     )];
-    requests.extend((0..300).map(|_| plain(&luck)));
-    let (bed, mut replies) = (Bed::new(6), Vec::new());
-    bed.machine.rules_known_by_all(move || Some(rules));
-    let mut epoch = begin(&bed.machine);
+    requests.extend((0..300).map(|_| plain(&random)));
+    let (fixture, mut replies) = (Fixture::new(6), Vec::new());
+    fixture.machine.set_rules_provider(move || Some(rules));
+    let mut epoch = begin(&fixture.machine);
     let mut left = &requests[..];
     while !left.is_empty() {
         let (now, later) = left.split_at(sizes().min(left.len()));
-        let applied = bed.apply(bed.next(), &sealed(&mut epoch, now));
-        replies.extend(applied.into_iter().map(timeless));
+        let applied = fixture.apply(fixture.next(), &seal(&mut epoch, now));
+        replies.extend(applied.into_iter().map(without_timing));
         left = later;
     }
-    (bed, replies)
+    (fixture, replies)
 }
 
-fn by_chance() -> impl Fn() -> usize {
+fn random_sizes() -> impl Fn() -> usize {
     let sizes = SimulatedEntropy::new(7);
     move || 1 + usize::try_from(sizes.next() % 9).unwrap()
 }
@@ -276,11 +288,11 @@ fn by_chance() -> impl Fn() -> usize {
 /// Without shared transactions, the batching of requests into entries does not affect the bytes.
 #[test]
 fn batching_does_not_affect_the_bytes() {
-    let pages = |sizes: &dyn Fn() -> usize| gathered(Rules::V3, sizes).0.pages();
+    let pages = |sizes: &dyn Fn() -> usize| apply_in_batches(Rules::V3, sizes).0.pages();
     let alone = pages(&|| 1);
     assert!(alone.len() > 20);
     assert!(pages(&|| 1000) == alone, "all in one entry");
-    assert!(pages(&by_chance()) == alone, "random batch sizes");
+    assert!(pages(&random_sizes()) == alone, "random batch sizes");
 }
 
 /// Rule 44: with shared transactions, the batching affects the bytes, but not the replies or rows.
@@ -288,13 +300,13 @@ fn batching_does_not_affect_the_bytes() {
 #[test]
 fn batching_changes_no_reply_and_no_row() {
     let rows = "SELECT group_concat(id || ' ' || a || ' ' || hex(b)) FROM t";
-    let (alone, its_replies) = gathered(Rules::V3, &|| 1);
-    for sizes in [&by_chance() as &dyn Fn() -> usize, &|| 1000] {
-        let (bed, replies) = gathered(Rules::V4, sizes);
+    let (alone, its_replies) = apply_in_batches(Rules::V3, &|| 1);
+    for sizes in [&random_sizes() as &dyn Fn() -> usize, &|| 1000] {
+        let (fixture, replies) = apply_in_batches(Rules::V4, sizes);
         assert_eq!(replies, its_replies);
-        assert_eq!(bed.value(rows), alone.value(rows));
+        assert_eq!(fixture.value(rows), alone.value(rows));
         assert!(
-            bed.pages() != alone.pages(),
+            fixture.pages() != alone.pages(),
             "some transactions were shared"
         );
     }
@@ -303,20 +315,20 @@ fn batching_changes_no_reply_and_no_row() {
 /// Identical requests in one body get different random numbers but the same time.
 #[test]
 fn requests_of_an_entry_have_different_seeds_and_the_same_time() {
-    let bed = Bed::new(8);
-    good(&bed.write("CREATE TABLE t(luck, at)"));
-    let mut epoch = begin(&bed.machine);
+    let fixture = Fixture::new(8);
+    assert_no_errors(&fixture.write("CREATE TABLE t(luck, at)"));
+    let mut epoch = begin(&fixture.machine);
     let insert = Request::execute("INSERT INTO t VALUES (random(), strftime('%f', 'now'))");
     for _ in 0..50 {
         assert!(matches!(epoch.run(insert.clone()), Step::Encoded));
     }
-    bed.apply(2, &epoch.seal().unwrap().body);
+    fixture.apply(2, &epoch.seal().unwrap().body);
     assert_eq!(
-        bed.value("SELECT count(DISTINCT luck) FROM t"),
+        fixture.value("SELECT count(DISTINCT luck) FROM t"),
         Value::Integer(50)
     );
     assert_eq!(
-        bed.value("SELECT count(DISTINCT at) FROM t"),
+        fixture.value("SELECT count(DISTINCT at) FROM t"),
         Value::Integer(1)
     );
 }

@@ -1,7 +1,7 @@
 //! Tests of the state machine under Raft.
 
-use super::bed::*;
 use super::cluster::*;
+use super::fixture::*;
 use sqlrep_core::{Route, StateMachine};
 use sqlrep_disk::SimulatedDisk;
 use sqlrep_sql::{Outcome, Request, SqlSettings, Value};
@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 async fn writes_and_replies(size: u64) {
     let cluster = Cluster::of(size, 1).await;
-    good(
+    assert_no_errors(
         &cluster
             .execute("CREATE TABLE t(a INTEGER PRIMARY KEY, b)")
             .await,
@@ -28,7 +28,7 @@ async fn writes_and_replies(size: u64) {
         second > first,
         "a request with an SQL error also has a log entry"
     );
-    cluster.agreed().await;
+    cluster.await_agreement().await;
     assert_eq!(cluster.value("SELECT count(*) FROM t"), Value::Integer(1));
 }
 
@@ -51,7 +51,7 @@ async fn concurrent_requests_produce_equal_bytes_on_all_nodes() {
         .set_latency(std::time::Duration::from_millis(2));
     let schema = "CREATE TABLE t(a INTEGER PRIMARY KEY AUTOINCREMENT, b DEFAULT (random()), c DEFAULT CURRENT_TIMESTAMP);
                   CREATE VIRTUAL TABLE f USING fts5(x)";
-    good(&cluster.execute(schema).await);
+    assert_no_errors(&cluster.execute(schema).await);
     let leader = cluster.leader().await;
     let mut writes = JoinSet::new();
     for n in 0..500 {
@@ -68,17 +68,17 @@ async fn concurrent_requests_produce_equal_bytes_on_all_nodes() {
         });
     }
     while let Some(written) = writes.join_next().await {
-        good(&written.unwrap().unwrap().reply);
+        assert_no_errors(&written.unwrap().unwrap().reply);
     }
     let counts = leader.member.status().counts;
     assert!(counts.entries < 20, "{counts:?}");
-    cluster.agreed().await;
+    cluster.await_agreement().await;
     assert_eq!(cluster.value("SELECT count(*) FROM t"), Value::Integer(167));
 }
 
 async fn fill(cluster: &Cluster<MemoryLogs>, from: u32, to: u32) {
     for n in from..to {
-        good(
+        assert_no_errors(
             &cluster
                 .execute(&format!(
                     "INSERT INTO t VALUES ({n}, random(), zeroblob(200))"
@@ -94,13 +94,13 @@ async fn fill(cluster: &Cluster<MemoryLogs>, from: u32, to: u32) {
 async fn a_restart_replays_the_log_to_the_same_bytes() {
     for size in [1, 3] {
         let mut cluster = Cluster::of(size, 3).await;
-        good(
+        assert_no_errors(
             &cluster
                 .execute("CREATE TABLE t(a INTEGER PRIMARY KEY, b, c)")
                 .await,
         );
         fill(&cluster, 0, 100).await;
-        let before = cluster.agreed().await;
+        let before = cluster.await_agreement().await;
         for node in cluster.nodes.values().take(2) {
             let durable = node.checkpoint();
             assert!(
@@ -109,10 +109,10 @@ async fn a_restart_replays_the_log_to_the_same_bytes() {
             );
         }
         cluster.restart().await;
-        good(&cluster.execute("CREATE TABLE IF NOT EXISTS t(a)").await);
-        assert_eq!(cluster.agreed().await, before);
+        assert_no_errors(&cluster.execute("CREATE TABLE IF NOT EXISTS t(a)").await);
+        assert_eq!(cluster.await_agreement().await, before);
         fill(&cluster, 100, 110).await;
-        cluster.agreed().await;
+        cluster.await_agreement().await;
         assert_eq!(cluster.value("SELECT count(*) FROM t"), Value::Integer(110));
     }
 }
@@ -122,13 +122,13 @@ async fn a_restart_replays_the_log_to_the_same_bytes() {
 #[tokio::test(start_paused = true)]
 async fn emptied_member_gets_a_snapshot_and_catches_up() {
     let mut cluster = Cluster::of(3, 4).await;
-    good(
+    assert_no_errors(
         &cluster
             .execute("CREATE TABLE t(a INTEGER PRIMARY KEY, b, c)")
             .await,
     );
     fill(&cluster, 0, 200).await;
-    cluster.agreed().await;
+    cluster.await_agreement().await;
     let mut disks = Vec::new();
     for id in 1..=3 {
         let node = &cluster.nodes[&id];
@@ -147,7 +147,7 @@ async fn emptied_member_gets_a_snapshot_and_catches_up() {
             .await;
     }
     fill(&cluster, 200, 210).await;
-    cluster.agreed().await;
+    cluster.await_agreement().await;
     assert_eq!(cluster.value("SELECT count(*) FROM t"), Value::Integer(210));
     let installed = cluster.nodes[&3]
         .machine
@@ -173,7 +173,7 @@ async fn endless_statement_fails_and_the_cluster_stays_writable() {
         ..SqlSettings::default()
     };
     let mut cluster = Cluster::form(3, 5, MemoryLogs::default(), settings).await;
-    good(
+    assert_no_errors(
         &cluster
             .execute("CREATE TABLE t(a); CREATE TABLE u(a)")
             .await,
@@ -185,15 +185,15 @@ async fn endless_statement_fails_and_the_cluster_stays_writable() {
         let (reply, _) = cluster.write(request).await;
         assert_eq!(reply.outcomes.len(), 1);
         assert!(!error_of(&reply).is_empty());
-        good(&cluster.execute("INSERT INTO u VALUES (1)").await);
+        assert_no_errors(&cluster.execute("INSERT INTO u VALUES (1)").await);
     }
-    let before = cluster.agreed().await;
+    let before = cluster.await_agreement().await;
     for round in 0..2 {
         // There is no checkpoint after the endless statements, so the restart replays them.
         cluster.restart().await;
-        good(&cluster.execute("INSERT INTO u VALUES (2)").await);
-        good(&cluster.execute("DELETE FROM u WHERE a = 2").await);
-        cluster.agreed().await;
+        assert_no_errors(&cluster.execute("INSERT INTO u VALUES (2)").await);
+        assert_no_errors(&cluster.execute("DELETE FROM u WHERE a = 2").await);
+        cluster.await_agreement().await;
         assert_eq!(
             cluster.value("SELECT count(*) FROM t"),
             Value::Integer(0),
@@ -202,7 +202,7 @@ async fn endless_statement_fails_and_the_cluster_stays_writable() {
         assert_eq!(cluster.value("SELECT count(*) FROM u"), Value::Integer(3));
     }
     assert_ne!(
-        cluster.agreed().await,
+        cluster.await_agreement().await,
         before,
         "the change counter has advanced"
     );

@@ -26,21 +26,21 @@ impl Trace {
 async fn load<L: Logs>(
     cluster: &Cluster<L>,
     trace: &mut Trace,
-    luck: &SimulatedEntropy,
+    random: &SimulatedEntropy,
     rounds: u64,
 ) {
     for round in 0..rounds {
         let leader = cluster.leader().await;
         let mut writes = JoinSet::new();
-        for client in 0..1 + luck.next() % 8 {
+        for client in 0..1 + random.next() % 8 {
             let member = leader.member.clone();
-            let sql = match luck.next() % 4 {
+            let sql = match random.next() % 4 {
                 0 => "INSERT INTO t(b) VALUES (random())".to_owned(),
                 1 => format!("INSERT INTO f VALUES ('round {round} ' || hex(randomblob(9)))"),
-                2 => format!("DELETE FROM t WHERE a % 17 = {}", luck.next() % 17),
+                2 => format!("DELETE FROM t WHERE a % 17 = {}", random.next() % 17),
                 _ => format!(
                     "INSERT INTO t(b, c) VALUES ({round}, zeroblob({}))",
-                    luck.next() % 3000
+                    random.next() % 3000
                 ),
             };
             writes.spawn(async move {
@@ -53,15 +53,15 @@ async fn load<L: Logs>(
             });
         }
         while let Some(done) = writes.join_next().await {
-            let (client, answer) = done.unwrap();
-            let Written { reply, at, .. } = answer.unwrap();
+            let (client, response) = done.unwrap();
+            let Written { reply, at, .. } = response.unwrap();
             trace.note(format!(
                 "{round}.{client} {at} {:?}",
-                super::bed::timeless(reply)
+                super::fixture::without_timing(reply)
             ));
         }
-        if luck.next().is_multiple_of(20) {
-            let node = &cluster.nodes[&(1 + luck.next() % 3)];
+        if random.next().is_multiple_of(20) {
+            let node = &cluster.nodes[&(1 + random.next() % 3)];
             trace.note(format!(
                 "node {} is durable at {}",
                 node.id,
@@ -72,7 +72,7 @@ async fn load<L: Logs>(
 }
 
 /// Cuts the power on all nodes at once, then restarts them.
-async fn lose_power<L: Logs>(cluster: &mut Cluster<L>, luck: &SimulatedEntropy) {
+async fn lose_power<L: Logs>(cluster: &mut Cluster<L>, random: &SimulatedEntropy) {
     let ids: Vec<u64> = cluster.nodes.keys().copied().collect();
     ids.iter().for_each(|id| {
         cluster
@@ -81,9 +81,11 @@ async fn lose_power<L: Logs>(cluster: &mut Cluster<L>, luck: &SimulatedEntropy) 
     });
     let mut disks = Vec::new();
     for id in &ids {
-        let loss = match luck.next() % 3 {
+        let loss = match random.next() % 3 {
             0 => Loss::Everything,
-            _ => Loss::Random { seed: luck.next() },
+            _ => Loss::Random {
+                seed: random.next(),
+            },
         };
         // From this point on, every disk call of the old process fails.
         disks.push((*id, cluster.nodes[id].disk.crash(loss)));
@@ -98,7 +100,7 @@ async fn lose_power<L: Logs>(cluster: &mut Cluster<L>, luck: &SimulatedEntropy) 
 }
 
 /// Returns a request that inserts `n`, and its idempotency key.
-fn keyed(n: u64) -> (Request, Option<IdempotencyKey>) {
+fn keyed_insert(n: u64) -> (Request, Option<IdempotencyKey>) {
     let insert = Request::execute(format!("INSERT INTO acknowledged VALUES ({n})"));
     let key = IdempotencyKey::new(&format!("acknowledged {n}"));
     (insert, Some(key.unwrap()))
@@ -106,10 +108,10 @@ fn keyed(n: u64) -> (Request, Option<IdempotencyKey>) {
 
 /// Retries every write with its key. Acknowledged writes must be recognized, and each row must
 /// exist exactly once.
-async fn again<L: Logs>(cluster: &Cluster<L>, all: &[u64], acknowledged: &[u64]) {
+async fn retry_all<L: Logs>(cluster: &Cluster<L>, all: &[u64], acknowledged: &[u64]) {
     let leader = cluster.leader().await;
     for n in all {
-        let (insert, key) = keyed(*n);
+        let (insert, key) = keyed_insert(*n);
         let written = leader.member.write_keyed(insert, key, Route::Here, SECOND);
         let replayed = written.await.unwrap().replayed;
         assert!(
@@ -117,16 +119,16 @@ async fn again<L: Logs>(cluster: &Cluster<L>, all: &[u64], acknowledged: &[u64])
             "the key of acknowledged write {n} was lost"
         );
     }
-    cluster.agreed().await;
+    cluster.await_agreement().await;
     let counts = "SELECT count(*) || ' of ' || count(DISTINCT n) FROM acknowledged";
     let expected = format!("{} of {}", all.len(), all.len());
     assert_eq!(cluster.value(counts), Value::Text(expected));
 }
 
 /// Cuts the power while writes are in flight. Returns the numbers of the acknowledged writes.
-async fn cut_off<L: Logs>(
+async fn lose_power_during_writes<L: Logs>(
     cluster: &mut Cluster<L>,
-    luck: &SimulatedEntropy,
+    random: &SimulatedEntropy,
     from: u64,
 ) -> Vec<u64> {
     let leader = cluster.leader().await;
@@ -134,17 +136,17 @@ async fn cut_off<L: Logs>(
     for n in from..from + 40 {
         let (member, pause) = (
             leader.member.clone(),
-            Duration::from_millis(luck.next() % 20),
+            Duration::from_millis(random.next() % 20),
         );
         writes.spawn(async move {
             tokio::time::sleep(pause).await;
-            let (insert, key) = keyed(n);
+            let (insert, key) = keyed_insert(n);
             let done = member.write_keyed(insert, key, Route::Here, SECOND).await;
             done.ok().map(|_| n)
         });
     }
-    tokio::time::sleep(Duration::from_millis(8 + luck.next() % 8)).await;
-    lose_power(cluster, luck).await;
+    tokio::time::sleep(Duration::from_millis(8 + random.next() % 8)).await;
+    lose_power(cluster, random).await;
     let mut acknowledged: Vec<u64> = writes.join_all().await.into_iter().flatten().collect();
     acknowledged.sort_unstable();
     acknowledged
@@ -152,15 +154,15 @@ async fn cut_off<L: Logs>(
 
 /// The moment of the power loss.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum When {
+enum PowerLossTiming {
     /// After all nodes have applied all entries.
     Pause,
     /// While writes are in flight.
     Load,
 }
 
-async fn story<L: Logs>(seed: u64, logs: L, when: When) -> Vec<String> {
-    let luck = SimulatedEntropy::new(seed);
+async fn run_scenario<L: Logs>(seed: u64, logs: L, when: PowerLossTiming) -> Vec<String> {
+    let random = SimulatedEntropy::new(seed);
     let mut cluster = Cluster::form(3, seed, logs, SqlSettings::default()).await;
     cluster.board.set_latency(Duration::from_millis(2));
     let mut trace = Trace {
@@ -171,25 +173,25 @@ async fn story<L: Logs>(seed: u64, logs: L, when: When) -> Vec<String> {
         "CREATE TABLE t(a INTEGER PRIMARY KEY AUTOINCREMENT, b, c DEFAULT CURRENT_TIMESTAMP);
                   CREATE VIRTUAL TABLE f USING fts5(x);
                   CREATE TABLE acknowledged(n)";
-    super::bed::good(&cluster.execute(schema).await);
-    let (mut sent, mut told) = (Vec::new(), Vec::new());
+    super::fixture::assert_no_errors(&cluster.execute(schema).await);
+    let (mut sent, mut all_acknowledged) = (Vec::new(), Vec::new());
     for blackout in 1..=3 {
-        load(&cluster, &mut trace, &luck, 25).await;
-        let before = cluster.agreed().await;
-        if when == When::Pause {
-            lose_power(&mut cluster, &luck).await;
+        load(&cluster, &mut trace, &random, 25).await;
+        let before = cluster.await_agreement().await;
+        if when == PowerLossTiming::Pause {
+            lose_power(&mut cluster, &random).await;
             cluster.leader().await;
             assert_eq!(
-                cluster.agreed().await,
+                cluster.await_agreement().await,
                 before,
                 "the database is unchanged by the power loss"
             );
         } else {
             let from = 1000 * blackout;
-            let acknowledged = cut_off(&mut cluster, &luck, from).await;
+            let acknowledged = lose_power_during_writes(&mut cluster, &random, from).await;
             trace.note(format!("acknowledged: {acknowledged:?}"));
             cluster.leader().await;
-            cluster.agreed().await;
+            cluster.await_agreement().await;
             for n in &acknowledged {
                 let found =
                     cluster.value(&format!("SELECT count(*) FROM acknowledged WHERE n = {n}"));
@@ -197,13 +199,13 @@ async fn story<L: Logs>(seed: u64, logs: L, when: When) -> Vec<String> {
             }
             assert!((1..40).contains(&acknowledged.len()), "{acknowledged:?}");
             sent.extend(from..from + 40);
-            told.extend(acknowledged);
-            again(&cluster, &sent, &told).await;
+            all_acknowledged.extend(acknowledged);
+            retry_all(&cluster, &sent, &all_acknowledged).await;
         }
         let kept = cluster.value("SELECT group_concat(n) FROM acknowledged");
         trace.note(format!("kept {kept:?}"));
         let leader = cluster.leader().await.id;
-        let sum = cluster.agreed().await;
+        let sum = cluster.await_agreement().await;
         trace.note(format!(
             "blackout {blackout}: node {leader} leads, checksum {sum:016x}"
         ));
@@ -218,16 +220,16 @@ async fn story<L: Logs>(seed: u64, logs: L, when: When) -> Vec<String> {
     trace.lines
 }
 
-fn told<L: Logs>(seed: u64, logs: L, when: When) -> Vec<String> {
+fn trace_of<L: Logs>(seed: u64, logs: L, when: PowerLossTiming) -> Vec<String> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build().unwrap();
-    runtime.block_on(story(seed, logs, when))
+    runtime.block_on(run_scenario(seed, logs, when))
 }
 
-fn twice<L: Logs>(seed: u64, logs: impl Fn() -> L) {
+fn assert_reproducible<L: Logs>(seed: u64, logs: impl Fn() -> L) {
     let (first, second) = (
-        told(seed, logs(), When::Pause),
-        told(seed, logs(), When::Pause),
+        trace_of(seed, logs(), PowerLossTiming::Pause),
+        trace_of(seed, logs(), PowerLossTiming::Pause),
     );
     assert!(first.len() > 200, "{} events", first.len());
     for (line, (one, other)) in first.iter().zip(&second).enumerate() {
@@ -240,8 +242,8 @@ fn twice<L: Logs>(seed: u64, logs: impl Fn() -> L) {
 /// millisecond, with either kind of log.
 #[test]
 fn power_loss_loses_nothing_and_runs_are_reproducible() {
-    (1..=3).for_each(|seed| twice(seed, || DiskLogs));
-    twice(21, MemoryLogs::default);
+    (1..=3).for_each(|seed| assert_reproducible(seed, || DiskLogs));
+    assert_reproducible(21, MemoryLogs::default);
 }
 
 /// Rules 5 and 28: after a power loss during writes, acknowledged writes are present, and each
@@ -252,5 +254,5 @@ fn power_loss_loses_nothing_and_runs_are_reproducible() {
 /// waiters of a watch channel in an unspecified order.
 #[test]
 fn power_loss_under_load_keeps_acknowledged_writes() {
-    (3..=5).for_each(|seed| drop(told(seed, DiskLogs, When::Load)));
+    (3..=5).for_each(|seed| drop(trace_of(seed, DiskLogs, PowerLossTiming::Load)));
 }

@@ -14,7 +14,7 @@ use sqlrep_store::{Options, PageNumber, PinKind, Store};
 use std::sync::Arc;
 
 /// A node whose log entries the test supplies.
-pub(crate) struct Bed {
+pub(crate) struct Fixture {
     pub(crate) disk: SimulatedDisk,
     pub(crate) env: Env,
     pub(crate) machine: Arc<StatementMachine>,
@@ -48,7 +48,7 @@ pub(crate) fn begin(machine: &StatementMachine) -> StatementEpoch {
 }
 
 /// Seals all `requests` into one body.
-pub(crate) fn sealed(epoch: &mut StatementEpoch, requests: &[Request]) -> Bytes {
+pub(crate) fn seal(epoch: &mut StatementEpoch, requests: &[Request]) -> Bytes {
     for request in requests {
         assert!(
             matches!(epoch.run(request.clone()), Step::Encoded),
@@ -60,7 +60,7 @@ pub(crate) fn sealed(epoch: &mut StatementEpoch, requests: &[Request]) -> Bytes 
     sealed.body
 }
 
-impl Bed {
+impl Fixture {
     pub(crate) fn new(seed: u64) -> Self {
         Self::with(seed, SqlSettings::default())
     }
@@ -122,7 +122,7 @@ impl Bed {
 
     /// Seals one request and applies it at the next index. Only SQL errors are tolerated.
     pub(crate) fn write(&self, sql: &str) -> Reply {
-        let body = sealed(&mut begin(&self.machine), &[Request::execute(sql)]);
+        let body = seal(&mut begin(&self.machine), &[Request::execute(sql)]);
         self.apply(self.next(), &body).remove(0)
     }
 
@@ -191,7 +191,7 @@ pub(crate) fn limits() -> sqlrep_sql::ReadLimits {
 }
 
 /// Clears the execution times in a reply, which differ between nodes.
-pub(crate) fn timeless(mut reply: Reply) -> Reply {
+pub(crate) fn without_timing(mut reply: Reply) -> Reply {
     for outcome in &mut reply.outcomes {
         match outcome {
             Outcome::Written(written) => written.took = std::time::Duration::ZERO,
@@ -211,7 +211,7 @@ pub(crate) fn error_of(reply: &Reply) -> &str {
 }
 
 /// Asserts that no outcome is an error.
-pub(crate) fn good(reply: &Reply) {
+pub(crate) fn assert_no_errors(reply: &Reply) {
     for outcome in &reply.outcomes {
         assert!(!matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
     }

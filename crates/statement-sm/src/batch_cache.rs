@@ -11,28 +11,28 @@ use xxhash_rust::xxh3::xxh3_128;
 
 /// At most one batch, with the hash of its body.
 #[derive(Default)]
-pub(crate) struct Proposed(Mutex<Option<(u128, Batch)>>);
+pub(crate) struct BatchCache(Mutex<Option<(u128, Batch)>>);
 
-impl Proposed {
-    fn kept(&self) -> MutexGuard<'_, Option<(u128, Batch)>> {
+impl BatchCache {
+    fn cached(&self) -> MutexGuard<'_, Option<(u128, Batch)>> {
         // Poisoning is harmless: every update is a single assignment.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Caches `batch`, which was sealed as `body`.
-    pub(crate) fn keep(&self, batch: Batch, body: &[u8]) {
-        *self.kept() = Some((xxh3_128(body), batch));
+    pub(crate) fn insert(&self, batch: Batch, body: &[u8]) {
+        *self.cached() = Some((xxh3_128(body), batch));
     }
 
     /// Returns the batch for a committed body, from the cache or by decoding the body.
-    pub(crate) fn batch_of(&self, body: &[u8]) -> Result<Batch, StatementError> {
-        let kept = self.kept().take_if(|(hash, _)| *hash == xxh3_128(body));
-        kept.map_or_else(|| Batch::decode(body), |(_, batch)| Ok(batch))
+    pub(crate) fn take_or_decode(&self, body: &[u8]) -> Result<Batch, StatementError> {
+        let cached = self.cached().take_if(|(hash, _)| *hash == xxh3_128(body));
+        cached.map_or_else(|| Batch::decode(body), |(_, batch)| Ok(batch))
     }
 
     /// Clears the cache when leadership ends, because the batch may never be committed.
-    pub(crate) fn forget(&self) {
-        *self.kept() = None;
+    pub(crate) fn clear(&self) {
+        *self.cached() = None;
     }
 }
 
@@ -48,7 +48,7 @@ mod tests {
             stamp_unix_ms: 1,
             seed: 2,
             reset: false,
-            proof: None,
+            leader_checksum: None,
             requests: vec![Request::execute(sql)],
         }
     }
@@ -56,14 +56,14 @@ mod tests {
     #[test]
     fn cached_batch_is_returned_only_for_its_own_body() {
         let [own, other] = ["SELECT 1", "SELECT 2"].map(batch);
-        let proposed = Proposed::default();
-        proposed.keep(own.clone(), &own.encode());
-        assert_eq!(proposed.batch_of(&other.encode()).unwrap(), other);
-        assert!(proposed.kept().is_some());
+        let batch_cache = BatchCache::default();
+        batch_cache.insert(own.clone(), &own.encode());
+        assert_eq!(batch_cache.take_or_decode(&other.encode()).unwrap(), other);
+        assert!(batch_cache.cached().is_some());
         // An entry may be prepared twice.
         for _ in 0..2 {
-            assert_eq!(proposed.batch_of(&own.encode()).unwrap(), own);
-            assert!(proposed.kept().is_none());
+            assert_eq!(batch_cache.take_or_decode(&own.encode()).unwrap(), own);
+            assert!(batch_cache.cached().is_none());
         }
     }
 }

@@ -8,16 +8,16 @@
 //! | rest | the body as one LZ4 block |
 
 use crate::StatementError;
-use crate::parts::WHOLE_BYTES_MAX;
+use crate::parts::UNSPLIT_BYTES_MAX;
 use bytes::Bytes;
 use std::borrow::Cow;
 
 const FORMAT: u8 = 254;
 
 /// Compresses a body that fits in one entry. Returns it unchanged if compression saves nothing.
-pub(crate) fn packed(body: Bytes) -> Bytes {
+pub(crate) fn compress(body: Bytes) -> Bytes {
     assert!(
-        body.len() <= WHOLE_BYTES_MAX,
+        body.len() <= UNSPLIT_BYTES_MAX,
         "the body exceeds the size that nodes can decompress"
     );
     let block = lz4_flex::block::compress_prepend_size(&body);
@@ -28,7 +28,7 @@ pub(crate) fn packed(body: Bytes) -> Bytes {
 }
 
 /// Decompresses `body`, or returns it unchanged if it is not compressed.
-pub(crate) fn unpacked(body: &[u8]) -> Result<Cow<'_, [u8]>, StatementError> {
+pub(crate) fn decompress(body: &[u8]) -> Result<Cow<'_, [u8]>, StatementError> {
     let [FORMAT, rest @ ..] = body else {
         return Ok(body.into());
     };
@@ -37,7 +37,7 @@ pub(crate) fn unpacked(body: &[u8]) -> Result<Cow<'_, [u8]>, StatementError> {
     };
     let sized = lz4_flex::block::uncompressed_size(rest);
     let (length, block) = sized.map_err(|error| malformed(&error))?;
-    if length > WHOLE_BYTES_MAX {
+    if length > UNSPLIT_BYTES_MAX {
         return Err(malformed(&format_args!(
             "the declared length of {length} bytes exceeds the limit"
         )));
@@ -60,8 +60,8 @@ mod tests {
     fn encoding_is_stable() {
         let bytes = b"\xfe\x1a\0\0\0\x2f\x03a\x01\0\0\x50aaaaa";
         let plain = [&[3][..], &[b'a'; 25]].concat();
-        assert_eq!(unpacked(bytes).unwrap(), plain);
-        assert_eq!(packed(plain.into())[..5], bytes[..5]);
+        assert_eq!(decompress(bytes).unwrap(), plain);
+        assert_eq!(compress(plain.into())[..5], bytes[..5]);
     }
 
     #[test]
@@ -72,24 +72,24 @@ mod tests {
             (b"\xfe\0\0\0\0\x10a", "decompression failed"),
             (b"\xfe\x01", "decompression failed"),
         ] {
-            let error = unpacked(bytes).unwrap_err().to_string();
+            let error = decompress(bytes).unwrap_err().to_string();
             assert!(error.contains(why), "{error}");
         }
     }
 
     proptest! {
         #[test]
-        fn body_round_trips_and_never_grows(piece: Vec<u8>, times in 0..20_usize) {
-            let plain = [vec![3], piece.repeat(times)].concat();
-            let body = packed(plain.clone().into());
+        fn body_round_trips_and_never_grows(chunk: Vec<u8>, times in 0..20_usize) {
+            let plain = [vec![3], chunk.repeat(times)].concat();
+            let body = compress(plain.clone().into());
             prop_assert!(body.len() <= plain.len());
-            prop_assert_eq!(unpacked(&body).unwrap(), plain);
+            prop_assert_eq!(decompress(&body).unwrap(), plain);
         }
 
         #[test]
         fn arbitrary_blocks_do_not_panic(length: u8, block: Vec<u8>) {
             let body = [vec![FORMAT, length, 0, 0, 0], block].concat();
-            if let Ok(plain) = unpacked(&body) {
+            if let Ok(plain) = decompress(&body) {
                 prop_assert_eq!(plain.len(), usize::from(length));
             }
         }

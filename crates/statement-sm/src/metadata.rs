@@ -24,7 +24,7 @@ const FORMAT_WITH_RULES: u8 = 3;
 
 /// The state that carries over from one entry to the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Side {
+pub(crate) struct ModeMetadata {
     /// The latest rules that any applied entry used.
     pub(crate) rules: Rules,
     pub(crate) last_stamp: UnixMillis,
@@ -32,7 +32,7 @@ pub(crate) struct Side {
     pub(crate) rows_affected: u64,
 }
 
-impl Default for Side {
+impl Default for ModeMetadata {
     fn default() -> Self {
         Self {
             rules: Rules::V1,
@@ -43,7 +43,7 @@ impl Default for Side {
     }
 }
 
-impl Side {
+impl ModeMetadata {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(26);
         if self.rules == Rules::V1 {
@@ -73,7 +73,7 @@ impl Side {
             }
         };
         let newer = || damaged(format!("execution rules {rules} require a newer release"));
-        let rules = Rules::numbered(rules).ok_or_else(newer)?;
+        let rules = Rules::from_number(rules).ok_or_else(newer)?;
         let fields: &[u8; 24] = fields
             .try_into()
             .map_err(|_| damaged(format!("unexpected length of {} bytes", bytes.len())))?;
@@ -92,8 +92,8 @@ impl Side {
 /// # Errors
 ///
 /// [`StatementError::Side`] if this release cannot decode the metadata.
-pub fn last_stamp(side: &[u8]) -> Result<UnixMillis, StatementError> {
-    Ok(Side::decode(side)?.last_stamp)
+pub fn last_stamp(metadata: &[u8]) -> Result<UnixMillis, StatementError> {
+    Ok(ModeMetadata::decode(metadata)?.last_stamp)
 }
 
 #[cfg(test)]
@@ -104,24 +104,24 @@ mod tests {
     /// Checks the bytes given in `docs/formats.md` for the metadata of statement mode.
     #[test]
     fn encoding_is_stable() {
-        let mut side = Side {
+        let mut metadata = ModeMetadata {
             rules: Rules::V1,
             last_stamp: UnixMillis(1),
             last_insert_id: -2,
             rows_affected: 3,
         };
         let expected = b"\x01\x01\0\0\0\0\0\0\0\xfe\xff\xff\xff\xff\xff\xff\xff\x03\0\0\0\0\0\0\0";
-        assert_eq!(side.encode()[..], *expected);
-        side.rules = Rules::V2;
-        assert_eq!(side.encode()[..], [&[3, 2], &expected[1..]].concat());
+        assert_eq!(metadata.encode()[..], *expected);
+        metadata.rules = Rules::V2;
+        assert_eq!(metadata.encode()[..], [&[3, 2], &expected[1..]].concat());
     }
 
     proptest! {
         #[test]
         fn metadata_round_trips(first: bool, stamp: u64, last_insert_id: i64, rows_affected: u64) {
             let rules = if first { Rules::V1 } else { Rules::V2 };
-            let side = Side { rules, last_stamp: UnixMillis(stamp), last_insert_id, rows_affected };
-            prop_assert_eq!(Side::decode(&side.encode()).unwrap(), side);
+            let metadata = ModeMetadata { rules, last_stamp: UnixMillis(stamp), last_insert_id, rows_affected };
+            prop_assert_eq!(ModeMetadata::decode(&metadata.encode()).unwrap(), metadata);
         }
 
         #[test]
@@ -132,7 +132,7 @@ mod tests {
                 [3, 1..=5, ..] => bytes.len() == 26,
                 _ => false,
             };
-            prop_assert_eq!(Side::decode(&bytes).is_ok(), whole);
+            prop_assert_eq!(ModeMetadata::decode(&bytes).is_ok(), whole);
         }
     }
 }
