@@ -19,7 +19,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-type Answer<T> = Result<T, Box<dyn Error>>;
+type ExampleResult<T> = Result<T, Box<dyn Error>>;
 
 const MIB: u64 = 1 << 20;
 const MEMORY_BYTES_MAX: u64 = 512 * MIB;
@@ -29,11 +29,11 @@ const ROW_BYTES: u64 = 1000;
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let done = match &arguments[..] {
-        [folder] => run(Path::new(folder), 1024),
-        [folder, mib] => mib
+        [directory] => run(Path::new(directory), 1024),
+        [directory, mib] => mib
             .parse()
             .map_err(Into::into)
-            .and_then(|mib| run(Path::new(folder), mib)),
+            .and_then(|mib| run(Path::new(directory), mib)),
         _ => Err("usage: large_transactions DIRECTORY [MIB]".into()),
     };
     match done {
@@ -45,12 +45,12 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(folder: &Path, mib: u64) -> Answer<()> {
+fn run(directory: &Path, mib: u64) -> ExampleResult<()> {
     let env = Env::real();
-    let store = Store::open(Options::new(Arc::new(RealDisk::open(folder)?)))?;
+    let store = Store::open(Options::new(Arc::new(RealDisk::open(directory)?)))?;
     println!("statement   seconds   database MiB   peak transaction MiB in memory    VmHWM MiB");
     let mut began = env.clock.now();
-    tell(&store, &env, mib, |writer, sql| {
+    run_statements(&store, &env, mib, |writer, sql| {
         let seconds = env.clock.now().since(began).as_secs_f64();
         report(&store, writer, sql, seconds)?;
         began = env.clock.now();
@@ -59,18 +59,18 @@ fn run(folder: &Path, mib: u64) -> Answer<()> {
 }
 
 /// Runs each statement on `store`, makes it durable, and calls `done`.
-pub(crate) fn tell(
+pub(crate) fn run_statements(
     store: &Arc<Store>,
     env: &Env,
     mib: u64,
-    mut done: impl FnMut(&Connection, &str) -> Answer<()>,
-) -> Answer<()> {
+    mut done: impl FnMut(&Connection, &str) -> ExampleResult<()>,
+) -> ExampleResult<()> {
     let kind = Kind::Writer {
         normalize_version: true,
     };
     let writer = Connection::open(store, env, kind)?;
     let rows = mib * MIB / ROW_BYTES;
-    let story = [
+    let statements = [
         "CREATE TABLE t(id INTEGER PRIMARY KEY, v BLOB)".to_owned(),
         format!(
             "INSERT INTO t WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < {rows}) \
@@ -79,7 +79,7 @@ pub(crate) fn tell(
         format!("UPDATE t SET v = zeroblob({ROW_BYTES})"),
         "VACUUM".to_owned(),
     ];
-    for sql in story {
+    for sql in statements {
         writer.sqlite().execute_batch(&sql)?;
         finish(store)?;
         done(&writer, &sql)?;
@@ -104,11 +104,11 @@ fn finish(store: &Store) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn report(store: &Store, writer: &Connection, sql: &str, seconds: f64) -> Answer<()> {
+fn report(store: &Store, writer: &Connection, sql: &str, seconds: f64) -> ExampleResult<()> {
     let verb = sql.split(' ').next().unwrap_or_default();
     let database = u64::from(store.newest().1.0) * u64::from(store.page_size().bytes()) / MIB;
     let transaction = writer.transaction_bytes().memory_most / MIB;
-    let Some(process) = most_memory_bytes()? else {
+    let Some(process) = peak_memory_bytes()? else {
         println!("{verb:9} {seconds:9.1} {database:14} {transaction:33}   unknown");
         return Ok(());
     };
@@ -124,7 +124,7 @@ fn report(store: &Store, writer: &Connection, sql: &str, seconds: f64) -> Answer
 }
 
 /// Returns the peak memory use of this process, or `None` if the system does not report it.
-fn most_memory_bytes() -> Answer<Option<u64>> {
+fn peak_memory_bytes() -> ExampleResult<Option<u64>> {
     let Ok(status) = std::fs::read_to_string("/proc/self/status") else {
         return Ok(None);
     };

@@ -1,5 +1,6 @@
 //! An SQLite connection to a page store.
 
+use crate::budget::TransactionBytes;
 use crate::context::Context;
 use crate::counters::Counters;
 use crate::error::{Refusal, VfsError};
@@ -8,7 +9,6 @@ use crate::memory_pool::MemoryPool;
 use crate::meter::{Allowance, Meter};
 use crate::reader::Reader;
 use crate::register::{MAIN_FILE, Registration};
-use crate::room::TransactionBytes;
 use crate::writer::Writer;
 use crate::{allocator, local_time, locale, math, pages, random, settings};
 use rusqlite::{InterruptHandle, OpenFlags};
@@ -107,7 +107,7 @@ impl Connection {
     pub fn open(store: &Arc<Store>, env: &Env, kind: Kind) -> Result<Self, VfsError> {
         allocator::install();
         match kind.is_replayed() {
-            true => locale::open_marked(|| Self::open_once(store, env, kind.clone())),
+            true => locale::open_with_stable_marker(|| Self::open_once(store, env, kind.clone())),
             false => Self::open_once(store, env, kind),
         }
     }
@@ -174,7 +174,7 @@ impl Connection {
     /// Statements then fail depending on what other connections do, so this isn't for a connection
     /// that applies log entries.
     pub fn join_pool(&self, pool: &Arc<MemoryPool>) {
-        self.context.room().join_pool(pool.clone());
+        self.context.budget().join_pool(pool.clone());
         self.meter().join_pool(pool.clone(), self.allowance);
     }
 
@@ -319,7 +319,7 @@ impl Connection {
     /// Returns the number of bytes that this connection's transactions hold in memory and on disk.
     #[must_use]
     pub fn transaction_bytes(&self) -> TransactionBytes {
-        self.context.room().bytes()
+        self.context.budget().bytes()
     }
 
     /// Takes the reason why the VFS rejected the last commit. After `SQLITE_FULL`, `None` means

@@ -1,11 +1,11 @@
 //! State that a connection shares with its VFS callbacks: the store, the current time, and the
 //! details that SQLite's result codes cannot carry.
 
+use crate::budget::Budget;
 use crate::code::Code;
 use crate::error::Refusal;
 use crate::meter::Meter;
 use crate::random::Random;
-use crate::room::Room;
 use crate::time;
 use sqlrep_env::{Clock, Env, UnixMillis};
 use sqlrep_store::{PageSize, Store, StoreError, Version};
@@ -22,12 +22,12 @@ pub(crate) struct Context {
     clock: Arc<dyn Clock>,
     random: Random,
     /// The memory budget of the connection's transactions.
-    room: Arc<Room>,
+    budget: Arc<Budget>,
     /// Accounts for the memory that SQLite allocates.
     meter: Arc<Meter>,
     /// The fixed current time. If `None`, the clock is read.
     stamp: Mutex<Option<UnixMillis>>,
-    notes: Mutex<Notes>,
+    records: Mutex<Records>,
     /// Maximum number of distinct pages that a transaction may change.
     transaction_pages_max: AtomicU32,
     /// Whether the open transaction has exceeded `transaction_pages_max`.
@@ -40,7 +40,7 @@ pub(crate) struct Context {
 
 /// Results that the callbacks record for the owner of the connection.
 #[derive(Default)]
-struct Notes {
+struct Records {
     published: Option<Version>,
     pages_committed: u64,
     refusal: Option<Refusal>,
@@ -55,10 +55,10 @@ impl Context {
             store: store.clone(),
             clock: env.clock.clone(),
             random: Random::new(env.entropy.clone()),
-            room: Arc::new(Room::new(store.transaction_bytes_max())),
+            budget: Arc::new(Budget::new(store.transaction_bytes_max())),
             meter: Arc::default(),
             stamp: Mutex::new(None),
-            notes: Mutex::default(),
+            records: Mutex::default(),
             transaction_pages_max: AtomicU32::new(u32::MAX),
             is_too_large: AtomicBool::new(false),
             open: AtomicBool::new(false),
@@ -70,8 +70,8 @@ impl Context {
         &self.store
     }
 
-    pub(crate) fn room(&self) -> &Arc<Room> {
-        &self.room
+    pub(crate) fn budget(&self) -> &Arc<Budget> {
+        &self.budget
     }
 
     pub(crate) fn meter(&self) -> &Arc<Meter> {
@@ -90,9 +90,9 @@ impl Context {
         u64::from(self.page_size().bytes())
     }
 
-    fn notes(&self) -> MutexGuard<'_, Notes> {
+    fn records(&self) -> MutexGuard<'_, Records> {
         // No code that can panic runs under this lock.
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn set_time(&self, stamp: Option<UnixMillis>) {
@@ -127,7 +127,7 @@ impl Context {
     }
 
     /// Records the number of distinct pages that the open transaction has written so far.
-    pub(crate) fn written(&self, pages: u64) {
+    pub(crate) fn record_written(&self, pages: u64) {
         let is_too_large = pages > u64::from(self.transaction_pages_max());
         self.is_too_large.store(is_too_large, Ordering::Relaxed);
     }
@@ -137,45 +137,45 @@ impl Context {
     }
 
     /// Records a store error and returns `code` for SQLite.
-    pub(crate) fn failed(&self, error: StoreError, code: Code) -> Code {
-        self.notes().store_error.get_or_insert(error);
+    pub(crate) fn record_store_error(&self, error: StoreError, code: Code) -> Code {
+        self.records().store_error.get_or_insert(error);
         code
     }
 
-    pub(crate) fn published(&self, version: Version) {
-        self.notes().published = Some(version);
+    pub(crate) fn record_published(&self, version: Version) {
+        self.records().published = Some(version);
     }
 
-    pub(crate) fn committed(&self, pages: u64) {
-        self.notes().pages_committed += pages;
+    pub(crate) fn record_committed(&self, pages: u64) {
+        self.records().pages_committed += pages;
     }
 
     /// Records why a commit was rejected and returns `code` for SQLite.
-    pub(crate) fn refused(&self, refusal: Refusal, code: Code) -> Code {
-        self.notes().refusal = Some(refusal);
+    pub(crate) fn record_refusal(&self, refusal: Refusal, code: Code) -> Code {
+        self.records().refusal = Some(refusal);
         code
     }
 
     /// Starts a write transaction, clearing the size and the rejection of the previous one.
     pub(crate) fn begin_transaction(&self) {
-        self.written(0);
-        self.notes().refusal = None;
+        self.record_written(0);
+        self.records().refusal = None;
     }
 
     pub(crate) fn take_published(&self) -> Option<Version> {
-        self.notes().published.take()
+        self.records().published.take()
     }
 
     pub(crate) fn take_pages_committed(&self) -> u64 {
-        std::mem::take(&mut self.notes().pages_committed)
+        std::mem::take(&mut self.records().pages_committed)
     }
 
     pub(crate) fn take_refusal(&self) -> Option<Refusal> {
-        self.notes().refusal.take()
+        self.records().refusal.take()
     }
 
     pub(crate) fn take_store_error(&self) -> Option<StoreError> {
-        self.notes().store_error.take()
+        self.records().store_error.take()
     }
 
     pub(crate) fn set_open(&self, open: bool) {
@@ -193,7 +193,7 @@ impl Context {
             .map(|text| (*text).to_owned())
             .or_else(|| payload.downcast_ref::<String>().cloned());
         let text = text.unwrap_or_else(|| "a panic without a message".to_owned());
-        self.notes().panic.get_or_insert(text);
+        self.records().panic.get_or_insert(text);
         self.poisoned.store(true, Ordering::Release);
     }
 
@@ -202,6 +202,6 @@ impl Context {
     }
 
     pub(crate) fn panic_message(&self) -> Option<String> {
-        self.notes().panic.clone()
+        self.records().panic.clone()
     }
 }

@@ -32,7 +32,7 @@ pub const COUNTERS_TABLE: &str = "sqlrep_counters";
 const ZERO_CHANGES: &str = "DELETE FROM sqlrep_counters";
 
 /// The sentinel that SQLite's last rowid holds until the statement inserts a row.
-const NOTHING_INSERTED: i64 = i64::MAX;
+const NO_ROWID: i64 = i64::MAX;
 
 /// The state of the SQL counter functions.
 #[derive(Clone, Default)]
@@ -49,7 +49,7 @@ struct Bases {
 impl Counters {
     /// Registers the virtual table and the functions on a new connection.
     pub(crate) fn install(&self, sqlite: &Connection) -> Result<()> {
-        const MODULE: &Module<'static, Nothing> = &Module::update_module();
+        const MODULE: &Module<'static, EmptyTable> = &Module::update_module();
         sqlite.create_module(COUNTERS_TABLE, MODULE, None)?;
         let total: fn(&Self, &Connection) -> i64 =
             |own, sqlite| own.since_reset(sqlite).cast_signed();
@@ -61,7 +61,7 @@ impl Counters {
         &self,
         sqlite: &Connection,
         name: &str,
-        answer: fn(&Self, &Connection) -> i64,
+        compute: fn(&Self, &Connection) -> i64,
     ) -> Result<()> {
         let own = self.clone();
         let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
@@ -69,7 +69,7 @@ impl Counters {
             // SAFETY: the connection is only used to read a counter while it runs this function,
             // and the reference is not kept.
             let sqlite = unsafe { call.get_connection() }?;
-            Ok(answer(&own, &sqlite))
+            Ok(compute(&own, &sqlite))
         })
     }
 
@@ -96,12 +96,12 @@ impl Counters {
         self.0
             .rowid
             .store(self.last_rowid(sqlite), Ordering::Relaxed);
-        set_rowid(sqlite, NOTHING_INSERTED);
+        set_rowid(sqlite, NO_ROWID);
     }
 
     /// Returns the rowid that the current statement set, if any.
     pub(crate) fn inserted(sqlite: &Connection) -> Option<i64> {
-        Some(sqlite.last_insert_rowid()).filter(|rowid| *rowid != NOTHING_INSERTED)
+        Some(sqlite.last_insert_rowid()).filter(|rowid| *rowid != NO_ROWID)
     }
 
     pub(crate) fn last_rowid(&self, sqlite: &Connection) -> i64 {
@@ -118,14 +118,14 @@ fn set_rowid(sqlite: &Connection, rowid: i64) {
 
 /// The virtual table, which is always empty.
 #[repr(C)]
-struct Nothing {
+struct EmptyTable {
     base: ffi::sqlite3_vtab,
 }
 
 // SAFETY: the struct is `repr(C)` and starts with SQLite's base struct, as the trait requires.
-unsafe impl VTab<'_> for Nothing {
+unsafe impl VTab<'_> for EmptyTable {
     type Aux = ();
-    type Cursor = NoRows;
+    type Cursor = EmptyCursor;
 
     fn connect(
         db: &mut VTabConnection,
@@ -145,17 +145,17 @@ unsafe impl VTab<'_> for Nothing {
         Ok(true)
     }
 
-    fn open(&mut self) -> Result<NoRows> {
+    fn open(&mut self) -> Result<EmptyCursor> {
         let base = ffi::sqlite3_vtab_cursor::default();
-        Ok(NoRows { base })
+        Ok(EmptyCursor { base })
     }
 }
 
-impl CreateVTab<'_> for Nothing {
+impl CreateVTab<'_> for EmptyTable {
     const KIND: VTabKind = VTabKind::EponymousOnly;
 }
 
-impl UpdateVTab<'_> for Nothing {
+impl UpdateVTab<'_> for EmptyTable {
     fn delete(&mut self, _row: ValueRef<'_>) -> Result<()> {
         Err(always_empty())
     }
@@ -174,12 +174,12 @@ fn always_empty() -> Error {
 }
 
 #[repr(C)]
-struct NoRows {
+struct EmptyCursor {
     base: ffi::sqlite3_vtab_cursor,
 }
 
 // SAFETY: the struct is `repr(C)` and starts with SQLite's base struct, as the trait requires.
-unsafe impl VTabCursor for NoRows {
+unsafe impl VTabCursor for EmptyCursor {
     fn filter(&mut self, _number: c_int, _text: Option<&str>, _args: &Filters<'_>) -> Result<()> {
         Ok(())
     }

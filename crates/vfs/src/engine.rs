@@ -14,10 +14,10 @@ use xxhash_rust::xxh3::xxh3_64;
 const VERSION_MIN: i32 = 3_051_003;
 
 /// Required compile options, as `PRAGMA compile_options` names them.
-const NEEDED: [&str; 3] = ["ENABLE_COLUMN_METADATA", "ENABLE_FTS5", "ENABLE_RTREE"];
+const REQUIRED_OPTIONS: [&str; 3] = ["ENABLE_COLUMN_METADATA", "ENABLE_FTS5", "ENABLE_RTREE"];
 
 /// Unsupported compile options, each with its effect.
-const UNWANTED: [(&str, &str); 3] = [
+const UNSUPPORTED_OPTIONS: [(&str, &str); 3] = [
     // This option puts all page caches under one mutex, which halved concurrent read throughput in
     // measurements.
     (
@@ -53,11 +53,12 @@ pub struct Engine {
 /// [`VfsError::Engine`] if the library is unsuitable.
 pub fn check_engine() -> Result<Engine, VfsError> {
     allocator::install();
-    let (version, source_id, compile_options) = ask().map_err(|source| VfsError::Sqlite {
-        operation: "query the SQLite version",
-        source,
-    })?;
-    if let Some(reason) = fault(rusqlite::version_number(), &compile_options) {
+    let (version, source_id, compile_options) =
+        query_identity().map_err(|source| VfsError::Sqlite {
+            operation: "query the SQLite version",
+            source,
+        })?;
+    if let Some(reason) = incompatibility(rusqlite::version_number(), &compile_options) {
         return Err(VfsError::Engine { version, reason });
     }
     let (options, math) = (compile_options.join("\n"), math::probe());
@@ -74,7 +75,7 @@ pub fn check_engine() -> Result<Engine, VfsError> {
     })
 }
 
-fn ask() -> rusqlite::Result<(String, String, Vec<String>)> {
+fn query_identity() -> rusqlite::Result<(String, String, Vec<String>)> {
     let sqlite = Connection::open_in_memory()?;
     let sql = "SELECT sqlite_version(), sqlite_source_id()";
     let (version, source_id) = sqlite.query_row(sql, [], |row| Ok((row.get(0)?, row.get(1)?)))?;
@@ -85,7 +86,7 @@ fn ask() -> rusqlite::Result<(String, String, Vec<String>)> {
 }
 
 /// Returns the reason why a library with this version and these options is unsuitable, if any.
-fn fault(version_number: i32, options: &[String]) -> Option<String> {
+fn incompatibility(version_number: i32, options: &[String]) -> Option<String> {
     let has = |name: &str| {
         let mut names = options.iter();
         names.any(|option| option.split('=').next() == Some(name))
@@ -98,12 +99,12 @@ fn fault(version_number: i32, options: &[String]) -> Option<String> {
             "it was built without thread safety; build it with SQLITE_THREADSAFE=1".to_owned(),
         );
     }
-    if let Some((name, effect)) = UNWANTED.iter().find(|(name, _)| has(name)) {
+    if let Some((name, effect)) = UNSUPPORTED_OPTIONS.iter().find(|(name, _)| has(name)) {
         return Some(format!(
             "it was built with SQLITE_{name}, {effect}; remove the option from LIBSQLITE3_FLAGS"
         ));
     }
-    let missing: Vec<_> = NEEDED.iter().filter(|name| !has(name)).collect();
+    let missing: Vec<_> = REQUIRED_OPTIONS.iter().filter(|name| !has(name)).collect();
     if missing.is_empty() {
         return None;
     }
@@ -133,27 +134,43 @@ mod tests {
 
     #[test]
     fn each_unsuitable_build_is_reported() {
-        let good: Vec<String> = NEEDED
+        let good: Vec<String> = REQUIRED_OPTIONS
             .iter()
             .map(|name| (*name).to_owned())
             .chain(["THREADSAFE=1".to_owned()])
             .collect();
-        assert_eq!(fault(VERSION_MIN, &good), None);
-        assert!(fault(VERSION_MIN - 1, &good).unwrap().contains("3.51.3"));
+        assert_eq!(incompatibility(VERSION_MIN, &good), None);
+        assert!(
+            incompatibility(VERSION_MIN - 1, &good)
+                .unwrap()
+                .contains("3.51.3")
+        );
         for gone in 0..good.len() {
             let mut options = good.clone();
             let name = options.remove(gone);
             let name = name.split('=').next().unwrap();
-            assert!(fault(VERSION_MIN, &options).unwrap().contains(name));
+            assert!(
+                incompatibility(VERSION_MIN, &options)
+                    .unwrap()
+                    .contains(name)
+            );
         }
-        for (name, _) in UNWANTED {
+        for (name, _) in UNSUPPORTED_OPTIONS {
             let mut options = good.clone();
             options.push(name.to_owned());
-            assert!(fault(VERSION_MIN, &options).unwrap().contains(name));
+            assert!(
+                incompatibility(VERSION_MIN, &options)
+                    .unwrap()
+                    .contains(name)
+            );
         }
         let mut options = good;
         options.retain(|option| !option.starts_with("THREADSAFE"));
         options.push("THREADSAFE=0".to_owned());
-        assert!(fault(VERSION_MIN, &options).unwrap().contains("thread"));
+        assert!(
+            incompatibility(VERSION_MIN, &options)
+                .unwrap()
+                .contains("thread")
+        );
     }
 }

@@ -312,7 +312,7 @@ unsafe extern "C" fn x_file_control(
     // SAFETY: `file` satisfies the I/O method contract.
     let main = unsafe { open_file::<MainFile>(file) };
     match operation {
-        ffi::SQLITE_FCNTL_SYNC => run(main, Code::COMMIT, |main| main.judge()),
+        ffi::SQLITE_FCNTL_SYNC => run(main, Code::COMMIT, |main| main.check_page_limit()),
         ffi::SQLITE_FCNTL_COMMIT_PHASETWO => run(main, Code::COMMIT, MainFile::commit),
         ffi::SQLITE_FCNTL_PRAGMA => {
             // SAFETY: for this operation, SQLite passes an array that begins with these three
@@ -320,7 +320,7 @@ unsafe extern "C" fn x_file_control(
             let strings = unsafe { &mut *argument.cast::<PragmaStrings>() };
             run(main, Code(ffi::SQLITE_ERROR), |main| {
                 // SAFETY: `strings` is the array of `SQLITE_FCNTL_PRAGMA`.
-                unsafe { judge_pragma(main, strings) }
+                unsafe { check_pragma(main, strings) }
             })
         }
         _ => ffi::SQLITE_NOTFOUND,
@@ -347,7 +347,7 @@ type PragmaStrings = [*mut c_char; 3];
 /// # Safety
 ///
 /// `strings` is the array of `SQLITE_FCNTL_PRAGMA`.
-unsafe fn judge_pragma(main: &MainFile, strings: &mut PragmaStrings) -> Result<(), Code> {
+unsafe fn check_pragma(main: &MainFile, strings: &mut PragmaStrings) -> Result<(), Code> {
     let [message, name, value] = strings;
     // SAFETY: the name is never null, is NUL-terminated, and lives for the duration of the call.
     let name = unsafe { CStr::from_ptr(*name) }.to_string_lossy();
@@ -358,7 +358,7 @@ unsafe fn judge_pragma(main: &MainFile, strings: &mut PragmaStrings) -> Result<(
         // call.
         Some(unsafe { CStr::from_ptr(*value) }.to_string_lossy())
     };
-    let Some(text) = pragma::refusal(&name, value.as_deref(), main.page_size()) else {
+    let Some(text) = pragma::rejection(&name, value.as_deref(), main.page_size()) else {
         return Err(Code::NOT_FOUND);
     };
     let text = CString::new(text).expect("neither SQLite's strings nor the messages contain NUL");

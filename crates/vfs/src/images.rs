@@ -5,13 +5,13 @@
 //! hash when it is read. A failure of the file is a node-local failure, never an SQL error (safety
 //! rule 36: replies and failures).
 
-use crate::room::Room;
+use crate::budget::Budget;
 use sqlrep_store::{Image, PageNumber, ScratchFile, Store, StoreError, page_hash};
 use std::sync::Arc;
 
 /// A handle to an image in [`Images`]. It must be freed with [`Images::release`].
 #[derive(Debug)]
-pub(crate) enum Kept {
+pub(crate) enum StoredImage {
     Memory(Image),
     File { slot: u32, hash: u64 },
 }
@@ -23,17 +23,17 @@ pub(crate) enum Kept {
 /// 2. The file exists only while a slot is in use.
 pub(crate) struct Images {
     store: Arc<Store>,
-    room: Arc<Room>,
+    budget: Arc<Budget>,
     file: Option<ScratchFile>,
     slots: u32,
     free: Vec<u32>,
 }
 
 impl Images {
-    pub(crate) fn new(store: Arc<Store>, room: Arc<Room>) -> Self {
+    pub(crate) fn new(store: Arc<Store>, budget: Arc<Budget>) -> Self {
         Self {
             store,
-            room,
+            budget,
             file: None,
             slots: 0,
             free: Vec::new(),
@@ -44,9 +44,13 @@ impl Images {
         u64::from(self.store.page_size().bytes())
     }
 
-    pub(crate) fn keep(&mut self, page: PageNumber, image: Image) -> Result<Kept, StoreError> {
-        if self.room.take(self.page_bytes()) {
-            return Ok(Kept::Memory(image));
+    pub(crate) fn store(
+        &mut self,
+        page: PageNumber,
+        image: Image,
+    ) -> Result<StoredImage, StoreError> {
+        if self.budget.take(self.page_bytes()) {
+            return Ok(StoredImage::Memory(image));
         }
         if self.file.is_none() {
             self.file = Some(self.store.scratch_file()?);
@@ -56,11 +60,11 @@ impl Images {
             self.slots - 1
         });
         let hash = page_hash(page, &image);
-        let kept = Kept::File { slot, hash };
+        let stored = StoredImage::File { slot, hash };
         match self.write(slot, &image) {
-            Ok(()) => Ok(kept),
+            Ok(()) => Ok(stored),
             Err(error) => {
-                self.release(kept);
+                self.release(stored);
                 Err(error)
             }
         }
@@ -70,12 +74,12 @@ impl Images {
     pub(crate) fn replace(
         &self,
         page: PageNumber,
-        kept: &mut Kept,
+        stored: &mut StoredImage,
         image: Image,
     ) -> Result<(), StoreError> {
-        match kept {
-            Kept::Memory(old) => *old = image,
-            Kept::File { slot, hash } => {
+        match stored {
+            StoredImage::Memory(old) => *old = image,
+            StoredImage::File { slot, hash } => {
                 self.write(*slot, &image)?;
                 *hash = page_hash(page, &image);
             }
@@ -92,14 +96,18 @@ impl Images {
     fn write(&self, slot: u32, image: &Image) -> Result<(), StoreError> {
         self.file()
             .write(u64::from(slot) * self.page_bytes(), image)?;
-        self.room.note_scratch(image.len());
+        self.budget.record_scratch_write(image.len());
         Ok(())
     }
 
-    pub(crate) fn image(&self, page: PageNumber, kept: &Kept) -> Result<Image, StoreError> {
-        match kept {
-            Kept::Memory(image) => Ok(image.clone()),
-            Kept::File { slot, hash } => self.read(page, *slot, *hash),
+    pub(crate) fn image(
+        &self,
+        page: PageNumber,
+        stored: &StoredImage,
+    ) -> Result<Image, StoreError> {
+        match stored {
+            StoredImage::Memory(image) => Ok(image.clone()),
+            StoredImage::File { slot, hash } => self.read(page, *slot, *hash),
         }
     }
 
@@ -117,10 +125,10 @@ impl Images {
         })
     }
 
-    pub(crate) fn release(&mut self, kept: Kept) {
-        match kept {
-            Kept::Memory(_) => self.room.give_back(self.page_bytes()),
-            Kept::File { slot, .. } => self.free.push(slot),
+    pub(crate) fn release(&mut self, stored: StoredImage) {
+        match stored {
+            StoredImage::Memory(_) => self.budget.release(self.page_bytes()),
+            StoredImage::File { slot, .. } => self.free.push(slot),
         }
         if self.free.len() == self.slots as usize {
             (self.file, self.slots) = (None, 0);
@@ -136,13 +144,13 @@ pub(crate) mod tests {
     use sqlrep_store::{Options, PageSize};
 
     /// Creates storage for 512-byte images on `disk`, with a memory budget of `memory` images.
-    pub(crate) fn images(disk: &SimulatedDisk, memory: u64) -> (Images, Arc<Room>) {
+    pub(crate) fn images(disk: &SimulatedDisk, memory: u64) -> (Images, Arc<Budget>) {
         let store = Store::open(Options {
             page_size: PageSize::new(512),
             ..Options::new(Arc::new(disk.clone()))
         });
-        let room = Arc::new(Room::new(memory * 512));
-        (Images::new(store.unwrap(), room.clone()), room)
+        let budget = Arc::new(Budget::new(memory * 512));
+        (Images::new(store.unwrap(), budget.clone()), budget)
     }
 
     fn page(number: u32) -> PageNumber {
@@ -156,29 +164,29 @@ pub(crate) mod tests {
     #[test]
     fn images_are_read_from_memory_or_file_and_their_space_is_released() {
         let disk = SimulatedDisk::new(1);
-        let (mut images, room) = images(&disk, 1);
-        let kept = [1, 2, 3].map(|number: u32| {
+        let (mut images, budget) = images(&disk, 1);
+        let stored = [1, 2, 3].map(|number: u32| {
             let byte = u8::try_from(number).unwrap();
-            images.keep(page(number), image(byte)).unwrap()
+            images.store(page(number), image(byte)).unwrap()
         });
-        let [first, mut second, third] = kept;
+        let [first, mut second, third] = stored;
         assert!(matches!(
             (&first, &second),
-            (Kept::Memory(_), Kept::File { slot: 0, .. })
+            (StoredImage::Memory(_), StoredImage::File { slot: 0, .. })
         ));
         images.replace(page(2), &mut second, image(9)).unwrap();
         assert_eq!(images.image(page(1), &first).unwrap(), image(1));
         assert_eq!(images.image(page(2), &second).unwrap(), image(9));
         assert_eq!(images.image(page(3), &third).unwrap(), image(3));
-        assert_eq!(room.bytes().memory, 512);
+        assert_eq!(budget.bytes().memory, 512);
 
         images.release(second);
-        let again = images.keep(page(4), image(4)).unwrap();
-        assert!(matches!(again, Kept::File { slot: 0, .. }));
-        for kept in [first, third, again] {
-            images.release(kept);
+        let again = images.store(page(4), image(4)).unwrap();
+        assert!(matches!(again, StoredImage::File { slot: 0, .. }));
+        for stored in [first, third, again] {
+            images.release(stored);
         }
-        assert_eq!(room.bytes().memory, 0);
+        assert_eq!(budget.bytes().memory, 0);
         let left = disk.list_all();
         assert!(
             !left.iter().any(|path| path.contains("scratch")),
@@ -193,16 +201,16 @@ pub(crate) mod tests {
         let disk = SimulatedDisk::new(2);
         let (mut images, _) = images(&disk, 0);
         disk.inject(Fault::full(1).only(Operation::Write).under("tmp"));
-        assert!(images.keep(page(1), image(1)).is_err());
-        let kept = images.keep(page(1), image(1)).unwrap();
+        assert!(images.store(page(1), image(1)).is_err());
+        let stored = images.store(page(1), image(1)).unwrap();
         let path = images.file().path().to_owned();
         disk.flip(&path, 77, 1);
-        let rotten = images.image(page(1), &kept);
+        let corrupt = images.image(page(1), &stored);
         assert!(
-            matches!(rotten, Err(StoreError::Corrupt { .. })),
-            "{rotten:?}"
+            matches!(corrupt, Err(StoreError::Corrupt { .. })),
+            "{corrupt:?}"
         );
-        images.release(kept);
+        images.release(stored);
         assert_eq!(disk.read_file(&path), None);
     }
 }

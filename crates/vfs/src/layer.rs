@@ -5,15 +5,15 @@
 //! A layer has no access to the database below it. Its page images are stored in the writer's
 //! [`Images`], and the owner of the layer must release them.
 
-use crate::images::{Images, Kept};
+use crate::images::{Images, StoredImage};
 use sqlrep_store::{Image, PageCount, PageNumber, StoreError};
 use std::collections::BTreeMap;
 
 /// The location of a page's contents.
 #[derive(Debug)]
-pub(crate) enum Place<'a> {
+pub(crate) enum Location<'a> {
     /// In the layer.
-    Here(&'a Kept),
+    Here(&'a StoredImage),
     /// The database grew past the page without writing it, so it reads as zeros.
     Zeros,
     /// In the database below the layer.
@@ -31,7 +31,7 @@ pub(crate) enum Place<'a> {
 ///    reappear when the database grows again.
 #[derive(Debug)]
 pub(crate) struct Layer {
-    pages: BTreeMap<PageNumber, Kept>,
+    pages: BTreeMap<PageNumber, StoredImage>,
     count: PageCount,
     floor: PageCount,
 }
@@ -55,19 +55,19 @@ impl Layer {
         self.pages.len()
     }
 
-    pub(crate) fn page(&self, page: PageNumber) -> Option<&Kept> {
+    pub(crate) fn page(&self, page: PageNumber) -> Option<&StoredImage> {
         self.pages.get(&page)
     }
 
-    pub(crate) fn place(&self, page: PageNumber) -> Place<'_> {
+    pub(crate) fn locate(&self, page: PageNumber) -> Location<'_> {
         if page.get() > self.count.0 {
-            Place::PastEnd
-        } else if let Some(kept) = self.pages.get(&page) {
-            Place::Here(kept)
+            Location::PastEnd
+        } else if let Some(stored) = self.pages.get(&page) {
+            Location::Here(stored)
         } else if page.get() > self.floor.0 {
-            Place::Zeros
+            Location::Zeros
         } else {
-            Place::Below
+            Location::Below
         }
     }
 
@@ -79,10 +79,10 @@ impl Layer {
         image: Image,
     ) -> Result<(), StoreError> {
         match self.pages.get_mut(&page) {
-            Some(kept) => images.replace(page, kept, image)?,
+            Some(stored) => images.replace(page, stored, image)?,
             None => {
-                let kept = images.keep(page, image)?;
-                self.pages.insert(page, kept);
+                let stored = images.store(page, image)?;
+                self.pages.insert(page, stored);
             }
         }
         self.count.0 = self.count.0.max(page.get());
@@ -93,7 +93,7 @@ impl Layer {
     pub(crate) fn resize(&mut self, images: &mut Images, count: PageCount) {
         if let Some(first_gone) = count.0.checked_add(1).and_then(PageNumber::new) {
             let gone = self.pages.split_off(&first_gone);
-            gone.into_values().for_each(|kept| images.release(kept));
+            gone.into_values().for_each(|stored| images.release(stored));
         }
         self.count = count;
         self.floor.0 = self.floor.0.min(count.0);
@@ -103,8 +103,8 @@ impl Layer {
     pub(crate) fn merge(&mut self, images: &mut Images, upper: Self) {
         self.resize(images, upper.floor);
         self.count = upper.count;
-        for (page, kept) in upper.pages {
-            if let Some(older) = self.pages.insert(page, kept) {
+        for (page, stored) in upper.pages {
+            if let Some(older) = self.pages.insert(page, stored) {
                 images.release(older);
             }
         }
@@ -114,7 +114,7 @@ impl Layer {
     pub(crate) fn release(self, images: &mut Images) {
         self.pages
             .into_values()
-            .for_each(|kept| images.release(kept));
+            .for_each(|stored| images.release(stored));
     }
 
     /// Returns the number of distinct pages changed by this layer and by `upper` together.
@@ -138,15 +138,19 @@ impl Layer {
         zeros: &'a Image,
         skipped: PageNumber,
     ) -> impl Iterator<Item = Result<(PageNumber, Image), StoreError>> + 'a {
-        let within = self.pages.iter().map(|(page, kept)| (*page, Some(kept)));
+        let within = self
+            .pages
+            .iter()
+            .map(|(page, stored)| (*page, Some(stored)));
         let floor = self.floor.0;
         let within = within.take_while(move |(page, _)| page.get() <= floor);
         let grown = floor.saturating_add(1)..=self.count.0;
         let grown = grown.map(|number| PageNumber::new(number).expect("the range begins at 1"));
         let grown = grown.filter(move |page| *page != skipped);
         let grown = grown.map(|page| (page, self.pages.get(&page)));
-        within.chain(grown).map(|(page, kept)| {
-            let image = kept.map_or_else(|| Ok(zeros.clone()), |kept| images.image(page, kept));
+        within.chain(grown).map(|(page, stored)| {
+            let image =
+                stored.map_or_else(|| Ok(zeros.clone()), |stored| images.image(page, stored));
             Ok((page, image?))
         })
     }
@@ -203,11 +207,11 @@ mod tests {
         below: &dyn Fn(u32) -> u8,
         number: u32,
     ) -> Option<u8> {
-        match layer.place(page(number)) {
-            Place::Here(kept) => Some(images.image(page(number), kept).unwrap()[0]),
-            Place::Zeros => Some(0),
-            Place::Below => Some(below(number)),
-            Place::PastEnd => None,
+        match layer.locate(page(number)) {
+            Location::Here(stored) => Some(images.image(page(number), stored).unwrap()[0]),
+            Location::Zeros => Some(0),
+            Location::Below => Some(below(number)),
+            Location::PastEnd => None,
         }
     }
 
@@ -225,7 +229,7 @@ mod tests {
             second in proptest::collection::vec(step(), 0..12),
         ) {
             let bottom = |_: u32| 200_u8;
-            let (mut images, room) = images(&SimulatedDisk::new(1), memory);
+            let (mut images, budget) = images(&SimulatedDisk::new(1), memory);
             let mut file = vec![200; base as usize];
             let mut lower = Layer::over(PageCount(base));
             apply(&mut file, &mut images, &mut lower, &first);
@@ -254,7 +258,7 @@ mod tests {
                 .collect();
             prop_assert_eq!(captured, file);
             lower.release(&mut images);
-            prop_assert_eq!(room.bytes().memory, 0);
+            prop_assert_eq!(budget.bytes().memory, 0);
         }
     }
 

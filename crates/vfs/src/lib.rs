@@ -77,6 +77,7 @@
 //! lock held by another connection.
 
 mod allocator;
+mod budget;
 mod code;
 mod connection;
 mod context;
@@ -105,12 +106,12 @@ mod pragma;
 mod random;
 mod reader;
 mod register;
-mod room;
 mod settings;
 mod temporary;
 mod time;
 mod writer;
 
+pub use budget::TransactionBytes;
 pub use connection::{Connection, Kind};
 pub use counters::COUNTERS_TABLE;
 pub use engine::{Engine, check_engine};
@@ -120,7 +121,6 @@ pub use local_time::{LocalTime, LocalTimeScope};
 pub use math::add_math_functions;
 pub use memory_pool::MemoryPool;
 pub use meter::{MemoryExceeded, Meter, read_value};
-pub use room::TransactionBytes;
 pub use settings::PRAGMAS;
 pub use writer::PAGE_ONE_VERSION;
 

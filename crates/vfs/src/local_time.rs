@@ -34,21 +34,21 @@ use std::sync::Once;
 #[serde(try_from = "String", into = "String")]
 pub struct LocalTime {
     text: String,
-    rule: TimeZone,
+    zone: TimeZone,
 }
 
 const UTC: &str = "UTC";
 
 thread_local! {
     /// The time zone of the current thread. `None` means the host's time zone.
-    static RULE: RefCell<Option<TimeZone>> = const { RefCell::new(None) };
+    static ZONE: RefCell<Option<TimeZone>> = const { RefCell::new(None) };
 }
 
 impl Default for LocalTime {
     fn default() -> Self {
         Self {
             text: UTC.to_owned(),
-            rule: TimeZone::UTC,
+            zone: TimeZone::UTC,
         }
     }
 }
@@ -61,7 +61,7 @@ impl TryFrom<String> for LocalTime {
             return Ok(Self::default());
         }
         match TimeZone::posix(&text) {
-            Ok(rule) => Ok(Self { text, rule }),
+            Ok(zone) => Ok(Self { text, zone }),
             Err(error) => Err(format!(
                 "invalid local_time {text:?}: expected UTC or a POSIX TZ string such as \
                  CET-1CEST,M3.5.0,M10.5.0/3 ({error})"
@@ -88,7 +88,7 @@ impl LocalTime {
     #[must_use]
     pub fn enter(&self) -> LocalTimeScope {
         LocalTimeScope {
-            before: RULE.replace(Some(self.rule.clone())),
+            before: ZONE.replace(Some(self.zone.clone())),
         }
     }
 
@@ -99,8 +99,8 @@ impl LocalTime {
     }
 }
 
-fn at(rule: &TimeZone, unix_seconds: i64) -> Result<DateTime, Error> {
-    Timestamp::from_second(unix_seconds).map(|at| rule.to_datetime(at))
+fn at(zone: &TimeZone, unix_seconds: i64) -> Result<DateTime, Error> {
+    Timestamp::from_second(unix_seconds).map(|at| zone.to_datetime(at))
 }
 
 /// A guard that restores the thread's previous time zone when it is dropped.
@@ -111,23 +111,23 @@ pub struct LocalTimeScope {
 
 impl Drop for LocalTimeScope {
     fn drop(&mut self) {
-        RULE.set(self.before.take());
+        ZONE.set(self.before.take());
     }
 }
 
-type Ask = unsafe extern "C" fn(*const c_void, *mut c_void) -> c_int;
+type LocalTimeHook = unsafe extern "C" fn(*const c_void, *mut c_void) -> c_int;
 
 /// Installs the hook once. SQLite does this in two steps, and a statement on another connection
 /// that needs the local time between them fails with "local time unavailable".
 pub(crate) fn install() {
     static ONCE: Once = Once::new();
-    const ASK_ANOTHER: c_int = 2;
+    const USE_HOOK: c_int = 2;
     ONCE.call_once(|| {
-        let ask: Ask = x_local_time;
+        let hook: LocalTimeHook = x_local_time;
         // SAFETY: this test control takes an int and a function of this type, and the function
         // lives as long as the process.
         let code = unsafe {
-            ffi::sqlite3_test_control(ffi::SQLITE_TESTCTRL_LOCALTIME_FAULT, ASK_ANOTHER, ask)
+            ffi::sqlite3_test_control(ffi::SQLITE_TESTCTRL_LOCALTIME_FAULT, USE_HOOK, hook)
         };
         assert_eq!(code, ffi::SQLITE_OK, "this test control cannot fail");
     });
@@ -140,15 +140,15 @@ unsafe extern "C" fn x_local_time(seconds: *const c_void, out: *mut c_void) -> c
     const NONE: c_int = 1;
     let (seconds, out) = (seconds.cast::<libc::time_t>(), out.cast::<libc::tm>());
     // SAFETY: the caller guarantees that `seconds` points to a `time_t`.
-    let asked = unsafe { *seconds };
-    let answer = catch_unwind(|| {
+    let requested = unsafe { *seconds };
+    let result = catch_unwind(|| {
         // The thread-local may already be destroyed if the thread is exiting.
-        let rule = RULE.try_with(|rule| rule.borrow().clone()).ok().flatten();
-        rule.map(|rule| at(&rule, asked))
+        let zone = ZONE.try_with(|zone| zone.borrow().clone()).ok().flatten();
+        zone.map(|zone| at(&zone, requested))
     });
-    match answer {
+    match result {
         // SAFETY: the caller guarantees that both pointers are valid.
-        Ok(None) => unsafe { of_the_machine(seconds, out) },
+        Ok(None) => unsafe { host_local_time(seconds, out) },
         Ok(Some(Ok(at))) => {
             // SAFETY: the caller guarantees that `out` points to a `struct tm`.
             write(at, unsafe { &mut *out });
@@ -172,17 +172,17 @@ fn write(at: DateTime, out: &mut libc::tm) {
 ///
 /// As [`x_local_time`].
 #[cfg(not(windows))]
-unsafe fn of_the_machine(seconds: *const libc::time_t, out: *mut libc::tm) -> c_int {
+unsafe fn host_local_time(seconds: *const libc::time_t, out: *mut libc::tm) -> c_int {
     // SAFETY: the caller guarantees that both pointers are valid.
-    let answer = unsafe { libc::localtime_r(seconds, out) };
-    answer.is_null().into()
+    let result = unsafe { libc::localtime_r(seconds, out) };
+    result.is_null().into()
 }
 
 /// # Safety
 ///
 /// As [`x_local_time`].
 #[cfg(windows)]
-unsafe fn of_the_machine(seconds: *const libc::time_t, out: *mut libc::tm) -> c_int {
+unsafe fn host_local_time(seconds: *const libc::time_t, out: *mut libc::tm) -> c_int {
     // SAFETY: the caller guarantees that both pointers are valid.
     unsafe { libc::localtime_s(out, seconds) }
 }
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
     use rusqlite::Connection;
 
-    fn hour_of(sqlite: &Connection, sql: &str) -> String {
+    fn query_text(sqlite: &Connection, sql: &str) -> String {
         sqlite.query_row(sql, [], |row| row.get(0)).unwrap()
     }
 
@@ -201,21 +201,21 @@ mod tests {
         install();
         let sqlite = Connection::open_in_memory().unwrap();
         let local = "SELECT datetime(1720000000, 'unixepoch', 'localtime')";
-        let outside = hour_of(&sqlite, local);
+        let outside = query_text(&sqlite, local);
         let hours = LocalTime::try_from("XXX-5".to_owned()).unwrap();
         {
             let _outer = hours.enter();
-            assert_eq!(hour_of(&sqlite, local), "2024-07-03 14:46:40");
+            assert_eq!(query_text(&sqlite, local), "2024-07-03 14:46:40");
             {
                 let _inner = LocalTime::default().enter();
-                assert_eq!(hour_of(&sqlite, local), "2024-07-03 09:46:40");
+                assert_eq!(query_text(&sqlite, local), "2024-07-03 09:46:40");
             }
             assert_eq!(
-                hour_of(&sqlite, "SELECT datetime('2024-07-03 14:46:40', 'utc')"),
+                query_text(&sqlite, "SELECT datetime('2024-07-03 14:46:40', 'utc')"),
                 "2024-07-03 09:46:40"
             );
             assert_eq!(
-                hour_of(
+                query_text(
                     &sqlite,
                     "SELECT datetime('0001-01-01', 'localtime') || datetime('9999-12-31', 'localtime')"
                 ),
@@ -224,12 +224,12 @@ mod tests {
             std::thread::scope(|scope| {
                 let elsewhere = scope.spawn(|| {
                     let sqlite = Connection::open_in_memory().unwrap();
-                    hour_of(&sqlite, local)
+                    query_text(&sqlite, local)
                 });
                 assert_eq!(elsewhere.join().unwrap(), outside);
             });
         }
-        assert_eq!(hour_of(&sqlite, local), outside);
+        assert_eq!(query_text(&sqlite, local), outside);
     }
 
     #[test]
@@ -246,11 +246,11 @@ mod tests {
             ("1960-07-01 12:00:00", "1960-07-01 14:00:00"),
         ] {
             let sql = format!("SELECT datetime('{utc}', 'localtime')");
-            assert_eq!(hour_of(&sqlite, &sql), local);
+            assert_eq!(query_text(&sqlite, &sql), local);
         }
         for text in ["Europe/Berlin", "", "utc", "+5", "CET-1CEST,M3"] {
-            let refused = LocalTime::try_from(text.to_owned()).unwrap_err();
-            assert!(refused.contains("invalid local_time"), "{refused}");
+            let error = LocalTime::try_from(text.to_owned()).unwrap_err();
+            assert!(error.contains("invalid local_time"), "{error}");
         }
     }
 }

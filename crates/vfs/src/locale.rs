@@ -16,39 +16,39 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The expected marker, set once two consecutive connections agree. The lock is held while a
 /// connection is opened.
-static MARK: Mutex<Option<String>> = Mutex::new(None);
+static MARKER: Mutex<Option<String>> = Mutex::new(None);
 
 const SEED: c_int = 1;
 /// Restores SQLite's default seeding.
 const UNSEEDED: c_int = 0;
 
 /// Calls `open` repeatedly until the connection has the expected marker.
-pub(crate) fn open_marked(
+pub(crate) fn open_with_stable_marker(
     open: impl Fn() -> Result<Connection, VfsError>,
 ) -> Result<Connection, VfsError> {
-    let mut mark: MutexGuard<'_, Option<String>> =
-        MARK.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut marker: MutexGuard<'_, Option<String>> =
+        MARKER.lock().unwrap_or_else(PoisonError::into_inner);
     let mut last = None;
     loop {
         seed(SEED);
         let opened = open();
         seed(UNSEEDED);
         let connection = opened?;
-        let found = mark_of(connection.sqlite()).map_err(|source| VfsError::Sqlite {
+        let found = read_marker(connection.sqlite()).map_err(|source| VfsError::Sqlite {
             operation: "read the FTS5 locale marker",
             source,
         })?;
-        if mark.is_none() && last.as_ref() == Some(&found) {
-            *mark = Some(found.clone());
+        if marker.is_none() && last.as_ref() == Some(&found) {
+            *marker = Some(found.clone());
         }
-        if mark.as_ref() == Some(&found) {
+        if marker.as_ref() == Some(&found) {
             return Ok(connection);
         }
         last = Some(found);
     }
 }
 
-fn mark_of(sqlite: &rusqlite::Connection) -> rusqlite::Result<String> {
+fn read_marker(sqlite: &rusqlite::Connection) -> rusqlite::Result<String> {
     let sql = "SELECT hex(substr(fts5_locale('', ''), 1, 16))";
     sqlite.query_row(sql, [], |row| row.get(0))
 }

@@ -61,10 +61,10 @@ impl MainFile {
     }
 
     /// Handles `FCNTL_SYNC`: all pages are written, but the file is not truncated yet.
-    pub(crate) fn judge(&self) -> Result<(), Code> {
+    pub(crate) fn check_page_limit(&self) -> Result<(), Code> {
         match &self.role {
             Role::Reader(_) => Ok(()),
-            Role::Writer(writer) => writer.judge(&self.context),
+            Role::Writer(writer) => writer.check_page_limit(&self.context),
         }
     }
 
@@ -139,8 +139,8 @@ impl OpenFile for MainFile {
         }
         if self.lock == ffi::SQLITE_LOCK_NONE {
             match &mut self.role {
-                Role::Reader(reader) => reader.share(&self.context),
-                Role::Writer(writer) => writer.share(&self.context),
+                Role::Reader(reader) => reader.lock_shared(&self.context),
+                Role::Writer(writer) => writer.lock_shared(&self.context),
             }
         }
         if self.lock <= ffi::SQLITE_LOCK_SHARED && level > ffi::SQLITE_LOCK_SHARED {

@@ -51,7 +51,7 @@ type Two = fn(f64, f64) -> f64;
 
 /// The implementation of a function.
 #[derive(Clone, Copy)]
-enum Rule {
+enum Implementation {
     Pi,
     /// A rounding function. An integer argument is returned unchanged.
     Round(One),
@@ -70,73 +70,129 @@ enum Rule {
 struct Function {
     name: &'static CStr,
     arguments: c_int,
-    rule: Rule,
+    implementation: Implementation,
 }
 
-const fn function(name: &'static CStr, arguments: c_int, rule: Rule) -> Function {
+const fn function(
+    name: &'static CStr,
+    arguments: c_int,
+    implementation: Implementation,
+) -> Function {
     Function {
         name,
         arguments,
-        rule,
+        implementation,
     }
 }
 
 /// All functions that SQLITE_ENABLE_MATH_FUNCTIONS adds.
 static FUNCTIONS: [Function; 30] = [
-    function(c"acos", 1, Rule::EitherOne(libm::acos, |x| host::acos(x))),
+    function(
+        c"acos",
+        1,
+        Implementation::EitherOne(libm::acos, |x| host::acos(x)),
+    ),
     function(
         c"acosh",
         1,
-        Rule::EitherOne(libm::acosh, |x| host::acosh(x)),
+        Implementation::EitherOne(libm::acosh, |x| host::acosh(x)),
     ),
-    function(c"asin", 1, Rule::EitherOne(libm::asin, |x| host::asin(x))),
+    function(
+        c"asin",
+        1,
+        Implementation::EitherOne(libm::asin, |x| host::asin(x)),
+    ),
     function(
         c"asinh",
         1,
-        Rule::EitherOne(libm::asinh, |x| host::asinh(x)),
+        Implementation::EitherOne(libm::asinh, |x| host::asinh(x)),
     ),
-    function(c"atan", 1, Rule::EitherOne(libm::atan, |x| host::atan(x))),
+    function(
+        c"atan",
+        1,
+        Implementation::EitherOne(libm::atan, |x| host::atan(x)),
+    ),
     function(
         c"atan2",
         2,
-        Rule::EitherTwo(libm::atan2, |y, x| host::atan2(y, x)),
+        Implementation::EitherTwo(libm::atan2, |y, x| host::atan2(y, x)),
     ),
     function(
         c"atanh",
         1,
-        Rule::EitherOne(libm::atanh, |x| host::atanh(x)),
+        Implementation::EitherOne(libm::atanh, |x| host::atanh(x)),
     ),
-    function(c"ceil", 1, Rule::Round(libm::ceil)),
-    function(c"ceiling", 1, Rule::Round(libm::ceil)),
-    function(c"cos", 1, Rule::EitherOne(libm::cos, |x| host::cos(x))),
-    function(c"cosh", 1, Rule::EitherOne(libm::cosh, |x| host::cosh(x))),
-    function(c"degrees", 1, Rule::One(|x| x * (180.0 / PI))),
-    function(c"exp", 1, Rule::EitherOne(libm::exp, |x| host::exp(x))),
-    function(c"floor", 1, Rule::Round(libm::floor)),
-    function(c"ln", 1, Rule::Log(libm::log, |x| host::log(x))),
-    function(c"log", 1, Rule::Log(libm::log10, |x| host::log10(x))),
-    function(c"log", 2, Rule::LogOf),
-    function(c"log10", 1, Rule::Log(libm::log10, |x| host::log10(x))),
-    function(c"log2", 1, Rule::Log(libm::log2, |x| host::log2(x))),
-    function(c"mod", 2, Rule::Two(libm::fmod)),
-    function(c"pi", 0, Rule::Pi),
+    function(c"ceil", 1, Implementation::Round(libm::ceil)),
+    function(c"ceiling", 1, Implementation::Round(libm::ceil)),
+    function(
+        c"cos",
+        1,
+        Implementation::EitherOne(libm::cos, |x| host::cos(x)),
+    ),
+    function(
+        c"cosh",
+        1,
+        Implementation::EitherOne(libm::cosh, |x| host::cosh(x)),
+    ),
+    function(c"degrees", 1, Implementation::One(|x| x * (180.0 / PI))),
+    function(
+        c"exp",
+        1,
+        Implementation::EitherOne(libm::exp, |x| host::exp(x)),
+    ),
+    function(c"floor", 1, Implementation::Round(libm::floor)),
+    function(c"ln", 1, Implementation::Log(libm::log, |x| host::log(x))),
+    function(
+        c"log",
+        1,
+        Implementation::Log(libm::log10, |x| host::log10(x)),
+    ),
+    function(c"log", 2, Implementation::LogOf),
+    function(
+        c"log10",
+        1,
+        Implementation::Log(libm::log10, |x| host::log10(x)),
+    ),
+    function(
+        c"log2",
+        1,
+        Implementation::Log(libm::log2, |x| host::log2(x)),
+    ),
+    function(c"mod", 2, Implementation::Two(libm::fmod)),
+    function(c"pi", 0, Implementation::Pi),
     function(
         c"pow",
         2,
-        Rule::EitherTwo(libm::pow, |x, y| host::pow(x, y)),
+        Implementation::EitherTwo(libm::pow, |x, y| host::pow(x, y)),
     ),
     function(
         c"power",
         2,
-        Rule::EitherTwo(libm::pow, |x, y| host::pow(x, y)),
+        Implementation::EitherTwo(libm::pow, |x, y| host::pow(x, y)),
     ),
-    function(c"radians", 1, Rule::One(|x| x * (PI / 180.0))),
-    function(c"sin", 1, Rule::EitherOne(libm::sin, |x| host::sin(x))),
-    function(c"sinh", 1, Rule::EitherOne(libm::sinh, |x| host::sinh(x))),
-    function(c"sqrt", 1, Rule::One(libm::sqrt)),
-    function(c"tan", 1, Rule::EitherOne(libm::tan, |x| host::tan(x))),
-    function(c"tanh", 1, Rule::EitherOne(libm::tanh, |x| host::tanh(x))),
-    function(c"trunc", 1, Rule::Round(libm::trunc)),
+    function(c"radians", 1, Implementation::One(|x| x * (PI / 180.0))),
+    function(
+        c"sin",
+        1,
+        Implementation::EitherOne(libm::sin, |x| host::sin(x)),
+    ),
+    function(
+        c"sinh",
+        1,
+        Implementation::EitherOne(libm::sinh, |x| host::sinh(x)),
+    ),
+    function(c"sqrt", 1, Implementation::One(libm::sqrt)),
+    function(
+        c"tan",
+        1,
+        Implementation::EitherOne(libm::tan, |x| host::tan(x)),
+    ),
+    function(
+        c"tanh",
+        1,
+        Implementation::EitherOne(libm::tanh, |x| host::tanh(x)),
+    ),
+    function(c"trunc", 1, Implementation::Round(libm::trunc)),
 ];
 
 /// An argument as SQLite converts it.
@@ -159,7 +215,7 @@ impl Number {
     }
 
     /// Converts the value to a real number, even if it is not numeric.
-    fn forced(self) -> f64 {
+    fn to_real_lossy(self) -> f64 {
         match self {
             Self::Other(real) => real,
             number => number.real().unwrap_or_default(),
@@ -169,37 +225,37 @@ impl Number {
 
 /// The result of a function. Both `None` and NaN become NULL.
 #[derive(Clone, Copy)]
-enum Answer {
+enum MathResult {
     Integer(i64),
     Real(f64),
 }
 
-impl Rule {
-    fn answer(self, arguments: &[Number], host: bool) -> Option<Answer> {
-        let real = |place: usize| arguments.get(place).copied().and_then(Number::real);
-        let either = |ours: One, theirs: One| if host { theirs } else { ours };
-        let answer = match self {
+impl Implementation {
+    fn evaluate(self, arguments: &[Number], host: bool) -> Option<MathResult> {
+        let real = |index: usize| arguments.get(index).copied().and_then(Number::real);
+        let either = |portable: One, from_host: One| if host { from_host } else { portable };
+        let result = match self {
             Self::Pi => PI,
             Self::Round(call) => match *arguments.first()? {
-                Number::Integer(integer) => return Some(Answer::Integer(integer)),
+                Number::Integer(integer) => return Some(MathResult::Integer(integer)),
                 number => call(number.real()?),
             },
             Self::One(call) => call(real(0)?),
             Self::Two(call) => call(real(0)?, real(1)?),
-            Self::EitherOne(ours, theirs) => either(ours, theirs)(real(0)?),
-            Self::EitherTwo(ours, theirs) => {
-                let call = if host { theirs } else { ours };
+            Self::EitherOne(portable, from_host) => either(portable, from_host)(real(0)?),
+            Self::EitherTwo(portable, from_host) => {
+                let call = if host { from_host } else { portable };
                 call(real(0)?, real(1)?)
             }
-            Self::Log(ours, theirs) => either(ours, theirs)(positive(real(0)?)?),
+            Self::Log(portable, from_host) => either(portable, from_host)(positive(real(0)?)?),
             Self::LogOf => {
                 let log = either(libm::log, |x| host::log(x));
                 let base = positive(log(positive(real(0)?)?))?;
                 // SQLite checks only the type of the base.
-                log(positive(arguments.get(1)?.forced())?) / base
+                log(positive(arguments.get(1)?.to_real_lossy())?) / base
             }
         };
-        Some(Answer::Real(answer))
+        Some(MathResult::Real(result))
     }
 }
 
@@ -209,7 +265,7 @@ fn positive(x: f64) -> Option<f64> {
 
 /// The user data of a function that is registered on a connection.
 struct Registered {
-    rule: Rule,
+    implementation: Implementation,
     host: Arc<AtomicBool>,
 }
 
@@ -233,8 +289,11 @@ pub(crate) fn install(sqlite: &Connection, host: &Arc<AtomicBool>) -> Result<()>
 fn register(sqlite: &Connection, function: &Function, host: Arc<AtomicBool>) -> Result<()> {
     // Like SQLite's own, the functions may be used in indexes, generated columns and constraints.
     let flags = ffi::SQLITE_UTF8 | ffi::SQLITE_DETERMINISTIC | ffi::SQLITE_INNOCUOUS;
-    let rule = function.rule;
-    let registered = Box::into_raw(Box::new(Registered { rule, host }));
+    let implementation = function.implementation;
+    let registered = Box::into_raw(Box::new(Registered {
+        implementation,
+        host,
+    }));
     // SAFETY: the handle is only used for the call below, while `sqlite` is borrowed.
     let handle = unsafe { sqlite.handle() };
     // SAFETY: the connection is open and the name is NUL-terminated. SQLite calls `x_destroy` on
@@ -291,15 +350,15 @@ unsafe extern "C" fn x_function(
         }
     }
     let host = registered.host.load(Ordering::Relaxed);
-    let answer = catch_unwind(|| registered.rule.answer(&numbers[..count], host));
-    match answer {
+    let result = catch_unwind(|| registered.implementation.evaluate(&numbers[..count], host));
+    match result {
         // A function that sets no result returns NULL.
         Ok(None) => {}
-        Ok(Some(Answer::Integer(integer))) => {
+        Ok(Some(MathResult::Integer(integer))) => {
             // SAFETY: `context` belongs to the current call.
             unsafe { ffi::sqlite3_result_int64(context, integer) };
         }
-        Ok(Some(Answer::Real(real))) => {
+        Ok(Some(MathResult::Real(real))) => {
             // SAFETY: `context` belongs to the current call.
             unsafe { ffi::sqlite3_result_double(context, real) };
         }
@@ -336,9 +395,9 @@ pub(crate) fn probe() -> u64 {
         for x in NUMBERS {
             for y in [x, -x, 0.3, 3.0] {
                 let arguments = [Number::Real(y), Number::Real(x)];
-                let real = match function.rule.answer(&arguments, false) {
+                let real = match function.implementation.evaluate(&arguments, false) {
                     // The bit pattern of a NaN depends on the processor.
-                    Some(Answer::Real(real)) if !real.is_nan() => real,
+                    Some(MathResult::Real(real)) if !real.is_nan() => real,
                     _ => 0.0,
                 };
                 hash.update(&real.to_bits().to_le_bytes());
@@ -360,24 +419,24 @@ mod tests {
     }
 
     #[track_caller]
-    fn is(sql: &str, wanted: impl Into<Value>) {
+    fn assert_result(sql: &str, wanted: impl Into<Value>) {
         let wanted = wanted.into();
         for host in [false, true] {
-            let answer = sqlite(host).query_row(&format!("SELECT {sql}"), [], |row| row.get(0));
-            assert_eq!(answer, Ok(wanted.clone()), "{sql}");
+            let result = sqlite(host).query_row(&format!("SELECT {sql}"), [], |row| row.get(0));
+            assert_eq!(result, Ok(wanted.clone()), "{sql}");
         }
     }
 
     /// The expected values are those of SQLite built with SQLITE_ENABLE_MATH_FUNCTIONS.
     #[test]
     fn arguments_are_converted_as_in_sqlite() {
-        is("ceil(5)", 5);
-        is("ceil('5')", 5);
-        is("ceiling(4.2)", 5.0);
-        is("floor(-4.2)", -5.0);
-        is("trunc(-4.9)", -4.0);
-        is("trunc('-4.9 ')", -4.0);
-        is("floor(9223372036854775807)", i64::MAX);
+        assert_result("ceil(5)", 5);
+        assert_result("ceil('5')", 5);
+        assert_result("ceiling(4.2)", 5.0);
+        assert_result("floor(-4.2)", -5.0);
+        assert_result("trunc(-4.9)", -4.0);
+        assert_result("trunc('-4.9 ')", -4.0);
+        assert_result("floor(9223372036854775807)", i64::MAX);
         for sql in [
             "ceil('5x')",
             "ceil(x'35')",
@@ -404,29 +463,29 @@ mod tests {
             "pow(2, NULL)",
             "atan2('x', 1)",
         ] {
-            is(sql, Value::Null);
+            assert_result(sql, Value::Null);
         }
-        is("sqrt('16')", 4.0);
-        is("log(2, '8x')", 3.0);
-        is("log(100)", 2.0);
-        is("log10(1000)", 3.0);
-        is("log2(8)", 3.0);
-        is("ln(1)", 0.0);
-        is("mod(-7.5, 2)", -1.5);
-        is("mod(7, 4)", 3.0);
-        is("pow(2, 10)", 1024.0);
-        is("power(0, 0)", 1.0);
-        is("pow(10, 400)", f64::INFINITY);
-        is("exp(0)", 1.0);
-        is("pi()", PI);
-        is("degrees(pi())", 180.0);
-        is("radians(180)", PI);
-        is("atan2(0, -1)", PI);
-        is(
+        assert_result("sqrt('16')", 4.0);
+        assert_result("log(2, '8x')", 3.0);
+        assert_result("log(100)", 2.0);
+        assert_result("log10(1000)", 3.0);
+        assert_result("log2(8)", 3.0);
+        assert_result("ln(1)", 0.0);
+        assert_result("mod(-7.5, 2)", -1.5);
+        assert_result("mod(7, 4)", 3.0);
+        assert_result("pow(2, 10)", 1024.0);
+        assert_result("power(0, 0)", 1.0);
+        assert_result("pow(10, 400)", f64::INFINITY);
+        assert_result("exp(0)", 1.0);
+        assert_result("pi()", PI);
+        assert_result("degrees(pi())", 180.0);
+        assert_result("radians(180)", PI);
+        assert_result("atan2(0, -1)", PI);
+        assert_result(
             "cos(0) + sin(0) + tan(0) + cosh(0) + sinh(0) + tanh(0)",
             2.0,
         );
-        is(
+        assert_result(
             "acos(1) + asin(0) + atan(0) + acosh(1) + asinh(0) + atanh(0)",
             0.0,
         );
@@ -443,8 +502,8 @@ mod tests {
                  INSERT INTO t (x) VALUES (4), (9);",
             )
             .unwrap();
-        let refused = sqlite.execute("INSERT INTO t (x) VALUES (25)", []);
-        assert!(refused.unwrap_err().to_string().contains("CHECK"));
+        let rejected = sqlite.execute("INSERT INTO t (x) VALUES (25)", []);
+        assert!(rejected.unwrap_err().to_string().contains("CHECK"));
         let sql = "SELECT root || ' ' || half FROM t INDEXED BY i WHERE pow(x, 2) = 81";
         let row: String = sqlite.query_row(sql, [], |row| row.get(0)).unwrap();
         assert_eq!(row, "3.0 4.0");

@@ -3,15 +3,15 @@
 //! Each connection's [`Meter`](crate::Meter) reserves SQLite's memory here. Temporary files and
 //! changed pages may use a quarter of the pool; the rest of them goes to scratch files.
 
-use crate::room::Room;
+use crate::budget::Budget;
 use std::sync::Arc;
 
 /// A memory budget for all connections whose statements aren't replicated.
 #[derive(Debug)]
 pub struct MemoryPool {
     bytes_max: u64,
-    all: Room,
-    files: Room,
+    all: Budget,
+    files: Budget,
 }
 
 impl MemoryPool {
@@ -20,8 +20,8 @@ impl MemoryPool {
     pub fn new(bytes_max: u64) -> Arc<Self> {
         Arc::new(Self {
             bytes_max,
-            all: Room::new(bytes_max),
-            files: Room::new(bytes_max / 4),
+            all: Budget::new(bytes_max),
+            files: Budget::new(bytes_max / 4),
         })
     }
 
@@ -47,7 +47,7 @@ impl MemoryPool {
     }
 
     pub(crate) fn release(&self, bytes: u64) {
-        self.all.give_back(bytes);
+        self.all.release(bytes);
     }
 
     pub(crate) fn reserve_for_files(&self, bytes: u64) -> bool {
@@ -56,13 +56,13 @@ impl MemoryPool {
         }
         let reserved = self.reserve(bytes);
         if !reserved {
-            self.files.give_back(bytes);
+            self.files.release(bytes);
         }
         reserved
     }
 
     pub(crate) fn release_for_files(&self, bytes: u64) {
-        self.files.give_back(bytes);
+        self.files.release(bytes);
         self.release(bytes);
     }
 }

@@ -112,16 +112,16 @@ impl Default for Meter {
 }
 
 /// Sets a flag until it is dropped, even if a panic unwinds.
-struct Raised<'a>(&'a AtomicBool);
+struct FlagGuard<'a>(&'a AtomicBool);
 
-impl<'a> Raised<'a> {
+impl<'a> FlagGuard<'a> {
     fn new(flag: &'a AtomicBool) -> Self {
         flag.store(true, Relaxed);
         Self(flag)
     }
 }
 
-impl Drop for Raised<'_> {
+impl Drop for FlagGuard<'_> {
     fn drop(&mut self) {
         self.0.store(false, Relaxed);
     }
@@ -138,7 +138,7 @@ impl Meter {
     /// SQLite tolerates some failed allocations and reports others under various error codes, so
     /// the caller must check the returned reason even if `act` succeeded.
     pub fn enforce<T>(&self, act: impl FnOnce() -> T) -> (T, Option<MemoryExceeded>) {
-        let enforced = Raised::new(&self.enforced);
+        let enforced = FlagGuard::new(&self.enforced);
         let result = self.count(act);
         drop(enforced);
         if !self.is_exceeded() {
@@ -362,7 +362,7 @@ impl Drop for Reservation {
 /// `SQLITE_NOMEM` if a limit was exceeded. The statement must not continue.
 pub fn read_value<T>(read: impl FnOnce() -> T) -> rusqlite::Result<T> {
     allocator::active_meter(|meter| {
-        let _reading = meter.map(|meter| Raised::new(&meter.reading_value));
+        let _reading = meter.map(|meter| FlagGuard::new(&meter.reading_value));
         let value = read();
         match meter {
             Some(meter) if meter.is_exceeded() => Err(out_of_memory()),

@@ -183,12 +183,12 @@ impl Cursor {
                 out,
             )
         };
-        checked(code)?;
+        check(code)?;
         // SAFETY: SQLite's file object lives as long as its connection.
         let methods = unsafe { (*file).pMethods };
         // SAFETY: the main file stays open as long as the connection, and its methods are a static
         // of this crate.
-        let methods = unsafe { methods.as_ref() }.ok_or_else(|| refused(ffi::SQLITE_IOERR))?;
+        let methods = unsafe { methods.as_ref() }.ok_or_else(|| to_error(ffi::SQLITE_IOERR))?;
         Ok((file, methods))
     }
 
@@ -199,7 +199,7 @@ impl Cursor {
             .expect("the main file implements all version 1 methods");
         let mut bytes = 0;
         // SAFETY: `file` is open, and `bytes` is valid for writes.
-        checked(unsafe { size(file, &raw mut bytes) })?;
+        check(unsafe { size(file, &raw mut bytes) })?;
         Ok(bytes / self.page_bytes())
     }
 
@@ -216,33 +216,33 @@ impl Cursor {
         let bytes = c_int::try_from(page.len()).expect("a page is at most 64 KiB");
         let offset = (self.pgno - 1) * self.page_bytes();
         // SAFETY: `file` is open, and `page` is `bytes` bytes long.
-        checked(unsafe { read(file, page.as_mut_ptr().cast::<c_void>(), bytes, offset) })?;
+        check(unsafe { read(file, page.as_mut_ptr().cast::<c_void>(), bytes, offset) })?;
         Ok(page)
     }
 }
 
-fn refused(code: c_int) -> Error {
+fn to_error(code: c_int) -> Error {
     Error::SqliteFailure(ffi::Error::new(code), None)
 }
 
-fn checked(code: c_int) -> Result<()> {
+fn check(code: c_int) -> Result<()> {
     match code {
         ffi::SQLITE_OK => Ok(()),
-        code => Err(refused(code)),
+        code => Err(to_error(code)),
     }
 }
 
 // SAFETY: the struct is `repr(C)` and starts with SQLite's base struct, as the trait requires.
 unsafe impl VTabCursor for Cursor {
-    fn filter(&mut self, plan: c_int, _text: Option<&str>, given: &Filters<'_>) -> Result<()> {
+    fn filter(&mut self, plan: c_int, _text: Option<&str>, arguments: &Filters<'_>) -> Result<()> {
         (self.pgno, self.last) = (1, 0);
         if self.aux.writes {
             let text = "sqlite_dbpage can only be read on a connection that doesn't write";
             return Err(Error::ModuleError(text.to_owned()));
         }
-        let mut given = given.iter();
+        let mut arguments = arguments.iter();
         if plan & BY_SCHEMA != 0 {
-            let schema = given.next().and_then(|schema| schema.as_str().ok());
+            let schema = arguments.next().and_then(|schema| schema.as_str().ok());
             // The TEMP database of a read-only connection has no pages.
             if !schema.is_some_and(|schema| schema.eq_ignore_ascii_case("main")) {
                 return Ok(());
@@ -252,9 +252,9 @@ unsafe impl VTabCursor for Cursor {
         if plan & BY_PGNO == 0 {
             self.last = count;
         } else {
-            let asked = given.next().map_or(0, integer_of);
-            if (1..=count).contains(&asked) {
-                (self.pgno, self.last) = (asked, asked);
+            let requested = arguments.next().map_or(0, integer_of);
+            if (1..=count).contains(&requested) {
+                (self.pgno, self.last) = (requested, requested);
             }
         }
         Ok(())

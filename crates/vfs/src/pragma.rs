@@ -7,20 +7,20 @@
 use sqlrep_store::PageSize;
 
 /// Returns the error message if the pragma is rejected, or `None` if SQLite may process it.
-pub(crate) fn refusal(name: &str, value: Option<&str>, page_size: PageSize) -> Option<String> {
+pub(crate) fn rejection(name: &str, value: Option<&str>, page_size: PageSize) -> Option<String> {
     let name = name.to_ascii_lowercase();
     let value = value.map(str::to_ascii_lowercase);
     let (allowed, reason) = rule(&name)?;
     match &value {
         // Reading a value is harmless, but some pragmas perform an action even without a value.
-        None if !ACTS_ALONE.contains(&name.as_str()) => None,
+        None if !ACTS_WITHOUT_VALUE.contains(&name.as_str()) => None,
         Some(value) if allowed.contains(&value.as_str()) => None,
         Some(value) if name == "page_size" && *value == page_size.bytes().to_string() => None,
         _ => Some(format!("PRAGMA {name} is refused: {reason}")),
     }
 }
 
-const ACTS_ALONE: [&str; 1] = ["wal_checkpoint"];
+const ACTS_WITHOUT_VALUE: [&str; 1] = ["wal_checkpoint"];
 
 /// Returns the allowed values of a pragma and the reason for rejecting others, or `None` if the
 /// pragma is unrestricted.
@@ -63,15 +63,16 @@ mod tests {
     #[test]
     fn fixed_setting_can_be_read_and_set_to_its_current_value() {
         let page_size = PageSize::new(4096).unwrap();
-        let refused = |name: &str, value: Option<&str>| refusal(name, value, page_size).is_some();
-        assert!(!refused("journal_mode", None));
-        assert!(!refused("Journal_Mode", Some("Memory")));
-        assert!(refused("journal_mode", Some("wal")));
-        assert!(!refused("page_size", Some("4096")));
-        assert!(refused("page_size", Some("1024")));
-        assert!(refused("wal_checkpoint", None));
-        assert!(!refused("user_version", Some("7")));
-        let text = refusal("synchronous", Some("FULL"), page_size).unwrap();
+        let is_rejected =
+            |name: &str, value: Option<&str>| rejection(name, value, page_size).is_some();
+        assert!(!is_rejected("journal_mode", None));
+        assert!(!is_rejected("Journal_Mode", Some("Memory")));
+        assert!(is_rejected("journal_mode", Some("wal")));
+        assert!(!is_rejected("page_size", Some("4096")));
+        assert!(is_rejected("page_size", Some("1024")));
+        assert!(is_rejected("wal_checkpoint", None));
+        assert!(!is_rejected("user_version", Some("7")));
+        let text = rejection("synchronous", Some("FULL"), page_size).unwrap();
         assert_eq!(
             text,
             "PRAGMA synchronous is refused: the replicated log makes commits durable"

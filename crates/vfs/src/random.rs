@@ -113,8 +113,8 @@ fn integer(word: u64) -> i64 {
 }
 
 /// Returns the length of the result. As in SQLite, it is at least one byte.
-fn blob_bytes(asked: i64) -> usize {
-    usize::try_from(asked.max(1)).unwrap_or(usize::MAX)
+fn blob_bytes(requested: i64) -> usize {
+    usize::try_from(requested.max(1)).unwrap_or(usize::MAX)
 }
 
 fn value_bytes_max(call: &functions::Context<'_>) -> Result<usize> {

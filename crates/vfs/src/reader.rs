@@ -17,7 +17,7 @@ pub(crate) enum Reader {
 
 impl Reader {
     /// Called when SQLite acquires the SHARED lock.
-    pub(crate) fn share(&mut self, context: &Context) {
+    pub(crate) fn lock_shared(&mut self, context: &Context) {
         if let Self::Newest { pinned } = self {
             pinned.get_or_insert_with(|| context.store().pin(PinKind::Sql));
         }
@@ -56,7 +56,7 @@ impl Reader {
         buf: &mut [u8],
     ) -> Result<(), Code> {
         let read = self.with_pin(context, |pin| read_pinned(pin, page, offset, buf))?;
-        read.map_err(|error| context.failed(error, Code::READ))
+        read.map_err(|error| context.record_store_error(error, Code::READ))
     }
 }
 

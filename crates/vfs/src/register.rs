@@ -32,7 +32,7 @@ pub(crate) const MAIN_FILE: &CStr = c"main";
 const PATH_BYTES_MAX: c_int = 64;
 
 /// A counter for unique VFS names. SQLite looks up a VFS by name.
-static NAMES: AtomicU64 = AtomicU64::new(1);
+static NEXT_VFS_NUMBER: AtomicU64 = AtomicU64::new(1);
 
 /// The state that the callbacks of one VFS use.
 struct Shared {
@@ -41,7 +41,7 @@ struct Shared {
     role: Mutex<Option<Role>>,
     writes: bool,
     /// The host's default VFS, used for the temporary files of readers. SQLite never frees it.
-    machine: *mut ffi::sqlite3_vfs,
+    host_vfs: *mut ffi::sqlite3_vfs,
 }
 
 /// A registered VFS.
@@ -61,31 +61,31 @@ pub(crate) struct Registration {
 // itself uses from all threads.
 unsafe impl Send for Registration {}
 
-const fn shared_by_threads<T: Send + Sync>() {}
-const _: () = shared_by_threads::<(Arc<Context>, Mutex<Option<Role>>)>();
+const fn assert_send_sync<T: Send + Sync>() {}
+const _: () = assert_send_sync::<(Arc<Context>, Mutex<Option<Role>>)>();
 
 impl Registration {
     /// Registers a VFS whose main file has the given `role`.
     pub(crate) fn new(context: Arc<Context>, role: Role) -> Result<Self, VfsError> {
         // SAFETY: a null name requests the default VFS. SQLite initializes itself if necessary.
-        let machine = unsafe { ffi::sqlite3_vfs_find(ptr::null()) };
-        if machine.is_null() {
+        let host_vfs = unsafe { ffi::sqlite3_vfs_find(ptr::null()) };
+        if host_vfs.is_null() {
             return Err(VfsError::Register {
                 code: ffi::SQLITE_ERROR,
             });
         }
-        let number = NAMES.fetch_add(1, Ordering::Relaxed);
+        let number = NEXT_VFS_NUMBER.fetch_add(1, Ordering::Relaxed);
         let name = CString::new(format!("sqlrep-{number}")).expect("the name contains no NUL byte");
         let name = name.into_raw();
         let shared = Box::into_raw(Box::new(Shared {
             context,
             writes: matches!(role, Role::Writer(_)),
             role: Mutex::new(Some(role)),
-            machine,
+            host_vfs,
         }));
         // SAFETY: SQLite's VFS objects live as long as the process, and their sizes don't change.
-        let machine_handle_bytes = unsafe { (*machine).szOsFile };
-        let vfs = Box::into_raw(Box::new(vfs(name, shared, machine_handle_bytes)));
+        let host_handle_bytes = unsafe { (*host_vfs).szOsFile };
+        let vfs = Box::into_raw(Box::new(vfs(name, shared, host_handle_bytes)));
         let registration = Self { vfs, name, shared };
         // SAFETY: `vfs` is fully initialized and lives until `drop` unregisters it.
         let code = unsafe { ffi::sqlite3_vfs_register(vfs, 0) };
@@ -125,12 +125,12 @@ impl Drop for Registration {
     }
 }
 
-fn vfs(name: *const c_char, shared: *mut Shared, machine_handle_bytes: c_int) -> ffi::sqlite3_vfs {
+fn vfs(name: *const c_char, shared: *mut Shared, host_handle_bytes: c_int) -> ffi::sqlite3_vfs {
     let handle_bytes = c_int::try_from(file::HANDLE_BYTES).expect("a handle is two pointers");
     ffi::sqlite3_vfs {
         iVersion: 2,
         // The host's VFS opens temporary files in the same allocation, so it must fit both handles.
-        szOsFile: handle_bytes.max(machine_handle_bytes),
+        szOsFile: handle_bytes.max(host_handle_bytes),
         mxPathname: PATH_BYTES_MAX,
         pNext: ptr::null_mut(),
         zName: name,
@@ -207,12 +207,12 @@ unsafe extern "C" fn x_open(
         return ffi::SQLITE_CANTOPEN;
     }
     // SAFETY: SQLite's VFS objects live as long as the process.
-    let Some(open) = (unsafe { (*shared.machine).xOpen }) else {
+    let Some(open) = (unsafe { (*shared.host_vfs).xOpen }) else {
         return ffi::SQLITE_CANTOPEN;
     };
     // SAFETY: the arguments are SQLite's own, and the host VFS's `szOsFile` does not exceed that of
     // this VFS.
-    unsafe { open(shared.machine, name, file, flags, out_flags) }
+    unsafe { open(shared.host_vfs, name, file, flags, out_flags) }
 }
 
 /// # Safety
@@ -312,8 +312,8 @@ unsafe extern "C" fn x_full_pathname(
     // SAFETY: `name` is NUL-terminated.
     let name = unsafe { CStr::from_ptr(name) };
     let bytes = MAIN_FILE.to_bytes_with_nul();
-    let room = usize::try_from(out_bytes).unwrap_or(0);
-    if name != MAIN_FILE || bytes.len() > room {
+    let capacity = usize::try_from(out_bytes).unwrap_or(0);
+    if name != MAIN_FILE || bytes.len() > capacity {
         return ffi::SQLITE_CANTOPEN;
     }
     // SAFETY: the check above shows that `out` is large enough, and SQLite's buffer does not
@@ -343,7 +343,7 @@ unsafe extern "C" fn x_dl_error(
     message: *mut c_char,
 ) {
     let text = c"extensions can't be loaded into a replicated database".to_bytes_with_nul();
-    if usize::try_from(message_bytes).is_ok_and(|room| room >= text.len()) {
+    if usize::try_from(message_bytes).is_ok_and(|capacity| capacity >= text.len()) {
         // SAFETY: the check above shows that `message` is large enough, and SQLite's buffer does
         // not overlap the constant.
         unsafe { ptr::copy_nonoverlapping(text.as_ptr(), message.cast::<u8>(), text.len()) };

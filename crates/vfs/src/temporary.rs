@@ -17,7 +17,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// The in-memory front grows in chunks of this size.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// A temporary file.
 ///
@@ -46,12 +46,14 @@ impl TemporaryFile {
     }
 
     /// Extends the front up to the offset `end`, as far as the budget allows.
-    fn widen_front(&mut self, end: u64) {
-        let piece_bytes = PIECE_BYTES as u64;
-        while self.back.is_none() && self.front_bytes < end && self.context.room().take(piece_bytes)
+    fn extend_front(&mut self, end: u64) {
+        let chunk_bytes = CHUNK_BYTES as u64;
+        while self.back.is_none()
+            && self.front_bytes < end
+            && self.context.budget().take(chunk_bytes)
         {
-            self.front.push(Vec::with_capacity(PIECE_BYTES));
-            self.front_bytes += piece_bytes;
+            self.front.push(Vec::with_capacity(CHUNK_BYTES));
+            self.front_bytes += chunk_bytes;
         }
     }
 
@@ -63,11 +65,11 @@ impl TemporaryFile {
 
     fn write_front(&mut self, offset: u64, bytes: &[u8]) {
         for part in parts(offset, bytes.len()) {
-            let piece = &mut self.front[part.piece];
-            if piece.len() < part.within.end {
-                piece.resize(part.within.end, 0);
+            let chunk = &mut self.front[part.chunk];
+            if chunk.len() < part.within.end {
+                chunk.resize(part.within.end, 0);
             }
-            piece[part.within].copy_from_slice(&bytes[part.bytes]);
+            chunk[part.within].copy_from_slice(&bytes[part.bytes]);
         }
     }
 
@@ -83,17 +85,17 @@ impl TemporaryFile {
             .as_ref()
             .expect("the scratch file was just created");
         back.write(offset - self.front_bytes, bytes)?;
-        self.context.room().note_scratch(bytes.len());
+        self.context.budget().record_scratch_write(bytes.len());
         Ok(())
     }
 
     fn read_front(&self, offset: u64, buf: &mut [u8]) {
         for part in parts(offset, buf.len()) {
-            let piece = &self.front[part.piece];
-            let there = piece.get(part.within.start..).unwrap_or_default();
+            let chunk = &self.front[part.chunk];
+            let available = chunk.get(part.within.start..).unwrap_or_default();
             let into = &mut buf[part.bytes];
-            let count = there.len().min(into.len());
-            into[..count].copy_from_slice(&there[..count]);
+            let count = available.len().min(into.len());
+            into[..count].copy_from_slice(&available[..count]);
             into[count..].fill(0);
         }
     }
@@ -108,7 +110,7 @@ impl TemporaryFile {
 
 /// A byte range that lies within one chunk of the front.
 struct Part {
-    piece: usize,
+    chunk: usize,
     /// The range in the chunk.
     within: Range<usize>,
     /// The range in the caller's buffer.
@@ -120,10 +122,10 @@ fn parts(offset: u64, length: usize) -> impl Iterator<Item = Part> {
     let mut done = 0;
     std::iter::from_fn(move || {
         let at = usize::try_from(offset).expect("the front fits into memory") + done;
-        let start = at % PIECE_BYTES;
-        let count = (length - done).min(PIECE_BYTES - start);
+        let start = at % CHUNK_BYTES;
+        let count = (length - done).min(CHUNK_BYTES - start);
         let part = Part {
-            piece: at / PIECE_BYTES,
+            chunk: at / CHUNK_BYTES,
             within: start..start + count,
             bytes: done..done + count,
         };
@@ -146,13 +148,14 @@ impl OpenFile for TemporaryFile {
     }
 
     fn read(&self, offset: u64, buf: &mut [u8]) -> Result<(), Code> {
-        let there = self.size_bytes.saturating_sub(offset);
-        let count = usize::try_from(there).map_or(buf.len(), |there| there.min(buf.len()));
+        let available = self.size_bytes.saturating_sub(offset);
+        let count =
+            usize::try_from(available).map_or(buf.len(), |available| available.min(buf.len()));
         let (wanted, past_end) = buf.split_at_mut(count);
         let (front, back) = wanted.split_at_mut(self.in_front(offset, count));
         self.read_front(offset, front);
         let read = self.read_back(offset + front.len() as u64, back);
-        read.map_err(|error| self.context.failed(error, Code::READ))?;
+        read.map_err(|error| self.context.record_store_error(error, Code::READ))?;
         if past_end.is_empty() {
             return Ok(());
         }
@@ -162,11 +165,11 @@ impl OpenFile for TemporaryFile {
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), Code> {
         let end = offset.checked_add(bytes.len() as u64).ok_or(Code::WRITE)?;
-        self.widen_front(end);
+        self.extend_front(end);
         let (front, back) = bytes.split_at(self.in_front(offset, bytes.len()));
         self.write_front(offset, front);
         let written = self.write_back(offset + front.len() as u64, back);
-        written.map_err(|error| self.context.failed(error, Code::WRITE))?;
+        written.map_err(|error| self.context.record_store_error(error, Code::WRITE))?;
         self.size_bytes = self.size_bytes.max(end);
         Ok(())
     }
@@ -176,13 +179,13 @@ impl OpenFile for TemporaryFile {
         if size_bytes >= self.size_bytes {
             return Ok(());
         }
-        for (number, piece) in (0..).zip(&mut self.front) {
-            let left = size_bytes.saturating_sub(number * PIECE_BYTES as u64);
-            piece.truncate(usize::try_from(left).unwrap_or(usize::MAX));
+        for (number, chunk) in (0..).zip(&mut self.front) {
+            let left = size_bytes.saturating_sub(number * CHUNK_BYTES as u64);
+            chunk.truncate(usize::try_from(left).unwrap_or(usize::MAX));
         }
         if let Some(back) = &self.back {
             let cut = back.set_len(size_bytes.saturating_sub(self.front_bytes));
-            cut.map_err(|error| self.context.failed(error, Code::TRUNCATE))?;
+            cut.map_err(|error| self.context.record_store_error(error, Code::TRUNCATE))?;
         }
         self.size_bytes = size_bytes;
         Ok(())
@@ -191,7 +194,7 @@ impl OpenFile for TemporaryFile {
 
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
-        self.context.room().give_back(self.front_bytes);
+        self.context.budget().release(self.front_bytes);
     }
 }
 
@@ -203,9 +206,9 @@ mod tests {
     use sqlrep_env::Env;
     use sqlrep_store::{Options, Store};
 
-    fn context(pieces: u64) -> Arc<Context> {
+    fn context(chunks: u64) -> Arc<Context> {
         let store = Store::open(Options {
-            transaction_bytes_max: pieces * PIECE_BYTES as u64,
+            transaction_bytes_max: chunks * CHUNK_BYTES as u64,
             ..Options::new(Arc::new(SimulatedDisk::new(1)))
         });
         Arc::new(Context::new(&store.unwrap(), &Env::inline(1)))
@@ -231,12 +234,12 @@ mod tests {
         /// The file behaves like a regular file, whether its bytes are in memory or on disk.
         #[test]
         fn temporary_file_reads_like_a_regular_file(
-            pieces in 0..4_u64,
+            chunks in 0..4_u64,
             steps in proptest::collection::vec(step(), 1..12),
             at in 0..300_000_usize,
             count in 1..100_000_usize,
         ) {
-            let context = context(pieces);
+            let context = context(chunks);
             let mut temporary = TemporaryFile::new(context.clone());
             let mut file = Vec::new();
             for step in steps {
@@ -264,7 +267,7 @@ mod tests {
             file.resize(file.len().max(at + count), 0);
             prop_assert!(part == file[at..at + count]);
             drop(temporary);
-            prop_assert_eq!(context.room().bytes().memory, 0);
+            prop_assert_eq!(context.budget().bytes().memory, 0);
         }
     }
 }

@@ -10,8 +10,8 @@
 use crate::code::Code;
 use crate::context::Context;
 use crate::error::Refusal;
-use crate::images::{Images, Kept};
-use crate::layer::{Layer, Place};
+use crate::images::{Images, StoredImage};
+use crate::layer::{Layer, Location};
 use crate::reader::read_pinned;
 use sqlrep_store::{Image, PageCount, PageNumber, Pin, StoreError, Version};
 use std::sync::Arc;
@@ -30,7 +30,9 @@ const CHANGE_COUNTER_OFFSET: usize = 24;
 /// The version on which a transaction runs.
 enum Base {
     /// The store's latest version, recorded when SQLite acquired the SHARED lock.
-    Newest { held: Option<(Version, PageCount)> },
+    Newest {
+        locked: Option<(Version, PageCount)>,
+    },
     /// A pinned version plus the changes of this connection's earlier transactions, which are never
     /// published.
     Private { pin: Arc<Pin>, overlay: Layer },
@@ -52,7 +54,7 @@ pub(crate) struct Writer {
 
 impl Writer {
     pub(crate) fn newest(context: &Context, normalize_version: bool) -> Self {
-        Self::on(Base::Newest { held: None }, context, normalize_version)
+        Self::on(Base::Newest { locked: None }, context, normalize_version)
     }
 
     pub(crate) fn private(context: &Context, pin: Arc<Pin>) -> Self {
@@ -64,16 +66,16 @@ impl Writer {
         Self {
             base,
             transaction: None,
-            images: Images::new(context.store().clone(), context.room().clone()),
+            images: Images::new(context.store().clone(), context.budget().clone()),
             normalize_version,
             zeros: Image::from(vec![0; context.page_bytes()]),
         }
     }
 
     /// Called when SQLite acquires the SHARED lock.
-    pub(crate) fn share(&mut self, context: &Context) {
-        if let Base::Newest { held } = &mut self.base {
-            *held = Some(context.store().newest());
+    pub(crate) fn lock_shared(&mut self, context: &Context) {
+        if let Base::Newest { locked } = &mut self.base {
+            *locked = Some(context.store().newest());
         }
     }
 
@@ -86,15 +88,17 @@ impl Writer {
 
     /// Called when SQLite releases its lock.
     pub(crate) fn release(&mut self) {
-        if let Base::Newest { held } = &mut self.base {
-            *held = None;
+        if let Base::Newest { locked } = &mut self.base {
+            *locked = None;
         }
     }
 
     fn base_count(&self, context: &Context) -> PageCount {
         match &self.base {
-            Base::Newest { held: Some(held) } => held.1,
-            Base::Newest { held: None } => context.store().newest().1,
+            Base::Newest {
+                locked: Some(locked),
+            } => locked.1,
+            Base::Newest { locked: None } => context.store().newest().1,
             Base::Private { overlay, .. } => overlay.count(),
         }
     }
@@ -118,11 +122,11 @@ impl Writer {
         offset: usize,
         buf: &mut [u8],
     ) -> Result<(), Code> {
-        match self.transaction.as_ref().map(|layer| layer.place(page)) {
-            Some(Place::Here(kept)) => self.copy(context, page, kept, (offset, buf)),
-            Some(Place::Zeros) => copy(&self.zeros, offset, buf),
-            Some(Place::PastEnd) => past_end(buf),
-            Some(Place::Below) | None => self.read_base(context, page, offset, buf),
+        match self.transaction.as_ref().map(|layer| layer.locate(page)) {
+            Some(Location::Here(stored)) => self.copy(context, page, stored, (offset, buf)),
+            Some(Location::Zeros) => copy(&self.zeros, offset, buf),
+            Some(Location::PastEnd) => past_end(buf),
+            Some(Location::Below) | None => self.read_base(context, page, offset, buf),
         }
     }
 
@@ -131,14 +135,14 @@ impl Writer {
         &self,
         context: &Context,
         page: PageNumber,
-        kept: &Kept,
+        stored: &StoredImage,
         (offset, buf): (usize, &mut [u8]),
     ) -> Result<(), Code> {
-        if let Kept::Memory(image) = kept {
+        if let StoredImage::Memory(image) = stored {
             return copy(image, offset, buf);
         }
-        let image = self.images.image(page, kept);
-        let image = image.map_err(|error| context.failed(error, Code::READ))?;
+        let image = self.images.image(page, stored);
+        let image = image.map_err(|error| context.record_store_error(error, Code::READ))?;
         copy(&image, offset, buf)
     }
 
@@ -152,14 +156,14 @@ impl Writer {
         let read = match &self.base {
             Base::Newest { .. } if page.get() > self.base_count(context).0 => return past_end(buf),
             Base::Newest { .. } => context.store().read_newest(page, offset, buf),
-            Base::Private { pin, overlay } => match overlay.place(page) {
-                Place::Here(kept) => return self.copy(context, page, kept, (offset, buf)),
-                Place::Zeros => return copy(&self.zeros, offset, buf),
-                Place::PastEnd => return past_end(buf),
-                Place::Below => read_pinned(pin, page, offset, buf)?,
+            Base::Private { pin, overlay } => match overlay.locate(page) {
+                Location::Here(stored) => return self.copy(context, page, stored, (offset, buf)),
+                Location::Zeros => return copy(&self.zeros, offset, buf),
+                Location::PastEnd => return past_end(buf),
+                Location::Below => read_pinned(pin, page, offset, buf)?,
             },
         };
-        read.map_err(|error| context.failed(error, Code::READ))
+        read.map_err(|error| context.record_store_error(error, Code::READ))
     }
 
     /// Writes a page to the transaction's layer. The page limit is not checked here, because spills
@@ -181,8 +185,8 @@ impl Writer {
         };
         let (layer, images) = self.layer(context);
         let written = layer.write(images, page, image);
-        context.written(layer.len() as u64);
-        written.map_err(|error| context.failed(error, Code::WRITE))
+        context.record_written(layer.len() as u64);
+        written.map_err(|error| context.record_store_error(error, Code::WRITE))
     }
 
     pub(crate) fn resize(&mut self, context: &Context, count: PageCount) {
@@ -191,13 +195,13 @@ impl Writer {
     }
 
     /// Checks the page limit at `FCNTL_SYNC`, the last point at which SQLite rolls back cleanly.
-    pub(crate) fn judge(&self, context: &Context) -> Result<(), Code> {
+    pub(crate) fn check_page_limit(&self, context: &Context) -> Result<(), Code> {
         let pages_max = context.transaction_pages_max();
         let pages = self.pages_changed();
-        if pages <= u64::from(pages_max) || !self.commits(context)? {
+        if pages <= u64::from(pages_max) || !self.is_commit(context)? {
             return Ok(());
         }
-        Err(context.refused(Refusal::TooLarge { pages, pages_max }, Code::FULL))
+        Err(context.record_refusal(Refusal::TooLarge { pages, pages_max }, Code::FULL))
     }
 
     fn pages_changed(&self) -> u64 {
@@ -214,14 +218,14 @@ impl Writer {
     /// Whether this `FCNTL_SYNC` belongs to a commit. The rollback of a spilled transaction makes
     /// the same call. A commit has incremented the change counter in page 1, whereas a rollback has
     /// restored the old page 1.
-    fn commits(&self, context: &Context) -> Result<bool, Code> {
+    fn is_commit(&self, context: &Context) -> Result<bool, Code> {
         let first = PageNumber::new(1).expect("1 is not 0");
         let transaction = self.transaction.as_ref();
-        let Some(kept) = transaction.and_then(|layer| layer.page(first)) else {
+        let Some(stored) = transaction.and_then(|layer| layer.page(first)) else {
             return Ok(false);
         };
         let (mut before, mut after) = ([0; 4], [0; 4]);
-        self.copy(context, first, kept, (CHANGE_COUNTER_OFFSET, &mut after))?;
+        self.copy(context, first, stored, (CHANGE_COUNTER_OFFSET, &mut after))?;
         match self.read_base(context, first, CHANGE_COUNTER_OFFSET, &mut before) {
             // A short read means that this is the first transaction of an empty database.
             Ok(()) | Err(Code::SHORT_READ) => {}
@@ -239,14 +243,14 @@ impl Writer {
         };
         match &mut self.base {
             Base::Private { overlay, .. } => overlay.merge(&mut self.images, transaction),
-            Base::Newest { held } => {
+            Base::Newest { locked } => {
                 let lock_page = context.page_size().lock_page();
                 let count = transaction.count();
                 let pages = transaction.changes(&self.images, &self.zeros, lock_page);
-                let published = publish(context, *held, count, pages);
+                let published = publish(context, *locked, count, pages);
                 transaction.release(&mut self.images);
-                *held = Some((published?, count));
-                context.committed(pages_changed);
+                *locked = Some((published?, count));
+                context.record_committed(pages_changed);
             }
         }
         Ok(())
@@ -255,23 +259,23 @@ impl Writer {
 
 fn publish(
     context: &Context,
-    held: Option<(Version, PageCount)>,
+    locked: Option<(Version, PageCount)>,
     count: PageCount,
     pages: impl Iterator<Item = Result<(PageNumber, Image), StoreError>>,
 ) -> Result<Version, Code> {
     let newest = context.store().newest().0;
-    let began_on = held.expect("SQLite commits under a lock").0;
+    let began_on = locked.expect("SQLite commits under a lock").0;
     if began_on != newest {
-        return Err(context.refused(Refusal::Overtaken { began_on, newest }, Code::COMMIT));
+        return Err(context.record_refusal(Refusal::Overtaken { began_on, newest }, Code::COMMIT));
     }
     match context.store().publish_pages(count, pages) {
         Ok(version) => {
-            context.published(version);
+            context.record_published(version);
             Ok(version)
         }
         Err(error) => {
-            let code = context.failed(error, Code::COMMIT);
-            Err(context.refused(Refusal::StoreFailed, code))
+            let code = context.record_store_error(error, Code::COMMIT);
+            Err(context.record_refusal(Refusal::StoreFailed, code))
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Rule 38: after a reset, the counters match those of a new connection.
 
-use crate::bed::{Bed, one, run};
+use crate::fixture::{Fixture, one, run};
 use proptest::prelude::*;
 
 const SCHEMA: &str = "
@@ -40,7 +40,7 @@ const STATEMENTS: [&str; 12] = [
 /// Runs a request and returns every counter value that it could observe.
 fn request(sqlite: &rusqlite::Connection, statements: &[usize]) -> Vec<String> {
     let mut seen = Vec::new();
-    let mut look = |sqlite: &rusqlite::Connection| {
+    let mut observe = |sqlite: &rusqlite::Connection| {
         let sql = "SELECT changes() || '/' || total_changes() || '/' || last_insert_rowid() || '/' || \
                    (SELECT c || '/' || total || '/' || id FROM counts)";
         seen.push(
@@ -49,11 +49,11 @@ fn request(sqlite: &rusqlite::Connection, statements: &[usize]) -> Vec<String> {
                 .unwrap(),
         );
     };
-    look(sqlite);
+    observe(sqlite);
     for statement in statements {
         let failed = sqlite.execute_batch(STATEMENTS[*statement]).is_err();
         assert_eq!(failed, *statement == 11);
-        look(sqlite);
+        observe(sqlite);
     }
     let sql = "SELECT group_concat(c || '/' || total || '/' || id) FROM log";
     seen.push(
@@ -74,11 +74,11 @@ proptest! {
     fn reset_connection_counts_like_a_new_connection(
         requests in proptest::collection::vec(proptest::collection::vec(0..STATEMENTS.len(), 0..6), 1..6),
     ) {
-        let bed = Bed::new(1024);
-        let used = bed.writer();
+        let fixture = Fixture::new(1024);
+        let used = fixture.writer();
         run(&used, SCHEMA);
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("plain.db");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("plain.db");
         let plain = || {
             let plain = rusqlite::Connection::open(&path).unwrap();
             plain.execute_batch("PRAGMA synchronous=OFF").unwrap();
@@ -101,8 +101,8 @@ proptest! {
 /// the reset only masked that value, it would reappear here.
 #[test]
 fn value_from_before_the_reset_does_not_reappear_after_a_trigger() {
-    let bed = Bed::new(1024);
-    let writer = bed.writer();
+    let fixture = Fixture::new(1024);
+    let writer = fixture.writer();
     run(&writer, SCHEMA);
     run(&writer, "INSERT INTO u VALUES (1), (2), (3), (4), (5)");
     assert_eq!(writer.changes(), 5);
@@ -115,14 +115,14 @@ fn value_from_before_the_reset_does_not_reappear_after_a_trigger() {
 
 #[test]
 fn a_reset_makes_no_version_and_works_on_readers_and_in_transactions() {
-    let bed = Bed::new(1024);
-    let writer = bed.writer();
+    let fixture = Fixture::new(1024);
+    let writer = fixture.writer();
     run(&writer, "CREATE TABLE t(a); INSERT INTO t VALUES (1), (2)");
-    bed.commit();
-    let newest = bed.store.newest();
+    fixture.commit();
+    let newest = fixture.store.newest();
     writer.reset_counters().unwrap();
-    bed.reader().reset_counters().unwrap();
-    assert_eq!(bed.store.newest(), newest);
+    fixture.reader().reset_counters().unwrap();
+    assert_eq!(fixture.store.newest(), newest);
     run(&writer, "BEGIN; INSERT INTO t VALUES (3)");
     writer.reset_counters().unwrap();
     assert_eq!(
@@ -138,8 +138,8 @@ fn a_reset_makes_no_version_and_works_on_readers_and_in_transactions() {
 
 #[test]
 fn counters_table_is_always_empty() {
-    let bed = Bed::new(1024);
-    let writer = bed.writer();
+    let fixture = Fixture::new(1024);
+    let writer = fixture.writer();
     let rows: i64 = one(&writer, "SELECT count(*) FROM sqlrep_counters");
     assert_eq!(rows, 0);
     let error = writer

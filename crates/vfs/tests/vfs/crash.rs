@@ -1,8 +1,8 @@
 //! Random histories with a power loss at any disk call, including during recovery.
 
-use crate::bed::{Bed, Limits, sound};
+use crate::fixture::{Fixture, Limits, is_intact};
 use crate::runner::Runner;
-use crate::script::{Dice, Script, digest};
+use crate::script::{Rng, Script, digest};
 use sqlrep_disk::{Loss, SimulatedDisk};
 use sqlrep_env::Env;
 use sqlrep_store::{Checksum, Position};
@@ -21,12 +21,12 @@ struct History {
 
 impl History {
     fn record(seed: u64, page_bytes: u32, limits: Limits) -> Self {
-        let script = Script::draw(seed, 120);
-        let bed = Bed::with(page_bytes, limits);
-        let mut runner = Runner::start(&bed).unwrap();
-        let first_call = bed.disk.calls();
-        let mut checksums = vec![bed.store.committed().checksum];
-        let note = |_| checksums.push(bed.store.committed().checksum);
+        let script = Script::generate(seed, 120);
+        let fixture = Fixture::with(page_bytes, limits);
+        let mut runner = Runner::start(&fixture).unwrap();
+        let first_call = fixture.disk.calls();
+        let mut checksums = vec![fixture.store.committed().checksum];
+        let note = |_| checksums.push(fixture.store.committed().checksum);
         runner.run(&script, note).unwrap();
         assert!(runner.counts.checkpoints > 2, "{:?}", runner.counts);
         Self {
@@ -35,50 +35,50 @@ impl History {
             limits,
             checksums,
             first_call,
-            calls: bed.disk.calls(),
+            calls: fixture.disk.calls(),
         }
     }
 
     /// Crashes at the `nth` disk call, loses power, may crash again during recovery, and then
     /// recovers. Returns whether the second crash happened.
-    fn crash(&self, nth: u64, dice: &Dice) -> bool {
-        let bed = Bed::with(self.page_bytes, self.limits);
+    fn crash(&self, nth: u64, rng: &Rng) -> bool {
+        let fixture = Fixture::with(self.page_bytes, self.limits);
         let durable = {
-            let mut runner = Runner::start(&bed).unwrap();
-            bed.disk.crash_at(nth - bed.disk.calls());
+            let mut runner = Runner::start(&fixture).unwrap();
+            fixture.disk.crash_at(nth - fixture.disk.calls());
             let ended = runner.run(&self.script, |_| {});
             assert!(
-                ended.is_err() && bed.disk.is_dead(),
+                ended.is_err() && fixture.disk.is_dead(),
                 "call {nth} wasn't reached"
             );
             runner.durable
         };
-        let last = bed.store.committed().position;
-        let disk = bed.disk.crash(loss(dice));
-        drop(bed);
+        let last = fixture.store.committed().position;
+        let disk = fixture.disk.crash(loss(rng));
+        drop(fixture);
 
-        let disk = self.crash_in_recovery(disk, dice);
+        let disk = self.crash_in_recovery(disk, rng);
         let again = disk.1;
-        let bed = Bed::on(disk.0, Env::inline(nth), self.page_bytes, self.limits).unwrap();
-        self.check(&bed, durable, last);
+        let fixture = Fixture::on(disk.0, Env::inline(nth), self.page_bytes, self.limits).unwrap();
+        self.check(&fixture, durable, last);
         again
     }
 
-    fn crash_in_recovery(&self, disk: SimulatedDisk, dice: &Dice) -> (SimulatedDisk, bool) {
-        disk.crash_at(1 + dice.below(40));
-        let opened = Bed::on(disk.clone(), Env::inline(1), self.page_bytes, self.limits);
+    fn crash_in_recovery(&self, disk: SimulatedDisk, rng: &Rng) -> (SimulatedDisk, bool) {
+        disk.crash_at(1 + rng.below(40));
+        let opened = Fixture::on(disk.clone(), Env::inline(1), self.page_bytes, self.limits);
         assert_eq!(opened.is_err(), disk.is_dead());
         let again = disk.is_dead();
         drop(opened);
-        (disk.crash(loss(dice)), again)
+        (disk.crash(loss(rng)), again)
     }
 
     /// Checks that the contents match the recorded position, that no checkpoint was lost, and that
     /// replaying the remaining entries produces the final state.
-    fn check(&self, bed: &Bed, durable: Option<Position>, last: Option<Position>) {
-        let end = bed.store.committed();
+    fn check(&self, fixture: &Fixture, durable: Option<Position>, last: Option<Position>) {
+        let end = fixture.store.committed();
         assert!(end.position >= durable && end.position <= last, "{end:?}");
-        let writer = bed.writer();
+        let writer = fixture.writer();
         let next = end.position.map_or(0, |position| position.index + 1);
         let next = usize::try_from(next).unwrap();
         if let Some(index) = next.checked_sub(1) {
@@ -87,30 +87,30 @@ impl History {
         } else {
             assert_eq!(end.pages.0, 0);
         }
-        assert!(sound(&writer));
-        assert_eq!(scratch_files(bed), 0);
+        assert!(is_intact(&writer));
+        assert_eq!(scratch_files(fixture), 0);
         for entry in &self.script.entries[next..] {
             for unit in entry {
                 unit.run(writer.sqlite()).unwrap();
             }
-            bed.commit();
+            fixture.commit();
         }
         assert_eq!(Some(&digest(writer.sqlite())), self.script.digests.last());
-        bed.check_copy(digest(writer.sqlite()));
+        fixture.check_copy(digest(writer.sqlite()));
     }
 }
 
-fn scratch_files(bed: &Bed) -> usize {
-    let files = bed.disk.list_all();
+fn scratch_files(fixture: &Fixture) -> usize {
+    let files = fixture.disk.list_all();
     files.iter().filter(|path| path.contains("scratch")).count()
 }
 
-fn loss(dice: &Dice) -> Loss {
-    match dice.below(6) {
+fn loss(rng: &Rng) -> Loss {
+    match rng.below(6) {
         0 => Loss::Nothing,
         1 => Loss::Everything,
         _ => Loss::Random {
-            seed: dice.below(u64::MAX),
+            seed: rng.below(u64::MAX),
         },
     }
 }
@@ -119,11 +119,11 @@ fn loss(dice: &Dice) -> Loss {
 /// crashed too.
 fn crash_anywhere(seed: u64, page_bytes: u32, limits: Limits) -> u32 {
     let history = History::record(seed, page_bytes, limits);
-    let dice = Dice::new(seed);
+    let rng = Rng::new(seed);
     let calls = history.calls - history.first_call;
     let deaths = (0..60).map(|sample| {
-        let nth = history.first_call + 1 + calls * sample / 60 + dice.below(calls / 60);
-        u32::from(history.crash(nth, &dice))
+        let nth = history.first_call + 1 + calls * sample / 60 + rng.below(calls / 60);
+        u32::from(history.crash(nth, &rng))
     });
     deaths.sum()
 }
@@ -133,7 +133,7 @@ fn crash_anywhere(seed: u64, page_bytes: u32, limits: Limits) -> u32 {
 #[test]
 fn power_loss_leaves_the_database_of_a_recorded_position() {
     let seeds = [(21, 4096), (22, 512)];
-    let again = seeds.map(|(seed, page_bytes)| crash_anywhere(seed, page_bytes, Limits::Roomy));
+    let again = seeds.map(|(seed, page_bytes)| crash_anywhere(seed, page_bytes, Limits::Default));
     assert!(again.iter().sum::<u32>() > 10, "{again:?}");
 }
 

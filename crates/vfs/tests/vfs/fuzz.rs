@@ -1,7 +1,7 @@
 //! Compares random histories with plain SQLite, with concurrent readers and interleaved
 //! checkpoints.
 
-use crate::bed::{Bed, Limits, one, run, sound};
+use crate::fixture::{Fixture, Limits, is_intact, one, run};
 use crate::runner::{Counts, Runner};
 use crate::script::{MONEY, Script, digest};
 use sqlrep_store::StoreError;
@@ -33,10 +33,10 @@ impl Readers {
             // SQLite does the same.
             let words = "SELECT count(*) FROM words WHERE words MATCH 'all'";
             sqlite.query_row(words, [], |row| row.get::<_, i64>(0))?;
-            let sound: String = sqlite.query_row("PRAGMA integrity_check", [], |row| row.get(0))?;
-            if sound != "ok" {
+            let check: String = sqlite.query_row("PRAGMA integrity_check", [], |row| row.get(0))?;
+            if check != "ok" {
                 // A revoked pin can also show up in the result of the check.
-                return Err(rusqlite::Error::UserFunctionError(sound.into()));
+                return Err(rusqlite::Error::UserFunctionError(check.into()));
             }
         }
         std::thread::yield_now();
@@ -81,20 +81,20 @@ impl Drop for StopAtEnd<'_> {
 }
 
 fn fuzz(seed: u64, page_bytes: u32, limits: Limits) -> (Counts, u32) {
-    let script = Script::draw(seed, 250);
-    let bed = Bed::with(page_bytes, limits);
+    let script = Script::generate(seed, 250);
+    let fixture = Fixture::with(page_bytes, limits);
     let readers = Readers::default();
-    let mut runner = Runner::start(&bed).unwrap();
+    let mut runner = Runner::start(&fixture).unwrap();
     std::thread::scope(|scope| {
         let _stop = StopAtEnd(&readers);
         for _ in 0..2 {
-            let reader = bed.reader();
+            let reader = fixture.reader();
             scope.spawn(|| {
                 let reader = reader;
                 readers.run(&reader);
             });
         }
-        let fresh = bed.reader();
+        let fresh = fixture.reader();
         let check = |index: u64| {
             let expected = script.digests[usize::try_from(index).unwrap()];
             assert_eq!(
@@ -107,12 +107,12 @@ fn fuzz(seed: u64, page_bytes: u32, limits: Limits) -> (Counts, u32) {
     });
     let counts = runner.counts;
     drop(runner);
-    bed.store.abort();
-    let writer = bed.writer();
+    fixture.store.abort();
+    let writer = fixture.writer();
     assert_eq!(Some(&digest(writer.sqlite())), script.digests.last());
-    assert!(sound(&writer));
+    assert!(is_intact(&writer));
     assert_eq!(one::<i64>(&writer, "SELECT sum(money) FROM account"), MONEY);
-    bed.check_copy(*script.digests.last().unwrap());
+    fixture.check_copy(*script.digests.last().unwrap());
     assert!(readers.reads.load(Ordering::Relaxed) > 10);
     (counts, readers.ended.load(Ordering::Relaxed))
 }
@@ -128,7 +128,7 @@ fn random_histories_match_plain_sqlite() {
         (5, 16384),
         (6, 4096),
     ] {
-        let (counts, _) = fuzz(seed, page_bytes, Limits::Roomy);
+        let (counts, _) = fuzz(seed, page_bytes, Limits::Default);
         total.commits += counts.commits;
         total.rollbacks += counts.rollbacks;
         total.refusals += counts.refusals;
@@ -164,7 +164,7 @@ fn random_histories_are_correct_with_little_version_memory() {
 #[test]
 fn random_histories_are_correct_with_little_transaction_memory() {
     let mut total = Counts::default();
-    for (seed, page_bytes, room) in [
+    for (seed, page_bytes, memory_bytes) in [
         (31, 4096, 0),
         (32, 512, 0),
         (33, 65536, 0),
@@ -172,7 +172,7 @@ fn random_histories_are_correct_with_little_transaction_memory() {
         (35, 4096, 70_000),
         (36, 65536, 1_000_000),
     ] {
-        let (counts, _) = fuzz(seed, page_bytes, Limits::Transaction(room));
+        let (counts, _) = fuzz(seed, page_bytes, Limits::Transaction(memory_bytes));
         assert!(counts.scratch_bytes > 500_000, "{counts:?}");
         total.rollbacks += counts.rollbacks;
         total.refusals += counts.refusals;

@@ -1,39 +1,39 @@
 //! Readers see only finished entries, and a snapshot never changes.
 
-use crate::bed::{Bed, error_of, one, run, sound};
+use crate::fixture::{Fixture, error_of, is_intact, one, run};
 use sqlrep_vfs::Kind;
 
 #[test]
 fn reader_sees_a_transaction_once_its_entry_is_finished() {
-    let bed = Bed::new(4096);
-    let (writer, reader) = (bed.writer(), bed.reader());
+    let fixture = Fixture::new(4096);
+    let (writer, reader) = (fixture.writer(), fixture.reader());
     run(&writer, "CREATE TABLE t(a); INSERT INTO t VALUES (1)");
     assert_eq!(error_of(&reader, "SELECT * FROM t"), "no such table: t");
     assert_eq!(one::<i64>(&writer, "SELECT count(*) FROM t"), 1);
-    bed.commit();
+    fixture.commit();
     assert_eq!(one::<i64>(&reader, "SELECT count(*) FROM t"), 1);
     run(&writer, "INSERT INTO t VALUES (2)");
     assert_eq!(one::<i64>(&reader, "SELECT count(*) FROM t"), 1);
-    bed.commit();
+    fixture.commit();
     assert_eq!(one::<i64>(&reader, "SELECT count(*) FROM t"), 2);
 }
 
 #[test]
 fn a_readers_transaction_stays_on_its_version() {
-    let bed = Bed::new(1024);
-    let (writer, reader) = (bed.writer(), bed.reader());
+    let fixture = Fixture::new(1024);
+    let (writer, reader) = (fixture.writer(), fixture.reader());
     run(&writer, "CREATE TABLE t(a); INSERT INTO t VALUES (1)");
-    bed.commit();
+    fixture.commit();
     run(&reader, "PRAGMA cache_size=1; BEGIN");
     assert_eq!(one::<i64>(&reader, "SELECT sum(a) FROM t"), 1);
     for number in 2..50 {
         run(&writer, &format!("INSERT INTO t VALUES ({number})"));
-        bed.commit();
+        fixture.commit();
     }
     run(&writer, "DROP TABLE t; VACUUM");
-    bed.commit();
+    fixture.commit();
     assert_eq!(one::<i64>(&reader, "SELECT sum(a) FROM t"), 1);
-    assert!(sound(&reader));
+    assert!(is_intact(&reader));
     run(&reader, "COMMIT");
     let tables = one::<i64>(&reader, "SELECT count(*) FROM sqlite_schema");
     assert_eq!(tables, 0);
@@ -41,25 +41,28 @@ fn a_readers_transaction_stays_on_its_version() {
 
 #[test]
 fn pinned_reader_keeps_its_version() {
-    let bed = Bed::new(4096);
-    let writer = bed.writer();
+    let fixture = Fixture::new(4096);
+    let writer = fixture.writer();
     run(&writer, "CREATE TABLE t(a); INSERT INTO t VALUES (1)");
-    bed.commit();
-    let pin = bed.pin();
+    fixture.commit();
+    let pin = fixture.pin();
     run(&writer, "UPDATE t SET a = 2");
-    bed.commit();
-    let old = bed.open(Kind::ReaderAt(pin));
+    fixture.commit();
+    let old = fixture.open(Kind::ReaderAt(pin));
     assert_eq!(one::<i64>(&old, "SELECT a FROM t"), 1);
-    assert_eq!(one::<i64>(&bed.reader(), "SELECT a FROM t"), 2);
+    assert_eq!(one::<i64>(&fixture.reader(), "SELECT a FROM t"), 2);
     assert_eq!(one::<i64>(&old, "SELECT a FROM t"), 1);
 }
 
 #[test]
 fn a_reader_cant_write() {
-    let bed = Bed::new(4096);
-    run(&bed.writer(), "CREATE TABLE t(a)");
-    bed.commit();
-    for reader in [bed.reader(), bed.open(Kind::ReaderAt(bed.pin()))] {
+    let fixture = Fixture::new(4096);
+    run(&fixture.writer(), "CREATE TABLE t(a)");
+    fixture.commit();
+    for reader in [
+        fixture.reader(),
+        fixture.open(Kind::ReaderAt(fixture.pin())),
+    ] {
         // Turning off `query_only` must not allow writes.
         run(&reader, "PRAGMA query_only=OFF");
         for sql in [
@@ -80,13 +83,13 @@ fn a_reader_cant_write() {
 
 #[test]
 fn concurrent_readers_never_go_backward() {
-    let bed = Bed::new(4096);
-    let writer = bed.writer();
+    let fixture = Fixture::new(4096);
+    let writer = fixture.writer();
     run(&writer, "CREATE TABLE t(a)");
-    bed.commit();
+    fixture.commit();
     std::thread::scope(|scope| {
         for _ in 0..4 {
-            let reader = bed.reader();
+            let reader = fixture.reader();
             scope.spawn(move || {
                 let mut before = 0;
                 while before < 200 {
@@ -98,7 +101,7 @@ fn concurrent_readers_never_go_backward() {
         }
         for _ in 0..200 {
             run(&writer, "INSERT INTO t VALUES (1)");
-            bed.commit();
+            fixture.commit();
         }
     });
 }
@@ -107,26 +110,26 @@ fn concurrent_readers_never_go_backward() {
 /// equal in the aborted and the new history, so SQLite would consider a stale cache valid.
 #[test]
 fn new_writer_sees_no_aborted_changes() {
-    let bed = Bed::new(4096);
-    let writer = bed.writer();
+    let fixture = Fixture::new(4096);
+    let writer = fixture.writer();
     run(&writer, "CREATE TABLE t(a); INSERT INTO t VALUES ('old')");
-    let end = bed.commit();
+    let end = fixture.commit();
     run(
         &writer,
         "CREATE TABLE lost(x); INSERT INTO lost VALUES ('lost')",
     );
     drop(writer);
-    bed.store.abort();
-    assert_eq!(bed.store.newest(), (end.version, end.pages));
-    let writer = bed.writer();
+    fixture.store.abort();
+    assert_eq!(fixture.store.newest(), (end.version, end.pages));
+    let writer = fixture.writer();
     run(
         &writer,
         "CREATE TABLE kept(x); INSERT INTO kept VALUES ('kept')",
     );
     assert_eq!(one::<String>(&writer, "SELECT x FROM kept"), "kept");
     assert!(error_of(&writer, "SELECT * FROM lost").contains("no such table"));
-    bed.commit();
-    let reader = bed.reader();
+    fixture.commit();
+    let reader = fixture.reader();
     assert_eq!(one::<String>(&reader, "SELECT x FROM kept"), "kept");
-    assert!(sound(&reader));
+    assert!(is_intact(&reader));
 }

@@ -1,6 +1,6 @@
 //! Properties that the unsafe code relies on: threads, closing and panics.
 
-use crate::bed::{Bed, error_of, one, run, sound};
+use crate::fixture::{Fixture, error_of, is_intact, one, run};
 use rusqlite::{ErrorCode, OpenFlags};
 use sqlrep_env::{Clock, Moment, UnixMillis};
 use std::sync::Arc;
@@ -20,38 +20,38 @@ fn vfs_is_registered(name: &str) -> bool {
 
 #[test]
 fn closing_a_connection_unregisters_its_vfs() {
-    let bed = Bed::new(4096);
-    let handles = Arc::strong_count(&bed.store);
-    let writer = bed.writer();
+    let fixture = Fixture::new(4096);
+    let handles = Arc::strong_count(&fixture.store);
+    let writer = fixture.writer();
     let name = vfs_name(&writer);
     assert_eq!(name, vfs_name(&writer));
-    assert_ne!(name, vfs_name(&bed.writer()));
+    assert_ne!(name, vfs_name(&fixture.writer()));
     run(&writer, "CREATE TABLE t(a)");
     assert!(vfs_is_registered(&name));
     drop(writer);
     assert!(!vfs_is_registered(&name));
-    assert_eq!(Arc::strong_count(&bed.store), handles);
+    assert_eq!(Arc::strong_count(&fixture.store), handles);
 }
 
 #[test]
 fn closing_in_the_middle_of_a_transaction_publishes_nothing() {
-    let bed = Bed::new(1024);
-    let writer = bed.writer();
+    let fixture = Fixture::new(1024);
+    let writer = fixture.writer();
     run(&writer, "CREATE TABLE t(a)");
-    let before = bed.store.newest();
+    let before = fixture.store.newest();
     run(
         &writer,
         "PRAGMA cache_size=10; BEGIN; INSERT INTO t VALUES (zeroblob(50000))",
     );
     drop(writer);
-    assert_eq!(bed.store.newest(), before);
-    assert_eq!(one::<i64>(&bed.writer(), "SELECT count(*) FROM t"), 0);
+    assert_eq!(fixture.store.newest(), before);
+    assert_eq!(one::<i64>(&fixture.writer(), "SELECT count(*) FROM t"), 0);
 }
 
 #[test]
 fn a_connection_moves_between_threads() {
-    let bed = Bed::new(4096);
-    let mut writer = bed.writer();
+    let fixture = Fixture::new(4096);
+    let mut writer = fixture.writer();
     run(&writer, "CREATE TABLE t(a)");
     for _ in 0..3 {
         writer = std::thread::scope(|scope| {
@@ -67,8 +67,8 @@ fn a_connection_moves_between_threads() {
 
 #[test]
 fn another_thread_interrupts_a_statement() {
-    let bed = Bed::new(4096);
-    let writer = bed.writer();
+    let fixture = Fixture::new(4096);
+    let writer = fixture.writer();
     run(&writer, "CREATE TABLE t(a)");
     let handle = writer.interrupt_handle();
     let ended = AtomicBool::new(false);
@@ -88,14 +88,14 @@ fn another_thread_interrupts_a_statement() {
         );
     });
     assert_eq!(one::<i64>(&writer, "SELECT count(*) FROM t"), 0);
-    assert!(sound(&writer));
+    assert!(is_intact(&writer));
 }
 
 /// Safe code can swap out the inner SQLite connection. The VFS must outlive that connection.
 #[test]
 fn swapped_out_connection_keeps_working() {
-    let bed = Bed::new(4096);
-    let mut writer = bed.writer();
+    let fixture = Fixture::new(4096);
+    let mut writer = fixture.writer();
     run(&writer, "CREATE TABLE t(a)");
     let other = rusqlite::Connection::open_in_memory().unwrap();
     let taken = std::mem::replace(writer.sqlite_mut(), other);
@@ -108,15 +108,15 @@ fn swapped_out_connection_keeps_working() {
     assert_eq!(count.unwrap(), 1);
     assert!(vfs_is_registered(&name));
     drop(taken);
-    assert_eq!(one::<i64>(&bed.writer(), "SELECT count(*) FROM t"), 1);
+    assert_eq!(one::<i64>(&fixture.writer(), "SELECT count(*) FROM t"), 1);
 }
 
 /// A statement that is never finalized keeps the SQLite connection open, so the VFS must stay
 /// registered.
 #[test]
 fn a_leaked_statement_leaks_the_vfs_with_it() {
-    let bed = Bed::new(4096);
-    let writer = bed.writer();
+    let fixture = Fixture::new(4096);
+    let writer = fixture.writer();
     let name = vfs_name(&writer);
     run(&writer, "CREATE TABLE t(a)");
     std::mem::forget(writer.sqlite().prepare("SELECT * FROM t").unwrap());
@@ -140,16 +140,16 @@ impl Clock for Broken {
 
 #[test]
 fn panic_in_a_callback_poisons_only_its_connection() {
-    let mut bed = Bed::new(4096);
+    let mut fixture = Fixture::new(4096);
     let clock = Arc::new(Broken(AtomicBool::new(false)));
-    bed.env.clock = clock.clone();
-    let writer = bed.writer();
+    fixture.env.clock = clock.clone();
+    let writer = fixture.writer();
     run(
         &writer,
         "CREATE TABLE t(a, at DEFAULT CURRENT_TIMESTAMP); INSERT INTO t(a) VALUES (1)",
     );
     assert_eq!(writer.panic_message(), None);
-    let before = bed.store.newest();
+    let before = fixture.store.newest();
     clock.0.store(true, Ordering::Release);
     // The statement gets NULL as the time, and its commit fails.
     let error = writer
@@ -163,11 +163,11 @@ fn panic_in_a_callback_poisons_only_its_connection() {
     );
     clock.0.store(false, Ordering::Release);
     assert!(error_of(&writer, "SELECT * FROM t").contains("disk I/O error"));
-    assert_eq!(bed.store.newest(), before);
+    assert_eq!(fixture.store.newest(), before);
     drop(writer);
     assert_eq!(
         one::<i64>(
-            &bed.writer(),
+            &fixture.writer(),
             "SELECT count(*) FROM t WHERE at = '1970-01-01 00:00:00'"
         ),
         1

@@ -2,17 +2,19 @@
 
 #![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
-mod bed;
 mod capture;
 mod counters;
 mod crash;
+mod environment;
+mod fixture;
 mod fuzz;
 mod isolation;
+mod large_transactions_example;
 mod lifetime;
 mod private;
-mod refusals;
+mod rejections;
 mod runner;
 mod script;
 mod spilling;
 mod splitter;
-mod surroundings;
+mod standalone_example;

@@ -1,21 +1,21 @@
 //! Private writers, whose changes no other connection sees.
 
-use crate::bed::{Bed, one, run, sound};
+use crate::fixture::{Fixture, is_intact, one, run};
 use sqlrep_vfs::{Kind, Refusal};
 
 #[test]
 fn a_private_writer_works_over_its_version_and_publishes_nothing() {
-    let bed = Bed::new(1024);
-    let writer = bed.writer();
+    let fixture = Fixture::new(1024);
+    let writer = fixture.writer();
     run(
         &writer,
         "CREATE TABLE t(a); INSERT INTO t VALUES (zeroblob(20000)), (1)",
     );
-    bed.commit();
-    let private = bed.open(Kind::Private(bed.pin()));
+    fixture.commit();
+    let private = fixture.open(Kind::Private(fixture.pin()));
     run(&writer, "UPDATE t SET a = 2 WHERE a = 1");
-    bed.commit();
-    let before = bed.store.newest();
+    fixture.commit();
+    let before = fixture.store.newest();
 
     run(
         &private,
@@ -33,25 +33,25 @@ fn a_private_writer_works_over_its_version_and_publishes_nothing() {
         "DELETE FROM t WHERE typeof(a) = 'blob'; DROP TABLE own; VACUUM",
     );
     run(&private, "INSERT INTO t VALUES (zeroblob(50000))");
-    assert!(sound(&private));
+    assert!(is_intact(&private));
     assert_eq!(one::<i64>(&private, "SELECT sum(length(a)) FROM t"), 50_002);
 
-    assert_eq!(bed.store.newest(), before);
+    assert_eq!(fixture.store.newest(), before);
     assert_eq!(private.take_published(), None);
     assert_eq!(
         one::<i64>(&writer, "SELECT sum(a) FROM t WHERE typeof(a) = 'integer'"),
         2
     );
-    let again = bed.open(Kind::Private(bed.pin()));
+    let again = fixture.open(Kind::Private(fixture.pin()));
     assert_eq!(one::<i64>(&again, "SELECT count(*) FROM t"), 2);
 }
 
 #[test]
 fn page_limit_covers_all_transactions_of_a_private_writer() {
-    let bed = Bed::new(1024);
-    run(&bed.writer(), "CREATE TABLE t(a)");
-    bed.commit();
-    let private = bed.open(Kind::Private(bed.pin()));
+    let fixture = Fixture::new(1024);
+    run(&fixture.writer(), "CREATE TABLE t(a)");
+    fixture.commit();
+    let private = fixture.open(Kind::Private(fixture.pin()));
     private.set_transaction_pages_max(40);
     run(&private, "INSERT INTO t VALUES (zeroblob(20000))");
     let error = private

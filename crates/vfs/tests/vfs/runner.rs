@@ -1,6 +1,6 @@
 //! Runs a script on a store until the first disk error.
 
-use crate::bed::Bed;
+use crate::fixture::Fixture;
 use crate::script::{Ending, Script, Statement, Step, Transaction, schema};
 use sqlrep_store::{Checkpoint, Position, Progress, StoreError, Version};
 use sqlrep_vfs::{Connection, Refusal};
@@ -23,7 +23,7 @@ pub(crate) struct Counts {
 }
 
 pub(crate) struct Runner<'a> {
-    bed: &'a Bed,
+    fixture: &'a Fixture,
     /// `None` only while the writer is being reopened.
     writer: Option<Connection>,
     /// Committed transactions that are not yet part of an entry.
@@ -36,12 +36,12 @@ pub(crate) struct Runner<'a> {
 
 impl<'a> Runner<'a> {
     /// Opens the writer on an empty database and creates the schema as entry 0.
-    pub(crate) fn start(bed: &'a Bed) -> Result<Self, Box<dyn Error>> {
-        let writer = Connection::open(&bed.store, &bed.env, Bed::WRITER)?;
+    pub(crate) fn start(fixture: &'a Fixture) -> Result<Self, Box<dyn Error>> {
+        let writer = Connection::open(&fixture.store, &fixture.env, Fixture::WRITER)?;
         schema().run(writer.sqlite())?;
-        bed.try_commit_at(bed.store.newest().0)?;
+        fixture.try_commit_at(fixture.store.newest().0)?;
         Ok(Self {
-            bed,
+            fixture,
             writer: Some(writer),
             waiting: Vec::new(),
             checkpoint: None,
@@ -97,7 +97,7 @@ impl<'a> Runner<'a> {
                 self.counts.rollbacks += 1;
                 Ok(self.writer().sqlite().execute_batch("ROLLBACK")?)
             }
-            Ending::Refused => self.refused(),
+            Ending::Rejected => self.rejected(),
         }
     }
 
@@ -123,20 +123,20 @@ impl<'a> Runner<'a> {
 
     fn commit(&mut self) -> Done {
         self.writer().sqlite().execute_batch("COMMIT")?;
-        self.waiting.push(self.bed.store.newest().0);
+        self.waiting.push(self.fixture.store.newest().0);
         self.counts.commits += 1;
         Ok(())
     }
 
-    fn refused(&mut self) -> Done {
+    fn rejected(&mut self) -> Done {
         let writer = self.writer();
-        let before = self.bed.store.newest();
+        let before = self.fixture.store.newest();
         writer.set_transaction_pages_max(0);
-        let answer = writer.sqlite().execute_batch("COMMIT");
+        let result = writer.sqlite().execute_batch("COMMIT");
         writer.set_transaction_pages_max(u32::MAX);
-        assert_eq!(self.bed.store.newest(), before);
+        assert_eq!(self.fixture.store.newest(), before);
         let refusal = writer.take_refusal();
-        match answer {
+        match result {
             // The transaction changed no page.
             Ok(()) => assert_eq!(refusal, None),
             Err(error) => {
@@ -156,7 +156,7 @@ impl<'a> Runner<'a> {
 
     fn vacuum(&mut self) -> Done {
         self.writer().sqlite().execute_batch("VACUUM")?;
-        self.waiting.push(self.bed.store.newest().0);
+        self.waiting.push(self.fixture.store.newest().0);
         self.counts.vacuums += 1;
         Ok(())
     }
@@ -164,8 +164,8 @@ impl<'a> Runner<'a> {
     fn entry(&mut self, transactions: usize) -> Result<u64, Box<dyn Error>> {
         let taken = transactions.min(self.waiting.len());
         let newest = self.waiting.drain(..taken).next_back();
-        let version = newest.unwrap_or_else(|| self.bed.store.committed().version);
-        let end = self.bed.try_commit_at(version)?;
+        let version = newest.unwrap_or_else(|| self.fixture.store.committed().version);
+        let end = self.fixture.try_commit_at(version)?;
         self.counts.entries += 1;
         Ok(end.position.expect("a finished entry has a position").index)
     }
@@ -174,12 +174,12 @@ impl<'a> Runner<'a> {
         self.counts.scratch_bytes += self.writer().transaction_bytes().scratch_written;
         // Close the writer first, because its cache would outlive the aborted versions.
         self.writer = None;
-        self.bed.store.abort();
+        self.fixture.store.abort();
         self.waiting.clear();
         self.writer = Some(Connection::open(
-            &self.bed.store,
-            &self.bed.env,
-            Bed::WRITER,
+            &self.fixture.store,
+            &self.fixture.env,
+            Fixture::WRITER,
         )?);
         self.counts.aborts += 1;
         Ok(())
@@ -187,8 +187,8 @@ impl<'a> Runner<'a> {
 
     fn checkpoint(&mut self) -> Done {
         let Some(checkpoint) = &mut self.checkpoint else {
-            let newest = self.bed.store.committed().position;
-            self.checkpoint = self.bed.store.begin_checkpoint(newest);
+            let newest = self.fixture.store.committed().position;
+            self.checkpoint = self.fixture.store.begin_checkpoint(newest);
             return Ok(());
         };
         if let Progress::Done(end) = checkpoint.step()? {

@@ -23,9 +23,9 @@ const SCHEMA: &str = "
     CREATE VIRTUAL TABLE boxes USING rtree(id, x0, x1);
     CREATE TRIGGER count_pairs AFTER DELETE ON t BEGIN INSERT OR REPLACE INTO pairs VALUES (old.id % 50, length(old.v)); END";
 
-pub(crate) struct Dice(SimulatedEntropy);
+pub(crate) struct Rng(SimulatedEntropy);
 
-impl Dice {
+impl Rng {
     pub(crate) fn new(seed: u64) -> Self {
         Self(SimulatedEntropy::new(seed))
     }
@@ -51,7 +51,7 @@ pub(crate) enum Ending {
     Commit,
     RollBack,
     /// The VFS rejects the commit.
-    Refused,
+    Rejected,
 }
 
 pub(crate) struct Transaction {
@@ -105,15 +105,15 @@ pub(crate) struct Script {
 }
 
 impl Script {
-    pub(crate) fn draw(seed: u64, length: usize) -> Self {
-        let dice = Dice::new(seed);
-        let steps = (0..length).map(|_| step(&dice)).collect();
+    pub(crate) fn generate(seed: u64, length: usize) -> Self {
+        let rng = Rng::new(seed);
+        let steps = (0..length).map(|_| step(&rng)).collect();
         let mut script = Self {
             steps,
             entries: vec![vec![schema()]],
             digests: Vec::new(),
         };
-        script.gather();
+        script.assign_entries();
         let plain = Connection::open_in_memory().unwrap();
         for entry in &script.entries {
             for unit in entry {
@@ -125,7 +125,7 @@ impl Script {
     }
 
     /// Assigns each committed unit to its entry.
-    fn gather(&mut self) {
+    fn assign_entries(&mut self) {
         let mut waiting = Vec::new();
         for step in &self.steps {
             match step {
@@ -173,60 +173,60 @@ impl Transaction {
     }
 }
 
-fn step(dice: &Dice) -> Step {
-    match dice.below(100) {
-        0..50 => Step::Transaction(transaction(dice)),
+fn step(rng: &Rng) -> Step {
+    match rng.below(100) {
+        0..50 => Step::Transaction(transaction(rng)),
         50..52 => Step::Vacuum,
         52..72 => Step::Entry {
-            transactions: usize::try_from(dice.below(4)).unwrap(),
+            transactions: usize::try_from(rng.below(4)).unwrap(),
         },
         72..75 => Step::Abort,
         _ => Step::Checkpoint,
     }
 }
 
-fn transaction(dice: &Dice) -> Transaction {
-    let statements = if dice.chance(12) {
-        30 + dice.below(120)
+fn transaction(rng: &Rng) -> Transaction {
+    let statements = if rng.chance(12) {
+        30 + rng.below(120)
     } else {
-        1 + dice.below(8)
+        1 + rng.below(8)
     };
     Transaction {
-        cache_pages: if dice.chance(2) { 10 } else { 2000 },
-        statements: (0..statements).map(|_| statement(dice)).collect(),
-        ending: match dice.below(20) {
+        cache_pages: if rng.chance(2) { 10 } else { 2000 },
+        statements: (0..statements).map(|_| statement(rng)).collect(),
+        ending: match rng.below(20) {
             0..2 => Ending::RollBack,
-            2 => Ending::Refused,
+            2 => Ending::Rejected,
             _ => Ending::Commit,
         },
     }
 }
 
-fn statement(dice: &Dice) -> Statement {
-    if dice.chance(15) {
+fn statement(rng: &Rng) -> Statement {
+    if rng.chance(15) {
         let sql = "INSERT INTO account SELECT id + 1000, 0 FROM account UNION ALL SELECT 1, 1";
         return Statement::Fails(sql.to_owned());
     }
-    let sql = sql(dice);
-    if dice.chance(12) {
+    let sql = sql(rng);
+    if rng.chance(12) {
         Statement::Undone(sql)
     } else {
         Statement::Plain(sql)
     }
 }
 
-fn sql(dice: &Dice) -> String {
-    let number = dice.below(1 << 30);
-    match dice.below(24) {
+fn sql(rng: &Rng) -> String {
+    let number = rng.below(1 << 30);
+    match rng.below(24) {
         0..7 => {
-            let length = 1 + dice.below(600);
+            let length = 1 + rng.below(600);
             format!("INSERT INTO t(v) VALUES (printf('%0{length}d', {number}))")
         }
         7 => {
-            let length = 5_000 + dice.below(30_000);
+            let length = 5_000 + rng.below(30_000);
             format!("INSERT INTO t(v) VALUES (printf('%0{length}d', {number}))")
         }
-        8..10 => format!("DELETE FROM t WHERE id % {} = 0", 5 + dice.below(300)),
+        8..10 => format!("DELETE FROM t WHERE id % {} = 0", 5 + rng.below(300)),
         10..12 => format!("UPDATE t SET v = substr(v || '{number}', 1, 700) WHERE id % 17 = 3"),
         12 => format!(
             "CREATE TABLE IF NOT EXISTS x{}(id INTEGER PRIMARY KEY, v)",
@@ -248,7 +248,7 @@ fn sql(dice: &Dice) -> String {
         ),
         19 => format!("PRAGMA user_version={number}"),
         _ => {
-            let (from, to, sum) = (number % 100, dice.below(100), dice.below(5));
+            let (from, to, sum) = (number % 100, rng.below(100), rng.below(5));
             format!(
                 "UPDATE account SET money = money - {sum} WHERE id = {from}; \
                  UPDATE account SET money = money + {sum} WHERE id = {to}"

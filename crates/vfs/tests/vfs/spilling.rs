@@ -1,7 +1,7 @@
 //! Spilling to scratch files changes neither bytes nor results, and a scratch file failure is never
 //! an SQL error.
 
-use crate::bed::{Bed, Limits, one, run, sound};
+use crate::fixture::{Fixture, Limits, is_intact, one, run};
 use crate::script::Script;
 use proptest::prelude::*;
 use sqlrep_disk::{Fault, Operation};
@@ -10,7 +10,7 @@ use sqlrep_vfs::{Connection, Kind};
 
 /// A workload with each kind of large operation: inserts, committed and rolled-back updates, sorts,
 /// an index and a truncation.
-const STORY: [&str; 9] = [
+const WORKLOAD: [&str; 9] = [
     "CREATE TABLE t(id INTEGER PRIMARY KEY, v TEXT UNIQUE, n INT)",
     "INSERT INTO t WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 2000) \
      SELECT i, printf('%0200d', i * 7919 % 2003), i FROM i",
@@ -23,11 +23,11 @@ const STORY: [&str; 9] = [
     "VACUUM",
 ];
 
-fn bed(bytes_max: u64, page_bytes: u32) -> (Bed, Connection) {
-    let bed = Bed::with(page_bytes, Limits::Transaction(bytes_max));
-    let writer = bed.writer();
+fn fixture(bytes_max: u64, page_bytes: u32) -> (Fixture, Connection) {
+    let fixture = Fixture::with(page_bytes, Limits::Transaction(bytes_max));
+    let writer = fixture.writer();
     run(&writer, "PRAGMA cache_size=10");
-    (bed, writer)
+    (fixture, writer)
 }
 
 /// Rule 33: the amount of transaction memory, and thus what is spilled, does not affect any byte of
@@ -43,17 +43,17 @@ fn databases_are_equal_whatever_was_spilled() {
             // SQLite's own in-memory journal.
             (1 << 30, "memory"),
         ] {
-            let (bed, writer) = bed(bytes_max, page_bytes);
+            let (fixture, writer) = fixture(bytes_max, page_bytes);
             run(&writer, &format!("PRAGMA journal_mode={journal}"));
-            STORY.iter().for_each(|sql| run(&writer, sql));
-            assert!(sound(&writer));
+            WORKLOAD.iter().for_each(|sql| run(&writer, sql));
+            assert!(is_intact(&writer));
             let bytes = writer.transaction_bytes();
             assert!(
                 bytes.memory_most <= bytes_max && bytes.memory == 0,
                 "{bytes:?}"
             );
             spilled.push(bytes.scratch_written);
-            files.push(bed.file());
+            files.push(fixture.file());
         }
         assert!(files.iter().all(|file| *file == files[0]));
         assert!(spilled[0] > 2_000_000 && spilled[1] > 0 && spilled[1] < spilled[0]);
@@ -67,14 +67,14 @@ proptest! {
     /// Rule 33: the bytes are also equal for random histories and any memory limit.
     #[test]
     fn random_databases_are_equal_whatever_was_spilled(seed: u64, bytes_max in 0..400_000_u64, cache in 1..40_u32) {
-        let script = Script::draw(seed, 60);
+        let script = Script::generate(seed, 60);
         let files = [bytes_max, u64::MAX].map(|bytes_max| {
-            let (bed, writer) = bed(bytes_max, 4096);
+            let (fixture, writer) = fixture(bytes_max, 4096);
             run(&writer, &format!("PRAGMA cache_size={cache}"));
             for unit in script.entries.iter().flatten() {
                 unit.run(writer.sqlite()).unwrap();
             }
-            bed.file()
+            fixture.file()
         });
         prop_assert!(files[0] == files[1]);
     }
@@ -82,27 +82,32 @@ proptest! {
 
 /// Runs the workload with `fault` injected. A statement that hits the fault must report a store
 /// error and have no effect, and is then retried.
-fn story_with(bed: &Bed, writer: &Connection, fault: &Fault, struck: &mut u32) {
-    for sql in STORY {
-        let before = bed.store.newest();
-        let injected = bed.disk.injected();
-        bed.disk.inject(fault.clone());
+fn run_workload_with_fault(
+    fixture: &Fixture,
+    writer: &Connection,
+    fault: &Fault,
+    failures: &mut u32,
+) {
+    for sql in WORKLOAD {
+        let before = fixture.store.newest();
+        let injected = fixture.disk.injected();
+        fixture.disk.inject(fault.clone());
         let done = writer.sqlite().execute_batch(sql);
         let noted = writer.take_store_error();
-        bed.disk.heal();
+        fixture.disk.heal();
         if done.is_ok() {
             continue;
         }
-        assert!(bed.disk.injected() > injected, "{sql}: {done:?}");
+        assert!(fixture.disk.injected() > injected, "{sql}: {done:?}");
         assert!(
             matches!(noted, Some(StoreError::Disk(_))),
             "{sql}: {done:?}, {noted:?}"
         );
-        *struck += 1;
+        *failures += 1;
         if !writer.sqlite().is_autocommit() {
             run(writer, "ROLLBACK");
         }
-        assert_eq!(bed.store.newest(), before);
+        assert_eq!(fixture.store.newest(), before);
         run(writer, sql);
     }
 }
@@ -111,10 +116,10 @@ fn story_with(bed: &Bed, writer: &Connection, fault: &Fault, struck: &mut u32) {
 /// unchanged, and the connection stays usable.
 #[test]
 fn scratch_file_failure_is_a_node_local_failure() {
-    let (plain, writer) = bed(1 << 30, 1024);
-    STORY.iter().for_each(|sql| run(&writer, sql));
+    let (plain, writer) = fixture(1 << 30, 1024);
+    WORKLOAD.iter().for_each(|sql| run(&writer, sql));
     let expected = (digest_of(&writer), plain.file().len());
-    let mut struck = 0;
+    let mut failures = 0;
     for nth in [1, 2, 3, 10, 100, 500, 1000, 2000] {
         let faults = [
             Fault::full(nth).only(Operation::Write),
@@ -123,14 +128,23 @@ fn scratch_file_failure_is_a_node_local_failure() {
             Fault::full(nth).only(Operation::Open),
         ];
         for fault in faults {
-            let (bed, writer) = bed(0, 1024);
-            story_with(&bed, &writer, &fault.under("tmp/scratch"), &mut struck);
-            assert!(sound(&writer));
-            assert_eq!((digest_of(&writer), bed.file().len()), expected, "{nth}");
+            let (fixture, writer) = fixture(0, 1024);
+            run_workload_with_fault(
+                &fixture,
+                &writer,
+                &fault.under("tmp/scratch"),
+                &mut failures,
+            );
+            assert!(is_intact(&writer));
+            assert_eq!(
+                (digest_of(&writer), fixture.file().len()),
+                expected,
+                "{nth}"
+            );
             assert_eq!(writer.transaction_bytes().memory, 0);
         }
     }
-    assert!(struck > 50, "{struck}");
+    assert!(failures > 50, "{failures}");
 }
 
 fn digest_of(writer: &Connection) -> String {
@@ -142,14 +156,14 @@ fn digest_of(writer: &Connection) -> String {
 #[test]
 fn a_private_writer_spills_too() {
     let digests = [0, 100_000, 1 << 30].map(|bytes_max| {
-        let (bed, writer) = bed(bytes_max, 1024);
-        STORY[..2].iter().for_each(|sql| run(&writer, sql));
-        bed.commit();
-        let private = bed.open(Kind::Private(bed.pin()));
+        let (fixture, writer) = fixture(bytes_max, 1024);
+        WORKLOAD[..2].iter().for_each(|sql| run(&writer, sql));
+        fixture.commit();
+        let private = fixture.open(Kind::Private(fixture.pin()));
         run(&private, "PRAGMA cache_size=10");
-        STORY[2..].iter().for_each(|sql| run(&private, sql));
-        STORY[2..].iter().for_each(|sql| run(&writer, sql));
-        assert!(sound(&private));
+        WORKLOAD[2..].iter().for_each(|sql| run(&private, sql));
+        WORKLOAD[2..].iter().for_each(|sql| run(&writer, sql));
+        assert!(is_intact(&private));
         assert_eq!(digest_of(&private), digest_of(&writer));
         digest_of(&private)
     });

@@ -1,16 +1,12 @@
 //! Runs the `standalone_store` example on a simulated disk that loses power at every possible call.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
 
-#[path = "../examples/alone.rs"]
+#[path = "../../examples/standalone_store.rs"]
 #[allow(dead_code, reason = "the example's main function is not used here")]
-mod alone;
+mod standalone_store;
 
-use alone::{Alone, write};
 use sqlrep_disk::{Loss, SimulatedDisk};
 use sqlrep_env::Env;
+use standalone_store::{Database, write};
 use std::sync::Arc;
 
 #[test]
@@ -19,13 +15,13 @@ fn exactly_the_acknowledged_writes_survive_a_power_loss() {
         let disk = SimulatedDisk::new(call);
         disk.crash_at(call);
         let mut acknowledged = 0;
-        let done = Alone::open(Arc::new(disk.clone()), &Env::inline(1)).and_then(|alone| {
-            write(&alone, |_| acknowledged += 1)?;
-            alone.begin_and_forget()
+        let done = Database::open(Arc::new(disk.clone()), &Env::inline(1)).and_then(|database| {
+            write(&database, |_| acknowledged += 1)?;
+            database.begin_without_commit()
         });
         let after = disk.crash(Loss::Random { seed: call });
-        let alone = Alone::open(Arc::new(after), &Env::inline(2)).unwrap();
-        let notes = alone.notes().unwrap_or_default();
+        let database = Database::open(Arc::new(after), &Env::inline(2)).unwrap();
+        let notes = database.notes().unwrap_or_default();
         assert!(
             notes.len() == acknowledged || notes.len() == acknowledged + 1,
             "call {call}"

@@ -19,17 +19,17 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::sync::Arc;
 
-type Answer<T> = Result<T, Box<dyn Error>>;
+type ExampleResult<T> = Result<T, Box<dyn Error>>;
 
 /// A store and its write connection.
-pub(crate) struct Alone {
+pub(crate) struct Database {
     store: Arc<Store>,
     writer: Connection,
 }
 
-impl Alone {
+impl Database {
     /// Opens or creates the database on `disk`, recovering from a crash if necessary.
-    pub(crate) fn open(disk: Arc<dyn Disk>, env: &Env) -> Answer<Self> {
+    pub(crate) fn open(disk: Arc<dyn Disk>, env: &Env) -> ExampleResult<Self> {
         let store = Store::open(Options {
             page_size: Some(PageSize::DEFAULT),
             ..Options::new(disk)
@@ -42,7 +42,7 @@ impl Alone {
     }
 
     /// Runs SQL as one transaction, which is durable when this function returns.
-    pub(crate) fn run(&self, sql: &str) -> Answer<()> {
+    pub(crate) fn run(&self, sql: &str) -> ExampleResult<()> {
         self.writer
             .sqlite()
             .execute_batch(&format!("BEGIN; {sql}; COMMIT"))?;
@@ -52,7 +52,7 @@ impl Alone {
 
     /// Finishes the transaction as a log entry. With Raft, the position would be that of the entry
     /// in the log.
-    fn finish(&self) -> Answer<()> {
+    fn finish(&self) -> ExampleResult<()> {
         let last = self.store.committed().position;
         let finish = Finish {
             position: Position {
@@ -68,7 +68,7 @@ impl Alone {
     }
 
     /// Writes all finished entries to the base file.
-    fn checkpoint(&self) -> Answer<()> {
+    fn checkpoint(&self) -> ExampleResult<()> {
         let newest = self.store.committed().position;
         let Some(mut checkpoint) = self.store.begin_checkpoint(newest) else {
             return Ok(());
@@ -78,13 +78,13 @@ impl Alone {
     }
 
     /// Begins a transaction and leaves it uncommitted.
-    pub(crate) fn begin_and_forget(&self) -> Answer<()> {
+    pub(crate) fn begin_without_commit(&self) -> ExampleResult<()> {
         let sql = "BEGIN; INSERT INTO note(text) VALUES ('never acknowledged')";
         Ok(self.writer.sqlite().execute_batch(sql)?)
     }
 
     /// Returns all notes in order.
-    pub(crate) fn notes(&self) -> Answer<Vec<String>> {
+    pub(crate) fn notes(&self) -> ExampleResult<Vec<String>> {
         let mut statement = self
             .writer
             .sqlite()
@@ -95,31 +95,33 @@ impl Alone {
 }
 
 /// Writes five notes, and calls `acknowledged` for each once it is durable.
-pub(crate) fn write(alone: &Alone, mut acknowledged: impl FnMut(u32)) -> Answer<()> {
-    alone.run("CREATE TABLE IF NOT EXISTS note(id INTEGER PRIMARY KEY, text)")?;
+pub(crate) fn write(database: &Database, mut acknowledged: impl FnMut(u32)) -> ExampleResult<()> {
+    database.run("CREATE TABLE IF NOT EXISTS note(id INTEGER PRIMARY KEY, text)")?;
     for number in 1..=5 {
-        alone.run(&format!("INSERT INTO note(text) VALUES ('note {number}')"))?;
+        database.run(&format!("INSERT INTO note(text) VALUES ('note {number}')"))?;
         acknowledged(number);
     }
     Ok(())
 }
 
 /// The child process: writes the notes, then aborts in the middle of a transaction.
-fn die(folder: &Path) -> Answer<()> {
-    let alone = Alone::open(Arc::new(RealDisk::open(folder)?), &Env::real())?;
-    write(&alone, |number| println!("child: note {number} is durable"))?;
-    alone.begin_and_forget()?;
+fn write_and_abort(directory: &Path) -> ExampleResult<()> {
+    let database = Database::open(Arc::new(RealDisk::open(directory)?), &Env::real())?;
+    write(&database, |number| {
+        println!("child: note {number} is durable")
+    })?;
+    database.begin_without_commit()?;
     println!("child: aborting in the middle of a transaction");
     std::process::abort();
 }
 
 /// The parent process: runs the child, then recovers the database.
-fn recover(folder: &Path) -> Answer<()> {
+fn recover(directory: &Path) -> ExampleResult<()> {
     let program = std::env::current_exe()?;
-    let died = Command::new(program).arg("--die").arg(folder).status()?;
-    println!("parent: the child exited with {died}");
-    let alone = Alone::open(Arc::new(RealDisk::open(folder)?), &Env::real())?;
-    for note in alone.notes()? {
+    let status = Command::new(program).arg("--die").arg(directory).status()?;
+    println!("parent: the child exited with {status}");
+    let database = Database::open(Arc::new(RealDisk::open(directory)?), &Env::real())?;
+    for note in database.notes()? {
         println!("parent: recovered {note:?}");
     }
     Ok(())
@@ -129,8 +131,8 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let done = match arguments[..] {
-        ["--die", folder] => die(Path::new(folder)),
-        [folder] => recover(Path::new(folder)),
+        ["--die", directory] => write_and_abort(Path::new(directory)),
+        [directory] => recover(Path::new(directory)),
         _ => Err("usage: standalone_store DIRECTORY".into()),
     };
     match done {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 #[derive(Clone, Copy)]
 pub(crate) enum Limits {
     /// The defaults.
-    Roomy,
+    Default,
     /// Very little space for versions, both in memory and in the spill file.
     Tight,
     /// The given number of bytes of transaction memory.
@@ -28,7 +28,7 @@ impl Limits {
             ..Options::new(Arc::new(disk.clone()))
         };
         match self {
-            Self::Roomy => options,
+            Self::Default => options,
             Self::Transaction(transaction_bytes_max) => Options {
                 transaction_bytes_max,
                 ..options
@@ -42,19 +42,19 @@ impl Limits {
     }
 }
 
-pub(crate) struct Bed {
+pub(crate) struct Fixture {
     pub(crate) env: Env,
     pub(crate) disk: SimulatedDisk,
     pub(crate) store: Arc<Store>,
 }
 
-impl Bed {
+impl Fixture {
     pub(crate) const WRITER: Kind = Kind::Writer {
         normalize_version: false,
     };
 
     pub(crate) fn new(page_bytes: u32) -> Self {
-        Self::with(page_bytes, Limits::Roomy)
+        Self::with(page_bytes, Limits::Default)
     }
 
     pub(crate) fn with(page_bytes: u32, limits: Limits) -> Self {
@@ -125,8 +125,8 @@ impl Bed {
     /// Checks with plain SQLite that the latest version passes `integrity_check` and has the digest
     /// `expected`.
     pub(crate) fn check_copy(&self, expected: u64) {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("copy.db");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("copy.db");
         std::fs::write(&path, self.file()).unwrap();
         let plain = rusqlite::Connection::open(path).unwrap();
         assert_eq!(digest(&plain), expected);
@@ -141,8 +141,8 @@ impl Bed {
 
 /// Returns the first value of a query.
 pub(crate) fn one<T: rusqlite::types::FromSql>(connection: &Connection, sql: &str) -> T {
-    let answer = connection.sqlite().query_row(sql, [], |row| row.get(0));
-    answer.unwrap_or_else(|error| panic!("{sql}: {error}"))
+    let result = connection.sqlite().query_row(sql, [], |row| row.get(0));
+    result.unwrap_or_else(|error| panic!("{sql}: {error}"))
 }
 
 pub(crate) fn run(connection: &Connection, sql: &str) {
@@ -157,6 +157,6 @@ pub(crate) fn error_of(connection: &Connection, sql: &str) -> String {
 }
 
 /// Whether `PRAGMA integrity_check` passes.
-pub(crate) fn sound(connection: &Connection) -> bool {
+pub(crate) fn is_intact(connection: &Connection) -> bool {
     one::<String>(connection, "PRAGMA integrity_check") == "ok"
 }

@@ -1,6 +1,6 @@
 //! Per-connection time, random numbers and built-in functions.
 
-use crate::bed::{Bed, error_of, one, run};
+use crate::fixture::{Fixture, error_of, one, run};
 use sqlrep_env::{SimulatedClock, UnixMillis};
 use sqlrep_vfs::Kind;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ const NEW_YEAR: UnixMillis = UnixMillis(1_767_225_600_000);
 
 #[test]
 fn set_time_applies_everywhere_in_sql() {
-    let bed = Bed::new(4096);
-    let (writer, other) = (bed.writer(), bed.writer());
+    let fixture = Fixture::new(4096);
+    let (writer, other) = (fixture.writer(), fixture.writer());
     writer.set_time(Some(NEW_YEAR));
     other.set_time(Some(UnixMillis(0)));
     run(
@@ -42,10 +42,10 @@ fn set_time_applies_everywhere_in_sql() {
 
 #[test]
 fn default_time_comes_from_the_clock_and_is_fixed_per_statement() {
-    let mut bed = Bed::new(4096);
+    let mut fixture = Fixture::new(4096);
     let clock = Arc::new(SimulatedClock::counting());
-    bed.env.clock = clock.clone();
-    let writer = bed.writer();
+    fixture.env.clock = clock.clone();
+    let writer = fixture.writer();
     assert_eq!(
         one::<String>(&writer, "SELECT datetime('now')"),
         "2026-01-01 00:00:00"
@@ -59,9 +59,9 @@ fn default_time_comes_from_the_clock_and_is_fixed_per_statement() {
 /// Rule 34: `random()` and `randomblob()` follow the connection's seed.
 #[test]
 fn random_numbers_follow_from_the_seed_everywhere_in_sql() {
-    let draw = || {
-        let bed = Bed::new(4096);
-        let writer = bed.writer();
+    let generate = || {
+        let fixture = Fixture::new(4096);
+        let writer = fixture.writer();
         writer.set_random(Some(42));
         run(
             &writer,
@@ -75,12 +75,12 @@ fn random_numbers_follow_from_the_seed_everywhere_in_sql() {
                    || (SELECT group_concat(v) FROM (SELECT value AS v FROM json_each('[1,2,3,4,5,6,7]') ORDER BY random()))";
         one::<String>(&writer, sql)
     };
-    let drawn = draw();
-    assert_eq!(drawn, draw());
-    assert!(drawn.len() > 100);
+    let generated = generate();
+    assert_eq!(generated, generate());
+    assert!(generated.len() > 100);
 
-    let bed = Bed::new(4096);
-    let writer = bed.writer();
+    let fixture = Fixture::new(4096);
+    let writer = fixture.writer();
     writer.set_random(Some(42));
     let seeded: i64 = one(&writer, "SELECT random()");
     writer.set_random(None);
@@ -93,8 +93,8 @@ fn random_numbers_follow_from_the_seed_everywhere_in_sql() {
 
 #[test]
 fn randomblob_respects_the_length_limit() {
-    let bed = Bed::new(4096);
-    let writer = bed.writer();
+    let fixture = Fixture::new(4096);
+    let writer = fixture.writer();
     assert_eq!(one::<i64>(&writer, "SELECT length(randomblob(NULL))"), 1);
     assert_eq!(one::<i64>(&writer, "SELECT length(randomblob(1000))"), 1000);
     for huge in ["9223372036854775807", "2000000000"] {
@@ -107,14 +107,14 @@ fn randomblob_respects_the_length_limit() {
 /// the host's independently.
 #[test]
 fn math_functions_use_libm_unless_switched_to_the_host() {
-    let bed = Bed::new(4096);
-    let writer = bed.writer();
+    let fixture = Fixture::new(4096);
+    let writer = fixture.writer();
     run(
         &writer,
         "CREATE TABLE t(a CHECK (sqrt(a) < 100)); CREATE INDEX i ON t(pow(a, 2)); INSERT INTO t VALUES (3)",
     );
-    bed.commit();
-    let reader = bed.reader();
+    fixture.commit();
+    let reader = fixture.reader();
     let found = "SELECT a FROM t INDEXED BY i WHERE pow(a, 2) = 9";
     assert_eq!(one::<i64>(&reader, found), 3);
     assert!(error_of(&writer, "INSERT INTO t VALUES (10000)").contains("CHECK"));
@@ -143,7 +143,7 @@ fn math_functions_use_libm_unless_switched_to_the_host() {
 #[test]
 fn fts5_locale_marker_is_stable_on_replicated_connections() {
     let marked = || {
-        let writer = Bed::new(4096).open(Kind::Writer {
+        let writer = Fixture::new(4096).open(Kind::Writer {
             normalize_version: true,
         });
         one::<String>(&writer, "SELECT hex(fts5_locale('de', 'x'))")
@@ -155,14 +155,14 @@ fn fts5_locale_marker_is_stable_on_replicated_connections() {
 #[test]
 fn sqlite_dbpage_returns_the_pages_of_a_reader() {
     for page_bytes in [512, 4096] {
-        let bed = Bed::new(page_bytes);
-        let writer = bed.writer();
+        let fixture = Fixture::new(page_bytes);
+        let writer = fixture.writer();
         run(
             &writer,
             "CREATE TABLE t(a); INSERT INTO t VALUES (randomblob(20000))",
         );
-        bed.commit();
-        let (reader, file) = (bed.reader(), bed.file());
+        fixture.commit();
+        let (reader, file) = (fixture.reader(), fixture.file());
         let mut all = reader
             .sqlite()
             .prepare("SELECT pgno, data, rowid, schema FROM sqlite_dbpage")
@@ -206,7 +206,7 @@ fn sqlite_dbpage_returns_the_pages_of_a_reader() {
             "SELECT pgno FROM sqlite_dbpage ORDER BY pgno DESC LIMIT 1",
         );
         assert_eq!(last, count);
-        let refused = error_of(&writer, "SELECT count(*) FROM sqlite_dbpage");
-        assert!(refused.contains("doesn't write"), "{refused}");
+        let rejected = error_of(&writer, "SELECT count(*) FROM sqlite_dbpage");
+        assert!(rejected.contains("doesn't write"), "{rejected}");
     }
 }

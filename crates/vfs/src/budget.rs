@@ -22,10 +22,10 @@ pub struct TransactionBytes {
 
 /// A memory budget with usage statistics.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(crate) struct Budget {
     bytes_max: u64,
     taken: AtomicU64,
-    most: AtomicU64,
+    peak: AtomicU64,
     scratch_written: AtomicU64,
     /// The pool from which the same bytes are reserved, if the connection shares one.
     pool: OnceLock<Arc<MemoryPool>>,
@@ -33,12 +33,12 @@ pub(crate) struct Room {
     pooled: AtomicU64,
 }
 
-impl Room {
+impl Budget {
     pub(crate) fn new(bytes_max: u64) -> Self {
         Self {
             bytes_max,
             taken: AtomicU64::new(0),
-            most: AtomicU64::new(0),
+            peak: AtomicU64::new(0),
             scratch_written: AtomicU64::new(0),
             pool: OnceLock::new(),
             pooled: AtomicU64::new(0),
@@ -68,11 +68,11 @@ impl Room {
             }
             self.pooled.fetch_add(bytes, order);
         }
-        self.most.fetch_max(before + bytes, order);
+        self.peak.fetch_max(before + bytes, order);
         true
     }
 
-    pub(crate) fn give_back(&self, bytes: u64) {
+    pub(crate) fn release(&self, bytes: u64) {
         let before = self.taken.fetch_sub(bytes, Ordering::Relaxed);
         assert!(before >= bytes, "more memory was released than reserved");
         if let Some(pool) = self.pool.get() {
@@ -82,7 +82,7 @@ impl Room {
         }
     }
 
-    pub(crate) fn note_scratch(&self, bytes: usize) {
+    pub(crate) fn record_scratch_write(&self, bytes: usize) {
         self.scratch_written
             .fetch_add(bytes as u64, Ordering::Relaxed);
     }
@@ -90,16 +90,16 @@ impl Room {
     pub(crate) fn bytes(&self) -> TransactionBytes {
         TransactionBytes {
             memory: self.taken.load(Ordering::Relaxed),
-            memory_most: self.most.load(Ordering::Relaxed),
+            memory_most: self.peak.load(Ordering::Relaxed),
             scratch_written: self.scratch_written.load(Ordering::Relaxed),
         }
     }
 }
 
-impl Drop for Room {
+impl Drop for Budget {
     fn drop(&mut self) {
         // A closing connection drops its page images without releasing their reservations.
-        self.give_back(self.bytes().memory);
+        self.release(self.bytes().memory);
     }
 }
 
@@ -109,24 +109,24 @@ mod tests {
 
     #[test]
     fn reservations_never_exceed_the_limit() {
-        let room = Room::new(10);
-        assert!(room.take(6) && !room.take(5) && room.take(4) && !room.take(1));
-        room.give_back(6);
-        assert!(!room.take(u64::MAX) && room.take(2));
-        let bytes = room.bytes();
+        let budget = Budget::new(10);
+        assert!(budget.take(6) && !budget.take(5) && budget.take(4) && !budget.take(1));
+        budget.release(6);
+        assert!(!budget.take(u64::MAX) && budget.take(2));
+        let bytes = budget.bytes();
         assert_eq!((bytes.memory, bytes.memory_most), (6, 10));
     }
 
     #[test]
     fn connections_together_use_a_quarter_of_their_pool() {
         let pool = MemoryPool::new(40);
-        let [first, second] = [Room::new(8), Room::new(8)];
+        let [first, second] = [Budget::new(8), Budget::new(8)];
         first.join_pool(pool.clone());
         second.join_pool(pool.clone());
         assert!(first.take(8) && !second.take(3) && second.take(2));
         drop(first);
         assert!(second.take(6));
-        second.give_back(8);
+        second.release(8);
         assert_eq!(pool.bytes_reserved(), 0);
     }
 }

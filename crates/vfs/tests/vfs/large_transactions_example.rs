@@ -1,14 +1,10 @@
 //! Runs the `large_transactions` example at a smaller scale and checks its memory use.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
 
-#[path = "../examples/large_transactions.rs"]
+#[path = "../../examples/large_transactions.rs"]
 #[allow(dead_code, reason = "the example's main function is not used here")]
 mod large_transactions;
 
-use large_transactions::tell;
+use large_transactions::run_statements;
 use sqlrep_disk::RealDisk;
 use sqlrep_env::Env;
 use sqlrep_store::{Options, Store};
@@ -21,15 +17,15 @@ const VERSION_BYTES: u64 = 8 << 20;
 /// transaction memory and 8 MiB of version memory.
 #[test]
 fn transactions_of_64_mib_stay_within_their_memory_limits() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let store = Store::open(Options {
         transaction_bytes_max: TRANSACTION_BYTES,
         version_bytes_max: VERSION_BYTES,
-        ..Options::new(Arc::new(RealDisk::open(folder.path()).unwrap()))
+        ..Options::new(Arc::new(RealDisk::open(directory.path()).unwrap()))
     });
     let (store, env) = (store.unwrap(), Env::inline(1));
     let mut scratch_bytes = Vec::new();
-    tell(&store, &env, 64, |writer, sql| {
+    run_statements(&store, &env, 64, |writer, sql| {
         let bytes = writer.transaction_bytes();
         assert!(bytes.memory_most <= TRANSACTION_BYTES, "{sql}: {bytes:?}");
         assert_eq!(bytes.memory, 0, "{sql}");

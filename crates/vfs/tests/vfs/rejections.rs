@@ -1,7 +1,7 @@
 //! Commits and pragmas that the VFS rejects. A commit can be rejected at `FCNTL_SYNC` and at
 //! `FCNTL_COMMIT_PHASETWO`.
 
-use crate::bed::{Bed, error_of, one, run, sound};
+use crate::fixture::{Fixture, error_of, is_intact, one, run};
 use rusqlite::ErrorCode;
 use sqlrep_store::{Change, PageCount};
 use sqlrep_vfs::{Connection, PRAGMAS, Refusal};
@@ -23,20 +23,20 @@ fn code_of(connection: &Connection, sql: &str) -> ErrorCode {
 /// Rule 36: the size of a transaction is checked once, at commit, by counting distinct pages.
 #[test]
 fn oversized_transaction_is_rejected_at_commit_without_effect() {
-    let bed = Bed::new(4096);
-    let writer = bed.writer();
+    let fixture = Fixture::new(4096);
+    let writer = fixture.writer();
     run(&writer, "CREATE TABLE t(a); INSERT INTO t VALUES ('first')");
-    bed.commit();
+    fixture.commit();
     writer.set_transaction_pages_max(20);
     // A cache of ten pages spills and a large cache does not. The result must be the same.
     for cache in [10, 2000] {
         run(&writer, &format!("PRAGMA cache_size={cache}; BEGIN"));
         run(&writer, &fill(400));
         assert_eq!(one::<i64>(&writer, "SELECT count(*) FROM t"), 401);
-        let before = bed.store.newest();
+        let before = fixture.store.newest();
         assert_eq!(code_of(&writer, "COMMIT"), ErrorCode::DiskFull);
         assert!(writer.sqlite().is_autocommit());
-        assert_eq!(bed.store.newest(), before);
+        assert_eq!(fixture.store.newest(), before);
         let refusal = writer.take_refusal();
         let Some(Refusal::TooLarge {
             pages,
@@ -48,44 +48,44 @@ fn oversized_transaction_is_rejected_at_commit_without_effect() {
         assert!((40..80).contains(&pages), "{pages}");
         assert_eq!(writer.take_refusal(), None);
         assert_eq!(one::<String>(&writer, "SELECT a FROM t"), "first");
-        assert!(sound(&writer));
+        assert!(is_intact(&writer));
     }
     run(&writer, &fill(10));
-    assert_eq!(writer.take_published(), Some(bed.store.newest().0));
+    assert_eq!(writer.take_published(), Some(fixture.store.newest().0));
     assert_eq!(one::<i64>(&writer, "SELECT count(*) FROM t"), 11);
 }
 
 #[test]
 fn oversized_vacuum_is_rejected_without_effect() {
-    let bed = Bed::new(1024);
-    let writer = bed.writer();
+    let fixture = Fixture::new(1024);
+    let writer = fixture.writer();
     run(&writer, "CREATE TABLE t(a)");
     for _ in 0..40 {
         run(&writer, "INSERT INTO t VALUES (hex(randomblob(800)))");
     }
     run(&writer, "DELETE FROM t WHERE rowid % 2");
-    let before = bed.store.newest();
+    let before = fixture.store.newest();
     writer.set_transaction_pages_max(10);
     assert_eq!(code_of(&writer, "VACUUM"), ErrorCode::DiskFull);
     assert!(matches!(
         writer.take_refusal(),
         Some(Refusal::TooLarge { .. })
     ));
-    assert_eq!(bed.store.newest(), before);
+    assert_eq!(fixture.store.newest(), before);
     assert_eq!(one::<i64>(&writer, "SELECT count(*) FROM t"), 20);
-    assert!(sound(&writer));
+    assert!(is_intact(&writer));
     writer.set_transaction_pages_max(u32::MAX);
     run(&writer, "VACUUM");
-    assert!(bed.store.newest().1 < before.1);
-    assert!(sound(&writer));
+    assert!(fixture.store.newest().1 < before.1);
+    assert!(is_intact(&writer));
 }
 
 /// A rollback also calls `FCNTL_SYNC`, with the same number of pages, because it has restored the
 /// pages that were spilled.
 #[test]
 fn rollback_of_an_oversized_transaction_is_not_rejected() {
-    let bed = Bed::new(4096);
-    let writer = bed.writer();
+    let fixture = Fixture::new(4096);
+    let writer = fixture.writer();
     run(&writer, "CREATE TABLE t(a); PRAGMA cache_size=10");
     run(&writer, &fill(400));
     let content = one::<String>(&writer, "SELECT group_concat(a) FROM t");
@@ -97,13 +97,13 @@ fn rollback_of_an_oversized_transaction_is_not_rejected() {
         assert_eq!(content, after);
         run(&writer, "CREATE TABLE u(x); DROP TABLE u");
     }
-    assert!(sound(&writer));
+    assert!(is_intact(&writer));
 }
 
 #[test]
 fn sqlite_full_from_sqlite_is_not_a_vfs_rejection() {
-    let bed = Bed::new(4096);
-    let writer = bed.writer();
+    let fixture = Fixture::new(4096);
+    let writer = fixture.writer();
     run(
         &writer,
         "CREATE TABLE t(a INTEGER PRIMARY KEY AUTOINCREMENT)",
@@ -117,17 +117,17 @@ fn sqlite_full_from_sqlite_is_not_a_vfs_rejection() {
 /// A rejection after the file has been truncated also leaves the connection usable.
 #[test]
 fn transaction_overtaken_by_another_writer_is_rejected() {
-    let bed = Bed::new(4096);
-    let writer = bed.writer();
+    let fixture = Fixture::new(4096);
+    let writer = fixture.writer();
     run(&writer, "CREATE TABLE t(a); INSERT INTO t VALUES (1)");
     run(&writer, "BEGIN; UPDATE t SET a = 2");
-    let (began_on, count) = bed.store.newest();
+    let (began_on, count) = fixture.store.newest();
     // Simulate another writer's transaction that changes no page.
     let change = Change {
         pages: BTreeMap::new(),
         count,
     };
-    let newest = bed.store.publish(change).unwrap();
+    let newest = fixture.store.publish(change).unwrap();
     let code = code_of(&writer, "COMMIT");
     assert_eq!(code, ErrorCode::SystemIoFailure);
     assert!(writer.sqlite().is_autocommit());
@@ -137,17 +137,17 @@ fn transaction_overtaken_by_another_writer_is_rejected() {
     run(&writer, "UPDATE t SET a = 3");
     assert_eq!(writer.take_refusal(), None);
     assert_eq!(one::<i64>(&writer, "SELECT a FROM t"), 3);
-    assert!(sound(&writer));
-    assert!(bed.store.newest().1 >= PageCount(2));
+    assert!(is_intact(&writer));
+    assert!(fixture.store.newest().1 >= PageCount(2));
 }
 
 #[test]
 fn pragmas_that_would_break_page_capture_are_rejected() {
-    let bed = Bed::new(4096);
-    let writer = bed.writer();
+    let fixture = Fixture::new(4096);
+    let writer = fixture.writer();
     run(&writer, "CREATE TABLE t(a)");
-    bed.commit();
-    for connection in [writer, bed.reader()] {
+    fixture.commit();
+    for connection in [writer, fixture.reader()] {
         for (sql, message) in [
             ("PRAGMA journal_mode=WAL", "PRAGMA journal_mode is refused"),
             (
@@ -176,7 +176,7 @@ fn pragmas_that_would_break_page_capture_are_rejected() {
         let page_size: i64 = one(&connection, "PRAGMA page_size");
         assert_eq!(page_size, 4096);
     }
-    let writer = bed.writer();
+    let writer = fixture.writer();
     assert_eq!(one::<String>(&writer, "PRAGMA journal_mode"), "delete");
     assert_eq!(one::<String>(&writer, "PRAGMA locking_mode"), "normal");
     assert_eq!(one::<i64>(&writer, "PRAGMA synchronous"), 0);
@@ -186,8 +186,8 @@ fn pragmas_that_would_break_page_capture_are_rejected() {
 
 #[test]
 fn extensions_and_raw_page_writes_are_rejected() {
-    let bed = Bed::new(4096);
-    let writer = bed.writer();
+    let fixture = Fixture::new(4096);
+    let writer = fixture.writer();
     run(&writer, "CREATE TABLE t(a)");
     assert!(error_of(&writer, "SELECT load_extension('x')").contains("not authorized"));
     let raw = "INSERT INTO sqlite_dbpage(pgno, data) VALUES (2, zeroblob(4096))";
@@ -208,9 +208,9 @@ fn extensions_and_raw_page_writes_are_rejected() {
 /// The pragma values that `/status` reports match those of real connections.
 #[test]
 fn pragmas_constant_matches_the_connections() {
-    let bed = Bed::new(4096);
-    let (reader, writer) = (bed.reader(), bed.writer());
-    let answer = |connection: &Connection, name: &str| {
+    let fixture = Fixture::new(4096);
+    let (reader, writer) = (fixture.reader(), fixture.writer());
+    let result = |connection: &Connection, name: &str| {
         let sql = format!("PRAGMA {name}");
         let row = connection
             .sqlite()
@@ -222,7 +222,7 @@ fn pragmas_constant_matches_the_connections() {
         }
     };
     for (name, reading, writing) in PRAGMAS {
-        let answers = (answer(&reader, name), answer(&writer, name));
+        let answers = (result(&reader, name), result(&writer, name));
         assert_eq!(answers, (reading.to_owned(), writing.to_owned()), "{name}");
     }
 }
