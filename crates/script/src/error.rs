@@ -151,7 +151,7 @@ pub enum ScriptError {
 }
 
 /// Result codes caused by the environment or by a transient condition, not by the statement.
-const OUTSIDE: [i32; 13] = [
+const ENVIRONMENT_CODES: [i32; 13] = [
     ffi::SQLITE_INTERNAL,
     ffi::SQLITE_PERM,
     ffi::SQLITE_BUSY,
@@ -173,7 +173,7 @@ impl ScriptError {
     pub fn is_input(&self) -> bool {
         match self {
             Self::Read { .. } | Self::Write { .. } | Self::Sqlite { .. } => false,
-            Self::Statement { code, .. } => !OUTSIDE.contains(&(code & 0xff)),
+            Self::Statement { code, .. } => !ENVIRONMENT_CODES.contains(&(code & 0xff)),
             _ => true,
         }
     }
@@ -203,7 +203,7 @@ pub(crate) fn failed(operation: &'static str) -> impl Fn(rusqlite::Error) -> Scr
 }
 
 /// Returns SQLite's extended result code and message, without the SQL text.
-pub(crate) fn said(error: &rusqlite::Error) -> (i32, String) {
+pub(crate) fn code_and_message(error: &rusqlite::Error) -> (i32, String) {
     match error {
         rusqlite::Error::SqliteFailure(error, Some(message)) => {
             (error.extended_code, message.clone())

@@ -47,13 +47,13 @@ pub struct Script<R: Read> {
     counted: usize,
     line: u64,
     /// Whether the text contains a carriage return.
-    has_returns: bool,
+    has_carriage_return: bool,
     /// Whether the end of the input or an error has been reached.
-    over: bool,
+    finished: bool,
 }
 
 /// The location of a statement in the buffer.
-pub(crate) struct Found {
+pub(crate) struct StatementSpan {
     pub(crate) line: u64,
     bytes: Range<usize>,
 }
@@ -71,8 +71,8 @@ impl<R: Read> Script<R> {
             begin: None,
             counted: 0,
             line: 1,
-            has_returns: false,
-            over: false,
+            has_carriage_return: false,
+            finished: false,
         }
     }
 
@@ -83,16 +83,16 @@ impl<R: Read> Script<R> {
     }
 
     /// Finds the next statement, which stays in the buffer until the next call.
-    pub(crate) fn find(&mut self) -> Result<Option<Found>, ScriptError> {
-        if self.over {
+    pub(crate) fn find(&mut self) -> Result<Option<StatementSpan>, ScriptError> {
+        if self.finished {
             return Ok(None);
         }
         let found = self.search();
-        self.over = !matches!(found, Ok(Some(_)));
+        self.finished = !matches!(found, Ok(Some(_)));
         found
     }
 
-    fn search(&mut self) -> Result<Option<Found>, ScriptError> {
+    fn search(&mut self) -> Result<Option<StatementSpan>, ScriptError> {
         loop {
             match self
                 .splitter
@@ -107,7 +107,7 @@ impl<R: Read> Script<R> {
         }
     }
 
-    pub(crate) fn sql(&self, found: &Found) -> &str {
+    pub(crate) fn sql(&self, found: &StatementSpan) -> &str {
         &self.buffer[found.bytes.clone()]
     }
 
@@ -120,9 +120,9 @@ impl<R: Read> Script<R> {
         }
     }
 
-    fn end_at(&mut self, end: usize) -> Option<Found> {
+    fn end_at(&mut self, end: usize) -> Option<StatementSpan> {
         let bytes = self.begin.take()?..end;
-        Some(Found {
+        Some(StatementSpan {
             line: self.line,
             bytes,
         })
@@ -149,13 +149,13 @@ impl<R: Read> Script<R> {
         }
         let before = self.buffer.len();
         self.more = self.text.read(&mut self.buffer)?;
-        self.has_returns |= self.buffer.as_bytes()[before..].contains(&b'\r');
+        self.has_carriage_return |= self.buffer.as_bytes()[before..].contains(&b'\r');
         Ok(())
     }
 
     /// Handles the end of the input. The last statement may lack its `;`.
-    fn finish(&mut self) -> Result<Option<Found>, ScriptError> {
-        if self.splitter.is_in_line_comment() && self.has_returns && self.text.line() == 1 {
+    fn finish(&mut self) -> Result<Option<StatementSpan>, ScriptError> {
+        if self.splitter.is_in_line_comment() && self.has_carriage_return && self.text.line() == 1 {
             return Err(ScriptError::LineEnds);
         }
         match self.splitter.missing_quote() {

@@ -8,22 +8,22 @@ use std::io::{self, Chain, Cursor, Read};
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 
 /// The input, with the bytes that were read to detect gzip put back in front.
-type Start<R> = Chain<Cursor<Vec<u8>>, Counted<R>>;
+type Start<R> = Chain<Cursor<Vec<u8>>, CountingReader<R>>;
 
 pub(crate) enum Source<R> {
     /// Nothing was read yet.
-    Unread(Option<Counted<R>>),
+    Unread(Option<CountingReader<R>>),
     Plain(Start<R>),
-    Packed(Box<MultiGzDecoder<Start<R>>>),
+    Gzip(Box<MultiGzDecoder<Start<R>>>),
 }
 
 /// A reader that counts the bytes it reads.
-pub(crate) struct Counted<R> {
+pub(crate) struct CountingReader<R> {
     input: R,
     bytes: u64,
 }
 
-impl<R: Read> Read for Counted<R> {
+impl<R: Read> Read for CountingReader<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let read = self.input.read(into)?;
         self.bytes += read as u64;
@@ -33,7 +33,7 @@ impl<R: Read> Read for Counted<R> {
 
 impl<R: Read> Source<R> {
     pub(crate) fn new(input: R) -> Self {
-        Self::Unread(Some(Counted { input, bytes: 0 }))
+        Self::Unread(Some(CountingReader { input, bytes: 0 }))
     }
 
     /// Returns the number of bytes read from the input, before decompression.
@@ -41,30 +41,30 @@ impl<R: Read> Source<R> {
         match self {
             Self::Unread(input) => input.as_ref().map_or(0, |input| input.bytes),
             Self::Plain(start) => start.get_ref().1.bytes,
-            Self::Packed(unpacker) => unpacker.get_ref().get_ref().1.bytes,
+            Self::Gzip(decoder) => decoder.get_ref().get_ref().1.bytes,
         }
     }
 
-    /// Appends between `least` and `most` decompressed bytes to `into`. Appends fewer than `least`
+    /// Appends between `min_len` and `max_len` decompressed bytes to `into`. Appends fewer than `min_len`
     /// only at the end of the file.
     pub(crate) fn read(
         &mut self,
         into: &mut Vec<u8>,
-        least: usize,
-        most: usize,
+        min_len: usize,
+        max_len: usize,
     ) -> Result<(), ScriptError> {
         self.open()?;
         let before = into.len();
-        into.resize(before + most, 0);
+        into.resize(before + max_len, 0);
         let read = match self {
             Self::Unread(_) => Ok(0),
-            Self::Plain(start) => fill(start, &mut into[before..], least),
-            Self::Packed(unpacker) => fill(unpacker, &mut into[before..], least),
+            Self::Plain(start) => fill(start, &mut into[before..], min_len),
+            Self::Gzip(decoder) => fill(decoder, &mut into[before..], min_len),
         };
         into.truncate(before + read.as_ref().map_or(0, |read| *read));
         match read {
             Ok(_) => Ok(()),
-            Err(source) if self.is_damaged(&source) => Err(ScriptError::Packed { source }),
+            Err(source) if self.is_corruption(&source) => Err(ScriptError::Packed { source }),
             Err(source) => Err(ScriptError::Read { source }),
         }
     }
@@ -76,32 +76,32 @@ impl<R: Read> Source<R> {
         let Some(mut input) = input.take() else {
             return Ok(());
         };
-        let mut head = vec![0; GZIP.len()];
-        let read = fill(&mut input, &mut head, GZIP.len());
-        head.truncate(read.map_err(|source| ScriptError::Read { source })?);
-        let packed = head == GZIP;
-        let start = Cursor::new(head).chain(input);
-        *self = match packed {
-            true => Self::Packed(Box::new(MultiGzDecoder::new(start))),
+        let mut header = vec![0; GZIP.len()];
+        let read = fill(&mut input, &mut header, GZIP.len());
+        header.truncate(read.map_err(|source| ScriptError::Read { source })?);
+        let is_gzip = header == GZIP;
+        let start = Cursor::new(header).chain(input);
+        *self = match is_gzip {
+            true => Self::Gzip(Box::new(MultiGzDecoder::new(start))),
             false => Self::Plain(start),
         };
         Ok(())
     }
 
-    fn is_damaged(&self, error: &io::Error) -> bool {
+    fn is_corruption(&self, error: &io::Error) -> bool {
         let kinds = [
             io::ErrorKind::InvalidInput,
             io::ErrorKind::InvalidData,
             io::ErrorKind::UnexpectedEof,
         ];
-        matches!(self, Self::Packed(_)) && kinds.contains(&error.kind())
+        matches!(self, Self::Gzip(_)) && kinds.contains(&error.kind())
     }
 }
 
-/// Reads until `least` bytes have arrived or the input ends. Interrupted reads are retried.
-fn fill(input: &mut impl Read, into: &mut [u8], least: usize) -> io::Result<usize> {
+/// Reads until `min_len` bytes have arrived or the input ends. Interrupted reads are retried.
+fn fill(input: &mut impl Read, into: &mut [u8], min_len: usize) -> io::Result<usize> {
     let mut filled = 0;
-    while filled < least {
+    while filled < min_len {
         match input.read(&mut into[filled..]) {
             Ok(0) => break,
             Ok(read) => filled += read,

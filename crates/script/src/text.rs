@@ -13,11 +13,11 @@ use std::io::Read;
 const CHUNK_BYTES: usize = 1 << 16;
 
 /// Number of leading bytes needed to detect the file type.
-const HEAD_BYTES: usize = 16;
+const HEADER_BYTES: usize = 16;
 
 /// The magic numbers of binary formats that are often mistaken for text, with a description of
 /// each.
-const OTHERS: [(&[u8], &str); 5] = [
+const BINARY_FORMATS: [(&[u8], &str); 5] = [
     (b"SQLite format 3\0", "a SQLite database"),
     (
         b"PK\x03\x04",
@@ -48,7 +48,7 @@ pub(crate) struct Text<R> {
     /// An error to return once the valid text before it has been returned.
     error: Option<ScriptError>,
     /// Whether all text, or an error, has been returned.
-    over: bool,
+    finished: bool,
 }
 
 enum Encoding {
@@ -77,7 +77,7 @@ impl<R: Read> Text<R> {
             maybe_windows,
             line: 1,
             error: None,
-            over: false,
+            finished: false,
         }
     }
 
@@ -102,14 +102,14 @@ impl<R: Read> Text<R> {
     /// Appends the next characters to `into`. An error is returned only after all text before it,
     /// and ends the input.
     pub(crate) fn read(&mut self, into: &mut String) -> Result<More, ScriptError> {
-        if self.over {
+        if self.finished {
             return Ok(More::None);
         }
         let more = match self.error.take() {
             Some(error) => Err(error),
             None => self.fetch().map(|()| self.decode_more(into)),
         };
-        self.over = !matches!(more, Ok(More::Maybe));
+        self.finished = !matches!(more, Ok(More::Maybe));
         more
     }
 
@@ -144,22 +144,22 @@ impl<R: Read> Text<R> {
             return Ok(());
         }
         let before = self.raw.len();
-        let least = match self.encoding {
-            Encoding::Unknown => HEAD_BYTES,
+        let min_len = match self.encoding {
+            Encoding::Unknown => HEADER_BYTES,
             _ => 1,
         };
-        self.source.read(&mut self.raw, least, CHUNK_BYTES)?;
-        self.ended = self.raw.len() < before + least;
+        self.source.read(&mut self.raw, min_len, CHUNK_BYTES)?;
+        self.ended = self.raw.len() < before + min_len;
         if let Encoding::Unknown = self.encoding {
-            self.recognize()?;
+            self.detect_encoding()?;
         }
         Ok(())
     }
 
     /// Detects the encoding from the first bytes, and removes a byte-order mark.
-    fn recognize(&mut self) -> Result<(), ScriptError> {
-        let is = |(head, _): &&(&[u8], &str)| self.raw.starts_with(head);
-        if let Some((_, what)) = OTHERS.iter().find(is) {
+    fn detect_encoding(&mut self) -> Result<(), ScriptError> {
+        let is = |(magic, _): &&(&[u8], &str)| self.raw.starts_with(magic);
+        if let Some((_, what)) = BINARY_FORMATS.iter().find(is) {
             return Err(ScriptError::NotText { what });
         }
         let little = || Encoding::Decoded(UTF_16LE.new_decoder_without_bom_handling());
@@ -184,8 +184,8 @@ impl<R: Read> Text<R> {
         match &mut self.encoding {
             Encoding::Unknown => true,
             Encoding::Decoded(decoder) => {
-                let most = decoder.max_utf8_buffer_length_without_replacement(self.raw.len());
-                into.reserve(most.unwrap_or(0));
+                let max_len = decoder.max_utf8_buffer_length_without_replacement(self.raw.len());
+                into.reserve(max_len.unwrap_or(0));
                 let (result, _) =
                     decoder.decode_to_string_without_replacement(&self.raw, into, self.ended);
                 self.raw.clear();

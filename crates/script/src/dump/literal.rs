@@ -29,7 +29,7 @@ const EXACT_INTEGER: u64 = 1 << 53;
 
 /// Characters that must not appear in a literal, each with its placeholder letter and its code
 /// point.
-const HIDDEN: [(char, char, u8); 3] = [('\n', 'n', 10), ('\r', 'r', 13), ('\0', '0', 0)];
+const ESCAPED: [(char, char, u8); 3] = [('\n', 'n', 10), ('\r', 'r', 13), ('\0', '0', 0)];
 
 impl<W: Write> Out<W> {
     pub(super) fn integer(&mut self, value: i64) -> Result<(), ScriptError> {
@@ -63,10 +63,10 @@ impl<W: Write> Out<W> {
     }
 
     /// Writes a text value from a UTF-16 database.
-    pub(super) fn wide_text(&mut self, bytes: &[u8], order: Order) -> Result<(), ScriptError> {
+    pub(super) fn wide_text(&mut self, bytes: &[u8], order: ByteOrder) -> Result<(), ScriptError> {
         let units = bytes.chunks_exact(2).map(|two| match order {
-            Order::Little => u16::from_le_bytes([two[0], two[1]]),
-            Order::Big => u16::from_be_bytes([two[0], two[1]]),
+            ByteOrder::Little => u16::from_le_bytes([two[0], two[1]]),
+            ByteOrder::Big => u16::from_be_bytes([two[0], two[1]]),
         });
         match char::decode_utf16(units).collect::<Result<String, _>>() {
             Ok(text) => self.characters(&text),
@@ -83,22 +83,24 @@ impl<W: Write> Out<W> {
     }
 
     fn characters(&mut self, text: &str) -> Result<(), ScriptError> {
-        let is_hidden = |byte: &u8| matches!(byte, 0 | b'\n' | b'\r');
-        if !text.as_bytes().iter().any(is_hidden) {
+        let needs_escape = |byte: &u8| matches!(byte, 0 | b'\n' | b'\r');
+        if !text.as_bytes().iter().any(needs_escape) {
             return self.quoted(text);
         }
-        let hidden = HIDDEN.iter().filter(|(letter, ..)| text.contains(*letter));
-        let marks: Vec<_> = hidden
-            .map(|(letter, short, code)| (letter, mark(text, *short), code))
+        let escaped = ESCAPED.iter().filter(|(letter, ..)| text.contains(*letter));
+        let placeholders: Vec<_> = escaped
+            .map(|(letter, short, code)| (letter, placeholder(text, *short), code))
             .collect();
         let mut shown = text.to_owned();
-        for (letter, mark, _) in &marks {
-            shown = shown.replace(**letter, mark);
+        for (letter, placeholder, _) in &placeholders {
+            shown = shown.replace(**letter, placeholder);
         }
-        marks.iter().try_for_each(|_| self.put(b"replace("))?;
+        placeholders
+            .iter()
+            .try_for_each(|_| self.put(b"replace("))?;
         self.quoted(&shown)?;
-        for (_, mark, code) in &marks {
-            self.put(format!(",'{mark}',char({code}))").as_bytes())?;
+        for (_, placeholder, code) in &placeholders {
+            self.put(format!(",'{placeholder}',char({code}))").as_bytes())?;
         }
         Ok(())
     }
@@ -118,19 +120,19 @@ impl<W: Write> Out<W> {
 
 /// The byte order of UTF-16 text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Order {
+pub(super) enum ByteOrder {
     Little,
     Big,
 }
 
 /// Returns a placeholder for an escaped character that does not already occur in `text`.
-fn mark(text: &str, short: char) -> String {
+fn placeholder(text: &str, short: char) -> String {
     let plain = format!("\\{short}");
     let mut numbered = (1..).map(|number| format!("{plain}{number}_"));
     match text.contains(&plain) {
         false => plain,
         true => numbered
-            .find(|mark| !text.contains(mark))
+            .find(|placeholder| !text.contains(placeholder))
             .unwrap_or_default(),
     }
 }

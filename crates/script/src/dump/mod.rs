@@ -29,7 +29,7 @@ mod schema;
 
 use crate::ScriptError;
 use crate::error::failed;
-use literal::Order;
+use literal::ByteOrder;
 use out::Out;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row};
@@ -109,7 +109,7 @@ impl Drop for Snapshot<'_> {
 struct Dump<'c, W: Write> {
     sqlite: &'c Connection,
     /// The byte order if the database is UTF-16.
-    order: Option<Order>,
+    order: Option<ByteOrder>,
     filter: Filter,
     out: Out<W>,
     /// Whether the dump has turned on `writable_schema`.
@@ -124,18 +124,18 @@ impl<W: Write> Dump<'_, W> {
         if self.filter.is_all() {
             self.header()?;
         }
-        let mut counts = false;
+        let mut has_autoincrement = false;
         for table in schema::tables(self.sqlite, &self.filter)? {
-            counts |= table.counts;
+            has_autoincrement |= table.has_autoincrement;
             self.table(&table)?;
         }
-        if counts {
+        if has_autoincrement {
             self.sequence()?;
         }
         if self.filter.is_all() {
             self.statistics()?;
         }
-        self.others()?;
+        self.other_objects()?;
         if self.writable_schema {
             self.out.put(b"PRAGMA writable_schema=OFF;\n")?;
         }
@@ -146,8 +146,8 @@ impl<W: Write> Dump<'_, W> {
     fn header(&mut self) -> Result<(), ScriptError> {
         match self.order {
             None => {}
-            Some(Order::Little) => self.out.put(b"PRAGMA encoding='UTF-16le';\n")?,
-            Some(Order::Big) => self.out.put(b"PRAGMA encoding='UTF-16be';\n")?,
+            Some(ByteOrder::Little) => self.out.put(b"PRAGMA encoding='UTF-16le';\n")?,
+            Some(ByteOrder::Big) => self.out.put(b"PRAGMA encoding='UTF-16be';\n")?,
         }
         for name in ["application_id", "user_version"] {
             let value = self
@@ -165,7 +165,7 @@ impl<W: Write> Dump<'_, W> {
     fn table(&mut self, table: &Table) -> Result<(), ScriptError> {
         self.dumped.tables += 1;
         if table.is_virtual {
-            self.write_schema()?;
+            self.enable_writable_schema()?;
             let into = "INSERT INTO sqlite_master(type,name,tbl_name,rootpage,sql)VALUES('table',";
             self.out.put(into.as_bytes())?;
             self.out.text(table.name.as_bytes())?;
@@ -186,7 +186,7 @@ impl<W: Write> Dump<'_, W> {
     }
 
     /// Turns on `writable_schema`, so that later statements can write SQLite's internal tables.
-    fn write_schema(&mut self) -> Result<(), ScriptError> {
+    fn enable_writable_schema(&mut self) -> Result<(), ScriptError> {
         if !std::mem::replace(&mut self.writable_schema, true) {
             self.out.put(b"PRAGMA writable_schema=ON;\n")?;
         }
@@ -255,7 +255,7 @@ impl<W: Write> Dump<'_, W> {
     fn sequence(&mut self) -> Result<(), ScriptError> {
         if self.filter.is_all() {
             self.out.put(b"DELETE FROM \"sqlite_sequence\";\n")?;
-            self.rows(&Table::own("sqlite_sequence", &["name", "seq"]))?;
+            self.rows(&Table::internal("sqlite_sequence", &["name", "seq"]))?;
             return Ok(());
         }
         for (name, number) in schema::sequence(self.sqlite, &self.filter)? {
@@ -273,15 +273,15 @@ impl<W: Write> Dump<'_, W> {
     /// Writes the statistics of ANALYZE. Running ANALYZE creates their tables, but not every SQLite
     /// build creates `sqlite_stat4`.
     fn statistics(&mut self) -> Result<(), ScriptError> {
-        let first = Table::own("sqlite_stat1", &["tbl", "idx", "stat"]);
+        let first = Table::internal("sqlite_stat1", &["tbl", "idx", "stat"]);
         let second = ["tbl", "idx", "neq", "nlt", "ndlt", "sample"];
-        let second = Table::own("sqlite_stat4", &second);
+        let second = Table::internal("sqlite_stat4", &second);
         if schema::exists(self.sqlite, &first)? {
             self.out.put(b"ANALYZE \"sqlite_master\";\n")?;
             self.rows(&first)?;
         }
         if schema::exists(self.sqlite, &second)? && !schema::is_empty(self.sqlite, &second)? {
-            self.write_schema()?;
+            self.enable_writable_schema()?;
             let columns = second.all_columns();
             let create = format!("CREATE TABLE IF NOT EXISTS sqlite_stat4({columns});\n");
             self.out.put(create.as_bytes())?;
@@ -291,8 +291,8 @@ impl<W: Write> Dump<'_, W> {
     }
 
     /// Writes indexes, triggers and views.
-    fn others(&mut self) -> Result<(), ScriptError> {
-        for sql in schema::others(self.sqlite, &self.filter)? {
+    fn other_objects(&mut self) -> Result<(), ScriptError> {
+        for sql in schema::other_objects(self.sqlite, &self.filter)? {
             self.create(&sql)?;
         }
         Ok(())

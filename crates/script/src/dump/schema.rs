@@ -1,6 +1,6 @@
 //! Reads the schema of a database, and builds the queries that read its rows.
 
-use super::literal::Order;
+use super::literal::ByteOrder;
 use crate::ScriptError;
 use crate::error::failed;
 use crate::table::COLUMNS_MAX;
@@ -14,7 +14,7 @@ pub(super) struct Table {
     pub(super) sql: String,
     pub(super) is_virtual: bool,
     /// Whether the table uses AUTOINCREMENT.
-    pub(super) counts: bool,
+    pub(super) has_autoincrement: bool,
     /// A usable alias of the rowid, if the rowid is not one of the columns.
     pub(super) rowid: Option<&'static str>,
     /// The column names, excluding generated columns.
@@ -25,12 +25,12 @@ pub(super) struct Table {
 
 impl Table {
     /// Describes one of SQLite's internal tables.
-    pub(super) fn own(name: &str, columns: &[&str]) -> Self {
+    pub(super) fn internal(name: &str, columns: &[&str]) -> Self {
         Self {
             name: name.to_owned(),
             sql: String::new(),
             is_virtual: false,
-            counts: false,
+            has_autoincrement: false,
             rowid: None,
             columns: columns.iter().map(|name| (*name).to_owned()).collect(),
             order: Some("rowid".to_owned()),
@@ -142,11 +142,11 @@ fn list<T>(
 }
 
 /// Returns the byte order of a UTF-16 database, or `None` for UTF-8.
-pub(super) fn text_order(sqlite: &Connection) -> Result<Option<Order>, ScriptError> {
+pub(super) fn text_order(sqlite: &Connection) -> Result<Option<ByteOrder>, ScriptError> {
     let encoding = sqlite.pragma_query_value(None, "encoding", |row| row.get::<_, String>(0));
     match encoding.map_err(failed("read the header"))?.as_str() {
-        "UTF-16le" => Ok(Some(Order::Little)),
-        "UTF-16be" => Ok(Some(Order::Big)),
+        "UTF-16le" => Ok(Some(ByteOrder::Little)),
+        "UTF-16be" => Ok(Some(ByteOrder::Big)),
         _ => Ok(None),
     }
 }
@@ -175,7 +175,7 @@ fn table(
         name,
         sql,
         is_virtual,
-        counts: false,
+        has_autoincrement: false,
         rowid: None,
         columns: Vec::new(),
         order: None,
@@ -206,7 +206,7 @@ fn describe(sqlite: &Connection, table: &mut Table) -> rusqlite::Result<()> {
         && !has_key_index(sqlite, &table.name)?
     {
         let facts = sqlite.column_metadata(Some("main"), table.name.as_str(), key.as_str())?;
-        (table.counts, table.order) = (facts.4, Some(quoted(key)));
+        (table.has_autoincrement, table.order) = (facts.4, Some(quoted(key)));
         return Ok(());
     }
     let is_free = |rowid: &&&str| !names.iter().any(|name| name.eq_ignore_ascii_case(rowid));
@@ -255,7 +255,10 @@ pub(super) fn is_empty(sqlite: &Connection, table: &Table) -> Result<bool, Scrip
 
 /// Returns the CREATE statements of indexes, triggers and views in order of creation, so that a
 /// trigger on a view follows the view.
-pub(super) fn others(sqlite: &Connection, filter: &Filter) -> Result<Vec<String>, ScriptError> {
+pub(super) fn other_objects(
+    sqlite: &Connection,
+    filter: &Filter,
+) -> Result<Vec<String>, ScriptError> {
     let sql = "SELECT tbl_name, sql FROM main.sqlite_master
         WHERE type IN ('index', 'trigger', 'view') AND sql IS NOT NULL ORDER BY rowid";
     let all = list(sqlite, sql, |row| Ok((row.get(0)?, row.get(1)?)))?;

@@ -26,7 +26,7 @@ const MODULES: [&str; 8] = [
 ];
 
 /// Functions that access files or load code. Not every SQLite build has them.
-const OUTSIDE_FUNCTIONS: [&str; 5] = [
+const EXTERNAL_FUNCTIONS: [&str; 5] = [
     "edit",
     "fts3_tokenizer",
     "load_extension",
@@ -35,7 +35,7 @@ const OUTSIDE_FUNCTIONS: [&str; 5] = [
 ];
 
 /// Pragmas that access files outside the database or affect the whole process.
-const OUTSIDE_PRAGMAS: [&str; 4] = [
+const EXTERNAL_PRAGMAS: [&str; 4] = [
     "data_store_directory",
     "hard_heap_limit",
     "soft_heap_limit",
@@ -44,7 +44,7 @@ const OUTSIDE_PRAGMAS: [&str; 4] = [
 
 /// Pragmas that change the contents of the database or the behavior of later statements. All other
 /// pragmas only read values or tune the connection, and are ignored.
-const HONOURED_PRAGMAS: [&str; 10] = [
+const APPLIED_PRAGMAS: [&str; 10] = [
     "application_id",
     "auto_vacuum",
     "defer_foreign_keys",
@@ -63,7 +63,7 @@ const UNSUPPORTED_PRAGMAS: [&str; 2] = ["case_sensitive_like", "query_only"];
 
 /// A statement that the runner handles itself instead of passing it to SQLite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Act {
+pub(super) enum ControlStatement {
     Begin,
     Commit,
     Rollback,
@@ -82,10 +82,10 @@ pub(super) enum Savepoint {
 
 /// Properties of a statement that the authorizer observed during compilation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Seen {
+pub(super) struct StatementFacts {
     /// The reason why the statement was denied.
-    pub(super) refusal: Option<String>,
-    pub(super) act: Option<Act>,
+    pub(super) denial: Option<String>,
+    pub(super) act: Option<ControlStatement>,
     pub(super) savepoint: Option<Savepoint>,
     /// Whether the statement is DDL, for which SQLite itself writes the schema table.
     pub(super) defines: bool,
@@ -102,7 +102,7 @@ pub(super) struct Seen {
 enum Phase {
     /// Running the runner's own statements.
     #[default]
-    Own,
+    Internal,
     /// Compiling a statement of the script.
     Compile,
     /// Running a statement of the script.
@@ -112,7 +112,7 @@ enum Phase {
 #[derive(Default)]
 struct State {
     phase: Phase,
-    seen: Seen,
+    facts: StatementFacts,
 }
 
 /// Authorizer state, shared between the runner and the authorizer callback.
@@ -122,7 +122,9 @@ pub(super) struct Guard(Arc<Mutex<State>>);
 impl Guard {
     pub(super) fn install(&self, sqlite: &mut rusqlite::Connection) -> rusqlite::Result<()> {
         let guard = self.clone();
-        sqlite.authorizer(Some(move |asked: AuthContext<'_>| guard.answer(&asked)))
+        sqlite.authorizer(Some(move |context: AuthContext<'_>| {
+            guard.authorize(&context)
+        }))
     }
 
     pub(super) fn remove(sqlite: &mut rusqlite::Connection) -> rusqlite::Result<()> {
@@ -134,47 +136,47 @@ impl Guard {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn own(&self) {
-        self.state().phase = Phase::Own;
+    pub(super) fn enter_internal(&self) {
+        self.state().phase = Phase::Internal;
     }
 
     pub(super) fn compile(&self) {
         *self.state() = State {
             phase: Phase::Compile,
-            seen: Seen::default(),
+            facts: StatementFacts::default(),
         };
     }
 
     /// Enters [`Phase::Run`] and returns what was observed during compilation.
-    pub(super) fn run(&self) -> Seen {
+    pub(super) fn run(&self) -> StatementFacts {
         let mut state = self.state();
         state.phase = Phase::Run;
-        std::mem::take(&mut state.seen)
+        std::mem::take(&mut state.facts)
     }
 
     /// Takes the reason for a denial during the current statement.
-    pub(super) fn refusal(&self) -> Option<String> {
-        self.state().seen.refusal.take()
+    pub(super) fn denial(&self) -> Option<String> {
+        self.state().facts.denial.take()
     }
 
-    fn answer(&self, asked: &AuthContext<'_>) -> Authorization {
+    fn authorize(&self, context: &AuthContext<'_>) -> Authorization {
         let mut state = self.state();
         let compiles = match state.phase {
-            Phase::Own => return Authorization::Allow,
+            Phase::Internal => return Authorization::Allow,
             Phase::Compile => true,
             Phase::Run => false,
         };
-        if let Some(what) = outside(&asked.action) {
+        if let Some(what) = external_access(&context.action) {
             let reason = format!("{what} isn't allowed: a script can only access its own database");
-            state.seen.refusal = Some(reason);
+            state.facts.denial = Some(reason);
             return Authorization::Deny;
         }
-        if let Some(name) = unsupported_pragma(&asked.action) {
-            state.seen.refusal = Some(format!("PRAGMA {name} can't be turned on in a script"));
+        if let Some(name) = unsupported_pragma(&context.action) {
+            state.facts.denial = Some(format!("PRAGMA {name} can't be turned on in a script"));
             return Authorization::Deny;
         }
-        match (compiles, state.seen.note(&asked.action)) {
-            (true, Note::PassOver) => Authorization::Ignore,
+        match (compiles, state.facts.record(&context.action)) {
+            (true, Handling::Skip) => Authorization::Ignore,
             _ => Authorization::Allow,
         }
     }
@@ -194,7 +196,7 @@ fn unsupported_pragma(action: &AuthAction<'_>) -> Option<&'static str> {
 }
 
 /// Returns a description of `action` if it accesses something outside the database.
-fn outside(action: &AuthAction<'_>) -> Option<String> {
+fn external_access(action: &AuthAction<'_>) -> Option<String> {
     let is_one =
         |names: &[&str], name: &str| names.iter().any(|one| one.eq_ignore_ascii_case(name));
     match *action {
@@ -208,10 +210,10 @@ fn outside(action: &AuthAction<'_>) -> Option<String> {
         }),
         AuthAction::Function {
             function_name: name,
-        } if is_one(&OUTSIDE_FUNCTIONS, name) => Some(format!("{name}()")),
+        } if is_one(&EXTERNAL_FUNCTIONS, name) => Some(format!("{name}()")),
         AuthAction::Pragma {
             pragma_name: name, ..
-        } if is_one(&OUTSIDE_PRAGMAS, name) => Some(format!("PRAGMA {name}")),
+        } if is_one(&EXTERNAL_PRAGMAS, name) => Some(format!("PRAGMA {name}")),
         AuthAction::CreateVtable {
             module_name: name, ..
         } if !is_one(&MODULES, name) => Some(format!("a virtual table of the module {name}")),
@@ -225,26 +227,26 @@ fn outside(action: &AuthAction<'_>) -> Option<String> {
 
 /// Whether SQLite should perform an action or skip it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Note {
-    Do,
-    PassOver,
+enum Handling {
+    Execute,
+    Skip,
 }
 
-impl Seen {
-    fn note(&mut self, action: &AuthAction<'_>) -> Note {
+impl StatementFacts {
+    fn record(&mut self, action: &AuthAction<'_>) -> Handling {
         match *action {
             AuthAction::Transaction { operation } => {
                 self.act = Some(match operation {
-                    TransactionOperation::Begin => Act::Begin,
-                    TransactionOperation::Rollback => Act::Rollback,
-                    _ => Act::Commit,
+                    TransactionOperation::Begin => ControlStatement::Begin,
+                    TransactionOperation::Rollback => ControlStatement::Rollback,
+                    _ => ControlStatement::Commit,
                 });
-                return Note::PassOver;
+                return Handling::Skip;
             }
             AuthAction::Pragma {
                 pragma_name,
                 pragma_value,
-            } => return self.note_pragma(pragma_name, pragma_value),
+            } => return self.record_pragma(pragma_name, pragma_value),
             AuthAction::Insert { table_name } if is_schema(table_name) => {
                 self.inserts_schema = true;
             }
@@ -277,23 +279,23 @@ impl Seen {
             | AuthAction::Recursive => {}
             _ => self.defines = true,
         }
-        Note::Do
+        Handling::Execute
     }
 
-    fn note_pragma(&mut self, name: &str, value: Option<&str>) -> Note {
+    fn record_pragma(&mut self, name: &str, value: Option<&str>) -> Handling {
         if let (true, Some(value)) = (name.eq_ignore_ascii_case("foreign_keys"), value) {
-            self.act = Some(Act::ForeignKeys(is_on(value)));
+            self.act = Some(ControlStatement::ForeignKeys(is_on(value)));
         }
         if name.eq_ignore_ascii_case("defer_foreign_keys")
             && value.is_some_and(|value| !is_on(value))
         {
-            self.act = Some(Act::StopDeferring);
-            return Note::PassOver;
+            self.act = Some(ControlStatement::StopDeferring);
+            return Handling::Skip;
         }
         let is = |one: &&str| one.eq_ignore_ascii_case(name);
-        match HONOURED_PRAGMAS.iter().any(is) {
-            true => Note::Do,
-            false => Note::PassOver,
+        match APPLIED_PRAGMAS.iter().any(is) {
+            true => Handling::Execute,
+            false => Handling::Skip,
         }
     }
 }

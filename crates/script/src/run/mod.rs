@@ -23,22 +23,22 @@
 //! them until the connection is closed.
 
 mod guard;
-mod text;
+mod statement;
 
 use crate::error::failed;
 use crate::{Script, ScriptError};
 use guard::{Guard, SAVEPOINT};
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
+use statement::{ScriptState, StatementRunner, statement_error};
 use std::io::Read;
-use text::{Frame, Text, refused_by_sqlite};
 
 /// Number of input bytes between two progress reports.
 pub const PROGRESS_BYTES: u64 = 1 << 20;
 
 /// Connection options that are saved and restored, each with its initial value for a script. `None`
 /// keeps the current value.
-const SWITCHES: [(DbConfig, Option<bool>); 5] = [
+const OPTIONS: [(DbConfig, Option<bool>); 5] = [
     // The caller chooses the initial value.
     (DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, None),
     // Defensive mode would prevent loading dumps of virtual tables.
@@ -93,13 +93,13 @@ pub fn run_with_foreign_keys(
 ) -> Result<u64, ScriptError> {
     let mut script = Script::new(input);
     let mut run = Run::begin(connection, enforced)?;
-    let (mut statements, mut told) = (0, 0);
+    let (mut statements, mut reported) = (0, 0);
     while let Some(found) = script.find()? {
         run.text(found.line, script.sql(&found))?;
         statements += 1;
-        if script.bytes_read() - told >= PROGRESS_BYTES {
-            told = script.bytes_read();
-            progress(told);
+        if script.bytes_read() - reported >= PROGRESS_BYTES {
+            reported = script.bytes_read();
+            progress(reported);
         }
     }
     run.commit()?;
@@ -112,8 +112,8 @@ pub fn run_with_foreign_keys(
 struct Run<'c> {
     sqlite: &'c mut Connection,
     guard: Guard,
-    frame: Frame,
-    switches: Vec<(DbConfig, bool)>,
+    script_state: ScriptState,
+    options: Vec<(DbConfig, bool)>,
     pragmas: Vec<(&'static str, bool)>,
     committed: bool,
 }
@@ -123,8 +123,8 @@ impl<'c> Run<'c> {
         let mut run = Self {
             sqlite,
             guard: Guard::default(),
-            frame: Frame::default(),
-            switches: Vec::new(),
+            script_state: ScriptState::default(),
+            options: Vec::new(),
             pragmas: Vec::new(),
             committed: false,
         };
@@ -141,47 +141,47 @@ impl<'c> Run<'c> {
             let value = self.sqlite.pragma_query_value(None, name, |row| row.get(0));
             self.pragmas.push((name, value?));
         }
-        for (switch, needed) in SWITCHES {
-            let value = self.sqlite.db_config(switch)?;
-            self.switches.push((switch, value));
-            self.sqlite.set_db_config(switch, needed.unwrap_or(value))?;
+        for (option, needed) in OPTIONS {
+            let value = self.sqlite.db_config(option)?;
+            self.options.push((option, value));
+            self.sqlite.set_db_config(option, needed.unwrap_or(value))?;
         }
-        let switch = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
-        self.sqlite.set_db_config(switch, foreign_keys)?;
+        let option = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
+        self.sqlite.set_db_config(option, foreign_keys)?;
         let savepoint = format!("SAVEPOINT {SAVEPOINT}");
         self.sqlite.execute_batch(&savepoint)
     }
 
     fn text(&mut self, line: u64, sql: &str) -> Result<(), ScriptError> {
-        self.frame.line = line;
-        let text = Text {
+        self.script_state.line = line;
+        let text = StatementRunner {
             sqlite: self.sqlite,
             guard: &self.guard,
             line,
             sql,
         };
-        text.run(&mut self.frame)
+        text.run(&mut self.script_state)
     }
 
     fn commit(mut self) -> Result<(), ScriptError> {
-        if let Some(line) = self.frame.open_transaction() {
+        if let Some(line) = self.script_state.open_transaction() {
             return Err(ScriptError::Unfinished { line });
         }
-        self.guard.own();
-        if self.frame.wrote_schema {
-            let shown = self.show_schema();
-            shown.map_err(failed("read the schema that the script wrote"))?;
+        self.guard.enter_internal();
+        if self.script_state.wrote_schema {
+            let reloaded = self.reload_schema();
+            reloaded.map_err(failed("read the schema that the script wrote"))?;
         }
         let release = format!("RELEASE {SAVEPOINT}");
         let released = self.sqlite.execute_batch(&release);
-        released.map_err(|error| refused_by_sqlite(self.frame.line, "COMMIT", &error))?;
+        released.map_err(|error| statement_error(self.script_state.line, "COMMIT", &error))?;
         self.committed = true;
         Ok(())
     }
 
     /// Makes all connections reload the schema. This connection reloads it immediately, so that an
     /// invalid schema is detected while the script can still be rolled back.
-    fn show_schema(&mut self) -> rusqlite::Result<()> {
+    fn reload_schema(&mut self) -> rusqlite::Result<()> {
         let (sqlite, main) = (&*self.sqlite, Some("main"));
         let version = sqlite.pragma_query_value(main, "schema_version", |row| row.get::<_, i64>(0));
         sqlite.pragma_update(main, "schema_version", version? + 1)?;
@@ -200,11 +200,11 @@ impl<'c> Run<'c> {
 
 impl Drop for Run<'_> {
     fn drop(&mut self) {
-        self.guard.own();
+        self.guard.enter_internal();
         // This fails harmlessly if SQLite has already rolled back the whole transaction.
         drop(self.undo());
-        for (switch, value) in &self.switches {
-            drop(self.sqlite.set_db_config(*switch, *value));
+        for (option, value) in &self.options {
+            drop(self.sqlite.set_db_config(*option, *value));
         }
         for (name, value) in &self.pragmas {
             drop(self.sqlite.pragma_update(None, name, value));

@@ -8,36 +8,36 @@ use csv_core::{ReadFieldResult, ReaderBuilder};
 
 /// The candidates. On a tie the earlier one wins, because tabs and semicolons are rare in column
 /// names.
-const KNOWN: [u8; 3] = [b'\t', b';', b','];
+const CANDIDATES: [u8; 3] = [b'\t', b';', b','];
 
 /// Number of rows that detection examines.
 const SAMPLE_ROWS: usize = 100;
 
 /// Parses a first line such as Excel's `sep=;`. Returns the delimiter and the length of the line.
-pub(super) fn said(text: &str) -> Option<(u8, usize)> {
+pub(super) fn parse_sep_line(text: &str) -> Option<(u8, usize)> {
     let line = text.split(['\r', '\n']).next()?;
-    let said = line.strip_prefix('"').unwrap_or(line);
-    let (name, said) = said.split_at_checked("sep=".len())?;
-    let mut said = said.strip_suffix('"').unwrap_or(said).bytes();
-    let delimiter = said.next().filter(u8::is_ascii)?;
-    let is_alone = name.eq_ignore_ascii_case("sep=") && said.next().is_none();
+    let rest = line.strip_prefix('"').unwrap_or(line);
+    let (name, rest) = rest.split_at_checked("sep=".len())?;
+    let mut rest = rest.strip_suffix('"').unwrap_or(rest).bytes();
+    let delimiter = rest.next().filter(u8::is_ascii)?;
+    let is_alone = name.eq_ignore_ascii_case("sep=") && rest.next().is_none();
     (is_alone && delimiter != b'"').then_some((delimiter, line.len()))
 }
 
 /// Detects the delimiter. `whole` is set if `text` is the entire file.
 pub(super) fn find(text: &str, whole: bool) -> u8 {
     let mut best = (0.0, b',');
-    for delimiter in KNOWN {
-        let share = share(&widths(text, whole, delimiter));
-        if share > best.0 {
-            best = (share, delimiter);
+    for delimiter in CANDIDATES {
+        let consistency = consistency(&widths(text, whole, delimiter));
+        if consistency > best.0 {
+            best = (consistency, delimiter);
         }
     }
     best.1
 }
 
 /// Returns the fraction of rows that have the most common number of fields.
-fn share(widths: &[usize]) -> f64 {
+fn consistency(widths: &[usize]) -> f64 {
     let like = |width: &usize| widths.iter().filter(|other| *other == width).count();
     let most = widths.iter().filter(|width| **width > 1).map(like).max();
     most.unwrap_or(0) as f64 / widths.len().max(1) as f64

@@ -60,7 +60,7 @@ pub struct Table<R: Read> {
     blanks: Blanks,
     /// A row that has been read, and is returned after the held-back blank rows.
     next: Option<Row>,
-    over: bool,
+    finished: bool,
 }
 
 impl<R: Read> Table<R> {
@@ -79,7 +79,7 @@ impl<R: Read> Table<R> {
                 None => return Err(ScriptError::NoHeader),
             }
         };
-        header.cut(0);
+        header.trim_empty_fields(0);
         if header.fields.len() > COLUMNS_MAX {
             return Err(ScriptError::Columns {
                 line: header.line,
@@ -96,7 +96,7 @@ impl<R: Read> Table<R> {
                 .collect(),
             blanks: Blanks::default(),
             next: None,
-            over: false,
+            finished: false,
         })
     }
 
@@ -129,7 +129,7 @@ impl<R: Read> Table<R> {
             let Some(mut row) = self.records.next()? else {
                 return Ok(None);
             };
-            row.cut(self.header.len());
+            row.trim_empty_fields(self.header.len());
             if row.fields.len() > self.header.len() {
                 return Err(ScriptError::Fields {
                     line: row.line,
@@ -157,11 +157,11 @@ impl<R: Read> Iterator for Table<R> {
     type Item = Result<Row, ScriptError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.over {
+        if self.finished {
             return None;
         }
         let row = self.find();
-        self.over = !matches!(row, Ok(Some(_)));
+        self.finished = !matches!(row, Ok(Some(_)));
         row.transpose()
     }
 }
@@ -172,7 +172,7 @@ impl Row {
     }
 
     /// Removes trailing empty fields beyond the first `columns` fields.
-    fn cut(&mut self, columns: usize) {
+    fn trim_empty_fields(&mut self, columns: usize) {
         let full = self.fields.iter().rposition(|field| !field.is_empty());
         let full = full.map_or(0, |last| last + 1);
         self.fields.truncate(full.max(columns));
@@ -212,7 +212,7 @@ impl<R: Read> Records<R> {
         while records.more == More::Maybe && records.buffer.len() < SAMPLE_BYTES {
             records.more = records.text.read(&mut records.buffer)?;
         }
-        if let Some((delimiter, bytes)) = delimiter::said(&records.buffer) {
+        if let Some((delimiter, bytes)) = delimiter::parse_sep_line(&records.buffer) {
             records.delimiter = delimiter;
             records.take(bytes);
         } else {

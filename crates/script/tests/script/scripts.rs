@@ -1,6 +1,6 @@
 //! Running scripts: encodings, forbidden statements and malformed input.
 
-use crate::databases::{ALL, contents, dumped, made, memory, rows};
+use crate::databases::{ALL, contents, create, dump_text, memory, rows};
 use flate2::{Compression, write::GzEncoder};
 use proptest::prelude::*;
 use rusqlite::Connection;
@@ -8,14 +8,14 @@ use rusqlite::config::DbConfig;
 use sqlrep_script::{Script, ScriptError, Statement, run};
 use std::io::{Read, Write};
 
-fn ran(sqlite: &mut Connection, script: &str) -> Result<u64, ScriptError> {
+fn run_script(sqlite: &mut Connection, script: &str) -> Result<u64, ScriptError> {
     run(sqlite, script.as_bytes(), |_| {})
 }
 
-fn packed(bytes: &[u8]) -> Vec<u8> {
-    let mut packer = GzEncoder::new(Vec::new(), Compression::fast());
-    packer.write_all(bytes).unwrap();
-    packer.finish().unwrap()
+fn gzip(bytes: &[u8]) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(bytes).unwrap();
+    encoder.finish().unwrap()
 }
 
 fn utf16(text: &str, order: fn(u16) -> [u8; 2]) -> Vec<u8> {
@@ -25,8 +25,8 @@ fn utf16(text: &str, order: fn(u16) -> [u8; 2]) -> Vec<u8> {
 #[test]
 fn every_encoding_produces_the_same_database() {
     for (name, sql) in ALL {
-        let first = made(sql);
-        let text = dumped(&first);
+        let first = create(sql);
+        let text = dump_text(&first);
         let marked = format!("\u{feff}{text}");
         let mut files = vec![
             marked.as_bytes().to_vec(),
@@ -38,8 +38,8 @@ fn every_encoding_produces_the_same_database() {
         let windows = marked.replace('\n', "\r\n");
         files.push(utf16(&windows, u16::to_le_bytes));
         files.push(windows.into_bytes());
-        let mut all: Vec<Vec<u8>> = files.iter().map(|bytes| packed(bytes)).collect();
-        all.push([packed(b"-- first\n"), packed(text.as_bytes())].concat());
+        let mut all: Vec<Vec<u8>> = files.iter().map(|bytes| gzip(bytes)).collect();
+        all.push([gzip(b"-- first\n"), gzip(text.as_bytes())].concat());
         all.extend(files);
         for bytes in all {
             let mut second = memory();
@@ -57,15 +57,15 @@ fn every_encoding_produces_the_same_database() {
 fn scripts_have_the_same_effect_as_in_plain_sqlite() {
     for (name, sql) in ALL {
         let mut sqlite = memory();
-        if let Err(error) = ran(&mut sqlite, sql) {
+        if let Err(error) = run_script(&mut sqlite, sql) {
             panic!("{name}: {error}");
         }
-        assert_eq!(contents(&sqlite), contents(&made(sql)), "{name}");
+        assert_eq!(contents(&sqlite), contents(&create(sql)), "{name}");
     }
     let script = "PRAGMA page_size = 8192; PRAGMA auto_vacuum = FULL; CREATE TABLE t (a, b); SAVEPOINT s; INSERT INTO t VALUES (1, 2);
         ROLLBACK TO s; RELEASE s; ALTER TABLE t RENAME COLUMN b TO c; INSERT INTO t SELECT cid, name FROM pragma_table_info('t');";
     let mut sqlite = memory();
-    ran(&mut sqlite, script).unwrap();
+    run_script(&mut sqlite, script).unwrap();
     assert_eq!(rows(&sqlite, "SELECT c FROM t"), ["\"a\"", "\"c\""]);
     assert_eq!(rows(&sqlite, "PRAGMA page_size"), ["Integer(8192)"]);
     assert_eq!(rows(&sqlite, "PRAGMA auto_vacuum"), ["Integer(1)"]);
@@ -73,8 +73,8 @@ fn scripts_have_the_same_effect_as_in_plain_sqlite() {
 
 #[test]
 fn external_access_is_rejected_by_name_without_effect() {
-    let folder = tempfile::tempdir().unwrap();
-    let outside = folder.path().join("outside");
+    let directory = tempfile::tempdir().unwrap();
+    let outside = directory.path().join("outside");
     let file = outside.display();
     for (statement, name) in [
         (format!("ATTACH '{file}' AS o"), "ATTACH"),
@@ -103,8 +103,8 @@ fn external_access_is_rejected_by_name_without_effect() {
         ("RELEASE sqlrep_script".to_owned(), "savepoint"),
         ("ROLLBACK".to_owned(), "the script rolls back its changes"),
     ] {
-        let mut sqlite = made("CREATE TABLE t (a)");
-        let error = ran(
+        let mut sqlite = create("CREATE TABLE t (a)");
+        let error = run_script(
             &mut sqlite,
             &format!("INSERT INTO t VALUES (1);\n\n{statement};"),
         )
@@ -200,13 +200,13 @@ fn a_broken_script_changes_nothing_and_names_its_line() {
             "table sqlite_master may not be modified",
         ),
     ] {
-        let mut sqlite = made("CREATE TABLE t (a UNIQUE); INSERT INTO t VALUES (0)");
-        let before = dumped(&sqlite);
-        let error = ran(&mut sqlite, script).unwrap_err();
+        let mut sqlite = create("CREATE TABLE t (a UNIQUE); INSERT INTO t VALUES (0)");
+        let before = dump_text(&sqlite);
+        let error = run_script(&mut sqlite, script).unwrap_err();
         assert!(error.to_string().contains(message), "{script}: {error}");
         assert!(error.line() == Some(line) && error.is_input(), "{error}");
         assert!(sqlite.is_autocommit());
-        assert_eq!(dumped(&sqlite), before, "{script}");
+        assert_eq!(dump_text(&sqlite), before, "{script}");
     }
 }
 
@@ -227,12 +227,12 @@ fn foreign_keys_behave_as_in_the_sqlite3_shell() {
         ),
     ] {
         for enforced in [false, true] {
-            let mut sqlite = made(tables);
+            let mut sqlite = create(tables);
             let switch = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
             sqlite.set_db_config(switch, enforced).unwrap();
-            let ran = ran(&mut sqlite, &script);
-            assert_eq!(ran.is_ok(), works, "{script}: {ran:?}");
-            if let Err(error) = ran {
+            let result = run_script(&mut sqlite, &script);
+            assert_eq!(result.is_ok(), works, "{script}: {result:?}");
+            if let Err(error) = result {
                 assert!(error.to_string().ends_with("FOREIGN KEY constraint failed"), "{error}");
             }
             assert_eq!(sqlite.db_config(switch).unwrap(), enforced);
@@ -252,14 +252,15 @@ fn connection_settings_are_restored_after_a_script() {
         "journal_mode",
         "cache_size",
     ];
-    let told = |sqlite: &Connection| settings.map(|name| rows(sqlite, &format!("PRAGMA {name}")));
+    let read_settings =
+        |sqlite: &Connection| settings.map(|name| rows(sqlite, &format!("PRAGMA {name}")));
     let mut sqlite = memory();
     sqlite
         .set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)
         .unwrap();
-    let before = told(&sqlite);
-    assert_eq!(ran(&mut sqlite, script).unwrap(), 11);
-    assert_eq!(told(&sqlite), before);
+    let before = read_settings(&sqlite);
+    assert_eq!(run_script(&mut sqlite, script).unwrap(), 11);
+    assert_eq!(read_settings(&sqlite), before);
     assert!(
         sqlite
             .db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE)
@@ -271,8 +272,8 @@ fn connection_settings_are_restored_after_a_script() {
     sqlite
         .execute_batch("BEGIN; INSERT INTO s VALUES (5)")
         .unwrap();
-    ran(&mut sqlite, "BEGIN; INSERT INTO s VALUES (6); COMMIT;").unwrap();
-    ran(&mut sqlite, "INSERT INTO s VALUES (7); x").unwrap_err();
+    run_script(&mut sqlite, "BEGIN; INSERT INTO s VALUES (6); COMMIT;").unwrap();
+    run_script(&mut sqlite, "INSERT INTO s VALUES (7); x").unwrap_err();
     assert!(!sqlite.is_autocommit());
     assert_eq!(rows(&sqlite, "SELECT a FROM s").len(), 3);
     sqlite.execute_batch("ROLLBACK").unwrap();
@@ -296,14 +297,14 @@ PRAGMA writable_schema=OFF;
 COMMIT;
 ";
     let mut sqlite = memory();
-    assert_eq!(ran(&mut sqlite, dump).unwrap(), 11);
+    assert_eq!(run_script(&mut sqlite, dump).unwrap(), 11);
     assert_eq!(rows(&sqlite, "SELECT a FROM t"), ["\"a\\nb\""]);
     assert_eq!(
         rows(&sqlite, "SELECT seq FROM sqlite_sequence"),
         ["Integer(9)"]
     );
     let cut = dump.replace("COMMIT;", "ROLLBACK; -- due to errors");
-    let error = ran(&mut memory(), &cut).unwrap_err();
+    let error = run_script(&mut memory(), &cut).unwrap_err();
     assert!(
         error.to_string().contains("the database has errors"),
         "{error}"
@@ -316,16 +317,16 @@ fn progress_reports_input_bytes() {
     script.push_str(
         &"INSERT INTO t VALUES ('some text that is neither long nor short');\n".repeat(50_000),
     );
-    for bytes in [packed(script.as_bytes()), script.into_bytes()] {
-        let mut told = Vec::new();
-        run(&mut memory(), &bytes[..], |read| told.push(read)).unwrap();
+    for bytes in [gzip(script.as_bytes()), script.into_bytes()] {
+        let mut reports = Vec::new();
+        run(&mut memory(), &bytes[..], |read| reports.push(read)).unwrap();
         assert!(
-            told.is_sorted()
-                && told.len() as u64 <= bytes.len() as u64 / sqlrep_script::PROGRESS_BYTES + 1
+            reports.is_sorted()
+                && reports.len() as u64 <= bytes.len() as u64 / sqlrep_script::PROGRESS_BYTES + 1
         );
-        assert_eq!(told.last(), Some(&(bytes.len() as u64)));
+        assert_eq!(reports.last(), Some(&(bytes.len() as u64)));
     }
-    let cut = packed(b"SELECT 1;");
+    let cut = gzip(b"SELECT 1;");
     let error = run(&mut memory(), &cut[..cut.len() - 5], |_| {}).unwrap_err();
     assert!(
         matches!(error, ScriptError::Packed { .. }) && error.is_input(),
@@ -346,7 +347,7 @@ impl Read for Parts<'_> {
     }
 }
 
-fn told(script: impl Iterator<Item = Result<Statement, ScriptError>>) -> Vec<String> {
+fn describe(script: impl Iterator<Item = Result<Statement, ScriptError>>) -> Vec<String> {
     script.map(|one| format!("{one:?}")).collect()
 }
 
@@ -355,7 +356,7 @@ proptest! {
 
     #[test]
     fn chunk_boundaries_do_not_affect_the_result(
-        pieces in prop::collection::vec(
+        fragments in prop::collection::vec(
             prop::sample::select(vec![
                 ";", "'", "''", "\"", "`", "[", "]", "-", "--", "/", "*", "/*", "*/", "\n", "\r\n", " ", "\u{feff}", "é", "😀", ".", "\0", "x",
                 "CREATE ", "TEMP ", "TRIGGER ", "BEGIN ", "END", "EXPLAIN ", "SELECT 1", "INSERT INTO t VALUES (';\n');",
@@ -365,13 +366,13 @@ proptest! {
         sizes in prop::collection::vec(1_usize..20, 1..5),
         wide in any::<bool>(),
     ) {
-        let text = format!("\u{feff}{}", pieces.concat());
-        let whole = told(Script::new(text.as_bytes()));
+        let text = format!("\u{feff}{}", fragments.concat());
+        let whole = describe(Script::new(text.as_bytes()));
         let bytes = match wide {
             true => utf16(&text, u16::to_le_bytes),
             false => text.into_bytes(),
         };
-        let parts = told(Script::new(Parts(&bytes, sizes.iter().cycle())));
+        let parts = describe(Script::new(Parts(&bytes, sizes.iter().cycle())));
         prop_assert_eq!(parts, whole);
     }
 

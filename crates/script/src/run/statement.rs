@@ -1,8 +1,8 @@
 //! Checks and runs one statement of a script.
 
-use super::guard::{Act, Guard, Savepoint, Seen};
+use super::guard::{ControlStatement, Guard, Savepoint, StatementFacts};
 use crate::ScriptError;
-use crate::error::said;
+use crate::error::code_and_message;
 use crate::script::first_words;
 use rusqlite::config::DbConfig;
 use rusqlite::fallible_iterator::FallibleIterator;
@@ -13,7 +13,7 @@ const ONLY_VIRTUAL_TABLES: &str =
 
 /// The state of a script that carries over between its statements.
 #[derive(Debug, Default)]
-pub(super) struct Frame {
+pub(super) struct ScriptState {
     /// The line of the script's BEGIN, until the matching COMMIT.
     pub(super) begun: Option<u64>,
     /// The open savepoints with their lines, outermost first.
@@ -25,7 +25,7 @@ pub(super) struct Frame {
     pub(super) wrote_schema: bool,
 }
 
-impl Frame {
+impl ScriptState {
     /// Returns the line of the BEGIN or SAVEPOINT that started the script's open transaction.
     pub(super) fn open_transaction(&self) -> Option<u64> {
         let outermost = self.savepoints.first().map(|(_, line)| *line);
@@ -47,15 +47,15 @@ impl Frame {
     }
 }
 
-pub(super) struct Text<'r> {
+pub(super) struct StatementRunner<'r> {
     pub(super) sqlite: &'r Connection,
     pub(super) guard: &'r Guard,
     pub(super) line: u64,
     pub(super) sql: &'r str,
 }
 
-pub(super) fn refused_by_sqlite(line: u64, sql: &str, error: &rusqlite::Error) -> ScriptError {
-    let (code, message) = said(error);
+pub(super) fn statement_error(line: u64, sql: &str, error: &rusqlite::Error) -> ScriptError {
+    let (code, message) = code_and_message(error);
     ScriptError::Statement {
         line,
         statement: first_words(sql),
@@ -64,13 +64,13 @@ pub(super) fn refused_by_sqlite(line: u64, sql: &str, error: &rusqlite::Error) -
     }
 }
 
-impl<'r> Text<'r> {
+impl<'r> StatementRunner<'r> {
     /// Runs the text. After a malformed CREATE TRIGGER, SQLite may find several statements where
     /// the splitter found one.
-    pub(super) fn run(&self, frame: &mut Frame) -> Result<(), ScriptError> {
+    pub(super) fn run(&self, script_state: &mut ScriptState) -> Result<(), ScriptError> {
         match vacuum(self.sql) {
             Some(Vacuum::IntoFile) => {
-                return Err(self.refused(
+                return Err(self.rejection(
                     "VACUUM INTO isn't allowed: a script can only access its own database",
                 ));
             }
@@ -78,21 +78,21 @@ impl<'r> Text<'r> {
             None => {}
         }
         let mut batch = Batch::new(self.sqlite, self.sql);
-        while let Some((statement, seen)) = self.compile(&mut batch)? {
-            match seen.act {
+        while let Some((statement, facts)) = self.compile(&mut batch)? {
+            match facts.act {
                 // EXPLAIN only describes the statement.
                 _ if statement.is_explain() != 0 => {}
-                Some(act) => self.act(act, frame)?,
-                None if seen.defines => self.step(statement)?,
-                None if seen.changes_schema => return Err(self.refused(ONLY_VIRTUAL_TABLES)),
-                None if seen.inserts_schema => {
+                Some(act) => self.act(act, script_state)?,
+                None if facts.defines => self.step(statement)?,
+                None if facts.changes_schema => return Err(self.rejection(ONLY_VIRTUAL_TABLES)),
+                None if facts.inserts_schema => {
                     self.add_virtual_table(statement)?;
-                    frame.wrote_schema = true;
+                    script_state.wrote_schema = true;
                 }
                 None => {
                     self.step(statement)?;
-                    if let Some(savepoint) = seen.savepoint {
-                        frame.track(savepoint);
+                    if let Some(savepoint) = facts.savepoint {
+                        script_state.track(savepoint);
                     }
                 }
             }
@@ -100,7 +100,7 @@ impl<'r> Text<'r> {
         Ok(())
     }
 
-    fn refused(&self, reason: &str) -> ScriptError {
+    fn rejection(&self, reason: &str) -> ScriptError {
         ScriptError::Refused {
             line: self.line,
             statement: first_words(self.sql),
@@ -110,33 +110,33 @@ impl<'r> Text<'r> {
 
     /// Converts an SQLite error, preferring the authorizer's reason if it denied an action.
     fn failed(&self, error: &rusqlite::Error) -> ScriptError {
-        match self.guard.refusal() {
-            Some(reason) => self.refused(&reason),
-            None => refused_by_sqlite(self.line, self.sql, error),
+        match self.guard.denial() {
+            Some(reason) => self.rejection(&reason),
+            None => statement_error(self.line, self.sql, error),
         }
     }
 
     fn compile(
         &self,
         batch: &mut Batch<'r, '_>,
-    ) -> Result<Option<(Statement<'r>, Seen)>, ScriptError> {
+    ) -> Result<Option<(Statement<'r>, StatementFacts)>, ScriptError> {
         self.guard.compile();
         match batch.next() {
             Ok(statement) => Ok(statement.map(|statement| (statement, self.guard.run()))),
-            Err(error) if self.clears_no_sequence(&error) => Ok(None),
+            Err(error) if self.clears_missing_sequence(&error) => Ok(None),
             Err(error) => Err(self.failed(&error)),
         }
     }
 
     /// Whether `error` comes from clearing a missing `sqlite_sequence`. The `sqlite3` shell dumps
     /// that DELETE even if no AUTOINCREMENT table remains to create the table.
-    fn clears_no_sequence(&self, error: &rusqlite::Error) -> bool {
+    fn clears_missing_sequence(&self, error: &rusqlite::Error) -> bool {
         let words: Vec<String> = first_words(self.sql)
             .split(' ')
             .map(|word| word.trim_matches('"').to_ascii_lowercase())
             .collect();
         words == ["delete", "from", "sqlite_sequence"]
-            && said(error).1 == "no such table: sqlite_sequence"
+            && code_and_message(error).1 == "no such table: sqlite_sequence"
     }
 
     fn step(&self, mut statement: Statement<'_>) -> Result<(), ScriptError> {
@@ -147,43 +147,50 @@ impl<'r> Text<'r> {
 
     /// Handles transaction control and foreign key pragmas. Misuse fails with SQLite's own
     /// messages.
-    fn act(&self, act: Act, frame: &mut Frame) -> Result<(), ScriptError> {
+    fn act(
+        &self,
+        act: ControlStatement,
+        script_state: &mut ScriptState,
+    ) -> Result<(), ScriptError> {
         let wrong = |message: &str| ScriptError::Statement {
             line: self.line,
             statement: first_words(self.sql),
             code: ffi::SQLITE_ERROR,
             message: message.to_owned(),
         };
-        match (act, frame.open_transaction()) {
-            (Act::Begin, None) => frame.begun = Some(self.line),
-            (Act::Begin, Some(_)) => {
+        match (act, script_state.open_transaction()) {
+            (ControlStatement::Begin, None) => script_state.begun = Some(self.line),
+            (ControlStatement::Begin, Some(_)) => {
                 return Err(wrong("cannot start a transaction within a transaction"));
             }
-            (Act::Commit, Some(_)) => {
-                frame.begun = None;
-                frame.savepoints.clear();
+            (ControlStatement::Commit, Some(_)) => {
+                script_state.begun = None;
+                script_state.savepoints.clear();
             }
-            (Act::Commit, None) => return Err(wrong("cannot commit - no transaction is active")),
-            (Act::Rollback, _) => {
-                return Err(self.refused(
+            (ControlStatement::Commit, None) => {
+                return Err(wrong("cannot commit - no transaction is active"));
+            }
+            (ControlStatement::Rollback, _) => {
+                return Err(self.rejection(
                     "the script rolls back its changes; the sqlite3 shell ends a dump this way \
                      if the database has errors",
                 ));
             }
-            (Act::ForeignKeys(on), None) => {
-                let switch = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
-                let set = self.sqlite.set_db_config(switch, on);
+            (ControlStatement::ForeignKeys(on), None) => {
+                let option = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
+                let set = self.sqlite.set_db_config(option, on);
                 set.map_err(|error| self.failed(&error))?;
             }
-            (Act::StopDeferring, Some(_)) => {
-                self.guard.own();
+            (ControlStatement::StopDeferring, Some(_)) => {
+                self.guard.enter_internal();
                 let set = self.sqlite.pragma_update(None, "defer_foreign_keys", false);
                 set.map_err(|error| self.failed(&error))?;
             }
             // SQLite ignores `foreign_keys` in a transaction. Outside a transaction, it would
             // already have reported deferred violations at the script's COMMIT, so they must stay
             // pending until the real commit.
-            (Act::ForeignKeys(_), Some(_)) | (Act::StopDeferring, None) => {}
+            (ControlStatement::ForeignKeys(_), Some(_))
+            | (ControlStatement::StopDeferring, None) => {}
         }
         Ok(())
     }
@@ -198,20 +205,20 @@ impl<'r> Text<'r> {
         let added = self.sqlite.query_row(sql, [new], |row| {
             Ok((row.get::<_, String>(0)?, row.get::<_, String>(1)?))
         });
-        let (name, sql) = added.map_err(|_| self.refused(ONLY_VIRTUAL_TABLES))?;
+        let (name, sql) = added.map_err(|_| self.rejection(ONLY_VIRTUAL_TABLES))?;
         self.guard.compile();
         let compiled = self.sqlite.prepare(&sql);
         compiled.map_err(|error| self.failed(&error))?;
         let is_one = self.guard.run().virtual_table.as_ref() == Some(&name);
         match is_one && rows_now == rows + 1 && new > last {
             true => Ok(()),
-            false => Err(self.refused(ONLY_VIRTUAL_TABLES)),
+            false => Err(self.rejection(ONLY_VIRTUAL_TABLES)),
         }
     }
 
     /// Returns the number of rows in the schema table and its highest rowid.
     fn schema_end(&self) -> Result<(i64, i64), ScriptError> {
-        self.guard.own();
+        self.guard.enter_internal();
         let sql = "SELECT count(*), coalesce(max(rowid), 0) FROM sqlite_master";
         let end = self
             .sqlite

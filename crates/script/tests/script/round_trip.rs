@@ -1,14 +1,14 @@
 //! Round trips: dump a database, load the dump, and dump the result again.
 
-use crate::databases::{ALL, contents, dumped, made, memory, rows};
+use crate::databases::{ALL, contents, create, dump_text, memory, rows};
 use rusqlite::config::DbConfig;
 use sqlrep_script::{dump, run};
 
 #[test]
 fn every_database_round_trips_exactly() {
     for (name, sql) in ALL {
-        let first = made(sql);
-        let text = dumped(&first);
+        let first = create(sql);
+        let text = dump_text(&first);
         let mut second = memory();
         // Load the schema first, and make the target connection stricter than the source.
         assert!(rows(&second, "SELECT * FROM sqlite_master").is_empty());
@@ -22,20 +22,20 @@ fn every_database_round_trips_exactly() {
             panic!("{name}: {error}\n{text}");
         }
         assert_eq!(contents(&second), contents(&first), "{name}\n{text}");
-        assert_eq!(dumped(&second), text, "{name}");
+        assert_eq!(dump_text(&second), text, "{name}");
     }
 }
 
 /// The loading connection and other connections see the virtual tables immediately.
 #[test]
 fn virtual_tables_work_after_loading_a_dump() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("db");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("db");
     let mut second = rusqlite::Connection::open(&file).unwrap();
     let other = rusqlite::Connection::open(&file).unwrap();
     assert!(rows(&other, "SELECT * FROM sqlite_master").is_empty());
     let (_, sql) = ALL.iter().find(|(name, _)| name.contains("FTS")).unwrap();
-    run(&mut second, dumped(&made(sql)).as_bytes(), |_| {}).unwrap();
+    run(&mut second, dump_text(&create(sql)).as_bytes(), |_| {}).unwrap();
     for sqlite in [&second, &other] {
         let found = rows(sqlite, "SELECT rowid FROM f WHERE f MATCH 'runs'");
         assert_eq!(found, ["Integer(1)"]);
@@ -57,7 +57,7 @@ fn virtual_tables_work_after_loading_a_dump() {
 
 #[test]
 fn partial_dump_includes_dependent_objects() {
-    let sqlite = made(
+    let sqlite = create(
         "PRAGMA user_version = 5;
          CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO t VALUES (7);
          CREATE TABLE u (id INTEGER PRIMARY KEY AUTOINCREMENT); INSERT INTO u VALUES (8);
@@ -67,10 +67,10 @@ fn partial_dump_includes_dependent_objects() {
     let some = |names: &[&str]| {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let mut text = Vec::new();
-        let dumped = dump(&sqlite, &names, &mut text).unwrap();
-        (String::from_utf8(text).unwrap(), dumped)
+        let summary = dump(&sqlite, &names, &mut text).unwrap();
+        (String::from_utf8(text).unwrap(), summary)
     };
-    let (text, dumped) = some(&[" T ", "", "none"]);
+    let (text, summary) = some(&[" T ", "", "none"]);
     let expected = "PRAGMA foreign_keys=OFF;
 BEGIN TRANSACTION;
 CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT);
@@ -81,11 +81,11 @@ CREATE INDEX ti ON t (id);
 COMMIT;
 ";
     assert_eq!(text, expected);
-    assert_eq!((dumped.tables, dumped.rows), (1, 1));
-    assert_eq!(dumped.missing, ["none"]);
-    let (text, dumped) = some(&["f", "v"]);
+    assert_eq!((summary.tables, summary.rows), (1, 1));
+    assert_eq!(summary.missing, ["none"]);
+    let (text, summary) = some(&["f", "v"]);
     assert!(text.contains("f_data") && !text.contains("f_other") && text.contains("CREATE VIEW v"));
-    assert!(dumped.missing.is_empty());
+    assert!(summary.missing.is_empty());
     assert_eq!(some(&["", " "]).0, some(&[]).0);
 }
 
@@ -104,8 +104,8 @@ fn a_dump_is_one_snapshot_and_leaves_no_transaction() {
             Ok(())
         }
     }
-    let folder = tempfile::tempdir().unwrap();
-    let open = || rusqlite::Connection::open(folder.path().join("db")).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let open = || rusqlite::Connection::open(directory.path().join("db")).unwrap();
     let (first, second) = (open(), open());
     first
         .execute_batch(

@@ -125,13 +125,13 @@ pub(crate) fn memory() -> Connection {
     Connection::open_in_memory().unwrap()
 }
 
-pub(crate) fn made(sql: &str) -> Connection {
+pub(crate) fn create(sql: &str) -> Connection {
     let sqlite = memory();
     sqlite.execute_batch(sql).unwrap();
     sqlite
 }
 
-pub(crate) fn dumped(sqlite: &Connection) -> String {
+pub(crate) fn dump_text(sqlite: &Connection) -> String {
     let mut text = Vec::new();
     sqlrep_script::dump(sqlite, &[], &mut text).unwrap();
     String::from_utf8(text).unwrap()

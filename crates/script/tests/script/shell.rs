@@ -1,7 +1,7 @@
 //! Compatibility with the `sqlite3` shell: it loads this crate's dumps, and this crate loads the
 //! shell's dumps.
 
-use crate::databases::{ALL, contents, dumped, made, memory};
+use crate::databases::{ALL, contents, create, dump_text, memory};
 use rusqlite::Connection;
 use std::io::Write;
 use std::path::Path;
@@ -9,7 +9,7 @@ use std::process::{Command, Output, Stdio};
 
 /// Databases that the shell's own dump does not preserve in version 3.40. It loses NUL characters,
 /// the sign of -0.0, rowids, and whitespace after an index definition.
-const LOSES: [&str; 6] = [
+const LOSSY_DATABASES: [&str; 6] = [
     "values",
     "control characters",
     "comments",
@@ -19,7 +19,7 @@ const LOSES: [&str; 6] = [
 ];
 
 /// The database with invalid text, which the shell dumps as raw bytes.
-const NO_TEXT: &str = "no characters";
+const INVALID_TEXT: &str = "no characters";
 
 /// Runs the shell. Returns `None` if it is not installed.
 fn shell(file: &Path, arguments: &[&str], input: &str) -> Option<Output> {
@@ -39,27 +39,30 @@ fn shell(file: &Path, arguments: &[&str], input: &str) -> Option<Output> {
 
 #[test]
 fn shell_loads_dumps_exactly() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     for (name, sql) in ALL {
-        let first = made(sql);
-        let text = dumped(&first);
-        let file = folder.path().join(name);
+        let first = create(sql);
+        let text = dump_text(&first);
+        let file = directory.path().join(name);
         let Some(output) = shell(&file, &[], &text) else {
             return;
         };
-        let told = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && told.is_empty(), "{name}: {told}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.success() && stderr.is_empty(),
+            "{name}: {stderr}"
+        );
         let second = Connection::open(&file).unwrap();
         assert_eq!(contents(&second), contents(&first), "{name}");
-        assert_eq!(dumped(&second), text, "{name}");
+        assert_eq!(dump_text(&second), text, "{name}");
     }
 }
 
 #[test]
 fn dumps_of_the_shell_load() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     for (name, sql) in ALL {
-        let file = folder.path().join(name);
+        let file = directory.path().join(name);
         let first = Connection::open(&file).unwrap();
         first.execute_batch(sql).unwrap();
         let Some(output) = shell(&file, &[".dump"], "") else {
@@ -67,9 +70,9 @@ fn dumps_of_the_shell_load() {
         };
         let mut second = memory();
         match sqlrep_script::run(&mut second, &output.stdout[..], |_| {}) {
-            Ok(_) if LOSES.contains(&name) => {}
+            Ok(_) if LOSSY_DATABASES.contains(&name) => {}
             Ok(_) => assert_eq!(contents(&second), contents(&first), "{name}"),
-            Err(error) => assert!(name == NO_TEXT && error.is_input(), "{name}: {error}"),
+            Err(error) => assert!(name == INVALID_TEXT && error.is_input(), "{name}: {error}"),
         }
     }
 }
