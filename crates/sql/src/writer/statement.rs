@@ -1,0 +1,199 @@
+//! Executes one compiled statement on the writer, and checks it against the step budget, the result
+//! limit and the determinism rules.
+
+use super::{Counters, StatementCall, WriterState, written};
+use crate::classify_error::{Halt, reject};
+use crate::step::{self, Exceeded, StepError};
+use crate::vacuum::is_vacuum;
+use crate::{Outcome, Shape};
+use rusqlite::{ErrorCode, ffi};
+use sqlrep_vfs::Connection;
+
+impl WriterState {
+    /// Runs one statement. It gets its own transaction unless the request is transactional or
+    /// shares a transaction.
+    pub(super) fn run_statement(
+        &mut self,
+        statement: &mut rusqlite::Statement<'_>,
+        call: &mut StatementCall<'_, '_>,
+    ) -> Result<Outcome, Halt> {
+        let connection = call.connection;
+        let reads = call.facts.reads(statement);
+        if call.request.shape == Shape::Query && !reads {
+            return Err(crate::write_in_query_error());
+        }
+        let touches = !reads || call.facts.savepoint.is_some();
+        self.flags.may_write |= touches;
+        self.flags.may_write_main |= touches && !call.facts.changes_only_temporary();
+        self.flags.irreproducible = call.facts.is_node_local();
+        if let Some(outcome) = self.execute_in_server(call)? {
+            return Ok(outcome);
+        }
+        self.within_memory(connection, |_| call.arguments.bind(statement))?;
+        self.temporary |= call.facts.temporary;
+        self.guard.enter_internal();
+        let is_within = self.shares || call.request.transaction;
+        let own_transaction = !is_within && !is_vacuum(statement, call.facts);
+        if own_transaction {
+            self.check_request(connection)?;
+            self.run_internal(connection, "BEGIN IMMEDIATE")
+                .map_err(|error| self.local_failure(connection, error))?;
+        }
+        let total = connection.total_changes();
+        let result = self.step_statement(statement, call);
+        if !own_transaction {
+            return result.map(|(outcome, after)| {
+                *call.counters = after;
+                outcome
+            });
+        }
+        let result = result.and_then(|result| self.commit(connection).map(|()| result));
+        match result {
+            Ok((outcome, after)) => {
+                *call.counters = after;
+                self.note_commit(call, reads, total);
+                Ok(outcome)
+            }
+            Err(halt) => Err(self.end_failed(connection, total, halt)),
+        }
+    }
+
+    /// Ends the transaction of a failed statement as SQLite would in autocommit mode. `OR FAIL`
+    /// keeps the rows before the failing row, and the changes that triggers made for that row. With
+    /// ABORT, SQLite has already undone the statement, so the commit changes nothing.
+    fn end_failed(&mut self, connection: &Connection, total: u64, halt: Halt) -> Halt {
+        let keeps = matches!(&halt, Halt::Rejected(error) if error.code & 0xff == ffi::SQLITE_CONSTRAINT)
+            && connection.total_changes() != total
+            && !self.wrote_largest_rowid();
+        if keeps && !connection.sqlite().is_autocommit() {
+            match self.commit(connection) {
+                Ok(()) => {
+                    self.note_commit_after_error(connection);
+                    return halt;
+                }
+                Err(Halt::Failed(failure)) => return failure.into(),
+                Err(Halt::Rejected(_)) => {}
+            }
+        }
+        match self.roll_back(connection) {
+            Ok(()) => halt,
+            Err(error) => self.local_failure(connection, error).into(),
+        }
+    }
+
+    fn step_statement(
+        &mut self,
+        statement: &mut rusqlite::Statement<'_>,
+        call: &mut StatementCall<'_, '_>,
+    ) -> Result<(Outcome, Counters), Halt> {
+        let connection = call.connection;
+        connection.begin_statement();
+        self.rowid_monitor.begin();
+        let vacuum = is_vacuum(statement, call.facts);
+        let rows = self.run_limited(connection, vacuum, |state| {
+            state.guard.run(vacuum);
+            state.budget.begin(statement);
+            let result = if returns_rows(call.request.shape, statement) {
+                step::rows(
+                    statement,
+                    call.request.qualify_columns,
+                    &mut state.result_budget,
+                )
+                .map(Some)
+            } else {
+                step::run(statement).map(|()| None)
+            };
+            let within_budget = state.budget.end(statement);
+            state.guard.enter_internal();
+            state.classify_result(connection, result, within_budget)
+        })?;
+        let checked = self.check_changes(call);
+        if let Err(halt) = checked.and_then(|()| self.check_columns(rows.as_ref())) {
+            self.flags.rejected_by_server = true;
+            return Err(halt);
+        }
+        let counters = self.updated_counters(call);
+        let outcome = rows.map_or_else(|| written(counters), Outcome::Rows);
+        let now = self.clock.now();
+        let took = now.since(std::mem::replace(&mut self.began, now));
+        Ok((crate::with_duration(outcome, took), counters))
+    }
+
+    /// Determines the result of a statement. A node-local failure takes precedence over the step
+    /// budget, and the budget over SQLite's error, because each is deterministic only if none of
+    /// the preceding conditions occurred.
+    fn classify_result<T>(
+        &mut self,
+        connection: &Connection,
+        result: Result<T, StepError>,
+        within_budget: bool,
+    ) -> Result<T, Halt> {
+        let result = result.map_err(|error| match error {
+            StepError::Sqlite(error) if !within_budget && is_interrupt(&error) => {
+                self.budget_exceeded()
+            }
+            StepError::Sqlite(error) => self.classify(connection, error),
+            StepError::Exceeded(exceeded) => self.result_too_large(exceeded),
+        });
+        match result {
+            Err(Halt::Failed(failure)) => Err(failure.into()),
+            _ if !within_budget => Err(self.budget_exceeded()),
+            result => result,
+        }
+    }
+
+    fn budget_exceeded(&mut self) -> Halt {
+        self.spent = true;
+        self.flags.rejected_by_server = true;
+        let max = self.settings.steps_max;
+        reject(
+            ffi::SQLITE_INTERRUPT,
+            format!(
+                "the request takes more than {max} steps of SQLite's virtual machine (steps_max); split it, or add an index"
+            ),
+        )
+    }
+
+    /// `effect` matches the start of this message.
+    fn result_too_large(&mut self, exceeded: Exceeded) -> Halt {
+        debug_assert_eq!(exceeded, Exceeded::Bytes);
+        self.flags.rejected_by_server = true;
+        let (max, setting) = self.reply_limit();
+        reject(
+            ffi::SQLITE_TOOBIG,
+            format!(
+                "the request answers with more than {max} bytes ({setting}); ask for less, or send a query"
+            ),
+        )
+    }
+
+    fn updated_counters(&mut self, call: &StatementCall<'_, '_>) -> Counters {
+        let connection = call.connection;
+        let mut counters = *call.counters;
+        if let Some(rowid) = connection.inserted_rowid() {
+            counters.last_insert_id = rowid;
+            self.counters_set.0 = true;
+        } else if !self.replayed && self.rowid_monitor.largest_rowid() {
+            // The VFS uses this rowid to mean "nothing inserted", so it cannot report it.
+            counters.last_insert_id = i64::MAX;
+            self.counters_set.0 = true;
+        }
+        if call.facts.changes_rows && !call.facts.changes_schema {
+            counters.rows_affected = connection.changes();
+            self.counters_set.1 = true;
+        }
+        counters
+    }
+}
+
+fn returns_rows(shape: Shape, statement: &rusqlite::Statement<'_>) -> bool {
+    match shape {
+        Shape::Query => true,
+        Shape::Request => statement.column_count() > 0,
+        Shape::Execute => statement.column_count() > 0 && !step::reads(statement),
+    }
+}
+
+fn is_interrupt(error: &rusqlite::Error) -> bool {
+    error.sqlite_error_code() == Some(ErrorCode::OperationInterrupted)
+}
