@@ -40,7 +40,8 @@ const SQL_ERROR_CODES: [i32; 8] = [
 /// detected by their hashes.
 const VIRTUAL_TABLE_ERROR_CODES: [i32; 2] = [ffi::SQLITE_CORRUPT_VTAB, ffi::SQLITE_LOCKED_VTAB];
 
-/// Creates an SQL error for a server restriction.
+/// Creates an SQL error for a server restriction. If a write can return the error, its message is
+/// replicated state and must never be reworded (see [`crate::client_message`]).
 pub(crate) fn reject(code: i32, message: impl Into<String>) -> Halt {
     Halt::Rejected(SqlError {
         code,

@@ -44,6 +44,7 @@
 
 mod budget;
 mod classify_error;
+mod client_message;
 mod compile;
 mod deprecated;
 mod error;

@@ -34,6 +34,7 @@ impl RowidMonitor {
     }
 }
 
+/// This text is frozen (see [`crate::client_message`]).
 pub(crate) const LARGEST_ROWID: &str =
     "rowid 9223372036854775807 isn't allowed: behind it SQLite would choose rowids at random";
 

@@ -157,7 +157,8 @@ impl TrailingPragmas {
 const TOO_LATE: &str = "PRAGMA foreign_keys=OFF has no effect within a transaction: send it before the first other statement of the request \
      or session";
 
-const NO_FOLLOWING_STATEMENT: &str = "a setting of foreign keys holds for the rest of its request or session, and nothing stands behind this one: send it with the \
+/// This text is frozen (see [`crate::client_message`]), as are the other messages of this module.
+pub(crate) const NO_FOLLOWING_STATEMENT: &str = "a setting of foreign keys holds for the rest of its request or session, and nothing stands behind this one: send it with the \
      statements that count on it. What holds for all requests is a setting of the whole cluster";
 
 fn reject_request(reason: &str) -> Halt {

@@ -14,6 +14,15 @@ pub(crate) const NOT_STARTED: &str = "earlier requests in the same log entry use
 pub(crate) const NOT_STARTED_BEFORE_V5: &str = "what stands before it in the same log entry used up what one entry may do (steps_max, \
      transaction_pages_max); it wasn't begun, send it again";
 
+/// The error of a replay whose results differ from those that its session saw. This text is frozen
+/// (see [`crate::client_message`]).
+pub(crate) const CONFLICT: &str =
+    "what the transaction was shown has changed since; nothing was done";
+
+/// The error of a statement that hit an internal error. This text is frozen too.
+pub(crate) const INTERNAL_ERROR: &str = "the server failed inside while it ran this statement; \
+     nothing of it was done. The server's log tells more; please report it";
+
 /// Set in the code of the last error if every outcome is an error and the request changed the
 /// database nevertheless. SQLite's extended result codes use only the low 16 bits.
 const PARTLY_APPLIED: i32 = 1 << 30;
@@ -95,8 +104,7 @@ impl Reply {
     pub(crate) fn conflict() -> Self {
         let error = SqlError {
             code: rusqlite::ffi::SQLITE_BUSY_SNAPSHOT,
-            message: "what the transaction was shown has changed since; nothing was done"
-                .to_owned(),
+            message: CONFLICT.to_owned(),
         };
         Self {
             outcomes: vec![Outcome::Failed(error)],

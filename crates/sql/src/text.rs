@@ -9,7 +9,8 @@ pub(crate) fn is_one_select(sql: &str) -> bool {
 }
 
 /// Whether `sql` is certainly a single `INSERT`, `REPLACE`, `UPDATE` or `DELETE` statement. The
-/// result affects how log entries are applied ([`Rules::V4`](crate::Rules::V4)) and must not change.
+/// result affects how log entries are applied ([`Rules::V4`](crate::Rules::V4)) and must not
+/// change.
 pub(crate) fn is_one_change(sql: &str) -> bool {
     is_single_statement(sql, StatementKind::changes_rows)
 }

@@ -183,6 +183,7 @@ impl Pragma {
             SetBehavior::DeferForeignKeys => "until the next COMMIT".to_owned(),
             SetBehavior::Rejected(reason) => format!("rejected: {reason}"),
         };
+        let set = crate::client_message::reword(rusqlite::ffi::SQLITE_AUTH, &set);
         format!("| `{}` | {statement} | {page} | {set} |", self.name)
     }
 }

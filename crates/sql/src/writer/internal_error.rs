@@ -10,6 +10,7 @@
 
 use super::{Writer, WriterState};
 use crate::panics::catch_panic;
+use crate::reply::INTERNAL_ERROR;
 use crate::{SqlError, SqlFailure};
 use rusqlite::ffi;
 use sqlrep_vfs::Connection;
@@ -65,9 +66,7 @@ impl Writer {
         self.internal_error = Some(failure.to_string());
         Ok(SqlError {
             code: ffi::SQLITE_INTERNAL,
-            message: "the server failed inside while it ran this statement; nothing of it was done. The server's log tells \
-                      more; please report it"
-                .to_owned(),
+            message: INTERNAL_ERROR.to_owned(),
         })
     }
 }
