@@ -45,8 +45,8 @@ impl<R: Read> Source<R> {
         }
     }
 
-    /// Appends between `min_len` and `max_len` decompressed bytes to `into`. Appends fewer than `min_len`
-    /// only at the end of the file.
+    /// Appends between `min_len` and `max_len` decompressed bytes to `into`. Appends fewer than
+    /// `min_len` only at the end of the file.
     pub(crate) fn read(
         &mut self,
         into: &mut Vec<u8>,

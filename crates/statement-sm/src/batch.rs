@@ -153,7 +153,8 @@ mod tests {
             })
     }
 
-    /// The seeds of a released format never change: a node replays entries that an older release wrote.
+    /// The seeds of a released format never change: a node replays entries that an older release
+    /// wrote.
     #[test]
     fn seeds_are_pinned() {
         let seeds: Vec<u64> = (0..3)

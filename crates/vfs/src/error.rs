@@ -57,8 +57,9 @@ impl VfsError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The transaction changed more pages than [`set_transaction_pages_max`](crate::Connection::set_transaction_pages_max)
-    /// allows. SQLite reports `SQLITE_FULL`.
+    /// The transaction changed more pages than
+    /// [`set_transaction_pages_max`](crate::Connection::set_transaction_pages_max) allows. SQLite
+    /// reports `SQLITE_FULL`.
     TooLarge {
         /// Number of distinct pages that the transaction changed.
         pages: u64,

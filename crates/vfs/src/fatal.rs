@@ -1,10 +1,10 @@
 //! Logs a line when a fatal signal terminates the process.
 //!
-//! The handler may interrupt any code, the allocator included, and runs on the small alternate stack
-//! that the Rust runtime gives each thread. So it formats into a fixed buffer and makes only
-//! async-signal-safe calls. Then it calls the previous handler, which is how the Rust runtime reports
-//! a stack overflow, and raises the signal again with its default action: the exit status and the
-//! core dump are the same as without this module.
+//! The handler may interrupt any code, the allocator included, and runs on the small alternate
+//! stack that the Rust runtime gives each thread. So it formats into a fixed buffer and makes only
+//! async-signal-safe calls. Then it calls the previous handler, which is how the Rust runtime
+//! reports a stack overflow, and raises the signal again with its default action: the exit status
+//! and the core dump are the same as without this module.
 
 use jiff::Timestamp;
 use jiff::tz::Offset;

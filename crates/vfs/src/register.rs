@@ -107,7 +107,8 @@ impl Drop for Registration {
     /// out the SQLite connection or leaked one of its statements, and the connection may then still
     /// use the VFS.
     fn drop(&mut self) {
-        // SAFETY: `shared` came from `Box::into_raw` and isn't freed before the end of this function.
+        // SAFETY: `shared` came from `Box::into_raw` and isn't freed before the end of this
+        // function.
         let open = unsafe { &*self.shared }.context.is_open();
         if open {
             return;

@@ -152,7 +152,8 @@ fn budget_is_exact_on_new_and_used_connections() {
     }
 }
 
-/// Rule 37: the same request on a fresh and on a used connection gives the same reply and the same bytes.
+/// Rule 37: the same request on a fresh and on a used connection gives the same reply and the same
+/// bytes.
 #[test]
 fn exhausted_budget_leaves_the_same_database() {
     let mut fresh = Fixture::with(small(30_000));

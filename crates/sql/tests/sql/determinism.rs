@@ -79,7 +79,8 @@ fn compare(one: &mut Fixture, other: &mut Fixture, request: &Request) {
     assert_eq!(one.counters, other.counters, "{request:?}");
 }
 
-/// Rules 34, 35, 38: a connection with a long history and one opened for each request write the same bytes.
+/// Rules 34, 35, 38: a connection with a long history and one opened for each request write the
+/// same bytes.
 #[test]
 fn connection_history_and_cache_do_not_affect_results() {
     let (mut long, mut fresh) = (Fixture::new(), Fixture::new());

@@ -106,14 +106,16 @@ fn explain_in_a_session_causes_no_conflict() {
     assert_eq!(fixture.text("SELECT count(*) FROM words"), "1");
 }
 
-/// Returns the rows of an EXPLAIN without `Transaction`, which counts the connection's schema reloads.
+/// Returns the rows of an EXPLAIN without `Transaction`, which counts the connection's schema
+/// reloads.
 fn listing(outcome: Outcome) -> Vec<Vec<Value>> {
     let mut rows = table(outcome).values;
     rows.retain(|row| row[1] != Value::Text("Transaction".to_owned()));
     rows
 }
 
-/// SQLite doesn't recompile an EXPLAIN after a schema change, and its listing points into the schema.
+/// SQLite doesn't recompile an EXPLAIN after a schema change, and its listing points into the
+/// schema.
 #[test]
 fn a_reader_explains_against_the_current_schema() {
     for explain in [
