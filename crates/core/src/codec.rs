@@ -1,31 +1,34 @@
-//! Bytes of `core`'s own types: a format byte, then the value in bincode's variable-length encoding.
+//! Serialization of this crate's types: a format byte, then the value in bincode's variable-length
+//! encoding.
 //!
-//! Entries, metadata, frames and forwarded requests all pass through here, and nothing else names
-//! bincode. Decoding is bounded: a length inside the bytes never allocates more than [`DECODED_BYTES_MAX`],
-//! or [`DECODED_BYTES_LONG`] in a longer frame, and bytes behind the value are refused. It doesn't check what a value means.
+//! Entries, metadata, frames and forwarded requests all use this module, and no other module uses
+//! bincode directly. Decoding is bounded: an encoded length never causes an allocation above
+//! [`DECODED_BYTES_MAX`] ([`DECODED_BYTES_LONG`] for a longer frame), and trailing bytes are
+//! rejected. Decoded values are not validated here.
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Written first; another one is refused with its number.
+/// Format version, written as the first byte. Any other version is rejected.
 pub(crate) const FORMAT: u8 = 1;
 
-/// What most frames claim at most.
+/// Allocation limit for decoding an input of at most this size.
 pub(crate) const DECODED_BYTES_MAX: usize = 64 << 20;
 
-/// And those that are longer than that: as much as the largest frame of [`Lane`](crate::Lane).
+/// Allocation limit for decoding a longer input. Equals the largest frame of any
+/// [`Lane`](crate::Lane).
 pub(crate) const DECODED_BYTES_LONG: usize = 320 << 20;
 
-/// Why bytes of a peer or of the log are no value of ours.
+/// An error in decoding bytes from a peer or from the log.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CodecError {
-    #[error("no bytes where a format byte belongs")]
+    #[error("missing format byte")]
     Empty,
-    #[error("format {0}, this release knows {FORMAT}")]
+    #[error("unsupported format {0}: this release supports format {FORMAT}")]
     Format(u8),
     #[error("malformed: {0}")]
     Malformed(#[from] bincode::error::DecodeError),
-    #[error("{0} bytes behind the end of the value")]
+    #[error("{0} trailing bytes after the value")]
     Trailing(usize),
     #[error("{0}")]
     Meaning(String),
@@ -41,7 +44,7 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Bytes {
     encode_with_body(value, &[])
 }
 
-/// The bytes of `value` with `body` behind them, for [`decode_prefix`].
+/// Encodes `value` and appends `body`. Decode the result with [`decode_prefix`].
 pub(crate) fn encode_with_body<T: Serialize>(value: &T, body: &[u8]) -> Bytes {
     let mut bytes = Vec::with_capacity(64 + body.len());
     bytes.push(FORMAT);
@@ -50,13 +53,13 @@ pub(crate) fn encode_with_body<T: Serialize>(value: &T, body: &[u8]) -> Bytes {
     bytes.into()
 }
 
-/// Adds `value` without a format byte: one of many that share one.
+/// Appends `value` without a format byte, for a sequence of values that share one format byte.
 pub(crate) fn append<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
     bincode::serde::encode_into_std_write(value, bytes, bincode::config::standard())
-        .expect("our own types have an encoding, and memory takes any bytes");
+        .expect("encoding this crate's types into a Vec cannot fail");
 }
 
-/// Reads a value back that is all there is in `bytes`.
+/// Decodes a value that occupies all of `bytes`.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     let (value, read) = decode_prefix(bytes)?;
     match bytes.len() - read {
@@ -65,7 +68,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
     }
 }
 
-/// Reads a value back from the front of `bytes`; with it, where it ends.
+/// Decodes a value from the start of `bytes`. Returns the value and the number of bytes consumed.
 pub(crate) fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), CodecError> {
     let (&format, rest) = bytes.split_first().ok_or(CodecError::Empty)?;
     if format != FORMAT {
@@ -75,7 +78,7 @@ pub(crate) fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usi
     Ok((value, read + 1))
 }
 
-/// Reads back what [`append`] wrote to the front of `bytes`; with it, where it ends.
+/// Decodes a value written by [`append`]. Returns the value and the number of bytes consumed.
 pub(crate) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), CodecError> {
     let standard = bincode::config::standard();
     Ok(if bytes.len() <= DECODED_BYTES_MAX {
@@ -103,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn each_way_to_be_malformed_is_told_apart() {
+    fn each_kind_of_malformed_input_has_its_own_error() {
         let good = encode(&entry(vec![1, 2, 3]));
         assert!(matches!(decode::<Entry>(&[]), Err(CodecError::Empty)));
         let mut other = good.to_vec();
@@ -125,8 +128,9 @@ mod tests {
     }
 
     #[test]
-    fn a_length_beyond_the_limit_is_refused_before_it_is_allocated() {
-        // Bytes of length 2^62, encoded as bincode does: 253, then eight bytes.
+    fn oversized_length_is_rejected_before_allocation() {
+        // A byte string that claims a length of 2^62. Bincode encodes that length as 253 followed
+        // by eight bytes.
         let mut bytes = vec![FORMAT, 253];
         bytes.extend_from_slice(&(1u64 << 62).to_le_bytes());
         assert!(matches!(
@@ -139,7 +143,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(128))]
 
         #[test]
-        fn what_is_encoded_is_read_back(body in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn encoding_round_trips(body in proptest::collection::vec(any::<u8>(), 0..300)) {
             let value = entry(body.clone());
             prop_assert_eq!(decode::<Entry>(&encode(&value)).unwrap(), value);
             let framed = encode_with_body(&7u64, &body);
@@ -148,7 +152,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_input_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let _decoded = decode::<Entry>(&bytes);
         }
     }

@@ -1,9 +1,9 @@
-//! Deadlines that don't overflow.
+//! Deadline arithmetic that cannot overflow.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// `since + wait`; a wait without an end ends in a year.
+/// Returns `since + wait`, with `wait` capped at one year.
 pub(crate) fn after(since: Instant, wait: Duration) -> Instant {
     const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
     since + wait.min(YEAR)

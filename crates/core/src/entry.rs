@@ -1,31 +1,31 @@
-//! What the log keeps: entries and votes, opaque to storage.
+//! The contents of the Raft log: entries and votes. Storage treats payloads as opaque bytes.
 
 use crate::{EntryId, NodeId, Term};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// One log entry as storage sees it.
+/// A log entry, as passed to storage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// Term and index.
     pub id: EntryId,
-    /// A command, a change of the members, or nothing.
+    /// A command, a membership change, or a blank payload.
     pub payload: Payload,
 }
 
-/// An entry's content: opaque to storage, cheap to clone.
+/// The payload of an entry. It is opaque to storage and cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Payload {
     /// A new leader's first entry.
     Blank,
-    /// Clients' requests in `core`'s envelope.
+    /// Client requests, wrapped in this crate's envelope.
     Command(Bytes),
-    /// The members, encoded by `core`.
+    /// A membership configuration, encoded by this crate.
     Membership(Bytes),
 }
 
 impl Payload {
-    /// The content's length in bytes.
+    /// Returns the size of the payload in bytes.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
         match self {
@@ -35,13 +35,13 @@ impl Payload {
     }
 }
 
-/// A vote, or a leadership that a quorum granted (Raft, section 5.2).
+/// A vote for a candidate, or for a leader once a quorum has granted it (Raft, section 5.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
-    /// Term voted in.
+    /// The term of the vote.
     pub term: Term,
-    /// Candidate; none if this node only learnt of the term.
+    /// The candidate, or `None` if this node has seen the term but has not voted in it.
     pub node: Option<NodeId>,
-    /// Whether a quorum granted it.
+    /// Whether a quorum has granted the vote.
     pub committed: bool,
 }

@@ -1,73 +1,74 @@
-//! Why a member can't start, or an operator's request to it failed.
+//! Errors from starting a member and from administrative requests.
 
 use crate::{MachineError, NodeId, Retry, StorageError};
 use bytes::Bytes;
 use std::time::Duration;
 
-/// What a member answers outside of writes and reads, which have [`WriteError`](crate::WriteError) and
-/// [`ReadError`](crate::ReadError).
+/// An error from a member operation other than a write ([`WriteError`](crate::WriteError)) or a
+/// read ([`ReadError`](crate::ReadError)).
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MemberError {
-    /// The settings contradict themselves.
-    #[error("the settings can't work: {what}")]
+    /// The settings are invalid or inconsistent.
+    #[error("invalid settings: {what}")]
     Settings {
-        /// Which, and why.
+        /// The invalid setting and the reason.
         what: String,
     },
-    /// The log failed.
+    /// The log store failed.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The state failed.
+    /// The state machine failed.
     #[error(transparent)]
     Machine(#[from] MachineError),
-    /// What log and state hold doesn't fit together, or can't be read.
-    #[error("node {node} can't start on what it has stored: {what}")]
+    /// The stored log and state are inconsistent or unreadable.
+    #[error("node {node} cannot start from its stored data: {what}")]
     Stored {
         /// This node.
         node: NodeId,
-        /// The contradiction.
+        /// A description of the problem.
         what: String,
     },
-    /// Refused as it stands; nothing was done.
+    /// The request was rejected and had no effect.
     #[error("{what}")]
     Refused {
-        /// The reason, and what to do.
+        /// The reason for the rejection, and how to resolve it.
         what: String,
     },
-    /// Nothing was done: what all members have to agree on is something else elsewhere. Whoever can read the
-    /// settings names what differs.
+    /// The cluster-wide settings of this node differ from those of another member. The request had
+    /// no effect. The settings are opaque to this crate, so the caller has to report the
+    /// difference.
     #[error("the cluster settings differ from those of {with}: start this node with the same ones")]
     Disagrees {
-        /// Address of the member with these settings.
+        /// A description of the member that has the other settings, including its address.
         with: String,
-        /// Theirs, opaque to `core`.
+        /// That member's settings, opaque to this crate.
         settings: Bytes,
     },
-    /// Another node leads, or none does; nothing was done.
+    /// This node is not the leader. The request had no effect.
     #[error("leader not found")]
     NotLeader {
-        /// Who leads, if this node knows.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// It wasn't finished in time, and may still be.
-    #[error("not finished after {waited:?}: look at the status before you ask again")]
+    /// The request timed out, but may still take effect.
+    #[error("timed out after {waited:?}: check the cluster status before retrying")]
     Timeout {
-        /// How long.
+        /// Time spent waiting.
         waited: Duration,
     },
-    /// The member has stopped, or stops.
+    /// The member has stopped or is stopping.
     #[error("node {node} has stopped: {why}")]
     Stopped {
         /// This node.
         node: NodeId,
-        /// Why.
+        /// The reason for stopping.
         why: String,
     },
 }
 
 impl MemberError {
-    /// Whether the same may be asked again.
+    /// Returns whether the request can be retried.
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {

@@ -1,23 +1,27 @@
-//! Names for positions in the log and for members of the cluster.
+//! Identifiers of log positions, nodes, data directories and clusters.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A member of the cluster, 0 to 2^63-1, so that it fits SQLite's and JSON readers' signed integers.
+/// The id of a cluster member. It ranges from 0 to 2^63-1, so that it fits the signed integers of
+/// SQLite and of JSON parsers.
 ///
-/// People call a node by a number that stays when its disk is replaced; for Raft a node without its data is another one, whose id has
-/// never voted. So an id may be one data directory's: `7`, eight digits of the name, ten at random. It is shown as its name.
+/// Operators identify a node by a number, its *name*, which survives a disk replacement. For Raft,
+/// however, a node that has lost its data must be a new node whose id has never voted. An id can
+/// therefore be specific to one data directory: the digit `7`, eight digits for the name, and ten
+/// random digits. Such an id is displayed as its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u64", into = "u64")]
 pub struct NodeId(u64);
 
-/// A number beyond what ids, terms and indexes may be. All three end at 2^63-1, so that they fit SQLite's
-/// and JSON readers' signed integers and that counting on never overflows.
+/// An error for a number that is too large for a node id, term or log index. The maximum is 2^63-1,
+/// so that these values fit the signed integers of SQLite and of JSON parsers and can be
+/// incremented without overflow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{number} is no {what}: they end at 9223372036854775807")]
+#[error("invalid {what} {number}: the maximum is 9223372036854775807")]
 pub struct OutOfRange {
-    /// The kind of id that was wanted.
+    /// The kind of value that was expected.
     pub what: &'static str,
     /// The number that is out of range.
     pub number: u64,
@@ -49,7 +53,7 @@ impl NodeId {
     /// The largest id.
     pub const MAX: Self = Self(i64::MAX.cast_unsigned());
 
-    /// None if `id` is above [`MAX`](Self::MAX).
+    /// Creates a node id. Returns `None` if `id` is greater than [`MAX`](Self::MAX).
     #[must_use]
     pub const fn new(id: u64) -> Option<Self> {
         if id <= Self::MAX.0 {
@@ -59,14 +63,14 @@ impl NodeId {
         }
     }
 
-    /// The number.
+    /// Returns the id as a number.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// An id for one data directory of the node that people call so, with what was `drawn` at random. A name of more than eight digits
-    /// has no room for that: it is the id.
+    /// Derives an id for one data directory from this node name and the number `random`. A name of
+    /// more than eight digits leaves no space for the random part and is returned unchanged.
     #[must_use]
     pub const fn of_directory(self, drawn: u64) -> Self {
         if self.0 < NAMES {
@@ -76,8 +80,9 @@ impl NodeId {
         }
     }
 
-    /// The node that people call by this text: a number is itself, any other text an eight-digit number of its own.
-    /// None for an empty text, and for a number beyond the largest. [`named`](Self::named) has the node shown by the text, too.
+    /// Converts a node name to an id. A number is used as is, and any other text is hashed to a
+    /// number of up to eight digits. Returns `None` if `text` is empty or is a number above the
+    /// maximum. Use [`named`](Self::named) to also display the node by that text.
     #[must_use]
     pub fn called(text: &str) -> Option<Self> {
         if text.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -86,7 +91,7 @@ impl NodeId {
         Some(Self(xxh3_64(text.as_bytes()) % NAMES))
     }
 
-    /// What people call the node.
+    /// Returns the node's name: the id without the part that is specific to the data directory.
     #[must_use]
     pub const fn name(self) -> Self {
         match self.0.checked_sub(OF_DIRECTORIES) {
@@ -96,7 +101,8 @@ impl NodeId {
     }
 }
 
-/// The first id of a data directory, how many names there are, and how many ids of each.
+/// The smallest directory-specific id. `NAMES` is the number of possible names, and `IDS_PER_NAME`
+/// the number of ids for each name.
 const OF_DIRECTORIES: u64 = 7 * NAMES * DRAWN;
 const NAMES: u64 = 100_000_000;
 const DRAWN: u64 = 10_000_000_000;
@@ -110,7 +116,7 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// Numbers that are drawn at random.
+/// Defines id types whose values are generated randomly.
 macro_rules! drawn {
     ($($(#[$doc:meta])* $name:ident)*) => {$(
         $(#[$doc])*
@@ -128,14 +134,16 @@ macro_rules! drawn {
 }
 
 drawn! {
-    /// One data directory, drawn when it is made. A node id that comes back with another directory
-    /// id has lost or copied its disk and must not vote under its old name.
+    /// The id of a data directory, generated randomly when the directory is created. A node that
+    /// returns with a different directory id has lost or copied its disk and must not vote under
+    /// its old node id.
     DirectoryId
-    /// One cluster, drawn when it is formed; zero before.
+    /// The id of a cluster, generated randomly at bootstrap. Zero means that there is no cluster
+    /// yet.
     ClusterId
 }
 
-/// Numbers that count up, within the bounds of [`OutOfRange`].
+/// Defines counter types with the upper bound described in [`OutOfRange`].
 macro_rules! counted {
     ($($(#[$doc:meta])* $name:ident: $what:literal)*) => {$(
         $(#[$doc])*
@@ -170,26 +178,28 @@ macro_rules! counted {
 counted! {
     /// A Raft term.
     Term: "term"
-    /// A position in the log. Index 0 is an entry (the first membership); "nothing" is an `Option`.
+    /// A position in the log. Index 0 is a real entry (the first membership), so "no entry" is
+    /// represented with an `Option`.
     LogIndex: "log index"
 }
 
 impl LogIndex {
-    /// The position behind this one.
+    /// Returns the next index.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
     }
 }
 
-/// Where an entry stands. One leader per term, so an entry's id needs no node. The order is the log's.
+/// The id of a log entry, ordered as in the log. A term has only one leader, so the id does not
+/// include a node.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct EntryId {
-    /// Term of the leader that wrote it.
+    /// The term of the leader that wrote the entry.
     pub term: Term,
-    /// Position.
+    /// The position in the log.
     pub index: LogIndex,
 }
 
@@ -199,15 +209,16 @@ impl fmt::Display for EntryId {
     }
 }
 
-/// How to reach a member, and which data directory it is.
+/// A member's addresses and data directory id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     /// `host:port` for the other members.
     pub raft: String,
-    /// `host:port` for clients, behind the node's name if it has one: `node1@10.0.0.1:4001`. See [`http_address`](Self::http_address).
+    /// `host:port` for clients, prefixed with the node's name if it has one: `node1@10.0.0.1:4001`.
+    /// See [`http_address`](Self::http_address).
     #[serde(deserialize_with = "crate::names::noted")]
     pub http: String,
-    /// Its data directory.
+    /// The id of the member's data directory.
     pub directory: DirectoryId,
 }
 
@@ -222,14 +233,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_ids_end_at_2_to_the_63() {
+    fn node_id_maximum_is_i64_max() {
         assert_eq!(NodeId::new(0).map(NodeId::get), Some(0));
         assert_eq!(NodeId::new(i64::MAX as u64), Some(NodeId::MAX));
         assert_eq!(NodeId::new(i64::MAX as u64 + 1), None);
     }
 
     #[test]
-    fn an_id_of_a_directory_is_shown_as_its_name() {
+    fn directory_specific_id_is_displayed_as_its_name() {
         for name in [0, 3, NAMES - 1] {
             let name = NodeId(name);
             let (one, other) = (name.of_directory(5), name.of_directory(u64::MAX));

@@ -1,13 +1,14 @@
-//! A transaction that its client leads step by step on the leader, while nothing else runs there (safety rule 41:
-//! sessions).
+//! Interactive transactions, which run step by step on the leader with exclusive use of the writer
+//! (safety rule 41: sessions).
 //!
 //! ```text
 //!   begin ─► step ─► step ─► … ─► commit ─► (Epoch::seal) the next command
-//!     │        └───────┴────────── roll_back: as if it had never begun
-//!     └ only behind a seal: nothing that others took in is part of it
+//!     │        └───────┴────────── roll_back: discards all changes
+//!     └ only after a seal, so that it includes no other client's requests
 //! ```
 //!
-//! It is for modes whose leader executes. It doesn't decide who is let in, for how long, or when a reply may leave: `core` does.
+//! This interface is for modes in which the leader executes requests. The implementation does not
+//! handle admission, timeouts, or the release of replies: this crate does.
 
 use crate::{Interrupt, Step, WriteError};
 use std::sync::Arc;
@@ -15,51 +16,57 @@ use std::sync::Arc;
 /// Outcome of a step of an interactive transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stepped<R> {
-    /// For the client.
+    /// The reply for the client.
     pub reply: R,
-    /// Whether the transaction goes on; if it doesn't, nothing of it will ever be done.
+    /// Whether the transaction is still open. If it is not, none of its changes will ever be
+    /// applied.
     pub open: bool,
 }
 
 /// Outcome of a COMMIT.
 #[derive(Debug)]
 pub enum Closing<R> {
-    /// It is over: in the next command, or without an entry, or certainly not done.
+    /// The transaction has ended: it is part of the next command, needs no entry, or was rejected.
     Over(Step<R>),
-    /// It can't be committed as it stands, for the reason in the reply, and goes on.
+    /// The transaction cannot commit in its current state and remains open. The reply gives the
+    /// reason.
     Open(R),
 }
 
-/// Steps of one transaction at a time, part of an [`Epoch`](crate::Epoch).
+/// Runs one interactive transaction at a time within an [`Epoch`](crate::Epoch).
 ///
-/// Duties of an implementation:
-/// 1. `begin` comes right behind a `seal`, or first of all; until the transaction is over neither `Epoch::run` nor `seal` is called.
-/// 2. What isn't committed is in no command, and leaves no trace in the state.
-/// 3. Calls without an open transaction are refused and change nothing.
+/// Contract:
+/// 1. `begin` is called directly after `seal`, or as the first call of the epoch. Neither
+///    `Epoch::run` nor `seal` is called until the transaction has ended.
+/// 2. Uncommitted changes are not part of any command and leave no trace in the state.
+/// 3. Calls without an open transaction are rejected and change nothing.
 pub trait Interactive {
     /// A client's request.
     type Request;
-    /// Answer to a step.
+    /// The reply to a step.
     type Reply;
 
-    /// Begins on the newest state, which has to be `base` if that is given: a state's number as this machine counts them. The
-    /// handle ends this transaction alone, from any thread: the step that runs returns soon, and it is rolled back.
+    /// Begins a transaction on the newest state. If `base` is given, the newest state must have
+    /// that version number, as assigned by this state machine. The returned handle cancels only
+    /// this transaction and can be used from any thread: the running step returns promptly and the
+    /// transaction is rolled back.
     ///
     /// # Errors
     ///
-    /// [`WriteError::Conflict`] if the newest state is another one; else as for a request that is refused.
+    /// Returns [`WriteError::Conflict`] if the newest state is not `base`, or any error with which
+    /// an ordinary request can be rejected.
     fn begin(&mut self, base: Option<u64>) -> Result<Arc<dyn Interrupt>, WriteError>;
 
-    /// Runs one request in it.
+    /// Runs one request in the transaction.
     ///
     /// # Errors
     ///
-    /// It is over, and rolled back.
+    /// Any error means that the transaction has ended and was rolled back.
     fn step(&mut self, request: Self::Request) -> Result<Stepped<Self::Reply>, WriteError>;
 
-    /// Makes it part of the next command.
+    /// Commits the transaction by adding it to the next command.
     fn commit(&mut self) -> Closing<Self::Reply>;
 
-    /// Takes it back; nothing if there is none.
+    /// Rolls back the open transaction, if there is one.
     fn roll_back(&mut self);
 }

@@ -1,36 +1,39 @@
-//! The idempotency keys behind an entry as a state machine holds them: opaque, shared, encoded on demand.
+//! The table of idempotency keys as a state machine stores it: opaque, shared, and encoded on
+//! demand.
 
 use bytes::{Bytes, BytesMut};
 use std::fmt;
 use std::sync::Arc;
 
-/// Pieces of an encoded table, in order.
+/// The chunks of an encoded table, in order.
 pub type TableChunks = Box<dyn Iterator<Item = Bytes> + Send>;
 
-/// Encodes a table, the same bytes each time.
+/// A function that encodes a table. Every call produces the same bytes.
 pub type EncodeTable = Arc<dyn Fn() -> TableChunks + Send + Sync>;
 
-/// Idempotency keys that are encoded when somebody asks for their bytes. The default is none.
+/// A table of idempotency keys that is encoded only when its bytes are needed. The default table is
+/// empty.
 ///
-/// It is a part of an [`EntryEnd`](crate::EntryEnd) that may be many megabytes: entries without keys share it, and a
-/// state machine encodes it only where it writes or sends that very end (safety rule 5: versioned metadata).
+/// The table is part of an [`AppliedState`](crate::AppliedState) and can be many megabytes in size.
+/// Consecutive entries without keys share one table, and a state machine encodes the table only
+/// when it writes or sends the state that the table belongs to (safety rule 5: versioned metadata).
 #[derive(Clone, Default)]
 pub struct KeyTable(Option<EncodeTable>);
 
 impl KeyTable {
-    /// What `encode` gives; none: no keys.
+    /// Creates a table that is encoded by `encode`, or an empty table for `None`.
     #[must_use]
     pub fn new(encode: Option<EncodeTable>) -> Self {
         Self(encode)
     }
 
-    /// What encodes it; none: no keys.
+    /// Returns the encoding function, or `None` if the table is empty.
     #[must_use]
     pub fn encoder(&self) -> Option<&EncodeTable> {
         self.0.as_ref()
     }
 
-    /// All its bytes; empty: no keys.
+    /// Returns the encoded table. An empty table is encoded as zero bytes.
     #[must_use]
     pub fn bytes(&self) -> Bytes {
         let mut all = BytesMut::new();

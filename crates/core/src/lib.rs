@@ -1,27 +1,32 @@
-//! Raft and the traits around it. Names no SQL, no socket, no mode, and no openraft or bincode type in a
-//! public signature: a state machine, a log and a transport are handed in, so `core` is usable alone.
+//! Raft replication, and the traits that connect it to a state machine, a log and a transport.
 //!
-//! # The way of one write
+//! This crate knows nothing about SQL, sockets or replication modes, and its public signatures
+//! contain no openraft or bincode types. The caller supplies the state machine, log and transport,
+//! so the crate can be used on its own.
 //!
-//! ```text
-//!  Member::write (on another node: forwarded to the leader)
-//!       └─► queue ─► proposer: batch while entries are in flight ─► Epoch::run … Epoch::seal   (leader only)
-//!                                                                                    │ bodies
-//!        replies ◄─ in-flight table ◄─ StateMachine::prepare + finish ◄─ quorum ◄─ envelope ─► LogStore::append
-//! ```
-//!
-//! # The way of one linearizable read
+//! # The write path
 //!
 //! ```text
-//!  Member::permit(Linearizable) ─► leader: read index (one round for all waiting reads) ─► this node's store has applied it ─► ReadPermit
+//!  Member::write (forwarded if this node is not the leader)
+//!    └─► queue ─► proposer (batches requests) ─► Epoch::run … Epoch::seal ─► envelope ─┐
+//!    ┌─────────────────────────────────────────────────────────────────────────────────┘
+//!    └─► LogStore::append ─► quorum ─► StateMachine::prepare + finish ─► replies
 //! ```
 //!
-//! # How to embed it
+//! # The path of a linearizable read
 //!
-//! `examples/counter.rs` is a whole replicated counter: a [`StateMachine`] on [`memory::Ends`], [`memory::MemoryLog`] and
-//! [`memory::Switchboard`] in one process.
+//! ```text
+//!  Member::permit(Linearizable)
+//!    └─► read index from the leader (one round for all waiting reads)
+//!          └─► wait until this node has applied that index ─► ReadPermit
+//! ```
 //!
-//! It doesn't do: execution, sockets, files, protocols of clients.
+//! # Embedding
+//!
+//! `examples/counter.rs` is a complete replicated counter in one process: a [`StateMachine`] built
+//! on [`memory::MemoryState`], with [`memory::MemoryLog`] and [`memory::MemoryNetwork`].
+//!
+//! Request execution, networking, files and client protocols are outside the scope of this crate.
 #![forbid(unsafe_code)]
 
 mod cluster;

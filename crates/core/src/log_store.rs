@@ -1,49 +1,50 @@
-//! The log as `core` needs it: synchronous and object-safe. Results come through [`Done`], so that a log is
-//! plain code with a worker and the simulation runs the same one.
+//! The log storage interface, which is synchronous and object-safe. Results are delivered through
+//! [`Done`] callbacks, so that a log needs only a worker and no async runtime, and the simulation
+//! can run the production implementation.
 
 use crate::{Entry, EntryId, LogIndex, Retry, Vote};
 use std::error::Error;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// What a log writes beside each entry's payload, at most.
+/// Maximum number of bytes that a log writes per entry in addition to the payload.
 pub(crate) const ENTRY_FRAME_BYTES: u64 = 64;
 
-/// Called exactly once, from any thread; it only hands the value over.
+/// A completion callback. It is called exactly once, from any thread, and only forwards the result.
 pub type Done<T> = Box<dyn FnOnce(Result<T, StorageError>) + Send>;
 
-/// Why a log can't do what was asked. One failure answers many calls, hence the shared source.
+/// A log storage error. One failure is reported to many callers, so the source is shared.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StorageError {
-    /// The disk is full; nothing was changed. Heals when space is back.
-    #[error("the log's disk is full: free some space, writes go on by themselves")]
+    /// The disk is full. Nothing was changed, and the log recovers when space becomes available.
+    #[error("the log's disk is full: free some space and writes will resume automatically")]
     Full {
-        /// Which file, which call.
+        /// The underlying error, which names the file and the operation.
         source: Arc<dyn Error + Send + Sync>,
     },
-    /// A write or sync failed, or an earlier call did: the process has to stop.
-    #[error("the log failed and the process has to stop: {source}")]
+    /// A write or sync failed, in this call or an earlier one. The process must stop.
+    #[error("the log failed and the process must stop: {source}")]
     Failed {
-        /// Which file, which call.
+        /// The underlying error, which names the file and the operation.
         source: Arc<dyn Error + Send + Sync>,
     },
-    /// Bytes that were durable read back wrong.
+    /// Data that had been synced was corrupt when read back.
     #[error("the log is damaged: {source}")]
     Corrupt {
-        /// Which file, which offset.
+        /// The underlying error, which names the file and the offset.
         source: Arc<dyn Error + Send + Sync>,
     },
-    /// The range begins with entries that are deleted.
-    #[error("entries up to {purged} are purged")]
+    /// The requested range starts with entries that have been purged.
+    #[error("entries up to {purged} have been purged")]
     Purged {
-        /// The last deleted one.
+        /// The last purged entry.
         purged: EntryId,
     },
 }
 
 impl StorageError {
-    /// Whether the same call may be made again.
+    /// Returns whether the call can be retried.
     #[must_use]
     pub const fn retry(&self) -> Retry {
         match self {
@@ -53,83 +54,88 @@ impl StorageError {
     }
 }
 
-/// What a log holds. Invariant: `purged <= committed <= last` where they are known.
+/// A summary of a log's contents. Invariant: `purged <= committed <= last` for the values that are
+/// known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogState {
     /// Last entry deleted by [`LogStore::purge`].
     pub purged: Option<EntryId>,
-    /// Last entry; `purged` if there is none behind it.
+    /// The last entry, or `purged` if the log has no entry after that.
     pub last: Option<EntryId>,
     /// Newest durable vote.
     pub vote: Option<Vote>,
-    /// The saved mark, never above `last` (safety rule 9: commit mark).
+    /// The saved commit position, never greater than `last` (safety rule 9: commit mark).
     pub committed: Option<EntryId>,
 }
 
-/// Durable log and vote of one node.
+/// The durable log and vote of one node.
 ///
-/// Duties of an implementation:
-/// 1. Operations take effect in call order, votes and entries alike; there is one queue.
-/// 2. Appended entries are readable when `append` returns and durable when its `done` is called.
-/// 3. `save_vote` and `truncate_after` are durable at `done`; truncation lowers the durable mark before it returns
-///    (safety rule 8: flushed position).
-/// 4. There are no holes: `append` of anything but the entry behind the last is refused by assertion.
-/// 5. After one [`StorageError::Failed`] every later call fails with it.
-/// 6. `purge` is a hint: never a byte above the floor goes (safety rules 15 (snapshot position) and 17 (log
-///    retention)), and what stays may be whole files more.
-/// 7. `read` of entries in memory calls `done` before it returns; older ones are read on a worker. At
-///    least one entry of a non-empty range is answered, and no more than about `bytes_max`.
-/// 8. `state().last` and entries readable never differ between two calls without an operation between.
+/// Contract:
+/// 1. Operations on votes and entries share one queue and take effect in call order.
+/// 2. Appended entries are readable when `append` returns, and durable when its `done` is called.
+/// 3. `save_vote` and `truncate_after` are durable when `done` is called. Truncation lowers the
+///    durable position before it returns (safety rule 8: flushed position).
+/// 4. The log has no gaps: `append` panics unless the new entries directly follow the last entry.
+/// 5. After a [`StorageError::Failed`], every later call fails with that error.
+/// 6. `purge` is a hint. It never deletes data above the floor (safety rules 15 (snapshot position)
+///    and 17 (log retention)), and it may keep whole files that it could have deleted.
+/// 7. `read` calls `done` before it returns if the entries are in memory. Older entries are read on
+///    a worker. For a non-empty range it returns at least one entry, and at most about `bytes_max`
+///    bytes.
+/// 8. `state().last` and the set of readable entries change only as a result of an operation.
 pub trait LogStore: Send + Sync {
-    /// What the log holds now.
+    /// Returns the current state of the log.
     fn state(&self) -> LogState;
 
-    /// Entries of `range` in order, starting with its first.
+    /// Reads the entries of `range` in order, starting with the first.
     fn read(&self, range: Range<LogIndex>, bytes_max: usize, done: Done<Vec<Entry>>);
 
-    /// Adds entries behind the last one.
+    /// Appends entries after the last entry.
     fn append(&self, entries: Vec<Entry>, done: Done<()>);
 
     /// Saves the vote.
     fn save_vote(&self, vote: Vote, done: Done<()>);
 
-    /// Removes everything behind `last`; all of it for none.
+    /// Removes all entries after `last`, or all entries if `last` is `None`.
     fn truncate_after(&self, last: Option<EntryId>, done: Done<()>);
 
-    /// Allows everything up to `upto` to be deleted. `upto` may lie behind the last entry: after a
-    /// snapshot install the log goes on behind it.
+    /// Allows all entries up to `upto` to be deleted. After a snapshot is installed, `upto` may be
+    /// greater than the last entry, and the log then continues after `upto`.
     fn purge(&self, upto: EntryId, done: Done<()>);
 
-    /// Notes what is committed; lazily written, never synced for its own sake.
+    /// Records the commit position. It is written lazily and never triggers a sync.
     fn save_committed(&self, committed: Option<EntryId>);
 
-    /// Nothing above this index may be deleted; none: nothing at all. A purge behind a snapshot
-    /// install raises the floor first.
+    /// Sets the highest index that may be purged. `None` prevents all purging. The caller raises
+    /// the floor before the purge that follows a snapshot installation.
     fn set_floor(&self, floor: Option<LogIndex>);
 
-    /// The last entry that a power loss can't take: the upper bound of checkpoints.
+    /// Returns the last entry that would survive a power loss. Checkpoints must not go beyond it.
     fn durable(&self) -> Option<EntryId>;
 
-    /// Bytes of the entries behind `index`, of all for none. A log that is in memory anyway may say 0.
+    /// Returns the size in bytes of the entries after `index`, or of all entries if `index` is
+    /// `None`. An in-memory log may return 0.
     fn bytes_behind(&self, index: Option<LogIndex>) -> u64 {
         let _ = index;
         0
     }
 
-    /// Whether an operation waits for its sync, or a sync is under way. A checkpoint lets it go first (safety rule 12:
-    /// paced checkpoints).
+    /// Returns whether a sync is pending or in progress. Checkpoints yield to log syncs (safety
+    /// rule 12: paced checkpoints).
     fn is_syncing(&self) -> bool {
         false
     }
 
-    /// Whether space for further entries is missing. `core` then proposes nothing and takes in no entries of a leader, so
-    /// that none is refused half way; what is under way still fits, votes are saved, and reads go on. It ends by itself
-    /// when space is back.
+    /// Returns whether the log has no space for more entries. While it is full, this node proposes
+    /// nothing and accepts no entries from a leader, so that no append fails halfway. Entries
+    /// already in flight still fit, votes are still saved, and reads continue. The condition clears
+    /// automatically when space becomes available.
     fn is_full(&self) -> bool {
         false
     }
 
-    /// Whether entries of so many bytes, with 64 for each of them, would be taken in now. One large entry may need more than what is left.
+    /// Returns whether entries with a total size of `bytes`, including 64 bytes of overhead per
+    /// entry, can be appended now. A single large entry may not fit even if the log is not full.
     fn has_room(&self, bytes: u64) -> bool {
         let _ = bytes;
         !self.is_full()

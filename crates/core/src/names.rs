@@ -1,12 +1,17 @@
-//! The names that people give nodes, where those are no numbers.
+//! Non-numeric node names.
 //!
-//! A node's id is a number, and the one made of a name ([`NodeId::called`]) doesn't tell it. So the name stands with the members, before the
-//! node's address for clients as a URL has its user: `node1@10.0.0.1:4001`. Releases that know of no names keep it there, and send it on.
+//! A node id is a number, and a name cannot be recovered from the id that it hashes to
+//! ([`NodeId::from_name`]). The name is therefore stored in the membership, as a prefix of the
+//! node's client address, like the user name in a URL: `node1@10.0.0.1:4001`. Releases that do not
+//! support names preserve and forward the prefix.
 //!
-//! Whoever is started by a name, or reads a peer that has one, notes it in a book, and from then on each [`NodeId`] is shown by its name: in
-//! answers, errors and logs alike. The process has one book, also where it runs several nodes, since a name makes the same number everywhere.
+//! A process registers a name when it starts a node with that name or decodes a peer that has it.
+//! From then on the [`NodeId`] is displayed by name in responses, errors and logs. The registry is
+//! global to the process, even if the process runs several nodes, because a name always hashes to
+//! the same id.
 //!
-//! Promise: what is noted is what [`NodeId::called`] finds. Limit: 4,096 names; nodes beyond them are shown by their numbers.
+//! A name is always registered under the id that [`NodeId::from_name`] returns for it. The registry
+//! holds at most 4,096 names, and further nodes are displayed by number.
 
 use crate::{NodeId, Peer};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -14,12 +19,13 @@ use serde::{Deserialize, Deserializer};
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// Leaves room for a host name of any length in what members take for an address.
+/// Maximum length of an escaped name. The name and a host name of any valid length together fit
+/// within the address length limit.
 const NAME_BYTES_MAX: usize = 240;
 
 const NAMES_MAX: usize = 4096;
 
-/// What a URL's user may have as it is (RFC 3986, "unreserved").
+/// Characters to escape: all except the "unreserved" characters of RFC 3986.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
@@ -28,31 +34,32 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 
 static BOOK: RwLock<BTreeMap<NodeId, Arc<str>>> = RwLock::new(BTreeMap::new());
 
-/// Why nobody can call a node so.
+/// An invalid node name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NameError {
-    /// No text at all, or a number that is too large.
-    #[error("{0:?} is no node id; choose a number from 0 to {max}, or a name", max = NodeId::MAX)]
+    /// The text is empty, or is a number that is too large.
+    #[error("invalid node id {0:?}: choose a number from 0 to {max}, or a name", max = NodeId::MAX)]
     NoId(String),
     /// The name is too long.
     #[error(
-        "a node's name of {0} bytes is too long: {NAME_BYTES_MAX} is the limit, and what is no letter of English, digit, or one of \
-         - . _ ~ counts as three"
+        "node name of {0} bytes is too long: the limit is {NAME_BYTES_MAX}, and each byte other \
+         than an ASCII letter, a digit or one of - . _ ~ counts as three"
     )]
     Long(usize),
-    /// It can't be shown on one line.
-    #[error("{0:?} has control characters, which a node's name can't have")]
+    /// The name contains control characters.
+    #[error("invalid node name {0:?}: control characters are not allowed")]
     Control(String),
 }
 
 impl NodeId {
-    /// The node that people call by `text`, as [`called`](Self::called) finds it. Ids are shown by that name from now on, and a [`Peer`] that
-    /// is [`of`](Peer::of) this node carries it to the others.
+    /// Converts a node name to an id, like [`from_name`](Self::from_name), and registers the name.
+    /// The id is then displayed by that name, and [`Peer::with_node_name`] passes the name on to
+    /// other members.
     ///
     /// # Errors
     ///
-    /// [`NameError`].
+    /// Returns a [`NameError`] if the name is invalid.
     pub fn named(text: &str) -> Result<Self, NameError> {
         let id = Self::called(text).ok_or_else(|| NameError::NoId(text.to_owned()))?;
         if text.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -65,7 +72,7 @@ impl NodeId {
         if bytes > NAME_BYTES_MAX {
             return Err(NameError::Long(bytes));
         }
-        // Plain values only; nothing under this lock can panic half way.
+        // Ignore poisoning: no code under this lock can panic in the middle of an update.
         let mut book = BOOK.write().unwrap_or_else(PoisonError::into_inner);
         if book.len() < NAMES_MAX {
             book.entry(id).or_insert_with(|| text.into());
@@ -73,7 +80,7 @@ impl NodeId {
         Ok(id)
     }
 
-    /// The name by which this node is shown; none: its number.
+    /// Returns the registered name of this node, or `None` if the node is displayed by number.
     #[must_use]
     pub fn text(self) -> Option<Arc<str>> {
         let book = BOOK.read().unwrap_or_else(PoisonError::into_inner);
@@ -86,7 +93,7 @@ fn escaped(name: &str) -> String {
 }
 
 impl Peer {
-    /// This peer as that of `node`, with its name if it has one.
+    /// Returns this peer with the name of `node`, if it has one, prefixed to the client address.
     #[must_use]
     pub fn of(mut self, node: NodeId) -> Self {
         if let Some(name) = node.text() {
@@ -95,7 +102,7 @@ impl Peer {
         self
     }
 
-    /// `host:port` for clients, without a name.
+    /// Returns `host:port` for clients, without the name prefix.
     #[must_use]
     pub fn http_address(&self) -> &str {
         match self.http.rsplit_once('@') {
@@ -105,13 +112,13 @@ impl Peer {
     }
 }
 
-/// Reads a peer's `http`, and notes the name in it.
+/// Deserializes a peer's `http` field and registers the node name that it contains.
 pub(crate) fn noted<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     let http = String::deserialize(from)?;
     if let Some((name, _)) = http.rsplit_once('@')
         && let Ok(name) = percent_decode_str(name).decode_utf8()
     {
-        // No name of ours: the node is shown by its number.
+        // If the name is invalid, the node is displayed by number.
         NodeId::named(&name).ok();
     }
     Ok(http)
@@ -131,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_shown_by_its_name_once_a_peer_has_told_it() {
+    fn name_is_registered_when_a_peer_is_decoded() {
         let text = "told by/a peer: ü@1";
         let node = NodeId::called(text).unwrap();
         assert_eq!(node.to_string(), node.get().to_string());
@@ -146,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_stays_a_number() {
+    fn numeric_name_is_used_as_the_id() {
         let seven = NodeId::named("7").unwrap();
         assert_eq!((seven.get(), seven.to_string()), (7, "7".to_owned()));
         assert_eq!(peer("b:22").of(seven), peer("b:22"));
@@ -154,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cant_be_a_name_is_refused_and_a_peer_with_it_is_read_all_the_same() {
+    fn invalid_name_is_rejected_but_a_peer_that_has_it_still_decodes() {
         let long = "x".repeat(NAME_BYTES_MAX + 1);
         let umlauts = "ü".repeat(NAME_BYTES_MAX / 6 + 1);
         assert!(NodeId::named(&long[1..]).is_ok());

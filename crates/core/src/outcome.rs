@@ -1,35 +1,36 @@
-//! What a client is told of a write or a read that gave no reply, and what a read may ask for.
+//! Errors of writes and reads, and the consistency options of reads.
 
 use crate::{ClusterId, EntryId, LogIndex, NodeId, Retry};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Why a write has no reply. Sent between nodes, so it is data.
+/// An error from a write. It is serializable because it is sent between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError {
-    /// Not proposed: another node leads, or none does.
+    /// Not proposed: this node is not the leader.
     #[error("leader not found")]
     NotLeader {
-        /// Who leads, if this node knows.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// Not proposed, or refused by the log on every node alike, because leadership changed.
-    #[error("not done: the leadership changed before it was proposed")]
+    /// Leadership changed, so the write was either not proposed or rejected identically on every
+    /// node.
+    #[error("not executed: leadership changed before the request was proposed")]
     NotDone,
     /// Not proposed: a queue is full.
     #[error("too many requests are waiting")]
     Overloaded,
     /// Not proposed: the deadline passed while the request waited.
-    #[error("not done: it waited for {waited:?} without being proposed")]
+    #[error("not executed: timed out after {waited:?} before being proposed")]
     Expired {
-        /// How long.
+        /// Time spent waiting.
         waited: Duration,
     },
     /// Not proposed: larger than the request limit.
     #[error("the request has {bytes} bytes, the limit is {limit_bytes}")]
     TooLarge {
-        /// Bytes of the request.
+        /// The size of the request in bytes.
         bytes: u64,
         /// The cluster's limit.
         limit_bytes: u64,
@@ -37,40 +38,44 @@ pub enum WriteError {
     /// Not proposed: this node's disk is full.
     #[error("the disk is full")]
     DiskFull,
-    /// Committed, and undone alike on every node: what it was computed from had changed.
-    #[error("conflict: the transaction's base changed; nothing was done, run it again")]
+    /// The write was committed to the log but rolled back on every node, because the state that it
+    /// was based on had changed.
+    #[error("conflict: the database changed after the transaction started; nothing was written, \
+         retry the transaction")]
     Conflict,
-    /// The idempotency key is older than what the cluster remembers: whether it was done isn't known any more.
-    #[error("the idempotency key is expired, the outcome of its request is unknown")]
+    /// The idempotency key is older than the retention period, so it is no longer known whether its
+    /// request was executed.
+    #[error("the idempotency key has expired; the outcome of its request is unknown")]
     KeyExpired,
     /// The idempotency key was used for another request.
     #[error("the idempotency key belongs to another request")]
     KeyReused,
-    /// It was done, and what a repeated request is told of it wasn't kept (safety rule 29: kept replies).
-    #[error("done at index {}, reply not kept", at.index)]
+    /// The request was already executed under this key, but its reply was not stored (safety rule
+    /// 29: kept replies).
+    #[error("already executed at index {}; the reply was not stored", at.index)]
     ReplyNotKept {
-        /// The entry that did it.
+        /// The entry that executed the request.
         at: EntryId,
     },
-    /// It may have been done, or may still be.
+    /// The write may have been executed, or may still be executed later.
     #[error("the outcome is unknown: {cause}")]
     Unknown {
-        /// Why nobody knows.
+        /// The reason why the outcome is unknown.
         cause: String,
     },
     /// Not proposed: this node is stopping.
     #[error("the node is stopping")]
     Stopped,
-    /// Not available on this node or in this release; says what isn't.
+    /// The operation is not available on this node or in this release.
     #[error("{what}")]
     Unsupported {
-        /// For the client.
+        /// The message for the client.
         what: String,
     },
-    /// Not proposed: the leader couldn't execute it, for a reason of its own; says why.
-    #[error("not done: the leader couldn't execute it: {what}")]
+    /// Not proposed: execution failed on the leader because of a local problem.
+    #[error("not executed: the request failed on the leader: {what}")]
     Failed {
-        /// For the client.
+        /// The message for the client.
         what: String,
     },
 }
@@ -104,68 +109,72 @@ impl WriteError {
     }
 }
 
-/// What a read promises.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReadLevel {
-    /// A committed prefix of this node.
+    /// Reads this node's state, which is a committed prefix of the log but may be stale.
     None,
-    /// The leader's state under its lease.
+    /// Reads the leader's state, under its lease.
     Weak,
-    /// Strict, on any node: a read index, then this node has applied it.
+    /// Linearizable, on any node: obtains a read index and waits until this node has applied it.
     Linearizable,
-    /// Strict, through the log: a barrier entry.
+    /// Linearizable, through the log: commits a barrier entry first.
     Strong,
     /// `None` on a read replica, else `Weak`.
     Auto,
 }
 
-/// How old what a read shows may be, besides its level.
+/// Limits on the staleness of a read, in addition to its consistency level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadBound {
-    /// At level none on a follower: refused if the last contact with the leader is longer ago.
+    /// At level `None` on a follower, rejects the read if the last contact with the leader is older
+    /// than this.
     pub freshness: Option<Duration>,
-    /// With `freshness`: refused also if what is applied here is older than that.
+    /// With `freshness`, also rejects the read if the applied state is older than that limit.
     pub freshness_strict: bool,
-    /// Waits until this index of this cluster is applied here (safety rule 43: shared read indexes).
+    /// Waits until this node has applied the given log index of the given cluster (safety rule 43:
+    /// shared read indexes).
     pub at_least: Option<(ClusterId, LogIndex)>,
-    /// How long the read may wait. None: 10 s.
+    /// Maximum time to wait. The default is 10 s.
     pub wait_max: Option<Duration>,
 }
 
-/// Why a read isn't served.
+/// An error from a read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// Weak, linearizable or strong, and nobody is known to lead, or not this node.
+    /// The read needs a leader, but no leader is known, or a weak read was sent to another node.
     #[error("leader not found")]
     NotLeader {
-        /// Who leads, if this node knows.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// Older than the bound.
+    /// This node's state is older than the freshness limit.
     #[error("stale read")]
     Stale,
-    /// What was asked for wasn't applied, or leadership not confirmed, in time.
+    /// The required index was not applied, or leadership was not confirmed, before the deadline.
     #[error("timeout after {waited:?}")]
     Timeout {
-        /// How long.
+        /// Time spent waiting.
         waited: Duration,
     },
-    /// The index belongs to another cluster, one from before a recovery perhaps.
-    #[error("the index belongs to cluster {theirs}, this is {ours}")]
+    /// The requested index belongs to another cluster, for example the cluster that existed before
+    /// a recovery.
+    #[error("the index belongs to cluster {theirs}, but this is cluster {ours}")]
     OtherCluster {
         /// This cluster.
         ours: ClusterId,
-        /// The one named.
+        /// The cluster named in the request.
         theirs: ClusterId,
     },
-    /// This node doesn't trust its own pages (safety rule 16: repair below Raft).
+    /// This node is quarantined because its data may be wrong (safety rule 16: repair below Raft).
     #[error("this node is being repaired")]
     Quarantined,
-    /// Too many reads wait.
+    /// Too many reads are waiting.
     #[error("too many requests are waiting")]
     Overloaded,
-    /// This node couldn't compute it, or the leader that was asked didn't answer; another node, or the same one later, may.
+    /// The read failed on this node, or the leader did not respond. It may succeed later or on
+    /// another node.
     #[error("{what}")]
     Failed {
         /// The failure.
@@ -177,7 +186,8 @@ pub enum ReadError {
 }
 
 impl ReadError {
-    /// Whether the client may send the same read again; a read changes nothing, so it is never ambiguous.
+    /// Returns whether the read can be retried. A read changes nothing, so the result is never
+    /// ambiguous.
     #[must_use]
     pub const fn retry(&self) -> Retry {
         match self {

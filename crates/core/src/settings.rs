@@ -1,82 +1,94 @@
-//! What a member is tuned by: times, and the bound of every queue.
+//! Tuning parameters of a member: timeouts and queue limits.
 //!
-//! All of it is local to a node and may differ between the members; what has to be equal everywhere is a
-//! cluster setting and stands in the log. Three profiles: [`Settings::default`] for machines that share a disk
-//! or a network with others, [`Settings::fast`] for quiet ones, [`Settings::wide`] for long ways between them.
+//! These settings are local to a node and may differ between members. Values that must be equal on
+//! all members are cluster settings, which are stored in the log. There are three profiles:
+//! [`Settings::default`] for hosts that share a disk or network, [`Settings::fast`] for lightly
+//! loaded hosts, and [`Settings::wide`] for high-latency networks.
 
 use crate::MemberError;
 use std::time::Duration;
 
-/// What a follower promises at least, in any profile: that of [`Settings::fast`].
+/// The shortest follower lease of any profile (that of [`Settings::fast`]). During its lease a
+/// follower votes for no other node.
 const PROMISED_MIN_MS: u64 = 300;
 
-/// Times and bounds of one member.
+/// The timeouts and limits of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Settings {
-    /// A leader tells the others this often that it is there. ms.
+    /// Interval between the leader's heartbeats, in milliseconds.
     pub heartbeat_ms: u64,
-    /// A follower that hears nothing for longer than a leader's lease, plus a random time of at least
-    /// this, stands for election. ms.
+    /// Lower bound of the randomized election timeout, in milliseconds. A follower starts an
+    /// election when it has had no contact with the leader for the length of the leader's lease
+    /// plus this timeout.
     pub election_timeout_min_ms: u64,
-    /// Upper end of that random time, and how long a follower promises its leader to vote for nobody else. ms. Members may promise
-    /// different times, and none of them is told the others': below 300, the shortest of the profiles, all need the same one.
+    /// Upper bound of the randomized election timeout, in milliseconds. It is also the time for
+    /// which a follower votes for no other node after contact with its leader. Members may use
+    /// different values and do not exchange them, so a value below 300, the smallest of any
+    /// profile, must be the same on all members.
     pub election_timeout_max_ms: u64,
-    /// Requests in one entry at most.
+    /// Maximum number of requests in one entry.
     pub gather_requests_max: usize,
-    /// This many bytes of requests end the gathering; a larger request travels alone.
+    /// Size in bytes at which a batch of requests is closed. A larger request gets its own entry.
     pub gather_bytes_max: usize,
-    /// Entries proposed and not yet applied here (safety rule 21: entries in flight).
+    /// Maximum number of entries that this node has proposed but not yet applied (safety rule 21:
+    /// entries in flight).
     pub in_flight_entries_max: usize,
-    /// Requests waiting for the proposer.
+    /// Maximum number of requests waiting for the proposer.
     pub queue_requests_max: usize,
-    /// Bytes of requests waiting for the proposer.
+    /// Maximum total size in bytes of the requests waiting for the proposer.
     pub queue_bytes_max: usize,
-    /// The largest request that is taken at all; clusters agree on less.
+    /// Hard limit on the size of a request, in bytes. Clusters configure a lower limit.
     pub request_bytes_max: usize,
-    /// Reads waiting for one round of confirmation.
+    /// Maximum number of reads waiting for one round of leadership confirmation.
     pub reads_waiting_max: usize,
-    /// Calls to one other member that wait to be sent, as many that wait for an answer, and as many of its
-    /// own that are answered at once.
+    /// Maximum number of calls per peer. It applies separately to calls waiting to be sent, calls
+    /// waiting for a response, and incoming calls being handled.
     pub client_calls_max: usize,
-    /// Bytes of calls to the others under way, and of one other member's calls that are answered at once; a
-    /// larger call goes alone.
+    /// Maximum total size in bytes of outgoing calls in flight, and of the incoming calls from one
+    /// peer that are being handled. A larger call is allowed if it is the only one.
     pub client_bytes_max: usize,
-    /// Commits that Raft may be ahead of applying (safety rule 21: entries in flight).
+    /// Maximum number of commit notifications queued between Raft and the state machine (safety
+    /// rule 21: entries in flight).
     pub state_machine_channel_size: u64,
-    /// Between two looks at whether the state should be checkpointed. ms.
+    /// Interval between checks for whether a checkpoint is due, in milliseconds.
     pub checkpoint_every_ms: u64,
-    /// So many entries stay in the log behind what is durable, for followers that were away.
+    /// Number of checkpointed entries to keep in the log for followers that have fallen behind.
     pub log_retention_entries: u64,
-    /// And so many bytes of them; whichever is less.
+    /// Size in bytes of the checkpointed entries to keep. The smaller of the two limits applies.
     pub log_retention_bytes: u64,
-    /// A follower that needs log of more than this many bytes ago is sent a snapshot instead, also if it is just taking
-    /// one in or catching up (safety rule 17: log retention).
+    /// Maximum number of log bytes to keep for a lagging follower, even one that is receiving a
+    /// snapshot or catching up. A follower that needs older entries receives a snapshot instead
+    /// (safety rule 17: log retention).
     pub log_retention_max_bytes: u64,
-    /// Append requests under way to one follower.
+    /// Maximum number of append requests in flight to one follower.
     pub replication_window: usize,
-    /// Bytes of entries in one append request; a larger entry travels alone.
+    /// Maximum size in bytes of the entries in one append request. A larger entry is sent alone.
     pub replication_bytes_max: usize,
-    /// A snapshot transfer of which no byte was acknowledged for this long ends (safety rule 18: snapshot time-outs).
-    /// ms.
+    /// Time in milliseconds without an acknowledgement after which a snapshot transfer is aborted
+    /// (safety rule 18: snapshot time-outs).
     pub snapshot_stall_ms: u64,
-    /// A snapshot whose link broke stays pinned on the sender, and what came of it on the receiver, for this long since the
-    /// last progress, and goes on where it was (safety rule 11: pins and spilling). ms.
+    /// Time in milliseconds since its last progress during which an interrupted snapshot transfer
+    /// can resume. Until then the sender keeps the snapshot pinned and the receiver keeps the
+    /// partial data (safety rule 11: pins and spilling).
     pub snapshot_resume_ms: u64,
-    /// The leader removes a voter that hasn't answered for this long; 0: never. ms.
+    /// Time in milliseconds after which the leader removes an unresponsive voter. 0 disables
+    /// removal.
     pub reap_voter_ms: u64,
-    /// The same for a learner. ms.
+    /// Time in milliseconds after which the leader removes an unresponsive learner. 0 disables
+    /// removal.
     pub reap_learner_ms: u64,
-    /// Before an empty node forms a cluster by itself, it waits this long for calls from a cluster
-    /// that it belonged to before it lost its data; 0: no wait. ms.
+    /// Time in milliseconds that an empty node waits before it forms a cluster by itself, in case a
+    /// cluster that it belonged to before losing its data contacts it. 0 disables the wait.
     pub rejoin_wait_ms: u64,
-    /// Whether this node's id was generated. During that wait, a call for any id may then be meant
-    /// for this node.
+    /// Whether this node's id was generated randomly. If so, a call for any id that arrives during
+    /// `rejoin_wait_ms` may be meant for this node.
     pub node_id_is_random: bool,
-    /// What is proposed gets this long to commit before leadership is handed over, and what waits at the end of a node
-    /// (safety rule 20: leadership transfer). ms.
+    /// Time in milliseconds allowed for proposed entries to commit before a leadership transfer,
+    /// and for pending writes to finish at shutdown (safety rule 20: leadership transfer).
     pub drain_ms: u64,
-    /// The next leader gets this long to take over (safety rule 20: leadership transfer). ms.
+    /// Time in milliseconds allowed for the new leader to take over in a transfer (safety rule 20:
+    /// leadership transfer).
     pub transfer_ms: u64,
 }
 
@@ -115,8 +127,8 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Writes go on within half a second of losing a leader. For quiet machines with fast disks: a sync
-    /// that takes 100 ms costs an election here.
+    /// Returns the profile for lightly loaded hosts with fast disks. Failover takes less than half
+    /// a second, but a sync that takes 100 ms triggers an election.
     #[must_use]
     pub fn fast() -> Self {
         Self {
@@ -127,8 +139,9 @@ impl Settings {
         }
     }
 
-    /// For nodes that are far from each other, or whose disks need long for a sync: a heartbeat may be answered within 187 ms
-    /// instead of 75, a vote, which is synced twice, within 750 ms instead of 225. Writes go on 3 to 4 s after a leader is lost.
+    /// Returns the profile for high-latency networks or slow disks. A heartbeat response may take
+    /// 187 ms instead of 75, and a vote, which is synced twice, 750 ms instead of 225. Failover
+    /// takes 3 to 4 s.
     #[must_use]
     pub fn wide() -> Self {
         Self {
@@ -139,12 +152,13 @@ impl Settings {
         }
     }
 
-    /// How long a leader may rely on a follower after a request that it acknowledged, whatever profile that one has.
+    /// Returns how long a leader can rely on a follower not voting for another node after an
+    /// acknowledged request, regardless of the follower's profile.
     pub(crate) fn promised(&self) -> Duration {
         Duration::from_millis(self.election_timeout_max_ms.min(PROMISED_MIN_MS))
     }
 
-    /// The same settings as Raft wants them.
+    /// Converts the settings to an openraft configuration.
     pub(crate) fn raft(&self) -> Result<openraft::Config, MemberError> {
         self.check()?;
         let config = openraft::Config {
@@ -157,13 +171,13 @@ impl Settings {
             enable_leader_restore: Some(false),
             max_payload_entries: 1024,
             state_machine_channel_size: Some(self.state_machine_channel_size),
-            // `core` builds snapshots and purges by itself, after checkpoints (safety rules 15 (snapshot position) and
-            // 17 (log retention)).
+            // This crate builds snapshots and purges the log itself, after checkpoints (safety
+            // rules 15 (snapshot position) and 17 (log retention)).
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             replication_lag_threshold: 20_000,
             backoff: "100ms 200ms 400ms 800ms ...2s".to_owned(),
-            // Only once it is known that it may (`quarantine`).
+            // Elections are enabled later, once the node is known not to be quarantined.
             enable_elect: false,
             ..openraft::Config::default()
         };
@@ -184,7 +198,7 @@ impl Settings {
         match positive.into_iter().find(|(_, value)| *value == 0) {
             None => Ok(()),
             Some((name, _)) => Err(MemberError::Settings {
-                what: format!("{name} is 0, it has to be at least 1"),
+                what: format!("{name} must be at least 1"),
             }),
         }
     }
@@ -194,9 +208,9 @@ impl Settings {
 mod tests {
     use super::*;
 
-    /// Rule 19: leader restore is off, in every profile; its default in openraft is on.
+    /// Rule 19: leader restore, which openraft enables by default, is disabled in every profile.
     #[test]
-    fn a_restarted_leader_never_leads_on_in_its_old_term() {
+    fn leader_restore_is_disabled_in_every_profile() {
         for settings in [Settings::default(), Settings::fast(), Settings::wide()] {
             let config = settings.raft().unwrap();
             assert_eq!(config.enable_leader_restore, Some(false));
@@ -204,9 +218,10 @@ mod tests {
         }
     }
 
-    /// Rule 42: a leader doesn't know the profiles of its followers, and relies on what each of them promises.
+    /// Rule 42: a leader does not know its followers' profiles, so it relies on the shortest lease
+    /// of any profile.
     #[test]
-    fn every_profile_promises_what_leaders_rely_on() {
+    fn leader_lease_is_the_shortest_of_all_profiles() {
         let all = [Settings::default(), Settings::fast(), Settings::wide()];
         let promises = all
             .iter()
@@ -215,15 +230,15 @@ mod tests {
         assert!(all.iter().all(|settings| settings.promised() == shortest));
     }
 
-    /// Rule 21: the channel to the state machine has a size of its own choosing.
+    /// Rule 21: the capacity of the state machine channel is set explicitly.
     #[test]
-    fn the_state_machine_channel_is_set() {
+    fn state_machine_channel_size_is_set() {
         let config = Settings::default().raft().unwrap();
         assert_eq!(config.state_machine_channel_size, Some(65_536));
     }
 
     #[test]
-    fn settings_that_cannot_work_are_refused_by_name() {
+    fn invalid_settings_are_rejected_by_name() {
         let settings = Settings {
             in_flight_entries_max: 0,
             ..Settings::default()

@@ -1,11 +1,15 @@
-//! The seam of the modes: what Raft needs of a replicated state, and what a leader asks of it before it proposes.
+//! The interface that each replication mode implements: the replicated state machine, and the
+//! leader's processing of requests before they are proposed.
 //!
 //! ```text
-//!            writer worker (leader only)                      apply worker (every node)
-//!   run ─ run ─ run ─ seal ──► envelope ──► log, quorum ──► prepare ─► finish ──► replies go out
-//!    │ page: executes now, replies held        statement: executes here │
-//!    └ statement: encodes                      page, own set: nothing   └ one entry end with its metadata
+//!   writer worker (leader only)                          apply worker (every node)
+//!   run ─ run ─ seal ──► envelope ──► log, quorum ──► prepare ─► finish ──► replies
 //! ```
+//!
+//! In statement mode, `run` only encodes a request and `prepare` executes it. In page mode, `run`
+//! executes the request and its reply is held back, and `prepare` copies pages, except on the
+//! leader that produced them. In both modes `finish` publishes the new applied state with its
+//! metadata.
 
 use crate::{EntryId, Interactive, KeyTable, LogIndex, NodeId, Retry, Term, WriteError};
 use bytes::Bytes;
@@ -13,34 +17,38 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Names one leadership of one process: nothing computed in it outlives it (safety rules 22 (page set order), 23
-/// (pipeline holes) and 24 (epochs)).
+/// Identifies a writer epoch within one leadership of one process. Speculative results never
+/// outlive their epoch (safety rules 22 (page set order), 23 (pipeline holes) and 24 (epochs)).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochId {
     /// Raft term.
     pub term: Term,
     /// This node.
     pub node: NodeId,
-    /// Counts the writer epochs of this process in this term.
+    /// The sequence number of the epoch within this process and term.
     pub epoch: u64,
 }
 
-/// What became of a request on the leader.
+/// The result of running a request on the leader.
 #[derive(Debug)]
 pub enum Step<R> {
-    /// It is in the next command; the reply comes from [`Applied::Replies`] (statement mode).
+    /// The request is part of the next command. Its reply will come from [`Applied::Replies`]
+    /// (statement mode).
     Encoded,
-    /// Executed and in the next command; the reply is held until that is applied (page mode).
+    /// The request was executed and is part of the next command. Its reply is held until that
+    /// command is applied (page mode).
     Executed {
-        /// For the client.
+        /// The reply for the client.
         reply: R,
-        /// What keyed retries get, encoded, at most 1 KiB (safety rule 29: kept replies).
+        /// The encoded reply for retries with the same idempotency key, at most 1 KiB (safety rule
+        /// 29: kept replies).
         key_reply: Option<Bytes>,
     },
-    /// Needs no entry; may leave once everything sealed before it is applied *and* a read-index round begun later has
-    /// confirmed the leader (safety rule 25: confirmed replies).
+    /// The request needs no entry. Its reply may be sent once all previously sealed commands are
+    /// applied *and* a read-index round that started later has confirmed leadership (safety rule
+    /// 25: confirmed replies).
     Answered(R),
-    /// Certainly never happens.
+    /// The request was rejected and will never take effect.
     Refused(WriteError),
 }
 
@@ -52,26 +60,27 @@ impl<R> Step<R> {
     }
 }
 
-/// Why an epoch has come to its end by itself.
+/// The reason why an epoch ended on its own.
 #[derive(Clone, Debug)]
 pub enum EpochEnd {
-    /// It was interrupted: this node leads no longer, or has to begin anew.
+    /// The epoch was interrupted, because this node lost leadership or has to start a new epoch.
     Interrupted,
-    /// This node failed; no answer may be derived from it (safety rule 36: replies and failures).
+    /// A local failure occurred, which must not be turned into a reply (safety rule 36: replies and
+    /// failures).
     Failed(MachineError),
 }
 
-/// A command that an epoch sealed: everything that it took in, or the next part of that.
+/// A command sealed by an epoch: either a whole batch of requests, or one part of a split batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sealed {
-    /// For the log.
+    /// The bytes to write to the log.
     pub body: Bytes,
-    /// Parts of the same split set that follow (safety rule 26: split page sets).
+    /// Number of remaining parts of the same split set (safety rule 26: split page sets).
     pub parts_left: u32,
 }
 
 impl Sealed {
-    /// A command that isn't split.
+    /// Creates a command that is not split.
     #[must_use]
     pub fn whole(body: Bytes) -> Self {
         let parts_left = 0;
@@ -79,32 +88,35 @@ impl Sealed {
     }
 }
 
-/// The writer's side of one leadership, owned by the writer worker.
+/// The leader's request processing during one leadership. The writer worker owns it.
 ///
-/// Duties of an implementation:
-/// 1. No call proposes, waits for Raft or answers a client.
-/// 2. The order of `run` is the order in the log.
-/// 3. Dropping it is the abort: the writer connection is closed, then the speculation dropped (safety rule 24: epochs);
-///    the state is at its newest entry end afterwards.
-/// 4. What `seal` and the calls of `next_part` behind it give is one split set (safety rule 26: split page sets), made part
-///    by part: a set of any size takes the memory of a few parts.
+/// Contract:
+/// 1. No method proposes an entry, waits for Raft or responds to a client.
+/// 2. Requests appear in the log in the order of the `run` calls.
+/// 3. Dropping the epoch aborts it: the writer connection is closed, and then speculative changes
+///    are discarded (safety rule 24: epochs). This leaves the newest applied state.
+/// 4. The results of `seal` and the following `next_part` calls form one split set (safety rule 26:
+///    split page sets). Parts are produced on demand, so a set of any size needs memory for only a
+///    few parts.
 pub trait Epoch: Send {
     /// A client's request.
     type Request;
-    /// The answer to a request.
+    /// The reply to a request.
     type Reply;
 
-    /// Takes in one request.
+    /// Processes one request.
     fn run(&mut self, request: Self::Request) -> Step<Self::Reply>;
 
-    /// Takes in one request whose reply is kept for its repetitions (safety rule 29: kept replies): it has to be in a
-    /// command even if it changes nothing, and so is never [`Step::Answered`] unless it asks for nothing.
+    /// Processes one request whose reply is stored for retries (safety rule 29: kept replies). The
+    /// request must be part of a command even if it changes nothing, so the result is never
+    /// [`Step::Answered`] unless the request is empty.
     fn run_keyed(&mut self, request: Self::Request) -> Step<Self::Reply> {
         self.run(request)
     }
 
-    /// Takes in requests that gathered, and gives a step for each; `keyed` tells by place whose reply is kept. For a mode that does several
-    /// at less cost than one by one.
+    /// Processes a batch of requests and returns one step for each. `keyed[i]` says whether the
+    /// reply to request `i` is stored. Override this method if a batch is cheaper than individual
+    /// calls.
     ///
     /// Once a request is rejected with [`WriteError::Overloaded`], all later requests must be too:
     /// otherwise they would overtake its retry.
@@ -122,36 +134,43 @@ pub trait Epoch: Send {
         requests.into_iter().zip(keyed).map(step).collect()
     }
 
-    /// Everything taken in since the last call as a command; none if there is nothing to replicate. If parts of it are left,
-    /// they are asked for before anything else is.
+    /// Returns a command with all requests processed since the last call, or `None` if there is
+    /// nothing to replicate. If the command has more parts, the caller fetches them before it calls
+    /// any other method.
     fn seal(&mut self) -> Option<Sealed>;
 
-    /// The next part of what was sealed last, asked for once the part before it was handed over. None: the epoch has ended.
+    /// Returns the next part of the most recently sealed command, or `None` if the epoch has ended.
+    /// It is called once the previous part has been proposed.
     fn next_part(&mut self) -> Option<Sealed> {
         None
     }
 
-    /// Transactions that a client leads step by step; none where a mode needs no writer for them.
+    /// Returns the interface for interactive transactions, or `None` if they do not use the writer
+    /// in this mode.
     fn interactive(
         &mut self,
     ) -> Option<&mut dyn Interactive<Request = Self::Request, Reply = Self::Reply>> {
         None
     }
 
-    /// Why nothing more of this epoch can be proposed, asked behind the calls of `run`, `seal` and `next_part`. What was taken
-    /// in since the last set of which all parts were given never happens. None: it goes on.
+    /// Returns why the epoch has ended, or `None` if it is still active. It is called after `run`,
+    /// `seal` and `next_part`. Once the epoch has ended, requests processed since the last
+    /// completely returned set never take effect.
     fn ended(&mut self) -> Option<EpochEnd> {
         None
     }
 }
 
-/// Ends whatever an epoch is running, from another thread, so that an abort doesn't wait for it.
+/// Cancels an epoch's running work from another thread, so that an abort does not have to wait for
+/// it.
 pub trait Interrupt: Send + Sync {
-    /// The running call returns soon with a refusal; later ones are refused at once.
+    /// Makes the running call return promptly with a rejection. Later calls are rejected
+    /// immediately.
     fn interrupt(&self);
 }
 
-/// Of an epoch whose calls only gather or encode: it is never long at work.
+/// An [`Interrupt`] that does nothing, for epochs that only buffer or encode requests and so never
+/// block for long.
 pub struct NothingRuns;
 
 impl Interrupt for NothingRuns {
@@ -165,66 +184,73 @@ pub struct Committed<'a> {
     pub id: EntryId,
     /// Made by [`Epoch::seal`] on some node.
     pub body: &'a Bytes,
-    /// Items whose idempotency key was already done and that mustn't be executed; empty: none (statement mode).
+    /// For each request, whether to skip it because its idempotency key was already used. An empty
+    /// slice skips nothing (statement mode).
     pub skip: &'a [bool],
 }
 
-/// What applying a command gave, equal on every node.
+/// The result of applying a command. It is identical on every node.
 #[derive(Debug)]
 pub enum Applied<R> {
-    /// Executed here: one reply per item.
+    /// The command was executed, producing one reply per request.
     Replies(Vec<R>),
-    /// Page set taken over; the replies are the held ones.
+    /// The page set was applied. The leader sends the replies that it has been holding.
     Accepted,
-    /// Page set that doesn't continue the tail: nothing happened, on any node (safety rule 22: page set order).
+    /// The page set does not follow the last applied page set, so every node ignored it (safety
+    /// rule 22: page set order).
     Refused,
-    /// A part of a split set; the verdict comes with the last one.
+    /// The command is a part of a split set, whose outcome is decided by the last part.
     Part,
 }
 
-/// Which state a snapshot shows (safety rule 15: snapshot position).
+/// Selects the state that a snapshot contains (safety rule 15: snapshot position).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Which {
-    /// The durable position: what Raft is told before it has started, and what allows a purge.
+    /// The last checkpointed state. It is reported to Raft at startup and determines how far the
+    /// log can be purged.
     Durable,
-    /// The newest entry end that may be sent.
+    /// The newest applied state that may be sent to another node.
     Newest,
 }
 
-/// An entry end: the last entry and `core`'s metadata of it. `id` is none before the first entry.
+/// Describes the state immediately after a log entry: the entry's id and this crate's metadata at
+/// that point.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EntryEnd {
-    /// Last applied entry.
+    /// The last applied entry, or `None` before the first entry.
     pub id: Option<EntryId>,
-    /// Members and settings. Opaque to the state machine; kept and restored with this very state (safety rule 5:
-    /// versioned metadata).
+    /// Encoded membership and cluster settings. The state machine treats them as opaque, and stores
+    /// and restores them together with exactly this state (safety rule 5: versioned metadata).
     pub side: Bytes,
-    /// Idempotency keys: as opaque, and as closely kept; encoded only where this end is written or sent.
+    /// The idempotency keys, which are also opaque and stored with this state. They are encoded
+    /// only when the state is written or sent.
     pub keys: KeyTable,
 }
 
-/// How far a checkpoint has come.
+/// The progress of a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CheckpointStep {
     /// There is more to do.
     More {
-        /// The longest that the next step may wait for syncs of the log to go first; zero: there is no time to lose.
+        /// Maximum time for which the next step may yield to log syncs. Zero means that it must run
+        /// immediately.
         patience: Duration,
     },
-    /// Nothing is left to do; this is the durable end.
+    /// The checkpoint is complete, and this state is durable.
     Done(EntryEnd),
 }
 
-/// A failure of this node alone: disk, memory, corruption. No answer may be derived from it (safety rule 36: replies
-/// and failures).
+/// A failure local to this node, such as a disk error, memory exhaustion or corruption. It must not
+/// be turned into a reply (safety rule 36: replies and failures).
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("this node can't follow the log: {source}")]
+#[error("state machine failure on this node: {source}")]
 pub struct MachineError {
     /// The failure.
     pub source: Arc<dyn Error + Send + Sync>,
-    /// Whether doing the same again may work.
+    /// Whether a retry may succeed.
     pub retry: Retry,
-    /// A write or sync failed: nothing written since can be trusted, the process has to stop.
+    /// Whether the error is fatal. After a failed write or sync, no later write can be trusted and
+    /// the process must stop.
     pub is_final: bool,
 }
 
@@ -238,144 +264,156 @@ impl MachineError {
         }
     }
 
-    /// The same, with whether the process has to stop.
+    /// Sets whether the error is fatal.
     #[must_use]
     pub fn with_final(self, is_final: bool) -> Self {
         Self { is_final, ..self }
     }
 }
 
-/// A checksum that the log records of its leader's state, and that isn't this node's (safety rule 31: divergence).
+/// A difference between this node's checksum and the leader's checksum recorded in the log (safety
+/// rule 31: divergence).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mismatch {
-    /// The entry end they are of.
+    /// The entry after which both checksums were computed.
     pub index: LogIndex,
     /// This node's checksum.
     pub ours: u64,
-    /// The one in the log.
+    /// The checksum recorded in the log.
     pub recorded: u64,
 }
 
-/// A state that follows the log.
+/// A replicated state machine.
 ///
-/// Duties of an implementation:
-/// 1. `prepare` then `finish`, or `finish` alone for an entry without a command, comes once per entry, in log
-///    order, from one worker. An entry at or below the newest end is refused by assertion.
-/// 2. Nothing of an entry is visible, pinned, checkpointed or sent before its `finish` (safety rule 4: whole entries).
-/// 3. The result is a function of the log and the metadata alone.
-/// 4. `Err` is node-local; `core` takes this node out of service and derives no answer from it.
-/// 5. `prepare` of an entry of another leadership than a live epoch's is called only after that epoch was dropped.
-/// 6. After a restart the applied end is the durable one.
-/// 7. `checkpoint_step` never passes `log_durable` and stays below an unfinished split set.
-/// 8. All calls but those of `prepare`, `finish` and `install` may come from any thread, beside each other.
+/// Contract:
+/// 1. For each entry, in log order, one worker calls `prepare` and then `finish`, or only `finish`
+///    if the entry has no command. An entry that is not after the last applied entry causes a
+///    panic.
+/// 2. No effect of an entry is visible, pinned, checkpointed or sent before its `finish` (safety
+///    rule 4: whole entries).
+/// 3. The result depends only on the log and the metadata.
+/// 4. An `Err` is local to this node. It takes the node out of service and is never turned into a
+///    reply.
+/// 5. A live epoch is dropped before `prepare` is called for an entry from a different leadership.
+/// 6. After a restart, the applied state is the durable state.
+/// 7. `checkpoint_step` never goes beyond `log_durable` and stops before an incomplete split set.
+/// 8. All methods except `prepare`, `finish` and `install` may be called concurrently from any
+///    thread.
 pub trait StateMachine: Send + Sync + 'static {
     /// A client's request.
     type Request: Send + 'static;
-    /// The answer to a request.
+    /// The reply to a request.
     type Reply: Send + 'static;
-    /// Leader's side.
+    /// The leader's request processing.
     type Epoch: Epoch<Request = Self::Request, Reply = Self::Reply> + 'static;
     /// A snapshot to send.
     type Source: SnapshotSource;
     /// A snapshot being received.
     type Sink: SnapshotSink;
 
-    /// Bytes with which another node forwards a request to the leader.
+    /// Encodes a request for forwarding to the leader.
     fn encode_request(&self, request: &Self::Request) -> Bytes;
 
-    /// About how many bytes it adds to a command: what the bounds of queues and commands count.
+    /// Returns the approximate number of bytes that `request` adds to a command. Queue and command
+    /// limits count this size.
     fn request_bytes(&self, request: &Self::Request) -> usize {
         self.encode_request(request).len()
     }
 
-    /// Reads them back.
+    /// Decodes a forwarded request.
     ///
     /// # Errors
     ///
-    /// Bytes from a peer that are no request; bounded, never a panic.
+    /// Fails if the bytes are not a valid request. They come from a peer, so decoding must use
+    /// bounded memory and never panic.
     fn decode_request(&self, bytes: &[u8]) -> Result<Self::Request, MachineError>;
 
-    /// Bytes of a reply for the way back.
+    /// Encodes the reply to a forwarded request.
     fn encode_reply(&self, reply: &Self::Reply) -> Bytes;
 
-    /// Reads them back.
+    /// Decodes a reply.
     ///
     /// # Errors
     ///
-    /// As [`decode_request`](Self::decode_request).
+    /// As for [`decode_request`](Self::decode_request).
     fn decode_reply(&self, bytes: &[u8]) -> Result<Self::Reply, MachineError>;
 
-    /// What retries of a keyed request get (safety rule 29: kept replies); none if this reply isn't kept, one with rows
-    /// perhaps. It is replicated state: equal on every node that executed the request.
+    /// Returns the reply to store for retries with the same idempotency key (safety rule 29: kept
+    /// replies), or `None` if this reply is not stored, for example because it contains rows. The
+    /// result is replicated state and must be identical on every node that executed the request.
     fn key_reply(&self, reply: &Self::Reply) -> Option<Bytes> {
         Some(self.encode_reply(reply))
     }
 
-    /// Whether an epoch executes what it takes in, ahead of the log: that needs a thread of its own. An epoch that only gathers and
-    /// encodes runs beside Raft's tasks, which saves two switches of threads per command.
+    /// Returns whether an epoch executes requests before they are committed, which requires a
+    /// dedicated thread. An epoch that only buffers and encodes requests runs on the same thread as
+    /// Raft's tasks, which saves two thread switches per command.
     fn executes_ahead(&self) -> bool {
         true
     }
 
-    /// Begins an epoch on the applied end; the previous one has been dropped.
+    /// Starts an epoch on the applied state. The previous epoch has already been dropped.
     fn lead(&self, epoch: EpochId) -> (Self::Epoch, Box<dyn Interrupt>);
 
-    /// Whether this state can be run with the settings of a cluster that it is to belong to, other ones than its own.
+    /// Returns whether this state machine can adopt the settings of a cluster that it is joining,
+    /// when they differ from its own.
     fn takes(&self, settings: &[u8]) -> bool {
         let _ = settings;
         false
     }
 
-    /// The cluster's settings from here on: called between two entries, where they change, and where a state begins. Epochs that
-    /// begin behind it have them.
+    /// Applies new cluster settings. It is called between two entries when the settings change, and
+    /// whenever a state is loaded. Epochs that start afterwards use the new settings.
     ///
     /// # Errors
     ///
-    /// Node-local (duty 4): settings of a newer release.
+    /// Fails if the settings come from a newer release. The error is local to this node (contract
+    /// item 4).
     fn configure(&self, settings: &[u8]) -> Result<(), MachineError> {
         let _ = settings;
         Ok(())
     }
 
-    /// Executes or copies a command; invisible until `finish`.
+    /// Executes a command or copies its pages. The result is invisible until `finish`.
     ///
     /// # Errors
     ///
-    /// Node-local (duty 4).
+    /// Errors are local to this node (contract item 4).
     fn prepare(&self, command: Committed<'_>) -> Result<Applied<Self::Reply>, MachineError>;
 
-    /// Makes the entry's end the applied one.
+    /// Publishes the entry's result as the applied state.
     ///
     /// # Errors
     ///
-    /// Node-local (duty 4).
+    /// Errors are local to this node (contract item 4).
     fn finish(&self, end: EntryEnd) -> Result<(), MachineError>;
 
-    /// The applied end.
+    /// Returns the applied state.
     fn applied(&self) -> EntryEnd;
 
-    /// The end that a restart begins from.
+    /// Returns the durable state, from which a restart begins.
     fn durable(&self) -> EntryEnd;
 
-    /// Works on making a newer end durable if it is time, or if `now` asks for it. A step writes at most 1 MiB and has
-    /// synced it when it returns (safety rule 12: paced checkpoints); calls of `prepare`, `finish` and `install` may
-    /// come between two. With `now` the newest end at or below `log_durable` that may be checkpointed is durable at
-    /// [`CheckpointStep::Done`].
+    /// Performs one step of a checkpoint, if a checkpoint is due or `now` is set. A step writes at
+    /// most 1 MiB and syncs it before returning (safety rule 12: paced checkpoints). `prepare`,
+    /// `finish` and `install` may be called between steps. With `now`, [`CheckpointStep::Done`]
+    /// means that the newest checkpointable state at or before `log_durable` is durable.
     ///
     /// # Errors
     ///
-    /// Node-local; a full disk is [`Retry::Safe`]. The next call begins anew, or goes on where that is the only way.
+    /// Errors are local to this node, and a full disk is [`Retry::Safe`]. The next call restarts
+    /// the checkpoint, or resumes it if it cannot be restarted.
     fn checkpoint_step(
         &self,
         log_durable: EntryId,
         now: bool,
     ) -> Result<CheckpointStep, MachineError>;
 
-    /// All steps in a row, for a node that stops: returns the durable end.
+    /// Runs all steps of a checkpoint without pausing, for shutdown. Returns the durable state.
     ///
     /// # Errors
     ///
-    /// As [`checkpoint_step`](Self::checkpoint_step).
+    /// As for [`checkpoint_step`](Self::checkpoint_step).
     fn checkpoint(&self, log_durable: EntryId, now: bool) -> Result<EntryEnd, MachineError> {
         loop {
             if let CheckpointStep::Done(end) = self.checkpoint_step(log_durable, now)? {
@@ -384,78 +422,83 @@ pub trait StateMachine: Send + Sync + 'static {
         }
     }
 
-    /// Opens a snapshot; none if no entry was ever applied.
+    /// Opens a snapshot. Returns `None` if no entry has been applied yet.
     ///
     /// # Errors
     ///
-    /// Node-local.
+    /// Errors are local to this node.
     fn snapshot(&self, which: Which) -> Result<Option<Self::Source>, MachineError>;
 
-    /// Begins to receive one that will show `end`, whose keys come with its chunks.
+    /// Starts receiving a snapshot of the state `end`. The idempotency keys arrive with the chunks.
     ///
     /// # Errors
     ///
-    /// Node-local; a full disk is [`Retry::Safe`].
+    /// Errors are local to this node, and a full disk is [`Retry::Safe`].
     fn receive(&self, end: EntryEnd) -> Result<Self::Sink, MachineError>;
 
-    /// Switches to a complete snapshot in one atomic, durable step (safety rule 3: whole installs). The epoch was
-    /// dropped before.
+    /// Switches to a complete snapshot atomically and durably (safety rule 3: whole installs). Any
+    /// epoch has already been dropped.
     ///
     /// # Errors
     ///
-    /// Node-local; then nothing has changed.
+    /// Errors are local to this node and leave the state unchanged.
     fn install(&self, sink: Self::Sink) -> Result<(), MachineError>;
 
-    /// Whether another state comes through the log ([`Member::load_part`](crate::Member::load_part)). While it does, no end may be
+    /// Sets whether a replacement state is being loaded through the log
+    /// ([`Member::load_part`](crate::Member::load_part)). During a load, no state may be
     /// checkpointed or sent.
     fn stage(&self, staged: bool) {
         let _ = staged;
     }
 
-    /// The checksum of the whole state at the end of entry `index`, equal on every healthy node; none if it isn't known
-    /// any longer, or yet. A state that has none is never judged.
+    /// Returns the checksum of the whole state after entry `index`, which is identical on every
+    /// healthy node. Returns `None` if the checksum is no longer or not yet known. A state machine
+    /// without checksums is never checked for divergence.
     fn checksum_at(&self, index: LogIndex) -> Option<u64> {
         let _ = index;
         None
     }
 
-    /// The newest mismatch that applying has met since the last call.
+    /// Returns the most recent checksum mismatch found while applying entries since the last call.
     fn mismatch(&self) -> Option<Mismatch> {
         None
     }
 
-    /// What happened in the last `prepare` that nobody foresaw: part of the command was refused for it. This node can't know whether
-    /// that would happen elsewhere, so nothing is told from its state before it is compared.
+    /// Returns the unexpected internal error, if any, that made the last `prepare` reject part of
+    /// its command. Other nodes may not have hit the same error, so this node returns no results
+    /// until its state has been compared with theirs.
     fn unforeseen(&self) -> Option<String> {
         None
     }
 
-    /// Tells apart what may make healthy nodes' states differ in bytes, a library of another version perhaps (safety
-    /// rule 32: SQLite versions).
+    /// Identifies the engine, for example a library version. Healthy nodes with different engines
+    /// may have states that differ byte for byte (safety rule 32: SQLite versions).
     fn engine(&self) -> u64 {
         0
     }
 
-    /// Reads everything durable back and compares it with what was written.
+    /// Reads back all durable data and verifies it.
     ///
     /// # Errors
     ///
-    /// Node-local: [`Retry::Useless`] for damage, anything else if it couldn't be read for now.
+    /// Errors are local to this node. [`Retry::Useless`] means corruption, and any other value
+    /// means a temporary read failure.
     fn verify(&self) -> Result<(), MachineError> {
         Ok(())
     }
 
-    /// Keeps durably that this state mustn't be used, until another one is installed.
+    /// Durably marks this state as unusable until another state is installed.
     ///
     /// # Errors
     ///
-    /// Node-local.
+    /// Errors are local to this node.
     fn distrust(&self, why: &str) -> Result<(), MachineError> {
         let _ = why;
         Ok(())
     }
 
-    /// What [`distrust`](Self::distrust) was told of this very state, also before a restart.
+    /// Returns the reason passed to [`distrust`](Self::distrust) for the current state, even after
+    /// a restart.
     fn distrusted(&self) -> Option<String> {
         None
     }
@@ -463,80 +506,87 @@ pub trait StateMachine: Send + Sync + 'static {
 
 /// A snapshot being sent: pages and idempotency keys at one index, in chunks.
 pub trait SnapshotSource: Send + Sync + 'static {
-    /// The entry end that the snapshot shows.
+    /// Returns the applied state that the snapshot contains.
     fn end(&self) -> EntryEnd;
 
-    /// The next chunk, at most 256 KiB; none at the end.
+    /// Returns the next chunk, of at most 256 KiB, or `None` at the end.
     ///
     /// # Errors
     ///
-    /// Node-local: a page that reads back wrong is never sent (safety rule 7: page hashes).
+    /// Errors are local to this node. A corrupt page is never sent (safety rule 7: page hashes).
     fn next(&mut self) -> Result<Option<Bytes>, MachineError>;
 
-    /// Goes on behind the first `chunks` chunks, at most as many as were asked for: those that follow are about the same parts
-    /// as before. What was offered is forgotten.
+    /// Resumes after the first `chunks` chunks, which must already have been read. The following
+    /// chunks cover the same parts of the state as they did before. The receiver's previous offers
+    /// are discarded.
     ///
     /// # Errors
     ///
-    /// As [`next`](Self::next).
+    /// As for [`next`](Self::next).
     fn seek(&mut self, chunks: u64) -> Result<(), MachineError>;
 
-    /// Takes what the receiver offers ([`SnapshotSink::offer`]), so that chunks may leave out what it has. No bytes: it has
-    /// nothing more. As long as nothing is offered, everything is sent.
+    /// Accepts an offer from the receiver ([`SnapshotSink::offer`]), so that chunks can omit data
+    /// that the receiver already has. An empty offer means that the receiver has nothing more.
+    /// Without an offer, everything is sent.
     ///
     /// # Errors
     ///
-    /// Bytes from a peer that are no offer; bounded, never a panic.
+    /// Fails if the bytes are not a valid offer. They come from a peer, so decoding must use
+    /// bounded memory and never panic.
     fn offered(&mut self, offer: &[u8]) -> Result<(), MachineError> {
         let _ = offer;
         Ok(())
     }
 
-    /// Whether the next chunk waits for the next offer, which comes by itself as chunks are taken in.
+    /// Returns whether the next chunk has to wait for another offer. The receiver sends offers on
+    /// its own as it consumes chunks.
     fn awaits_offer(&self) -> bool {
         false
     }
 
-    /// Pages that chunks have left out until now.
+    /// Returns the number of pages omitted so far because the receiver already has them.
     fn spared_pages(&self) -> u64 {
         0
     }
 }
 
-/// A state under way; dropping it removes what was received.
+/// A snapshot being received. Dropping it deletes the received data.
 pub trait SnapshotSink: Send + Sync + 'static {
-    /// What it will show; its keys once it is complete.
+    /// Returns the applied state that the snapshot contains. The keys are available once the
+    /// snapshot is complete.
     fn end(&self) -> EntryEnd;
 
-    /// Takes the next chunk.
+    /// Writes the next chunk.
     ///
     /// # Errors
     ///
-    /// Node-local, or bytes that are no snapshot.
+    /// Fails on a local error or an invalid chunk.
     fn write(&mut self, chunk: &[u8]) -> Result<(), MachineError>;
 
-    /// Verifies that the whole came, and has it show `end` from now on, as a state that came through the log. The mode's own metadata is
-    /// that of the live state.
+    /// Verifies that the snapshot is complete and relabels it as the state `end`, for a state that
+    /// was loaded through the log. The mode's own metadata is taken from the live state.
     ///
     /// # Errors
     ///
-    /// As [`write`](Self::write); a state machine without this loads no other state.
+    /// As for [`write`](Self::write). The default implementation always fails, which disables
+    /// loading.
     fn becomes(&mut self, end: EntryEnd) -> Result<(), MachineError> {
-        let what = format!("this state machine can't show another end ({:?})", end.id);
+        let what = format!("this state machine does not support loading a state (at entry {:?})", end.id);
         Err(MachineError::new(
             std::io::Error::other(what),
             Retry::Useless,
         ))
     }
 
-    /// What is here already, in words of [`SnapshotSource::offered`]; asked before the first chunk and behind each. None: there
-    /// is nothing to tell now. No bytes: there is nothing more. What was offered is there when a chunk builds on it, or
-    /// [`write`](Self::write) fails.
+    /// Describes data that this node already has, in the format of [`SnapshotSource::offered`]. It
+    /// is called before the first chunk and after each chunk. Returns `None` if there is nothing to
+    /// offer now, and empty bytes if there will be no more offers. If offered data is missing when
+    /// a chunk relies on it, [`write`](Self::write) fails.
     fn offer(&mut self) -> Option<Bytes> {
         None
     }
 
-    /// Takes over what another one brought that is given up, to offer it.
+    /// Takes over the data of an abandoned transfer, so that it can be offered.
     fn inherit(&mut self, abandoned: Self)
     where
         Self: Sized,
@@ -544,18 +594,18 @@ pub trait SnapshotSink: Send + Sync + 'static {
         drop(abandoned);
     }
 
-    /// Reads back what was written so far and compares it with what came, before a transfer that broke goes on. Offers begin
-    /// anew.
+    /// Reads back and verifies the data written so far, before an interrupted transfer resumes.
+    /// Offers start again from the beginning.
     ///
     /// # Errors
     ///
-    /// Node-local, damage too; it is dropped then.
+    /// Fails on a local error, including corruption. The sink is then dropped.
     fn verify(&mut self) -> Result<(), MachineError>;
 
-    /// Verifies and syncs the whole.
+    /// Verifies and syncs the complete snapshot.
     ///
     /// # Errors
     ///
-    /// As [`write`](Self::write).
+    /// As for [`write`](Self::write).
     fn complete(&mut self) -> Result<(), MachineError>;
 }

@@ -1,14 +1,15 @@
-//! Frames between members. What a frame means is `core`'s business; a transport carries bytes in order.
+//! The transport interface between members. A transport delivers frames in order and does not
+//! interpret them.
 
 use crate::{ClusterId, NodeId, Peer, Retry};
 use async_trait::async_trait;
 use bytes::Bytes;
 use std::io;
 
-/// Traffic that mustn't wait behind other traffic has a lane of its own.
+/// A class of traffic. Each lane has its own connection, to avoid head-of-line blocking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
-    /// Log entries: a window of requests under way.
+    /// Log entries, with a window of requests in flight.
     Append,
     /// Votes, heartbeats, leader transfer: small, one at a time.
     Control,
@@ -22,7 +23,8 @@ impl Lane {
     /// All lanes.
     pub const ALL: [Self; 4] = [Self::Append, Self::Control, Self::Snapshot, Self::Client];
 
-    /// The largest frame in bytes; a larger one is refused before it is allocated.
+    /// Returns the maximum frame size in bytes. A larger frame is rejected before memory is
+    /// allocated for it.
     #[must_use]
     pub const fn frame_bytes_max(self) -> usize {
         match self {
@@ -34,42 +36,42 @@ impl Lane {
     }
 }
 
-/// Why a link can't be had or ended.
+/// An error in opening or using a link.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransportError {
-    /// Nobody answers there, or the connection broke.
+    /// The address is unreachable, or the connection was lost.
     #[error("can't reach {address}: {source}")]
     Unreachable {
-        /// The address that was called.
+        /// The remote address.
         address: String,
-        /// The network's error.
+        /// The underlying network error.
         source: io::Error,
     },
-    /// The address leads back to the node that called.
+    /// The address belongs to the calling node itself.
     #[error("{address} is this node's own address")]
     Itself {
-        /// The address that was called.
+        /// The remote address.
         address: String,
     },
-    /// The two sides don't belong together; the message names both.
+    /// The handshake was rejected. The message identifies both nodes.
     #[error("{message}")]
     Refused {
-        /// For the operator.
+        /// The message for the operator.
         message: String,
     },
     /// The two sides belong to different clusters; the message names both.
     #[error("{message}")]
     OtherCluster {
-        /// For the operator.
+        /// The message for the operator.
         message: String,
     },
-    /// A frame above the lane's limit, or bytes that are no frame.
+    /// The peer sent an invalid frame, or a frame above the lane's limit.
     #[error("the peer at {address} sent {what}")]
     Malformed {
-        /// The address that was called.
+        /// The remote address.
         address: String,
-        /// What came instead of a frame.
+        /// A description of the invalid data.
         what: String,
     },
     /// The transport was closed.
@@ -92,7 +94,7 @@ impl TransportError {
     }
 }
 
-/// An attempt of a cluster's member to reach another member at this node's address.
+/// An attempt by a cluster member to reach another member at this node's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberCall {
     /// The member that called.
@@ -105,20 +107,24 @@ pub struct MemberCall {
 
 /// Connections to and from members, each authenticated by a handshake.
 ///
-/// Duties of an implementation:
-/// 1. A link carries whole frames in order, or ends; nothing is repeated after a break.
-/// 2. A frame above [`Lane::frame_bytes_max`] ends the link before it is allocated.
-/// 3. `connect` tries once; back-off is the caller's.
-/// 4. A handshake that doesn't match is [`TransportError::Refused`] on both sides, or [`TransportError::OtherCluster`], naming both.
+/// Contract:
+/// 1. A link delivers whole frames in order until it ends. Nothing is retransmitted after a
+///    disconnect.
+/// 2. A frame above [`Lane::frame_bytes_max`] ends the link before memory is allocated for the
+///    frame.
+/// 3. `connect` makes one attempt. The caller is responsible for backoff.
+/// 4. A failed handshake is reported on both sides as [`TransportError::Refused`] or
+///    [`TransportError::OtherCluster`], with a message that identifies both nodes.
 /// 5. Queues are bounded: a sender waits while its link's queue is full.
-/// 6. Dropping a [`Link`] closes it; the other side's receiver then answers none.
+/// 6. Dropping a [`Link`] closes it, and the remote receiver then returns `None`.
 #[async_trait]
 pub trait Transport: Send + Sync {
-    /// Opens a link to the member at `peer`. `node` is who should answer there; none while it isn't known yet (bootstrap).
+    /// Opens a link to the member at `peer`. `node` is the node expected there, or `None` if that
+    /// is not known yet (during bootstrap).
     ///
     /// # Errors
     ///
-    /// Every [`TransportError`].
+    /// Can return any [`TransportError`].
     async fn connect(
         &self,
         node: Option<NodeId>,
@@ -126,12 +132,13 @@ pub trait Transport: Send + Sync {
         lane: Lane,
     ) -> Result<Link, TransportError>;
 
-    /// All addresses that `address` leads to, where its host is a name of several; else itself.
+    /// Resolves `address` to all of its addresses if the host name has several. Otherwise returns
+    /// `address` itself.
     async fn resolve(&self, address: &str) -> Vec<String> {
         vec![address.to_owned()]
     }
 
-    /// Waits for a link from a member; none once the transport is closed.
+    /// Waits for an incoming link. Returns `None` once the transport is closed.
     async fn accept(&self) -> Option<(NodeId, Lane, Link)>;
 
     /// The calls, accepted or rejected, that arrived while this node had no cluster. They show that
@@ -140,15 +147,15 @@ pub trait Transport: Send + Sync {
         Vec::new()
     }
 
-    /// Refuses new links and ends those there are.
+    /// Rejects new links and closes existing links.
     fn close(&self);
 }
 
 /// Both directions of a connection, to be split between a writing and a reading task.
 pub struct Link {
-    /// Towards the other side.
+    /// The sending half.
     pub sender: Box<dyn FrameSender>,
-    /// From the other side.
+    /// The receiving half.
     pub receiver: Box<dyn FrameReceiver>,
 }
 
@@ -158,21 +165,21 @@ pub struct Link {
 /// close both directions as soon as one of them ends.
 #[async_trait]
 pub trait FrameSender: Send + Sync {
-    /// Hands a frame over; waits while the queue is full.
+    /// Queues a frame for sending. Waits while the queue is full.
     ///
     /// # Errors
     ///
-    /// The link has ended.
+    /// Fails if the link has ended.
     async fn send(&mut self, frame: Bytes) -> Result<(), TransportError>;
 }
 
 /// Receives frames.
 #[async_trait]
 pub trait FrameReceiver: Send + Sync {
-    /// The next frame; none when the other side ended the link in order.
+    /// Returns the next frame, or `None` if the other side closed the link gracefully.
     ///
     /// # Errors
     ///
-    /// The link broke, or the frame is above the lane's limit.
+    /// Fails if the connection was lost or the frame is above the lane's limit.
     async fn receive(&mut self) -> Result<Option<Bytes>, TransportError>;
 }

@@ -1,18 +1,19 @@
-//! Jobs on a worker, or calls of a log, waited for: how async code uses what blocking code owns.
+//! Helpers that let async code await jobs on a blocking worker and callbacks from a log.
 
 use crate::{Done, StorageError};
 use sqlrep_env::{Actor, Executor};
 use tokio::sync::oneshot;
 
-/// More than any worker's callers have waiting: each waits for its job, and there are a few of them.
+/// Capacity of a worker's queue. It is never reached, because a worker has only a few callers and
+/// each waits for its job.
 const JOBS_MAX: usize = 16;
 
-/// The worker has ended, with its member.
+/// The worker has stopped, because its member has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the node is stopping")]
 pub(crate) struct Ended;
 
-/// Owns a value, and runs jobs on it one after the other. Clones share it.
+/// Owns a value and runs jobs on it sequentially. Clones share the worker.
 pub(crate) struct Worker<S>(Actor<S>);
 
 impl<S> Clone for Worker<S> {
@@ -28,23 +29,24 @@ impl<S: Send + 'static> Worker<S> {
 
     pub(crate) fn send(&self, job: impl FnOnce(&mut S) + Send + 'static) {
         let queued = self.0.send(job);
-        assert_eq!(queued, Ok(()), "each caller waits for its job");
+        assert_eq!(queued, Ok(()), "the job queue never fills, because each caller waits for its job");
     }
 
-    /// Queues `job`; what it gives comes over the channel, which is closed unused if the worker has ended.
+    /// Queues `job` and returns a channel for its result. The channel closes without a value if the
+    /// worker has stopped.
     pub(crate) fn ask<T: Send + 'static>(
         &self,
         job: impl FnOnce(&mut S) -> T + Send + 'static,
     ) -> oneshot::Receiver<T> {
         let (sender, receiver) = oneshot::channel();
         self.send(move |state| {
-            // The waiting side is gone only if the caller has ended.
+            // Sending fails only if the caller has stopped waiting.
             sender.send(job(state)).ok();
         });
         receiver
     }
 
-    /// Runs `job`, and waits for what it gives.
+    /// Runs `job` and waits for its result.
     pub(crate) async fn call<T: Send + 'static>(
         &self,
         job: impl FnOnce(&mut S) -> T + Send + 'static,
@@ -52,19 +54,20 @@ impl<S: Send + 'static> Worker<S> {
         self.ask(job).await.map_err(|_| Ended)
     }
 
-    /// Ends behind what is queued, and calls `closed` once the value is dropped.
+    /// Stops the worker after the queued jobs, and calls `closed` once the value has been dropped.
     pub(crate) fn close(&self, closed: impl FnOnce() + Send + 'static) {
         self.0.clone().close(closed);
     }
 }
 
-/// Has `start` called with a callback of a log, and waits for it; [`Ended`] if it was dropped uncalled.
+/// Passes a completion callback to `start` and waits for the result. Returns [`WorkerStopped`] if
+/// the callback is dropped without being called.
 pub(crate) async fn called<T: Send + 'static>(
     start: impl FnOnce(Done<T>),
 ) -> Result<Result<T, StorageError>, Ended> {
     let (sender, receiver) = oneshot::channel();
     start(Box::new(move |result| {
-        // The waiting side is gone only if the caller has ended.
+        // Sending fails only if the caller has stopped waiting.
         sender.send(result).ok();
     }));
     receiver.await.map_err(|_| Ended)

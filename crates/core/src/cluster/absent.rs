@@ -1,5 +1,8 @@
-//! Voters that don't answer their leader, named in its log: each is one less that may fail, and one that has lost its data doesn't come
-//! back by itself (safety rule 6: two slots). Members that are away for longer than an operator allows are removed.
+//! Failure detection on the leader.
+//!
+//! The leader logs unresponsive voters, because each of them reduces fault tolerance, and a voter
+//! that has lost its data does not recover without help (safety rule 6: two slots). It also removes
+//! members that have been unresponsive for longer than the configured limit.
 
 use crate::cluster::Membership;
 use crate::{NodeId, StateMachine};
@@ -7,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Between two looks.
+/// Interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A restart takes less.
+/// Time after which an unresponsive voter is logged. A normal restart takes less.
 const QUIET: Duration = Duration::from_secs(10);
 
-/// Since when voters don't answer, and whether that was logged.
+/// For each unresponsive voter, when it stopped responding and whether that has been logged.
 #[derive(Default)]
 struct Absent(BTreeMap<NodeId, (Instant, bool)>);
 
@@ -57,7 +60,7 @@ impl Silences {
     }
 }
 
-/// What there is to log.
+/// A change in a voter's availability that should be logged.
 #[derive(Debug, PartialEq, Eq)]
 enum News {
     Gone(NodeId),
@@ -65,7 +68,8 @@ enum News {
 }
 
 impl Absent {
-    /// Takes in who of `voters` answers now.
+    /// Records that the voters in `responsive` are currently responding, and returns the changes to
+    /// log.
     fn look(&mut self, voters: &BTreeSet<NodeId>, heard: &BTreeSet<NodeId>) -> Vec<News> {
         let mut news = Vec::new();
         self.0.retain(|node, (_, told)| {
@@ -87,7 +91,7 @@ impl Absent {
 }
 
 impl<M: StateMachine> Membership<M> {
-    /// Logs which voters are gone for long while this node leads.
+    /// While this node is the leader, logs and removes members that stay unresponsive.
     pub(super) async fn keep_watch(&self) {
         let mut absent = Absent::default();
         let mut silences = Silences::default();
@@ -108,10 +112,11 @@ impl<M: StateMachine> Membership<M> {
             for news in absent.look(&voters, &heard) {
                 match news {
                     News::Gone(node) => {
-                        tracing::warn!(%node, here, all, "a voter doesn't answer; if its log or its disk is lost, start it with an \
-                         empty data directory: it takes its own place")
+                        tracing::warn!(%node, here, all, "a voter is not responding; if it has lost its log or disk, restart \
+                             it with an empty data directory and it will rejoin under the same \
+                             name")
                     }
-                    News::Back(node) => tracing::info!(%node, here, all, "a voter answers again"),
+                    News::Back(node) => tracing::info!(%node, here, all, "a voter is responding again"),
                 }
             }
         }
@@ -125,7 +130,7 @@ impl<M: StateMachine> Membership<M> {
         age.filter(|age| *age < self.raft.election_timeout_max())
     }
 
-    /// Removes a member that hasn't answered for as long as it may be away.
+    /// Removes one member that has been unresponsive for longer than its limit, if there is any.
     async fn reap(&self, silences: &Silences) {
         let members = self.raft.members();
         let settings = &self.state.settings;
@@ -150,11 +155,12 @@ impl<M: StateMachine> Membership<M> {
             return;
         }
         match self.remove_here(*node).await {
-            Ok(()) => tracing::warn!(%node, "a member that didn't answer for long is removed"),
-            // Too few others answer, or another node leads now: the next look finds out.
+            Ok(()) => tracing::warn!(%node, "removed a member that was unresponsive for too long"),
+            // Too few other voters are responding, or leadership has changed. The next check
+            // retries.
             Err(undone) => {
                 let error = undone.error();
-                tracing::info!(%node, %error, "a member that doesn't answer can't be removed yet");
+                tracing::info!(%node, %error, "failed to remove an unresponsive member; will retry");
             }
         }
     }
@@ -175,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_has_just_come_in_is_not_silent_for_as_long_as_its_leader_leads() {
+    async fn silence_of_a_new_member_is_counted_from_when_it_joined() {
         let [old, new] = [1, 2].map(|id| NodeId::new(id).unwrap());
         let mut silences = Silences::default();
         run(&mut silences, 60, &[(old, None)]).await;
@@ -205,7 +211,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_voter_that_is_gone_for_long_is_told_once_and_so_is_its_return() {
+    async fn unresponsive_voter_and_its_return_are_each_reported_once() {
         let nodes = |ids: &[u64]| -> BTreeSet<NodeId> {
             ids.iter().filter_map(|id| NodeId::new(*id)).collect()
         };
@@ -213,7 +219,7 @@ mod tests {
         let mut absent = Absent::default();
         assert_eq!(absent.look(&all, &nodes(&[1, 2])), []);
         tokio::time::advance(QUIET / 2).await;
-        assert_eq!(absent.look(&all, &all), [], "it was a restart");
+        assert_eq!(absent.look(&all, &all), [], "a short outage is not reported");
         assert_eq!(absent.look(&all, &nodes(&[1, 2])), []);
         tokio::time::advance(QUIET).await;
         assert_eq!(absent.look(&all, &nodes(&[1, 2])), [News::Gone(third)]);
@@ -222,6 +228,6 @@ mod tests {
         absent.look(&all, &nodes(&[1, 2]));
         tokio::time::advance(QUIET).await;
         let left = nodes(&[1, 2]);
-        assert_eq!(absent.look(&left, &left), [], "it was removed");
+        assert_eq!(absent.look(&left, &left), [], "a removed voter is not reported");
     }
 }

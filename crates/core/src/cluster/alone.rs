@@ -1,19 +1,20 @@
-//! A survivor that goes on without its cluster: what stands behind its log then, written while no node runs on it.
+//! Recovery from quorum loss: the log records that turn a surviving node into a new single-node
+//! cluster. They are written while the node is stopped.
 //!
 //! ```text
-//!   … ─ last entry ─┬─ members: this node alone ─ another name for the cluster      a term that nobody has voted in
-//!                   └─ whatever other members have there is never taken in again
+//!   … ─ last entry ─► membership: only this node ─► new cluster id     (both in a new term)
 //! ```
 //!
-//! The next start elects it by its own vote, and commits all that stands in its log. Its former members know the former name and are
-//! refused by their handshake, until they come back without their data.
+//! On the next start the node elects itself and commits its entire log. Entries that other members
+//! have after this node's last entry are never accepted. The former members still use the old
+//! cluster id, so the handshake rejects them until they rejoin with empty data directories.
 
 use crate::log_store::LogState;
 use crate::state::{Content, Envelope, Members, Metadata, Origin};
 use crate::{ClusterId, Entry, EntryId, LogIndex, NodeId, Payload, Peer, Term, Vote, codec};
 use std::collections::BTreeSet;
 
-/// Where `node` is, if this is a change of the members.
+/// Returns the addresses of `node` if `payload` is a membership entry that includes it.
 #[must_use]
 pub fn place_in(payload: &Payload, node: NodeId) -> Option<Peer> {
     let Payload::Membership(members) = payload else {
@@ -23,14 +24,15 @@ pub fn place_in(payload: &Payload, node: NodeId) -> Option<Peer> {
     members.peers.get(&node).cloned()
 }
 
-/// Where `node` was at an entry's end, by `core`'s metadata of it.
+/// Returns the addresses of `node` from the encoded metadata of an applied state.
 #[must_use]
 pub fn place_at(side: &[u8], node: NodeId) -> Option<Peer> {
     let metadata = Metadata::open(side).ok()?;
     metadata.members.peers.get(&node).cloned()
 }
 
-/// The vote and the entries that make a cluster of `node`, which is at `peer`, alone. It is called `cluster`. The vote comes first.
+/// Returns the vote and the entries that make `node`, at `peer`, the only member of a new cluster
+/// with id `cluster`. The vote must be saved first.
 #[must_use]
 pub fn alone(node: NodeId, peer: Peer, cluster: ClusterId, log: &LogState) -> (Vote, Vec<Entry>) {
     let voted = log.vote.map_or(Term(0), |vote| vote.term);

@@ -1,12 +1,13 @@
-//! A change of the cluster on its way to whoever leads.
+//! Routing of cluster changes to the leader.
 //!
 //! ```text
-//!   any member ─► leader?  ── yes ─► done here (membership, transfer)
-//!                   └─ no ─► asked over the client lane, `hops` times at most
+//!   any member ─► leader?  ── yes ─► execute locally (membership, transfer)
+//!                   └─ no ─► forward over the client lane, at most `hops` times
 //! ```
 //!
-//! Every change is idempotent, so one whose answer was lost is asked for again until its time is over; a
-//! transfer to whoever is most caught up isn't, and its lost answer is told as it is.
+//! Changes are idempotent, so a change whose response was lost is retried until its deadline. The
+//! exception is a leadership transfer without a named target, for which a lost response is reported
+//! as a timeout.
 
 use crate::cluster::Membership;
 use crate::deadline::after;
@@ -16,11 +17,11 @@ use bytes::Bytes;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Between two looks where there is no event to wait for.
+/// Polling interval for conditions that have no event to wait on.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl<M: StateMachine> Membership<M> {
-    /// Sees to it that `change` is made, here or by the leader.
+    /// Executes `change` locally or on the leader, retrying for up to `wait_max`.
     pub(crate) async fn change(
         &self,
         change: ChangeRequest,
@@ -40,7 +41,7 @@ impl<M: StateMachine> Membership<M> {
             };
             if !again || Instant::now() + POLL_INTERVAL >= deadline {
                 return Err(match undone {
-                    // Of all attempts together.
+                    // Report the total time of all attempts.
                     ChangeError::Timeout { .. } => ChangeError::Timeout {
                         waited: since.elapsed(),
                     },
@@ -52,7 +53,7 @@ impl<M: StateMachine> Membership<M> {
         }
     }
 
-    /// Makes `change` if this node leads, else asks the leader if `hops` are left.
+    /// Executes `change` if this node is the leader. Otherwise forwards it, if `hops` is not zero.
     pub(crate) async fn change_once(
         &self,
         change: ChangeRequest,

@@ -1,14 +1,17 @@
-//! Belonging to a cluster: every node starts as a member with an empty log, then enters.
+//! The startup procedure that makes a node a member of a cluster.
 //!
 //! ```text
-//!   known here? ── yes ─► do the addresses lead to another cluster? ─ no ─► announce what changed ─► done
-//!        │                       └─ yes ─► refused
-//!        └─ no ─► greet all addresses ─► judge ─► form | join | wait and greet again | refused
+//!   already a member?
+//!     ├─ yes ─► do the join addresses belong to another cluster?
+//!     │           ├─ no ──► announce changed addresses ─► done
+//!     │           └─ yes ─► fail
+//!     └─ no ─► probe all addresses ─► decide ─► bootstrap | join | wait and probe again | fail
 //! ```
 //!
-//! Before a node forms a cluster by itself, it checks that no existing cluster expects it (`rejoin`).
+//! Before a node forms a cluster by itself, it checks that no existing cluster expects it
+//! (`rejoin`).
 //!
-//! It doesn't keep what the node was started with: each start says it anew.
+//! The plan is not persisted: the caller supplies it on every start.
 
 use crate::cluster::founding::{Heard, Verdict, judge, misplaced, other_directory};
 use crate::cluster::{Genesis, Membership};
@@ -21,48 +24,53 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Between two rounds of greetings.
+/// Interval between rounds of probes.
 const GREET_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What is in the way for longer than this is a warning: nodes of a new cluster are rarely started at once.
+/// Time after which a delay is logged as a warning. Short delays are normal, because the nodes of a
+/// new cluster rarely start simultaneously.
 const QUIET: Duration = Duration::from_secs(10);
 
-/// A member that was asked to let this node in is given this long at once.
+/// Timeout for one join request.
 const JOIN_MAX: Duration = Duration::from_secs(10);
 
-/// How a node gets into a cluster; all nodes of a new one are started with the same plan but for `own`.
+/// Describes how a node bootstraps or joins a cluster. All nodes of a new cluster use the same
+/// plan, except for `own`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootstrapPlan {
-    /// This node, and where the others reach it.
+    /// This node's id and advertised addresses.
     pub own: (NodeId, Peer),
-    /// Raft addresses of nodes to greet; its own may be among them. Empty: this node is a cluster by itself.
+    /// Raft addresses of the nodes to contact, which may include this node's own. If the list is
+    /// empty, this node forms a single-node cluster.
     pub join: Vec<String>,
-    /// Forms a cluster once so many nodes, named by `join`, are there. None: joins an existing one only.
+    /// Number of nodes from `join` that must be reachable to bootstrap a new cluster. With `None`,
+    /// this node only joins an existing cluster.
     pub expect: Option<u32>,
     /// False for a read replica.
     pub voter: bool,
-    /// The cluster's mode; all members have the same.
+    /// The replication mode, which must be the same on all members.
     pub mode: String,
-    /// The cluster's settings, opaque to `core`. Empty for a node that takes what the cluster has.
+    /// The cluster settings, opaque to this crate. If they are empty, the node adopts the cluster's
+    /// settings.
     pub settings: Bytes,
-    /// How long to try.
+    /// Maximum time to keep trying.
     pub wait_max: Duration,
 }
 
-/// How this node came to belong to its cluster.
+/// Describes how this node became a member of its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Entered {
-    /// The node was a member before.
+    /// The node was already a member.
     Belonged,
-    /// It formed it, alone or with others.
+    /// The node bootstrapped the cluster, alone or with other nodes.
     Formed,
     /// The node joined an existing cluster.
     Joined,
 }
 
 impl<M: StateMachine> Membership<M> {
-    /// See [`Member::enter`](crate::Member::enter).
+    /// See [`Member::join_or_bootstrap`](crate::Member::join_or_bootstrap).
     pub(crate) async fn enter(&self, plan: BootstrapPlan) -> Result<Entered, MemberError> {
         plan.check(self.state.node, &self.state.directory)?;
         plan.check_genesis(self.genesis.as_ref())?;
@@ -84,10 +92,10 @@ impl<M: StateMachine> Membership<M> {
     pub(crate) async fn form(&self, members: BTreeMap<NodeId, Peer>) -> Result<(), MemberError> {
         let formed = match self.genesis {
             Some(_) => self.raft.form(members).await,
-            None => Err("this node has no name for it".to_owned()),
+            None => Err("this node was started without a cluster id to propose".to_owned()),
         };
         formed.map_err(|why| MemberError::Refused {
-            what: format!("no cluster was formed: {why}"),
+            what: format!("failed to bootstrap the cluster: {why}"),
         })
     }
 }
@@ -98,24 +106,25 @@ impl BootstrapPlan {
         let (own, peer) = &self.own;
         if *own != node || peer.directory != *directory {
             return wrong(format!(
-                "the plan is that of node {own}, this is node {node}"
+                "the bootstrap plan is for node {own}, but this is node {node}"
             ));
         }
         let mut named = BTreeSet::new();
         if let Some(twice) = self.join.iter().find(|address| !named.insert(*address)) {
             return wrong(format!(
-                "address {twice} stands twice in the addresses to join"
+                "address {twice} appears twice in the join addresses"
             ));
         }
         let only_own = self.join.iter().all(|address| *address == peer.raft);
         match self.expect {
             None if only_own && !self.join.is_empty() => wrong(
-                "the only address to join is this node's own: name others, or expect 1 node".to_owned(),
+                "the only join address is this node's own: add other addresses, or expect 1 node".to_owned(),
             ),
             None => Ok(()),
-            Some(0) => wrong("0 nodes are expected, it has to be at least 1".to_owned()),
+            Some(0) => wrong("the expected number of nodes must be at least 1".to_owned()),
             Some(_) if !self.voter => wrong(
-                "a read replica doesn't take part in forming a cluster: start it without a number of expected nodes"
+                "a read replica cannot bootstrap a cluster: start it without an expected number \
+                 of nodes"
                     .to_owned(),
             ),
             Some(expect) => {
@@ -125,25 +134,27 @@ impl BootstrapPlan {
                     return Ok(());
                 }
                 wrong(format!(
-                    "{expect} nodes are expected, and {most} are named, this one included"
+                    "{expect} nodes are expected, but {most} are listed, including this node"
                 ))
             }
         }
     }
 
-    /// Addresses that it names, this node's own among them.
+    /// Returns the number of addresses in the plan, including this node's own.
     fn named(&self) -> usize {
         self.join.len() + usize::from(!self.join.contains(&self.own.1.raft))
     }
 
-    /// Whoever may form a cluster has a name for it, and the settings it is formed with.
+    /// Checks that a node that may bootstrap a cluster has a cluster id to propose, with the plan's
+    /// settings.
     fn check_genesis(&self, genesis: Option<&Genesis>) -> Result<(), MemberError> {
         let forms = self.join.is_empty() || self.expect.is_some();
         let fits = genesis.is_some_and(|genesis| genesis.settings == self.settings);
         if fits || !forms {
             return Ok(());
         }
-        let what = "a node that may form a cluster brings a name and the plan's settings for it"
+        let what = "a node that may bootstrap a cluster needs a genesis with the same settings as its \
+             plan"
             .to_owned();
         Err(MemberError::Settings { what })
     }
@@ -179,19 +190,20 @@ impl BootstrapPlan {
     }
 }
 
-/// Whether an address has a host name, which may be that of several machines.
+/// Returns whether `address` has a host name rather than an IP address. A host name may resolve to
+/// several hosts.
 #[must_use]
 pub fn is_name(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_matches(['[', ']']).parse::<IpAddr>().is_err()
 }
 
-/// One node's entry into a cluster.
+/// The state of this node's attempt to bootstrap or join a cluster.
 struct Entry<'a, M: StateMachine> {
     membership: &'a Membership<M>,
     plan: BootstrapPlan,
     since: Instant,
-    /// Logged once, and once more when it has lasted.
+    /// The current reason for waiting. It is logged once, and again as a warning if it persists.
     waits_for: String,
     warned: bool,
     formed: bool,
@@ -212,7 +224,7 @@ impl<M: StateMachine> Entry<'_, M> {
         loop {
             if let Some(known) = self.known().filter(|_| self.belongs()) {
                 if !fresh {
-                    // Its own log has told who it is, and perhaps where it was.
+                    // The node found its membership in its own log, possibly with an old address.
                     return self.announce(&known).await.map(|()| Entered::Belonged);
                 }
                 return Ok(match self.formed {
@@ -234,23 +246,24 @@ impl<M: StateMachine> Entry<'_, M> {
             return Ok(());
         }
         let why = &self.waits_for;
-        tracing::warn!(node = %self.plan.own.0, %why, "waits to join or form a cluster");
+        tracing::warn!(node = %self.plan.own.0, %why, "waiting to join or bootstrap a cluster");
         Err(MemberError::Timeout { waited })
     }
 
-    /// Whether it is a member as it is meant to be, and has applied it.
+    /// Returns whether the applied membership includes this node in the planned role.
     fn belongs(&self) -> bool {
         let metadata = self.membership.state.metadata.borrow();
         is_member(&metadata, &self.plan)
     }
 
-    /// How the applied members know this node.
+    /// Returns this node's record in the applied membership.
     fn known(&self) -> Option<Peer> {
         let metadata = self.membership.state.metadata.borrow();
         metadata.members.peers.get(&self.plan.own.0).cloned()
     }
 
-    /// The cluster of this directory is the one that its addresses lead to, as far as they answer now.
+    /// Checks that the reachable addresses do not belong to a different cluster than this data
+    /// directory.
     async fn in_its_place(&self) -> Result<(), MemberError> {
         let heard = self.membership.look_around().await;
         match misplaced(&self.membership.greeting(), &self.plan.join, &heard) {
@@ -259,9 +272,9 @@ impl<M: StateMachine> Entry<'_, M> {
         }
     }
 
-    /// Tells the leader what has changed since this node was last here.
+    /// Reports to the leader any change in this node's addresses or role since it last ran.
     async fn announce(&mut self, known: &Peer) -> Result<(), MemberError> {
-        // The name may stand with the members alone.
+        // The node's name may be known only from the membership.
         let named = self.plan.own.1.clone().of(self.plan.own.0);
         self.plan.own.1 = named;
         let (node, own) = &self.plan.own;
@@ -293,8 +306,8 @@ impl<M: StateMachine> Entry<'_, M> {
             .await
     }
 
-    /// After a rejection: a read replica that asked for a vote continues without one. Returns
-    /// whether this node is such a read replica.
+    /// Handles a rejected promotion: a read replica that asked to become a voter continues as a
+    /// read replica. Returns whether that was the case.
     fn give_up_promotion(&mut self, why: &str) -> bool {
         let (members, (node, own)) = (self.membership.raft.members(), &self.plan.own);
         let known = members.peers.get(node);
@@ -302,12 +315,13 @@ impl<M: StateMachine> Entry<'_, M> {
         if !self.plan.voter || !is_member || members.votes(*node) {
             return false;
         }
-        tracing::warn!(%node, %why, "the leader refused this node a vote; it remains a read replica");
+        tracing::warn!(%node, %why, "the leader rejected this node's promotion to voter; it remains a read replica");
         self.plan.voter = false;
         true
     }
 
-    /// What the cluster agreed on counts (safety rule 36: replies and failures).
+    /// Checks this node's settings against the cluster's, which take precedence (safety rule 36:
+    /// replies and failures).
     fn agrees(&self) -> Result<(), MemberError> {
         let metadata = self.membership.state.metadata.borrow();
         let agreed = self.plan.settings.is_empty()
@@ -340,7 +354,7 @@ impl<M: StateMachine> Entry<'_, M> {
         Ok(())
     }
 
-    /// Greets, and does what follows.
+    /// Probes all addresses, decides on the next action, and performs it.
     async fn step(&mut self) -> Result<(), MemberError> {
         let mut heard = self.membership.look_around().await;
         self.take_over_settings(&mut heard);
@@ -372,7 +386,7 @@ impl<M: StateMachine> Entry<'_, M> {
         }
     }
 
-    /// Settings of a cluster that this node's state can be run with are as good as its own.
+    /// Treats cluster settings that the state machine can adopt as equal to this node's settings.
     fn take_over_settings(&self, heard: &mut [Heard]) {
         let said = heard
             .iter_mut()
@@ -407,10 +421,10 @@ impl<M: StateMachine> Entry<'_, M> {
                 };
             }
             Ok(Answer::Changed(Err(undone))) => undone.error().to_string(),
-            Ok(_) => "it answered something else".to_owned(),
+            Ok(_) => "unexpected response".to_owned(),
             Err(error) => error.to_string(),
         };
-        self.log(format!("the member at {address} couldn't add it: {why}"));
+        self.log(format!("failed to join through the member at {address}: {why}"));
         Ok(())
     }
 
@@ -421,18 +435,18 @@ impl<M: StateMachine> Entry<'_, M> {
         }
         self.warned = self.since.elapsed() >= QUIET;
         if self.warned {
-            tracing::warn!(%node, %why, "waits to join or form a cluster");
+            tracing::warn!(%node, %why, "waiting to join or bootstrap a cluster");
         } else {
-            tracing::info!(%node, %why, "waits to join or form a cluster");
+            tracing::info!(%node, %why, "waiting to join or bootstrap a cluster");
         }
         self.waits_for = why;
     }
 
-    /// Until it is time for the next round, or the log says that this node is a member.
+    /// Waits until the next round of probes is due, or until this node has become a member.
     async fn pause(&self) {
         let mut metadata = self.membership.state.metadata.subscribe();
         let member = metadata.wait_for(|metadata| is_member(metadata, &self.plan));
-        // Either way it is looked at again.
+        // The caller checks the membership again in both cases.
         drop(tokio::time::timeout(GREET_INTERVAL, member).await);
     }
 }
@@ -470,16 +484,16 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_that_contradicts_itself_is_refused_by_name() {
+    fn inconsistent_plan_is_rejected_with_a_reason() {
         let check = |plan: BootstrapPlan| plan.check(node(), &DirectoryId::default());
         let wrong = |plan: BootstrapPlan, part: &str| {
             let error = check(plan).unwrap_err().to_string();
             assert!(error.contains(part), "{error}");
         };
-        wrong(plan(&["b", "b"], None), "b stands twice");
+        wrong(plan(&["b", "b"], None), "b appears twice");
         wrong(plan(&["a"], None), "this node's own");
-        wrong(plan(&["10.0.0.2:1"], Some(3)), "2 are named");
-        wrong(plan(&["a", "b", "c"], Some(2)), "3 are named");
+        wrong(plan(&["10.0.0.2:1"], Some(3)), "2 are listed");
+        wrong(plan(&["a", "b", "c"], Some(2)), "3 are listed");
         wrong(plan(&[], Some(0)), "at least 1");
         let replica = BootstrapPlan {
             voter: false,

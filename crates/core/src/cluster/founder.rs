@@ -1,8 +1,11 @@
-//! The cluster's name: the first thing a leader of a cluster without one proposes.
+//! The genesis entry, which assigns the cluster id and the initial settings. It is the first
+//! command that the leader of a new cluster proposes.
 //!
-//! Every founding member brings a name and settings of its own on every start, because nobody knows which of
-//! them is the first to lead, nor whether it gets as far as proposing. The first one in the log counts on every
-//! node. Invariant 1: no request of a client is proposed before the cluster is named (the proposer waits).
+//! Every founding member supplies its own candidate id and settings on every start, because any of
+//! them may become the first leader, and a leader may fail before it proposes. All nodes use the
+//! first genesis entry in the log.
+//!
+//! Invariant 1: no client request is proposed before the cluster has an id (the proposer waits).
 
 use crate::raft::Raft;
 use crate::state::Content;
@@ -10,19 +13,19 @@ use crate::{ClusterId, StateMachine, Term};
 use bytes::Bytes;
 use std::time::Duration;
 
-/// Proposed again this often, should a proposal be refused by a leader that has just begun.
+/// Interval between attempts. A newly elected leader may reject the first proposal.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What a founding member would call the cluster.
+/// The cluster id and settings that a founding member proposes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Genesis {
-    /// Drawn at random, not zero.
+    /// A random, nonzero cluster id.
     pub cluster: ClusterId,
-    /// What all members have to agree on, opaque to `core`.
+    /// The cluster settings, opaque to this crate.
     pub settings: Bytes,
 }
 
-/// Names the cluster, if this node comes to lead it before that was done.
+/// Proposes the genesis entry if this node becomes the leader before the cluster has an id.
 pub(super) async fn found<M: StateMachine>(raft: Raft<M>, own: Genesis) {
     tokio::select! {
         biased;
@@ -34,13 +37,14 @@ pub(super) async fn found<M: StateMachine>(raft: Raft<M>, own: Genesis) {
 async fn propose_until_named<M: StateMachine>(raft: &Raft<M>, own: &Genesis) {
     let state = raft.state();
     while let Some(term) = raft.elected().await {
-        // Everything that former leaders left is applied then, a name perhaps.
+        // Once an entry of this term is applied, so are all earlier entries, including any genesis
+        // entry.
         let mut applied = state.applied.subscribe();
         let begun = applied.wait_for(|id| id.is_some_and(|id| id.term == term));
         tokio::select! {
             biased;
             () = raft.lost(term) => continue,
-            // The sender is a field of `state`.
+            // This cannot fail, because `state` owns the sender.
             begun = begun => drop(begun),
         }
         if state.metadata.borrow().cluster.0 != 0 {
@@ -51,7 +55,8 @@ async fn propose_until_named<M: StateMachine>(raft: &Raft<M>, own: &Genesis) {
     }
 }
 
-/// The verdict doesn't matter: the applied state tells whether there is a name.
+/// Proposes the genesis entry once. The result is ignored, because the caller checks the applied
+/// state for a cluster id.
 async fn propose<M: StateMachine>(raft: &Raft<M>, own: &Genesis, term: Term) {
     let genesis = Content::Genesis {
         cluster: own.cluster,

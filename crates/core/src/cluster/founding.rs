@@ -1,17 +1,22 @@
-//! Whether a cluster is formed, and by whom: a decision over what a node has heard, and nothing else.
+//! The bootstrap decision: a pure function of the probe results that determines whether a cluster
+//! is formed, and by which node.
 //!
 //! ```text
-//!   somebody belongs to a cluster?  ── yes ─► join that one, or be refused by name
-//!        └─ no ─► expected N, all N heard, empty, of one mind, seeing the same N directories?
-//!                      ├─ yes ─► the smallest node id forms it, the others wait to be found
-//!                      └─ no ──► wait
+//!   does any node belong to a cluster?  ── yes ─► join it, or fail with the reason
+//!     └─ no ─► are all N expected nodes reachable and empty, with the same
+//!              configuration and the same view of the N data directories?
+//!                ├─ yes ─► the node with the smallest id bootstraps, and the others wait
+//!                └─ no ──► wait
 //! ```
 //!
-//! A node that belongs to a cluster asks only one thing: whether it is that of its addresses ([`misplaced`]).
+//! A node that is already a member only checks that its join addresses belong to the same cluster
+//! ([`detect_wrong_cluster`]).
 //!
-//! Invariant 1: of nodes that see the same N directories at most one forms a cluster, the smallest; of nodes
-//! that don't, none does. So N nodes form at most one, and what a wiped minority sees is never enough.
-//! Invariant 2: refused is only what doesn't heal by waiting.
+//! Invariant 1: among nodes that see the same N directories, only the node with the smallest id
+//! bootstraps, and nodes with different views do not bootstrap. N nodes therefore form at most one
+//! cluster, and a minority that has lost its data never forms one.
+//!
+//! Invariant 2: startup fails only for problems that waiting cannot resolve.
 
 use crate::peers::{Bearing, Greeting, Terms};
 use crate::{ClusterId, DirectoryId, NodeId, Peer};
@@ -22,40 +27,41 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) struct Heard {
     pub address: String,
     pub said: Result<Greeting, Silence>,
-    /// Its answer, if it was asked as another member.
+    /// The node's election state, if this node introduced itself as a member.
     pub bearing: Option<Bearing>,
 }
 
-/// Why nothing was heard.
+/// The reason why a probe failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Silence {
     pub why: String,
-    /// The two sides don't belong together, as their handshake found.
+    /// Whether the handshake was rejected.
     pub refused: bool,
-    /// Refused, since each belongs to a cluster of its own.
+    /// Whether the handshake was rejected because the nodes belong to different clusters.
     pub other_cluster: bool,
 }
 
-/// What a node that enters does next.
+/// The next action of a node that is not yet a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Nothing yet; why.
+    /// Wait, for the given reason.
     Wait(String),
-    /// Form a cluster of these.
+    /// Bootstrap a cluster with these members.
     Form(BTreeMap<NodeId, Peer>),
-    /// Ask the member at this address to be let in.
+    /// Send a join request to the member at this address.
     Join(String),
-    /// Waiting doesn't help; what does.
+    /// Fail, because waiting would not help. The message says how to fix the problem.
     Refused(String),
-    /// The node at this address has other settings, these.
+    /// Fail, because the node at this address has different cluster settings, given here.
     Disagrees(String, Bytes),
 }
 
-/// One that answered, and where.
+/// The address and node info of a node that responded.
 type Found<'a> = (&'a str, &'a Greeting);
 
-/// Decides for the node that says `own`, started with `terms`, which name so many addresses. Fewer than nodes are expected: some are names
-/// that lead to several.
+/// Decides the next action of the node `own`, which was started with `config`. `named` is the
+/// number of configured addresses. It may be less than the expected number of nodes, because a host
+/// name can resolve to several nodes.
 pub(crate) fn judge(own: &Greeting, terms: &Terms, named: usize, heard: &[Heard]) -> Verdict {
     let said = |heard: &'_ Heard| heard.said.is_ok();
     let found: Vec<Found<'_>> = heard
@@ -79,22 +85,22 @@ fn refuse(what: String) -> Step {
     Err(Verdict::Refused(what))
 }
 
-/// Another running node with this one's id.
+/// Fails if another running node has the same id as this node.
 fn namesake(own: &Greeting, found: &[Found<'_>]) -> Step {
     if let Some((address, other)) = found
         .iter()
         .find(|(_, other)| other.node.name() == own.node.name())
     {
         return refuse(format!(
-            "the node at {address} has node id {} too, with data directory {}; this is data directory {}: give each \
-             node an id of its own",
+            "the node at {address} also has node id {}, with data directory {}; this is data \
+             directory {}: give each node a unique id",
             other.node, other.directory, own.directory
         ));
     }
     Ok(())
 }
 
-/// Joins the cluster that is there already.
+/// Decides how to join an existing cluster, if any of the nodes belongs to one.
 fn existing(own: &Greeting, terms: &Terms, found: &[Found<'_>]) -> Step {
     let members: Vec<&Found<'_>> = found.iter().filter(|(_, other)| other.belongs()).collect();
     let named = members.iter().filter(|(_, other)| other.cluster.0 != 0);
@@ -103,7 +109,7 @@ fn existing(own: &Greeting, terms: &Terms, found: &[Found<'_>]) -> Step {
         .collect();
     if let (Some(first), Some(second)) = (clusters.iter().next(), clusters.iter().nth(1)) {
         return refuse(format!(
-            "the addresses lead to two clusters: {} at {} and {} at {}",
+            "the join addresses belong to two clusters: {} at {} and {} at {}",
             first.0, first.1, second.0, second.1
         ));
     }
@@ -120,15 +126,18 @@ fn existing(own: &Greeting, terms: &Terms, found: &[Found<'_>]) -> Step {
             refuse(other_directory(own.node, known, &terms.peer))
         }
         Some(_) if own.empty => Err(Verdict::Wait(format!(
-            "the cluster at {address} has this node, and has sent nothing yet"
+            "this node is a member of the cluster at {address}, but has not received any entries \
+             yet"
         ))),
-        // A founder's log may be ahead of what it has applied: then it doesn't know the members yet, whoever they are.
+        // A founding member may have log entries that it has not applied yet. Its empty member list
+        // does not mean that this node was removed.
         _ if member.members.is_empty() => Err(Verdict::Wait(format!(
             "the node at {address} belongs to a cluster and doesn't know its members yet"
         ))),
         None if !own.empty && (!leads(member) || member.members_at < own.members_at) => {
             Err(Verdict::Wait(format!(
-                "the member at {address} doesn't have this node, the leader's word counts"
+                "the member at {address} does not list this node; waiting for confirmation from \
+                 the leader"
             )))
         }
         None if !own.empty => refuse(format!(
@@ -139,7 +148,8 @@ fn existing(own: &Greeting, terms: &Terms, found: &[Found<'_>]) -> Step {
     }
 }
 
-/// An address whose handshake refuses this node. A member elsewhere may have let it in all the same.
+/// Fails if an address rejected the handshake. This check comes after the check for an existing
+/// cluster, because another member may still admit this node.
 fn shut_out(heard: &[Heard]) -> Step {
     let refused = heard.iter().find_map(|heard| {
         let silence = heard
@@ -150,16 +160,19 @@ fn shut_out(heard: &[Heard]) -> Step {
         Some((&heard.address, &silence.why))
     });
     match refused {
-        Some((address, why)) => refuse(format!("{address} refuses this node: {why}")),
+        Some((address, why)) => refuse(format!("{address} rejected this node: {why}")),
         None => Ok(()),
     }
 }
 
-/// Whether the data of a member was put in the place of another cluster's: what is wrong, if so.
+/// Detects that this data directory belongs to a different cluster than its addresses do, and
+/// returns the error message.
 ///
-/// Addresses that this node's own cluster knows may have been taken over by others, which is not this node's
-/// fault: it takes most of them. Of any other address one is enough, unless a member of its own cluster answers. Where the node was
-/// started with addresses to `join`, only they count: a cluster that has moved leaves its old ones to whoever comes.
+/// An address in this node's own membership may have been reused by another cluster, so such
+/// addresses count only if a majority of them is affected. Any other address counts on its own.
+/// There is no error if a member of this node's own cluster responds. If the node was started with
+/// `join` addresses, only those are considered, because a cluster that has moved no longer owns its
+/// old addresses.
 pub(crate) fn misplaced(own: &Greeting, join: &[String], heard: &[Heard]) -> Option<String> {
     let at_home = |heard: &Heard| matches!(&heard.said, Ok(other) if other.cluster == own.cluster);
     let counts = |heard: &&Heard| join.is_empty() || join.contains(&heard.address);
@@ -180,11 +193,12 @@ pub(crate) fn misplaced(own: &Greeting, join: &[String], heard: &[Heard]) -> Opt
         return None;
     }
     Some(format!(
-        "{address} refuses this node: {why}; put this node's own data directory back, or correct the addresses"
+        "{address} rejected this node: {why}; restore this node's own data directory, or correct \
+         the addresses"
     ))
 }
 
-/// What a cluster has agreed on against what this node was started with.
+/// Checks this node's mode and settings against those of an existing cluster.
 fn same_terms(terms: &Terms, address: &str, member: &Greeting) -> Step {
     if let Some(theirs) = &member.terms
         && theirs.mode != terms.mode
@@ -200,7 +214,8 @@ fn same_terms(terms: &Terms, address: &str, member: &Greeting) -> Step {
 
 fn other_mode(own: &str, address: &str, theirs: &str) -> Step {
     refuse(format!(
-        "this node is started in {own} mode, the one at {address} in {theirs} mode: a cluster has one mode"
+        "this node runs in {own} mode, but the node at {address} in {theirs} mode: all nodes of \
+         a cluster must use the same mode"
     ))
 }
 
@@ -208,7 +223,7 @@ fn other_settings(address: &str, theirs: &Bytes) -> Step {
     Err(Verdict::Disagrees(address.to_owned(), theirs.clone()))
 }
 
-/// Forms a cluster if this node is the one to do it.
+/// Decides whether this node bootstraps a new cluster.
 fn founding(
     own: &Greeting,
     terms: &Terms,
@@ -225,7 +240,7 @@ fn founding(
     }
     let Some(expect) = terms.expect else {
         if heard.is_empty() {
-            return wait("the addresses to join lead to this node alone".to_owned());
+            return wait("the join addresses resolve only to this node".to_owned());
         }
         return wait(format!("no cluster to join: {}", answers(heard)));
     };
@@ -237,7 +252,7 @@ fn founding(
     distinct(found)?;
     if let Some(missing) = heard.iter().find(|heard| heard.said.is_err()) {
         return wait(format!(
-            "{} doesn't answer: {}",
+            "{} is not responding: {}",
             missing.address,
             answers(heard)
         ));
@@ -248,13 +263,13 @@ fn founding(
     all.insert(own.directory);
     if all.len() < expect as usize && named < expect as usize {
         return wait(format!(
-            "the names lead to {} nodes until now; {expect} are expected",
+            "the host names resolve to {} nodes so far; {expect} are expected",
             all.len()
         ));
     }
     if all.len() != expect as usize {
         return refuse(format!(
-            "the addresses lead to {} nodes, this one included; {expect} are expected",
+            "the addresses resolve to {} nodes, including this node; {expect} are expected",
             all.len()
         ));
     }
@@ -269,7 +284,7 @@ fn founding(
     }
     let smallest = found.iter().all(|(_, other)| own.node < other.node);
     if !smallest {
-        return wait("the node with the smallest id forms the cluster".to_owned());
+        return wait("the node with the smallest id will bootstrap the cluster".to_owned());
     }
     let others = found.iter().filter_map(|(_, other)| {
         let terms = other.terms.as_ref()?;
@@ -280,15 +295,16 @@ fn founding(
     Err(Verdict::Form(members))
 }
 
-/// What nodes that form a cluster together have to have in common.
+/// Checks that two nodes that are to bootstrap a cluster together have the same configuration.
 fn of_one_mind(own: &Terms, expect: u32, address: &str, theirs: &Terms) -> Step {
     if theirs.expect != Some(expect) {
         let told = match theirs.expect {
             Some(other) => format!("expects {other} nodes"),
-            None => "joins an existing cluster only".to_owned(),
+            None => "only joins an existing cluster".to_owned(),
         };
         return refuse(format!(
-            "this node expects {expect} nodes, the one at {address} {told}: start all of them with the same number"
+            "this node expects {expect} nodes, but the node at {address} {told}: start all nodes \
+             with the same expected number"
         ));
     }
     if theirs.mode != own.mode {
@@ -300,20 +316,21 @@ fn of_one_mind(own: &Terms, expect: u32, address: &str, theirs: &Terms) -> Step 
     Ok(())
 }
 
-/// Each address leads to a node of its own, and each node has an id of its own.
+/// Checks that all addresses belong to different nodes, and that all node ids are unique.
 fn distinct(found: &[Found<'_>]) -> Step {
     let mut directories: BTreeMap<DirectoryId, &str> = BTreeMap::new();
     let mut ids: BTreeMap<NodeId, &str> = BTreeMap::new();
     for (address, other) in found {
         if let Some(before) = directories.insert(other.directory, address) {
             return refuse(format!(
-                "{before} and {address} lead to the same node {}: name each node once",
+                "{before} and {address} resolve to the same node {}: list each node once",
                 other.node
             ));
         }
         if let Some(before) = ids.insert(other.node.name(), address) {
             return refuse(format!(
-                "the nodes at {before} and {address} both have node id {}: give each node an id of its own",
+                "the nodes at {before} and {address} both have node id {}: give each node a \
+                 unique id",
                 other.node
             ));
         }
@@ -329,18 +346,19 @@ fn answers(heard: &[Heard]) -> String {
                 heard.address, other.node, other.cluster
             )
         }
-        Ok(other) => format!("{}: node {}, of no cluster yet", heard.address, other.node),
+        Ok(other) => format!("{}: node {}, not in a cluster yet", heard.address, other.node),
         Err(silence) => format!("{}: {}", heard.address, silence.why),
     };
     heard.iter().map(answer).collect::<Vec<_>>().join("; ")
 }
 
-/// What to tell a node that comes back under a known id with another disk.
+/// Returns the error message for a node that has a known id but a different data directory.
 pub(crate) fn other_directory(node: NodeId, known: &Peer, peer: &Peer) -> String {
     format!(
-        "node {node} is known to the cluster with data directory {}, at {known}; this is data directory {}. If node \
-         {node} runs elsewhere, choose another node id. If it has lost its disk, it must not come back under \
-         its old id: remove node {node} from the cluster on another member, then start this one under a new id",
+        "node {node} is registered in the cluster with data directory {}, at {known}; this is \
+         data directory {}. If node {node} is running elsewhere, choose another node id. If it \
+         has lost its disk, it must not reuse its old id: remove node {node} from the cluster \
+         through another member, then start this node with a new id",
         known.directory, peer.directory
     )
 }
@@ -373,7 +391,7 @@ mod tests {
         }
     }
 
-    /// An empty node that sees `seen`.
+    /// Returns the info of an empty node that can reach the nodes in `seen`.
     fn empty(id: u64, seen: &[u64]) -> Greeting {
         Greeting {
             node: node(id),
@@ -435,10 +453,10 @@ mod tests {
     }
 
     #[test]
-    fn only_the_smallest_of_those_who_see_each_other_forms_the_cluster() {
+    fn only_the_smallest_id_bootstraps_once_all_nodes_see_each_other() {
         let all: Vec<Greeting> = (1..=3).map(|id| empty(id, &[1, 2, 3])).collect();
         let Verdict::Form(members) = judged(&all[0], &all) else {
-            panic!("node 1 forms it");
+            panic!("node 1 should bootstrap the cluster");
         };
         assert_eq!(
             members.keys().copied().map(NodeId::get).collect::<Vec<_>>(),
@@ -455,17 +473,18 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_that_was_interrupted_forms_no_second_cluster() {
+    fn interrupted_bootstrap_does_not_form_a_second_cluster() {
         let mut all: Vec<Greeting> = (1..=3).map(|id| empty(id, &[1, 2, 3])).collect();
         all[0].empty = false;
         waits(judged(&all[0], &all), "no leader yet");
         waits(judged(&all[1], &all), "doesn't know its members yet");
     }
 
-    /// Three nodes formed a cluster; one of them had its first entries, and asked the leader before that one had
-    /// applied who belongs to it. It took the leader's empty list for its own removal and ended for good.
+    /// A founding member that already has entries may probe the leader before the leader has
+    /// applied the first membership. It must not interpret the leader's empty member list as its
+    /// own removal.
     #[test]
-    fn a_founder_is_not_removed_by_a_leader_that_has_applied_nothing_yet() {
+    fn empty_member_list_of_a_new_leader_does_not_mean_removal() {
         let mut own = empty(2, &[1, 2, 3]);
         own.empty = false;
         let mut leader = empty(1, &[1, 2, 3]);
@@ -474,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_does_not_answer_is_waited_for() {
+    fn bootstrap_waits_for_an_unreachable_address() {
         let all: Vec<Greeting> = (1..=2).map(|id| empty(id, &[1, 2])).collect();
         let mut heard = heard(&all);
         heard.push(Heard {
@@ -488,18 +507,18 @@ mod tests {
         });
         let judged = |heard: &[Heard]| judge(&all[0], all[0].terms.as_ref().unwrap(), 3, heard);
         waits(judged(&heard), "host3: connection refused");
-        waits(judged(&heard), "host2: node 2, of no cluster yet");
+        waits(judged(&heard), "host2: node 2, not in a cluster yet");
         let Err(silence) = &mut heard[2].said else {
-            panic!("it is silent");
+            panic!("the probe of host3 should have failed");
         };
         silence.refused = true;
-        refused(judged(&heard), "host3 refuses this node");
+        refused(judged(&heard), "host3 rejected this node");
         heard[1].said = Ok(member(2, &[2]));
         assert_eq!(judged(&heard), Verdict::Join("host2".to_owned()));
     }
 
     #[test]
-    fn what_does_not_heal_is_refused_by_name() {
+    fn permanent_misconfiguration_fails_with_a_reason() {
         let all: Vec<Greeting> = (1..=3).map(|id| empty(id, &[1, 2, 3])).collect();
         let with = |change: &dyn Fn(&mut Terms)| {
             let mut all = all.clone();
@@ -512,7 +531,7 @@ mod tests {
         );
         refused(
             with(&|terms| terms.expect = None),
-            "joins an existing cluster only",
+            "only joins an existing cluster",
         );
         refused(
             with(&|terms| terms.mode = "page".to_owned()),
@@ -523,26 +542,26 @@ mod tests {
             "host2",
             b"t",
         );
-        refused(judged(&all[0], &all[..2]), "lead to 2 nodes");
+        refused(judged(&all[0], &all[..2]), "resolve to 2 nodes");
         let mut twice = all.clone();
         twice[2].directory = twice[1].directory;
-        refused(judged(&twice[0], &twice), "lead to the same node");
+        refused(judged(&twice[0], &twice), "resolve to the same node");
         let mut twins = all.clone();
         twins[2].node = node(2);
         refused(judged(&twins[0], &twins), "both have node id 2");
         twins[2].node = node(1);
-        refused(judged(&twins[0], &twins), "has node id 1 too");
+        refused(judged(&twins[0], &twins), "also has node id 1");
     }
 
     #[test]
-    fn a_cluster_that_is_there_is_joined() {
+    fn existing_cluster_is_joined() {
         let own = empty(4, &[4]);
         let verdict = judged(&own, &[member(1, &[1, 2, 3])]);
         assert_eq!(verdict, Verdict::Join("host1".to_owned()));
-        waits(judged(&own, &[member(1, &[1, 4])]), "has sent nothing yet");
+        waits(judged(&own, &[member(1, &[1, 4])]), "has not received any entries yet");
         let mut other = member(1, &[1]);
         other.terms.as_mut().unwrap().mode = "page".to_owned();
-        refused(judged(&own, &[other]), "a cluster has one mode");
+        refused(judged(&own, &[other]), "must use the same mode");
         let mut other = member(1, &[1]);
         other.settings = Bytes::from_static(b"t");
         disagrees(judged(&own, &[other]), "host1", b"t");
@@ -552,7 +571,7 @@ mod tests {
     }
 
     #[test]
-    fn wiped_nodes_see_that_they_are_known() {
+    fn wiped_node_with_a_known_id_is_rejected() {
         let wiped = |id: u64| Greeting {
             directory: DirectoryId(id * 10 + 1),
             ..empty(id, &[])
@@ -565,7 +584,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_of_another_cluster_is_told_from_one_that_took_an_address() {
+    fn wrong_data_directory_is_distinguished_from_a_reused_address() {
         let own = member(1, &[1, 2, 3]);
         let foreign = |address: &str| Heard {
             address: address.to_owned(),
@@ -579,7 +598,7 @@ mod tests {
         let home = heard(&[member(2, &[1, 2, 3])]);
         let told = misplaced(&own, &[], &[foreign("elsewhere")]).unwrap();
         assert!(
-            told.contains("elsewhere refuses this node: clusters 7 and 8"),
+            told.contains("elsewhere rejected this node: clusters 7 and 8"),
             "{told}"
         );
         assert_eq!(misplaced(&own, &[], &[foreign("host2")]), None);
@@ -596,13 +615,13 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_node_is_told_so() {
+    fn removed_node_fails_once_the_leader_confirms_the_removal() {
         let own = Greeting {
             members_at: None,
             ..member(4, &[1, 4])
         };
         let mut told = member(1, &[1, 2, 3]);
-        waits(judged(&own, &[told.clone()]), "the leader's word counts");
+        waits(judged(&own, &[told.clone()]), "waiting for confirmation from the leader");
         told.leader = Some(node(1));
         refused(judged(&own, &[told]), "was removed");
     }
@@ -610,7 +629,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(512))]
 
-        /// Whatever each of five empty nodes sees, no two of them form a cluster with a common node.
+        /// For any reachability among five empty nodes, no two of them bootstrap clusters that
+        /// share a node.
         #[test]
         fn at_most_one_cluster_is_formed(
             seen in proptest::collection::vec(proptest::collection::btree_set(1u64..6, 0..6), 5),

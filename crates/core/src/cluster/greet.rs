@@ -1,6 +1,6 @@
-//! What a node says of itself, and greeting whoever runs at an address.
+//! Probing: requesting node info from an address, and producing this node's own info.
 //!
-//! It doesn't decide anything; `founding` does.
+//! The decisions based on the results are made in `bootstrap`.
 
 use crate::cluster::Membership;
 use crate::cluster::founding::{Heard, Silence};
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// An address that doesn't answer within this time is silent for now.
+/// Timeout for probing one address.
 const GREETING_MAX: Duration = Duration::from_secs(2);
 
 fn silence(error: &VisitError) -> Silence {
@@ -34,7 +34,8 @@ async fn greeting(visit: &mut Visit) -> Result<Greeting, VisitError> {
     }
 }
 
-/// Introduces the member at `own`. A node of an earlier release doesn't know that, and ends the link.
+/// Sends this member's address, `own`, and returns the other node's election state. Nodes of older
+/// releases do not support this request and close the link.
 async fn introduce(visit: &mut Visit, own: &Peer) -> Option<Bearing> {
     let peer = own.clone();
     match visit.ask(Ask::Meet { peer }).await {
@@ -43,7 +44,8 @@ async fn introduce(visit: &mut Visit, own: &Peer) -> Option<Bearing> {
     }
 }
 
-/// Greets whoever runs at `address`, and introduces the member at `own` if there is one. Nothing where that is this node itself.
+/// Probes `address`, and also sends this member's address if `own` is given. Returns `None` if the
+/// address is this node's own.
 async fn greet(transport: &dyn Transport, address: &str, own: Option<&Peer>) -> Option<Heard> {
     let deadline = Instant::now() + GREETING_MAX;
     let greeted = tokio::time::timeout_at(deadline, async {
@@ -69,7 +71,8 @@ async fn greet(transport: &dyn Transport, address: &str, own: Option<&Peer>) -> 
     })
 }
 
-/// Greets all of these addresses at once; the answers are in their order, without this node itself. A member says there that it is at `own`.
+/// Probes all addresses concurrently. Returns the results in the same order, omitting this node
+/// itself. A member passes `own` to announce its address.
 pub(crate) async fn greet_all(
     transport: &dyn Transport,
     addresses: &[String],
@@ -82,7 +85,8 @@ pub(crate) async fn greet_all(
     join_all(addresses.iter().map(greet)).await.concat()
 }
 
-/// Greets whoever runs at `address`, whose host may be the name of several machines: each of them that answers, once.
+/// Probes `address`, whose host name may resolve to several hosts. Each responding node is returned
+/// once.
 async fn greet_named(transport: &dyn Transport, address: String, own: Option<&Peer>) -> Vec<Heard> {
     let places = transport.resolve(&address).await;
     let all = join_all(places.iter().map(|place| greet(transport, place, own))).await;
@@ -102,7 +106,8 @@ async fn greet_named(transport: &dyn Transport, address: String, own: Option<&Pe
     }
     let one = answered.into_iter().next();
     let one = one.unwrap_or_else(|| heard.swap_remove(0));
-    // Nobody, or one machine with several addresses: what is told of it is told of its name, unless that has no port to call.
+    // At most one node responded, possibly at several addresses. Report the result under the host
+    // name, unless the name has no port and so cannot be dialed.
     match address.contains(':') {
         true => vec![Heard { address, ..one }],
         false => vec![one],
@@ -110,13 +115,13 @@ async fn greet_named(transport: &dyn Transport, address: String, own: Option<&Pe
 }
 
 impl<M: StateMachine> Membership<M> {
-    /// What the node at `address` says of itself, if one answers.
+    /// Returns the info of the node at `address`, or `None` if no node responds.
     pub(super) async fn greeting_at(&self, address: &str) -> Option<Greeting> {
         let heard = greet(&*self.raft.shared.transport, address, None).await;
         heard?.said.ok()
     }
 
-    /// What this node says of itself.
+    /// Returns this node's info.
     pub(crate) fn greeting(&self) -> Greeting {
         let metadata = self.state.metadata.borrow().clone();
         let addresses = &self.raft.shared.addresses;

@@ -1,6 +1,8 @@
-//! What a node that finds no leader tells its operator: whom it reaches, what each one answered, and what can be done.
+//! Diagnostics that a node logs when it cannot find a leader: which nodes it reaches, their
+//! responses, and advice for the operator.
 //!
-//! It decides nothing: where the members are is found out by `whereabouts`, who leads by Raft.
+//! This module only formats messages. `address_book` locates the members, and Raft elects the
+//! leader.
 
 use crate::NodeId;
 use crate::cluster::founding::Heard;
@@ -8,7 +10,7 @@ use crate::peers::Bearing;
 use crate::state::Members;
 use std::collections::BTreeSet;
 
-/// One look around, without a leader.
+/// The results of one round of probes by a node that has no leader.
 pub(crate) struct Search<'a> {
     pub node: NodeId,
     pub own: &'a Bearing,
@@ -35,10 +37,10 @@ impl Search<'_> {
         };
         let node = said.node;
         match self.members.peers.get(&node) {
-            None => return format!("node {node}, which is no member"),
+            None => return format!("node {node}, which is not a member"),
             Some(known) if known.directory != said.directory => {
                 return format!(
-                    "node {node} on data directory {}, the member has {}",
+                    "node {node} with data directory {}, but the member has {}",
                     said.directory, known.directory
                 );
             }
@@ -48,7 +50,7 @@ impl Search<'_> {
             return format!("node {node}");
         };
         let mut told = match (bearing.follows, bearing.votes_for) {
-            (Some(leader), _) if leader == node => format!("node {node} leads"),
+            (Some(leader), _) if leader == node => format!("node {node} is the leader"),
             (Some(leader), _) => format!("node {node} follows node {leader}"),
             (None, Some(voted)) => {
                 format!(
@@ -68,7 +70,7 @@ impl Search<'_> {
         told
     }
 
-    /// Those that answered as members, this node among them.
+    /// Returns the members that responded, including this node.
     fn reached(&self) -> BTreeSet<NodeId> {
         let said = self
             .heard
@@ -81,7 +83,7 @@ impl Search<'_> {
         members.map(|said| said.node).chain([self.node]).collect()
     }
 
-    /// What the operator can do.
+    /// Returns advice for the operator.
     pub(crate) fn advice(&self) -> String {
         let voters = self.members.voters.last().cloned().unwrap_or_default();
         let reached = self.reached();
@@ -90,14 +92,15 @@ impl Search<'_> {
         let elsewhere = bearings.filter_map(|bearing| bearing.follows);
         if let Some(leader) = elsewhere.filter(|leader| *leader != self.node).min() {
             return format!(
-                "node {leader} leads and isn't heard here: see that it reaches this node at {}",
+                "node {leader} is the leader but its messages do not arrive here: check that it \
+                 can reach this node at {}",
                 self.address
             );
         }
         if here * 2 > all {
             return format!(
-                "{here} of {all} voters answer, which is enough: if they go on without a leader, the network between them or their \
-                 disks are too slow for their profile"
+                "{here} of {all} voters are responding, which is enough: if they still elect no \
+                 leader, their network or disks are too slow for their profile"
             );
         }
         let missing: Vec<String> = voters
@@ -105,7 +108,8 @@ impl Search<'_> {
             .map(ToString::to_string)
             .collect();
         format!(
-            "{here} of {all} voters answer and {} are needed: start node {}, and name its present address in --join if it has moved",
+            "{here} of {all} voters are responding and {} are needed: start node {}, and add its \
+             current address to --join if it has moved",
             all / 2 + 1,
             missing.join(" or ")
         )
@@ -167,7 +171,7 @@ mod tests {
         }
     }
 
-    /// Answers and advice of node 1.
+    /// Returns the responses and the advice that node 1 would log.
     fn told(heard: &[Heard]) -> (String, String) {
         let search = Search {
             node: node(1),
@@ -180,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn each_answer_is_told_and_what_to_do() {
+    fn reports_each_response_and_gives_advice() {
         let last = EntryId {
             term: Term(2),
             index: LogIndex(9),
@@ -201,21 +205,21 @@ mod tests {
             )
         );
         assert!(
-            advice.contains("2 of 3 voters answer, which is enough"),
+            advice.contains("2 of 3 voters are responding, which is enough"),
             "{advice}"
         );
 
         let (answers, advice) = told(&[heard(2, 20, None), heard(9, 9, None), silent()]);
         assert!(answers.contains("the member has"), "{answers}");
-        assert!(answers.contains("node 9, which is no member"), "{answers}");
+        assert!(answers.contains("node 9, which is not a member"), "{answers}");
         assert!(
-            advice.contains("1 of 3 voters answer and 2 are needed: start node 2 or 3"),
+            advice.contains("1 of 3 voters are responding and 2 are needed: start node 2 or 3"),
             "{advice}"
         );
     }
 
     #[test]
-    fn a_leader_that_only_others_hear_is_named() {
+    fn reports_a_leader_that_only_reaches_other_nodes() {
         let follower = Bearing {
             follows: Some(node(3)),
             ..Bearing::default()
@@ -223,7 +227,7 @@ mod tests {
         let (answers, advice) = told(&[heard(2, 2, Some(follower)), silent()]);
         assert!(answers.contains("node 2 follows node 3"), "{answers}");
         assert!(
-            advice.contains("node 3 leads and isn't heard here"),
+            advice.contains("node 3 is the leader but its messages do not arrive here"),
             "{advice}"
         );
         assert!(advice.contains("at host1"), "{advice}");

@@ -1,14 +1,15 @@
-//! What a member does that hears from no leader.
+//! The search that a member runs while it has no contact with a leader.
 //!
 //! ```text
-//!   left alone? ─► greets every address it knows ─► notes where members are now   (`whereabouts`)
-//!                                                ├► was it removed?
-//!                                                └► tells the operator, ever more rarely   (`leaderless`)
+//!   no leader ─► probe all known addresses ─┬► record members' new addresses (`address_book`)
+//!                                           ├► check whether this node was removed
+//!                                           └► log with exponential backoff (`diagnostics`)
 //! ```
 //!
-//! A node that is removed isn't told by Raft: the entry that removes it isn't sent to it any more. If members of its cluster go on
-//! without it, it says so in its status. It goes on asking, so that a mistake heals. It disturbs nobody: with pre-vote, whoever
-//! hears a leader grants it nothing.
+//! Raft does not notify a removed node, because the entry that removes the node is no longer sent
+//! to it. If the other members report a membership without this node, its status shows it as
+//! removed. It keeps probing, so that a wrong conclusion is corrected. It cannot disrupt the
+//! cluster: members that have a leader reject its pre-votes.
 
 use crate::cluster::Membership;
 use crate::cluster::founding::Heard;
@@ -21,26 +22,27 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Between two looks, for the first while and later. Both are shorter than the wait of a member
-/// that restarts without its data (`rejoin`).
+/// Intervals between rounds of probes, during and after `INITIAL_PERIOD`. Both are shorter than the
+/// wait of a member that restarts without its data (`rejoin`).
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(1));
 
-/// Nodes that tell each other news don't keep each other busy.
+/// Minimum interval between rounds, so that nodes that exchange new addresses do not cause a busy
+/// loop.
 const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// How long the first while is.
+/// Duration of the initial period of more frequent probes.
 const FIRST_WHILE: Duration = Duration::from_secs(10);
 
-/// So many of the longest elections may pass before the operator is told.
+/// Number of maximum election timeouts without a leader before the first warning.
 const ELECTIONS: u32 = 4;
 
-/// Logged again after twice the time, and after this time at the latest.
+/// Maximum interval between warnings. The interval doubles until it reaches this limit.
 const LOG_INTERVAL_MAX: Duration = Duration::from_secs(300);
 
-/// A time without a leader.
+/// A period without a leader.
 struct Alone {
     since: Instant,
-    /// When it is logged next.
+    /// The time of the next warning.
     log_at: Instant,
     logged: bool,
 }
@@ -65,7 +67,7 @@ impl Alone {
 }
 
 impl<M: StateMachine> Membership<M> {
-    /// Runs until the member ends.
+    /// Searches for a leader whenever there is none. Runs until the member stops.
     pub(super) async fn keep_lookout(self: Arc<Self>) {
         let patience = ELECTIONS * self.raft.election_timeout_max();
         let mut alone: Option<Alone> = None;
@@ -83,7 +85,7 @@ impl<M: StateMachine> Membership<M> {
             }
             if let Some(alone) = alone.take().filter(|alone| alone.logged) {
                 let (node, after) = (self.state.node, alone.since.elapsed());
-                tracing::warn!(%node, ?after, "there is a leader again");
+                tracing::warn!(%node, ?after, "a leader is available again");
             }
             self.note_removed(false);
             if has_news {
@@ -92,7 +94,8 @@ impl<M: StateMachine> Membership<M> {
         }
     }
 
-    /// Waits for `pause` at most; whether news of a member's address have ended it.
+    /// Waits for up to `pause`. Returns `true` if the wait ended because a new address was
+    /// reported.
     async fn next_look(&self, pause: Duration) -> bool {
         let earliest = Instant::now() + ROUND_INTERVAL_MIN;
         let has_news = tokio::select! {
@@ -104,13 +107,15 @@ impl<M: StateMachine> Membership<M> {
         has_news
     }
 
-    /// Whether it belongs to a cluster and hears from no leader, or leads and hears from too few.
+    /// Returns whether this node is a member without contact to a leader, or a leader without
+    /// contact to a majority.
     fn is_left_alone(&self) -> bool {
         let ended = self.raft.view().role == Role::Stopped;
         !ended && !self.raft.members().peers.is_empty() && self.raft.leader_heard().is_none()
     }
 
-    /// Greets every address that it knows of, and notes where the members are. Members hear where this node is.
+    /// Probes all known addresses and records where the members are. The probes also announce this
+    /// node's address.
     pub(crate) async fn look_around(&self) -> Vec<Heard> {
         let members = self.raft.members().peers;
         let own = self.terms.borrow().as_ref().map(|terms| terms.peer.clone());
@@ -128,7 +133,8 @@ impl<M: StateMachine> Membership<M> {
         heard
     }
 
-    /// The member `from` says that it is at `peer`, and asks how this one stands.
+    /// Handles the announcement that the member `from` is at `peer`, and returns this node's
+    /// election state.
     pub(crate) fn met(&self, from: NodeId, peer: &Peer) -> Bearing {
         let members = self.raft.members().peers;
         if members.is_empty() {
@@ -157,7 +163,7 @@ impl<M: StateMachine> Membership<M> {
         }
     }
 
-    /// Whether members that were heard go on without this one.
+    /// Updates and returns whether the probe results show that this node was removed.
     fn is_gone_on_without(&self, heard: &[Heard]) -> bool {
         let metadata: Arc<Metadata> = self.state.metadata.borrow().clone();
         let node = self.state.node;
@@ -194,16 +200,17 @@ impl<M: StateMachine> Membership<M> {
         let (answers, advice) = (search.answers(), search.advice());
         match self.raft.view().role {
             Role::Leader => {
-                tracing::warn!(%node, ?without, %answers, %advice, "this node leads, and no majority answers it");
+                tracing::warn!(%node, ?without, %answers, %advice, "this node is the leader, but a majority is not responding");
             }
-            _ => tracing::warn!(%node, ?without, %answers, %advice, "no leader is found"),
+            _ => tracing::warn!(%node, ?without, %answers, %advice, "no leader found"),
         }
         alone.logged = true;
         alone.log_at = Instant::now() + without.min(LOG_INTERVAL_MAX);
     }
 }
 
-/// Whether a member of the same cluster that hears a leader knows newer members, without `node`.
+/// Returns whether `info` comes from a member of the same cluster that has a leader and an equally
+/// new or newer membership without `node`.
 fn says_removed(greeting: &Greeting, node: NodeId, metadata: &Metadata) -> bool {
     let newer = |theirs: Option<EntryId>| theirs >= metadata.members_at;
     greeting.cluster == metadata.cluster

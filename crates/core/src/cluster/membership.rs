@@ -1,18 +1,22 @@
-//! Who belongs to the cluster, changed on the leader, one change at a time.
+//! Membership changes, which the leader executes one at a time.
 //!
 //! ```text
 //!   join:    learner ─► caught up (a round shorter than an election timeout) ─► voter
 //!   remove:  leader? ─ yes ─► transfer ─► the new leader removes it
-//!                └──── no ──► joint consensus without it ─► out of the members
-//!   back without its data: removed, then joined as a new one
+//!                └──── no ──► joint consensus without it ─► removed
+//!   rejoin after data loss:  the old member is removed, then the node joins as a new member
 //! ```
 //!
-//! Invariant 1: one change runs at a time, from its first entry to its last, even if nobody waits for it any more.
-//! A learner that catches up holds up no other change.
-//! Invariant 2: a node id stays with its data directory: another directory under a known id has lost or copied
-//! the disk that voted, and is refused. A directory moves to another address only if nobody runs on it at the known one, and under
-//! a node's name another one takes its place only once nobody runs there.
-//! Invariant 3: the last voter stays, and no voter is removed if too few of the others answer to go on.
+//! Invariant 1: only one change runs at a time, from its first entry to its last, even if its
+//! caller has stopped waiting. A learner that is catching up does not block other changes.
+//!
+//! Invariant 2: a node id is bound to its data directory. A different directory with a known id
+//! means that the disk that voted was lost or copied, so it is rejected. A directory can move to a
+//! new address only if no process is running on it at the old address. A new directory can replace
+//! a member of the same name only if that member is no longer running.
+//!
+//! Invariant 3: the last voter cannot be removed, and no voter is removed unless a majority of the
+//! remaining voters is responding.
 
 use crate::cluster::Membership;
 use crate::cluster::change::POLL_INTERVAL;
@@ -28,33 +32,33 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
-/// The longest address that is accepted.
+/// Maximum length of an address.
 pub(crate) const ADDRESS_BYTES_MAX: usize = 512;
 
-/// The most members of a cluster.
+/// Maximum number of members in a cluster.
 const MEMBERS_MAX: usize = 256;
 
-/// Held while a change runs.
+/// The lock that is held while a change runs.
 pub(super) type Turn = Arc<OwnedSemaphorePermit>;
 
-/// What a node that asks to join is to the cluster.
+/// The relationship between a joining node and the current membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Admission {
     New,
     Moved,
-    /// To an address where this other member is known to be.
+    /// The node has moved to the registered address of this other member.
     Replaces(NodeId),
-    /// The node has lost its data: until then it was this member.
+    /// The node has lost its data, and was previously this member.
     Succeeds(NodeId),
     Known,
 }
 
-/// Invariant 2.
+/// Classifies a join request, and rejects it if it violates invariant 2.
 fn admit(members: &Members, node: NodeId, peer: &Peer) -> Result<Admission, ChangeError> {
     let long = peer.raft.len().max(peer.http.len());
     if long > ADDRESS_BYTES_MAX {
         return Err(ChangeError::refused(format!(
-            "an address of {long} bytes, the limit is {ADDRESS_BYTES_MAX}"
+            "address of {long} bytes is too long: the limit is {ADDRESS_BYTES_MAX}"
         )));
     }
     if let Some(known) = members.peers.get(&node)
@@ -65,8 +69,8 @@ fn admit(members: &Members, node: NodeId, peer: &Peer) -> Result<Admission, Chan
     for (other, known) in members.peers.iter().filter(|(other, _)| **other != node) {
         if known.directory == peer.directory {
             return Err(ChangeError::refused(format!(
-                "data directory {} belongs to node {other} at {known}, it can't be node {node} as well: \
-                 start it with node id {other}, or with an empty data directory",
+                "data directory {} belongs to node {other} at {known} and cannot also be used by \
+                 node {node}: start it with node id {other}, or with an empty data directory",
                 peer.directory
             )));
         }
@@ -85,26 +89,27 @@ fn admit(members: &Members, node: NodeId, peer: &Peer) -> Result<Admission, Chan
         None if holder.is_some() && holder != namesake => Err(address_of(holder, node, peer)),
         None if namesake.is_none() && members.peers.len() >= MEMBERS_MAX => {
             Err(ChangeError::refused(format!(
-                "the cluster has {MEMBERS_MAX} members, that is the limit"
+                "the cluster already has the maximum of {MEMBERS_MAX} members"
             )))
         }
         None => Ok(namesake.map_or(Admission::New, Admission::Succeeds)),
     }
 }
 
-/// What to tell a node that claims the address of another one.
+/// Returns the error for a node that claims another member's address.
 fn address_of(holder: Option<NodeId>, node: NodeId, peer: &Peer) -> ChangeError {
     let other = holder.map_or_else(String::new, |other| other.to_string());
     ChangeError::refused(format!(
-        "address {peer} belongs to node {other}: give node {node} another one, or remove node {other} first"
+        "address {peer} belongs to node {other}: give node {node} another address, or remove \
+         node {other} first"
     ))
 }
 
 impl<M: StateMachine> Membership<M> {
-    /// Waits until no change runs.
+    /// Waits until no other change is running, and returns the lock.
     pub(crate) async fn turn(&self) -> Turn {
         let turn = self.changes.clone().acquire_owned().await;
-        Arc::new(turn.expect("nobody closes it"))
+        Arc::new(turn.expect("the semaphore is never closed"))
     }
 
     pub(crate) async fn join_here(
@@ -118,10 +123,10 @@ impl<M: StateMachine> Membership<M> {
         self.settle(&turn).await?;
         let members = self.raft.members();
         let admission = admit(&members, node, &peer)?;
-        // `Some(true)` if the pass has to be that of a voter.
+        // `Some(true)` if the credentials must allow joining as a voter.
         let checked_as = match admission {
             Admission::New => Some(voter),
-            // Taking a voter's place removes its vote.
+            // Replacing a voter removes its vote, so it requires a voter's credentials.
             Admission::Succeeds(before) => Some(voter || members.votes(before)),
             _ => (voter && !members.votes(node)).then_some(true),
         };
@@ -164,7 +169,8 @@ impl<M: StateMachine> Membership<M> {
         Ok(())
     }
 
-    /// Refuses `node` the address where `other` is known to be, unless it is `node` that answers there.
+    /// Rejects the move of `node` to the registered address of `other`, unless `node` itself
+    /// responds at that address.
     async fn has_left(&self, other: NodeId, node: NodeId, peer: &Peer) -> Result<(), ChangeError> {
         if node == self.state.node {
             return Ok(());
@@ -173,15 +179,16 @@ impl<M: StateMachine> Membership<M> {
         match self.greeting_at(&peer.raft).await {
             Some(said) if said.node == node && said.directory == peer.directory => Ok(()),
             Some(_) => Err(address_of(Some(other), node, peer)),
-            // Asking again may help.
+            // A retry may succeed.
             None => Err(ChangeError::Timeout {
                 waited: since.elapsed(),
             }),
         }
     }
 
-    /// Refuses a node that moves to `peer` while another process still runs on the same data directory under the
-    /// address that is known: one of the two directories is a copy, and both together would vote twice.
+    /// Rejects the move of `node` to `peer` if another process is still running with the same data
+    /// directory id at the old address. One of the two directories is then a copy, and together
+    /// they could vote twice.
     async fn not_a_copy(&self, node: NodeId, peer: &Peer) -> Result<(), ChangeError> {
         let known = self.raft.members().peers.get(&node).cloned();
         let Some(known) = known.filter(|known| known.raft != peer.raft) else {
@@ -196,16 +203,17 @@ impl<M: StateMachine> Membership<M> {
         };
         match there {
             Some(terms) if terms.peer.raft != peer.raft => Err(ChangeError::refused(format!(
-                "node {node} runs at {known} on data directory {} already, and the same is started at {peer}: the \
-                 directory was copied; stop one of the two and delete its directory, then let it join with an empty \
-                 one and a new node id",
+                "node {node} is already running at {known} with data directory {}, which is also \
+                 in use at {peer}: the directory was copied; stop one of the two nodes and \
+                 delete its directory, then let it join with an empty directory and a new node id",
                 peer.directory
             ))),
             _ => Ok(()),
         }
     }
 
-    /// Removes the member that a node was before it lost its data, unless that one still runs.
+    /// Removes the member that a node was before it lost its data, unless that member is still
+    /// running.
     async fn take_place(
         &self,
         before: NodeId,
@@ -220,25 +228,25 @@ impl<M: StateMachine> Membership<M> {
         let is_there = |greeting: &Greeting| greeting.directory == known.directory;
         if before == self.state.node || said.as_ref().is_some_and(is_there) {
             return Err(ChangeError::refused(format!(
-                "node {before} runs at {known} on data directory {}, and this is data directory {}: give this node another \
-                 node id",
+                "node {before} is running at {known} with data directory {}, and this is data \
+                 directory {}: give this node another node id",
                 known.directory, peer.directory
             )));
         }
         let lately = self.raft.voters_heard().contains(&before);
         if said.is_none() && lately {
-            // Asking again may help.
+            // A retry may succeed.
             return Err(ChangeError::Timeout {
                 waited: since.elapsed(),
             });
         }
-        tracing::warn!(node = %before, lost = %known.directory, new = %peer.directory, "a node comes back without its data: its old \
-                       vote is removed, and it joins as a new member");
+        tracing::warn!(node = %before, lost = %known.directory, new = %peer.directory, "a node is rejoining without its data: removing the old member and adding the node \
+             as a new member");
         let taken_out = self.take_out(before, turn).await;
         taken_out.map_err(|undone| match undone {
-            // Too few others answer for now: asking again helps.
+            // Too few other voters are responding at the moment, so a retry may succeed.
             ChangeError::Refused { what } => {
-                tracing::warn!(node = %before, %what, "it can't come back yet");
+                tracing::warn!(node = %before, %what, "the node cannot rejoin yet");
                 ChangeError::Timeout {
                     waited: since.elapsed(),
                 }
@@ -252,7 +260,7 @@ impl<M: StateMachine> Membership<M> {
         self.settle(&turn).await?;
         let members = self.raft.members();
         if !members.peers.contains_key(&node) {
-            return Err(ChangeError::refused(format!("node {node} is no member")));
+            return Err(ChangeError::refused(format!("node {node} is not a member")));
         }
         if members.votes(node) == votes {
             return Ok(());
@@ -267,7 +275,8 @@ impl<M: StateMachine> Membership<M> {
         self.commit(Change::Demote(node), &turn).await
     }
 
-    /// Hands over if `node` is this leader, which then has nothing more to say.
+    /// If `node` is this leader, transfers leadership and returns `NotLeader`, so that the change
+    /// is retried on the new leader.
     async fn let_another_lead(&self, node: NodeId) -> Result<(), ChangeError> {
         if node != self.state.node {
             return Ok(());
@@ -296,7 +305,7 @@ impl<M: StateMachine> Membership<M> {
         self.commit(Change::RemoveVoter(node), turn).await
     }
 
-    /// Ends a change of voters that a former leader left half done.
+    /// Completes a joint-consensus change that a previous leader left unfinished.
     async fn settle(&self, turn: &Turn) -> Result<(), ChangeError> {
         if self.raft.members().voters.len() < 2 {
             return Ok(());
@@ -304,15 +313,16 @@ impl<M: StateMachine> Membership<M> {
         self.commit(Change::Promote(None), turn).await
     }
 
-    /// Makes a change, and waits until it is seen in what Raft publishes: the next look doesn't find the former members.
+    /// Commits a change and waits until Raft's metrics show it, so that the next check sees the new
+    /// membership.
     ///
-    /// Invariant 1: the change goes on in a task of its own if the caller is gone.
+    /// Invariant 1: the change runs in its own task, so it continues if the caller is cancelled.
     async fn commit(&self, change: Change, turn: &Turn) -> Result<(), ChangeError> {
         loop {
             let (sender, receiver) = oneshot::channel();
             let (raft, turn, change) = (self.raft.clone(), turn.clone(), change.clone());
             self.tasks.spawn(async move {
-                // The caller may have given up.
+                // The caller may have stopped waiting.
                 sender.send(raft.change_members(change).await).ok();
                 drop(turn);
             });
@@ -330,8 +340,8 @@ impl<M: StateMachine> Membership<M> {
         }
     }
 
-    /// Waits until `node` has what the log held a moment ago: the last round took less than an election
-    /// timeout, so that its vote doesn't hold up the others.
+    /// Waits until `node` has caught up, which means that one round of replication took less than
+    /// an election timeout. Otherwise the new voter would delay commits.
     async fn caught_up(&self, node: NodeId) -> Result<(), ChangeError> {
         let quick = Duration::from_millis(self.state.settings.election_timeout_min_ms);
         loop {
@@ -343,14 +353,14 @@ impl<M: StateMachine> Membership<M> {
         }
     }
 
-    /// Waits until `node` is known to hold everything this leader's log holds now.
+    /// Waits until `node` has acknowledged all entries that are currently in this leader's log.
     pub(super) async fn matches_last(&self, node: NodeId) -> Result<(), ChangeError> {
         let last = self.state.log.state().last;
         let mut progress = self.raft.progress();
         loop {
             self.still_leads()?;
             if !self.raft.members().peers.contains_key(&node) {
-                let what = format!("node {node} was removed meanwhile");
+                let what = format!("node {node} was removed in the meantime");
                 return Err(ChangeError::refused(what));
             }
             if self.raft.follower(node).matched >= last {
@@ -371,13 +381,13 @@ impl<M: StateMachine> Membership<M> {
         }
     }
 
-    /// Invariant 3.
+    /// Checks that the cluster can keep a quorum without the voter `node` (invariant 3).
     async fn can_spare(&self, node: NodeId, members: &Members) -> Result<(), ChangeError> {
         let target = members.voters.last().cloned().unwrap_or_default();
         let rest: BTreeSet<NodeId> = target.into_iter().filter(|id| *id != node).collect();
         if rest.is_empty() {
             return Err(ChangeError::refused(format!(
-                "node {node} is the last voter: let another node join before it is removed"
+                "node {node} is the last voter: add another voter before removing it"
             )));
         }
         let until = Instant::now() + 2 * self.raft.election_timeout_max();
@@ -390,8 +400,8 @@ impl<M: StateMachine> Membership<M> {
             if Instant::now() >= until {
                 let all = rest.len();
                 return Err(ChangeError::refused(format!(
-                    "without node {node} only {here} of {all} voters would answer, too few to go on: remove those that \
-                     don't answer first"
+                    "without node {node} only {here} of {all} voters would be responding, too \
+                     few for a quorum: remove the unresponsive voters first"
                 )));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -425,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_stays_with_its_directory() {
+    fn node_id_is_bound_to_its_directory() {
         let admit = |id, peer: Peer| admit(&members(), node(id), &peer);
         assert_eq!(admit(2, peer("b", 20)), Ok(Admission::Known));
         assert_eq!(admit(2, peer("c", 20)), Ok(Admission::Moved));
@@ -442,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_its_data_takes_its_own_place_alone() {
+    fn node_without_its_data_replaces_only_its_own_old_member() {
         let back = |name: u64, address| {
             let id = node(name).of_directory(7);
             admit(&members(), id, &peer(address, 30)).map_err(|error| error.error().to_string())
@@ -456,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn learners_and_leaving_voters_are_told_apart() {
+    fn learners_are_distinguished_from_outgoing_voters() {
         let mut members = members();
         assert!(members.votes(node(1)) && !members.votes(node(2)));
         members.voters.push(BTreeSet::from([node(2)]));

@@ -1,19 +1,19 @@
-//! Who belongs to the cluster, where they are, and who leads when one can't.
+//! Cluster management: bootstrap, membership, member addresses and leadership transfer.
 //!
-//! | part | owns |
+//! | module | responsibility |
 //! | --- | --- |
-//! | `founder` | the cluster's name |
-//! | `enter`, `founding`, `greet` | how a node comes to belong to a cluster |
-//! | `rejoin` | whether an empty node is new, or a member that has lost its data |
-//! | `change`, `membership`, `transfer` | members that come and go, leadership handed over |
-//! | `settings` | what is equal on all members, while the cluster runs |
-//! | `lookout`, `leaderless` | what a node finds out, and logs for its operator, when it hears from no leader |
-//! | `whereabouts` | where the members are now, whatever the membership says |
-//! | `absent` | which voters don't answer, for the leader's log |
-//! | `stall` | the warning of a leader that commits nothing |
-//! | `alone` | a survivor that goes on without the others |
-//! | `space` | who leads while the leader's disk is full |
-//! | `silence` | who leads where the leader reaches only a minority |
+//! | `genesis` | assigning the cluster id |
+//! | `join`, `bootstrap`, `probe` | bootstrapping or joining a cluster |
+//! | `rejoin` | distinguishing a new node from a member that has lost its data |
+//! | `change`, `membership`, `transfer` | membership changes and leadership transfer |
+//! | `settings` | changing cluster settings at run time |
+//! | `leader_search`, `diagnostics` | probing and logging while there is no leader |
+//! | `address_book` | members' current addresses, which may differ from the membership |
+//! | `failure_detector` | logging and removing unresponsive members |
+//! | `stall` | warning about a leader that commits nothing |
+//! | `force_new_cluster` | recovery from quorum loss |
+//! | `disk_full` | transferring leadership when the leader's disk is full |
+//! | `check_quorum` | allowing an election when the leader reaches only a minority |
 
 mod absent;
 mod alone;
@@ -47,7 +47,7 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 use whereabouts::Whereabouts;
 
-/// One member's part in its cluster.
+/// The cluster management state of one member.
 pub(crate) struct Membership<M: StateMachine> {
     raft: Raft<M>,
     state: Arc<LocalState<M>>,
@@ -55,13 +55,13 @@ pub(crate) struct Membership<M: StateMachine> {
     writes: Arc<Writes<M>>,
     service: Arc<dyn PeerService>,
     tasks: Tasks,
-    /// How this node would name the cluster.
+    /// The cluster id and settings that this node would propose.
     genesis: Option<Genesis>,
-    /// One permit: one change of the members at a time.
+    /// A semaphore with one permit, which serializes membership changes.
     changes: Arc<Semaphore>,
-    /// What this node was started with, once it is known.
+    /// This node's bootstrap configuration, once the plan has been supplied.
     terms: watch::Sender<Option<Terms>>,
-    /// Whether the others go on without this node.
+    /// Whether this node has been removed from the cluster.
     removed: watch::Sender<bool>,
     whereabouts: Whereabouts,
     /// Addresses of the nodes that introduced themselves while this node had no cluster.
@@ -109,7 +109,7 @@ impl<M: StateMachine> Membership<M> {
         membership
     }
 
-    /// Whether the others go on without this node.
+    /// Returns whether this node has been removed from the cluster.
     pub(crate) fn is_removed(&self) -> bool {
         *self.removed.borrow()
     }

@@ -1,5 +1,5 @@
 //! Rejoining: a node that is about to form a cluster by itself first checks whether it is a member
-//! of a living cluster that has merely lost its data.
+//! of a running cluster and has merely lost its data.
 //!
 //! The first node of a cluster is often started without addresses to join. With an empty directory
 //! it looks exactly like a new node, except that the other members still call it:
@@ -7,11 +7,11 @@
 //! | caller | call | interval |
 //! | --- | --- | --- |
 //! | a leader | heartbeat for the old node id, which the handshake rejects | each heartbeat |
-//! | a leader | greeting with its own address (`introduce_to_silent_members`) | 1 s |
-//! | a member without a leader | greeting with its own address (`lookout`) | at most 1 s |
+//! | a leader | probe with its own address (`introduce_to_silent_members`) | 1 s |
+//! | a member without a leader | probe with its own address (`leader_search`) | at most 1 s |
 //!
-//! A rejected call proves that the cluster exists, and a greeting says where it is. Leaders of
-//! earlier releases don't greet; the node then refuses to start. If no member can reach the node
+//! A rejected call proves that the cluster exists, and a probe gives a member's address. Leaders of
+//! older releases don't probe, and the node then refuses to start. If no member can reach the node
 //! during the wait, it forms a new cluster.
 
 use crate::cluster::Membership;
@@ -26,7 +26,7 @@ use tokio::time::Instant;
 /// Interval between two checks for calls.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Interval at which a leader greets the members that don't respond to it.
+/// Interval at which a leader probes the members that don't respond to it.
 const GREETING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Additional wait for a member's address once a call has proved that the cluster exists.
@@ -52,7 +52,7 @@ impl<M: StateMachine> Membership<M> {
         }
         let (node, deadline) = (self.state.node, after(Instant::now(), wait));
         loop {
-            // Read first, so that calls that arrive during a slow greeting are still checked.
+            // Read the time first, so that calls that arrive during a slow probe are still checked.
             let now = Instant::now();
             let calls = self.raft.shared.transport.member_calls();
             let call = calls
@@ -124,7 +124,7 @@ impl<M: StateMachine> Membership<M> {
         Err(MemberError::Refused { what })
     }
 
-    /// Keeps the address of a node that has introduced itself while this one has no cluster.
+    /// Records the address of a node that has introduced itself while this node has no cluster.
     pub(super) fn record_caller(&self, peer: &Peer) {
         self.callers.send_if_modified(|callers| {
             let fits = callers.len() < CALLERS_MAX && peer.raft.len() <= ADDRESS_BYTES_MAX;
@@ -132,8 +132,8 @@ impl<M: StateMachine> Membership<M> {
         });
     }
 
-    /// While this node leads, gives its address to the members that don't respond, in case they
-    /// have lost their data. Runs until the member ends.
+    /// While this node is the leader, sends its address to the members that don't respond, in case
+    /// they have lost their data. Runs until the member stops.
     pub(super) async fn introduce_to_silent_members(&self) {
         let mut silent_before = BTreeSet::new();
         loop {
@@ -147,7 +147,8 @@ impl<M: StateMachine> Membership<M> {
             let is_recent = |age| age < self.raft.election_timeout_max();
             let responds = |node| self.raft.follower(node).acknowledged.is_some_and(is_recent);
             let silent: BTreeSet<_> = members.into_keys().filter(|id| !responds(*id)).collect();
-            // A member that has just been added, or has just got this leader, needs no greeting.
+            // Probe only members that were also unresponsive at the previous check. Others may have
+            // just joined, or just learned of this leader.
             let lasting = silent.intersection(&silent_before);
             let peers = lasting.filter_map(|node| self.raft.peer(*node));
             let addresses: Vec<_> = peers.map(|peer| peer.raft).collect();

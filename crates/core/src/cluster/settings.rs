@@ -1,6 +1,8 @@
-//! The cluster's settings, changed by an entry of the log: each member has the new ones from that entry on.
+//! Changes of cluster settings. A change is a log entry, so it takes effect at the same log
+//! position on every member.
 //!
-//! Invariant: while the entry has no verdict nothing is taken from the queue, and what an epoch executed ahead of the log stands before it.
+//! Invariant: the write queue is paused until the outcome of the entry is known, and all
+//! speculatively executed requests precede the entry in the log.
 
 use crate::cluster::Membership;
 use crate::peers::ChangeError;
@@ -9,7 +11,7 @@ use crate::{Retry, StateMachine, WriteError};
 use bytes::Bytes;
 
 impl<M: StateMachine> Membership<M> {
-    /// Puts `to` in the place of `from`.
+    /// Replaces the settings `from` with `to`.
     pub(super) async fn settle_on(&self, from: Bytes, to: Bytes) -> Result<(), ChangeError> {
         let _turn = self.turn().await;
         self.still_leads()?;
@@ -17,7 +19,7 @@ impl<M: StateMachine> Membership<M> {
         self.writes.drained().await;
         let is_current = |settings: &Bytes| self.state.metadata.borrow().settings == *settings;
         if is_current(&to) {
-            return Ok(()); // Its answer was lost.
+            return Ok(()); // An earlier attempt succeeded, but its response was lost.
         }
         let content = Content::Settings {
             from,
@@ -27,11 +29,11 @@ impl<M: StateMachine> Membership<M> {
         changed.await.map_err(|error| match error {
             WriteError::NotLeader { leader } => ChangeError::NotLeader { leader },
             error if error.retry() == Retry::Useless => ChangeError::refused(error.to_string()),
-            // Asking again finds out whether it came through.
+            // A retry will detect whether the change was applied.
             _ => ChangeError::NotLeader { leader: None },
         })?;
         if !is_current(&to) {
-            let what = "the cluster's settings were changed meanwhile: look at them and ask again";
+            let what = "the cluster settings were changed concurrently: check them and retry";
             return Err(ChangeError::refused(what));
         }
         if let Some(live) = self.state.epochs.current() {

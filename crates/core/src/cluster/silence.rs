@@ -1,21 +1,27 @@
-//! A leader that no majority answers makes way: a follower that still hears it votes for nobody else, and the rest may be one vote short for ever.
+//! Pauses the heartbeats of a leader that has lost its quorum. A follower that still receives
+//! heartbeats votes for no other node, which could leave the remaining members one vote short
+//! indefinitely.
 //!
 //! ```text
-//!   no majority for [`PATIENCE`] elections ─► no heartbeats for [`SILENT`] ─► heartbeats again, if it still leads ─► …
+//!   no quorum for `PATIENCE` election timeouts ─► no heartbeats for `SILENT` election timeouts
+//!     ─► heartbeats resume, if this node is still the leader ─► …
 //! ```
 //!
-//! Raft has a switch for this that acts as soon as a lease runs out, which happens on a busy machine too: leaders would change for nothing.
+//! Openraft has a similar option, but it acts as soon as a lease expires. That also happens on a
+//! busy host, and would cause needless leader changes.
 //!
-//! It doesn't do: stepping down. Who has the newest log may still be the only one that can lead.
+//! The leader does not step down, because it may have the newest log and so be the only node that
+//! can win an election.
 
 use crate::StateMachine;
 use crate::cluster::Membership;
 use std::sync::Arc;
 
-/// Elections that could have been held meanwhile.
+/// Number of election timeouts without a quorum before heartbeats are paused.
 const PATIENCE: u32 = 8;
 
-/// One until the lease of its last followers is over, one until the next of them stands for election, and one for the votes, which are synced.
+/// Length of the pause in election timeouts: one for the followers' leases to expire, one for a
+/// follower to start an election, and one for the votes to be synced.
 const SILENT: u32 = 3;
 
 impl<M: StateMachine> Membership<M> {
@@ -30,10 +36,11 @@ impl<M: StateMachine> Membership<M> {
             let Some(term) = raft.leads().filter(|_| missed >= PATIENCE) else {
                 continue;
             };
-            tracing::warn!(%node, %term, "no majority answers this leader: it is silent for a while, so that others may elect another one");
+            tracing::warn!(%node, %term, "the leader has lost its quorum; pausing heartbeats so that another leader can \
+                 be elected");
             raft.beat(false);
             let silent = tokio::time::timeout(SILENT * election, raft.lost(term));
-            // Nobody else was elected.
+            // A timeout means that no other leader was elected.
             silent.await.ok();
             raft.beat(true);
             missed = 0;

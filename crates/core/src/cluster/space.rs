@@ -1,14 +1,18 @@
-//! A log without space for entries: who leads then, and who is told.
+//! Handling of a full log disk: logging and leadership transfer.
 //!
 //! ```text
-//!   no space, and this node leads ─► which other voter has some? ── one has ─► it leads
-//!                                              └─ none ─► entries are refused by name, and asked is again later
+//!   the leader's disk is full ─► does another voter have space? ── yes ─► transfer leadership
+//!                                  └─ no ─► reject writes with "disk full" and check again later
 //! ```
 //!
-//! A follower without space takes in no entries (`raft::serve`), goes on voting, and catches up once there is some again.
+//! A follower whose disk is full accepts no entries (`raft::serve`), continues to vote, and catches
+//! up when space becomes available.
 //!
-//! Invariant 1: the leadership goes only to a voter that has just said that it has space: nodes that are all full don't pass it around.
-//! Invariant 2: while nobody has space, the others are asked at most every [`ASK_INTERVAL`], and requests are refused at once.
+//! Invariant 1: leadership is transferred only to a voter that has just reported free space, so
+//! that it does not circulate among nodes that are all full.
+//!
+//! Invariant 2: while no voter has space, the leader queries the others at most once per
+//! [`QUERY_INTERVAL`], and rejects writes immediately.
 
 use crate::cluster::Membership;
 use crate::peers::{Answer, Ask};
@@ -19,17 +23,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Between two looks at the own log, where nobody asks it for space.
+/// Interval between checks of the local log when no write triggers a check.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Between two questions after the others' space.
+/// Minimum interval between queries for the other voters' free space.
 const ASK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A voter that doesn't answer within this time has none.
+/// Timeout for a query. A voter that does not respond in time is assumed to be full.
 const ASK_MAX: Duration = Duration::from_secs(1);
 
 impl<M: StateMachine> Membership<M> {
-    /// Logs when the space ends and when there is some again, and makes way for another leader meanwhile, also when somebody asks.
+    /// Logs when the disk becomes full and when it has space again. While the disk is full, tries
+    /// to transfer leadership, both periodically and on request.
     pub(super) async fn keep_space(self: Arc<Self>, mut requests: WayRequests) {
         let (mut was_full, mut nobody_had) = (false, None);
         loop {
@@ -42,7 +47,7 @@ impl<M: StateMachine> Membership<M> {
             if is_full && !was_full {
                 tracing::error!(%node, "the disk is full: this node accepts no entries until there is space for its log");
             } else if was_full && !is_full {
-                tracing::info!(%node, "there is space for this node's log again");
+                tracing::info!(%node, "the log's disk has free space again");
             }
             was_full = is_full;
             let made_way = match is_full {
@@ -50,14 +55,14 @@ impl<M: StateMachine> Membership<M> {
                 false => self.raft.leads().is_none(),
             };
             if let Some(asked) = asked {
-                // The caller may have given up.
+                // The caller may have stopped waiting.
                 asked.send(made_way).ok();
             }
         }
     }
 
-    /// Hands the leadership to a voter whose log has space. Whether this node doesn't lead any more. `nobody_had`: when no other had
-    /// some.
+    /// Transfers leadership to a voter whose log has space. Returns whether this node is no longer
+    /// the leader. `last_failure` is the time of the last unsuccessful attempt.
     async fn make_way(&self, nobody_had: &mut Option<Instant>) -> bool {
         if self.raft.leads().is_none() {
             return true;
@@ -75,19 +80,19 @@ impl<M: StateMachine> Membership<M> {
 
     async fn hand_to(&self, to: NodeId) -> bool {
         let node = self.state.node;
-        tracing::warn!(%node, %to, "the disk is full: the leadership goes to a node that has space");
+        tracing::warn!(%node, %to, "the disk is full; transferring leadership to a node that has space");
         let patience = Duration::from_millis(self.state.settings.transfer_ms);
         let Ok(_turn) = tokio::time::timeout(patience, self.turn()).await else {
             return false;
         };
         if let Err(undone) = self.hand_leadership(Some(to)).await {
             let error = undone.error();
-            tracing::warn!(%node, %to, %error, "the leadership wasn't handed over");
+            tracing::warn!(%node, %to, %error, "failed to transfer leadership");
         }
         self.raft.leads().is_none()
     }
 
-    /// Of the voters that have space, the one that is known to have the most of the log.
+    /// Returns the most up-to-date voter among the voters that have free space.
     async fn successor_with_space(&self) -> Option<NodeId> {
         let deadline = Instant::now() + ASK_MAX;
         let others = self.raft.voters_heard();
@@ -100,7 +105,8 @@ impl<M: StateMachine> Membership<M> {
         self.raft.successor(|node| with_space.contains(&node))
     }
 
-    /// The answer to a member that looks for a leader with space.
+    /// Returns whether this node is in service and has log space, so that a full leader can
+    /// transfer leadership to it.
     pub(crate) fn has_space(&self) -> bool {
         !self.state.log.is_full() && self.state.serves()
     }

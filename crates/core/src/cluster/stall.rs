@@ -54,7 +54,7 @@ impl StallDetector {
 }
 
 impl<M: StateMachine> Membership<M> {
-    /// Runs until the member ends.
+    /// Checks for stalls periodically, until the member stops.
     pub(super) async fn detect_stalls(&self) {
         let (raft, node) = (&self.raft, self.state.node);
         let mut detector = StallDetector::default();
@@ -72,7 +72,7 @@ impl<M: StateMachine> Membership<M> {
                     "this leader reaches its followers but commits nothing; check the followers' \
                      disks, and any proxy or firewall between the nodes"
                 ),
-                Some(Event::Resumed) => tracing::warn!(%node, "entries are committed again"),
+                Some(Event::Resumed) => tracing::warn!(%node, "commits have resumed"),
                 None => {}
             }
         }
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stall_is_logged_with_backoff_and_so_is_its_end() {
+    fn stall_is_logged_with_backoff_and_so_is_the_recovery() {
         let mut detector = StallDetector::default();
         let events: Vec<_> = (0..20).filter_map(|_| detector.check(None, true)).collect();
         let stalled = |seconds| Event::Stalled(Duration::from_secs(seconds));

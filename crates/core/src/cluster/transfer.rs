@@ -1,13 +1,14 @@
-//! Handing leadership over without a lost request (safety rule 20: leadership transfer).
+//! Leadership transfer that loses no requests (safety rule 20: leadership transfer).
 //!
 //! ```text
-//!   hold the queue ─► what is proposed commits ─► the target holds the last entry ─► transfer ─► another leads
-//!         └────────────────────────── released, whatever became of it ◄────────────────────────────┘
+//!   pause the queue ─► proposed entries commit ─► the target catches up ─► transfer ─► new leader
+//!         └───────────────────── the queue resumes, whatever the outcome ◄─────────────────┘
 //! ```
 //!
-//! Every step is bounded, so that writes flow again between two attempts of whoever has more time than that. Until the transfer itself nothing has happened, and a failure leaves this node the
-//! leader it was. Once it is sent, Raft proposes nothing more here, and if the target doesn't take over, an
-//! election decides.
+//! Every step has a timeout, so that writes resume between attempts even if the caller allows more
+//! time. A failure before the transfer message is sent has no effect, and this node remains the
+//! leader. After the message is sent, Raft proposes nothing more on this node, and if the target
+//! does not take over, a normal election follows.
 
 use crate::cluster::Membership;
 use crate::cluster::change::POLL_INTERVAL;
@@ -17,23 +18,26 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 impl<M: StateMachine> Membership<M> {
-    /// Hands over to `to`, or to anybody, for as long as the caller waits.
+    /// Transfers leadership to `to`, or to any voter if `to` is `None`. Retries until the caller
+    /// stops waiting.
     pub(crate) async fn transfer_here(&self, to: Option<NodeId>) -> Result<(), ChangeError> {
         let _turn = self.turn().await;
         let mut until = Some(self.first_lease());
         loop {
             let next = self.successor_by(until, to).await?;
             match self.attempt_transfer(next).await {
-                // While this node leads, nobody has taken over: another attempt, perhaps at another voter, does no harm.
+                // This node is still the leader, so it is safe to retry, possibly with a different
+                // voter.
                 Err(ChangeError::Timeout { .. }) if self.raft.leads().is_some() => {}
                 done => return done,
             }
-            // Who was heard once may stand still as long as the disk below.
+            // A voter has responded before and may only be stalled on its disk, so wait without a
+            // deadline.
             until = None;
         }
     }
 
-    /// Hands over in one attempt, while no change of the members runs.
+    /// Makes one attempt to transfer leadership. The caller holds the membership change lock.
     pub(crate) async fn hand_leadership(&self, to: Option<NodeId>) -> Result<(), ChangeError> {
         let to = self.successor_by(Some(self.first_lease()), to).await?;
         self.attempt_transfer(to).await
@@ -59,12 +63,14 @@ impl<M: StateMachine> Membership<M> {
         taken.await.map_err(late)
     }
 
-    /// A leader that has just begun has heard nobody yet: it waits for a lease.
+    /// Returns the deadline for finding a responsive voter. A newly elected leader may not have
+    /// received any response yet, so it waits for one lease period.
     fn first_lease(&self) -> Instant {
         Instant::now() + self.raft.election_timeout_max()
     }
 
-    /// Waits for a voter that is heard, if none is named, until then or for as long as the caller waits.
+    /// Returns the transfer target. If `to` is `None`, waits for a responsive voter until the
+    /// deadline `until`, if there is one.
     async fn successor_by(
         &self,
         until: Option<Instant>,
@@ -81,15 +87,15 @@ impl<M: StateMachine> Membership<M> {
         }
     }
 
-    /// The voter that may lead next.
+    /// Validates the target `to`, or chooses a voter if `to` is `None`.
     fn successor(&self, to: Option<NodeId>) -> Result<NodeId, ChangeError> {
         let refused = |what: String| Err(ChangeError::refused(what));
         match to {
             Some(to) if self.raft.members().votes(to) => Ok(to),
-            Some(to) => refused(format!("node {to} is no voter, and only a voter can lead")),
+            Some(to) => refused(format!("node {to} is not a voter, and only a voter can be the leader")),
             None => match self.raft.successor(|_| true) {
                 Some(to) => Ok(to),
-                None => refused("no other voter answers that could lead".to_owned()),
+                None => refused("no other voter is available to become the leader".to_owned()),
             },
         }
     }

@@ -1,10 +1,13 @@
-//! Where the members are now, as far as this node has found out.
+//! Discovery of the members' current addresses.
 //!
-//! Their addresses stand in the replicated membership, which only a leader can change. Members that all come back elsewhere have to reach
-//! each other before there is one: so each node greets every address that it knows, and notes where members answer
-//! (`raft::Addresses`), which counts before the membership. The leader brings the membership up to date as soon as there is one (`enter`).
+//! Addresses are stored in the replicated membership, which only a leader can change. If all
+//! members restart at new addresses, they must find each other before they can elect a leader. Each
+//! node therefore probes every address that it knows and records where members respond
+//! (`raft::Addresses`). These records take precedence over the membership until there is a leader
+//! to update it (`join`).
 //!
-//! Invariant: noted is only what answered there as the member itself: its node id, on its data directory, of this cluster.
+//! Invariant: an address is recorded only if the member itself responded there, with the expected
+//! node id, data directory and cluster.
 
 use crate::cluster::founding::Heard;
 use crate::cluster::membership::ADDRESS_BYTES_MAX;
@@ -15,19 +18,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
-/// Addresses that were told and not greeted yet, at most.
+/// Maximum number of reported addresses waiting to be probed.
 const TOLD_MAX: usize = 64;
 
 #[derive(Default)]
 struct Book {
-    /// What this node was started with: its own address, and those of others.
+    /// This node's configured address. `join` holds the configured addresses of other nodes.
     own: String,
     join: Vec<String>,
-    /// Where members are said to be; greeted in the next round.
+    /// Addresses that other nodes have reported, to be probed in the next round.
     told: BTreeSet<String>,
 }
 
-/// One node's book.
+/// The addresses at which this node looks for members.
 #[derive(Default)]
 pub(crate) struct Whereabouts {
     book: Mutex<Book>,
@@ -36,18 +39,18 @@ pub(crate) struct Whereabouts {
 
 impl Whereabouts {
     fn book(&self) -> MutexGuard<'_, Book> {
-        // Plain values only; nothing under this lock can panic half way.
+        // Ignore poisoning: no code under this lock can panic in the middle of an update.
         self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// This node is at `own`, and was started with these addresses to `join`.
+    /// Sets this node's own address and its configured join addresses.
     pub(crate) fn begin(&self, own: &str, join: &[String]) {
         let mut book = self.book();
         book.own = own.to_owned();
         book.join = join.iter().filter(|other| *other != own).cloned().collect();
     }
 
-    /// `node` says that it is at `peer`. That is looked into if it is news.
+    /// Handles a report from `node` that it is at `peer`. Schedules a probe if the address is new.
     pub(crate) fn hear(&self, addresses: &Addresses, node: NodeId, known: &Peer, peer: &Peer) {
         if known.directory == peer.directory && addresses.of(node, known).raft != peer.raft {
             self.look_at(&mut self.book(), &peer.raft);
@@ -65,12 +68,13 @@ impl Whereabouts {
         }
     }
 
-    /// Waits until there is an address to look into.
+    /// Waits until there is a new address to probe.
     pub(crate) async fn news(&self) {
         self.news.notified().await;
     }
 
-    /// All addresses but its own where one of `members` may be, those of the start first.
+    /// Returns all addresses at which one of `members` may be found, starting with the join
+    /// addresses and excluding this node's own.
     pub(crate) fn addresses(
         &self,
         addresses: &Addresses,
@@ -87,7 +91,7 @@ impl Whereabouts {
         all
     }
 
-    /// Notes who of `members` was heard where.
+    /// Records the addresses at which `members` responded to probes.
     pub(crate) fn note(
         &self,
         addresses: &Addresses,
@@ -118,7 +122,8 @@ impl Whereabouts {
         self.hear_of(members, heard);
     }
 
-    /// What was heard of third ones: where nobody has looked for them yet.
+    /// Schedules probes for the addresses that responding nodes have for other members, unless they
+    /// were just probed.
     fn hear_of(&self, members: &BTreeMap<NodeId, Peer>, heard: &[Heard]) {
         let greetings = heard.iter().filter_map(|heard| heard.said.as_ref().ok());
         for (id, peer) in greetings.flat_map(|greeting| &greeting.members) {
@@ -131,7 +136,7 @@ impl Whereabouts {
     }
 }
 
-/// Whether it is the member `node` that says so (invariant 1).
+/// Returns whether `info` comes from the member `node` itself (see the module's invariant).
 fn is_member(said: &Greeting, node: NodeId, known: &Peer, cluster: ClusterId) -> bool {
     let named = said.cluster.0 != 0 && cluster.0 != 0;
     let itself = known.directory != DirectoryId(0) && said.directory == known.directory;
@@ -202,9 +207,9 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_found_by_what_it_is() {
+    fn member_is_recognized_by_id_directory_and_cluster() {
         assert_eq!(found(&[silent("b"), at("c", 2, 20, 7)]), "c");
-        assert_eq!(found(&[at("c", 2, 20, 0)]), "c", "it hasn't heard its name");
+        assert_eq!(found(&[at("c", 2, 20, 0)]), "c", "a member may not know the cluster id yet");
         for stranger in [
             at("c", 2, 21, 7),
             at("c", 3, 20, 7),
@@ -221,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_answers_where_it_is_known_hasnt_moved() {
+    fn member_that_responds_at_its_registered_address_has_not_moved() {
         assert_eq!(found(&[at("c", 2, 20, 7), at("b", 2, 20, 7)]), "b");
         let (book, addresses) = books();
         book.note(&addresses, OURS, &members(), &[at("c", 2, 20, 7)]);
@@ -237,14 +242,14 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_replicated_address_wins() {
+    fn newer_replicated_address_takes_precedence() {
         let (book, addresses) = books();
         book.note(&addresses, OURS, &members(), &[at("c", 2, 20, 7)]);
         assert_eq!(addresses.of(node(2), &peer(2, "d")).raft, "d");
     }
 
     #[test]
-    fn what_is_told_is_looked_into_once_and_within_a_bound() {
+    fn reported_addresses_are_probed_once_and_bounded() {
         let (book, addresses) = books();
         book.begin("own", &["z".to_owned(), "own".to_owned()]);
         book.hear(&addresses, node(2), &peer(2, "b"), &peer(2, "own"));

@@ -1,4 +1,5 @@
-//! The least state that the storage suite needs: it notes positions and members, and answers nothing.
+//! A minimal state machine for the storage test suite. It only records the applied position and the
+//! membership.
 
 use crate::raft::{LogId, Membership, SnapshotMeta, TypeConfig};
 use futures_util::{Stream, TryStreamExt};
@@ -8,7 +9,7 @@ use std::io;
 
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, ()>;
 
-/// Position and members; a snapshot is the same again.
+/// The applied position and the membership. A snapshot contains the same two values.
 #[derive(Clone, Default)]
 pub(super) struct Noted {
     applied: Option<LogId>,
@@ -68,7 +69,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Noted {
     type SnapshotData = ();
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let nothing = || io::Error::other("asked for before it was made");
+        let nothing = || io::Error::other("the snapshot was requested before it was built");
         self.snapshot.clone().map(carried).ok_or_else(nothing)
     }
 }

@@ -1,7 +1,7 @@
-//! Suites that an implementation of `core`'s traits runs in its own tests. Failure is a panic that names the
-//! case.
+//! Conformance test suites for implementations of this crate's traits. A failure panics with the
+//! name of the test case.
 //!
-//! They check contracts, not crashes: what a disk does to a log is the log's own to test.
+//! The suites check API contracts. Each implementation must test its own crash safety.
 
 mod machine;
 
@@ -14,30 +14,31 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Runs the storage suite of the Raft library over logs that `make` opens empty, one per case.
+/// Runs openraft's storage test suite. `make` must open a new, empty log for each test case.
 ///
-/// It runs on a thread and a runtime of its own, so call it outside of both. A purge of the suite raises the
-/// floor first (duty 6 of [`LogStore`]), and the suite's first entry on an empty log may have any index.
+/// The suite runs on its own thread and runtime, so call this function from synchronous code. Each
+/// purge raises the floor first (contract item 6 of [`LogStore`]), and the first entry appended to
+/// an empty log may have any index.
 ///
 /// # Panics
 ///
-/// If a case fails; the message of the suite says which.
+/// Panics if a test case fails. The message identifies the case.
 pub fn log_store(make: impl Fn() -> Arc<dyn LogStore> + Send + Sync + 'static) {
     let run = move || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .build()
-            .expect("a runtime without I/O needs nothing");
+            .expect("failed to build the test runtime");
         let suite = Suite::test_all(Maker(make));
         runtime.block_on(crate::raft::scoped(1, suite))
     };
     #[allow(
         clippy::disallowed_methods,
-        reason = "a suite is no part of a node: it runs where its caller's test runs"
+        reason = "the suite runs in the caller's tests, not in a node"
     )]
     let thread = std::thread::spawn(run);
     match thread.join() {
-        Ok(done) => done.expect("the log keeps the contract of the Raft library"),
+        Ok(done) => done.expect("the log failed openraft's storage test suite"),
         Err(panic) => std::panic::resume_unwind(panic),
     }
 }
@@ -58,7 +59,7 @@ where
     }
 }
 
-/// A log whose purges raise the floor first.
+/// A log wrapper that raises the floor before each purge.
 struct Raised(Arc<dyn LogStore>);
 
 impl LogStore for Raised {
@@ -106,7 +107,7 @@ mod tests {
     use crate::memory::MemoryLog;
 
     #[test]
-    fn the_log_in_memory_keeps_the_contract() {
+    fn memory_log_passes_the_suite() {
         log_store(|| Arc::new(MemoryLog::default()));
     }
 
@@ -145,7 +146,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "hard state")]
-    fn a_log_that_forgets_votes_fails() {
+    fn log_that_forgets_votes_fails_the_suite() {
         log_store(|| Arc::new(Forgetful(MemoryLog::default())));
     }
 }

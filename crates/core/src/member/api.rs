@@ -1,4 +1,4 @@
-//! What an embedder calls. Each call is done by the part that it belongs to.
+//! The public methods of [`Member`]. Each method delegates to the responsible component.
 
 use crate::cluster::{BootstrapPlan, Entered};
 use crate::deadline::after;
@@ -20,11 +20,13 @@ use tokio::time::Instant;
 
 /// Writes.
 impl<M: StateMachine> Member<M> {
-    /// Replicates `request`. The reply leaves only when it is committed, and applied by the node that led it.
+    /// Replicates `request`. Returns the reply only after the request has been committed, and
+    /// applied on the leader.
     ///
     /// # Errors
     ///
-    /// Every [`WriteError`]; what isn't answered within `wait_max` is withdrawn, or unknown.
+    /// Can return any [`WriteError`]. After `wait_max`, the request is either withdrawn or reported
+    /// as having an unknown outcome.
     pub async fn write(
         &self,
         request: M::Request,
@@ -34,11 +36,12 @@ impl<M: StateMachine> Member<M> {
         self.write_keyed(request, None, route, wait_max).await
     }
 
-    /// Replicates `request` unless it was done before under this `key`: then its first reply comes again.
+    /// Replicates `request`, unless it was already executed with the same `key`, in which case the
+    /// original reply is returned.
     ///
     /// # Errors
     ///
-    /// As [`write`](Self::write).
+    /// As for [`write`](Self::write).
     pub async fn write_keyed(
         &self,
         request: M::Request,
@@ -102,14 +105,18 @@ impl<M: StateMachine> Member<M> {
         Ok(Some((at, reply.transpose().map_err(unreadable)?)))
     }
 
-    /// Waits in line for the writer, and begins a transaction on the newest state, which has to be `base` if that is given (see
+    /// Waits in the write queue for exclusive use of the writer, then begins a transaction on the
+    /// newest state. If `base` is given, the newest state must be that version (see
     /// [`Interactive::begin`](crate::Interactive::begin)).
     ///
     /// # Errors
     ///
-    /// [`WriteError::NotLeader`]: this is never forwarded. [`WriteError::Conflict`]: the state is another one.
-    /// [`WriteError::Expired`]: its turn didn't come within `wait_max`. [`WriteError::Overloaded`], [`WriteError::DiskFull`],
-    /// [`WriteError::Stopped`], [`WriteError::NotDone`], [`WriteError::Failed`], [`WriteError::Unsupported`].
+    /// - [`WriteError::NotLeader`] on any node but the leader, because this call is never
+    ///   forwarded.
+    /// - [`WriteError::Conflict`] if the newest state is not `base`.
+    /// - [`WriteError::Expired`] if the writer did not become available within `wait_max`.
+    /// - Also [`WriteError::Overloaded`], [`WriteError::DiskFull`], [`WriteError::Stopped`],
+    ///   [`WriteError::NotDone`], [`WriteError::Failed`] and [`WriteError::Unsupported`].
     pub async fn reserve(
         &self,
         base: Option<u64>,
@@ -118,16 +125,24 @@ impl<M: StateMachine> Member<M> {
         self.inner.writes.reserve(base, wait_max).await
     }
 
-    /// Proposes a part, counted from 1, of a state that is to replace the cluster's: chunks as those of a
-    /// [`SnapshotSource`](crate::SnapshotSource), a few MiB. One that was proposed before changes nothing, so it may be sent again
-    /// whatever the error was. `load` is a number drawn for this state. With `base`, the checksum of the state that it was made of,
-    /// it counts only if nothing has been written since, and until its end.
+    /// Proposes one part of a state that will replace the cluster's state. Parts are numbered from
+    /// 1, and each holds a few MiB of [`SnapshotSource`](crate::SnapshotSource) chunks. A repeated
+    /// part has no effect, so the call can be retried after any error.
+    ///
+    /// `load` is a random number that identifies this load. `base` is the checksum of the state
+    /// from which the new state was derived. If it is given, the load succeeds only if nothing else
+    /// is written between that state and the end of the load.
     ///
     /// # Errors
     ///
-    /// [`WriteError::NotLeader`]: this is never forwarded. [`WriteError::Conflict`]: the state isn't `base`.
-    /// [`WriteError::Overloaded`]: another load is under way. [`WriteError::Failed`]: another load has begun, or a part before this one is missing; begin anew. [`WriteError::NotDone`],
-    /// [`WriteError::DiskFull`], [`WriteError::Unknown`], [`WriteError::Stopped`].
+    /// - [`WriteError::NotLeader`] on any node but the leader, because this call is never
+    ///   forwarded.
+    /// - [`WriteError::Conflict`] if the current state is not `base`.
+    /// - [`WriteError::Overloaded`] if another load is in progress.
+    /// - [`WriteError::Failed`] if another load has started or an earlier part is missing. Restart
+    ///   the load.
+    /// - Also [`WriteError::NotDone`], [`WriteError::DiskFull`], [`WriteError::Unknown`] and
+    ///   [`WriteError::Stopped`].
     pub async fn load_part(
         &self,
         load: u64,
@@ -139,13 +154,13 @@ impl<M: StateMachine> Member<M> {
         writes.load_part(load, part, chunks, base).await
     }
 
-    /// Puts the state that came in so many parts in the place of the cluster's, on all nodes at the entry that is returned. Requests
-    /// wait meanwhile, and what clients have open on the writer is rolled back.
+    /// Finishes a load of `parts` parts. All nodes replace their state at the returned entry. Other
+    /// requests wait in the meantime, and an open transaction on the writer is rolled back.
     ///
     /// # Errors
     ///
-    /// As [`load_part`](Self::load_part); [`WriteError::Failed`] too if the parts make no whole state. Nothing has changed then, but for
-    /// [`WriteError::Unknown`].
+    /// As for [`load_part`](Self::load_part), and [`WriteError::Failed`] if the parts do not form a
+    /// complete state. Every error except [`WriteError::Unknown`] leaves the state unchanged.
     pub async fn load_end(&self, load: u64, parts: u32) -> Result<EntryId, WriteError> {
         self.inner.writes.load_end(load, parts).await
     }
@@ -153,12 +168,13 @@ impl<M: StateMachine> Member<M> {
 
 /// Reads.
 impl<M: StateMachine> Member<M> {
-    /// Waits until a read of this level and bound may run on a reader of this node that is opened afterwards.
-    /// Linearizable and strong reads run on any node; weak ones on the leader alone.
+    /// Waits until a read with this level and bound may run on this node. The reader must be opened
+    /// after this call returns. Linearizable and strong reads can run on any node, and weak reads
+    /// only on the leader.
     ///
     /// # Errors
     ///
-    /// Every [`ReadError`].
+    /// Can return any [`ReadError`].
     pub async fn permit(
         &self,
         level: ReadLevel,
@@ -167,52 +183,59 @@ impl<M: StateMachine> Member<M> {
         self.inner.reads.permit(level, bound).await
     }
 
-    /// Asks, after the rows of a read were computed and before they leave, whether they may (safety rule 42: leases).
-    /// None: they may. Else the lease under which a weak read ran has ended, or is another one, and something newer is
-    /// committed: the read has to run again, under the permit that is returned, as a linearizable one.
+    /// Checks whether the results of a read may be returned, after they have been computed (safety
+    /// rule 42: leases). Returns `None` if they may. Returns a new permit if the lease of a weak
+    /// read has expired or been replaced and newer entries have been committed. The read must then
+    /// run again under that permit, as a linearizable read.
     ///
     /// # Errors
     ///
-    /// Every [`ReadError`], within the time that the permit's read may take.
+    /// Can return any [`ReadError`]. The deadline of the original read applies.
     pub async fn recheck(&self, permit: &ReadPermit) -> Result<Option<ReadPermit>, ReadError> {
         self.inner.reads.recheck(permit).await
     }
 }
 
-/// The cluster.
+/// Cluster management.
 impl<M: StateMachine> Member<M> {
-    /// Forms a cluster of these members; on one of them, once. Each of them has to be started with a
-    /// [`Genesis`](crate::Genesis).
+    /// Bootstraps a cluster with these members. Call it once, on one of the members. Every member
+    /// must have been started with a [`Genesis`](crate::Genesis).
     ///
     /// # Errors
     ///
-    /// [`MemberError::Refused`] if this node already has a log, isn't among them, or has no name for the cluster.
+    /// Returns [`MemberError::Refused`] if this node already has a log, is not one of `members`, or
+    /// has no genesis.
     pub async fn bootstrap(&self, members: BTreeMap<NodeId, Peer>) -> Result<(), MemberError> {
         self.inner.membership.form(members).await
     }
 
-    /// Runs until this node belongs to a cluster: it did already, forms one, or joins one. Unreachable
-    /// addresses are tried again; that at most one cluster is formed doesn't depend on any clock.
+    /// Runs until this node is a member of a cluster, bootstrapping or joining one if necessary.
+    /// Unreachable addresses are retried. The guarantee that at most one cluster is formed does not
+    /// depend on clocks.
     ///
     /// # Errors
     ///
-    /// [`MemberError::Settings`] for a plan that contradicts itself, [`MemberError::Refused`] for what doesn't
-    /// heal by waiting, both naming what to do, [`MemberError::Disagrees`] for other settings than the cluster's.
-    /// [`MemberError::Timeout`] after `wait_max`; a node that belonged before and couldn't announce where it is now gets it or
-    /// [`MemberError::NotLeader`], and is a member all the same.
+    /// - [`MemberError::Settings`] if the plan is inconsistent.
+    /// - [`MemberError::Refused`] for a problem that waiting cannot resolve.
+    /// - [`MemberError::Disagrees`] if this node's settings differ from the cluster's.
+    /// - [`MemberError::Timeout`] after `wait_max`.
+    ///
+    /// An existing member that could not announce its new address gets [`MemberError::Timeout`] or
+    /// [`MemberError::NotLeader`], but remains a member.
     pub async fn enter(&self, plan: BootstrapPlan) -> Result<Entered, MemberError> {
         self.inner.membership.enter(plan).await
     }
 
-    /// Makes `node`, which runs at `peer`, a member: a learner first, a voter once it has caught up unless
-    /// `voter` is false. May be asked on any member. A known node with the same directory is at these
-    /// addresses from now on; a voter stays one.
+    /// Adds `node`, which runs at `peer`, to the cluster. It joins as a learner and, if `voter` is
+    /// set, is promoted once it has caught up. For an existing member with the same data directory,
+    /// this updates the addresses and never demotes a voter. Can be called on any member.
     ///
     /// # Errors
     ///
-    /// [`MemberError::Refused`] if the id belongs to another directory, or the directory or an address to
-    /// another id that hasn't left it, or if the directory is in use at its known address too. [`MemberError::NotLeader`] and
-    /// [`MemberError::Timeout`] if it wasn't finished in `wait_max`; asking again goes on where it was.
+    /// Returns [`MemberError::Refused`] if the id belongs to another directory, if the directory or
+    /// an address is still used by another id, or if the directory is also in use at its old
+    /// address. Returns [`MemberError::NotLeader`] or [`MemberError::Timeout`] if the change did
+    /// not finish within `wait_max`. A retry resumes the change.
     pub async fn join(
         &self,
         node: NodeId,
@@ -224,24 +247,26 @@ impl<M: StateMachine> Member<M> {
         self.change(change, wait_max).await
     }
 
-    /// Takes `node` out of the cluster; nothing happens if it isn't in it. May be asked on any member. A
-    /// leader hands over first. The removed node isn't told by Raft; it finds out by itself.
+    /// Removes `node` from the cluster, or does nothing if it is not a member. Can be called on any
+    /// member. If `node` is the leader, it transfers leadership first. Raft does not notify the
+    /// removed node, which detects the removal by probing.
     ///
     /// # Errors
     ///
-    /// [`MemberError::Refused`] if no voter would be left, or too few that answer.
-    /// [`MemberError::NotLeader`] and [`MemberError::Timeout`] if it wasn't finished in `wait_max`.
+    /// Returns [`MemberError::Refused`] if no voter, or too few responsive voters, would remain.
+    /// Returns [`MemberError::NotLeader`] or [`MemberError::Timeout`] if the change did not finish
+    /// within `wait_max`.
     pub async fn remove(&self, node: NodeId, wait_max: Duration) -> Result<(), MemberError> {
         let change = ChangeRequest::Remove { node };
         self.change(change, wait_max).await
     }
 
-    /// Gives the member `node` a vote once it has caught up, or makes a learner of it. May be asked on any member. A leader hands
-    /// over first.
+    /// Promotes `node` to voter once it has caught up, or demotes it to learner. Can be called on
+    /// any member. A leader transfers leadership before it is demoted.
     ///
     /// # Errors
     ///
-    /// As [`remove`](Self::remove), and [`MemberError::Refused`] if `node` is no member.
+    /// As for [`remove`](Self::remove), and [`MemberError::Refused`] if `node` is not a member.
     pub async fn set_vote(
         &self,
         node: NodeId,
@@ -252,13 +277,14 @@ impl<M: StateMachine> Member<M> {
             .await
     }
 
-    /// Hands leadership to `to`, or to the most caught-up voter. May be asked on any member. Requests that
-    /// arrive meanwhile wait.
+    /// Transfers leadership to `to`, or to the most up-to-date voter. Can be called on any member.
+    /// Requests that arrive during the transfer wait.
     ///
     /// # Errors
     ///
-    /// [`MemberError::Refused`] if `to` can't lead, or nobody can. [`MemberError::NotLeader`] and
-    /// [`MemberError::Timeout`] if it wasn't finished in `wait_max`; then the leader of that time accepts requests again.
+    /// Returns [`MemberError::Refused`] if `to` cannot be the leader or no voter is available.
+    /// Returns [`MemberError::NotLeader`] or [`MemberError::Timeout`] if the transfer did not
+    /// finish within `wait_max`. The current leader then accepts requests again.
     pub async fn transfer(
         &self,
         to: Option<NodeId>,
@@ -268,13 +294,15 @@ impl<M: StateMachine> Member<M> {
         self.change(change, wait_max).await
     }
 
-    /// Gives the cluster the settings `to` in place of `from`, by an entry of the log: each member has them from there on. May be
-    /// asked on any member, once all run a release that knows such entries.
+    /// Replaces the cluster settings `from` with `to` through a log entry, so that all members
+    /// switch at the same position. Can be called on any member, provided that all members run a
+    /// release that supports such entries.
     ///
     /// # Errors
     ///
-    /// [`MemberError::Refused`] if the cluster has other settings than `from`. [`MemberError::NotLeader`] and
-    /// [`MemberError::Timeout`] if it wasn't finished in `wait_max`; asking again changes nothing more.
+    /// Returns [`MemberError::Refused`] if the current settings are not `from`. Returns
+    /// [`MemberError::NotLeader`] or [`MemberError::Timeout`] if the change did not finish within
+    /// `wait_max`. It is safe to retry.
     pub async fn change_settings(
         &self,
         from: Bytes,
@@ -289,23 +317,24 @@ impl<M: StateMachine> Member<M> {
         Box::pin(self.inner.membership.change(change, wait_max)).await
     }
 
-    /// The cluster, and its changes.
+    /// Returns a channel for watching the cluster's membership.
     #[must_use]
     pub fn membership(&self) -> watch::Receiver<Arc<Cluster>> {
         self.inner.raft.shared.cluster.subscribe()
     }
 
-    /// The newest entry that is applied here.
+    /// Returns a channel for watching the last entry applied on this node.
     #[must_use]
     pub fn applied(&self) -> watch::Receiver<Option<EntryId>> {
         self.inner.state.applied.subscribe()
     }
 
-    /// Asks the embedder on `node`, which may be this one.
+    /// Sends a request to the [`PeerService`](crate::PeerService) of `node`, which may be this
+    /// node.
     ///
     /// # Errors
     ///
-    /// Every [`AskError`].
+    /// Can return any [`PeerError`].
     pub async fn ask(
         &self,
         node: NodeId,
@@ -333,30 +362,34 @@ impl<M: StateMachine> Member<M> {
 
 /// The state of this node.
 impl<M: StateMachine> Member<M> {
-    /// Makes a checkpoint if the state decides that it is time, or in any case if `now`. Returns what is durable.
+    /// Writes a checkpoint if one is due, or unconditionally if `now` is set. Returns the durable
+    /// position.
     ///
     /// # Errors
     ///
-    /// The state's own failure; a full disk may be tried again. [`MemberError::Refused`] out of service.
+    /// Returns the state machine's error, which can be retried if the disk was full. Returns
+    /// [`MemberError::Refused`] if this node is out of service.
     pub async fn checkpoint(&self, now: bool) -> Result<Option<EntryId>, MemberError> {
         checkpoints::demand(&self.inner.demands, now, self.inner.state.node).await
     }
 
-    /// Asks all members, voters and learners, for their checksum at the newest entry that this node has applied, a few
-    /// times within `wait_max` while somebody isn't known. A member that differs compares itself from then on. A node that is
-    /// out of service itself asks nobody: it has nothing to compare with.
+    /// Collects the checksums of all voters and learners at this node's last applied entry. Retries
+    /// a few times within `wait_max` while a checksum is missing. A member whose checksum differs
+    /// starts its own divergence check. If this node is out of service, it queries no members,
+    /// because it has no reliable checksum to compare with.
     pub async fn compare(&self, wait_max: Duration) -> Comparison {
         self.inner.integrity.compare(wait_max).await
     }
 
-    /// Takes this node out of service: what it holds can't be trusted, as a reader has found (safety rule 7: page
-    /// hashes). It repairs itself from the leader.
+    /// Takes this node out of service because a reader has found corrupt data (safety rule 7: page
+    /// hashes). The node then repairs itself from the leader.
     pub fn distrust(&self, error: &MachineError) {
         self.inner.state.diverged(error.to_string());
     }
 
-    /// Takes this node out of service: it can't read what it holds, which may be right. It repairs itself from the leader;
-    /// if there is none that can, it fails, and the next process begins with its log.
+    /// Takes this node out of service because it cannot read its data, which may still be intact.
+    /// The node then repairs itself from the leader. If no leader can repair it, the member fails,
+    /// and the next process recovers from the log.
     pub fn suspend(&self, error: &MachineError) {
         self.inner.state.quarantine(error);
     }

@@ -1,11 +1,11 @@
-//! When a checkpoint is made, and what it allows: the log is purged behind what is durable.
+//! Scheduling of checkpoints, and of the log purges that they allow.
 //!
 //! ```text
-//!   every second, or on demand ─► checkpoint ─► Raft is told (safety rule 15: snapshot position) ─► purge, a tail stays
+//!   every second, or on demand ─► checkpoint ─► notify Raft ─► purge the log, keeping a tail
 //! ```
 //!
-//! Invariant: Raft is told only of what is durable, so what it purges is never above the log's floor, nor above a snapshot that is
-//! on its way.
+//! Invariant: Raft is notified only of durable states (safety rule 15: snapshot position), so it
+//! never purges beyond the log's floor or beyond a snapshot that is being transferred.
 
 use crate::raft::Raft;
 use crate::state::checkpoint::Checkpointer;
@@ -13,16 +13,16 @@ use crate::{EntryId, MemberError, NodeId, StateMachine};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// Demands that wait for a checkpoint.
+/// Maximum number of queued checkpoint requests.
 pub(super) const DEMANDS_MAX: usize = 64;
 
-/// A caller wants a checkpoint: at once if it says so, and its outcome.
+/// A request for a checkpoint. `now` forces a checkpoint even if none is due.
 pub(super) struct Demand {
     now: bool,
     done: oneshot::Sender<Result<Option<EntryId>, MemberError>>,
 }
 
-/// Has one made, and waits for it.
+/// Requests a checkpoint and waits for the result.
 pub(super) async fn demand(
     demands: &mpsc::Sender<Demand>,
     now: bool,
@@ -31,14 +31,14 @@ pub(super) async fn demand(
     let (done, outcome) = oneshot::channel();
     let stopped = || MemberError::Stopped {
         node,
-        why: "no checkpoints are made any more".to_owned(),
+        why: "the checkpoint task has stopped".to_owned(),
     };
     let demanded = demands.send(Demand { now, done }).await;
     demanded.map_err(|_| stopped())?;
     outcome.await.map_err(|_| stopped())?
 }
 
-/// Makes checkpoints, one after the other.
+/// Runs checkpoints one at a time, periodically and on request.
 pub(super) async fn keep_checkpoints<M: StateMachine>(
     raft: Raft<M>,
     mut demands: mpsc::Receiver<Demand>,
@@ -64,10 +64,10 @@ pub(super) async fn keep_checkpoints<M: StateMachine>(
             }
         }
         if let Some(demand) = demand {
-            // The caller may have gone.
+            // The caller may have stopped waiting.
             demand.done.send(outcome).ok();
         } else if let Err(error) = outcome {
-            tracing::debug!(node = %state.node, %error, "no checkpoint");
+            tracing::debug!(node = %state.node, %error, "checkpoint failed");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Who leads, for those whose work ends with a leadership; and the end that nobody asked for.
+//! Waiting for a leader, for the loss of leadership, and for a fatal failure of the member.
 
 use crate::deadline::after;
 use crate::member::Member;
@@ -7,25 +7,25 @@ use crate::{MemberError, NodeId, StateMachine, Term, WriteError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// One leadership of this node, past or present.
+/// A handle to one term of this node's leadership, which may already have ended.
 pub struct Leadership<M: StateMachine> {
     raft: Raft<M>,
     term: Term,
 }
 
 impl<M: StateMachine> Leadership<M> {
-    /// Waits until it is over.
+    /// Waits until this leadership has ended.
     pub async fn lost(&self) {
         self.raft.lost(self.term).await;
     }
 }
 
 impl<M: StateMachine> Member<M> {
-    /// This node's leadership.
+    /// Returns a handle to this node's current leadership.
     ///
     /// # Errors
     ///
-    /// [`WriteError::NotLeader`].
+    /// Returns [`WriteError::NotLeader`] if this node is not the leader.
     pub fn leadership(&self) -> Result<Leadership<M>, WriteError> {
         let raft = self.inner.raft.clone();
         match raft.leads() {
@@ -34,11 +34,11 @@ impl<M: StateMachine> Member<M> {
         }
     }
 
-    /// Who leads; waits for somebody.
+    /// Returns the current leader, waiting for an election if necessary.
     ///
     /// # Errors
     ///
-    /// [`WriteError::NotLeader`] if that takes longer than `wait_max`.
+    /// Returns [`WriteError::NotLeader`] if there is no leader within `wait_max`.
     pub async fn leader(&self, wait_max: Duration) -> Result<NodeId, WriteError> {
         let deadline = after(Instant::now(), wait_max);
         loop {
@@ -51,14 +51,15 @@ impl<M: StateMachine> Member<M> {
         }
     }
 
-    /// Waits until this member has failed, and tells why: log or state couldn't be written for good, or Raft's own task ended. The
-    /// process has to end then. It never returns for one that was stopped.
+    /// Waits for a fatal failure and returns its cause: a permanent write failure of the log or the
+    /// state machine, or the termination of the Raft task. The process must then exit. This never
+    /// returns for a member that was stopped normally.
     pub async fn failed(&self) -> MemberError {
         let mut ended = self.inner.state.ended.subscribe();
         let of_state = async {
             match ended.wait_for(Option::is_some).await.as_deref() {
                 Ok(Some(error)) => error.clone(),
-                // The sender is a field of `state`, and somebody waits on a member.
+                // Unreachable: `state` owns the sender and outlives this call.
                 _ => std::future::pending().await,
             }
         };
@@ -73,7 +74,7 @@ impl<M: StateMachine> Member<M> {
         let inner = &self.inner;
         let why = inner.raft.ended().await;
         if inner.writes.queue.is_closed() {
-            // It was stopped.
+            // A normal shutdown is not a failure.
             std::future::pending::<()>().await;
         }
         let node = inner.state.node;

@@ -1,17 +1,17 @@
-//! One member of a cluster: the handle that embedders hold, over the parts that do the work.
+//! [`Member`], the public handle that ties together all components of a cluster member.
 //!
 //! ```text
-//!   write  ─► (to the leader, if another node leads) ─► queue ─► proposer ─► Raft ─► apply worker ─► in-flight table ─► reply
-//!   permit ─► rounds (one confirmation for many) ─► watch of the applied position ─► ReadPermit
+//!   write  ─► (forward to the leader) ─► queue ─► proposer ─► Raft ─► apply worker ─► reply
+//!   permit ─► shared confirmation round ─► wait for the applied position ─► ReadPermit
 //! ```
 //!
-//! | part | owns |
+//! | module | responsibility |
 //! | --- | --- |
-//! | `api` | what an embedder calls |
-//! | `serve` | what other members call |
-//! | `status`, `leadership` | what operators and embedders are told |
-//! | `checkpoints` | when a checkpoint is made, and the log purged |
-//! | `stop` | the end |
+//! | `api` | public methods |
+//! | `serve` | handling requests from other members |
+//! | `status`, `leadership` | status for operators and applications |
+//! | `checkpoints` | scheduling checkpoints and log purges |
+//! | `stop` | graceful shutdown |
 
 mod api;
 mod checkpoints;
@@ -36,35 +36,37 @@ use sqlrep_env::Env;
 use std::sync::Arc;
 use tokio::sync::{Mutex, mpsc};
 
-/// What a member is made of.
+/// The dependencies and configuration of a member.
 pub struct Parts<M: StateMachine> {
     /// This node.
     pub node: NodeId,
-    /// Its data directory.
+    /// The id of this node's data directory.
     pub directory: DirectoryId,
-    /// The replicated state.
+    /// The replicated state machine.
     pub machine: Arc<M>,
     /// The durable log.
     pub log: Arc<dyn LogStore>,
     /// Links to the other members.
     pub transport: Arc<dyn Transport>,
-    /// Answers what the other members' embedders ask.
+    /// The handler for application requests from other members.
     pub service: Arc<dyn PeerService>,
-    /// How this node would name the cluster. Every founding member brings it on every start, the first one in
-    /// the log counts; none on a node that joins.
+    /// The cluster id and settings that this node would propose, or `None` on a node that only
+    /// joins. Every founding member supplies them on every start, and the first genesis entry in
+    /// the log takes effect.
     pub genesis: Option<Genesis>,
-    /// How long idempotency keys are kept: a cluster setting, equal on every member.
+    /// Retention limits for idempotency keys. They must be equal on every member.
     pub keys: KeyLimits,
     /// Time, randomness, threads.
     pub env: Env,
-    /// Times and bounds.
+    /// Timeouts and limits.
     pub settings: Settings,
 }
 
-/// A running member. Clones share it; it ends with the last one, or by force when the runtime does.
+/// A running cluster member. Clones share the member, which stops when the last clone is dropped or
+/// the runtime shuts down.
 pub struct Member<M: StateMachine> {
     inner: Arc<Inner<M>>,
-    /// Ends the tasks with the last clone.
+    /// Aborts the background tasks when the last clone is dropped.
     _guard: Arc<Guard>,
 }
 
@@ -85,7 +87,7 @@ impl Drop for Guard {
     }
 }
 
-/// The parts, each with what it owns.
+/// The components of a member.
 struct Inner<M: StateMachine> {
     raft: Raft<M>,
     state: Arc<LocalState<M>>,
@@ -102,16 +104,16 @@ struct Inner<M: StateMachine> {
 }
 
 impl<M: StateMachine> Member<M> {
-    /// Opens Raft on what log and state hold, and begins to answer the other members.
+    /// Starts Raft from the stored log and state, and begins serving the other members.
     ///
     /// # Errors
     ///
-    /// Settings that can't work, or a log and a state that don't belong together.
+    /// Fails if the settings are invalid, or if the log and the state are inconsistent.
     pub async fn start(parts: Parts<M>) -> Result<Self, MemberError> {
         parts.settings.check()?;
         let genesis = parts.genesis;
         if genesis.as_ref().is_some_and(|own| own.cluster.0 == 0) {
-            let what = "the cluster id 0 means that there is none".to_owned();
+            let what = "cluster id 0 is reserved for nodes without a cluster".to_owned();
             return Err(MemberError::Settings { what });
         }
         let ground = Ground {
@@ -139,7 +141,7 @@ impl<M: StateMachine> Member<M> {
         Ok(Self::run(&raft, parts.service, genesis))
     }
 
-    /// Puts the parts together, each on top of those before it.
+    /// Creates the components in dependency order and starts their tasks.
     fn run(raft: &Raft<M>, service: Arc<dyn PeerService>, genesis: Option<Genesis>) -> Self {
         let state = raft.state().clone();
         let tasks = Tasks::new(state.env.entropy.clone());

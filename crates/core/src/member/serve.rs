@@ -1,12 +1,12 @@
-//! The answers to other members' calls: a task for each, within bounds.
+//! Handling of calls from other members. Each call runs in its own task, up to a concurrency limit.
 //!
-//! A link that ends takes its calls with it, where they wait: a write that still stands in the queue is
-//! withdrawn, one that is proposed goes on, and its caller knows neither. A call that its caller withdraws ends alike,
-//! and is answered with that.
+//! When a link closes, its calls are cancelled: a write that is still queued is withdrawn, a write
+//! that was already proposed continues, and the caller does not learn which happened. A call that
+//! its caller withdraws is cancelled in the same way and gets a `Withdrawn` response.
 //!
-//! Invariant: a request of a node that isn't a voter changes something only if the embedder
-//! authorizes it. Each receiver checks that, not only the leader, because a receiver may pass the
-//! request on under its own id.
+//! Invariant: a request from a non-voter can change state only if the application authorizes it.
+//! Every receiver checks this, not only the leader, because a receiver may forward the request
+//! under its own id.
 
 use crate::codec::{self, CodecError};
 use crate::member::Inner;
@@ -26,13 +26,13 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Links from other members served at once; each member has a handful.
+/// Maximum number of concurrent incoming links. Each member opens only a few.
 const LINKS_MAX: usize = 1024;
 
-/// No call of another member waits longer, whatever it says.
+/// Upper limit on the timeout that another member can request for a call.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 
-/// A larger voucher is treated as none.
+/// Maximum size of a voucher. A larger voucher is ignored.
 const VOUCHER_BYTES_MAX: usize = 4 << 10;
 
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +49,7 @@ pub(super) async fn accept_all<M: StateMachine>(inner: Arc<Inner<M>>) {
     while let Some((from, lane, link)) = inner.raft.shared.transport.accept().await {
         while links.try_join_next().is_some() {}
         if links.len() >= LINKS_MAX {
-            tracing::warn!(%from, ?lane, "a connection is refused: too many are open between the nodes");
+            tracing::warn!(%from, ?lane, "rejected a peer connection: too many open connections");
             continue;
         }
         let (seed, inner) = (inner.state.env.entropy.next(), inner.clone());
@@ -71,7 +71,7 @@ async fn serve<M: StateMachine>(from: NodeId, link: Link, inner: Arc<Inner<M>>) 
         read = read(from, link.receiver, answers, inner) => read,
     };
     if let Err(error) = served {
-        tracing::debug!(%from, %error, "a client link ended");
+        tracing::debug!(%from, %error, "a client link failed");
     }
 }
 
@@ -129,7 +129,7 @@ async fn read<M: StateMachine>(
             };
             question.answered(inner.state.applied_index());
             drop(held);
-            // The link has ended if nobody takes it.
+            // Sending fails only if the link has closed.
             answers.send(Return { number, answer }).await.ok();
             number
         }));
@@ -137,16 +137,16 @@ async fn read<M: StateMachine>(
     Ok(())
 }
 
-/// The calls of one link that are being answered.
+/// The calls in progress on one link.
 #[derive(Default)]
 struct Calls {
     tasks: JoinSet<u64>,
-    /// Those that end with their caller, by number; dropping one ends it.
+    /// The cancellable calls, by call number. Dropping a sender cancels its call.
     callers: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
 impl Calls {
-    /// Notes a call; what is returned ends when it is withdrawn.
+    /// Registers a call. The returned future completes if the call is withdrawn.
     fn enter(&mut self, number: u64, ask: &Ask) -> impl Future<Output = ()> + use<> {
         let caller = ask.ends_with_caller().then(oneshot::channel::<()>);
         let withdrawn = caller.map(|(caller, withdrawn)| {
@@ -155,7 +155,7 @@ impl Calls {
         });
         async move {
             match withdrawn {
-                // Nothing is ever sent.
+                // No value is ever sent: the call is cancelled by dropping the sender.
                 Some(withdrawn) => drop(withdrawn.await),
                 None => std::future::pending().await,
             }
@@ -168,7 +168,7 @@ impl Calls {
         }
     }
 
-    /// Forgets those that have their answer.
+    /// Removes completed calls.
     fn reap(&mut self) {
         while let Some(ended) = self.tasks.try_join_next() {
             match ended {
@@ -179,7 +179,7 @@ impl Calls {
     }
 }
 
-/// The response that rejects `ask`, if it needs an authorization that `from` doesn't have.
+/// Returns a rejection if the request needs an authorization that `from` doesn't have.
 async fn rejection(
     from: NodeId,
     ask: &Ask,
@@ -259,7 +259,7 @@ async fn answer<M: StateMachine>(
     }
 }
 
-/// A forwarded write, proposed here or refused.
+/// Proposes a forwarded write on this node, without forwarding it again.
 async fn written<M: StateMachine>(
     from: NodeId,
     request: &Bytes,
@@ -308,7 +308,7 @@ fn decode_write<M: StateMachine>(
     inner: &Inner<M>,
 ) -> Result<M::Request, WriteError> {
     if !key.is_sound() {
-        let what = "a forwarded request has no sound key".to_owned();
+        let what = "a forwarded request has an invalid idempotency key".to_owned();
         return Err(WriteError::Unsupported { what });
     }
     inner
@@ -316,8 +316,8 @@ fn decode_write<M: StateMachine>(
         .machine
         .decode_request(request)
         .map_err(|error| {
-            tracing::warn!(%from, %error, "a forwarded request can't be read");
-            let what = format!("node {} can't read this request: {error}", inner.state.node);
+            tracing::warn!(%from, %error, "failed to decode a forwarded request");
+            let what = format!("node {} failed to decode the request: {error}", inner.state.node);
             WriteError::Unsupported { what }
         })
 }

@@ -1,4 +1,4 @@
-//! What a member knows of itself and its cluster, as plain data.
+//! Status of a member and its cluster, as plain data.
 
 use crate::member::Member;
 use crate::{
@@ -9,112 +9,114 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// One member as another sees it.
+/// The status of one member, as seen by this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberStatus {
-    /// How to reach it.
+    /// The member's addresses.
     pub peer: Peer,
-    /// Whether it votes.
+    /// Whether the member is a voter.
     pub voter: bool,
-    /// What of its log the leader knows to be equal to its own; known on the leader only.
+    /// The last entry known to be replicated on the member. Available only on the leader.
     pub matched: Option<EntryId>,
-    /// Time since it last acknowledged the leader; known on the leader only, and not of the leader itself.
+    /// Time since the member's last acknowledgement. Available only on the leader, and only for
+    /// other members.
     pub acknowledged: Option<Duration>,
 }
 
-/// Counts since the member started; each only grows.
+/// Monotonic counters since the member started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Counts {
-    /// Entries proposed here.
+    /// Number of entries proposed by this node.
     pub entries: u64,
-    /// Requests that went into them.
+    /// Number of requests in those entries.
     pub requests: u64,
-    /// The most requests in one entry.
+    /// Largest number of requests in one entry.
     pub gathered_max: u64,
-    /// Rounds that confirmed this leader, or asked the leader, for waiting reads.
+    /// Number of read-index rounds, whether confirmed locally or requested from the leader.
     pub read_rounds: u64,
-    /// Questions after the lease, each for all weak reads that waited.
+    /// Number of lease checks. Each check serves all weak reads that were waiting.
     pub lease_rounds: u64,
-    /// How often this node was in doubt and judged itself.
+    /// Number of divergence checks that this node has run on itself.
     pub trials: u64,
-    /// How often its state was replaced by the leader's.
+    /// Number of times that this node's state was replaced by the leader's.
     pub repairs: u64,
-    /// Bytes of snapshots and repairs that were sent.
+    /// Number of bytes sent in snapshots and repairs.
     pub snapshot_sent_bytes: u64,
-    /// Pages of them that weren't sent because the receiver had equal ones.
+    /// Number of snapshot pages omitted because the receiver already had them.
     pub snapshot_spared_pages: u64,
-    /// How often one of them went on over another link.
+    /// Number of snapshot transfers that resumed on a new link.
     pub snapshot_resumes: u64,
 }
 
-/// A member's state at one moment; its parts may be a moment apart.
+/// The status of a member. The fields are not read atomically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
     /// This node.
     pub node: NodeId,
-    /// Its data directory.
+    /// The id of this node's data directory.
     pub directory: DirectoryId,
-    /// Its cluster; zero before one is formed or joined.
+    /// The cluster id, or zero before a cluster is formed or joined.
     pub cluster: ClusterId,
-    /// What the members agreed on when it was formed, opaque to `core`.
+    /// The cluster settings, opaque to this crate.
     pub settings: Bytes,
     /// Leader, follower, candidate or learner.
     pub role: Role,
     /// Raft's term.
     pub term: Term,
-    /// Who leads, if that was heard lately.
+    /// The current leader, if this node has had recent contact with it.
     pub leader: Option<NodeId>,
     /// The last entry of the log.
     pub last: Option<EntryId>,
-    /// The last one known to be committed.
+    /// The last entry known to be committed.
     pub committed: Option<EntryId>,
-    /// The last one applied to the state.
+    /// The last entry applied to the state machine.
     pub applied: Option<EntryId>,
-    /// The position that a restart begins from.
+    /// The last checkpointed entry, from which a restart begins.
     pub durable: Option<EntryId>,
-    /// The last entry that a power loss can't take.
+    /// The last entry that would survive a power loss.
     pub log_durable: Option<EntryId>,
-    /// The last one deleted from the log.
+    /// The last entry purged from the log.
     pub purged: Option<EntryId>,
-    /// Nothing above it may be deleted.
+    /// The highest index that may be purged.
     pub floor: Option<LogIndex>,
     /// All members.
     pub members: BTreeMap<NodeId, MemberStatus>,
-    /// Entries that are committed and that Raft hasn't handed to the state yet. They wait in its channel to the state, one or
-    /// more in each place: so many of its places are taken at most (safety rule 21: entries in flight). Openraft tells no
-    /// more of it.
+    /// Number of committed entries that Raft has not yet passed to the state machine. Each slot of
+    /// the state machine channel holds one or more entries, so this is an upper bound on the slots
+    /// in use (safety rule 21: entries in flight). Openraft does not expose the exact number.
     pub unapplied: u64,
-    /// Places of that channel.
+    /// Capacity of the state machine channel.
     pub unapplied_max: u64,
-    /// Requests that wait for the proposer.
+    /// Number of requests waiting for the proposer.
     pub waiting: usize,
-    /// Entries proposed here without a verdict.
+    /// Number of entries proposed by this node whose outcome is not yet known.
     pub in_flight: usize,
-    /// Time since the leader was last heard; none on a node that never followed one.
+    /// Time since the last contact with a leader, or `None` if this node has never followed one.
     pub contact: Option<Duration>,
     /// Whether this node has the cluster's data. False after a start, a snapshot or a long loss of
     /// contact, until the node has applied what was committed meanwhile, and while committed entries
     /// fail to reach it. A node that is merely busy applying a long write stays caught up.
     pub caught_up: bool,
-    /// Whether the other members go on without this node: it was removed.
+    /// Whether this node has been removed from the cluster.
     pub removed: bool,
-    /// Why this node serves nothing, if so.
+    /// The reason why this node is out of service, if it is.
     pub out_of_service: Option<String>,
-    /// Why its state may be wrong, while that isn't judged.
+    /// The reason why this node is suspected of divergence, until the check has finished.
     pub in_doubt: Option<String>,
-    /// Whether its disk has no space for entries: it takes none in, and leads only if no other voter has some.
+    /// Whether the log's disk is full. A full node accepts no entries, and remains the leader only
+    /// if no other voter has space.
     pub is_full: bool,
-    /// Why Raft has stopped, if so: the process has to end.
+    /// The reason why Raft has stopped, if it has. The process must then exit.
     pub failed: Option<String>,
-    /// Counts since the start.
+    /// Counters since the member started.
     pub counts: Counts,
 }
 
 impl<M: StateMachine> Member<M> {
-    /// What this member knows now.
+    /// Returns the current status.
     #[must_use]
     pub fn status(&self) -> Status {
         let (raft, state) = (&self.inner.raft, &self.inner.state);
@@ -164,26 +166,27 @@ impl<M: StateMachine> Member<M> {
         self.inner.reads.catch_up(wait_max).await
     }
 
-    /// What this member is in Raft, without the rest of its [`status`](Self::status).
+    /// Returns this member's Raft role, without computing the full [`status`](Self::status).
     #[must_use]
     pub fn role(&self) -> Role {
         self.inner.raft.view().role
     }
 
-    /// Its cluster; zero before its name is applied here.
+    /// Returns the cluster id, or zero until this node has applied the genesis entry.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.inner.state.metadata.borrow().cluster
     }
 
-    /// How many entries are behind those that were handed over since the start, and those that were applied before.
+    /// Returns the number of committed entries that have been neither passed to the state machine
+    /// nor applied before this start.
     fn unapplied(&self, committed: Option<EntryId>, applied: Option<EntryId>) -> u64 {
         let next = |id: Option<EntryId>| id.map_or(0, |id| id.index.next().0);
         let handed = self.inner.state.handed_over.load(Ordering::SeqCst);
         next(committed).saturating_sub(handed.max(next(applied)))
     }
 
-    /// The members that Raft works with, committed or not.
+    /// Returns Raft's effective membership, which may not be committed yet.
     fn members(&self) -> BTreeMap<NodeId, MemberStatus> {
         let raft = &self.inner.raft;
         let members = raft.members();

@@ -1,7 +1,8 @@
-//! The end of a member (safety rule 20: leadership transfer).
+//! Graceful shutdown of a member (safety rule 20: leadership transfer).
 //!
 //! ```text
-//!   lead? hold, drain, transfer ─► no new writes ─► those under way end ─► close the queue ─► Raft ─► writer ─► transport
+//!   transfer leadership ─► reject new writes ─► wait for pending writes ─► close the queue
+//!     ─► stop Raft ─► close the writer ─► close the transport
 //! ```
 
 use crate::member::{Inner, Member};
@@ -10,11 +11,13 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 impl<M: StateMachine> Member<M> {
-    /// Stops. A leader hands over first: what is proposed commits, what waits is passed on to the next
-    /// leader. Then it accepts nothing more, ends Raft, closes the writer and the transport. Within the
-    /// bounds of the settings (`drain_ms`, twice, and `transfer_ms`) every write has its outcome; past them,
-    /// what waits is handed back undone and what is proposed is answered as unknown. A second call waits for
-    /// the first.
+    /// Shuts the member down gracefully.
+    ///
+    /// A leader first lets its proposed entries commit, transfers leadership, and forwards queued
+    /// requests to the new leader. The member then rejects new requests, stops Raft, and closes the
+    /// writer and the transport. Writes have up to twice `drain_ms` plus `transfer_ms` to finish.
+    /// After that, queued writes fail as not executed and proposed writes fail with an unknown
+    /// outcome. A second call waits for the first to finish.
     pub async fn stop(&self) {
         let inner = &self.inner;
         let mut stopped = inner.stopped.lock().await;
@@ -25,7 +28,7 @@ impl<M: StateMachine> Member<M> {
         inner.writes.queue.close(&WriteError::Stopped);
         inner.raft.stop().await;
         inner.tasks.end();
-        let cause = "the node stopped before it was committed".to_owned();
+        let cause = "the node stopped before the request was committed".to_owned();
         inner
             .state
             .in_flight
@@ -40,7 +43,7 @@ impl<M: StateMachine> Member<M> {
 }
 
 impl<M: StateMachine> Inner<M> {
-    /// Gives everything away that others can go on with.
+    /// Transfers leadership and waits for pending writes to finish.
     async fn retire(&self) {
         let settings = &self.state.settings;
         let drain = Duration::from_millis(settings.drain_ms);
@@ -49,23 +52,23 @@ impl<M: StateMachine> Inner<M> {
             .await
             .is_err()
         {
-            tracing::warn!(node = %self.state.node, "leadership wasn't handed over in time");
+            tracing::warn!(node = %self.state.node, "leadership transfer timed out during shutdown");
         }
         self.raft.stand(false);
         self.writes.under_way.close();
         let ended = tokio::time::timeout(drain, self.writes.under_way.ended());
         if ended.await.is_err() {
-            tracing::warn!(node = %self.state.node, "stops while writes wait for their outcome");
+            tracing::warn!(node = %self.state.node, "shutting down with writes still pending");
         }
     }
 
-    /// Sees to it that another node leads, if one can.
+    /// Transfers leadership to another voter, if possible.
     async fn step_aside(&self) {
         if self.raft.leads().is_some()
             && let Err(undone) = self.membership.transfer_here(None).await
         {
             let error = undone.error();
-            tracing::info!(node = %self.state.node, %error, "no other node takes over from this one");
+            tracing::info!(node = %self.state.node, %error, "failed to transfer leadership during shutdown");
         }
     }
 }

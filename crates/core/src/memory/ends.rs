@@ -1,11 +1,11 @@
-//! A state in memory at its entry ends: what duties 1, 2, 6 and 7 of [`StateMachine`](crate::StateMachine) ask of one that
-//! is small enough to be copied whole.
+//! An in-memory store that implements items 1, 2, 6 and 7 of the
+//! [`StateMachine`](crate::StateMachine) contract for a state that is small enough to clone.
 
 use crate::{EntryEnd, EntryId, Which};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The state `S` as it is, as it is being prepared, and as a restart would begin from it. What is durable here is gone
-/// with the process, like [`MemoryLog`](super::MemoryLog)'s entries.
+/// Holds the applied, prepared and durable versions of a state `S`. As with
+/// [`MemoryLog`](super::MemoryLog), "durable" data lasts only as long as the process.
 #[derive(Default)]
 pub struct Ends<S>(Mutex<Inner<S>>);
 
@@ -18,48 +18,49 @@ struct Inner<S> {
 
 impl<S: Clone> Ends<S> {
     fn lock(&self) -> MutexGuard<'_, Inner<S>> {
-        // A test that panicked on the assertion below has failed anyway.
+        // Ignore poisoning: a test that hit the assertion in `finish` has already failed.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The state at the applied end.
+    /// Returns a copy of the applied value.
     #[must_use]
     pub fn state(&self) -> S {
         self.lock().applied.0.clone()
     }
 
-    /// What the next [`finish`](Self::finish) makes visible.
+    /// Sets the value that the next [`finish`](Self::finish) makes visible.
     pub fn prepare(&self, next: S) {
         self.lock().next = Some(next);
     }
 
-    /// Makes `end` the applied one, with what was prepared or else unchanged.
+    /// Makes `end` the applied state, with the prepared value if there is one.
     ///
     /// # Panics
     ///
-    /// If an entry comes twice.
+    /// Panics if an entry is applied twice.
     pub fn finish(&self, end: EntryEnd) {
         let mut inner = self.lock();
-        assert!(end.id > inner.applied.1.id, "an entry is applied once");
+        assert!(end.id > inner.applied.1.id, "an entry must only be applied once");
         if let Some(next) = inner.next.take() {
             inner.applied.0 = next;
         }
         inner.applied.1 = end;
     }
 
-    /// The applied end.
+    /// Returns the applied state.
     #[must_use]
     pub fn applied(&self) -> EntryEnd {
         self.lock().applied.1.clone()
     }
 
-    /// The durable end.
+    /// Returns the durable state.
     #[must_use]
     pub fn durable(&self) -> EntryEnd {
         self.lock().durable.1.clone()
     }
 
-    /// The applied end becomes the durable one, unless it is above `log_durable`. Returns the durable one.
+    /// Makes the applied state durable, unless it is after `log_durable`. Returns the durable
+    /// state.
     #[must_use]
     pub fn checkpoint(&self, log_durable: EntryId) -> EntryEnd {
         let mut inner = self.lock();
@@ -69,7 +70,7 @@ impl<S: Clone> Ends<S> {
         inner.durable.1.clone()
     }
 
-    /// A state with its end; none before the first entry.
+    /// Returns the selected value and its applied state, or `None` before the first entry.
     #[must_use]
     pub fn at(&self, which: Which) -> Option<(S, EntryEnd)> {
         let inner = self.lock();
@@ -80,7 +81,7 @@ impl<S: Clone> Ends<S> {
         end.id.is_some().then_some((state, end))
     }
 
-    /// Replaces everything by a state that was received.
+    /// Replaces all versions with a received snapshot.
     pub fn install(&self, state: S, end: EntryEnd) {
         let mut inner = self.lock();
         inner.next = None;
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_visible_before_its_entry_ends() {
+    fn prepared_value_is_invisible_until_finish() {
         let ends = Ends::<u8>::default();
         assert_eq!(ends.at(Which::Newest), None);
         ends.prepare(7);
@@ -117,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_never_passes_the_log() {
+    fn checkpoint_never_passes_the_durable_log_position() {
         let ends = Ends::<u8>::default();
         ends.finish(end(2));
         let durable = |index| ends.checkpoint(end(index).id.unwrap());
@@ -129,7 +130,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "applied once")]
-    fn an_entry_that_comes_twice_is_refused() {
+    fn applying_an_entry_twice_panics() {
         let ends = Ends::<u8>::default();
         ends.finish(end(2));
         ends.finish(end(2));

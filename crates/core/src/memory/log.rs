@@ -1,16 +1,16 @@
-//! The smallest log that keeps the contract.
+//! A minimal in-memory implementation of [`LogStore`].
 
 use crate::{Done, Entry, EntryId, LogIndex, LogState, LogStore, StorageError, Vote};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// A log in memory: what is appended counts as durable at once, and is gone with the process. For tests and
-/// examples. Clones share it.
+/// An in-memory log for tests and examples. Appended entries count as durable immediately, but are
+/// lost when the process exits. Clones share the log.
 #[derive(Clone, Default)]
 pub struct MemoryLog(Arc<Mutex<State>>);
 
-/// Invariant: indexes of `entries` follow each other, the first behind `purged`.
+/// Invariant: the indexes in `entries` are consecutive and start directly after `purged`.
 #[derive(Default)]
 struct State {
     entries: BTreeMap<LogIndex, Entry>,
@@ -32,7 +32,7 @@ impl State {
             .is_none_or(|last| entry.id.index == last.index.next() && entry.id.term >= last.term);
         assert!(
             fits,
-            "entry {} leaves a hole behind {:?}",
+            "entry {} leaves a gap after {:?}",
             entry.id,
             self.last()
         );
@@ -53,11 +53,11 @@ impl State {
 
 impl MemoryLog {
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A test that panicked on an assertion above has failed anyway.
+        // Ignore poisoning: a test that hit the assertion in `push` has already failed.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Entries held, a figure for tests.
+    /// Returns the number of entries in the log.
     #[must_use]
     pub fn entries(&self) -> usize {
         self.lock().entries.len()
@@ -136,7 +136,8 @@ impl LogStore for MemoryLog {
     }
 }
 
-/// Entries of `range` until `bytes_max` is reached, at least one.
+/// Returns the entries of `range` until `bytes_max` is reached, and always at least one if there is
+/// any.
 fn bounded(
     entries: &BTreeMap<LogIndex, Entry>,
     range: Range<LogIndex>,
@@ -186,7 +187,7 @@ mod tests {
             bytes_max,
             Box::new(move |found| sender.send(found).unwrap()),
         );
-        let found = receiver.try_recv().expect("in memory, at once");
+        let found = receiver.try_recv().expect("an in-memory read completes immediately");
         let indexes = |found: Vec<Entry>| found.iter().map(|entry| entry.id.index.0).collect();
         found.map(indexes).map_err(|error| error.to_string())
     }
@@ -195,12 +196,12 @@ mod tests {
         log.purge(upto, Box::new(|done| done.unwrap()));
     }
 
-    /// Rules 15 and 17: a purge stops at the floor, whatever it is told.
+    /// Rules 15 and 17: a purge stops at the floor, even if the caller requests more.
     #[test]
     fn nothing_above_the_floor_is_purged() {
         let log = log();
         purge(&log, id(1, 5));
-        assert_eq!(log.entries(), 10, "no floor: nothing at all");
+        assert_eq!(log.entries(), 10, "nothing is purged without a floor");
         log.set_floor(Some(LogIndex(3)));
         purge(&log, id(1, 5));
         assert_eq!((log.entries(), log.state().purged), (6, Some(id(1, 3))));
@@ -211,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_are_bounded_and_never_empty_where_something_is() {
+    fn reads_are_bounded_but_return_at_least_one_entry() {
         let log = log();
         assert_eq!(read(&log, 2..9, 1).unwrap(), [2]);
         assert_eq!(read(&log, 2..9, 25).unwrap(), [2, 3, 4]);
@@ -219,9 +220,9 @@ mod tests {
         assert_eq!(read(&log, 4..4, 1000).unwrap(), [0u64; 0]);
     }
 
-    /// Rule 9: the committed mark is never above the last entry.
+    /// Rule 9: the commit position is never after the last entry.
     #[test]
-    fn the_mark_is_cut_to_the_last_entry() {
+    fn commit_position_is_clamped_to_the_last_entry() {
         let log = log();
         log.save_committed(Some(id(1, 9)));
         log.truncate_after(Some(id(1, 4)), Box::new(|done| done.unwrap()));
@@ -230,8 +231,8 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "leaves a hole")]
-    fn a_hole_is_refused() {
+    #[should_panic(expected = "leaves a gap")]
+    fn appending_with_a_gap_panics() {
         let entry = Entry {
             id: id(1, 11),
             payload: Payload::Blank,

@@ -1,10 +1,12 @@
-//! A state, a log, a network and a time without disk, sockets and waiting, for tests and for examples of embedding.
+//! In-memory implementations of the state, log, network and timer, for tests and examples.
 //!
-//! [`MemoryLog`] forgets everything with the process: a member on it must never restart under its old name.
-//! [`Switchboard`] joins members of one process and can cut them off from each other; time passes on it only
-//! through tokio's clock, so that with a paused one a cluster runs on one thread, the same way each time.
-//! [`Ends`] and [`Whole`] are most of a small [`StateMachine`](crate::StateMachine).
-//! [`RuntimeTimer`] lets simulated workers and clocks (`sqlrep_env`) run on that clock too.
+//! - [`MemoryLog`] loses its contents when the process exits, so a member that uses it must never
+//!   restart with the same node id.
+//! - [`MemoryNetwork`] connects members within one process and can partition them. It uses only
+//!   tokio's clock, so with a paused clock a cluster runs deterministically on one thread.
+//! - [`MemoryState`] and [`MemorySnapshot`] provide most of a small
+//!   [`StateMachine`](crate::StateMachine).
+//! - [`RuntimeTimer`] runs the simulated workers and clocks of `sqlrep_env` on the same clock.
 
 mod ends;
 mod log;

@@ -1,10 +1,11 @@
-//! Links of one process, with the faults of a network.
+//! An in-process network with fault injection.
 //!
-//! A cut swallows frames in silence, as a partition does: senders notice nothing, receivers hear nothing. A
-//! link that lost a frame never carries another one: it ends when the cut is healed, as a connection is reset.
+//! A cut drops frames silently, like a network partition: neither the sender nor the receiver gets
+//! an error. A link that has lost a frame never delivers another one, and is reset when the
+//! partition heals.
 //!
-//! Members are found by address, and by id where there is none. As a handshake would, a connection to another
-//! node or data directory than was meant is refused.
+//! Members are looked up by address, or by id if the address is empty. As in a real handshake, a
+//! connection that reaches the wrong node or data directory is rejected.
 
 use super::MemoryLog;
 use crate::{
@@ -22,34 +23,34 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-/// Frames sent and not yet received on one link, and links not yet accepted.
+/// Maximum number of undelivered frames per link, and of links waiting to be accepted.
 const QUEUE: usize = 64;
 
 type Arrival = (NodeId, Lane, Link);
 
-/// Joins the members of one process. Clones share it.
+/// A network that connects members within one process. Clones share the network.
 #[derive(Clone, Default)]
 pub struct Switchboard(Arc<Mutex<Board>>);
 
 #[derive(Default)]
 struct Board {
-    /// By address.
+    /// The attached members, by address.
     plugs: BTreeMap<String, Plug>,
-    /// Plugs so far.
+    /// Number of endpoints created so far.
     count: u64,
-    /// From, to: what is sent this way is lost.
+    /// The `(from, to)` pairs between which frames are dropped.
     cut: BTreeSet<(NodeId, NodeId)>,
-    /// How long a frame is on its way.
+    /// The one-way delay of a frame.
     latency: Duration,
     wires: Vec<Weak<Wire>>,
 }
 
-/// Where a member's links arrive.
+/// The endpoint at which a member accepts links.
 #[derive(Clone)]
 struct Plug {
     number: u64,
     node: NodeId,
-    /// None: any directory is right.
+    /// `None` matches any directory.
     directory: Option<DirectoryId>,
     arrivals: mpsc::Sender<Arrival>,
 }
@@ -58,16 +59,16 @@ struct Plug {
 struct Wire {
     from: NodeId,
     to: NodeId,
-    /// A frame was lost on it.
+    /// Whether a frame was lost in this direction.
     broken: AtomicBool,
     /// True once the link has ended.
     ended: watch::Sender<bool>,
 }
 
-/// One member's end of a [`Switchboard`].
+/// One member's transport on a [`MemoryNetwork`].
 pub struct ChannelTransport {
     node: NodeId,
-    /// Address and number of the member's plug.
+    /// The address and sequence number of the member's endpoint.
     plug: (String, u64),
     board: Switchboard,
     arrivals: tokio::sync::Mutex<mpsc::Receiver<Arrival>>,
@@ -76,18 +77,19 @@ pub struct ChannelTransport {
 
 impl Switchboard {
     fn board(&self) -> MutexGuard<'_, Board> {
-        // Plain values only; nothing under this lock can panic half way.
+        // Ignore poisoning: no code under this lock can panic in the middle of an update.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Plugs `node` in at [its address](Self::peer), with any directory; a former plug there hears nothing more.
+    /// Attaches `node` at its [default address](Self::peer), matching any directory id. This
+    /// replaces any previous endpoint at that address.
     #[must_use]
     pub fn plug(&self, node: NodeId) -> ChannelTransport {
         self.plug_in(node, Self::peer(node).raft, None)
     }
 
-    /// What a member is made of that is plugged in here: `machine`, a log in memory, quick times, and a seed and a cluster's
-    /// name that follow from the node.
+    /// Attaches `node` and returns the parts for starting it: `machine`, an in-memory log, the fast
+    /// profile, and a seed and cluster id derived from the node id.
     #[must_use]
     pub fn parts<M: StateMachine>(&self, node: NodeId, machine: Arc<M>) -> Parts<M> {
         Parts {
@@ -107,8 +109,8 @@ impl Switchboard {
         }
     }
 
-    /// Plugs `node` in at the address and with the directory of `peer`; a former plug there hears nothing more.
-    /// Several nodes may claim one id.
+    /// Attaches `node` with the address and directory id of `peer`. This replaces any previous
+    /// endpoint at that address. Several endpoints may claim the same node id.
     #[must_use]
     pub fn plug_at(&self, node: NodeId, peer: &Peer) -> ChannelTransport {
         self.plug_in(node, peer.raft.clone(), Some(peer.directory))
@@ -142,7 +144,7 @@ impl Switchboard {
         }
     }
 
-    /// How to reach `node` here; its directory is left at zero.
+    /// Returns the default address of `node`, with a directory id of zero.
     #[must_use]
     pub fn peer(node: NodeId) -> Peer {
         Peer {
@@ -151,23 +153,23 @@ impl Switchboard {
         }
     }
 
-    /// Every frame is this long on its way from now on.
+    /// Sets the one-way delay of all subsequent frames.
     pub fn set_latency(&self, latency: Duration) {
         self.board().latency = latency;
     }
 
-    /// Loses everything between `a` and `b`, both ways.
+    /// Drops all frames between `a` and `b`, in both directions.
     pub fn cut(&self, a: NodeId, b: NodeId) {
         self.cut_one_way(a, b);
         self.cut_one_way(b, a);
     }
 
-    /// Loses what `from` sends to `to`.
+    /// Drops all frames sent from `from` to `to`.
     pub fn cut_one_way(&self, from: NodeId, to: NodeId) {
         self.board().cut.insert((from, to));
     }
 
-    /// Cuts `node` off from all others.
+    /// Partitions `node` from all other nodes.
     pub fn isolate(&self, node: NodeId) {
         let others: BTreeSet<NodeId> = self.board().plugs.values().map(|plug| plug.node).collect();
         for other in others.into_iter().filter(|other| *other != node) {
@@ -175,7 +177,7 @@ impl Switchboard {
         }
     }
 
-    /// Ends all cuts, and the links that lost something.
+    /// Heals all partitions and resets the links that lost a frame.
     pub fn heal(&self) {
         let broken: Vec<Arc<Wire>> = {
             let mut board = self.board();
@@ -213,7 +215,7 @@ impl Switchboard {
         }
         Err(TransportError::Refused {
             message: format!(
-                "node {} answers at {} with data directory {}; {} was meant",
+                "node {} responded at {} with data directory {}; expected {}",
                 plug.node,
                 peer.raft,
                 plug.directory.unwrap_or_default(),
@@ -222,7 +224,7 @@ impl Switchboard {
         })
     }
 
-    /// Takes a plug out, unless another one is there by now.
+    /// Removes an endpoint, unless it has already been replaced.
     fn unplug(&self, (address, number): &(String, u64)) {
         let mut board = self.board();
         if board
@@ -234,7 +236,7 @@ impl Switchboard {
         }
     }
 
-    /// Both ends of one direction.
+    /// Creates the sender and receiver for one direction of a link.
     fn wire(&self, from: NodeId, to: NodeId, lane: Lane) -> (ChannelSender, ChannelReceiver) {
         let (sender, receiver) = mpsc::channel(QUEUE);
         let wire = Arc::new(Wire {
@@ -377,12 +379,13 @@ impl FrameReceiver for ChannelReceiver {
             next = self.frames.recv() => next,
         };
         if let Some((due, _)) = &next {
-            // A sleep lasts until the next full millisecond, also for what is due already.
+            // Avoid sleeping for a frame that is already due: a sleep is rounded up to the next
+            // millisecond.
             if *due > Instant::now() {
                 tokio::time::sleep_until(*due).await;
             }
         } else if self.wire.broken.load(Ordering::Acquire) {
-            // The other side is gone, but its goodbye was lost as well.
+            // The other side has closed the link, but the partition dropped that notification too.
             self.ended.wait_for(|ended| *ended).await.ok();
             return Err(unreachable(self.wire.from, io::ErrorKind::ConnectionReset));
         }
@@ -438,13 +441,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cut_swallows_in_silence_and_healing_ends_what_lost_a_frame() {
+    async fn partition_drops_frames_silently_and_healing_resets_the_link() {
         let board = Switchboard::default();
         let (a, _b, mut near, mut far) = pair(&board).await;
         board.isolate(node(2));
         near.sender.send(Bytes::from_static(b"lost")).await.unwrap();
         let silence = tokio::time::timeout(Duration::from_secs(60), far.receiver.receive());
-        assert!(silence.await.is_err(), "nothing is heard");
+        assert!(silence.await.is_err(), "no frame should arrive");
         let refused = a
             .connect(Some(node(2)), &Peer::default(), Lane::Append)
             .await;
@@ -460,7 +463,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_is_not_meant_refuses() {
+    async fn connection_to_the_wrong_node_or_directory_is_rejected() {
         let board = Switchboard::default();
         let peer = |address: &str, directory| Peer {
             raft: address.to_owned(),
@@ -483,7 +486,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_frame_above_the_lanes_limit_ends_the_link() {
+    async fn oversized_frame_ends_the_link() {
         let board = Switchboard::default();
         let (_a, _b, mut near, mut far) = pair(&board).await;
         let large = Bytes::from(vec![0; Lane::Control.frame_bytes_max() + 1]);
@@ -492,7 +495,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_closed_transport_takes_and_makes_no_links() {
+    async fn closed_transport_neither_accepts_nor_opens_links() {
         let board = Switchboard::default();
         let (a, b, _near, mut far) = pair(&board).await;
         b.close();

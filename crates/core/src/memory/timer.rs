@@ -1,7 +1,7 @@
-//! Simulated time on a tokio runtime whose clock is paused: one task runs the events in the order of their instants, and
-//! ends with its runtime.
+//! Simulated time on a tokio runtime with a paused clock. One task runs the events in time order
+//! until the runtime shuts down.
 //!
-//! It doesn't pause the clock; on one that runs, events come late by what the scheduler takes.
+//! The caller must pause the clock. With a running clock, events are delayed by scheduling latency.
 
 use sqlrep_env::Timer;
 use std::collections::BTreeMap;
@@ -14,12 +14,12 @@ type Event = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
 struct Agenda {
-    /// By instant, then by the order of `after`.
+    /// Pending events, ordered by due time and then by the order of the `after` calls.
     events: BTreeMap<(Duration, u64), Event>,
     next: u64,
 }
 
-/// Time of the tokio runtime in which it was made.
+/// A timer that follows the clock of the tokio runtime in which it was created.
 pub struct RuntimeTimer {
     start: Instant,
     agenda: Mutex<Agenda>,
@@ -27,11 +27,11 @@ pub struct RuntimeTimer {
 }
 
 impl RuntimeTimer {
-    /// Begins on the current runtime.
+    /// Starts a timer on the current runtime.
     ///
     /// # Panics
     ///
-    /// Outside a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     #[must_use]
     pub fn begin() -> Arc<Self> {
         let timer = Arc::new(Self {
@@ -64,7 +64,7 @@ impl RuntimeTimer {
                 continue;
             }
             let event = self.agenda().events.remove(&(due, number));
-            event.expect("only this task takes events")();
+            event.expect("only this task removes events")();
         }
     }
 }

@@ -1,19 +1,19 @@
-//! A snapshot that is bytes in memory: on its way out in chunks, on its way in until all of them are there.
+//! An in-memory snapshot, which can be both sent and received in chunks.
 
 use crate::{EntryEnd, MachineError, SnapshotSink, SnapshotSource};
 use bytes::Bytes;
 
-/// The longest chunk, as [`SnapshotSource`] asks for.
+/// The maximum chunk size that [`SnapshotSource`] allows.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// A whole state as bytes, with its end.
+/// A snapshot that holds the entire serialized state in memory.
 #[derive(Clone, Debug, Default)]
 pub struct Whole {
-    /// The entry end that the snapshot shows, or will show.
+    /// The applied state that the snapshot contains.
     pub end: EntryEnd,
-    /// All of it, or what was received until now.
+    /// The serialized state, or the part received so far.
     pub bytes: Vec<u8>,
-    /// So many of its bytes were sent.
+    /// Number of bytes sent so far.
     pub sent: usize,
 }
 
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_sent_in_chunks_arrives_whole() {
+    fn snapshot_sent_in_chunks_arrives_intact() {
         let bytes: Vec<u8> = (0..600_000u32).map(|n| n.to_le_bytes()[0]).collect();
         let (mut source, mut sink) = (Whole::default(), Whole::default());
         source.bytes.clone_from(&bytes);

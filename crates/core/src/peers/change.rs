@@ -1,4 +1,4 @@
-//! Changes of the cluster as members ask each other for them.
+//! Requests for cluster changes, as sent between members.
 
 use crate::{MemberError, NodeId, Peer};
 use bytes::Bytes;
@@ -6,28 +6,28 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
 
-/// A member that doesn't lead passes a change on; whoever it passes it to does so once more, because the
-/// leadership may have moved meanwhile.
+/// Maximum number of times that a change is forwarded. The second hop allows for a leader change
+/// during the first.
 pub(crate) const HOPS_MAX: u8 = 2;
 
-/// A change of the cluster that only its leader can make.
+/// A cluster change, which only the leader can execute.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ChangeRequest {
-    /// This node is a member, at these addresses, with a vote if it is said.
+    /// Adds a node or updates its addresses, and promotes it if `voter` is set.
     Join {
         node: NodeId,
         peer: Peer,
         voter: bool,
     },
-    /// The node isn't a member any more.
+    /// Removes a node.
     Remove { node: NodeId },
-    /// Another voter leads: this one, or the most caught up.
+    /// Transfers leadership to the given voter, or to the most up-to-date voter.
     Transfer { to: Option<NodeId> },
-    /// The cluster has the settings `to`, if it has `from` until then.
+    /// Changes the cluster settings to `to`, provided that they are currently `from`.
     Settings { from: Bytes, to: Bytes },
-    /// A member votes, or doesn't.
+    /// Promotes or demotes a member.
     Vote { node: NodeId, votes: bool },
-    /// As [`Join`](Self::Join), for a node that shows a pass.
+    /// Like [`Join`](Self::Join), with credentials.
     JoinBy {
         node: NodeId,
         peer: Peer,
@@ -36,7 +36,7 @@ pub(crate) enum ChangeRequest {
     },
 }
 
-/// What a node shows to be let in. It may be a secret.
+/// The credentials that a node presents. They may be secret, so `Debug` omits them.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Pass(pub(crate) Bytes);
 
@@ -46,14 +46,14 @@ impl fmt::Debug for Pass {
     }
 }
 
-/// Why a change wasn't made.
+/// The reason why a change failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ChangeError {
-    /// Another node leads, or leads now.
+    /// This node is not the leader, or is no longer the leader.
     NotLeader { leader: Option<NodeId> },
-    /// It can't be made as things stand.
+    /// The change is not allowed in the current state.
     Refused { what: String },
-    /// Not finished in time, and may still be.
+    /// The change timed out, but may still take effect.
     Timeout { waited: Duration },
 }
 
@@ -72,7 +72,8 @@ impl ChangeError {
 }
 
 impl ChangeRequest {
-    /// Whether any node may request it. A join is checked by its own pass, and `from` may leave.
+    /// Returns whether `from` may request this change without authorization. A join is checked
+    /// against its own credentials, and a node may always remove itself.
     pub(crate) fn is_open_to(&self, from: NodeId) -> bool {
         match self {
             Self::Join { .. } | Self::JoinBy { .. } => true,
@@ -81,7 +82,7 @@ impl ChangeRequest {
         }
     }
 
-    /// Whether asking twice changes nothing more.
+    /// Returns whether repeating the request has no further effect.
     pub(crate) fn is_idempotent(&self) -> bool {
         !matches!(self, Self::Transfer { to: None })
     }

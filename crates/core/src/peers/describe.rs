@@ -1,11 +1,11 @@
-//! What members say to each other, in words.
+//! Human-readable descriptions of messages between members.
 
 use super::{Answer, Ask, Call, ChangeRequest, Return};
 use crate::codec::{self, CodecError};
 use crate::{Entry, Lane, raft};
 
-/// A frame between members in words, for tests and tools that show what is said. `asked`: whether it comes from the side that
-/// opened the link. The words aren't stable.
+/// Describes a frame, for tests and debugging tools. `is_request` says whether the frame comes from
+/// the side that opened the link. The output format is not stable.
 #[must_use]
 pub fn describe_frame(lane: Lane, asked: bool, frame: &[u8]) -> String {
     let described = match (lane, asked) {
@@ -16,7 +16,7 @@ pub fn describe_frame(lane: Lane, asked: bool, frame: &[u8]) -> String {
     described.unwrap_or_else(|error: CodecError| error.to_string())
 }
 
-/// An entry of the log in words, which aren't stable.
+/// Describes a log entry. The output format is not stable.
 #[must_use]
 pub fn describe_entry(entry: &Entry) -> String {
     raft::describe_entry(entry)
@@ -26,19 +26,19 @@ fn ask(ask: &Ask) -> String {
     match ask {
         Ask::Write { .. } => "forwarded write".to_owned(),
         Ask::WriteBatch { writes, .. } => format!("{} forwarded writes", writes.len()),
-        Ask::Opaque(_) => "question of the embedder".to_owned(),
+        Ask::Opaque(_) => "application request".to_owned(),
         Ask::Compare { index, .. } => format!("compare checksums at {index}"),
         Ask::ReadIndex => "read index?".to_owned(),
-        Ask::Repair => "send your state".to_owned(),
+        Ask::Repair => "request repair".to_owned(),
         Ask::Change { change, .. } => match change {
             ChangeRequest::Join { node, .. } | ChangeRequest::JoinBy { node, .. } => {
                 format!("join node {node}")
             }
             ChangeRequest::Remove { node } => format!("remove node {node}"),
-            ChangeRequest::Transfer { .. } => "hand leadership over".to_owned(),
-            ChangeRequest::Vote { node, votes: true } => format!("give node {node} a vote"),
-            ChangeRequest::Vote { node, .. } => format!("take the vote of node {node}"),
-            ChangeRequest::Settings { .. } => "change the cluster's settings".to_owned(),
+            ChangeRequest::Transfer { .. } => "transfer leadership".to_owned(),
+            ChangeRequest::Vote { node, votes: true } => format!("promote node {node}"),
+            ChangeRequest::Vote { node, .. } => format!("demote node {node}"),
+            ChangeRequest::Settings { .. } => "change cluster settings".to_owned(),
         },
         other => format!("{other:?}"),
     }
@@ -46,22 +46,22 @@ fn ask(ask: &Ask) -> String {
 
 fn told(answer: &Answer) -> String {
     match answer {
-        Answer::Written(Ok((_, at, replayed))) if *replayed => format!("written before, at {at}"),
+        Answer::Written(Ok((_, at, replayed))) if *replayed => format!("already written at {at}"),
         Answer::Written(Ok((_, at, _))) => format!("written at {at}"),
         Answer::Written(Err(error)) => format!("not written: {error}"),
         Answer::BatchWritten(results) => format!("results of {} writes", results.len()),
         Answer::Index(Ok(index)) => format!("read index {index}"),
         Answer::Index(Err(error)) => format!("no read index: {error}"),
-        Answer::Opaque(_) => "answer of the embedder".to_owned(),
+        Answer::Opaque(_) => "application response".to_owned(),
         Answer::Compared(evidence) => match evidence.checksum {
             Some(_) if evidence.trusted => "checksum".to_owned(),
             _ => "no checksum".to_owned(),
         },
-        Answer::Repair(Ok(())) => "a repair follows".to_owned(),
-        Answer::Repair(Err(why)) => format!("no repair: {why}"),
+        Answer::Repair(Ok(())) => "repair started".to_owned(),
+        Answer::Repair(Err(why)) => format!("repair rejected: {why}"),
         Answer::Changed(Ok(())) => "changed".to_owned(),
         Answer::Changed(Err(error)) => format!("not changed: {}", error.clone().error()),
-        Answer::Greeting(greeting) => format!("greeting of node {}", greeting.node),
+        Answer::Greeting(greeting) => format!("info of node {}", greeting.node),
         other => format!("{other:?}"),
     }
 }

@@ -1,71 +1,72 @@
-//! Why another member didn't answer.
+//! Errors of calls to other members.
 
 use crate::{NodeId, Retry};
 use std::time::Duration;
 
-/// Why [`Member::ask`](crate::Member::ask) has no answer.
+/// An error from [`Member::call_peer`](crate::Member::call_peer).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AskError {
-    /// Certainly not delivered: there was no link to the member.
+    /// The request was not delivered, because there was no link to the member.
     #[error("can't reach node {node}: {cause}")]
     Unreachable {
-        /// The node that was asked.
+        /// The target node.
         node: NodeId,
         /// The transport's error.
         cause: String,
     },
-    /// Sent, and the link ended before an answer came: it may have been done.
-    #[error("the link to node {node} ended before it answered: {cause}")]
+    /// The request was sent, but the link ended before the response arrived. It may have been
+    /// executed.
+    #[error("the connection to node {node} ended before it responded: {cause}")]
     Lost {
-        /// The node that was asked.
+        /// The target node.
         node: NodeId,
-        /// Why it ended.
+        /// The reason why the link ended.
         cause: String,
     },
-    /// Sent, and not answered in time: it may still be done.
-    #[error("node {node} didn't answer within {waited:?}")]
+    /// The request was sent, but no response arrived in time. It may still be executed.
+    #[error("node {node} did not respond within {waited:?}")]
     Timeout {
-        /// The node that was asked.
+        /// The target node.
         node: NodeId,
-        /// How long.
+        /// Time spent waiting.
         waited: Duration,
     },
-    /// Not looked at: too many calls are under way, here or there.
+    /// The request was not processed, because one of the two nodes has too many calls in flight.
     #[error("too many requests are waiting for node {node}")]
     Overloaded {
-        /// The node that was asked.
+        /// The target node.
         node: NodeId,
     },
-    /// Not sent: it doesn't fit a frame.
-    #[error("a question of {bytes} bytes, the limit is {limit_bytes}")]
+    /// The request was not sent, because it does not fit in a frame.
+    #[error("peer request of {bytes} bytes is too large: the limit is {limit_bytes}")]
     TooLarge {
-        /// Bytes of the question.
+        /// The size of the request in bytes.
         bytes: u64,
-        /// The limit.
+        /// The maximum size in bytes.
         limit_bytes: u64,
     },
-    /// It was done, and its answer doesn't fit a frame.
-    #[error("node {node} has an answer of {bytes} bytes, which is too large to be sent")]
+    /// The request was executed, but its response does not fit in a frame.
+    #[error("the response of node {node} has {bytes} bytes, which is too large to be sent")]
     AnswerTooLarge {
-        /// The node that was asked.
+        /// The target node.
         node: NodeId,
-        /// The answer's size.
+        /// The size of the response in bytes.
         bytes: u64,
     },
-    /// The member answered something that this release can't read as an answer to this.
-    #[error("node {node} answered something else")]
+    /// The response is not of the kind that this release expects for the request.
+    #[error("unexpected response from node {node}")]
     Mismatch {
-        /// The node that was asked.
+        /// The target node.
         node: NodeId,
     },
-    /// Not sent: this member stops.
+    /// The request was not sent, because this member is stopping.
     #[error("the node is stopping")]
     Stopped,
 }
 
 impl AskError {
-    /// Whether the same may be asked again.
+    /// Returns whether the request can be retried.
     #[must_use]
     pub const fn retry(&self) -> Retry {
         match self {

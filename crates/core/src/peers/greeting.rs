@@ -1,55 +1,56 @@
-//! What members say of themselves to each other, and to whoever asks at their address.
+//! Information that a node reports about itself in response to a probe.
 
 use crate::{ClusterId, DirectoryId, EntryId, NodeId, Peer, Term};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How a member stands, for another one that finds no leader.
+/// A member's election state, reported to another member that cannot find a leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Bearing {
     pub term: Term,
-    /// In that term.
+    /// The candidate that the member voted for in `term`.
     pub votes_for: Option<NodeId>,
-    /// The end of its log.
+    /// The last entry of the member's log.
     pub last: Option<EntryId>,
-    /// The leader it hears from; itself if it leads.
+    /// The leader that the member is in contact with, which may be the member itself.
     pub follows: Option<NodeId>,
     pub out_of_service: Option<String>,
 }
 
-/// What a node was started with: what the members of a cluster have to agree on.
+/// The configuration that a node was started with. Founding members must agree on it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Terms {
     pub peer: Peer,
     pub mode: String,
     pub settings: Bytes,
     pub expect: Option<u32>,
-    /// The directories that it found behind its addresses, its own too.
+    /// The data directories that the node has found at its join addresses, including its own.
     pub seen: BTreeSet<DirectoryId>,
 }
 
-/// What a member says of itself to whoever asks.
+/// A node's identity and its view of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Greeting {
     pub node: NodeId,
     pub directory: DirectoryId,
-    /// Whether its log holds nothing.
+    /// Whether the node's log is empty.
     pub empty: bool,
-    /// Zero before its cluster is named.
+    /// The cluster id, or zero before the genesis entry.
     pub cluster: ClusterId,
-    /// What its cluster agreed on; empty before it is named.
+    /// The cluster settings, which are empty before the genesis entry.
     pub settings: Bytes,
     pub leader: Option<NodeId>,
-    /// As of the last applied change of them; each where this node believes it to be.
+    /// The last applied membership, with the addresses at which the node believes the members to
+    /// be.
     pub members: BTreeMap<NodeId, Peer>,
     pub members_at: Option<EntryId>,
-    /// None before it was told what it is started for.
+    /// `None` until the node has been given its bootstrap plan.
     pub terms: Option<Terms>,
 }
 
 impl Greeting {
-    /// Whether its node is part of a cluster.
+    /// Returns whether the node is part of a cluster.
     pub(crate) fn belongs(&self) -> bool {
         !self.empty || !self.members.is_empty()
     }

@@ -1,16 +1,18 @@
-//! Bytes of calls under way: a bound beside their count, because one call may be large.
+//! A limit on the total size of calls in flight. Limiting their number is not enough, because a
+//! single call can be large.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// One call's share of a bound, until it is dropped.
+/// One call's share of the byte limit, released on drop.
 pub(crate) struct Held {
     all: Arc<AtomicUsize>,
     own: usize,
 }
 
 impl Held {
-    /// None if there is no room; a call that is alone always has some.
+    /// Reserves `own` bytes, or returns `None` if that would exceed `bytes_max`. The reservation
+    /// always succeeds if there is no other.
     pub(crate) fn new(all: &Arc<AtomicUsize>, own: usize, bytes_max: usize) -> Option<Self> {
         let before = all.fetch_add(own, Ordering::AcqRel);
         let held = Self {
@@ -33,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bound_is_kept_and_what_is_alone_passes() {
+    fn limit_is_enforced_except_for_a_single_large_call() {
         let all = Arc::new(AtomicUsize::new(0));
         let large = Held::new(&all, 200, 100);
         assert!(large.is_some() && Held::new(&all, 1, 100).is_none());

@@ -1,13 +1,15 @@
-//! This node's calls to others: a line per peer, with one kept link.
+//! Outgoing calls to other members, over one persistent link per peer.
 //!
-//! A line waits for a call before it opens a link, and fails what waits if that can't be had: whoever calls
-//! again tries again. On an open link a call is written when a place among the unanswered ones is free. A link
-//! that leaves calls unanswered and says nothing else for [`SILENCE_MAX`] is given up: a partition swallows
-//! answers without a word. So that a slow answer isn't taken for silence, an echo is asked for meanwhile.
+//! A link is opened on the first call. If that fails, all queued calls fail, and the next call
+//! tries again. On an open link, a call is sent when an in-flight slot is free. A link that has
+//! calls in flight and receives nothing for [`SILENCE_MAX`] is closed, because a partition drops
+//! responses silently. Echo requests distinguish a slow response from a dead link.
 //!
-//! A caller that is gone withdraws its call: before it is sent without a word, afterwards with the next beat, so that
-//! the other side doesn't work for nobody. Its place is free with the answer, which then comes at once. One that was on its way
-//! already is told to the service: it may have opened something.
+//! A call is withdrawn when its caller stops waiting. An unsent call is simply dropped. For a call
+//! that was sent, a withdrawal goes out with the next keepalive, so that the peer stops working on
+//! it and responds immediately, which frees the slot. A response that was already in flight is
+//! passed to [`PeerService::unclaimed`], because it may refer to a resource that has to be
+//! released.
 
 use super::held::Held;
 use super::wire::{Answer, Ask, Call, Return};
@@ -25,36 +27,38 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior};
 
-/// A peer that doesn't take a link within this time isn't there.
+/// Timeout for opening a link.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 
-/// A link with unanswered calls that says nothing for one to two of these is dead.
+/// A link with calls in flight is considered dead if it receives nothing for one to two of these
+/// periods.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
-/// While calls are unanswered, an echo is asked for this often, and those that nobody waits for are withdrawn.
+/// Interval at which echo requests and withdrawals are sent while calls are in flight.
 const BEAT: Duration = Duration::from_millis(500);
 
-/// Room for an ask's own fields in a frame.
+/// Bytes of a frame that are reserved for a request's fixed fields.
 const FRAME_MARGIN: usize = 4 << 10;
 
-/// The number of echoes; calls begin behind it.
+/// The call number used for echo requests. Regular calls start at the next number.
 const ECHO: u64 = 0;
 
 type Told = Result<Answer, AskError>;
 
-/// A call on its way to a link.
+/// A call that is waiting to be sent.
 struct Outgoing {
     ask: Ask,
     /// See [`PeerService::voucher`].
     with_pass: bool,
-    /// Its bytes, for as long as they wait here.
+    /// Keeps the call's bytes reserved while it is queued.
     _held: Arc<Held>,
-    /// Set by whoever is first: the link that sends it, or the caller who withdraws it.
+    /// Set by the link when it sends the call, or by the caller when it withdraws the call,
+    /// whichever happens first.
     taken: Arc<AtomicBool>,
     answer: oneshot::Sender<Told>,
 }
 
-/// Where answers go that nobody waits for any more.
+/// Handles responses whose caller has stopped waiting.
 #[derive(Clone)]
 struct Unclaimed {
     service: Arc<dyn PeerService>,
@@ -80,7 +84,7 @@ struct Caller<'a> {
 impl Drop for Caller<'_> {
     fn drop(&mut self) {
         self.answer.close();
-        // Sent in the moment in which it was given up.
+        // The response may have arrived just as the caller stopped waiting.
         if let Ok(told) = self.answer.try_recv() {
             self.unclaimed.tell(self.node, told);
         }
@@ -97,9 +101,9 @@ pub(crate) struct Lines {
     transport: Arc<dyn Transport>,
     tasks: Tasks,
     unclaimed: Unclaimed,
-    /// Calls that wait for a link, and again as many that wait for an answer.
+    /// Maximum number of queued calls per peer, and separately of calls in flight.
     calls_max: usize,
-    /// Bound over the bytes of all unanswered calls.
+    /// Maximum total size in bytes of all outstanding calls.
     bytes_max: usize,
     bytes: Arc<AtomicUsize>,
     lines: Mutex<BTreeMap<NodeId, Line>>,
@@ -127,7 +131,7 @@ impl Lines {
         }
     }
 
-    /// Asks the member `node`, which is at `peer`, and waits for its answer until `deadline`.
+    /// Sends `request` to the member `node` at `peer`, and waits for the response until `deadline`.
     pub(crate) async fn call(
         &self,
         node: NodeId,
@@ -171,11 +175,12 @@ impl Lines {
     }
 
     fn lines(&self) -> MutexGuard<'_, BTreeMap<NodeId, Line>> {
-        // Only the map is touched under it.
+        // Ignore poisoning: this lock only guards simple map operations.
         self.lines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The queue of the line to `node`; another one if it has moved.
+    /// Returns the queue for calls to `node`. Creates a new connection if the node's address has
+    /// changed.
     fn queue(&self, node: NodeId, peer: &Peer) -> mpsc::Sender<Outgoing> {
         let mut lines = self.lines();
         if let Some(line) = lines.get(&node)
@@ -201,18 +206,19 @@ impl Lines {
     }
 }
 
-/// Why there is no answer, whether or not the line itself has ended.
+/// Returns the error for a call without a response, given whether it was `sent` and whether the
+/// connection task has `ended`.
 fn unanswered(node: NodeId, sent: bool, ended: bool, waited: Duration) -> AskError {
     match (sent, ended) {
         (true, true) => AskError::Lost {
             node,
-            cause: "this node stops".to_owned(),
+            cause: "this node is stopping".to_owned(),
         },
         (true, false) => AskError::Timeout { node, waited },
         (false, true) => AskError::Stopped,
         (false, false) => AskError::Unreachable {
             node,
-            cause: format!("no link within {waited:?}"),
+            cause: format!("no connection within {waited:?}"),
         },
     }
 }
@@ -236,7 +242,7 @@ fn checked(node: NodeId, told: Told) -> Told {
     }
 }
 
-/// An answer that fits a frame.
+/// Replaces a response that does not fit in a frame with `TooLarge`.
 pub(crate) fn fitting(answer: Answer) -> Answer {
     match fits(answer.bytes()) {
         Ok(()) => answer,
@@ -246,7 +252,7 @@ pub(crate) fn fitting(answer: Answer) -> Answer {
     }
 }
 
-/// The other end of a line.
+/// The task that manages the link to one peer.
 struct Far {
     node: NodeId,
     peer: Peer,
@@ -256,7 +262,7 @@ struct Far {
 }
 
 impl Far {
-    /// Serves the line until nobody can call on it any more.
+    /// Sends queued calls until the queue is closed.
     async fn run(self, mut queue: mpsc::Receiver<Outgoing>) {
         while let Some(first) = queue.recv().await {
             if first.answer.is_closed() {
@@ -280,7 +286,7 @@ impl Far {
             .connect(Some(self.node), &self.peer, Lane::Client);
         match tokio::time::timeout(CONNECT_MAX, connect).await {
             Ok(link) => link.map_err(|error| error.to_string()),
-            Err(_) => Err(format!("no link within {CONNECT_MAX:?}")),
+            Err(_) => Err(format!("no connection within {CONNECT_MAX:?}")),
         }
     }
 
@@ -292,7 +298,7 @@ impl Far {
         outgoing.answer.send(Err(error)).ok();
     }
 
-    /// Uses one link until it breaks; then what it was given is lost.
+    /// Uses one link until it fails, and then fails all calls in flight as lost.
     async fn session(&self, link: Link, first: Outgoing, queue: &mut mpsc::Receiver<Outgoing>) {
         let session = Session {
             far: self,
@@ -307,7 +313,7 @@ impl Far {
             cause = session.silence() => cause,
         };
         let node = self.node;
-        tracing::debug!(%node, %cause, "a client link ended");
+        tracing::debug!(%node, %cause, "a client link closed");
         let pending = std::mem::take(&mut *session.pending());
         for Pending { answer, .. } in pending.into_values() {
             let cause = cause.clone();
@@ -316,7 +322,7 @@ impl Far {
     }
 }
 
-/// A call that was sent and has no answer.
+/// A call that was sent and is waiting for its response.
 struct Pending {
     answer: oneshot::Sender<Told>,
     withdrawn: bool,
@@ -325,16 +331,16 @@ struct Pending {
 /// One open link.
 struct Session<'a> {
     far: &'a Far,
-    /// One for each call that may be unanswered.
+    /// One permit for each call that may be in flight.
     slots: Semaphore,
     pending: Mutex<BTreeMap<u64, Pending>>,
-    /// Frames received.
+    /// Number of frames received.
     heard: AtomicU64,
 }
 
 impl Session<'_> {
     fn pending(&self) -> MutexGuard<'_, BTreeMap<u64, Pending>> {
-        // Only the map is touched under it.
+        // Ignore poisoning: this lock only guards simple map operations.
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -342,12 +348,12 @@ impl Session<'_> {
         !self.pending().is_empty()
     }
 
-    /// Hands out answers; returns why no more come.
+    /// Delivers responses to their callers. Returns the reason why the link ended.
     async fn read(&self, mut receiver: Box<dyn FrameReceiver>) -> String {
         loop {
             let frame = match receiver.receive().await {
                 Ok(Some(frame)) => frame,
-                Ok(None) => return "the other side closed it".to_owned(),
+                Ok(None) => return "closed by the peer".to_owned(),
                 Err(error) => return error.to_string(),
             };
             self.heard.fetch_add(1, Ordering::Relaxed);
@@ -359,7 +365,7 @@ impl Session<'_> {
                 continue;
             }
             let Some(caller) = self.pending().remove(&number) else {
-                return format!("an answer to call {number}, which nobody made");
+                return format!("received a response to unknown call {number}");
             };
             self.slots.add_permits(1);
             if let Err(told) = caller.answer.send(Ok(answer)) {
@@ -368,7 +374,7 @@ impl Session<'_> {
         }
     }
 
-    /// Writes calls and echoes; returns why it can't any more.
+    /// Sends calls and keepalives. Returns the reason why the link ended.
     async fn write(
         &self,
         mut sender: Box<dyn FrameSender>,
@@ -379,7 +385,7 @@ impl Session<'_> {
         let mut number = ECHO;
         let mut beat = tokio::time::interval_at(Instant::now() + BEAT, BEAT);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // Without unanswered calls there is nothing to say, and no timer runs.
+        // The keepalive timer is disabled while no calls are in flight.
         let mut rests = false;
         let mut presented = Bytes::new();
         loop {
@@ -388,17 +394,17 @@ impl Session<'_> {
                     self.slots
                         .acquire()
                         .await
-                        .expect("nobody closes it")
+                        .expect("the semaphore is never closed")
                         .forget();
                     Some(first)
                 }
                 None => tokio::select! {
                     biased;
-                    // First, or callers that come without a break would keep it from being seen.
+                    // Poll the timer first, so that a steady stream of calls cannot starve it.
                     _ = beat.tick(), if !rests => None,
                     outgoing = self.take(queue) => match outgoing {
                         Some(outgoing) => Some(outgoing),
-                        None => return "this node stops".to_owned(),
+                        None => return "this node is stopping".to_owned(),
                     },
                 },
             };
@@ -442,7 +448,7 @@ impl Session<'_> {
         Some(Call { number: ECHO, ask })
     }
 
-    /// What is said while calls are unanswered.
+    /// Returns the keepalive frames to send: an echo request and any withdrawals.
     fn beat(&self) -> Vec<Call> {
         let (number, waits, calls) = (ECHO, self.waits(), self.forsaken());
         let withdraw = (!calls.is_empty()).then_some(Ask::Withdraw { calls });
@@ -450,7 +456,7 @@ impl Session<'_> {
         asks.map(|ask| Call { number, ask }).collect()
     }
 
-    /// Calls that nobody waits for any more, each once.
+    /// Returns the calls whose callers have stopped waiting. Each call is returned only once.
     fn forsaken(&self) -> Vec<u64> {
         let mut pending = self.pending();
         let gone = |(number, call): (&u64, &mut Pending)| {
@@ -461,15 +467,15 @@ impl Session<'_> {
         pending.iter_mut().filter_map(gone).collect()
     }
 
-    /// The next call, and a place among the unanswered ones.
+    /// Waits for a free in-flight slot and the next queued call.
     async fn take(&self, queue: &mut mpsc::Receiver<Outgoing>) -> Option<Outgoing> {
-        let slot = self.slots.acquire().await.expect("nobody closes it");
+        let slot = self.slots.acquire().await.expect("the semaphore is never closed");
         let outgoing = queue.recv().await?;
         slot.forget();
         Some(outgoing)
     }
 
-    /// The call to send, unless its caller has withdrawn it.
+    /// Registers a call as pending and returns its frame, or `None` if the caller has withdrawn it.
     fn noted(&self, number: u64, outgoing: Outgoing) -> Option<Call> {
         let Outgoing {
             ask, taken, answer, ..
@@ -486,13 +492,13 @@ impl Session<'_> {
         Some(Call { number, ask })
     }
 
-    /// Returns when calls were unanswered for a whole period in which nothing was heard.
+    /// Returns when calls were in flight for a whole period in which no frame was received.
     async fn silence(&self) -> String {
         let mut before = None;
         loop {
             let now = self.waits().then(|| self.heard.load(Ordering::Relaxed));
             if now.is_some() && now == before {
-                return format!("nothing was heard for {SILENCE_MAX:?}");
+                return format!("nothing was received for {SILENCE_MAX:?}");
             }
             before = now;
             tokio::time::sleep(SILENCE_MAX).await;

@@ -1,22 +1,24 @@
-//! Requests between members: forwarded writes, read indexes, changes of the cluster, and what the embedder asks.
+//! Requests between members: forwarded writes, read indexes, cluster changes and application
+//! requests.
 //!
 //! ```text
-//!   call ─► line: queue ─► one kept link per peer ─► serve: a task per call   (`member::serve`)
+//!   call ─► queue ─► one persistent link per peer ─► one task per call (`member::serve`)
 //!     ▲                                                 │
-//!     └────────── answers in any order, by number ◄─────┘
+//!     └─── responses in any order, matched by number ◄──┘
 //! ```
 //!
-//! | part | owns |
+//! | module | responsibility |
 //! | --- | --- |
-//! | `wire`, `greeting`, `change` | the frames, and what is in them |
-//! | `lines` | this node's calls to members: queues, links, what a broken one means |
-//! | `visit` | calls to whoever runs at an address |
-//! | `held` | the bound in bytes |
-//! | `describe` | all of that in words |
+//! | `wire`, `node_info`, `change` | message types |
+//! | `connections` | outgoing calls to members: queues, links and failures |
+//! | `one_shot` | calls to an address whose node is not known |
+//! | `byte_limit` | the limit on bytes in flight |
+//! | `describe` | human-readable descriptions of messages |
 //!
-//! Invariant 1: every queue has a bound; beyond it a call is refused, not delayed.
-//! Invariant 2: a call that was handed to a link and has no answer is lost: nobody knows whether it was
-//! done. Before that it was certainly not delivered, and the error says so.
+//! Invariant 1: every queue is bounded. A call that does not fit is rejected, not delayed.
+//!
+//! Invariant 2: if a call fails after it was passed to a link, its outcome is unknown. If it fails
+//! earlier, it was definitely not delivered. The error distinguishes the two cases.
 
 mod change;
 mod describe;
@@ -45,55 +47,60 @@ use lines::Lines;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// What the embedder's nodes ask each other beside Raft: queries for the leader, versions, addresses.
+/// Handles the application's own requests between nodes, such as queries for the leader or requests
+/// for versions and addresses.
 #[async_trait]
 pub trait PeerService: Send + Sync {
-    /// Answers `ask` of the member `from`. Dropped where it waits if `from` is gone.
+    /// Handles a request from the member `from`. The future is dropped if `from` stops waiting.
     async fn call(&self, from: NodeId, ask: Bytes) -> Bytes;
 
-    /// What this node shows to be let into a cluster, which [`admits`](Self::admits) of its leader looks at. Empty: nothing.
+    /// Returns the credentials that this node presents to join a cluster, which the leader checks
+    /// with [`admits`](Self::admits). Empty bytes mean no credentials.
     fn pass(&self) -> Bytes {
         Bytes::new()
     }
 
-    /// Whether a node may become a voter or a read replica. A read replica that asks for a vote is
-    /// checked again. The error is sent to that node.
+    /// Checks whether a node may join as a voter or as a read replica. A read replica that requests
+    /// promotion is checked again. The error is sent to that node.
     async fn admits(&self, pass: Bytes, voter: bool) -> Result<(), String> {
         let _ = (pass, voter);
         Ok(())
     }
 
-    /// The credentials that this node presents to the member `to` before a request that may change
-    /// something, for [`authorize`](Self::authorize). Called after the handshake with `to`.
-    /// `with_pass` is true if a read replica calls a voter; otherwise the voucher must not contain
-    /// a secret that `to` could reuse. At most 4 KiB. Empty: none, which is required if `to` runs a
-    /// release without vouchers.
+    /// Returns the credentials that this node presents to the member `to` before a request that may
+    /// change state, for [`authorize`](Self::authorize). Called after the handshake with `to`.
+    ///
+    /// `with_pass` is true if a read replica calls a voter. Otherwise the voucher must not contain
+    /// a secret that `to` could reuse. The size limit is 4 KiB. Empty bytes mean no voucher, which
+    /// is required if `to` runs a release without vouchers.
     fn voucher(&self, to: NodeId, with_pass: bool) -> Bytes {
         let _ = (to, with_pass);
         Bytes::new()
     }
 
-    /// Whether the node `from`, which isn't a voter, may write or change the cluster. Called for
-    /// each such request, with the newest voucher on its connection. The error is sent to `from`.
+    /// Checks whether the node `from`, which isn't a voter, may write or change the cluster. Called
+    /// for each such request, with the newest voucher on its connection. The error is sent to
+    /// `from`.
     async fn authorize(&self, from: NodeId, voucher: Bytes) -> Result<(), String> {
         let _ = (from, voucher);
         Ok(())
     }
 
-    /// Replaces [`call`](Self::call) if `from` isn't a voter. Only the embedder knows which of its
-    /// own requests need [authorization](Self::authorize).
+    /// Called instead of [`call`](Self::call) if `from` isn't a voter. Only the application knows
+    /// which of its own requests need [authorization](Self::authorize).
     async fn call_from_non_voter(&self, from: NodeId, voucher: Bytes, ask: Bytes) -> Bytes {
         let _ = voucher;
         self.call(from, ask).await
     }
 
-    /// The member `from` has answered an ask whose asker was gone by then: what the answer names is nobody's.
+    /// Handles a response from `from` that arrived after its caller had stopped waiting, so that
+    /// any resource that it refers to can be released.
     async fn unclaimed(&self, from: NodeId, answer: Bytes) {
         let _ = (from, answer);
     }
 }
 
-/// Answers every question with nothing.
+/// A [`PeerService`] that returns an empty response to every request.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoPeerService;
 
@@ -104,7 +111,7 @@ impl PeerService for NoPeerService {
     }
 }
 
-/// The other members, as this one calls them.
+/// The client for calls to other members.
 pub(crate) struct Peers<M: StateMachine> {
     raft: Raft<M>,
     lines: Lines,
@@ -117,7 +124,7 @@ impl<M: StateMachine> Peers<M> {
         Self { raft, lines }
     }
 
-    /// Asks another member, of those Raft works with.
+    /// Sends a request to a member of Raft's effective membership.
     pub(crate) async fn call(
         &self,
         node: NodeId,
@@ -125,7 +132,7 @@ impl<M: StateMachine> Peers<M> {
         deadline: Instant,
     ) -> Result<Answer, AskError> {
         let Some(peer) = self.raft.peer(node) else {
-            let cause = "it is no member".to_owned();
+            let cause = "it is not a member".to_owned();
             return Err(AskError::Unreachable { node, cause });
         };
         let with_pass = !self.raft.is_voter(self.raft.node()) && self.raft.is_voter(node);

@@ -1,7 +1,7 @@
-//! Asking whoever runs at an address, known or not.
+//! Short-lived connections to an address, regardless of which node runs there.
 //!
-//! An address is all that a new node has, and who answers there is what it wants to know; so these links aren't the
-//! kept ones of `lines`, which belong to known nodes.
+//! A new node has only addresses and needs to find out which nodes they belong to. It therefore
+//! cannot use the persistent links of `connections`, which are tied to known members.
 
 use crate::codec::{self, CodecError};
 use crate::peers::{Answer, Ask, Call, Return};
@@ -9,22 +9,22 @@ use crate::{Lane, Link, Peer, Transport, TransportError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Why an address gave no answer.
+/// An error from a request to an address.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VisitError {
     #[error(transparent)]
     Transport(#[from] TransportError),
-    #[error("what it says can't be read: {0}")]
+    #[error("invalid response: {0}")]
     Codec(#[from] CodecError),
-    #[error("it closed the connection: is it stopping, or of an older release?")]
+    #[error("the peer closed the connection; it may be stopping or running an older release")]
     Ended,
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     Late(Duration),
-    #[error("it answered something else")]
+    #[error("unexpected response")]
     Mismatch,
 }
 
-/// Asks whoever runs at `address` one thing.
+/// Sends one request to the node at `address`.
 pub(crate) async fn ask_at(
     transport: &dyn Transport,
     address: &str,
@@ -38,7 +38,7 @@ pub(crate) async fn ask_at(
     exchange.await.map_err(late)?
 }
 
-/// A link to whoever runs at an address.
+/// A link to the node at an address.
 pub(crate) struct Visit {
     link: Link,
     asked: u64,

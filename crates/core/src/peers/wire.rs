@@ -1,6 +1,7 @@
-//! The frames of the client lane, in `core`'s codec. Each is one frame of [`Lane::Client`](crate::Lane).
+//! The messages of the client lane. Each is encoded with `codec` as one frame of
+//! [`Lane::Client`](crate::Lane).
 //!
-//! New kinds of asks are added at the end: a member that doesn't know one ends the link.
+//! Add new variants only at the end. A member that receives an unknown request closes the link.
 
 use crate::peers::{Bearing, ChangeError, ChangeRequest, Greeting, Pass};
 use crate::state::Key;
@@ -12,55 +13,58 @@ use tokio::time::Instant;
 /// Allowance for the key, entry id or error that accompanies each write of a batch.
 const BATCH_ITEM_BYTES: usize = 256;
 
-/// One question.
+/// A request with its call number.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Call {
-    /// Chosen by the asking side, in use once at a time on a link.
+    /// Chosen by the caller, and unique among the calls in flight on a link.
     pub number: u64,
     pub ask: Ask,
 }
 
-/// The answer to the call of this number.
+/// The response to the call with this number.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Return {
     pub number: u64,
     pub answer: Answer,
 }
 
-/// A question between members.
+/// A request between members.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Ask {
-    /// Whether anybody is there.
+    /// A liveness check.
     Echo,
-    /// Propose this request of a mode, if you lead. Never forwarded again.
+    /// Asks the leader to propose an encoded client request. The receiver never forwards it again.
     Write {
         request: Bytes,
         key: Key,
         wait_ms: u64,
     },
-    /// The read index, confirmed by a round that begins after this arrives, if you lead.
+    /// Asks the leader for a read index, confirmed by a round that starts after this request
+    /// arrives.
     ReadIndex,
-    /// An entry without a request, committed, if you lead.
+    /// Asks the leader to commit a barrier entry.
     Barrier,
-    /// The embedder's own.
+    /// An application request.
     Opaque(Bytes),
-    /// Who are you?
+    /// Asks for the receiver's [`NodeInfo`].
     Greet,
-    /// Change the cluster if you lead; else pass it on, if hops are left.
+    /// Asks for a cluster change. A receiver that is not the leader forwards it if `hops` is not
+    /// zero.
     Change {
         change: ChangeRequest,
         wait_ms: u64,
         hops: u8,
     },
-    /// What is your state's checksum at the end of this entry? Mine is this (safety rule 31: divergence).
+    /// Sends the caller's checksum after entry `index`, and asks for the receiver's (safety rule
+    /// 31: divergence).
     Compare { index: LogIndex, checksum: u64 },
-    /// Send me your state if you lead: mine isn't to be trusted.
+    /// Asks the leader to send its state, because the caller is quarantined.
     Repair,
-    /// Nobody waits for these calls any more. Has no answer of its own.
+    /// Cancels these calls. Has no response of its own.
     Withdraw { calls: Vec<u64> },
-    /// Whether your log has space for entries, so that you could lead.
+    /// Asks whether the receiver's log has free space, so that it could become the leader.
     Space,
-    /// I'm a member, and now here. How do you stand?
+    /// Announces the caller's current address, and asks for the receiver's election state.
     Meet { peer: Peer },
     /// Like `Write`, for several requests that go into one entry, in order.
     WriteBatch {
@@ -71,51 +75,53 @@ pub(crate) enum Ask {
     Voucher(Pass),
 }
 
-/// The answer to a question between members.
+/// A response to a [`PeerRequest`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Answer {
     Echo,
-    /// Not looked at: too many calls are under way.
+    /// The request was not processed, because too many calls are in flight.
     Overloaded,
-    /// It was done, and what there is to say doesn't fit a frame.
+    /// The request was executed, but its response does not fit in a frame.
     TooLarge {
         bytes: u64,
     },
-    /// To a write: the reply in the mode's encoding, where it stands, and whether an earlier request did it.
+    /// The result of a write: the encoded reply, the entry that executed the write, and whether the
+    /// reply is replayed from an earlier attempt.
     Written(Result<(Bytes, EntryId, bool), WriteError>),
-    /// To a read index or a barrier.
+    /// The result of a read index or barrier request.
     Index(Result<EntryId, ReadError>),
-    /// The embedder's own.
+    /// An application response.
     Opaque(Bytes),
     Greeting(Box<Greeting>),
     Changed(Result<(), ChangeError>),
-    /// To a comparison.
+    /// The response to `Compare`.
     Compared(Evidence),
-    /// To a call for repair: it is on its way, or why not.
+    /// The response to `Repair`: either the transfer has started, or the reason why it has not.
     Repair(Result<(), String>),
-    /// To a call that was withdrawn before it had another.
+    /// The call was withdrawn before it completed.
     Withdrawn,
-    /// To a question after space.
+    /// Whether the log has free space.
     Space(bool),
-    /// To a member that introduced itself.
+    /// The response to `Announce`.
     Met(Bearing),
     /// The results of the first writes of a batch, each as in `Written`.
     BatchWritten(Vec<Result<(Bytes, EntryId, bool), WriteError>>),
 }
 
-/// What a member says of its state.
+/// A member's report about its state in a checksum comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Evidence {
-    /// At the entry that was asked for; none if it isn't known.
+    /// The checksum after the requested entry, or `None` if it is not known.
     pub checksum: Option<u64>,
-    /// Whether it trusts its state: who doesn't has no vote.
+    /// Whether the member trusts its own state. An untrusted checksum does not count toward the
+    /// majority.
     pub trusted: bool,
-    /// What it is made with (safety rule 32: SQLite versions).
+    /// The member's engine version (safety rule 32: SQLite versions).
     pub engine: u64,
 }
 
 impl Ask {
-    /// Asks for a change of the cluster, which may be passed on so many times.
+    /// Creates a request for a cluster change that may be forwarded `hops` times.
     pub(crate) fn change(change: ChangeRequest, deadline: Instant, hops: u8) -> Self {
         let left = deadline.saturating_duration_since(Instant::now());
         Self::Change {
@@ -125,7 +131,7 @@ impl Ask {
         }
     }
 
-    /// About how many bytes it holds.
+    /// Returns the approximate payload size in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Write { request: bytes, .. } | Self::Opaque(bytes) => bytes.len(),
@@ -139,7 +145,7 @@ impl Ask {
         }
     }
 
-    /// Whether it may change the database or the cluster.
+    /// Returns whether the request may change the database or the cluster.
     pub(crate) fn may_change(&self) -> bool {
         match self {
             Self::Write { .. }
@@ -152,8 +158,8 @@ impl Ask {
         }
     }
 
-    /// Whether it ends where it waits once nobody waits for its answer. A change of the cluster goes on: who asked for it
-    /// finds out later.
+    /// Returns whether the request is cancelled when its caller stops waiting. A cluster change
+    /// continues, and the caller can check its result later.
     pub(crate) fn ends_with_caller(&self) -> bool {
         matches!(
             self,
@@ -167,7 +173,7 @@ impl Ask {
 }
 
 impl Answer {
-    /// About how many bytes it holds.
+    /// Returns the approximate payload size in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Written(Ok((bytes, ..))) | Self::Opaque(bytes) => bytes.len(),
@@ -209,9 +215,9 @@ mod tests {
         }
     }
 
-    /// The bytes of `docs/formats.md`, "Client lane".
+    /// Checks the encoding specified in `docs/formats.md`, "Client lane".
     #[test]
-    fn the_bytes_of_asks_stay_what_they_are() {
+    fn request_encoding_is_stable() {
         let request = Bytes::from_static(b"ab");
         let opaque = Ask::Opaque(request.clone());
         assert_eq!(asked(Ask::Echo), b"\x01\x09\x00");
@@ -309,9 +315,9 @@ mod tests {
         );
     }
 
-    /// The bytes of `docs/formats.md`, "Client lane".
+    /// Checks the encoding specified in `docs/formats.md`, "Client lane".
     #[test]
-    fn the_bytes_of_answers_stay_what_they_are() {
+    fn response_encoding_is_stable() {
         let id = EntryId {
             term: Term(3),
             index: LogIndex(4),
@@ -390,9 +396,9 @@ mod tests {
         );
     }
 
-    /// The numbers of `docs/formats.md`, "Errors that travel".
+    /// Checks the error numbers specified in `docs/formats.md`.
     #[test]
-    fn the_bytes_of_errors_stay_what_they_are() {
+    fn error_encoding_is_stable() {
         let leader = Some(node());
         let waited = Duration::new(5, 6);
         let (what, cause) = ("x".to_owned(), "x".to_owned());
@@ -442,14 +448,14 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(256))]
 
         #[test]
-        fn no_bytes_of_a_peer_panic(mut bytes in proptest::collection::vec(any::<u8>(), 1..200)) {
+        fn arbitrary_frames_do_not_panic(mut bytes in proptest::collection::vec(any::<u8>(), 1..200)) {
             bytes[0] = codec::FORMAT;
             let _call = codec::decode::<Call>(&bytes);
             let _answer = codec::decode::<Return>(&bytes);
         }
 
         #[test]
-        fn a_write_is_read_back(request in proptest::collection::vec(any::<u8>(), 0..300), wait_ms: u64) {
+        fn write_request_round_trips(request in proptest::collection::vec(any::<u8>(), 0..300), wait_ms: u64) {
             let key = Key::of_gateway((1, 2, wait_ms), &request, LogIndex(3));
             let ask = Ask::Write { request: request.clone().into(), key: key.clone(), wait_ms };
             let call = codec::decode::<Call>(&codec::encode(&Call { number: 9, ask })).unwrap();

@@ -1,6 +1,7 @@
-//! Where members were found that don't answer at their replicated address.
+//! Address overrides for members that were found somewhere other than their replicated address.
 //!
-//! Invariant: a place counts instead of the replicated address against which it was found, never instead of a newer one.
+//! Invariant: an override replaces only the replicated address that it was recorded for, never a
+//! newer one.
 
 use crate::{NodeId, Peer};
 use std::collections::BTreeMap;
@@ -11,17 +12,17 @@ struct Found {
     at: String,
 }
 
-/// One node's book. What stands in it is found out by `cluster::whereabouts`.
+/// This node's address overrides, which `cluster::address_book` maintains.
 #[derive(Default)]
 pub(crate) struct Addresses(Mutex<BTreeMap<NodeId, Found>>);
 
 impl Addresses {
     fn found(&self) -> MutexGuard<'_, BTreeMap<NodeId, Found>> {
-        // Plain values only; nothing under this lock can panic half way.
+        // Ignore poisoning: no code under this lock can panic in the middle of an update.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Where `node` is, whose place in the membership is `known`.
+    /// Returns the current address of `node`, whose record in the membership is `known`.
     pub(crate) fn of(&self, node: NodeId, known: &Peer) -> Peer {
         let mut peer = known.clone();
         let found = self.found();
@@ -32,7 +33,7 @@ impl Addresses {
         peer
     }
 
-    /// The member `node`, known at `instead_of`, is at `at`.
+    /// Records that the member `node`, registered at `instead_of`, was found at `at`.
     pub(crate) fn note(&self, node: NodeId, instead_of: &str, at: &str) {
         let found = Found {
             instead_of: instead_of.to_owned(),
@@ -41,12 +42,12 @@ impl Addresses {
         self.found().insert(node, found);
     }
 
-    /// Forgets where `node` was found.
+    /// Removes the override for `node`.
     pub(crate) fn forget(&self, node: NodeId) {
         self.found().remove(&node);
     }
 
-    /// Forgets those whose place in the membership is another one by now.
+    /// Removes the overrides of members whose replicated address has changed.
     pub(crate) fn keep(&self, members: &BTreeMap<NodeId, Peer>) {
         self.found().retain(|node, found| {
             let known = members.get(node);
@@ -54,12 +55,12 @@ impl Addresses {
         });
     }
 
-    /// Where `node` was found.
+    /// Returns the override for `node`.
     pub(crate) fn at(&self, node: NodeId) -> Option<String> {
         self.found().get(&node).map(|found| found.at.clone())
     }
 
-    /// All places.
+    /// Returns all override addresses.
     pub(crate) fn all(&self) -> Vec<String> {
         self.found()
             .values()

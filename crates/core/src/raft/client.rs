@@ -1,9 +1,10 @@
-//! What this node says to one peer for Raft, over links that it opens where it needs them.
+//! The Raft client for one peer. It opens links on demand.
 //!
-//! Small things (votes, heartbeats, leader transfer) share a link of the control lane that is kept, and is dropped with any failure or
-//! time-out, so that a late answer can't be taken for the next one. A link that is still being opened then is
-//! not: at a long round trip that takes longer than a heartbeat may, and none would ever be open. Append
-//! streams and snapshots have a link of their own each.
+//! Votes, heartbeats and leadership transfers share a persistent link on the control lane. The link
+//! is dropped after any failure or timeout, so that a late response cannot be mistaken for the next
+//! one. A connection attempt that is still in progress is kept, however: on a high-latency network,
+//! connecting takes longer than the heartbeat timeout, and no link would ever open. Append streams
+//! and snapshots each use their own link.
 
 use super::standby::{PAUSE, Streak};
 use super::wire::{Answer, Ask};
@@ -20,35 +21,36 @@ use tokio::time::Instant;
 
 pub(super) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
-/// What openraft asked a client for.
+/// The purpose for which openraft created a client.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Use {
     /// Entries, votes, snapshots.
     All,
-    /// One append request at a time, each waited for.
+    /// Heartbeats only, with one request in flight at a time.
     Heartbeats,
 }
 
-/// What this node says to one peer.
+/// Sends Raft requests to one peer.
 pub(crate) struct Client<M: StateMachine> {
     shared: Arc<RaftShared<M>>,
     node: NodeId,
     peer: Peer,
     use_for: Use,
-    /// Kept between calls.
+    /// The control link, kept open between calls.
     control: Option<Link>,
     opening: Option<Opening>,
-    /// Calls in a row that weren't answered in time though the link was open.
+    /// Number of consecutive heartbeats that timed out on an open link.
     late: u32,
-    /// When it answered the last heartbeat, if a read was confirmed without that answer.
+    /// The time of the last heartbeat response, if a read was confirmed before that response
+    /// arrived.
     passed: Option<Instant>,
     streak: Streak,
 }
 
-/// So many late answers in a row are the network's or the peer's way, and told.
+/// Number of consecutive heartbeat timeouts after which a warning is logged.
 const LATE_TOLD: u32 = 20;
 
-/// A link that is being opened, whoever waits for it.
+/// A connection attempt, which outlives the call that started it.
 struct Opening {
     since: Instant,
     task: openraft::alias::JoinHandleOf<TypeConfig, Result<Link, TransportError>>,
@@ -60,12 +62,12 @@ impl Drop for Opening {
     }
 }
 
-/// Nothing gets there for now: openraft waits a little before it tries again.
+/// Returns the error for an unreachable peer. Openraft backs off before it retries.
 pub(super) fn unreachable(error: &(impl std::error::Error + 'static)) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(error))
 }
 
-/// Something else went wrong: it may be tried again at once.
+/// Returns the error for any other failure. Openraft may retry immediately.
 pub(super) fn failed(what: impl Into<String>) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::new(&io::Error::other(what.into())))
 }
@@ -101,7 +103,8 @@ impl<M: StateMachine> Client<M> {
         &self,
         lane: Lane,
     ) -> impl Future<Output = Result<Link, TransportError>> + Send + use<M> {
-        // Raft keeps its clients when only an address changes.
+        // Look up the current address, because openraft keeps its clients when only an address
+        // changes.
         let cluster = self.shared.cluster.borrow().clone();
         let known = cluster.members.get(&self.node);
         let known = known.map_or(&self.peer, |known| &known.peer);
@@ -110,20 +113,22 @@ impl<M: StateMachine> Client<M> {
         async move { transport.connect(Some(node), &peer, lane).await }
     }
 
-    /// A link for an ask that has to be answered within `limit`. A heartbeat is given up, and its link kept for the next,
-    /// where opening has shown that an answer would be late: the link would be lost with it, each time anew.
+    /// Opens a link for a request with the timeout `limit`. If connecting took so long that a
+    /// heartbeat would time out, the heartbeat is skipped and the link is kept for the next one.
+    /// Otherwise the timeout would drop the link every time.
     async fn opened_for(&mut self, limit: Duration) -> Rpc<Link> {
         let since = Instant::now();
         let (link, opening) = self.opened().await?;
         if self.use_for == Use::Heartbeats && since.elapsed() + opening > limit {
             self.control = Some(link);
-            return Err(failed("its link was opened too late for this heartbeat"));
+            return Err(failed("the link was opened too late for this heartbeat"));
         }
         Ok(link)
     }
 
-    /// An open link of the control lane, and how long that took at most; what a former call began to open is waited for, unless it takes so long that a new
-    /// attempt has better prospects.
+    /// Opens a control link and returns it with an upper bound on the time taken to connect. An
+    /// attempt from an earlier call is reused, unless it is older than the minimum election
+    /// timeout.
     async fn opened(&mut self) -> Rpc<(Link, Duration)> {
         let patience = Duration::from_millis(self.shared.state.settings.election_timeout_min_ms);
         let begun = self.opening.take();
@@ -140,7 +145,8 @@ impl<M: StateMachine> Client<M> {
         Ok((opened.map_err(|error| unreachable(&error))?, took))
     }
 
-    /// Sends a heartbeat. openraft counts its answer from the time at which it asked, so a pause lengthens no lease.
+    /// Sends a heartbeat. Openraft dates the acknowledgement from when it issued the request, so a
+    /// pause here never extends a lease.
     pub(super) async fn heartbeat(&mut self, ask: Ask, limit: Duration) -> Rpc<Answer> {
         let confirmed = self.shared.confirmed.load(Ordering::Relaxed);
         let was_late = self.passed.take().is_some_and(|at| at.elapsed() < PAUSE);
@@ -153,7 +159,7 @@ impl<M: StateMachine> Client<M> {
         Ok(answer)
     }
 
-    /// Asks on the control lane.
+    /// Sends a request on the control lane and waits for the response.
     pub(super) async fn call(&mut self, ask: Ask, limit: Duration) -> Rpc<Answer> {
         match tokio::time::timeout(limit, self.exchange(&ask, limit)).await {
             Ok(Ok((answer, link))) => {
@@ -164,13 +170,14 @@ impl<M: StateMachine> Client<M> {
             Ok(Err(error)) => Err(error),
             Err(_elapsed) => {
                 self.note_late(limit);
-                let what = format!("node {} didn't answer within {limit:?}", self.node);
+                let what = format!("node {} did not respond within {limit:?}", self.node);
                 Err(failed(what))
             }
         }
     }
 
-    /// Tells the operator of a network whose round trip is too long for this node's times; what isn't open isn't late.
+    /// Counts a heartbeat timeout, and warns if the network latency appears too high for this
+    /// node's profile. Timeouts while connecting are not counted.
     fn note_late(&mut self, limit: Duration) {
         if self.use_for != Use::Heartbeats || self.opening.is_some() {
             return;
@@ -178,7 +185,8 @@ impl<M: StateMachine> Client<M> {
         self.late = self.late.saturating_add(1);
         if self.late == LATE_TOLD {
             let node = self.node;
-            tracing::warn!(%node, ?limit, "a node that is connected answers no heartbeat in time: it hangs, or the round trip to it is too long for this node's profile");
+            tracing::warn!(%node, ?limit, "heartbeats to a connected node keep timing out: the node is stalled, or the \
+                 network latency is too high for this node's profile");
         }
     }
 

@@ -1,18 +1,19 @@
-//! Raft's frames in words, for tests and tools that show what members say to each other.
+//! Human-readable descriptions of Raft frames, for tests and debugging tools.
 
 use super::wire::{Answer, Append, Appended, Ask, Ballot, Beat, Piece, Progress};
 use crate::codec::{self, CodecError};
 use crate::state::{Content, Envelope, Members};
 use crate::{Entry, EntryId, Lane, Payload, Vote};
 
-/// A frame of one of Raft's own lanes; `asked`: whether it comes from the side that opened the link.
+/// Describes a frame on one of Raft's lanes. `is_request` says whether it comes from the side that
+/// opened the link.
 pub(crate) fn describe(lane: Lane, asked: bool, frame: &[u8]) -> Result<String, CodecError> {
     Ok(match (lane, asked) {
         (Lane::Append, true) => append(&codec::decode(frame)?),
         (Lane::Append, false) => match codec::decode(frame)? {
             Appended::Matching(at) => format!("stored up to {}", shown(at)),
             Appended::Conflict(at) => format!("conflict: no entry {at} here"),
-            Appended::HigherVote(vote) => format!("refused: {}", voted(&vote)),
+            Appended::HigherVote(vote) => format!("rejected: {}", voted(&vote)),
         },
         (Lane::Control, true) => match codec::decode(frame)? {
             Ask::Heartbeat(beat) => append(&beat),
@@ -23,14 +24,14 @@ pub(crate) fn describe(lane: Lane, asked: bool, frame: &[u8]) -> Result<String, 
             }
         },
         (Lane::Control, false) => match codec::decode(frame)? {
-            Answer::Heartbeat(Beat::Success) => "heartbeat answered".to_owned(),
+            Answer::Heartbeat(Beat::Success) => "heartbeat acknowledged".to_owned(),
             Answer::Heartbeat(Beat::Partial(at)) => format!("stored up to {}", shown(at)),
             Answer::Heartbeat(Beat::Conflict) => "conflict".to_owned(),
-            Answer::Heartbeat(Beat::HigherVote(vote)) => format!("refused: {}", voted(&vote)),
+            Answer::Heartbeat(Beat::HigherVote(vote)) => format!("rejected: {}", voted(&vote)),
             Answer::Vote { granted: true, .. } => "vote granted".to_owned(),
-            Answer::Vote { vote, .. } => format!("vote refused: {}", voted(&vote)),
+            Answer::Vote { vote, .. } => format!("vote rejected: {}", voted(&vote)),
             Answer::Transfer(Ok(())) => "leadership accepted".to_owned(),
-            Answer::Transfer(Err(_)) => "leadership refused".to_owned(),
+            Answer::Transfer(Err(_)) => "leadership rejected".to_owned(),
         },
         (Lane::Snapshot | Lane::Client, true) => match codec::decode(frame)? {
             Piece::Head { id, .. } => format!("snapshot at {id}"),
@@ -41,10 +42,10 @@ pub(crate) fn describe(lane: Lane, asked: bool, frame: &[u8]) -> Result<String, 
         (Lane::Snapshot | Lane::Client, false) => match codec::decode(frame)? {
             Progress::Bytes(bytes) => format!("received {bytes} bytes"),
             Progress::Done(_) => "snapshot installed".to_owned(),
-            Progress::Failed(why) => format!("snapshot refused: {why}"),
+            Progress::Failed(why) => format!("snapshot rejected: {why}"),
             Progress::Repaired => "state replaced".to_owned(),
             Progress::From(chunks) => format!("begin at chunk {chunks}"),
-            Progress::Offer(offer) if offer.is_empty() => "nothing more is here".to_owned(),
+            Progress::Offer(offer) if offer.is_empty() => "nothing more to offer".to_owned(),
             Progress::Offer(offer) => format!("offer of {} bytes", offer.len()),
         },
     })
@@ -88,7 +89,7 @@ fn append(append: &Append) -> String {
     format!("append {entries} after {previous}, committed {committed}")
 }
 
-/// An entry of the log in words.
+/// Describes a log entry.
 pub(crate) fn entry(entry: &Entry) -> String {
     let what = match &entry.payload {
         Payload::Blank => "new leader".to_owned(),
@@ -100,12 +101,12 @@ pub(crate) fn entry(entry: &Entry) -> String {
             Ok((envelope, _)) => match envelope.content {
                 Content::Requests { items } if items.len() == 1 => "1 request".to_owned(),
                 Content::Requests { items } => format!("{} requests", items.len()),
-                Content::Genesis { .. } => "cluster's name".to_owned(),
+                Content::Genesis { .. } => "cluster id".to_owned(),
                 Content::Barrier => "barrier".to_owned(),
                 Content::Load { part, .. } => format!("part {part} of a new state"),
-                Content::Replace { .. } => "new state in place".to_owned(),
-                Content::Renamed { .. } => "another name for the cluster".to_owned(),
-                Content::Settings { .. } => "other settings".to_owned(),
+                Content::Replace { .. } => "switch to the new state".to_owned(),
+                Content::Renamed { .. } => "new cluster id".to_owned(),
+                Content::Settings { .. } => "settings change".to_owned(),
             },
             Err(error) => error.to_string(),
         },

@@ -1,4 +1,4 @@
-//! This node's Raft: started, told what to do, stopped.
+//! The handle for starting, controlling and stopping this node's Raft instance.
 
 use crate::raft::log::LogAdapter;
 use crate::raft::machine::MachineAdapter;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Clones share it.
+/// A handle to this node's Raft instance. Clones share the instance.
 pub(crate) struct Raft<M: StateMachine> {
     pub(super) openraft: OpenRaft<M>,
     pub(crate) shared: Arc<RaftShared<M>>,
@@ -27,11 +27,11 @@ impl<M: StateMachine> Clone for Raft<M> {
 }
 
 impl<M: StateMachine> Raft<M> {
-    /// Opens Raft on what log and state hold.
+    /// Starts Raft from the stored log and state.
     ///
     /// # Errors
     ///
-    /// Settings that can't work, or a log and a state that don't belong together.
+    /// Fails if the settings are invalid, or if the log and the state are inconsistent.
     pub(crate) async fn start(shared: Arc<RaftShared<M>>) -> Result<Self, MemberError> {
         let state = &shared.state;
         let config = Arc::new(state.settings.raft()?);
@@ -62,11 +62,11 @@ impl<M: StateMachine> Raft<M> {
         self.shared.state.node
     }
 
-    /// Forms a cluster of these members, with an empty log.
+    /// Initializes a cluster with these members. The log must be empty.
     ///
     /// # Errors
     ///
-    /// Why it can't.
+    /// Returns openraft's error message.
     pub(crate) async fn form(&self, members: BTreeMap<NodeId, Peer>) -> Result<(), String> {
         let members: BTreeMap<u64, Peer> = members
             .into_iter()
@@ -76,40 +76,40 @@ impl<M: StateMachine> Raft<M> {
         formed.map_err(|error| error.to_string())
     }
 
-    /// Whether this node may stand for election.
+    /// Sets whether this node may start elections.
     pub(crate) fn stand(&self, stands: bool) {
         self.openraft.runtime_config().elect(stands);
     }
 
-    /// Has `to` elected; false if Raft has ended.
+    /// Starts a leadership transfer to `to`. Returns `false` if Raft has stopped.
     pub(crate) async fn transfer(&self, to: NodeId) -> bool {
         let trigger = self.openraft.trigger();
         trigger.transfer_leader(to.get()).await.is_ok()
     }
 
-    /// Lets Raft know of a newer durable position: it purges nothing above what it was told.
+    /// Notifies Raft of a newer durable position. Raft never purges beyond that position.
     pub(crate) async fn note_durable(&self, durable: EntryId) {
         let known = self.openraft.metrics().borrow_watched().snapshot;
         if known.as_ref().map(entry_id) < Some(durable) {
-            // An error means that Raft has ended.
+            // An error means that Raft has stopped.
             self.openraft.trigger().snapshot().await.ok();
         }
     }
 
-    /// Deletes entries from the log.
+    /// Purges the log up to `upto`.
     pub(crate) async fn purge(&self, upto: LogIndex) {
-        // An error means that Raft has ended.
+        // An error means that Raft has stopped.
         self.openraft.trigger().purge_log(upto.0).await.ok();
     }
 
-    /// The last entry known to be committed.
+    /// Returns the last entry known to be committed.
     pub(crate) fn committed(&self) -> Option<EntryId> {
         let metrics = self.openraft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.local_committed.as_ref().map(entry_id)
     }
 
-    /// Why Raft has ended, if it failed.
+    /// Returns the fatal error that stopped Raft, if there was one.
     pub(crate) fn failure(&self) -> Option<String> {
         let metrics = self.openraft.metrics();
         let metrics = metrics.borrow_watched();
@@ -117,25 +117,26 @@ impl<M: StateMachine> Raft<M> {
         failed.map(ToString::to_string)
     }
 
-    /// Waits until Raft has ended, and tells why.
+    /// Waits until Raft has stopped, and returns the reason.
     pub(crate) async fn ended(&self) -> String {
-        // They end with Raft's task, which tells why before; entries don't change them.
+        // This channel closes when Raft's task exits, after the task has published its error.
+        // Unlike the full metrics, it does not change with every entry.
         let mut changes = self.changes();
         loop {
             let goes_on = changes.next().await;
             match self.failure() {
                 Some(why) => return why,
-                None if !goes_on => return "raft's task ended".to_owned(),
+                None if !goes_on => return "the Raft task has exited".to_owned(),
                 None => {}
             }
         }
     }
 
-    /// Ends it.
+    /// Shuts Raft down.
     pub(crate) async fn stop(&self) {
-        // It fails only if Raft's task panicked; then it has stopped as well.
+        // Shutdown fails only if Raft's task panicked, in which case it has stopped anyway.
         if let Err(error) = self.openraft.shutdown().await {
-            tracing::error!(node = %self.node(), %error, "raft ended by itself");
+            tracing::error!(node = %self.node(), %error, "the Raft task exited unexpectedly");
         }
     }
 }

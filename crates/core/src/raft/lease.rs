@@ -1,38 +1,55 @@
-//! A leader's lease, looked up without asking Raft's task (safety rule 42: leases).
+//! Checking the leader lease without a round trip to Raft's task (safety rule 42: leases).
 //!
 //! ```text
-//!   Raft's task ─► published: role, term, when the requests were sent that a quorum has acknowledged ─┐
-//!   raft::wire, raft::snapshot ─► what leaves this node: commits, a leadership, a vote ───────────────┴─► leased, lease_index
+//!   Raft's metrics: role, term, send time of the last quorum-acknowledged request ─┐
+//!   outgoing messages (raft::wire, raft::snapshot): commits, transfers, votes ─────┤
+//!                                                          leased, lease_index ◄───┘
 //! ```
 //!
-//! Each member of the quorum that acknowledged a request of time `t` grants no vote until `t + lease`, unless this leader hands its
-//! leadership over or votes for another itself. What each of them promises follows from its own settings, which this node doesn't know:
-//! the lease is what every profile promises (`Settings::promised`). Until then nobody else leads, however old the figures are that tell
-//! of `t`: newer ones only tell of a later time. What old figures hide are news of this node itself: that it hands over, that it votes,
-//! and what it has committed. None of it matters to anybody before a message has left this node, and what leaves it is noted here first.
+//! A member that acknowledged a request sent at time `t` grants no vote until `t + lease`, unless
+//! this leader transfers leadership or votes for another node itself. The length of that period
+//! depends on the member's settings, which this node does not know, so the lease is the minimum
+//! over all profiles (`Settings::lease_duration`). Until it expires there is no other leader, even
+//! if the metrics that report `t` are stale, because newer metrics can only report a later time.
 //!
-//! Invariant 1: a message that hands the leadership of a term over leaves after the lease of that term has ended here.
-//! Invariant 2: an answer about a vote leaves after the leases of all terms before that of the vote have ended here.
-//! Invariant 3: a message that brings another node entries, or news of a commit, leaves after [`Lease::told`] covers the commits it tells of.
-//! Invariant 4: a lease that has ended here doesn't stand again in its term.
+//! Stale metrics can hide only this node's own actions: a leadership transfer, a vote, or a commit.
+//! These affect other nodes only after a message has left this node, and every such message is
+//! recorded here before it is sent.
 //!
-//! Why a weak read is the leader's (rule 42). Rows are computed from what is applied, at or behind `at`; before, `at` has reached
-//! `Raft::lease_index`, which was asked after the read came; afterwards `Raft::leased` gives `at`'s own term.
-//! 1. At a moment after the rows were computed nobody of a later term had been elected: by the quorum's promise while its time hasn't
-//!    come, else by invariants 1 and 2. So whatever was committed when the read came is of this term or an earlier one.
-//! 2. What earlier terms have committed stands before the first entry of this one, and `at` is of this one.
-//! 3. What this term had committed before the read came, and anybody may have seen by then, was seen on this node, whose shown
-//!    state never moves back, or on another one, which was told of it: `at` is not before it by invariant 3.
+//! - Invariant 1: the lease of a term is revoked here before a message that transfers that term's
+//!   leadership is sent.
+//! - Invariant 2: the leases of all terms before a vote's term are revoked here before the vote
+//!   response is sent.
+//! - Invariant 3: [`Lease::announced_end`] covers the commits that a message reports before any
+//!   message with entries or a commit index is sent.
+//! - Invariant 4: a revoked lease never becomes valid again in the same term.
 //!
-//! Members that change: figures of an earlier set of voters count as long. Each later set began to count when a quorum of its own
-//! had acknowledged the entry that names it, sent after `t`, and each of that quorum grants no vote for as long from then on. A leader never
-//! removes itself.
+//! # Why a weak read sees the leader's state (rule 42)
 //!
-//! A node that has told nobody anything since it started needs no promise: whoever leads later holds this term's first entry, which is
-//! committed where `at` is of this term, and nobody was sent it. So a cluster of one node needs no clock.
+//! The rows are computed from an applied state at or after the position `at`. Before the read runs,
+//! `at` has reached `Raft::lease_index`, which was called after the read arrived. After the read,
+//! `Raft::leased` returns the term of `at`.
 //!
-//! It doesn't do: clocks that run at different speeds, and voters that forgot their promise with a restart; openraft's own lease is the
-//! same. Where nothing is known of a lease, Raft's task is asked.
+//! 1. At some moment after the rows were computed, no leader of a later term had been elected. This
+//!    follows from the quorum's unexpired lease and from invariants 1 and 2. So every entry that
+//!    was committed when the read arrived belongs to this term or an earlier one.
+//! 2. Entries committed in earlier terms precede the first entry of this term, and `at` is in this
+//!    term.
+//! 3. An entry of this term that a client could have observed before the read arrived was observed
+//!    either on this node, whose visible state never moves backward, or on a node that was notified
+//!    of the commit. By invariant 3, `at` is not before that entry.
+//!
+//! Metrics from an earlier set of voters remain valid across membership changes. A later set takes
+//! effect only when a quorum of that set has acknowledged its membership entry. That entry was sent
+//! after `t`, so those voters withhold their votes for at least as long. A leader never removes
+//! itself.
+//!
+//! A node that has sent no entries or commit index since it started needs no lease. If `at` is in
+//! this term, the term's first entry is committed, so any later leader must have that entry, but no
+//! other node has received it. A single-node cluster therefore does not depend on a clock.
+//!
+//! Like openraft's own lease, this does not protect against clock drift, or against voters that
+//! forget their lease in a restart. If no lease is known here, the caller queries Raft's task.
 
 use crate::raft::TypeConfig;
 use crate::{EntryId, NodeId, Term};
@@ -40,31 +57,35 @@ use openraft::{Instant as _, RaftMetrics, ServerState};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// What has left this node and old figures don't tell.
+/// Tracks outgoing messages that affect the lease and that stale metrics would not show.
 #[derive(Default)]
 pub(crate) struct Lease {
-    /// Behind the last entry of which another node was told that it is committed, at least 1; 0 before the first such message.
+    /// One past the last index announced to another node as committed. It is 0 before the first
+    /// such message, and at least 1 afterwards.
     told: AtomicU64,
-    /// Leases of this term and of those before have ended.
+    /// The highest term whose lease has been revoked.
     ended: AtomicU64,
 }
 
 impl Lease {
-    /// A message that brings entries or tells of this commit is about to leave (invariant 3).
+    /// Records that a message with entries or with this commit position is about to be sent
+    /// (invariant 3).
     pub(crate) fn tell(&self, committed: Option<EntryId>) {
         let behind = committed.map_or(0, |id| id.index.next().0).max(1);
-        // Most messages tell nothing new, and readers share the line.
+        // Most messages announce nothing new. Skip the write then, because readers share this cache
+        // line.
         if self.told() < behind {
             self.told.fetch_max(behind, Ordering::SeqCst);
         }
     }
 
-    /// A message that hands over the leadership of `term` is about to leave (invariant 1).
+    /// Records that a message that transfers the leadership of `term` is about to be sent
+    /// (invariant 1).
     pub(crate) fn hand_over(&self, term: Term) {
         self.ended.fetch_max(term.0, Ordering::SeqCst);
     }
 
-    /// An answer that shows a vote of `term` is about to leave (invariant 2).
+    /// Records that a response with a vote in `term` is about to be sent (invariant 2).
     pub(crate) fn vote(&self, term: Term) {
         let before = term.0.saturating_sub(1);
         self.ended.fetch_max(before, Ordering::SeqCst);
@@ -78,7 +99,8 @@ impl Lease {
         term.0 <= self.ended.load(Ordering::SeqCst)
     }
 
-    /// The term in which `node` leads under a lease of this length, now, if the figures tell of one.
+    /// Returns the term in which `node` is the leader with a currently valid lease of this length,
+    /// according to `metrics`.
     pub(super) fn stands(
         &self,
         figures: &RaftMetrics<TypeConfig>,
@@ -122,10 +144,11 @@ mod tests {
         lease
     }
 
-    /// Rule 42: a lease counts from the time at which the requests were sent that a quorum acknowledged, and ends by itself, however
-    /// long the figures stay what they are: a node that was stopped for a while sees them so.
+    /// Rule 42: a lease is measured from the send time of the last request that a quorum
+    /// acknowledged. It expires even if the metrics do not change, as happens when a process is
+    /// paused.
     #[tokio::test(start_paused = true)]
-    async fn a_lease_ends_by_the_clock() {
+    async fn lease_expires_even_if_the_metrics_are_stale() {
         let (lease, figures) = (spoken(), led_by(1));
         let stands = || lease.stands(&figures, node(1), 600 * MS);
         assert_eq!(stands(), Some(Term(7)));
@@ -137,10 +160,10 @@ mod tests {
         assert_eq!(stands(), None);
     }
 
-    /// Rule 42: a node that doesn't lead has no lease, a leader has one if it was acknowledged or has told nobody anything, and if it
-    /// wasn't given up.
+    /// Rule 42: only a leader has a lease. It must have been acknowledged or have sent nothing yet,
+    /// and the lease must not have been revoked.
     #[tokio::test(start_paused = true)]
-    async fn only_an_acknowledged_or_a_silent_leader_has_a_lease() {
+    async fn lease_requires_a_leader_that_was_acknowledged_or_has_sent_nothing() {
         let stands = |lease: &Lease, figures| lease.stands(&figures, node(1), 600 * MS);
         let last_quorum_acked = None;
         let unheard = || RaftMetrics {
@@ -168,9 +191,10 @@ mod tests {
         }
     }
 
-    /// Rule 42: a leadership that is handed over takes its lease along, a vote those of all terms before its own, for good.
+    /// Rule 42: a leadership transfer permanently revokes the lease of its term, and a vote revokes
+    /// the leases of all earlier terms.
     #[test]
-    fn what_leaves_ends_leases() {
+    fn transfers_and_votes_revoke_leases() {
         let lease = Lease::default();
         let ended = |term| lease.has_ended(Term(term));
         lease.vote(Term(0));
@@ -184,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_told_is_not_forgotten() {
+    fn announced_commit_position_never_decreases() {
         let lease = Lease::default();
         let id = |index| {
             Some(EntryId {

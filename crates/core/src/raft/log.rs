@@ -1,4 +1,5 @@
-//! `RaftLogStorage` over [`LogStore`]: callbacks become futures, our entries openraft's.
+//! Implements openraft's `RaftLogStorage` on top of [`LogStore`], converting callbacks to futures
+//! and entries to openraft's type.
 
 use super::wire::{entry_in, entry_out};
 use super::{LogId, RaftEntry, RaftVote, TypeConfig, entry_id, log_id, vote_in, vote_out};
@@ -14,25 +15,26 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The log as openraft sees it. Clones share it.
+/// Adapts a [`LogStore`] for openraft. Clones share the log.
 #[derive(Clone)]
 pub(crate) struct LogAdapter {
     log: Arc<dyn LogStore>,
-    /// Bytes of entries read at once for a follower.
+    /// Maximum number of bytes in one read for replication.
     read_bytes_max: usize,
-    /// Told what is appended.
+    /// Tracks the size of appended entries.
     size: Arc<LogSize>,
-    /// What the state holds when Raft starts.
+    /// The applied index when Raft starts.
     applied: Option<LogIndex>,
-    /// Behind the last entry that is applied before Raft runs, once that is told.
+    /// One past the last entry that is replayed at startup. Set by `read_committed`.
     replayed: Arc<AtomicU64>,
 }
 
-/// Bytes of entries read in one call where all of a range is wanted.
+/// Maximum number of bytes in one read when openraft requests a whole range.
 const WHOLE_READ_BYTES: usize = 4 << 20;
 
-/// Bytes of entries that are applied before Raft runs: openraft reads 64 of them at once, however large they are. What is committed
-/// beyond is applied a few at a time, once a leader has told of it.
+/// Maximum total size of the entries replayed before Raft starts. Openraft reads 64 entries at a
+/// time during replay, regardless of their size. Later committed entries are applied in small
+/// batches, once a leader has reported them as committed.
 const REPLAY_BYTES_MAX: u64 = 64 << 20;
 
 impl LogAdapter {
@@ -51,7 +53,8 @@ impl LogAdapter {
         }
     }
 
-    /// Takes entries off the front of `range`; none: nothing of it is there.
+    /// Reads entries from the start of `range` and advances it. Returns `None` if the log has no
+    /// entries in the range.
     async fn next_of(&self, range: &mut Range<u64>) -> io::Result<Option<Vec<Entry>>> {
         let state = self.log.state();
         let first = state.purged.map_or(0, |id| id.index.next().0);
@@ -65,7 +68,7 @@ impl LogAdapter {
         Ok((!part.is_empty()).then_some(part))
     }
 
-    /// Behind the newest committed entry that may be applied before Raft runs.
+    /// Returns one past the last committed entry that fits within the replay limit.
     fn replayed_below(&self, committed: LogIndex) -> u64 {
         let behind = |below: u64| self.log.bytes_behind(below.checked_sub(1).map(LogIndex));
         let mut fits = self.applied.map_or(0, |applied| applied.next().0);
@@ -81,8 +84,10 @@ impl LogAdapter {
         fits
     }
 
-    /// The entry as a start needs it. Behind what it applies, it looks for ids and members alone, through 64 entries at once: bodies would
-    /// be more than memory holds. What is applied later comes through `entries_stream`, what is sent through `limited_get_log_entries`.
+    /// Strips the command from an entry that is read at startup but not replayed. Openraft scans
+    /// such entries, 64 at a time, only for ids and memberships, and their commands might not fit
+    /// in memory. Entries that are applied later come from `entries_stream`, and entries for
+    /// replication from `limited_get_log_entries`.
     fn at_start(&self, entry: Entry) -> Entry {
         let payload = match entry.payload {
             Payload::Command(_) if entry.id.index.0 >= self.replayed.load(Ordering::SeqCst) => {
@@ -99,11 +104,11 @@ impl LogAdapter {
     }
 }
 
-/// Calls `start` and waits for its `done`.
+/// Calls `start` and waits for its completion callback.
 async fn wait<T: Send + 'static>(start: impl FnOnce(Done<T>)) -> io::Result<T> {
     match called(start).await {
         Ok(result) => result.map_err(into_io),
-        Err(_) => Err(io::Error::other("the log's worker ended without an answer")),
+        Err(_) => Err(io::Error::other("the log's worker stopped without completing the operation")),
     }
 }
 
@@ -134,7 +139,7 @@ fn all_in(entries: Vec<Entry>) -> io::Result<Vec<RaftEntry>> {
 }
 
 impl RaftLogReader<TypeConfig> for LogAdapter {
-    /// Only a start reads like this.
+    /// Openraft calls this only during startup.
     async fn try_get_log_entries<R>(&mut self, range: R) -> io::Result<Vec<RaftEntry>>
     where
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -147,7 +152,8 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
         all_in(found)
     }
 
-    /// Entries that are applied: read a few at a time, since a range of them may be larger than memory.
+    /// Streams the entries to apply. They are read in batches, because the range may not fit in
+    /// memory.
     async fn entries_stream<R>(
         &mut self,
         range: R,
@@ -206,8 +212,8 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
         Ok(())
     }
 
-    /// The mark is never above the last entry (safety rule 9: commit mark); a log that reports more is cut here. And it is an
-    /// entry up to which Raft may read all that isn't applied at once.
+    /// Returns the commit position, clamped to the last entry (safety rule 9: commit mark) and to
+    /// the replay limit, so that Raft can safely read all unapplied entries up to it at once.
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         let state = self.log.state();
         let Some(committed) = state.committed.min(state.last) else {
@@ -261,7 +267,7 @@ mod tests {
         }
     }
 
-    /// A log of 8 MiB entries, all of them committed.
+    /// Creates a log of 8 MiB entries that are all committed.
     fn adapter(entries: u64, applied: Option<u64>) -> LogAdapter {
         let log = MemoryLog::default();
         let body = bytes::Bytes::from(vec![7; 8 << 20]);
@@ -279,9 +285,10 @@ mod tests {
         )
     }
 
-    /// Rule 26: Raft holds all of what is applied again before it runs; the parts of a large set are more than memory holds.
+    /// Rule 26: Raft holds the replayed entries in memory, and the parts of a large page set might
+    /// not fit.
     #[tokio::test]
-    async fn a_restart_reads_a_bounded_part_of_the_log_at_once() {
+    async fn replay_at_startup_is_bounded() {
         for (entries, applied, told) in [
             (5, None, 4),
             (40, None, 7),
@@ -293,10 +300,10 @@ mod tests {
         }
     }
 
-    /// Rule 26: a start looks through 64 entries at once for members, however large they are, and needs no body of them. What it
-    /// applies is whole.
+    /// Rule 26: at startup, Raft scans 64 entries at a time for memberships, regardless of their
+    /// size. Their commands are stripped, while replayed entries stay complete.
     #[tokio::test]
-    async fn a_restart_holds_no_bodies_of_what_it_only_looks_through() {
+    async fn startup_scan_does_not_load_commands() {
         let mut adapter = adapter(80, Some(4));
         let told = adapter.read_committed().await.unwrap().unwrap().index();
         let mut reader = adapter.get_log_reader().await;
@@ -312,9 +319,9 @@ mod tests {
         assert!(held < 1 << 20, "{held} bytes at once");
     }
 
-    /// Rule 26: what is applied is read entry by entry where entries are large.
+    /// Rule 26: large entries are streamed to the state machine one at a time.
     #[tokio::test]
-    async fn entries_that_are_applied_come_in_order() {
+    async fn entries_are_streamed_in_order() {
         let mut adapter = adapter(9, None);
         let stream = adapter.entries_stream(3..8).await;
         let indexes: Vec<u64> = stream

@@ -1,11 +1,17 @@
-//! `RaftStateMachine` over [`StateMachine`]: abort, prepare, finish, replies, in this order for each entry; and
-//! the two answers about snapshots.
+//! Implements openraft's `RaftStateMachine` on top of [`StateMachine`]. For each entry, it aborts a
+//! stale epoch, calls `prepare` and `finish`, and delivers the replies. It also provides snapshots
+//! to openraft.
 //!
-//! Invariant 1 (safety rule 15: snapshot position): before Raft runs, a snapshot is exactly the durable position with
-//! its members; afterwards it is the newest entry end, pinned for sending.
-//! Invariant 2 (safety rule 16: repair below Raft): where the state isn't trusted, entries are acknowledged to openraft
-//! unapplied; the state's own position stays where it is, and a repair applies them later.
-//! Invariant 3: no snapshot is built that covers more than Raft has handed over, though a repair may have made that durable.
+//! Invariant 1 (safety rule 15: snapshot position): before Raft has started, the current snapshot
+//! is exactly the durable position with its membership. Afterwards it is the newest applied state,
+//! pinned for sending.
+//!
+//! Invariant 2 (safety rule 16: repair below Raft): while the node is quarantined, entries are
+//! acknowledged to openraft without being applied. The state machine's position does not advance,
+//! and a repair applies the entries later.
+//!
+//! Invariant 3: a snapshot never covers more entries than Raft has delivered, even if a repair has
+//! made a later state durable.
 
 use super::snapshot::Carrier;
 use super::wire::{entry_out, stored};
@@ -26,18 +32,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Entries handed to the apply worker at once.
+/// Maximum number of entries passed to the apply worker at once.
 const CHUNK_ENTRIES: usize = 64;
 
-/// So many bytes of them end a chunk: a part of a large page set is 8 MiB.
+/// Size in bytes at which a chunk of entries is closed. One part of a large page set is 8 MiB.
 const CHUNK_BYTES: usize = 4 << 20;
 
-/// What may heal by itself, a full disk perhaps, is tried again this often.
+/// Interval between attempts to apply an entry after a transient error, such as a full disk.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 type Snapshot<M> = openraft::alias::SnapshotOf<TypeConfig, Carrier<M>>;
 
-/// The state as openraft sees it.
+/// Adapts a [`StateMachine`] for openraft.
 pub(crate) struct MachineAdapter<M: StateMachine> {
     shared: Arc<RaftShared<M>>,
 }
@@ -47,7 +53,7 @@ impl<M: StateMachine> MachineAdapter<M> {
         Self { shared }
     }
 
-    /// Applies entries of one leadership.
+    /// Applies entries that all belong to the same term.
     async fn apply_group(&self, mut entries: VecDeque<Entry>) -> io::Result<()> {
         let Some(first) = entries.front() else {
             return Ok(());
@@ -59,7 +65,7 @@ impl<M: StateMachine> MachineAdapter<M> {
         while state.trust.borrow().applies() {
             let applied = self.shared.worker.call(|applier| applier.apply(entries));
             let Err(Stuck { rest, halt }) = applied.await.map_err(io::Error::other)? else {
-                // Epochs may begin again behind a state that was replaced.
+                // If these entries replaced the state, new epochs are allowed again.
                 state.epochs.keep_only(term).await;
                 return Ok(());
             };
@@ -79,14 +85,14 @@ impl<M: StateMachine> MachineAdapter<M> {
                 }
             };
             if error.retry == Retry::Safe {
-                tracing::warn!(entry = ?failed, %error, "an entry waits to be applied");
+                tracing::warn!(entry = ?failed, %error, "failed to apply an entry; retrying");
                 tokio::time::sleep(RETRY_INTERVAL).await;
             } else if failed == last_failed {
                 state.quarantine(&error);
             }
             (entries, last_failed) = (rest, failed);
         }
-        let cause = "it is committed, but this node's state can't apply it".to_owned();
+        let cause = "the request was committed, but this node cannot apply it".to_owned();
         state.in_flight.fail_all(&WriteError::Unknown { cause });
         Ok(())
     }
@@ -123,14 +129,15 @@ fn members(end: &EntryEnd) -> Result<Membership, CodecError> {
     stored(metadata.members_at, metadata.members)
 }
 
-/// Entries that are applied in one go, and whom Raft has wait for that.
+/// A batch of entries to apply, with the responders to notify afterwards.
 #[derive(Default)]
 struct Chunk {
     entries: VecDeque<Entry>,
     responders: Vec<ApplyResponder<TypeConfig>>,
 }
 
-/// The next entry, and what is ready behind it, bounded in number and bytes. None: that was all.
+/// Waits for the next entry and adds any further entries that are ready, up to the count and size
+/// limits. Returns `None` at the end of the stream.
 async fn chunk<S>(ready: &mut S) -> io::Result<Option<Chunk>>
 where
     S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin,
@@ -146,7 +153,7 @@ where
         if chunk.entries.len() == CHUNK_ENTRIES || bytes >= CHUNK_BYTES {
             break;
         }
-        // What isn't ready begins the next chunk.
+        // Don't wait: an entry that is not ready yet starts the next chunk.
         next = ready.next().now_or_never().flatten();
     }
     Ok((!chunk.entries.is_empty()).then_some(chunk))
@@ -182,8 +189,9 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for MachineAdapter<M> {
         Ok(())
     }
 
-    /// None while nothing is durable: openraft may purge what a built snapshot covers. None too where a repair is ahead of
-    /// openraft, which takes a snapshot of what it hasn't handed over for impossible.
+    /// Returns `None` while no state is durable, because openraft may purge the entries that a
+    /// snapshot covers. Also returns `None` while a repaired state is ahead of openraft, which
+    /// assumes that a snapshot never covers undelivered entries.
     async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<Builder<M>> {
         let durable = self.shared.state.machine.durable();
         if durable.id.map(|id| id.index.0)
@@ -200,14 +208,14 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for MachineAdapter<M> {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder<M> {
-        let nothing = || io::Error::other("nothing is durable yet");
+        let nothing = || io::Error::other("no state is durable yet");
         let built = self.try_create_snapshot_builder(true).await;
         built.unwrap_or_else(|| Builder(Some(Err(nothing()))))
     }
 
     async fn install_snapshot(&mut self, _: &SnapshotMeta, snapshot: Carrier<M>) -> io::Result<()> {
         let Carrier::Sink(sink) = snapshot else {
-            let what = "the state is behind its own durable position, which can't be";
+            let what = "internal error: the applied state is older than the durable position";
             return Err(io::Error::other(what));
         };
         self.shared.state.epochs.bar().await;
@@ -218,7 +226,7 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for MachineAdapter<M> {
             .call(|applier| applier.install_trusted(sink));
         let installed = installed.await.map_err(io::Error::other)?;
         installed.map_err(|error: MachineError| {
-            tracing::error!(%error, "a snapshot that was received whole can't be installed");
+            tracing::error!(%error, "failed to install a received snapshot");
             io::Error::other(error)
         })?;
         self.shared.state.hand_over(end);
@@ -234,14 +242,14 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for MachineAdapter<M> {
     }
 }
 
-/// Tells openraft what is durable, once.
+/// A single-use snapshot builder that reports the durable position to openraft.
 pub(crate) struct Builder<M: StateMachine>(Option<io::Result<Snapshot<M>>>);
 
 impl<M: StateMachine> RaftSnapshotBuilder<TypeConfig> for Builder<M> {
     type SnapshotData = Carrier<M>;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot<M>> {
-        let used = || Err(io::Error::other("a snapshot builder builds once"));
+        let used = || Err(io::Error::other("a snapshot builder can only be used once"));
         self.0.take().unwrap_or_else(used)
     }
 }
@@ -253,7 +261,7 @@ mod tests {
     use futures_util::stream;
     use openraft::EntryPayload;
 
-    /// The sizes of the chunks in which entries of `bytes` each come.
+    /// Returns the chunk lengths for `entries` entries of `bytes` bytes each.
     async fn chunks(entries: u64, bytes: usize) -> Vec<usize> {
         let body = bytes::Bytes::from(vec![7; bytes]);
         let entry = |index| crate::raft::RaftEntry {
@@ -271,7 +279,7 @@ mod tests {
         sizes
     }
 
-    /// Rule 26: what is applied in one go is bounded in bytes, too.
+    /// Rule 26: a batch of entries to apply is limited in bytes as well as in count.
     #[tokio::test]
     async fn large_entries_are_applied_one_at_a_time() {
         assert_eq!(chunks(130, 10).await, [64, 64, 2]);

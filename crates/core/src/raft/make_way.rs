@@ -1,15 +1,17 @@
-//! A leader that can't propose asks for another one: whoever meets a full log asks, the owner of the leadership's changes answers.
+//! A channel for requesting that this leader step down. Any task that finds the log full sends a
+//! request, and `cluster::disk_full` responds.
 
 use tokio::sync::{mpsc, oneshot};
 
-/// The asking side. Clones share it.
+/// The sending side. Clones share the channel.
 #[derive(Clone)]
 pub(crate) struct MakeWay(mpsc::Sender<oneshot::Sender<bool>>);
 
-/// Those that wait for an answer: whether this node doesn't lead any more.
+/// The receiving side. The response to each request says whether this node is no longer the leader.
 pub(crate) type WayRequests = mpsc::Receiver<oneshot::Sender<bool>>;
 
-/// The proposer and a round of strong reads, each with one request at a time.
+/// Capacity of the channel. Only the proposer and the strong-read round send requests, each one at
+/// a time.
 const REQUESTS_MAX: usize = 4;
 
 pub(crate) fn make_way() -> (MakeWay, WayRequests) {
@@ -18,10 +20,11 @@ pub(crate) fn make_way() -> (MakeWay, WayRequests) {
 }
 
 impl MakeWay {
-    /// Asks for a leader whose log has space; whether this node doesn't lead any more.
+    /// Requests a transfer to a voter whose log has space. Returns whether this node is no longer
+    /// the leader.
     pub(crate) async fn ask(&self) -> bool {
         let (to, answer) = oneshot::channel();
-        // Nobody answers once the member ends.
+        // The channel closes when the member stops.
         self.0.send(to).await.is_ok() && answer.await.unwrap_or(false)
     }
 }

@@ -1,4 +1,4 @@
-//! The members as Raft works with them, committed or not: who votes, who answers, and their changes.
+//! Queries and changes of Raft's effective membership, which may not be committed yet.
 
 use crate::raft::{Raft, TypeConfig, entry_id, node_id};
 use crate::state::{Cluster, ClusterMember, Members};
@@ -13,16 +13,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// One step of a change of the members.
+/// One step of a membership change.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
-    /// New learners.
+    /// Adds a learner.
     Add(NodeId, Peer),
-    /// A member is at another address.
+    /// Updates a member's addresses.
     Move(NodeId, Peer),
-    /// A learner votes from now on; none: what a former leader left half done is finished.
+    /// Promotes a learner. `None` completes a change that a previous leader left unfinished.
     Promote(Option<NodeId>),
-    /// A voter stays as a learner.
+    /// Demotes a voter to a learner.
     Demote(NodeId),
     RemoveLearner(NodeId),
     RemoveVoter(NodeId),
@@ -34,22 +34,22 @@ pub(crate) enum Changed {
     Made(EntryId),
     /// An earlier change isn't committed yet.
     Busy,
-    /// This node doesn't lead.
+    /// This node is not the leader.
     NotLeader(Option<NodeId>),
-    /// The change can't be made.
+    /// The change is invalid.
     Refused(String),
 }
 
-/// What a leader knows of another member.
+/// The leader's view of another member.
 pub(crate) struct Follower {
-    /// What of its log is known to be equal to the leader's.
+    /// The last entry known to be replicated on the member.
     pub matched: Option<EntryId>,
-    /// Time since it last acknowledged the leader.
+    /// Time since the member's last acknowledgement.
     pub acknowledged: Option<Duration>,
 }
 
 impl Change {
-    /// And whether a voter that leaves stays a learner.
+    /// Converts to openraft's change, and a flag that says whether removed voters remain learners.
     fn into_raft(self) -> (ChangeMembers<u64, Peer>, bool) {
         let peers = |node: NodeId, peer| BTreeMap::from([(node.get(), peer)]);
         let ids = |node: NodeId| BTreeSet::from([node.get()]);
@@ -78,7 +78,7 @@ impl<M: StateMachine> Raft<M> {
         Members::out(self.stored().membership())
     }
 
-    /// The members with the cluster that they belong to.
+    /// Returns the current members together with the cluster id and settings.
     pub(crate) fn cluster(&self) -> Cluster {
         let metrics = self.openraft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -99,7 +99,7 @@ impl<M: StateMachine> Raft<M> {
         }
     }
 
-    /// Publishes the cluster until Raft ends: first what it is now.
+    /// Publishes the current cluster view, and then every change, until Raft stops.
     pub(crate) async fn publish_cluster(self) {
         let (mut changes, mut metadata) = (self.changes(), self.state().metadata.subscribe());
         loop {
@@ -126,7 +126,7 @@ impl<M: StateMachine> Raft<M> {
         });
     }
 
-    /// Whether `node` is a voter among the newest members, committed or not.
+    /// Returns whether `node` is a voter in the effective membership.
     pub(crate) fn is_voter(&self, node: NodeId) -> bool {
         let metrics = self.openraft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -134,13 +134,13 @@ impl<M: StateMachine> Raft<M> {
         voters.iter().any(|set| set.contains(&node.get()))
     }
 
-    /// Where the member `node` is now.
+    /// Returns the current addresses of the member `node`.
     pub(crate) fn peer(&self, node: NodeId) -> Option<Peer> {
         let known = self.stored().membership().get_node(&node.get()).cloned()?;
         Some(self.shared.addresses.of(node, &known))
     }
 
-    /// What this leader knows of `node`; nothing on another node.
+    /// Returns the leader's view of `node`. All fields are `None` if this node is not the leader.
     pub(crate) fn follower(&self, node: NodeId) -> Follower {
         let metrics = self.openraft.metrics();
         let metrics = metrics.borrow_watched();
@@ -158,7 +158,7 @@ impl<M: StateMachine> Raft<M> {
         }
     }
 
-    /// The voters that acknowledged this leader lately; itself too.
+    /// Returns the voters that have recently acknowledged this leader, including this node.
     pub(crate) fn voters_heard(&self) -> BTreeSet<NodeId> {
         let lately = self.election_timeout_max();
         let is_heard = |voter: &NodeId| {
@@ -170,14 +170,16 @@ impl<M: StateMachine> Raft<M> {
         voters.filter(is_heard).collect()
     }
 
-    /// Of the other voters that are heard and `wanted`, the one that is known to have the most of the log: the next leader.
+    /// Chooses the next leader: the most up-to-date of the other responsive voters that satisfy
+    /// `wanted`.
     pub(crate) fn successor(&self, wanted: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let others = self.voters_heard().into_iter();
         let others = others.filter(|voter| *voter != self.node() && wanted(*voter));
         others.max_by_key(|voter| (self.follower(*voter).matched, Reverse(*voter)))
     }
 
-    /// Whether the newest members that the log names have no other data directory under this node's id.
+    /// Returns `false` if the newest membership in the log has a different data directory under
+    /// this node's id.
     pub(crate) fn is_itself(&self) -> bool {
         let metrics = self.openraft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -189,14 +191,15 @@ impl<M: StateMachine> Raft<M> {
         estranged <= newest && known.is_none_or(|known| known.directory == directory)
     }
 
-    /// Makes one step of a change.
+    /// Executes one step of a membership change.
     pub(crate) async fn change_members(&self, change: Change) -> Changed {
         let (change, retain) = change.into_raft();
         let changed = self.openraft.change_membership(change, retain);
         outcome(Box::pin(changed).await)
     }
 
-    /// Waits until what this node publishes shows the members of the entry `change`; false if Raft has ended.
+    /// Waits until Raft's metrics show the membership of the entry `change`. Returns `false` if
+    /// Raft has stopped.
     pub(crate) async fn shows(&self, change: EntryId) -> bool {
         let mut progress = self.progress();
         while self.stored().log_id().as_ref().map(entry_id) < Some(change) {
@@ -227,7 +230,7 @@ fn outcome(
             ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
         ) => Changed::Busy,
         ClientWriteError::ChangeMembershipError(error) => {
-            Changed::Refused(format!("the members can't be changed so: {error}"))
+            Changed::Refused(format!("invalid membership change: {error}"))
         }
         ClientWriteError::PreconditionFailed(_) => Changed::NotLeader(None),
     }

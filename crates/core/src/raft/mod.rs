@@ -75,9 +75,10 @@ impl fmt::Display for Command {
     }
 }
 
-// One runtime type for production and simulation: seeded by the node's entropy, it is as good as the
-// thread's generator there and reproducible here. A type parameter would be seen in every public signature.
-// R is empty: clients wait in our own in-flight table, since a held reply isn't openraft's to keep.
+// Production and simulation use the same runtime type, because a type parameter would appear in
+// every public signature. Its random generator is seeded from the node's entropy, so it is random
+// in production and reproducible in the simulation. `R` is empty because clients wait in this
+// crate's in-flight table, which also holds the replies that page mode computes in advance.
 openraft::declare_raft_types!(
     pub(crate) TypeConfig:
         D = Command,
@@ -98,8 +99,9 @@ pub(crate) type Membership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 type OpenRaft<M> = openraft::Raft<TypeConfig, MachineAdapter<M>>;
 
-/// Runs `future` with a randomness of its own: everything that openraft spawns or draws below it follows
-/// from `seed`. Every task that calls openraft is wrapped so.
+/// Runs `future` with its own random generator. All randomness that openraft uses within it,
+/// including in spawned tasks, derives from `seed`. Every task that calls openraft must be wrapped
+/// in this function.
 pub(crate) fn scoped<F: Future>(seed: u64, future: F) -> impl Future<Output = F::Output> {
     Runtime::scope(seed, future)
 }
@@ -115,9 +117,9 @@ fn entry_id(id: &LogId) -> EntryId {
     }
 }
 
-/// The id of a member that openraft names.
+/// Converts an id from openraft to a [`NodeId`].
 fn node_id(number: u64) -> NodeId {
-    NodeId::new(number).expect("every number was a node id when it was given to openraft")
+    NodeId::new(number).expect("openraft is only given valid node ids")
 }
 
 fn vote_out(vote: &RaftVote) -> Vote {
@@ -131,7 +133,7 @@ fn vote_out(vote: &RaftVote) -> Vote {
 fn vote_in(vote: Vote) -> Result<RaftVote, CodecError> {
     let node = vote
         .node
-        .ok_or_else(|| CodecError::Meaning(format!("a vote of term {} for nobody", vote.term)))?;
+        .ok_or_else(|| CodecError::Meaning(format!("vote in term {} has no candidate", vote.term)))?;
     Ok(if vote.committed {
         RaftVote::new_committed(vote.term.0, node.get())
     } else {

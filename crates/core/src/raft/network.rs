@@ -1,4 +1,5 @@
-//! `RaftNetworkV2` over [`Transport`](crate::Transport): what a leader or a candidate sends, each kind on its way.
+//! Implements openraft's `RaftNetworkV2` on top of [`Transport`](crate::Transport), sending each
+//! kind of request on its own lane.
 
 use super::client::{Client, Rpc, Use, failed};
 use super::snapshot::{self, Carrier};
@@ -18,7 +19,7 @@ use openraft::raft::{
 };
 use std::sync::Arc;
 
-/// Makes clients.
+/// The factory for Raft clients.
 pub(crate) struct Network<M: StateMachine> {
     shared: Arc<RaftShared<M>>,
 }
@@ -42,14 +43,14 @@ impl<M: StateMachine> RaftNetworkFactory<TypeConfig> for Network<M> {
 }
 
 fn mismatch<T>(asked: &str) -> Rpc<T> {
-    Err(failed(format!("{asked} was answered with something else")))
+    Err(failed(format!("unexpected response to {asked}")))
 }
 
 fn meant<T>(result: Result<T, CodecError>) -> Rpc<T> {
     result.map_err(|error| failed(error.to_string()))
 }
 
-/// The answer to a request for a vote, real or tentative.
+/// Converts the response to a vote or pre-vote request.
 fn vote(answer: Answer) -> Rpc<VoteResponse<TypeConfig>> {
     match answer {
         Answer::Vote {
@@ -57,7 +58,7 @@ fn vote(answer: Answer) -> Rpc<VoteResponse<TypeConfig>> {
             granted,
             last,
         } => meant(ballot_in(vote, granted, last)),
-        _ => mismatch("a request for a vote"),
+        _ => mismatch("a vote request"),
     }
 }
 

@@ -1,10 +1,15 @@
-//! News of commits on their way to the followers, which apply an entry once they hear that it is committed.
+//! Commit-index propagation. A follower applies an entry only once it learns that the entry is
+//! committed.
 //!
-//! The next entries tell of it too. So a request that brings nothing else waits a moment for them, and where writes follow each other
-//! neither it nor its answer is sent. Another member that asked this node for something relies on the answer, and has to have heard of
-//! the commit by then: while it waits no news do, nor any of what was applied when it got its answer.
+//! Every append request carries the commit index. An empty append request is therefore delayed by
+//! up to 1 ms, so that the commit index can piggyback on the next entries. With back-to-back writes
+//! this saves the request and its response.
 //!
-//! It doesn't do: heartbeats, which tell of commits by themselves.
+//! A member that has sent a request to this node needs the commit index in order to act on the
+//! response. There is therefore no delay while such a request is pending, nor for entries that had
+//! been applied when its response was sent.
+//!
+//! Heartbeats also carry the commit index, and are not affected by this module.
 
 use super::TypeConfig;
 use crate::LogIndex;
@@ -14,14 +19,15 @@ use openraft::raft::AppendEntriesRequest;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long news wait for entries: less than a follower needs to notice that it is behind.
+/// Maximum delay of a commit notification. It is too short for a follower to consider itself
+/// lagging.
 const WAIT_MAX: Duration = Duration::from_millis(1);
 
-/// One that another member has asked.
+/// A guard for a pending request from another member.
 pub(crate) struct Question<'a>(&'a News);
 
 impl Question<'_> {
-    /// It gets its answer, with this entry applied here.
+    /// Marks the request as completed, with `applied` as the last entry applied on this node.
     pub(crate) fn answered(self, applied: LogIndex) {
         let behind = applied.next().0;
         let News(hurry) = self.0;
@@ -36,15 +42,15 @@ impl Drop for Question<'_> {
     }
 }
 
-/// Which news may not wait.
+/// Decides which commit notifications must be sent without delay.
 #[derive(Default)]
 pub(crate) struct News(watch::Sender<Hurry>);
 
 #[derive(Clone, Copy, Default)]
 struct Hurry {
-    /// Members' questions that have no answer yet.
+    /// Number of pending requests from other members.
     asked: usize,
-    /// Behind the last entry whose commit has to be told at once.
+    /// One past the last entry whose commit must be announced immediately.
     behind: u64,
 }
 
@@ -55,21 +61,23 @@ impl Hurry {
 }
 
 impl News {
-    /// Another member asks for something, and waits while the question lives.
+    /// Registers a request from another member. It is pending until the returned guard is dropped.
     pub(crate) fn asked(&self) -> Question<'_> {
         self.0.send_modify(|hurry| hurry.asked += 1);
         Question(self)
     }
 
-    /// Returns when a follower that was told of commits up to this one may have to hear of more at once.
+    /// Returns when a follower that knows of the commits up to `announced` may need a newer commit
+    /// index immediately.
     pub(super) async fn urgent_behind(&self, told: LogIndex) {
         let mut hurry = self.0.subscribe();
         let untold = told.next();
-        // The sender is a field of `self`.
+        // This cannot fail, because `self` owns the sender.
         drop(hurry.wait_for(|hurry| hurry.is_on(untold.next().0)).await);
     }
 
-    /// The next request to send. openraft takes the answer to one for those before it, too.
+    /// Returns the next request to send, skipping empty requests that a later request supersedes.
+    /// Openraft treats a response as covering all earlier requests too.
     pub(super) async fn next<S>(&self, input: &mut S) -> Option<AppendEntriesRequest<TypeConfig>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + FusedStream + Unpin,
@@ -91,7 +99,7 @@ impl News {
                     Some(next) => request = next,
                     None => break,
                 },
-                // The sender is a field of `self`.
+                // This cannot fail, because `self` owns the sender.
                 _ = hurry.wait_for(|hurry| hurry.is_on(committed)) => break,
                 () = &mut over => break,
             }
@@ -116,7 +124,7 @@ mod tests {
         }
     }
 
-    /// A request that tells of a commit, with an entry or without.
+    /// Creates an append request with the given commit index and an optional entry.
     fn request(committed: u64, entry: Option<u64>) -> AppendEntriesRequest<TypeConfig> {
         let vote = Vote {
             term: Term(1),
@@ -135,7 +143,8 @@ mod tests {
         }
     }
 
-    /// What leaves and when, in us, if each request comes at its time.
+    /// Feeds in each request at its time in milliseconds, and returns the time, commit index and
+    /// entry count of each request that is sent.
     async fn leave(
         news: &News,
         coming: Vec<(u64, AppendEntriesRequest<TypeConfig>)>,
@@ -155,18 +164,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn news_travel_with_the_next_entries_or_leave_alone_soon() {
+    async fn commit_index_piggybacks_on_entries_or_is_sent_after_a_short_delay() {
         let news = News::default();
         let together = vec![(0, request(4, None)), (1, request(4, Some(5)))];
         assert_eq!(leave(&news, together).await, [(1, 4, 1)]);
         let alone = vec![(0, request(4, None)), (50, request(4, Some(5)))];
         assert_eq!(leave(&news, alone).await, [(1, 4, 0), (50, 4, 1)]);
         let last = vec![(0, request(4, None))];
-        assert_eq!(leave(&news, last).await, [(0, 4, 0)], "no more come");
+        assert_eq!(leave(&news, last).await, [(0, 4, 0)], "there is no delay at the end of the stream");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_somebody_was_told_of_is_told_at_once() {
+    async fn commit_covered_by_a_response_is_sent_immediately() {
         let news = News::default();
         news.asked().answered(LogIndex(4));
         let coming = vec![
@@ -181,7 +190,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nothing_waits_while_another_member_does() {
+    async fn no_delay_while_a_peer_request_is_pending() {
         let news = News::default();
         let question = news.asked();
         let coming = || vec![(0, request(4, None)), (10, request(5, Some(6)))];

@@ -1,4 +1,4 @@
-//! Commands on their way into the log.
+//! Proposing commands to Raft.
 
 use crate::raft::{Command, Raft, TypeConfig, entry_id, node_id};
 use crate::state::{Content, Envelope};
@@ -11,24 +11,25 @@ use openraft::raft::ClientWriteResult;
 use openraft::vote::leader_id_std::CommittedLeaderId;
 use std::sync::atomic::Ordering;
 
-/// A command that was handed to Raft.
+/// A command that has been submitted to Raft.
 pub(crate) struct Proposal(OneshotReceiverOf<TypeConfig, ClientWriteResult<TypeConfig>>);
 
-/// Why a command wasn't committed in its term.
+/// The reason why a command was not committed in its term.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Unproposed {
-    /// It was never proposed: this node doesn't lead, or hands its leadership over.
+    /// The command was never appended, because this node is not the leader or is transferring
+    /// leadership.
     NotLeader(Option<NodeId>),
-    /// Another leader took over before it was committed, and may have it.
+    /// Another leader took over before the command was committed, and may still commit it.
     Discarded,
-    /// Raft has ended, and nobody knows what became of it.
+    /// Raft has stopped. The outcome is unknown.
     Stopped,
-    /// Raft failed, and nobody knows what became of it.
+    /// Raft failed. The outcome is unknown.
     Failed(String),
 }
 
 impl Proposal {
-    /// Waits until it is applied here. May be dropped and called again.
+    /// Waits until the command is applied on this node. This method is cancel safe.
     pub(crate) async fn applied(&mut self) -> Result<EntryId, Unproposed> {
         outcome((&mut self.0).await)
     }
@@ -47,8 +48,8 @@ fn outcome<E>(verdict: Result<ClientWriteResult<TypeConfig>, E>) -> Result<Entry
 }
 
 impl<M: StateMachine> Raft<M> {
-    /// Hands a command to Raft, to be proposed in `term` or not at all (safety rule 23: pipeline holes). None: Raft has
-    /// ended.
+    /// Submits a command, which is appended in `term` or not at all (safety rule 23: pipeline
+    /// holes). Returns `None` if Raft has stopped.
     pub(crate) async fn propose(&self, term: Term, command: Bytes) -> Option<Proposal> {
         let (responder, verdict) = ProgressResponder::complete_only();
         let write = self.openraft.write(Command(command));
@@ -58,7 +59,7 @@ impl<M: StateMachine> Raft<M> {
         taken.ok().map(|()| Proposal(verdict))
     }
 
-    /// The same for a command of `core`'s own, for which no client waits.
+    /// Like `propose`, for an internal command that no client is waiting for.
     pub(crate) async fn propose_own(
         &self,
         term: Term,
@@ -88,9 +89,10 @@ mod tests {
         }
     }
 
-    /// Rule 23: what Raft refused was never proposed; what was appended and lost may be in the log.
+    /// Rule 23: a command that Raft rejected was never appended, while a discarded command may
+    /// still be in another node's log.
     #[test]
-    fn each_verdict_of_raft_has_its_meaning() {
+    fn raft_errors_map_to_proposal_errors() {
         type Verdict = Result<ClientWriteResult<TypeConfig>, oneshot::error::RecvError>;
         let of = |verdict: Verdict| outcome(verdict).unwrap_err();
         let refused = |to| of(Ok(Err(ClientWriteError::ForwardToLeader(to))));

@@ -1,4 +1,4 @@
-//! The index that a read has to wait for, asked of Raft's task.
+//! Obtaining a read index from Raft's task.
 
 use crate::raft::{Raft, entry_id, node_id};
 use crate::{EntryId, ReadError, StateMachine};
@@ -8,15 +8,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 impl<M: StateMachine> Raft<M> {
-    /// The read index of this leader, confirmed by a majority after this was called.
+    /// Returns a read index, after a majority has confirmed this leader in a round that started
+    /// after this call.
     pub(crate) async fn read_index(&self) -> Result<EntryId, ReadError> {
         let index = self.linearizer(ReadPolicy::ReadIndex).await?;
         self.shared.confirmed.fetch_add(1, Ordering::Relaxed);
         Ok(index)
     }
 
-    /// The read index under this leader's lease, whose followers promise so much at least. Where that is over and they were heard
-    /// within this node's own time, a majority confirms it; a leader that hears too few of them fails at once.
+    /// Returns a read index under the lease that all profiles guarantee. If that lease has expired
+    /// but this node's own, longer lease has not, confirms leadership with a majority. If both have
+    /// expired, fails immediately.
     pub(crate) async fn leased_read_index(&self) -> Result<EntryId, ReadError> {
         let promised = Some(self.state().settings.promised());
         let known = LinearizerOption::new(promised, false).with_wait_timeout(Duration::ZERO);
@@ -35,7 +37,7 @@ impl<M: StateMachine> Raft<M> {
                 let leader = to.leader_id.map(node_id);
                 Err(ReadError::NotLeader { leader })
             }
-            // In name alone: no majority confirms it.
+            // This node considers itself the leader, but no majority confirms that.
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
                 Err(ReadError::NotLeader { leader: None })
             }

@@ -1,4 +1,4 @@
-//! The answering side: what a member does with the links that others open to it.
+//! Handling of incoming Raft requests.
 
 use super::snapshot;
 use super::wire::{Answer, Append, Appended, Ask, Beat, ballot_out, transfer_out};
@@ -13,16 +13,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::time::Instant;
 
-/// Why a link was given up.
+/// The reason why an incoming link was closed.
 #[derive(Debug, thiserror::Error)]
 enum ServeError {
     #[error(transparent)]
     Transport(#[from] TransportError),
     #[error(transparent)]
     Codec(#[from] CodecError),
-    #[error("raft has stopped: {0}")]
+    #[error("Raft has stopped: {0}")]
     Stopped(String),
-    #[error("no space for entries: the leader tries again later")]
+    #[error("no space in the log for the entries; the leader will retry")]
     Full,
 }
 
@@ -31,7 +31,7 @@ fn stopped(error: impl std::fmt::Display) -> ServeError {
 }
 
 impl<M: StateMachine> Raft<M> {
-    /// Serves one link of Raft's own lanes until it ends.
+    /// Serves one link on a Raft lane until it closes.
     pub(crate) async fn serve(&self, from: NodeId, lane: Lane, link: Link) {
         let (raft, shared) = (&self.openraft, &self.shared);
         let served = match lane {
@@ -41,15 +41,16 @@ impl<M: StateMachine> Raft<M> {
                 snapshot::receive(link, raft, shared).await;
                 Ok(())
             }
-            Lane::Client => unreachable!("served elsewhere"),
+            Lane::Client => unreachable!("the client lane is handled by member::serve"),
         };
         if let Err(error) = served {
-            tracing::debug!(%from, ?lane, %error, "a link ended");
+            tracing::debug!(%from, ?lane, %error, "a Raft link failed");
         }
     }
 }
 
-/// Takes a window of append requests: openraft works on the next while the log syncs the last.
+/// Handles pipelined append requests: openraft processes the next request while the log syncs the
+/// previous one.
 async fn appends<M: StateMachine>(
     link: Link,
     raft: &OpenRaft<M>,
@@ -59,7 +60,7 @@ async fn appends<M: StateMachine>(
         mut sender,
         receiver,
     } = link;
-    // One more than the newest commit index that a request on this link has reported; 0: none.
+    // One past the highest commit index reported on this link, or 0 if there is none yet.
     let commit_end = Arc::new(AtomicU64::new(0));
     let reported = commit_end.clone();
     let requests = requests(receiver, raft.clone(), shared.clone()).inspect(move |request| {
@@ -79,8 +80,9 @@ async fn appends<M: StateMachine>(
     Ok(())
 }
 
-/// The requests on a link; they end with it, with the first that can't be read, and with the first that there is no
-/// space for: openraft would take an append that the log refuses for the end of everything.
+/// Returns the stream of requests on a link. It ends when the link closes, at the first invalid
+/// request, or at the first request for which the log has no space, because openraft treats a
+/// failed append as fatal.
 fn requests<M: StateMachine>(
     receiver: Box<dyn FrameReceiver>,
     raft: OpenRaft<M>,
@@ -95,7 +97,7 @@ fn requests<M: StateMachine>(
                     (request, (receiver, raft, shared))
                 }),
                 Err(error) => {
-                    tracing::debug!(%error, "an append link ended");
+                    tracing::debug!(%error, "an append link failed");
                     None
                 }
             }
@@ -103,8 +105,8 @@ fn requests<M: StateMachine>(
     )
 }
 
-/// Before Raft hears of members among whom another data directory has this node's id, the node stops standing for election (see
-/// `quarantine`).
+/// Disables elections if `request` contains a membership that has a different data directory under
+/// this node's id. This must happen before Raft sees the entry (see `divergence::quarantine`).
 fn estrange<M: StateMachine>(
     request: &AppendEntriesRequest<TypeConfig>,
     raft: &OpenRaft<M>,
@@ -148,7 +150,7 @@ fn fits(request: &AppendEntriesRequest<TypeConfig>, log: &dyn LogStore) -> Resul
     }
 }
 
-/// Answers one thing at a time.
+/// Handles control requests one at a time.
 async fn control<M: StateMachine>(
     mut link: Link,
     raft: &OpenRaft<M>,

@@ -1,4 +1,4 @@
-//! What Raft's tasks on this node share.
+//! State shared by the Raft tasks of this node.
 
 use crate::raft::addresses::Addresses;
 use crate::raft::lease::Lease;
@@ -12,47 +12,49 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use tokio::sync::watch;
 
-/// One per member, behind an `Arc`.
+/// The shared state of one member's Raft tasks.
 pub(crate) struct RaftShared<M: StateMachine> {
     pub state: Arc<LocalState<M>>,
     pub worker: ApplyWorker<M>,
     pub replacer: Replacer<M>,
     pub transport: Arc<dyn Transport>,
-    /// What ends a lease of this node, and what a read under it has to show.
+    /// Tracks lease revocations and the commit position that a lease read must include.
     pub lease: Arc<Lease>,
-    /// What the followers have to hear at once.
+    /// Decides when followers are notified of commits.
     pub news: Arc<News>,
     pub timers: Timers,
-    /// Followers that commits do without.
+    /// The followers that commits currently do not need.
     pub append_standby: Arc<Standby>,
-    /// Followers that confirmations of reads do without.
+    /// The followers that read confirmations currently do not need.
     pub heartbeat_standby: Standby,
-    /// Read indexes that a majority has confirmed.
+    /// Number of read indexes that a majority has confirmed.
     pub confirmed: AtomicU64,
-    /// The members Raft works with, and their cluster: links are opened to where they are now.
+    /// The effective membership and the cluster id. New links use these addresses.
     pub cluster: watch::Sender<Arc<Cluster>>,
-    /// Where they were found, if it is elsewhere.
+    /// Overrides for members that were found at another address.
     pub addresses: Addresses,
     pub snapshots: Snapshots<M::Sink>,
-    /// The newest entry handed to Raft that names another directory under this node's id.
+    /// The index of the newest received membership entry that has a different data directory under
+    /// this node's id.
     pub estranged: AtomicU64,
-    /// Whether Raft runs: what it is told of snapshots changes then (safety rule 15: snapshot position).
+    /// Whether Raft has started, which changes the snapshot that is reported to it (safety rule 15:
+    /// snapshot position).
     pub running: AtomicBool,
-    /// Commands proposed here.
+    /// Number of commands proposed by this node.
     pub proposed: AtomicU64,
 }
 
-/// States under way between the members.
+/// The state and counters of snapshot transfers.
 pub(crate) struct Snapshots<S> {
-    /// Snapshots that Raft asked for, as they arrive.
+    /// Incoming Raft snapshots.
     pub inbox: Arc<Inbox<S>>,
-    /// Where those come in that replace a state that isn't trusted.
+    /// Incoming repair snapshots, which replace a quarantined state.
     pub repairs: Arc<Inbox<S>>,
-    /// Bytes of chunks that were sent, repairs too.
+    /// Number of chunk bytes sent, including repairs.
     pub sent_bytes: AtomicU64,
-    /// Pages that weren't sent because the receiver had them.
+    /// Number of pages omitted because the receiver already had them.
     pub skipped_pages: AtomicU64,
-    /// Links over which one went on that had begun over another.
+    /// Number of transfers that resumed on a new link.
     pub resumed: AtomicU64,
 }
 

@@ -1,20 +1,24 @@
-//! Followers that a majority does without.
+//! Batching for followers that the quorum does not need.
 //!
-//! A commit needs a majority, and so does the confirmation of a read. Where they follow each other faster than [`PAUSE`], a voter that
-//! came too late for the last one stands by: it is sent one request for all that gathered during a pause. That saves it most of its
-//! syncs, and the leader most of the messages to it.
+//! Commits and read confirmations need only a majority. When they follow each other at intervals
+//! shorter than [`PAUSE`], a voter that responded too late for the previous one goes on *standby*:
+//! it receives a single request for everything that accumulated during a pause. This saves the
+//! voter most of its syncs, and the leader most of its messages to that voter.
 //!
 //! ```text
 //!   leader      1  2  3  4  5  6  7
 //!   needed      1  2  3  4  5  6  7
-//!   standing by 1        2-4      5-7
+//!   on standby  1        2-4      5-7
 //! ```
 //!
-//! Invariant 1: the voters that don't stand by are a majority.
-//! Invariant 2: after [`PAUSES_MAX`] pauses a voter races the others again, so a near one that was late once doesn't leave clients to a far one.
+//! Invariant 1: the voters that are not on standby form a majority.
 //!
-//! It decides when a request leaves, never what counts as acknowledged. If one of that majority stalls, clients wait until the pause is
-//! over, and the voter that they needed then stands by no more. Read replicas never do: they are there to be fresh.
+//! Invariant 2: after [`PAUSES_MAX`] pauses, a voter gets requests without delay again, so that a
+//! nearby voter that was late once does not make clients depend on a distant voter.
+//!
+//! Standby affects only when a request is sent, never what counts as acknowledged. If a voter in
+//! the majority stalls, clients wait until the pause ends, and the voter that was then needed
+//! leaves standby. Read replicas are never on standby, because their purpose is to be up to date.
 
 use crate::NodeId;
 use crate::state::Cluster;
@@ -23,20 +27,23 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The shortest time that tokio's timers have; it ends at the next full millisecond behind that.
+/// The length of a pause, which is the resolution of tokio's timers. The pause is rounded up to the
+/// next full millisecond.
 pub(super) const PAUSE: Duration = Duration::from_millis(1);
 
 const PAUSES_MAX: u32 = 32;
 
-/// Requests without a pause that follow: the first ones only bring it level with the others.
+/// Number of requests sent without delay after `PAUSES_MAX` pauses. The first few only let the
+/// voter catch up.
 const RACED: u32 = 4;
 
-/// How often in a row one follower came too late. A pause makes it late by itself.
+/// Counts how many consecutive times a follower was late. A pause itself makes the follower late,
+/// so the count wraps around.
 #[derive(Default)]
 pub(super) struct Streak(u32);
 
 impl Streak {
-    /// Counts a request; whether a pause is due.
+    /// Counts a request and returns whether to pause.
     pub(super) fn pauses(&mut self, was_late: bool) -> bool {
         self.0 = if was_late {
             self.0 % (PAUSES_MAX + RACED) + 1
@@ -47,13 +54,13 @@ impl Streak {
     }
 }
 
-/// Those that stand by for one kind of request.
+/// Tracks how many voters are on standby for one kind of request.
 pub(crate) struct Standby {
     cluster: watch::Receiver<Arc<Cluster>>,
     voters: AtomicUsize,
 }
 
-/// One of them, until it is dropped.
+/// One voter's standby slot, released on drop.
 struct Place<'a>(&'a Standby);
 
 impl Drop for Place<'_> {
@@ -68,7 +75,8 @@ impl Standby {
         Self { cluster, voters }
     }
 
-    /// Holds back the next request to a follower that came too late; returns at once if it may not stand by.
+    /// Delays the next request to a follower that was late. Returns immediately if the follower
+    /// cannot go on standby.
     pub(super) async fn pause(&self, node: NodeId) {
         if let Some(_place) = self.place(node) {
             tokio::time::sleep(PAUSE).await;
@@ -94,7 +102,7 @@ mod tests {
     use crate::memory::Switchboard;
 
     #[test]
-    fn one_that_is_always_late_races_again_and_again() {
+    fn late_follower_periodically_gets_requests_without_delay() {
         let mut streak = Streak::default();
         for _again in 0..3 {
             assert!((0..PAUSES_MAX).all(|_| streak.pauses(true)));
@@ -104,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_never_stands_by_nor_does_a_read_replica() {
+    fn standby_excludes_a_majority_and_read_replicas() {
         let node = |id| NodeId::new(id).unwrap();
         for (voters, spare) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2)] {
             let member = |id| {
@@ -119,7 +127,7 @@ mod tests {
             assert!(standby.place(node(7)).is_none() && standby.place(node(8)).is_none());
             for _again in 0..2 {
                 let places = Vec::from_iter((2..=7).filter_map(|id| standby.place(node(id))));
-                assert_eq!(places.len(), spare, "of {voters}");
+                assert_eq!(places.len(), spare, "with {voters} voters");
             }
         }
     }

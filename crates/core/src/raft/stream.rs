@@ -1,14 +1,20 @@
-//! Replication to one follower: a window of append requests under way on a link of its own.
+//! Pipelined replication to one follower, with a window of append requests in flight on a dedicated
+//! link.
 //!
 //! ```text
-//!   slot ─► pull the next request ─► encode ─► link ─► follower ─► answers in order ─► slot is free again
+//!   acquire a slot ─► next request ─► link ─► follower ─► responses in order ─► release the slot
 //! ```
 //!
-//! The slot is taken *before* the request is pulled: while no slot is free, new entries gather and leave as
-//! one larger request. The first answer that refuses ends the stream; an answer can't reach another stream,
-//! because each has its own link. openraft waits between tries *inside* the requests it hands out, so the first
-//! one is pulled before the link is opened: a peer that refuses connections would be tried without a pause
-//! otherwise. Invariant 1: requests sent and not answered never exceed the window.
+//! A slot is acquired *before* the next request is taken from openraft. While the window is full,
+//! new entries therefore accumulate into one larger request. The first rejection ends the stream.
+//! Each stream has its own link, so a response cannot reach the wrong stream.
+//!
+//! Openraft implements its retry backoff *inside* the request stream. The first request is
+//! therefore taken before the link is opened. Otherwise a peer that refuses connections would be
+//! retried in a busy loop.
+//!
+//! Invariant 1: the number of requests in flight never exceeds the window.
+//!
 //! Invariant 2: the link stays open in both directions until the last response has been read.
 
 use super::TypeConfig;
@@ -31,31 +37,32 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
-/// Why a stream ended.
+/// The reason why a stream failed.
 #[derive(Debug, thiserror::Error)]
 enum StreamError {
     #[error(transparent)]
     Transport(#[from] TransportError),
     #[error(transparent)]
     Codec(#[from] CodecError),
-    #[error("the follower ended the stream")]
+    #[error("the follower closed the stream")]
     Ended,
-    #[error("the follower is too far behind, at entry {0}: it is sent a snapshot")]
+    #[error("the follower is too far behind, at entry {0}, and will be sent a snapshot")]
     CutOff(LogIndex),
-    #[error("the follower left an append request unanswered for {0:?}")]
+    #[error("the follower did not respond to an append request within {0:?}")]
     Silent(Duration),
 }
 
-/// Both ends of a window.
+/// The window state shared by the sending and receiving halves.
 struct Window {
-    /// Append requests that may be unanswered.
+    /// Maximum number of append requests in flight.
     requests: usize,
     slots: Semaphore,
-    /// Sent and not answered.
+    /// Number of requests in flight.
     unanswered: AtomicUsize,
-    /// Behind the last entry that the follower has acknowledged on this stream; zero before the first.
+    /// One past the last entry that the follower has acknowledged on this stream, or zero if there
+    /// is none yet.
     matched_end: AtomicU64,
-    /// Nothing more is sent.
+    /// Set when all requests have been sent.
     complete: watch::Sender<bool>,
 }
 
@@ -75,7 +82,8 @@ impl Window {
         end.checked_sub(1).map(LogIndex)
     }
 
-    /// The commit that a request tells of, if the others have made it without this follower. None while the follower catches up.
+    /// Returns the request's commit index if it was reached without this follower. Returns `None`
+    /// while the follower is catching up.
     fn passed_by(&self, request: &AppendEntriesRequest<TypeConfig>) -> Option<LogIndex> {
         let committed = LogIndex(request.leader_commit?.index());
         let last = LogIndex(request.entries.last()?.log_id.index());
@@ -86,12 +94,13 @@ impl Window {
         self.unanswered.load(Ordering::Acquire) == 0
     }
 
-    /// Whether all requests are sent and answered.
+    /// Returns whether all requests have been sent and have a response.
     fn is_over(&self) -> bool {
         *self.complete.borrow() && self.all_answered()
     }
 
-    /// Returns once all requests are sent and answered. To be asked anew after each answer.
+    /// Returns once all requests have been sent and have a response. Call it again after each
+    /// response.
     async fn over(&self) {
         let mut complete = self.complete.subscribe();
         let known = complete.wait_for(|complete| *complete).await.is_ok();
@@ -101,7 +110,7 @@ impl Window {
     }
 }
 
-/// Aborts the writing half with the reading one.
+/// Aborts the sending task when the receiving half is dropped.
 struct Writer(openraft::alias::JoinHandleOf<TypeConfig, ()>);
 
 impl Drop for Writer {
@@ -110,7 +119,7 @@ impl Drop for Writer {
     }
 }
 
-/// The writing half.
+/// The sending half of a stream.
 struct Requests {
     to: NodeId,
     window: Arc<Window>,
@@ -128,12 +137,13 @@ struct Answers {
     done: bool,
 }
 
-/// How long a request may be unanswered: long enough for a slow sync, too short to wait for TCP.
+/// Returns the timeout for an append request. It allows for a slow sync but is shorter than TCP's
+/// own timeouts.
 fn silence_max(settings: &Settings) -> Duration {
     Duration::from_millis(settings.election_timeout_max_ms.max(1000))
 }
 
-/// Sends `input` to the client's peer and answers the follower's answers.
+/// Sends `input` to the client's peer and returns the stream of responses.
 pub(super) async fn stream<'s, M, S>(
     client: &'s mut Client<M>,
     mut input: S,
@@ -188,15 +198,16 @@ impl Requests {
                 window.complete.send_replace(true);
                 drop(input);
                 // Invariant 2: dropping `sender` would half-close the connection, and many proxies
-                // then close the other direction too. `Writer` ends this task with the stream.
+                // then close the other direction too. `Writer` aborts this task when the stream
+                // ends.
                 return std::future::pending().await;
             };
             let before = window.unanswered.fetch_add(1, Ordering::AcqRel);
-            debug_assert!(before < window.requests, "invariant 1");
+            debug_assert!(before < window.requests, "requests in flight exceed the window");
             let passed = window.passed_by(&request);
             let frame = codec::encode(&Append::out(request, &self.lease));
             if sender.send(frame).await.is_err() {
-                // The reading half sees the same broken link and reports it.
+                // The receiving half sees the same broken link and reports it.
                 return;
             }
             if streak.pauses(passed.is_some())
@@ -207,7 +218,7 @@ impl Requests {
         }
     }
 
-    /// A member that has asked for something waits for the entries too.
+    /// Pauses for standby, unless a member's pending request needs the entries urgently.
     async fn stand_by(&self, told: LogIndex) {
         tokio::select! {
             biased;
@@ -241,8 +252,9 @@ impl Answers {
         }
     }
 
-    /// The next answer; none once all requests are answered and no more come. The follower's goodbye isn't waited for: on
-    /// a link that broke meanwhile it never comes.
+    /// Returns the next response, or `None` once all requests have a response and no more will be
+    /// sent. It does not wait for the follower to close the link, which would never happen if the
+    /// connection has been lost.
     async fn answer(&mut self) -> Result<Option<StreamAppendResult<TypeConfig>>, StreamError> {
         let frame = {
             let waited = silence(&self.window, self.silence_max);
@@ -261,14 +273,15 @@ impl Answers {
             };
         };
         if self.window.all_answered() {
-            let what = "an answer to no request".to_owned();
+            let what = "received a response without a request".to_owned();
             return Err(CodecError::Meaning(what).into());
         }
         Ok(Some(codec::decode::<Appended>(&frame)?.into_raft()?))
     }
 }
 
-/// Returns when a follower that is known to be here isn't waited for any more (safety rule 17: log retention).
+/// Returns when log retention gives up on a follower at position `matched` (safety rule 17: log
+/// retention).
 async fn cut_off(
     matched: Option<LogIndex>,
     cut_offs: &mut watch::Receiver<Option<LogIndex>>,
@@ -278,14 +291,14 @@ async fn cut_off(
     };
     let is_cut = cut_offs.wait_for(|cut| *cut > Some(matched)).await.is_ok();
     if !is_cut {
-        // The member ends, and this stream with it.
+        // The member is stopping, which also ends this stream.
         std::future::pending::<()>().await;
     }
     matched
 }
 
-/// Returns when requests were unanswered during a whole `limit`, and no answer came (the caller's wait for
-/// one ends this).
+/// Returns when requests have been in flight for a whole period of `limit`. The caller drops this
+/// future when a response arrives.
 async fn silence(window: &Window, limit: Duration) {
     let mut before = false;
     loop {
@@ -305,8 +318,8 @@ mod tests {
     use crate::memory::{MemoryLog, Switchboard};
     use crate::state::Retention;
 
-    /// Rule 17: a follower that needs what has to go isn't waited for; one that is beyond it, or of which
-    /// nothing is known yet, is.
+    /// Rule 17: a follower that needs entries that must be purged is cut off. A follower that is
+    /// past them, or whose position is not known yet, is not.
     #[tokio::test(start_paused = true)]
     async fn a_follower_too_far_behind_is_cut_off() {
         let retention = Retention::new(Arc::new(MemoryLog::default()));
@@ -322,10 +335,10 @@ mod tests {
         assert!(waits(None).await && waits(Some(7)).await);
         assert!(!waits(Some(6)).await);
         retention.cut_off(Some(LogIndex(2)));
-        assert!(!waits(Some(6)).await, "it never moves down");
+        assert!(!waits(Some(6)).await, "the cut-off position never decreases");
     }
 
-    /// Both ends of a link for entries.
+    /// Returns both ends of a link on the append lane.
     async fn link() -> (Link, Link) {
         let (board, node) = (Switchboard::default(), |id| NodeId::new(id).unwrap());
         let (near, far) = (board.plug(node(1)), board.plug(node(2)));
@@ -335,7 +348,7 @@ mod tests {
         (link.unwrap(), other)
     }
 
-    /// What reads the answers on `link`; no more requests come.
+    /// Returns the receiving half of a stream on `link` that has no more requests to send.
     async fn answers(link: Link, unanswered: usize) -> Answers {
         let Link { sender, receiver } = link;
         let window = Arc::new(Window::new(4));
@@ -360,19 +373,20 @@ mod tests {
         }
     }
 
-    /// A link that says nothing any more doesn't keep a stream alive whose requests are all answered.
+    /// An unresponsive link does not keep a stream alive once all requests have a response.
     #[tokio::test(start_paused = true)]
-    async fn a_goodbye_that_never_comes_is_not_waited_for() {
+    async fn finished_stream_does_not_wait_for_the_follower_to_close() {
         let (near, _silent) = link().await;
         let mut answers = answers(near, 0).await;
         let ended = tokio::time::timeout(Duration::from_secs(60), answers.answer()).await;
         assert!(matches!(ended, Ok(Ok(None))));
     }
 
-    /// A goodbye that is seen before the stream's own end is no broken link, which would pause the replication: a new
-    /// leader that searched for the end of a follower's log took 100 ms for each step.
+    /// If the follower closes the link after its last response, that is not an error. An error
+    /// would trigger a backoff, and a new leader would need 100 ms for each step of its search for
+    /// the end of the follower's log.
     #[tokio::test(start_paused = true)]
-    async fn a_goodbye_is_regular_behind_all_answers_only() {
+    async fn close_is_an_error_only_with_requests_in_flight() {
         for unanswered in [0, 1] {
             let (near, far) = link().await;
             drop(far);

@@ -1,11 +1,12 @@
-//! The tasks of one member: seeded, and ended together.
+//! The background tasks of one member, which have seeded randomness and are aborted together.
 
 use crate::raft::scoped;
 use sqlrep_env::Entropy;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::task::JoinSet;
 
-/// Spawns tasks. Clones share them; [`end`](Self::end) ends them all.
+/// A set of tasks. Clones share the set, and [`abort_all`](Self::abort_all) aborts every task in
+/// it.
 #[derive(Clone)]
 pub(crate) struct Tasks {
     running: Arc<Mutex<Option<JoinSet<()>>>>,
@@ -20,7 +21,8 @@ impl Tasks {
         }
     }
 
-    /// Spawns `task` with a randomness of its own. After the end it is dropped unrun.
+    /// Spawns `task` with its own random generator. After `abort_all`, the task is dropped without
+    /// running.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let task = Box::pin(scoped(self.entropy.next(), task));
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
@@ -30,7 +32,7 @@ impl Tasks {
         }
     }
 
-    /// Aborts every task; each ends at its next wait.
+    /// Aborts every task at its next await point.
     pub(crate) fn end(&self) {
         let running = self
             .running

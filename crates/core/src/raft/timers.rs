@@ -1,15 +1,16 @@
-//! When Raft looks at the time.
+//! Heartbeat and election timers that minimize wakeups on an idle node.
 //!
-//! openraft ticks five times for each heartbeat, to see whether one is due, or an election. That would be most of what an idle node does, so
-//! it ticks only while an election may be due:
+//! Openraft ticks five times per heartbeat interval to check whether a heartbeat or an election is
+//! due. That would be most of the work of an idle node, so ticks are enabled only while an election
+//! may be due:
 //!
-//! | this node | openraft ticks | heartbeats |
+//! | state of this node | openraft ticks | heartbeats |
 //! | --- | --- | --- |
-//! | leads | no | are asked for here |
-//! | has heard its leader within the shortest election timeout | no | |
+//! | leader | no | triggered by this module |
+//! | had leader contact within the minimum election timeout | no | |
 //! | any other | yes | |
 //!
-//! When a node stands for election is still openraft's decision, and no lease depends on a tick.
+//! Openraft still decides when to start an election, and no lease depends on a tick.
 
 use crate::StateMachine;
 use crate::raft::Raft;
@@ -17,28 +18,29 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// What the timers are told.
+/// Inputs to the timer task.
 #[derive(Default)]
 pub(crate) struct Timers {
-    /// A leader sends no heartbeats.
+    /// Whether heartbeats are paused.
     silent: AtomicBool,
     heartbeat: Notify,
 }
 
 impl Timers {
-    /// A heartbeat was taken. The thread is awake for it, so the next look is put off now; entries come too often for that.
+    /// Records a received heartbeat. The thread is already awake, so this is a cheap moment to
+    /// reset the timer. Append requests are too frequent to do the same.
     pub(super) fn heard_heartbeat(&self) {
         self.heartbeat.notify_one();
     }
 }
 
 impl<M: StateMachine> Raft<M> {
-    /// Whether this node sends heartbeats while it leads.
+    /// Sets whether this node sends heartbeats while it is the leader.
     pub(crate) fn beat(&self, beats: bool) {
         self.shared.timers.silent.store(!beats, Ordering::Relaxed);
     }
 
-    /// Runs until Raft has ended.
+    /// Runs the timers until Raft stops.
     pub(crate) async fn keep_time(self) {
         let mut changes = self.changes();
         loop {
@@ -52,7 +54,7 @@ impl<M: StateMachine> Raft<M> {
         }
     }
 
-    /// It never returns.
+    /// Enables openraft's ticks while there is no recent leader contact. Never returns.
     async fn follow(&self) {
         let state = self.state();
         let timeout = Duration::from_millis(state.settings.election_timeout_min_ms);
@@ -67,14 +69,14 @@ impl<M: StateMachine> Raft<M> {
         }
     }
 
-    /// It never returns.
+    /// Triggers heartbeats periodically. Never returns.
     async fn lead(&self) {
         self.openraft.runtime_config().tick(false);
         let state = self.state();
         let period = Duration::from_millis(state.settings.heartbeat_ms.max(1));
         loop {
             if !self.shared.timers.silent.load(Ordering::Relaxed) {
-                // An error means that Raft has ended, and the leadership with it.
+                // An error means that Raft has stopped.
                 self.openraft.trigger().heartbeat().await.ok();
             }
             state.rhythm.next(period).await;

@@ -1,10 +1,11 @@
-//! Who leads, as far as this node knows.
+//! This node's view of its role and of the current leader.
 //!
-//! openraft tells news on two channels: on one (`metrics`) with every entry, on the other (`server_metrics`) when role, leader,
-//! vote or members change. Whoever waits for the latter waits on the second, so that entries wake nobody, and looks at what
-//! that channel tells: it is told first, so that the other may still show what was before.
+//! Openraft publishes on two channels: `metrics` changes with every entry, and `server_metrics`
+//! only when the role, leader, vote or membership changes. Tasks that wait for leadership changes
+//! use `server_metrics`, so that entries do not wake them. They must also read their values from
+//! that channel, because it is updated first and `metrics` may still be stale.
 //!
-//! Invariant 1: what [`Raft::view`] answers changes only with a change on `server_metrics`, or with its end.
+//! Invariant 1: the result of [`Raft::view`] changes only when `server_metrics` changes or closes.
 
 use crate::raft::{Raft, TypeConfig, node_id, vote_out};
 use crate::{EntryId, LogIndex, NodeId, StateMachine, Term, Vote};
@@ -16,26 +17,27 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Between two looks at who leads, at least and at most.
+/// Minimum and maximum interval between checks for a leader.
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(20));
 
-/// A node's part in the cluster.
+/// A node's Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Proposes.
+    /// The node proposes entries.
     Leader,
-    /// Votes and follows.
+    /// The node replicates entries and votes.
     Follower,
-    /// Stands for election.
+    /// The node is running for election.
     Candidate,
-    /// Follows without a vote.
+    /// The node replicates entries but does not vote.
     Learner,
     /// Raft has stopped.
     Stopped,
 }
 
 impl Role {
-    /// What Raft calls it; no conversion trait, whose implementation would be public.
+    /// Converts openraft's state. This is not a `From` implementation, which would expose
+    /// openraft's type publicly.
     fn of(state: ServerState) -> Self {
         match state {
             ServerState::Leader => Self::Leader,
@@ -47,7 +49,7 @@ impl Role {
     }
 }
 
-/// A moment's view; it may be overtaken as soon as it is read.
+/// A point-in-time view, which may be stale as soon as it is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RaftView {
     pub role: Role,
@@ -55,13 +57,13 @@ pub(crate) struct RaftView {
     pub leader: Option<NodeId>,
 }
 
-/// Changes of what Raft publishes.
+/// A subscription to one of Raft's metrics channels.
 pub(crate) struct Changes<T>(WatchReceiverOf<TypeConfig, T>)
 where
     T: openraft::OptionalSend + openraft::OptionalSync + 'static;
 
 impl<T: openraft::OptionalSend + openraft::OptionalSync + 'static> Changes<T> {
-    /// Waits for the next one; false once Raft has ended.
+    /// Waits for the next change. Returns `false` once Raft has stopped.
     pub(crate) async fn next(&mut self) -> bool {
         self.0.changed().await.is_ok()
     }
@@ -69,7 +71,7 @@ impl<T: openraft::OptionalSend + openraft::OptionalSync + 'static> Changes<T> {
 
 impl<M: StateMachine> Raft<M> {
     pub(crate) fn view(&self) -> RaftView {
-        // Its end is told on the other channel alone, before this one ends.
+        // Shutdown is published only on `metrics`, before `server_metrics` closes.
         let ended = self.openraft.metrics().borrow_watched().state == ServerState::Shutdown;
         let metrics = self.openraft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -84,35 +86,35 @@ impl<M: StateMachine> Raft<M> {
         }
     }
 
-    /// The term in which this node leads.
+    /// Returns the current term if this node is the leader.
     pub(crate) fn leads(&self) -> Option<Term> {
         let view = self.view();
         let leads = view.role == Role::Leader && view.leader == Some(self.node());
         leads.then_some(view.term)
     }
 
-    /// The leader, if that is another node.
+    /// Returns the leader if it is another node.
     pub(crate) fn leader_elsewhere(&self) -> Option<NodeId> {
         let leader = self.view().leader;
         leader.filter(|leader| *leader != self.node())
     }
 
-    /// This node's vote.
+    /// Returns this node's vote.
     pub(crate) fn vote(&self) -> Vote {
         vote_out(&self.openraft.server_metrics().borrow_watched().vote)
     }
 
-    /// Changes of role, leader, vote and members.
+    /// Subscribes to changes of role, leader, vote and membership.
     pub(crate) fn changes(&self) -> Changes<RaftServerMetrics<TypeConfig>> {
         Changes(self.openraft.server_metrics())
     }
 
-    /// The same, and each entry on this node and on its followers.
+    /// Subscribes to all metrics, including the log positions of this node and its followers.
     pub(crate) fn progress(&self) -> Changes<RaftMetrics<TypeConfig>> {
         Changes(self.openraft.metrics())
     }
 
-    /// Waits until this node leads; none if Raft has ended.
+    /// Waits until this node is the leader and returns its term, or `None` if Raft has stopped.
     pub(crate) async fn elected(&self) -> Option<Term> {
         let mut changes = self.changes();
         loop {
@@ -125,47 +127,49 @@ impl<M: StateMachine> Raft<M> {
         }
     }
 
-    /// Waits until this node doesn't lead in `term`; at once if it doesn't now.
+    /// Waits until this node is not the leader in `term`. Returns immediately if that is already
+    /// the case.
     pub(crate) async fn lost(&self, term: Term) {
         let mut changes = self.changes();
         while self.leads() == Some(term) && changes.next().await {}
     }
 
-    /// Waits until this node follows somebody else than `leader`.
+    /// Waits until `leader` is no longer this node's leader.
     pub(crate) async fn unfollowed(&self, leader: NodeId) {
         let mut changes = self.changes();
         while self.view().leader == Some(leader) && changes.next().await {}
     }
 
-    /// Waits until this node knows of another leader than itself, or Raft has ended.
+    /// Waits until another node is known to be the leader, or Raft has stopped.
     pub(crate) async fn succeeded(&self) {
         let mut changes = self.changes();
         while self.leader_elsewhere().is_none() && changes.next().await {}
     }
 
-    /// Waits a little for news of who leads; false once the deadline has passed.
+    /// Waits briefly for a leadership change. Returns `false` once the deadline has passed.
     pub(crate) async fn poll_leader(&self, deadline: Instant) -> bool {
         let mut changes = self.changes();
         let (least, most) = POLL_INTERVAL;
         tokio::time::sleep(least).await;
-        // Without news it is looked at all the same; an end of the news shows in the next look.
+        // The caller checks again whether the wait saw a change, a timeout or a closed channel.
         let news = tokio::time::timeout(most - least, changes.next()).await;
         drop(news);
         Instant::now() < deadline
     }
 
-    /// The longest time after which a node that hears no leader stands for election.
+    /// Returns the upper bound of the randomized election timeout.
     pub(crate) fn election_timeout_max(&self) -> Duration {
         Duration::from_millis(self.state().settings.election_timeout_max_ms)
     }
 
-    /// Who leads, if that has been heard lately. Raft goes by the name of a leader that is gone until another one is elected, after
-    /// a restart by the one of before, and by this node's own while no majority answers it.
+    /// Returns the leader if there has been recent contact with it. Raft itself keeps reporting a
+    /// failed leader until another is elected, the previous leader after a restart, and this node
+    /// even after it has lost its quorum.
     pub(crate) fn leader_heard(&self) -> Option<NodeId> {
         let leader = self.view().leader?;
         let is_recent = |age: Duration| age < 2 * self.election_timeout_max();
         let heard = match self.quorum_age() {
-            // A quorum has just elected it, and had no time for more.
+            // This node was just elected, and no request has been acknowledged yet.
             Some(Duration::MAX) => true,
             Some(age) => is_recent(age),
             None => self.state().contact.age().is_some_and(is_recent),
@@ -173,7 +177,8 @@ impl<M: StateMachine> Raft<M> {
         heard.then_some(leader)
     }
 
-    /// Time since a quorum followed this leader: openraft's leader doesn't step down when it is cut off. None on another node.
+    /// Returns the time since a quorum acknowledged this leader, or `None` if this node is not the
+    /// leader. Openraft's leader does not step down when it is partitioned.
     pub(crate) fn quorum_age(&self) -> Option<Duration> {
         self.leads()?;
         let metrics = self.openraft.metrics();
@@ -186,7 +191,8 @@ impl<M: StateMachine> Raft<M> {
         Some(acknowledged.map_or(Duration::MAX, |at| at.elapsed()))
     }
 
-    /// The term in which this node leads under a lease that stands while this is called; none if that isn't known here.
+    /// Returns the term in which this node currently holds a valid leader lease, or `None` if no
+    /// such lease is known.
     pub(crate) fn leased(&self) -> Option<Term> {
         let figures = self.openraft.metrics();
         let figures = figures.borrow_watched();
@@ -194,8 +200,9 @@ impl<M: StateMachine> Raft<M> {
         self.shared.lease.stands(&figures, self.node(), length)
     }
 
-    /// What a weak read that came before this call waits for: what anybody may know to be committed, in the term of the lease.
-    /// None if Raft has to be asked.
+    /// Returns the position that a weak read must wait for, if the read arrived before this call:
+    /// the last entry that any node may know to be committed, in the term of the lease. Returns
+    /// `None` if the caller must query Raft's task.
     pub(crate) fn lease_index(&self) -> Option<EntryId> {
         let term = self.leased()?;
         let handed_over = self.state().handed_over.load(Ordering::SeqCst);

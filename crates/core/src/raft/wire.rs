@@ -1,13 +1,14 @@
-//! What members say to each other for Raft, in our own types: an upgrade of openraft changes no byte here.
+//! The Raft messages between members. They use this crate's own types, so an openraft upgrade does
+//! not change the wire format.
 //!
-//! | lane | asks | answers |
+//! | lane | request | response |
 //! | --- | --- | --- |
-//! | append | [`Append`], a window of them | [`Appended`], in order; the link ends after the first refusal |
-//! | control | [`Ask`] | [`Answer`], one at a time |
-//! | snapshot | [`Piece`]: head, chunks, end | [`Progress`]: where to begin, what is at hand, acknowledged bytes, then the outcome |
+//! | append | [`AppendRequest`], pipelined | [`AppendResponse`], until the first rejection |
+//! | control | [`ControlRequest`] | [`ControlResponse`], one at a time |
+//! | snapshot | [`SnapshotFrame`]: header, chunks, end | [`SnapshotProgress`] |
 //!
-//! Invariant 1: entries of one [`Append`] follow each other and its `previous` without a hole, checked where
-//! the bytes come in, because openraft trusts it.
+//! Invariant 1: the entries of an [`AppendRequest`] are consecutive and directly follow `previous`.
+//! This is checked on receipt, because openraft assumes it.
 
 use super::{LogId, Membership, RaftEntry, RaftVote, TypeConfig, entry_id, log_id, node_id};
 use super::{vote_in, vote_out};
@@ -45,7 +46,7 @@ impl Members {
             .map(|(id, peer)| (id.get(), peer))
             .collect();
         openraft::Membership::new(voters, peers)
-            .map_err(|error| CodecError::Meaning(format!("members that can't be: {error}")))
+            .map_err(|error| CodecError::Meaning(format!("invalid membership: {error}")))
     }
 }
 
@@ -81,7 +82,7 @@ pub(super) fn entry_in(entry: Entry) -> Result<RaftEntry, CodecError> {
     })
 }
 
-/// AppendEntries (Raft, figure 2); without entries, a heartbeat or news of what is committed.
+/// AppendEntries (Raft, figure 2). Without entries, it is a heartbeat or a commit notification.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Append {
     pub vote: Vote,
@@ -91,7 +92,7 @@ pub(super) struct Append {
 }
 
 impl Append {
-    /// To be sent from here on: `lease` knows what it tells.
+    /// Converts a request for sending, and records its commit position in `lease`.
     pub(super) fn out(ask: AppendEntriesRequest<TypeConfig>, lease: &Lease) -> Self {
         let committed = ask.leader_commit.as_ref().map(entry_id);
         lease.tell(committed);
@@ -117,7 +118,7 @@ impl Append {
         })
     }
 
-    /// Invariant 1.
+    /// Checks invariant 1.
     fn check(&self) -> Result<(), CodecError> {
         let mut next = self.previous.map_or(LogIndex(0), |id| id.index.next());
         let mut term = self.previous.map(|id| id.term);
@@ -125,7 +126,7 @@ impl Append {
             if id.index != next || Some(id.term) < term || id.term > self.vote.term {
                 let leader = self.vote.term;
                 return Err(CodecError::Meaning(format!(
-                    "entry {id} where {next} of a leader of term {leader} belongs"
+                    "unexpected entry {id}: expected index {next} from a leader of term {leader}"
                 )));
             }
             (next, term) = (id.index.next(), Some(id.term));
@@ -134,14 +135,14 @@ impl Append {
     }
 }
 
-/// The answer to one [`Append`] of a window.
+/// The response to an [`AppendRequest`] on the append lane.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Appended {
-    /// On disk up to here, equal to the leader's log.
+    /// The follower's log is durable and matches the leader's up to this entry.
     Matching(Option<EntryId>),
-    /// No such entry here: the leader has to step back.
+    /// The follower does not have this entry, so the leader must retry from an earlier one.
     Conflict(EntryId),
-    /// A newer term is known here.
+    /// The follower has seen a newer term.
     HigherVote(Vote),
 }
 
@@ -163,7 +164,7 @@ impl Appended {
     }
 }
 
-/// RequestVote, real or tentative.
+/// A RequestVote message, for a vote or a pre-vote.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Ballot {
     pub vote: Vote,
@@ -187,7 +188,7 @@ impl Ballot {
     }
 }
 
-/// Asked on the control lane.
+/// A request on the control lane.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Ask {
     Heartbeat(Append),
@@ -201,7 +202,8 @@ pub(super) enum Ask {
 }
 
 impl Ask {
-    /// Ends the lease first, so that the message can't overtake it.
+    /// Converts a transfer request for sending. The lease is revoked first, so that it cannot
+    /// outlive the transfer.
     pub(super) fn transfer(ask: &TransferLeaderRequest<TypeConfig>, lease: &Lease) -> Self {
         let from = vote_out(ask.from_leader());
         lease.hand_over(from.term);
@@ -213,7 +215,7 @@ impl Ask {
     }
 }
 
-/// Answered on the control lane.
+/// A response on the control lane.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Answer {
     Heartbeat(Beat),
@@ -225,7 +227,7 @@ pub(super) enum Answer {
     Transfer(Result<(), NotTaken>),
 }
 
-/// The answer to one append request on the control lane.
+/// The response to an append request on the control lane.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Beat {
     Success,
@@ -254,7 +256,7 @@ impl Beat {
     }
 }
 
-/// Why a node that was asked to lead doesn't.
+/// The reason why the target of a leadership transfer rejected it.
 #[derive(Serialize, Deserialize)]
 pub(super) enum NotTaken {
     VoteChanged {
@@ -297,7 +299,8 @@ pub(super) fn transfer_in(
     })
 }
 
-/// To be sent from here on: leases that the vote ends have ended, for it counts as given whatever `granted` says.
+/// Converts a vote response for sending, and revokes the leases of earlier terms. The vote counts
+/// as cast regardless of `granted`.
 pub(super) fn ballot_out(answer: &VoteResponse<TypeConfig>, lease: &Lease) -> Answer {
     let vote = vote_out(&answer.vote);
     lease.vote(vote.term);
@@ -316,14 +319,15 @@ pub(super) fn ballot_in(
     Ok(VoteResponse::new(vote_in(vote)?, last.map(log_id), granted))
 }
 
-/// Names one pinned state while it is sent: chosen at random, so that nothing else that comes in is taken for its rest.
+/// Identifies one pinned state during a transfer. It is random, so that chunks of another transfer
+/// are never appended to a partially received snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SnapshotName(pub u64);
 
-/// One frame of a snapshot on its way to a follower.
+/// A frame of a snapshot transfer, sent to the follower.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Piece {
-    /// Who sends it, and what it will show.
+    /// The sender's vote and the position of the snapshot.
     Head {
         vote: Vote,
         name: SnapshotName,
@@ -331,10 +335,10 @@ pub(super) enum Piece {
         side: Bytes,
     },
     Chunk(Bytes),
-    /// The last chunk was sent.
+    /// All chunks have been sent.
     End,
-    /// Instead of the first: it replaces a state that its node doesn't trust, and Raft isn't told (safety rule 16:
-    /// repair below Raft).
+    /// The header of a repair, which replaces a quarantined state without involving Raft (safety
+    /// rule 16: repair below Raft).
     Repair {
         name: SnapshotName,
         id: EntryId,
@@ -342,29 +346,33 @@ pub(super) enum Piece {
     },
 }
 
-/// The receiver's progress.
+/// A response from the receiver of a snapshot.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Progress {
-    /// Taken in so far; repeated while the whole is verified and installed.
+    /// Number of bytes received so far. It is repeated as a keepalive during verification and
+    /// installation.
     Bytes(u64),
-    /// Installed, or refused because of this newer vote.
+    /// The snapshot was installed, or was rejected because of this newer vote.
     Done(Vote),
-    /// It can't be taken; the message is for the leader's log.
+    /// The transfer failed. The message is for the leader's log.
     Failed(String),
-    /// The state was replaced.
+    /// The repair has replaced the state.
     Repaired,
-    /// The answer to the head: so many chunks are here from a link that broke, it goes on behind them.
+    /// The response to the header: the number of chunks kept from an interrupted transfer. The
+    /// sender resumes after them.
     From(u64),
-    /// Behind that, and whenever it is time: what is here already, in words of the state machine; no bytes: nothing more.
+    /// Describes data that the receiver already has, in the state machine's format. It is sent
+    /// after `From` and then as needed. Empty bytes mean that there will be no more offers.
     Offer(Bytes),
 }
 
-/// The sender's vote, in both languages.
+/// Converts the sender's vote from openraft's type.
 pub(super) fn leader_vote(vote: &RaftVote) -> Vote {
     vote_out(vote)
 }
 
-/// The highest log id that a leader with this vote can own.
+/// Returns whether a snapshot at `id` is consistent with the sender's vote and this node's commit
+/// position.
 pub(super) fn snapshot_fits(vote: &Vote, id: EntryId, committed: Option<&LogId>) -> bool {
     let newer = committed.is_none_or(|committed| {
         let committed = entry_id(committed);
@@ -404,7 +412,7 @@ mod tests {
         }
     }
 
-    /// `value` is the format byte and then these.
+    /// Asserts that `value` is encoded as the format byte followed by `expected`.
     #[track_caller]
     fn is(value: &impl Serialize, expected: &[&[u8]]) {
         assert_eq!(
@@ -413,9 +421,9 @@ mod tests {
         );
     }
 
-    /// Rule 42: what leaves a leader and concerns its lease is noted before it can be sent.
+    /// Rule 42: a message that affects the lease is recorded before it can be sent.
     #[test]
-    fn what_is_to_be_sent_is_noted_in_the_lease() {
+    fn outgoing_messages_are_recorded_in_the_lease() {
         let lease = Lease::default();
         let raft = |vote| vote_in(vote).unwrap();
         let append = AppendEntriesRequest {
@@ -436,9 +444,9 @@ mod tests {
         assert_eq!(ended(), (true, true));
     }
 
-    /// The bytes of `docs/formats.md`, "Members".
+    /// Checks the encoding specified in `docs/formats.md`, "Members".
     #[test]
-    fn the_bytes_of_members_stay_what_they_are() {
+    fn membership_encoding_is_stable() {
         let peer = Peer {
             raft: "a:1".to_owned(),
             http: "b:22".to_owned(),
@@ -459,9 +467,9 @@ mod tests {
         );
     }
 
-    /// The bytes of `docs/formats.md`, "Append lane".
+    /// Checks the encoding specified in `docs/formats.md`, "Append lane".
     #[test]
-    fn the_bytes_of_the_append_lane_stay_what_they_are() {
+    fn append_lane_encoding_is_stable() {
         let payloads = [
             Payload::Blank,
             Payload::Command(Bytes::from_static(b"ab")),
@@ -479,9 +487,9 @@ mod tests {
         is(&Appended::HigherVote(vote()), &[b"\x02", VOTE]);
     }
 
-    /// The bytes of `docs/formats.md`, "Control lane".
+    /// Checks the encoding specified in `docs/formats.md`, "Control lane".
     #[test]
-    fn the_bytes_of_the_control_lane_stay_what_they_are() {
+    fn control_lane_encoding_is_stable() {
         let ballot = || Ballot {
             vote: vote(),
             last: Some(id(2, 4)),
@@ -537,9 +545,9 @@ mod tests {
         );
     }
 
-    /// The bytes of `docs/formats.md`, "Snapshot lane".
+    /// Checks the encoding specified in `docs/formats.md`, "Snapshot lane".
     #[test]
-    fn the_bytes_of_the_snapshot_lane_stay_what_they_are() {
+    fn snapshot_lane_encoding_is_stable() {
         let head = Piece::Head {
             vote: vote(),
             name: SnapshotName(7),

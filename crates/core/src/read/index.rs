@@ -1,8 +1,9 @@
-//! The index that a strict read waits for: confirmed by a majority, or that of an entry of its own.
+//! Obtains the index that a linearizable or strong read must wait for: a read index confirmed by a
+//! majority, or the index of a barrier entry.
 //!
 //! ```text
-//!   this node leads ──── a round here: read index, or a barrier entry
-//!   another one does ─── a round that asks it for one
+//!   on the leader ───── a local round: read index or barrier entry
+//!   on another node ─── a round that requests the index from the leader
 //! ```
 
 use crate::peers::{Answer, Ask, AskError, Peers};
@@ -14,25 +15,26 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A leader that doesn't answer a round of reads for this long is asked again, or another one.
+/// Timeout for a read-index or barrier request to the leader. The round is then retried, possibly
+/// with a new leader.
 const ROUND_MAX: Duration = Duration::from_secs(2);
 
-/// What a strict read asks the leader for.
+/// The kind of index that a read needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wanted {
     ReadIndex,
     Barrier,
 }
 
-/// Where strict reads of one kind wait.
+/// The rounds for one kind of index.
 pub(super) struct Index {
-    /// Rounds that this node runs as the leader, for itself and for others.
+    /// Rounds that this node runs as the leader, for local and forwarded reads.
     pub local: Rounds,
-    /// Rounds that ask the leader.
+    /// Rounds that request the index from the leader.
     pub remote: Rounds,
 }
 
-/// What a round needs to ask the leader.
+/// Executes rounds for one kind of index.
 struct Asker<M: StateMachine> {
     raft: Raft<M>,
     peers: Arc<Peers<M>>,
@@ -41,7 +43,7 @@ struct Asker<M: StateMachine> {
 }
 
 impl Index {
-    /// Runs the rounds in tasks of the member.
+    /// Spawns the tasks that run the rounds.
     pub(super) fn start<M: StateMachine>(
         wanted: Wanted,
         raft: &Raft<M>,
@@ -70,7 +72,7 @@ impl Index {
 }
 
 impl<M: StateMachine> Asker<M> {
-    /// A round of this node as the leader.
+    /// Runs one round as the leader.
     async fn lead(self: Arc<Self>) -> Result<EntryId, ReadError> {
         match self.wanted {
             Wanted::ReadIndex => self.raft.read_index().await,
@@ -78,7 +80,8 @@ impl<M: StateMachine> Asker<M> {
         }
     }
 
-    /// A round that asks the leader; what comes later isn't in it (safety rule 43: shared read indexes).
+    /// Runs one round that requests the index from the leader. Reads that arrive later wait for the
+    /// next round (safety rule 43: shared read indexes).
     async fn ask_leader(self: Arc<Self>) -> Result<EntryId, ReadError> {
         let leader = self.raft.view().leader;
         let Some(node) = leader.filter(|leader| *leader != self.raft.node()) else {
@@ -95,14 +98,14 @@ impl<M: StateMachine> Asker<M> {
                 Ok(Answer::Index(index)) => index,
                 Err(AskError::Overloaded { .. }) => Err(ReadError::Overloaded),
                 Err(AskError::Stopped) => Err(ReadError::Stopped),
-                // A read changes nothing: it may ask again whatever became of the question.
+                // A read has no effects, so it can be retried whatever happened to the request.
                 Ok(_) | Err(_) => Err(ReadError::NotLeader { leader }),
             },
             () = self.raft.unfollowed(node) => Err(ReadError::NotLeader { leader: None }),
         }
     }
 
-    /// Proposes an entry without a request and waits until it is applied here.
+    /// Proposes a barrier entry and waits until it is applied on this node.
     async fn barrier(&self) -> Result<EntryId, ReadError> {
         let (raft, state) = (&self.raft, self.raft.state());
         let Some(term) = raft.leads() else {
@@ -115,7 +118,7 @@ impl<M: StateMachine> Asker<M> {
         if state.log.is_full() {
             return Err(match self.make_way.ask().await {
                 true => ReadError::NotLeader { leader: None },
-                false => full("a strong read needs an entry, a linearizable one doesn't"),
+                false => full("a strong read needs a log entry; use a linearizable read instead"),
             });
         }
         let proposal = raft.propose_own(term, Content::Barrier, &[]).await;
@@ -129,7 +132,7 @@ impl<M: StateMachine> Asker<M> {
     }
 }
 
-/// Why a read isn't served on a node whose disk is full.
+/// Returns the error for a read that fails because the disk is full.
 pub(super) fn full(why: &str) -> ReadError {
     let what = format!("the disk is full: {why}");
     ReadError::Failed { what }

@@ -1,10 +1,10 @@
-//! What a read may rely on.
+//! Read consistency.
 //!
-//! | part | owns |
+//! | module | responsibility |
 //! | --- | --- |
-//! | `reads` | the levels, and the permit that each ends with |
-//! | `index` | the index that a strict read waits for, from this leader or another one |
-//! | `rounds` | one confirmation for all reads that wait |
+//! | `reads` | the consistency levels and their permits |
+//! | `index` | obtaining the index that a linearizable or strong read waits for |
+//! | `rounds` | sharing one confirmation among all waiting reads |
 
 mod index;
 mod reads;

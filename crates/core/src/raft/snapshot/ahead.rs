@@ -1,6 +1,6 @@
-//! What a link brings while the chunks before it are written: network and disk work at the same time.
+//! Read-ahead for snapshot frames, so that receiving overlaps with writing earlier chunks to disk.
 //!
-//! Invariant: pieces, and the failure of the link, are handed on in the order in which they came.
+//! Invariant: frames and link errors are delivered in the order in which they arrived.
 
 use super::{TransferError, WINDOW};
 use crate::raft::wire::Piece;
@@ -10,15 +10,17 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Chunks that are written in one go: few of a window, so that the sender goes on meanwhile.
+/// Maximum number of chunks written at once. It is a fraction of the window, so that the sender can
+/// continue in the meantime.
 const RUN_CHUNKS_MAX: usize = WINDOW / 4;
 
-/// The receiving half of a snapshot's link.
+/// The receiving half of a snapshot link, with a read-ahead buffer.
 pub(super) struct Ahead<'a> {
-    /// Keeps a call that is under way: a transport may lose the frame of one that is dropped.
+    /// A stream keeps a pending `receive` call alive. A transport may lose a frame if that call is
+    /// cancelled.
     frames: BoxStream<'a, Result<Bytes, TransportError>>,
     silence_max: Duration,
-    /// At most a window; only the last may be something else than a chunk.
+    /// The buffered frames, at most one window. All but the last are chunks.
     came: VecDeque<Result<Piece, TransferError>>,
 }
 
@@ -42,7 +44,7 @@ impl<'a> Ahead<'a> {
         piece.map_err(|_| TransferError::Silent(self.silence_max))?
     }
 
-    /// `first`, and chunks behind it that are here already.
+    /// Returns `first` and the following chunks that are already buffered.
     pub(super) fn run_from(&mut self, first: Bytes) -> Vec<Bytes> {
         let mut run = vec![first];
         while run.len() < RUN_CHUNKS_MAX
@@ -54,7 +56,8 @@ impl<'a> Ahead<'a> {
         run
     }
 
-    /// Does `work` to its end, and takes in what comes meanwhile. The sender may be silent: it waits for that work.
+    /// Runs `work` to completion while buffering incoming frames. There is no timeout, because the
+    /// sender may be waiting for that work.
     pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
         tokio::pin!(work);
         loop {
@@ -80,7 +83,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Chunks with these numbers, then the link ends. A call that is dropped loses one.
+    /// A link that delivers numbered chunks and then closes. A cancelled `receive` loses a chunk.
     struct Numbered(std::ops::Range<u8>);
 
     #[async_trait::async_trait]
@@ -94,7 +97,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_window_is_read_ahead_and_a_broken_link_told_behind_its_chunks() {
+    async fn reads_one_window_ahead_and_reports_a_broken_link_after_its_chunks() {
         let mut link = Numbered(0..101);
         let mut ahead = Ahead::new(&mut link, SECOND);
         let (mut taken, mut most) = (Vec::new(), 0);

@@ -1,7 +1,11 @@
-//! What came in of a snapshot, kept for the link that brings the rest (safety rule 11: pins and spilling).
+//! Keeps a partially received snapshot so that the transfer can resume on another link (safety rule
+//! 11: pins and spilling).
 //!
-//! Invariant 1: one transfer at a time takes in; a newer link makes the older one hand over what it has.
-//! Invariant 2: what is kept belongs to a turn that lives: with the last one it is removed, also when a member stops.
+//! Invariant 1: only one link receives at a time. A newer link supersedes the older one and takes
+//! over its data.
+//!
+//! Invariant 2: partial data is kept only while a [`Receiver`] exists. It is deleted when the last
+//! one is dropped, including at shutdown.
 
 use crate::raft::wire::SnapshotName;
 use crate::worker::Worker;
@@ -10,41 +14,41 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-/// A state under way, with all chunks so far written to the sink.
+/// A partially received snapshot. All chunks received so far have been written to the sink.
 pub(super) struct Staged<S> {
     pub name: SnapshotName,
-    /// The entry end that the header names.
+    /// The applied state named in the header.
     pub end: EntryEnd,
-    /// None once it was completed.
+    /// The sink, or `None` once it has been completed.
     pub sink: Worker<Option<S>>,
     pub chunks: u64,
     pub bytes: u64,
-    /// Whether what is here already is offered to the leader.
+    /// Whether to offer existing data to the leader.
     pub offers: bool,
 }
 
-/// What was kept of earlier links.
+/// Data left over from earlier links.
 pub(super) enum Kept<S> {
     Nothing,
-    /// The very state that comes in now.
+    /// Part of the snapshot that is being received now.
     Same(Staged<S>),
-    /// Another one: it is given up.
+    /// Part of a different snapshot, which is abandoned.
     Other(Staged<S>),
 }
 
 struct State<S> {
     staged: Option<Staged<S>>,
-    /// What was installed last, and the answer to its leader.
+    /// The last installed snapshot, and the vote that was returned to its sender.
     installed: Option<(SnapshotName, Vote)>,
     turns: usize,
-    /// The last state couldn't be put together.
+    /// Whether the last snapshot could not be assembled.
     failed: bool,
 }
 
-/// Where one kind of states comes in.
+/// Coordinates incoming transfers of one kind: Raft snapshots or repairs.
 pub(crate) struct Inbox<S> {
     room: Arc<Semaphore>,
-    /// Counts turns.
+    /// The sequence number of the newest receiver.
     newest: watch::Sender<u64>,
     state: Mutex<State<S>>,
 }
@@ -66,16 +70,16 @@ impl<S> Default for Inbox<S> {
 
 impl<S> Inbox<S> {
     fn state(&self) -> MutexGuard<'_, State<S>> {
-        // Plain values only; nothing under this lock can panic half way.
+        // Ignore poisoning: no code under this lock can panic in the middle of an update.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether something is coming in now.
+    /// Returns whether a transfer is in progress.
     pub(crate) fn is_busy(&self) -> bool {
         self.room.available_permits() == 0
     }
 
-    /// A turn of the newest link.
+    /// Registers a new link, which supersedes all earlier links.
     pub(super) fn turn(self: &Arc<Self>) -> Turn<S> {
         let mut number = 0;
         self.newest.send_modify(|newest| {
@@ -98,13 +102,13 @@ pub(super) struct Turn<S> {
 }
 
 impl<S> Turn<S> {
-    /// Waits until the links before have made room.
+    /// Waits until the earlier links have released the inbox.
     pub(super) async fn begin(&mut self) {
         let permit = self.inbox.room.clone().acquire_owned().await;
-        self.permit = Some(permit.expect("it is never closed"));
+        self.permit = Some(permit.expect("the semaphore is never closed"));
     }
 
-    /// What was kept of this state, or of another one.
+    /// Takes the data left over from earlier links.
     pub(super) fn take(&self, name: SnapshotName, end: &EntryEnd) -> Kept<S> {
         match self.inbox.state().staged.take() {
             None => Kept::Nothing,
@@ -113,18 +117,18 @@ impl<S> Turn<S> {
         }
     }
 
-    /// Whether a new state may be put together with what is here already: not if the last one failed, or the same might come
-    /// between each of them.
+    /// Returns whether a new transfer may reuse existing data. It may not if the last transfer
+    /// failed, because the reused data could make every attempt fail.
     pub(super) fn may_offer(&self) -> bool {
         !std::mem::take(&mut self.inbox.state().failed)
     }
 
-    /// A state couldn't be put together.
+    /// Records that a snapshot could not be assembled.
     pub(super) fn note_failed(&self) {
         self.inbox.state().failed = true;
     }
 
-    /// The answer to this state's leader, if it was installed already.
+    /// Returns the vote to respond with if this snapshot has already been installed.
     pub(super) fn installed(&self, name: SnapshotName) -> Option<Vote> {
         let installed = self.inbox.state().installed;
         installed.and_then(|(known, vote)| (known == name).then_some(vote))
@@ -134,14 +138,14 @@ impl<S> Turn<S> {
         self.inbox.state().installed = Some((name, vote));
     }
 
-    /// Waits until another link wants its turn.
+    /// Waits until a newer link has registered.
     pub(super) async fn superseded(&self) {
         let mut newest = self.inbox.newest.subscribe();
-        // The sender is a field of the inbox.
+        // This cannot fail, because the inbox owns the sender.
         newest.wait_for(|newest| *newest != self.number).await.ok();
     }
 
-    /// Keeps `staged` for the next link, which has to come within `time`.
+    /// Keeps `staged` for up to `time`, so that another link can resume the transfer.
     pub(super) async fn keep(mut self, staged: Staged<S>, time: Duration) {
         self.inbox.state().staged = Some(staged);
         self.permit = None;

@@ -1,22 +1,27 @@
-//! Sending a snapshot and taking one in, chunk by chunk, with the whole held nowhere.
+//! Streaming snapshot transfer. Neither side holds the whole snapshot in memory.
 //!
 //! ```text
-//!   leader:   Head ─────────── Chunk ─ Chunk ─ … ─ End ────────────►
-//!   follower: ◄──── From(0) ── Offer ── Bytes(n) per chunk ── Bytes(n) while it verifies and installs ── Done | Failed
-//!                       a link breaks; both keep what they have (safety rule 11: pins and spilling)
-//!   leader:   Head ─────────── the rest ─ End ─────────────────────►
-//!   follower: ◄──── From(k) ── Offer ── Bytes(n) …
+//!   leader:   Header ────────── Chunk ─ Chunk ─ … ─ End ────────────►
+//!   follower: ◄── From(0) ── Offer ── Bytes(n) per chunk ── Bytes(n) keepalives ── Done | Failed
+//!
+//!   after a disconnect:
+//!   leader:   Header ────────── remaining chunks ─ End ─────────────►
+//!   follower: ◄── From(k) ── Offer ── Bytes(n) …
 //! ```
 //!
-//! One pinned state goes out under one random name over as many links as it takes (`send.rs`); what came in under a
-//! name waits for the next link (`inbox.rs`, `receive.rs`). Both for a bounded time, [`Settings::snapshot_resume_ms`];
-//! then, and where either side has begun anew, the transfer begins at zero with another state.
+//! The leader sends one pinned state under a random name, reconnecting as needed (`send.rs`). The
+//! follower keeps the partial data for that name until the next link arrives (`inbox.rs`,
+//! `receive.rs`). Both sides wait for at most [`Settings::snapshot_resume_ms`] (safety rule 11:
+//! pins and spilling). After that, or if either side has restarted, a new transfer starts from the
+//! beginning.
 //!
-//! The follower offers what it has already, a bounded part at a time: its own database, and what came of a state that was
-//! given up. The leader sends only what differs. What an offer says is the state machine's business.
+//! The follower offers the data that it already has, in bounded parts: its own database, and the
+//! remains of an abandoned transfer. The leader sends only what differs. The state machine defines
+//! the format of an offer.
 //!
-//! An attempt ends when openraft cancels it, or when nothing was acknowledged for a while (safety rule 18: snapshot
-//! time-outs); openraft's own limit for the whole isn't used, because no limit is right for every size.
+//! An attempt ends when openraft cancels it or when acknowledgements stall (safety rule 18:
+//! snapshot time-outs). Openraft's overall timeout is not used, because no fixed limit suits every
+//! database size.
 //!
 //! [`Settings::snapshot_resume_ms`]: crate::Settings::snapshot_resume_ms
 
@@ -35,22 +40,23 @@ use crate::codec::CodecError;
 use crate::{MachineError, Retry, StateMachine, TransportError};
 use std::time::Duration;
 
-/// Chunks sent and not yet acknowledged: about what comes while the receiver syncs.
+/// Maximum number of unacknowledged chunks. This is roughly the amount that arrives during one sync
+/// on the receiver.
 const WINDOW: usize = 32;
 
-/// A snapshot inside openraft.
+/// The snapshot data type passed through openraft.
 pub(crate) enum Carrier<M: StateMachine> {
-    /// Names a position; there is nothing to send.
+    /// Only a position, with no data to send.
     Position,
-    /// To be sent.
+    /// A snapshot to send.
     Source(M::Source),
-    /// Received whole and verified.
+    /// A completely received and verified snapshot.
     Sink(M::Sink),
 }
 
 type Snapshot<M> = openraft::alias::SnapshotOf<TypeConfig, Carrier<M>>;
 
-/// Why a transfer failed.
+/// The reason why a transfer failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TransferError {
     #[error(transparent)]
@@ -59,15 +65,15 @@ pub(crate) enum TransferError {
     Machine(#[from] MachineError),
     #[error(transparent)]
     Codec(#[from] CodecError),
-    #[error("the link ended in the middle of a snapshot")]
+    #[error("the connection closed in the middle of a snapshot")]
     Broken,
-    #[error("no byte of the snapshot was acknowledged for {0:?}")]
+    #[error("no snapshot data was acknowledged for {0:?}")]
     Stalled(Duration),
-    #[error("nothing of the snapshot came for {0:?}")]
+    #[error("no snapshot data was received for {0:?}")]
     Silent(Duration),
-    #[error("another link brings a snapshot")]
+    #[error("superseded by a snapshot transfer on another connection")]
     Superseded,
-    #[error("the follower can't take the snapshot: {0}")]
+    #[error("the follower rejected the snapshot: {0}")]
     Failed(String),
     #[error("{0}")]
     Refused(String),
@@ -76,7 +82,7 @@ pub(crate) enum TransferError {
 }
 
 impl TransferError {
-    /// Whether only the link is to blame: over another one the same snapshot may go on.
+    /// Returns whether only the link failed, so that the same snapshot can resume on another link.
     fn is_of_the_link(&self) -> bool {
         match self {
             Self::Transport(error) => error.retry() == Retry::Safe,

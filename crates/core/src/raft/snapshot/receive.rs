@@ -1,10 +1,11 @@
-//! The follower's side: takes in what a link brings, and keeps it where the link breaks.
+//! The follower's side of a snapshot transfer.
 //!
-//! Promise: all or nothing (safety rule 3: whole installs). What was kept is read back and compared before it is added
-//! to; damage there means beginning at zero. It doesn't outlive the process.
+//! Installation is all or nothing (safety rule 3: whole installs). Partial data from an interrupted
+//! transfer is read back and verified before the transfer resumes, and the transfer restarts if
+//! that data is corrupt. Partial data does not survive a process restart.
 //!
-//! A new beginning offers what is here already, what came of another state too; one that failed is followed by one that offers
-//! nothing.
+//! A new transfer offers existing data, including the remains of another snapshot. After a failed
+//! transfer, the next one offers nothing.
 
 use super::ahead::Ahead;
 use super::inbox::{Inbox, Kept, Staged, Turn};
@@ -23,17 +24,17 @@ use openraft::async_runtime::WatchReceiver;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// While it verifies and installs, a follower says so this often.
+/// Interval between keepalives while the follower verifies and installs a snapshot.
 const STILL_HERE: Duration = Duration::from_secs(1);
 
-/// How taking in ended.
+/// The result of receiving on one link.
 enum Ending<S> {
     Outcome(Progress),
-    /// The link broke; the rest may come over another one.
+    /// The link failed, and the transfer may resume on another link.
     Broken(Turn<S>, Staged<S>, TransferError),
 }
 
-/// For one link.
+/// Receives a snapshot on one link.
 pub(in crate::raft) async fn receive<M: StateMachine>(
     mut link: Link,
     raft: &OpenRaft<M>,
@@ -45,11 +46,11 @@ pub(in crate::raft) async fn receive<M: StateMachine>(
         Ok(Ending::Broken(turn, staged, error)) => {
             drop(link);
             let bytes = staged.bytes;
-            tracing::info!(%error, bytes, "a snapshot's connection broke, what was received is kept");
+            tracing::info!(%error, bytes, "snapshot connection lost; keeping the data received so far");
             turn.keep(staged, keep).await;
         }
         Err(error) => {
-            tracing::warn!(%error, "a snapshot was not received");
+            tracing::warn!(%error, "failed to receive a snapshot");
             tell(link, &Progress::Failed(error.to_string())).await;
         }
     }
@@ -60,18 +61,18 @@ async fn tell(link: Link, outcome: &Progress) {
         mut sender,
         mut receiver,
     } = link;
-    // The leader notices a link that ends without an outcome by itself.
+    // Ignore errors: the leader detects a link that closes without a result.
     sender.send(codec::encode(outcome)).await.ok();
-    // Until the leader has read it and closes: dropping the link first could take the outcome with it.
+    // Wait for the leader to close the link. Dropping it first could discard the unread result.
     let closing = tokio::time::timeout(STILL_HERE, receiver.receive());
     closing.await.ok();
 }
 
-/// What a head says.
+/// The contents of a snapshot header.
 struct Header {
     name: SnapshotName,
     end: EntryEnd,
-    /// None: a repair, Raft isn't told.
+    /// The sender's vote, or `None` for a repair, which bypasses Raft.
     vote: Option<Vote>,
 }
 
@@ -92,7 +93,7 @@ async fn take_in<M: StateMachine>(
     let mut turn = inbox.turn();
     attended(&mut *link.sender, 0, turn.begin()).await;
     if header.vote.is_none() {
-        // Again: an earlier transfer may have repaired this node while this one waited.
+        // Check again, because an earlier transfer may have repaired this node during the wait.
         shared.replacer.admit(&header.end)?;
     }
     if let Some(vote) = turn.installed(header.name) {
@@ -131,7 +132,7 @@ fn opened<M: StateMachine>(
         } => (Some(vote), name, id, side),
         Piece::Repair { name, id, side } => (None, name, id, side),
         Piece::Chunk(_) | Piece::End => {
-            let what = "a snapshot without a head".to_owned();
+            let what = "the snapshot does not start with a header".to_owned();
             return Err(TransferError::Refused(what));
         }
     };
@@ -148,7 +149,8 @@ fn opened<M: StateMachine>(
     Ok(Header { name, end, vote })
 }
 
-/// Whether what the leader says it sends can be true: openraft takes a contradiction for a corrupt cluster and panics.
+/// Checks that the header is consistent with this node's commit position. Openraft treats a
+/// contradiction as cluster corruption and panics.
 fn fits<M: StateMachine>(
     vote: &Vote,
     id: EntryId,
@@ -161,11 +163,13 @@ fn fits<M: StateMachine>(
     }
     let term = vote.term;
     Err(TransferError::Refused(format!(
-        "a snapshot of entry {id} from a leader of term {term} contradicts what is committed here"
+        "a snapshot at entry {id} from a leader of term {term} contradicts this node's committed \
+         entries"
     )))
 }
 
-/// What was kept of the state, if it reads back as it came; else a new beginning.
+/// Returns the partial data of this snapshot if it passes verification. Otherwise starts a new
+/// sink.
 async fn staged<M: StateMachine>(
     link: &mut Link,
     shared: &Arc<RaftShared<M>>,
@@ -179,7 +183,7 @@ async fn staged<M: StateMachine>(
             let verified = kept.sink.call(|sink| begun(sink).verify());
             match attended(&mut *link.sender, kept.bytes, verified).await? {
                 Ok(()) => return Ok(kept),
-                Err(error) => tracing::warn!(%error, "what was kept of a snapshot is damaged"),
+                Err(error) => tracing::warn!(%error, "the partially received snapshot is damaged; restarting the transfer"),
             }
             Some(kept)
         }
@@ -187,7 +191,7 @@ async fn staged<M: StateMachine>(
     begin(shared, turn, header, abandoned).await
 }
 
-/// A new beginning, with what was `abandoned` at hand.
+/// Starts a new sink, which may reuse the data of an `abandoned` transfer.
 async fn begin<M: StateMachine>(
     shared: &Arc<RaftShared<M>>,
     turn: &Turn<M::Sink>,
@@ -205,7 +209,7 @@ async fn begin<M: StateMachine>(
     let offers = turn.may_offer();
     if let Some(abandoned) = abandoned.filter(|_| offers) {
         let half = abandoned.sink.call(Option::take).await?;
-        let half = half.expect("what is kept isn't complete");
+        let half = half.expect("an abandoned snapshot still has its sink");
         sink.call(move |sink| begun(sink).inherit(half)).await?;
     }
     Ok(Staged {
@@ -218,7 +222,8 @@ async fn begin<M: StateMachine>(
     })
 }
 
-/// Takes in all chunks that are still to come. A chunk is counted as soon as it is in the sink, whatever the link does.
+/// Receives all remaining chunks. A chunk is counted as soon as it is in the sink, even if the link
+/// then fails.
 async fn collect<M: StateMachine>(
     link: &mut Link,
     shared: &Arc<RaftShared<M>>,
@@ -247,14 +252,14 @@ async fn collect<M: StateMachine>(
             }
             Piece::End => return Ok(()),
             Piece::Head { .. } | Piece::Repair { .. } => {
-                return Err(TransferError::Refused("a second head".to_owned()));
+                return Err(TransferError::Refused("unexpected second snapshot header".to_owned()));
             }
         }
     }
 }
 
 impl<S: SnapshotSink> Staged<S> {
-    /// Writes chunks; what is to be offered behind them.
+    /// Writes chunks and returns the next offer, if there is one.
     async fn take(&mut self, run: Vec<Bytes>) -> Result<Option<Bytes>, TransferError> {
         let (chunks, offers) = (run.len() as u64, self.offers);
         let bytes: u64 = run.iter().map(|chunk| chunk.len() as u64).sum();
@@ -269,7 +274,7 @@ impl<S: SnapshotSink> Staged<S> {
         Ok(offer)
     }
 
-    /// What is to be told now of what is here already.
+    /// Returns the next offer of existing data, if there is one.
     async fn offer(&self) -> Result<Option<Bytes>, TransferError> {
         if !self.offers {
             return Ok(None);
@@ -278,7 +283,7 @@ impl<S: SnapshotSink> Staged<S> {
     }
 }
 
-/// A step of the link, until another link wants the turn.
+/// Runs `step`, and fails if a newer link supersedes this one first.
 async fn while_wanted<S, T>(
     turn: &Turn<S>,
     step: impl Future<Output = Result<T, TransferError>>,
@@ -323,16 +328,17 @@ fn described(end: &EntryEnd) -> Result<SnapshotMeta, TransferError> {
 
 fn begun<S>(sink: &mut Option<S>) -> &mut S {
     let begun = sink.as_mut();
-    begun.expect("begun before, taken when it is complete")
+    begun.expect("the sink exists until the snapshot is complete")
 }
 
 fn completed<S: SnapshotSink>(sink: &mut Option<S>) -> Result<S, MachineError> {
-    let mut sink = sink.take().expect("completed once");
+    let mut sink = sink.take().expect("a snapshot is completed only once");
     sink.complete()?;
     Ok(sink)
 }
 
-/// Does `work` to its end, and tells the leader every second that it goes on, while the link holds.
+/// Runs `work` to completion, sending a keepalive to the leader every second for as long as the
+/// link is up.
 async fn attended<T>(sender: &mut dyn FrameSender, bytes: u64, work: impl Future<Output = T>) -> T {
     tokio::pin!(work);
     loop {

@@ -1,7 +1,8 @@
-//! The leader's side: one pinned state, over as many links as it takes.
+//! The leader's side of a snapshot transfer, which sends one pinned state and reconnects as needed.
 //!
-//! Promise: under one name goes one state, chunk by chunk the same, however often it is begun. Openraft asks for a
-//! state before each call of [`send`] and is told that exactly this one arrived, so going on happens inside the call.
+//! A snapshot name always refers to the same state and the same sequence of chunks, across all
+//! attempts. Openraft obtains a state before each call to [`send`] and assumes that exactly this
+//! state was delivered, so resumption has to happen within the call.
 
 use super::{Carrier, Snapshot, TransferError, WINDOW};
 use crate::codec;
@@ -22,7 +23,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The pause between a link that broke and the next.
+/// Delay before reconnecting after a link has failed.
 const NEXT_LINK: Duration = Duration::from_millis(500);
 
 pub(in crate::raft) async fn send<M: StateMachine>(
@@ -32,18 +33,18 @@ pub(in crate::raft) async fn send<M: StateMachine>(
     cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
 ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
     if !client.shared().state.serves() {
-        let what = TransferError::Refused("this node's own state isn't trusted".to_owned());
+        let what = TransferError::Refused("this node's own state is not trusted".to_owned());
         return Err(unreachable(&what).into());
     }
     let Carrier::Source(source) = snapshot.snapshot else {
-        let what = TransferError::Refused("a snapshot without a source can't be sent".to_owned());
+        let what = TransferError::Refused("cannot send a snapshot that has no data".to_owned());
         return Err(unreachable(&what).into());
     };
     tokio::select! {
         biased;
         closed = cancel => Err(StreamingError::Closed(closed)),
         sent = transfer(client, vote, source) => sent.map_err(|error| {
-            tracing::warn!(%error, "a snapshot was not delivered");
+            tracing::warn!(%error, "failed to send a snapshot");
             if let TransferError::Machine(error) = &error && error.retry == Retry::Useless {
                 client.shared().state.quarantine(error);
             }
@@ -67,11 +68,11 @@ async fn transfer<M: StateMachine>(
     let connect = || client.connect(Lane::Snapshot);
     match sent(client.shared(), connect, head, source).await? {
         Outcome::Done(vote) => Ok(SnapshotResponse::new(vote_in(vote)?)),
-        Outcome::Repaired => Err(TransferError::Refused("an answer to a repair".to_owned())),
+        Outcome::Repaired => Err(TransferError::Refused("unexpected repair response to a snapshot".to_owned())),
     }
 }
 
-/// Sends a state that replaces the one of `to`, which isn't trusted.
+/// Sends a state that replaces the quarantined state of `to`.
 pub(crate) async fn send_repair<M: StateMachine>(
     shared: &Arc<RaftShared<M>>,
     (to, peer): (NodeId, &Peer),
@@ -81,11 +82,11 @@ pub(crate) async fn send_repair<M: StateMachine>(
     let head = |name, id, side| Piece::Repair { name, id, side };
     match sent(shared, connect, head, source).await? {
         Outcome::Repaired => Ok(()),
-        Outcome::Done(_) => Err(TransferError::Refused("an answer to a snapshot".to_owned())),
+        Outcome::Done(_) => Err(TransferError::Refused("unexpected snapshot response to a repair".to_owned())),
     }
 }
 
-/// How a transfer that arrived ended.
+/// The result of a completed transfer.
 enum Outcome {
     Done(Vote),
     Repaired,
@@ -102,7 +103,7 @@ where
     C: Future<Output = Result<Link, TransportError>>,
 {
     let EntryEnd { id, side, .. } = source.end();
-    let id = id.ok_or_else(|| TransferError::Refused("an empty snapshot".to_owned()))?;
+    let id = id.ok_or_else(|| TransferError::Refused("cannot send an empty snapshot".to_owned()))?;
     let name = SnapshotName(shared.state.env.entropy.next());
     let head = codec::encode(&head(name, id, side));
     let mut transfer = Transfer::new(shared, id, source);
@@ -115,22 +116,24 @@ where
             return Err(error);
         }
         let bytes = transfer.acknowledged_bytes;
-        tracing::info!(%error, %id, bytes, "a snapshot's connection broke, it resumes over the next one");
+        tracing::info!(%error, %id, bytes, "snapshot connection lost; resuming on a new connection");
         tokio::time::sleep(NEXT_LINK).await;
     }
 }
 
-/// A pinned state on its way to one node. While it lives it is pinned and the log behind it stays, as for any transfer.
+/// An outgoing transfer to one node. While it exists, the state stays pinned and the log entries
+/// after it are retained.
 struct Transfer<'a, M: StateMachine> {
     shared: &'a Arc<RaftShared<M>>,
     id: EntryId,
     source: Worker<M::Source>,
     hold: Hold,
     stall: Duration,
-    /// The farthest that any attempt came; zero: nothing would be won by going on.
+    /// The highest number of chunks sent in any attempt. If it is zero, there is nothing to resume.
     sent_chunks: u64,
     acknowledged_bytes: u64,
-    /// When the follower last had more than before, or had it all and was at work.
+    /// The last time that the follower acknowledged new data, or sent a keepalive after receiving
+    /// everything.
     progressed_at: Instant,
 }
 
@@ -149,7 +152,8 @@ impl<'a, M: StateMachine> Transfer<'a, M> {
         }
     }
 
-    /// Whether the same state is to be offered again; one whose log behind is gone would only be followed by another.
+    /// Returns whether to resume with the same state. That is pointless if the log entries after
+    /// the state are gone, because another snapshot would have to follow.
     fn may_go_on(&self, error: &TransferError) -> bool {
         let keep = Duration::from_millis(self.shared.state.settings.snapshot_resume_ms);
         error.is_of_the_link()
@@ -159,7 +163,7 @@ impl<'a, M: StateMachine> Transfer<'a, M> {
             && self.shared.state.serves()
     }
 
-    /// Over one link.
+    /// Makes one attempt on a new link.
     async fn attempt(
         &mut self,
         connect: impl Future<Output = Result<Link, TransportError>>,
@@ -183,14 +187,16 @@ impl<'a, M: StateMachine> Transfer<'a, M> {
         done.map_err(|_| TransferError::Stalled(self.stall))?
     }
 
-    /// Sends chunks while the window is open, which is once the follower has said where to begin; reads progress else.
+    /// Sends chunks while the window has space, starting once the follower has reported where to
+    /// resume. Otherwise reads the follower's responses.
     async fn stream(
         &mut self,
         sender: &mut dyn FrameSender,
         receiver: &mut dyn FrameReceiver,
     ) -> Result<Outcome, TransferError> {
         let (mut next, mut unacknowledged, mut ended) = (None, 0_usize, false);
-        // Behind `From` the first offer is awaited, whatever the source says.
+        // Always wait for the first offer, which follows `From`, even if the source does not need
+        // one.
         let mut awaits = true;
         loop {
             if let Some(chunk) = next
@@ -230,7 +236,7 @@ impl<'a, M: StateMachine> Transfer<'a, M> {
         }
     }
 
-    /// Sends the next chunk, or that there is none, unless it waits for an offer.
+    /// Sends the next chunk or the end marker, unless the source is waiting for an offer.
     async fn put_next(&self, sender: &mut dyn FrameSender) -> Result<Put, TransferError> {
         let Some((chunk, spared)) = self.source.call(next_chunk).await?? else {
             return Ok(Put::Nothing);
@@ -251,7 +257,8 @@ impl<'a, M: StateMachine> Transfer<'a, M> {
         })
     }
 
-    /// What a follower offers may be nonsense; that says nothing of this node's state.
+    /// Passes an offer to the source. An invalid offer fails the transfer but must not quarantine
+    /// this node.
     async fn take_offer(&self, offer: Bytes) -> Result<(), TransferError> {
         let taken = self.source.call(move |source| source.offered(&offer));
         let refused = |error: MachineError| TransferError::Refused(error.to_string());
@@ -260,7 +267,7 @@ impl<'a, M: StateMachine> Transfer<'a, M> {
 
     async fn begin_at(&self, chunks: u64) -> Result<u64, TransferError> {
         if chunks > self.sent_chunks {
-            let what = format!("the follower has {chunks} chunks of {}", self.sent_chunks);
+            let what = format!("the follower claims to have {chunks} chunks, but only {} were sent", self.sent_chunks);
             return Err(TransferError::Refused(what));
         }
         if chunks > 0 {
@@ -274,15 +281,16 @@ impl<'a, M: StateMachine> Transfer<'a, M> {
     }
 }
 
-/// What was sent next.
+/// The result of an attempt to send the next frame.
 enum Put {
     Chunk,
     End,
-    /// The next chunk waits for an offer.
+    /// Nothing was sent, because the source is waiting for an offer.
     Nothing,
 }
 
-/// The next chunk, if there is one, and how many pages it leaves out; none while it waits for an offer.
+/// Returns the next chunk (`None` at the end) and the number of pages that it omits. The outer
+/// `None` means that the source is waiting for an offer.
 fn next_chunk<S: SnapshotSource>(
     source: &mut S,
 ) -> Result<Option<(Option<Bytes>, u64)>, MachineError> {
