@@ -1,4 +1,4 @@
-//! A replicated counter on three members in one process: a state machine, a log in memory, no SQL, no socket.
+//! A replicated counter on three members in one process, with an in-memory log and network.
 //!
 //! Run it with `cargo run -p sqlrep-core --example counter`.
 
@@ -15,14 +15,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The counter at its entry ends.
+/// The replicated state machine.
 #[derive(Default)]
 struct Counter(Ends<u64>);
 
-/// Eight bytes of a log, a peer or a snapshot.
+/// Decodes a number from a log entry, a peer message or a snapshot.
 fn number(bytes: &[u8]) -> Result<u64, MachineError> {
     let malformed = |_| {
-        let what = io::Error::new(io::ErrorKind::InvalidData, "a number has eight bytes");
+        let what = io::Error::new(io::ErrorKind::InvalidData, "expected a number of eight bytes");
         MachineError::new(what, Retry::Useless)
     };
     let eight = <[u8; 8]>::try_from(bytes);
@@ -33,7 +33,7 @@ fn bytes(number: u64) -> Bytes {
     Bytes::copy_from_slice(&number.to_le_bytes())
 }
 
-/// The leader's side: what came in since the last entry.
+/// The leader's epoch, which buffers the increments received since the last entry.
 #[derive(Default)]
 struct Adding(Vec<u64>);
 
@@ -117,7 +117,8 @@ impl StateMachine for Counter {
     }
 }
 
-/// Adds one through each of three members; the value as the last of them shows it.
+/// Increments the counter once through each of three members, and reads the value from the last
+/// member.
 pub(crate) async fn count() -> Result<u64, Box<dyn Error>> {
     let board = Switchboard::default();
     let (mut members, mut peers) = (Vec::new(), BTreeMap::<NodeId, Peer>::new());
@@ -143,7 +144,7 @@ pub(crate) async fn count() -> Result<u64, Box<dyn Error>> {
 }
 
 #[tokio::main(flavor = "current_thread")]
-#[allow(clippy::print_stdout, reason = "an example shows what it did")]
+#[allow(clippy::print_stdout, reason = "the example prints its result")]
 async fn main() -> Result<(), Box<dyn Error>> {
     println!("three members counted to {}", Box::pin(count()).await?);
     Ok(())

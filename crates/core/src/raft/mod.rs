@@ -1,25 +1,33 @@
-//! openraft behind our own types: nothing outside of this folder names it, and of the other folders this one knows `state` alone.
+//! The wrapper around openraft. It hides openraft's types from the rest of the crate, and depends
+//! on no other submodule except `state`.
 //!
 //! ```text
-//!   Raft            (handle.rs, view.rs, members.rs, propose.rs, read_index.rs)   what the rest of the crate asks of Raft
-//!   LogStore      ◄─ LogAdapter      (log.rs)        callbacks become futures
-//!   StateMachine  ◄─ MachineAdapter  (machine.rs)    abort, prepare, finish, replies
-//!   Transport     ◄─ Network         (network.rs, client.rs, stream.rs, snapshot)    what a leader or candidate sends
-//!                    serve           (serve.rs)      what the others answer
-//!                    wire            (wire.rs)       the frames in between, in our own types
+//!   Raft          handle, view, members, propose, read_index    the interface for this crate
+//!   LogStore      ◄─ LogAdapter      log                        openraft's log storage
+//!   StateMachine  ◄─ MachineAdapter  machine                    openraft's state machine
+//!   Transport     ◄─ Network         network, client, stream    outgoing requests
+//!                                    serve                      incoming requests
+//!                                    snapshot                   snapshot transfer
+//!                                    wire                       message types
 //! ```
 //!
-//! `lease` knows what a leader's lease is worth, `addresses` where the members are, `timers` when the time matters, `standby` which followers can wait, `shared` what all of them share.
+//! `lease` checks the leader lease, `addresses` holds address overrides, and `timers` drives
+//! heartbeats and elections. `commit_notify` and `standby` reduce the number of messages to
+//! followers. `shared` holds the state that all of these share.
 //!
-//! Ids are plain `u64` inside openraft and [`NodeId`] outside; a number from a peer that is no node id is
-//! refused where it is decoded.
+//! Node ids are plain `u64` inside openraft and [`NodeId`] outside. An out-of-range id from a peer
+//! is rejected when it is decoded.
 //!
-//! # What openraft does, and this relies on
+//! # Openraft behavior that this module relies on
 //!
-//! - Entries that conflict with a snapshot are truncated before it is installed, and a purge waits until it is.
-//! - A leader counts itself only after its own flush, a follower answers after its; only entries of the own term commit.
-//! - A state machine may be behind: the log is read from `applied_state` on. Asserted is purged <= snapshot <= applied.
-//! - `ForwardToLeader` means never appended, `LogEntryDiscarded` that nobody knows.
+//! - Entries that conflict with a snapshot are truncated before the snapshot is installed, and a
+//!   purge waits for the installation.
+//! - A leader counts itself toward a quorum only after its own flush, and a follower responds only
+//!   after its flush. Only entries of the current term are committed directly.
+//! - The state machine may lag: the log is replayed from `applied_state`. Openraft asserts
+//!   `purged <= snapshot <= applied`.
+//! - `ForwardToLeader` means that the entry was never appended, and `LogEntryDiscarded` means that
+//!   its outcome is unknown.
 
 mod addresses;
 mod client;

@@ -1,4 +1,4 @@
-//! What a read has to wait for, at each level.
+//! Read permits: the conditions that a read waits for at each consistency level.
 
 use crate::deadline::after;
 use crate::peers::Peers;
@@ -11,31 +11,31 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a read waits that doesn't say.
+/// Default timeout of a read.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Between two looks at whether the log has space for what a read waits for.
+/// Interval at which a waiting read checks whether the log is full.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Leave to read on this node: everything up to `at` is applied here.
+/// Permission to read on this node. All entries up to `at` have been applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReadPermit {
-    /// What a reader that is opened now sees at least; none if nothing was ever applied.
+    /// The oldest state that a reader opened now can see, or `None` if no entry has been applied.
     pub at: Option<EntryId>,
-    /// The level it is for; auto has become one of the others.
+    /// The consistency level, with `Auto` resolved to a concrete level.
     pub level: ReadLevel,
-    /// When the read's time is over.
+    /// The deadline of the read.
     until: Instant,
 }
 
-/// One member's reads.
+/// The read path of one member.
 pub(crate) struct Reads<M: StateMachine> {
     raft: Raft<M>,
     state: Arc<LocalState<M>>,
     read_index: Index,
     barriers: Index,
-    /// Where weak reads wait for what the leader's lease is worth, if it isn't known here.
+    /// Rounds that query Raft's task for the lease when it cannot be checked locally.
     leases: Rounds,
 }
 
@@ -62,17 +62,17 @@ impl<M: StateMachine> Reads<M> {
         }
     }
 
-    /// Rounds that confirm this node as the leader, by a read index.
+    /// Returns the rounds that confirm this node's leadership with a read index.
     pub(crate) fn confirmations(&self) -> &Rounds {
         &self.read_index.local
     }
 
-    /// Rounds that confirm the leader by an entry of their own.
+    /// Returns the rounds that confirm this node's leadership with a barrier entry.
     pub(crate) fn barriers(&self) -> &Rounds {
         &self.barriers.local
     }
 
-    /// Rounds so far: those of read indexes, and those of leases.
+    /// Returns the numbers of read-index rounds and lease rounds started so far.
     pub(crate) fn rounds_begun(&self) -> (u64, u64) {
         (self.read_index.begun(), self.leases.begun())
     }
@@ -123,7 +123,7 @@ impl<M: StateMachine> Reads<M> {
         Ok(again.map(|at| ReadPermit { at, level, until }))
     }
 
-    /// What `ready` gives, unless the time is over or this node can't trust its state any more.
+    /// Waits for `ready`. Fails if the deadline passes or this node goes out of service first.
     async fn in_time<T>(
         &self,
         level: ReadLevel,
@@ -146,7 +146,7 @@ impl<M: StateMachine> Reads<M> {
         ready.map_err(|_| self.timed_out(level, since))?
     }
 
-    /// Why a read waited in vain.
+    /// Returns the error for a read that timed out.
     fn timed_out(&self, level: ReadLevel, since: Instant) -> ReadError {
         let leader = self.raft.leader_heard();
         if level != ReadLevel::None && leader.is_none() {
@@ -165,7 +165,7 @@ impl<M: StateMachine> Reads<M> {
         }
     }
 
-    /// What `ready` answers, if it needn't ask or wait for anybody.
+    /// The fast path of `ready`: returns the applied position if the read does not have to wait.
     fn at_once(&self, level: ReadLevel, bound: ReadBound) -> Option<EntryId> {
         if bound.at_least.is_some() || !self.state.trust.borrow().answers() {
             return None;
@@ -178,7 +178,8 @@ impl<M: StateMachine> Reads<M> {
         self.state.applied.borrow().filter(|at| *at >= index)
     }
 
-    /// Whether this node leads under a lease now, in the term of what the permit's read has seen.
+    /// Returns whether this node holds a valid lease in the term of the state that the read has
+    /// seen.
     fn is_leased(&self, permit: &ReadPermit) -> bool {
         let seen = permit.at.map(|at| at.term);
         seen.is_some() && self.raft.leased() == seen
@@ -204,7 +205,8 @@ impl<M: StateMachine> Reads<M> {
         self.applied(index).await
     }
 
-    /// An index that this leader's lease covers; Raft's task is asked where that isn't known without it.
+    /// Returns the index for a lease read, querying Raft's task if the lease cannot be checked
+    /// locally.
     async fn weak(&self) -> Result<EntryId, ReadError> {
         match self.raft.lease_index() {
             Some(index) => Ok(index),
@@ -212,7 +214,8 @@ impl<M: StateMachine> Reads<M> {
         }
     }
 
-    /// An index that the leader has confirmed after this was called. Waits for a leader.
+    /// Returns an index that the leader confirmed after this call. Waits for a leader if there is
+    /// none.
     async fn strict(&self, index: &Index) -> Result<EntryId, ReadError> {
         loop {
             let found = match self.raft.leads() {
@@ -220,30 +223,31 @@ impl<M: StateMachine> Reads<M> {
                 None => index.remote.join().await,
             };
             match found {
-                // The round's own time; another one may do, of another leader perhaps.
+                // Only this round failed. Retry, possibly with a new leader.
                 Err(ReadError::NotLeader { .. } | ReadError::Timeout { .. }) => {}
                 found => return found,
             }
-            // The caller's deadline ends it.
+            // The caller's deadline bounds this loop.
             self.raft.poll_leader(Instant::now()).await;
         }
     }
 
-    /// The age of what this node shows, where the level doesn't ask the leader.
+    /// Checks the freshness bound of a read that does not contact the leader.
     fn fresh(&self, bound: ReadBound) -> Result<(), ReadError> {
         let Some(limit) = bound.freshness else {
             return Ok(());
         };
         let follows = || self.state.contact.is_fresh(limit, bound.freshness_strict);
         let is_fresh = match self.raft.quorum_age() {
-            // A leader that is cut off shows what grows old like a follower's.
+            // A partitioned leader's data becomes stale just like a follower's.
             Some(age) => age <= limit && (self.has_applied_own_term() || follows()),
             None => follows(),
         };
         is_fresh.then_some(()).ok_or(ReadError::Stale)
     }
 
-    /// Whether this node leads and has applied everything that earlier leaders committed.
+    /// Returns whether this node is the leader and has applied everything that earlier leaders
+    /// committed.
     fn has_applied_own_term(&self) -> bool {
         let applied = self.state.applied.borrow().map(|id| id.term);
         applied.is_some() && applied == self.raft.leads()
@@ -267,9 +271,9 @@ impl<M: StateMachine> Reads<M> {
         Ok(())
     }
 
-    /// Waits until this index of this cluster is applied here.
+    /// Checks that `theirs` is this cluster, and waits until `index` is applied on this node.
     async fn reached(&self, theirs: ClusterId, index: LogIndex) -> Result<(), ReadError> {
-        // A node that has just started doesn't know its cluster's name yet.
+        // A node that has just started may not know its cluster id yet.
         self.state.named().await;
         let ours = self.state.metadata.borrow().cluster;
         if ours != theirs {
@@ -281,7 +285,8 @@ impl<M: StateMachine> Reads<M> {
         reached.map(|_| ()).map_err(|_| ReadError::Stopped)
     }
 
-    /// Waits for this node's own state, not for openraft's idea of it (safety rule 16: repair below Raft).
+    /// Waits until the state machine has applied `at`. Openraft's applied position may be ahead of
+    /// it (safety rule 16: repair below Raft).
     async fn applied(&self, at: Option<EntryId>) -> Result<Option<EntryId>, ReadError> {
         let mut applied = self.state.applied.subscribe();
         tokio::select! {
@@ -289,11 +294,11 @@ impl<M: StateMachine> Reads<M> {
             reached = applied.wait_for(|now| *now >= at) => {
                 reached.map(|at| *at).map_err(|_| ReadError::Stopped)
             }
-            () = self.lacks_space(at) => Err(full("this node can't store newer entries, ask another node")),
+            () = self.lacks_space(at) => Err(full("this node cannot store newer entries; try another node")),
         }
     }
 
-    /// Returns when the log doesn't hold the entry `at` and has no space for it.
+    /// Returns when the log does not contain the entry `at` and has no space for it.
     async fn lacks_space(&self, at: Option<EntryId>) {
         let log = &self.state.log;
         loop {

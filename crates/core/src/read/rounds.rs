@@ -1,14 +1,16 @@
-//! Rounds of confirmation that many waiting reads share (safety rule 43: shared read indexes).
+//! Leadership confirmation rounds that are shared by all waiting reads (safety rule 43: shared read
+//! indexes).
 //!
 //! ```text
-//!   waits ─┐             ┌ round 1 ──────► its waiters      arrived before round 1 began
-//!   waits ─┼─► queue ────┤
-//!   waits ─┘             └ round 2 ──────► its waiters      arrived while round 1 ran
+//!   read ─┐             ┌ round 1 ──► the reads that arrived before round 1 started
+//!   read ─┼─► queue ────┤
+//!   read ─┘             └ round 2 ──► the reads that arrived during round 1
 //! ```
 //!
-//! Invariant 1: whoever waits is answered by a round that began after it came.
+//! Invariant 1: a read gets the result of a round that started after the read arrived.
 //!
-//! A round begins once clients are back that were just answered, where such clients come back at once (`Crowd`).
+//! A round may be delayed briefly to include the next reads of clients that just got a response
+//! (see `CommitDelay`).
 
 use crate::state::Crowd;
 use crate::{EntryId, ReadError};
@@ -19,7 +21,7 @@ use tokio::time::Instant;
 
 type Waiter = oneshot::Sender<Result<EntryId, ReadError>>;
 
-/// Where reads wait for a round.
+/// The handle through which reads join a round.
 #[derive(Clone)]
 pub(crate) struct Rounds {
     waiting: mpsc::Sender<Waiter>,
@@ -27,14 +29,14 @@ pub(crate) struct Rounds {
     crowd: Arc<Crowd>,
 }
 
-/// What runs the rounds; ends when it is dropped.
+/// Runs the rounds. When it is dropped, waiting reads fail with `Stopped`.
 pub(crate) struct Rounder {
     waiting: mpsc::Receiver<Waiter>,
     begun: Arc<AtomicU64>,
     crowd: Arc<Crowd>,
 }
 
-/// At most this many wait at once.
+/// Creates a queue for at most `waiting_max` waiting reads.
 pub(crate) fn rounds(waiting_max: usize) -> (Rounds, Rounder) {
     let (sender, receiver) = mpsc::channel(waiting_max);
     let (begun, crowd) = (Arc::new(AtomicU64::new(0)), Arc::<Crowd>::default());
@@ -52,7 +54,7 @@ pub(crate) fn rounds(waiting_max: usize) -> (Rounds, Rounder) {
 }
 
 impl Rounds {
-    /// Joins the next round; it begins after this call. The read index is what it answers.
+    /// Joins the next round, which starts after this call. The future resolves to the read index.
     pub(crate) fn join(&self) -> impl Future<Output = Result<EntryId, ReadError>> + use<> {
         let (waiter, answer) = oneshot::channel();
         let joined = self.waiting.try_send(waiter);
@@ -66,14 +68,14 @@ impl Rounds {
         }
     }
 
-    /// Rounds so far.
+    /// Returns the number of rounds started so far.
     pub(crate) fn begun(&self) -> u64 {
         self.begun.load(Ordering::Relaxed)
     }
 }
 
 impl Rounder {
-    /// Runs a round for all who wait, then for all who came meanwhile, and so on.
+    /// Runs rounds back to back. Each round serves all reads that are waiting when it starts.
     pub(crate) async fn run<F>(mut self, round: impl Fn() -> F)
     where
         F: Future<Output = Result<EntryId, ReadError>>,
@@ -106,7 +108,7 @@ mod tests {
     use crate::{LogIndex, Term};
     use std::time::Duration;
 
-    /// Rule 43: a round is closed when it begins; later reads wait for the next.
+    /// Rule 43: a read that arrives during a round waits for the next round.
     #[tokio::test(start_paused = true)]
     async fn waiting_reads_share_a_round_that_began_after_them() {
         let (rounds, rounder) = rounds(16);
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn too_many_waiting_reads_are_told_at_once() {
+    async fn full_queue_rejects_reads_immediately() {
         let (rounds, rounder) = rounds(1);
         let _waits = rounds.join();
         assert_eq!(rounds.join().await, Err(ReadError::Overloaded));

@@ -1,8 +1,10 @@
-//! The apply worker: every entry goes through here, on every node, one after the other.
+//! The apply worker, which applies every entry in log order on every node.
 //!
-//! Invariant 1: an entry's end, its metadata and the watch of the applied position move together, and
-//! replies leave after that.
-//! Invariant 2: an entry at or below the state's own applied position is skipped (safety rule 16: repair below Raft).
+//! Invariant 1: the applied state, its metadata and the published applied position advance
+//! together, and replies are sent only afterwards.
+//!
+//! Invariant 2: an entry at or before the state machine's applied position is skipped (safety rule
+//! 16: repair below Raft).
 
 use crate::codec::{self, CodecError};
 use crate::state::in_flight::Settled;
@@ -21,10 +23,10 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Runs jobs on the one thread that changes the state. Clones share it.
+/// A handle to the only thread that modifies the state. Clones share the worker.
 pub(crate) type ApplyWorker<M> = Worker<Applier<M>>;
 
-/// Starts it at `start`, where the state machine stands.
+/// Starts the apply worker at `start`, the state machine's current position.
 pub(crate) fn apply_worker<M: StateMachine>(
     state: Arc<LocalState<M>>,
     start: Start,
@@ -33,45 +35,45 @@ pub(crate) fn apply_worker<M: StateMachine>(
     Worker::start(&*executor, "apply", Applier::new(state, start))
 }
 
-/// The apply worker's value.
+/// The state owned by the apply worker.
 pub(crate) struct Applier<M: StateMachine> {
     pub(super) state: Arc<LocalState<M>>,
     metadata: Arc<Metadata>,
-    /// `metadata` as bytes.
+    /// The encoded form of `metadata`.
     pub(super) encoded: Bytes,
     keys: Keys,
-    /// `keys` as the state keeps them.
+    /// `keys` in the form that the state machine stores.
     pub(super) table: KeyTable,
     replay: Replay,
-    /// A state on its way through the log.
+    /// The load in progress, if any.
     pub(super) staged: Option<Staged<M::Sink>>,
-    /// The entry up to which the state may be replaced.
+    /// The last entry that is allowed to replace the state.
     pub(super) replaceable: Option<EntryId>,
 }
 
-/// Entries that couldn't be applied; the first of them is why.
+/// The entries that remain after applying has stopped. The first of them caused the stop.
 pub(crate) struct Stuck {
     pub rest: VecDeque<Entry>,
     pub halt: Halt,
 }
 
-/// Why an entry couldn't be applied.
+/// The reason why an entry could not be applied.
 pub(crate) enum Halt {
     Failed(MachineError),
-    /// Others come before it, which a repair is reading back.
+    /// Earlier entries are missing, and a repair is still replaying them.
     Behind,
-    /// It replaces the state, which has to be made ready for that.
+    /// The entry replaces the state, which requires a call to `make_replaceable` first.
     Replaces,
 }
 
-/// A command's way back to its clients.
+/// The outcome of a command, with the information needed to find its waiting clients.
 struct Back<R> {
     origin: Origin,
     sequence: u64,
     settled: Settled<R>,
 }
 
-/// What an entry changes beside the database.
+/// The effects of an entry other than its changes to the database.
 struct Prepared<R> {
     metadata: Option<Metadata>,
     keys: Option<Keys>,
@@ -110,12 +112,12 @@ impl<M: StateMachine> Applier<M> {
         }
     }
 
-    /// The state may be replaced by entries up to this one (see `loads`).
+    /// Allows entries up to `upto` to replace the state (see `loads`).
     pub(crate) fn make_replaceable(&mut self, upto: EntryId) {
         self.replaceable = Some(upto);
     }
 
-    /// The newest state, pinned; none if there is none yet.
+    /// Pins and returns the newest state, or `None` if no entry has been applied.
     pub(crate) fn newest(&mut self) -> Result<Option<M::Source>, MachineError> {
         self.state.machine.snapshot(Which::Newest)
     }
@@ -136,7 +138,7 @@ impl<M: StateMachine> Applier<M> {
         Ok(())
     }
 
-    /// Whether entries are missing between the state and this one (see `repair`).
+    /// Returns whether entries are missing between the applied position and `id` (see `replace`).
     fn is_behind(&self, id: EntryId) -> bool {
         id.index.0 > self.state.next_index()
     }
@@ -182,7 +184,7 @@ impl<M: StateMachine> Applier<M> {
         }
         debug_assert!(
             *self.state.applied.borrow() < Some(entry.id),
-            "entries follow each other"
+            "entries must be applied in order"
         );
         self.publish(entry.id);
         self.log_replayed(entry.id);
@@ -198,7 +200,8 @@ impl<M: StateMachine> Applier<M> {
         }) = self.state.machine.mismatch()
         {
             let why = format!(
-                "at entry {index} its checksum is {ours:016x}, the log says {recorded:016x}"
+                "this node's checksum at entry {index} is {ours:016x}, but the log records \
+                 {recorded:016x}"
             );
             self.state.suspect(why);
         }
@@ -276,7 +279,8 @@ impl<M: StateMachine> Applier<M> {
         Ok(prepared)
     }
 
-    /// Does what is new of an entry's requests; the keys behind it, if it has any, and what its clients are told.
+    /// Executes the requests of an entry that are not duplicates. Returns the updated key tables,
+    /// if the entry has keys, and the outcome for its clients.
     fn requests(
         &self,
         id: EntryId,
@@ -296,7 +300,7 @@ impl<M: StateMachine> Applier<M> {
         let keys = is_keyed.then(|| self.recorded(&plan, items, &applied));
         let recorded = keys.as_ref().unwrap_or(&self.keys);
         let settled = match applied {
-            // Nobody else waits for these replies.
+            // Only the proposing process has clients waiting for these replies.
             Applied::Replies(_) if origin != self.state.in_flight.origin() => Settled::Part,
             Applied::Replies(replies) => {
                 Settled::Replies(self.outcomes(plan, recorded, items, id, replies))
@@ -312,7 +316,7 @@ impl<M: StateMachine> Applier<M> {
         Ok((keys.map(expired), settled))
     }
 
-    /// The keys behind an entry's requests, before any expire.
+    /// Returns the key tables with this entry's keys added, before expiry.
     fn recorded(&self, plan: &Plan, items: &[Item], applied: &Applied<M::Reply>) -> Keys {
         let (machine, mut keys) = (&self.state.machine, self.keys.clone());
         match applied {
@@ -353,7 +357,8 @@ impl<M: StateMachine> Applier<M> {
         })
     }
 
-    /// The first name stands; a later leader that didn't know of it changes nothing.
+    /// Applies a genesis entry. Only the first one takes effect: a later leader may have proposed
+    /// another without knowing of it.
     fn named(&self, content: &Content) -> Option<Metadata> {
         match content {
             Content::Genesis { cluster, settings } if self.metadata.cluster.0 == 0 => {
@@ -367,7 +372,7 @@ impl<M: StateMachine> Applier<M> {
         }
     }
 
-    /// Tells the state machine of settings that change with this metadata.
+    /// Passes the cluster settings in `metadata` to the state machine if they have changed.
     fn configure(&self, metadata: &Metadata) -> Result<(), MachineError> {
         if metadata.settings == self.metadata.settings {
             return Ok(());
@@ -391,7 +396,8 @@ impl<M: StateMachine> Applier<M> {
         self.state.applied.send_replace(Some(id));
     }
 
-    /// Switches to Raft's snapshot: whatever was held against the former state is void.
+    /// Installs a Raft snapshot, which also clears any suspicion or quarantine of the previous
+    /// state.
     pub(crate) fn install_trusted(&mut self, sink: M::Sink) -> Result<(), MachineError> {
         let end = sink.end().id;
         self.install(sink)?;
@@ -400,8 +406,9 @@ impl<M: StateMachine> Applier<M> {
         Ok(())
     }
 
-    /// Switches to the state that a repair brought. False if Raft has installed a newer one since it was welcome: the log
-    /// behind this one may be gone.
+    /// Installs a repair snapshot. Returns `false` without installing it if Raft has installed a
+    /// newer snapshot since the repair was admitted, because the log entries after the repair may
+    /// have been purged.
     pub(crate) fn install_repair(&mut self, sink: M::Sink) -> Result<bool, MachineError> {
         let overtaken = sink.end().id < self.state.machine.durable().id;
         if !overtaken {
@@ -410,15 +417,16 @@ impl<M: StateMachine> Applier<M> {
         Ok(!overtaken)
     }
 
-    /// Switches to a snapshot, every page of which was verified. The log has what was on its way in behind its end.
+    /// Installs a fully verified snapshot. A load in progress is dropped: if it is still needed,
+    /// its parts follow the snapshot in the log.
     pub(super) fn install(&mut self, sink: M::Sink) -> Result<(), MachineError> {
         self.drop_load(LoadEnd::Dropped);
         let end = sink.end();
         let Start { id, metadata, keys } = Start::at(&end).map_err(malformed)?;
         self.state.machine.install(sink)?;
         self.configure(&metadata)?;
-        // Raft purges the log behind an install, which is durable (safety rule 3: whole installs): the floor comes
-        // first.
+        // Raft purges the log after an installation, which is durable (safety rule 3: whole
+        // installs). Raise the floor first.
         self.state.retention.durable(id.map(|id| id.index));
         self.publish_metadata(metadata, end.side);
         let table = keys.shared();
@@ -430,7 +438,7 @@ impl<M: StateMachine> Applier<M> {
     }
 }
 
-/// Splits off the leading entries of one term.
+/// Removes and returns the leading entries that have the same term.
 pub(crate) fn one_leadership(entries: &mut VecDeque<Entry>) -> VecDeque<Entry> {
     let term = entries.front().map(|entry| entry.id.term);
     let other = entries.iter().position(|entry| Some(entry.id.term) != term);

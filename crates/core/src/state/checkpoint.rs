@@ -1,13 +1,15 @@
-//! One checkpoint at a time, in small steps that let syncs of the log go first.
+//! Paced checkpoints, written in small steps that yield to log syncs.
 //!
-//! Checkpoint and log share a device, and every write of a client waits for a sync of the log. So between two steps, of 1 MiB at
-//! most, a checkpoint waits while the log syncs or is about to (safety rule 12: paced checkpoints): for as long as the state
-//! says that it has the patience, which ends as its memory fills, and not at all once somebody waits for it. So it always
-//! progresses, however busy the log is.
+//! The checkpoint and the log share a device, and every client write waits for a log sync. Between
+//! two steps of at most 1 MiB, a checkpoint therefore waits while a log sync is pending or running
+//! (safety rule 12: paced checkpoints). The state machine limits that wait, and shortens it as its
+//! memory fills. There is no wait while a caller is waiting for a checkpoint. A checkpoint thus
+//! always makes progress, however busy the log is.
 //!
-//! Invariant 1 (safety rules 15 (snapshot position) and 17 (log retention)): the log's floor is raised by what the state says is
-//! durable, before anybody hears of that.
-//! Invariant 2 (safety rule 16: repair below Raft): nothing is written of a state that isn't trusted.
+//! Invariant 1 (safety rules 15 (snapshot position) and 17 (log retention)): the log's floor is
+//! raised to the durable position before that position is reported.
+//!
+//! Invariant 2 (safety rule 16: repair below Raft): an untrusted state is never checkpointed.
 
 use crate::state::LocalState;
 use crate::worker::Worker;
@@ -17,10 +19,10 @@ use crate::{
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between two looks at whether the log still syncs: the finest that tokio's timers know.
+/// Interval between checks for a log sync, which is the resolution of tokio's timers.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Makes the state durable.
+/// Runs checkpoints on a dedicated worker.
 pub(crate) struct Checkpointer<M: StateMachine> {
     state: Arc<LocalState<M>>,
     worker: Worker<()>,
@@ -32,8 +34,8 @@ impl<M: StateMachine> Checkpointer<M> {
         Self { state, worker }
     }
 
-    /// Writes a checkpoint if it is time for one, or at once if `now`; what is durable then. `hurry`: whether somebody waits for
-    /// the next one.
+    /// Writes a checkpoint if one is due, or unconditionally if `now` is set, and returns the
+    /// durable position. `hurry` returns whether a caller is waiting for the next checkpoint.
     pub(crate) async fn run(
         &self,
         now: bool,
@@ -49,17 +51,17 @@ impl<M: StateMachine> Checkpointer<M> {
         Ok(durable)
     }
 
-    /// Invariant 2.
+    /// Fails if the state is not trusted (invariant 2).
     fn trusted(&self) -> Result<(), MemberError> {
         let trust = self.state.trust.borrow();
         let refused = |what| Err(MemberError::Refused { what });
         match trust.flaw() {
             Some(flaw) => refused(format!(
-                "no checkpoint of a state that isn't trusted: {}",
+                "cannot checkpoint an untrusted state: {}",
                 flaw.why
             )),
             None if !trust.answers() => refused(
-                "no checkpoint before this node's state is compared with the others'".to_owned(),
+                "cannot checkpoint until this node's state has been compared with the other nodes".to_owned(),
             ),
             None => Ok(()),
         }
@@ -76,7 +78,8 @@ impl<M: StateMachine> Checkpointer<M> {
                 CheckpointStep::Done(end) => return Ok(end),
                 CheckpointStep::More { patience } if !now && !patience.is_zero() => {
                     let quiet = self.quiet(&hurry);
-                    // Either way the next step comes: the log is quiet, or was given its time.
+                    // Continue with the next step whether the log became idle or the wait timed
+                    // out.
                     tokio::time::timeout(patience, quiet).await.ok();
                 }
                 CheckpointStep::More { .. } => {}
@@ -85,7 +88,7 @@ impl<M: StateMachine> Checkpointer<M> {
         }
     }
 
-    /// Returns once no sync of the log would be held up, or somebody is in a hurry.
+    /// Returns once the log is not syncing, or a caller is waiting for a checkpoint.
     async fn quiet(&self, hurry: impl Fn() -> bool) {
         while self.state.log.is_syncing() && !hurry() {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -104,14 +107,15 @@ impl<M: StateMachine> Checkpointer<M> {
         })?;
         Ok(step.inspect_err(|error: &MachineError| match error.retry {
             Retry::Useless => state.quarantine(error),
-            _ => tracing::warn!(node = %state.node, %error, "a checkpoint is tried again later"),
+            _ => tracing::warn!(node = %state.node, %error, "checkpoint failed; will retry"),
         })?)
     }
 }
 
 impl<M: StateMachine> LocalState<M> {
-    /// Up to where the log may be purged: what is durable, but for a tail that lets followers catch up without a snapshot. None if
-    /// there is nothing new.
+    /// Returns the index up to which the log can be purged: the durable position, except for a tail
+    /// that lets followers catch up without a snapshot. Returns `None` if there is nothing new to
+    /// purge.
     pub(crate) fn purgeable(&self) -> Option<LogIndex> {
         let settings = &self.settings;
         let held_max = self.log_size.older_than(settings.log_retention_max_bytes);

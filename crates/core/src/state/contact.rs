@@ -57,11 +57,11 @@ impl Outage {
 
 #[derive(Default)]
 struct State {
-    /// When the last message arrived.
+    /// The time at which the last message arrived.
     received: Option<Instant>,
-    /// When the newest heartbeat was sent.
+    /// The estimated send time of the newest heartbeat.
     heartbeat: Option<Instant>,
-    /// When the newest message of any kind was sent.
+    /// The estimated send time of the newest message of any kind.
     sent: Option<Instant>,
     applied: Option<LogIndex>,
     newest: Option<Commit>,
@@ -88,7 +88,8 @@ impl State {
         self.target = self.target.or(self.newest);
     }
 
-    /// Everything that was committed `at` that time is applied, and newer commits aren't yet.
+    /// Records that everything that was committed at the time `at` is applied, while newer commits
+    /// aren't yet.
     fn finish_round(&mut self, at: Instant) {
         if let Some(outage) = self.outage.as_mut().filter(|outage| at >= outage.ended) {
             outage.rounds += 1;
@@ -136,7 +137,7 @@ impl Contact {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Plain values only; nothing under this lock can panic half way.
+        // Ignore poisoning: no code under this lock can panic in the middle of an update.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -197,13 +198,13 @@ impl Contact {
         state.advance();
     }
 
-    /// Time since a message of the leader last arrived; `None` if none ever did.
+    /// Returns the time since the last message from the leader, or `None` if there has been none.
     pub(crate) fn age(&self) -> Option<Duration> {
         self.state().received.map(|received| received.elapsed())
     }
 
-    /// Whether the leader was in contact within `limit`, and this node has caught up after every
-    /// longer outage. With `strict`, the applied data itself must not be older than `limit`.
+    /// Returns whether the leader was in contact within `limit`, and this node has caught up after
+    /// every longer outage. With `strict`, the applied data itself must not be older than `limit`.
     pub(crate) fn is_fresh(&self, limit: Duration, strict: bool) -> bool {
         let state = self.state();
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() <= limit);
@@ -212,8 +213,9 @@ impl Contact {
         is_recent(state.caught_up) || (!strict && is_covered && is_recent(state.sent))
     }
 
-    /// Whether this node has caught up after every long outage, and receives what is committed.
-    /// `stored` is the end of its log. A node that is merely busy applying stays caught up.
+    /// Returns whether this node has caught up after every long outage, and is receiving the
+    /// committed entries. `stored` is the end of its log. A node that is merely busy applying stays
+    /// caught up.
     pub(crate) fn is_caught_up(&self, stored: Option<LogIndex>) -> bool {
         let state = self.state();
         let is_recent = |at: Instant| at.elapsed() <= self.tolerated;
@@ -256,7 +258,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn lag_counts_from_the_last_contact_that_was_caught_up_with() {
+    async fn lag_is_measured_from_the_last_fully_applied_contact() {
         let contact = contact(at(5));
         let lag_is = |lag| contact.is_fresh(lag, true) && !contact.is_fresh(lag - MS, true);
         assert_eq!(contact.age(), None);

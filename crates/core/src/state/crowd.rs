@@ -1,31 +1,36 @@
-//! Clients that come back: many ask again as soon as they are answered. An entry that waits a moment for them serves all of them with one
-//! sync and one round of messages, where parts of them would each need their own. So does a round that confirms the leader for reads.
+//! Adaptive group-commit delay.
+//!
+//! Closed-loop clients send their next request as soon as they get a response. If the proposer
+//! waits briefly for them, one entry serves all of them with a single sync and one round of
+//! messages. Read confirmation rounds use the same technique.
 //!
 //! ```text
-//!   an entry is applied ─► answered: so many are away ─► came, came, … ─► nobody is away ─► the next entry
+//!   an entry is applied ─► N responses are sent ─► N new requests arrive ─► the next entry starts
 //! ```
 //!
-//! Each wait is a bet that they do come soon. One that is lost isn't made again for a while, and for longer each time, so that clients
-//! who think in between, or come once, pay next to nothing for it.
+//! If the clients do not return in time, the delay is disabled for a number of entries that grows
+//! exponentially. Clients that pause between requests, or send only one, therefore see almost no
+//! extra latency.
 //!
-//! It decides when an entry or a round begins, never what is in it.
+//! The delay affects only when an entry or a round starts, never what it contains.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
-/// So many entries go without a wait behind the first lost bet, and at most behind one of many.
+/// Number of entries for which the delay is disabled after the first miss. It doubles with each
+/// further miss, up to `PAUSE_MAX`.
 const PAUSE_MIN: u64 = 64;
 const PAUSE_MAX: u64 = 4096;
 
-/// Everybody waits for one entry if those on their way are back within this part of what an entry takes: then another sync would
-/// cost the others more.
+/// Waiting for the entry in flight pays off if its clients return within 1/N of an entry's latency.
+/// An additional sync would then cost more than the wait.
 const BACK_PART: u32 = 3;
 
-/// Whether a kind of wait pays.
+/// Exponential backoff for one kind of delay.
 struct Bet {
-    /// Entries that go without it from now on.
+    /// Number of upcoming entries that skip the delay.
     pause: AtomicU64,
     next_pause: AtomicU64,
 }
@@ -39,9 +44,9 @@ impl Default for Bet {
     }
 }
 
-/// One task bets, so single steps on these numbers are enough.
+/// Only one task uses a `Backoff`, so separate loads and stores are sufficient.
 impl Bet {
-    /// Whether to make it for this entry.
+    /// Returns whether to use the delay for this entry.
     fn is_on(&self) -> bool {
         let left = self.pause.load(Ordering::Relaxed);
         self.pause.store(left.saturating_sub(1), Ordering::Relaxed);
@@ -59,27 +64,28 @@ impl Bet {
     }
 }
 
-/// The clients of one leader.
+/// Tracks the clients that are expected to send another request, and decides whether to wait for
+/// them.
 #[derive(Default)]
 pub(crate) struct Crowd {
-    /// Answered and not back, at most.
+    /// An upper bound on the number of clients that got a response and have not sent a new request.
     away: AtomicU64,
     all_back: Notify,
-    /// What an entry takes from its proposal to its answers, smoothed. us.
+    /// Moving average of an entry's latency from proposal to response, in microseconds.
     entry_us: AtomicU64,
-    /// That those who are away come back while others wait.
+    /// Backoff for waiting for clients that already have their response.
     comes_back: Bet,
-    /// That one entry for everybody, also for those in the entry under way, is worth their wait.
+    /// Backoff for also waiting for the entry in flight and its clients.
     fits_one: Bet,
 }
 
 impl Crowd {
-    /// So many are about to be answered.
+    /// Records that responses are about to be sent to this many clients.
     pub(crate) fn answered(&self, clients: usize) {
         self.away.fetch_add(clients as u64, Ordering::AcqRel);
     }
 
-    /// One asks.
+    /// Records the arrival of a request.
     pub(crate) fn came(&self) {
         let one_less = |away: u64| away.checked_sub(1);
         let before = self
@@ -90,7 +96,7 @@ impl Crowd {
         }
     }
 
-    /// An entry took so long.
+    /// Records the latency of an entry.
     pub(crate) fn applied_within(&self, took: Duration) {
         let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX) / 8;
         let update = |us: u64| Some(us - us / 8 + took);
@@ -99,12 +105,13 @@ impl Crowd {
             .ok();
     }
 
-    /// Returns when an entry should take what waits. For one caller, the proposer; `in_flight` counts entries.
+    /// Waits until the next entry should start. `in_flight` is the number of entries in flight.
+    /// Only the proposer may call this.
     pub(crate) async fn gathered(&self, mut in_flight: watch::Receiver<usize>) {
         let entry = Duration::from_micros(self.entry_us.load(Ordering::Relaxed));
         if *in_flight.borrow() > 0 && self.fits_one.is_on() {
             let none = in_flight.wait_for(|count| *count == 0);
-            // It is late where no majority answers, or one request takes long.
+            // The timeout expires if there is no quorum or a request is slow.
             let is_free = timeout(2 * entry, none).await.is_ok();
             self.fits_one
                 .ended(is_free && self.are_back_within(entry, entry / BACK_PART).await);
@@ -113,7 +120,8 @@ impl Crowd {
         }
     }
 
-    /// Returns when those who were answered are back, if it is worth their wait. For one caller, who serves them.
+    /// Waits for the next requests of the clients that got a response, unless the delay is backed
+    /// off. Only one task may call this.
     pub(crate) async fn returned(&self) {
         let entry = Duration::from_micros(self.entry_us.load(Ordering::Relaxed));
         if self.away.load(Ordering::Acquire) > 0 && self.comes_back.is_on() {
@@ -122,7 +130,7 @@ impl Crowd {
         }
     }
 
-    /// Waits until nobody is away, or for `patience`; whether it took no longer than `max`.
+    /// Waits up to `patience` for all expected clients. Returns whether they arrived within `max`.
     async fn are_back_within(&self, patience: Duration, max: Duration) -> bool {
         let since = Instant::now();
         let back = async {
@@ -145,7 +153,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// A crowd whose entries take 10 ms.
+    /// Returns a delay whose average entry latency is 10 ms.
     fn crowd() -> Arc<Crowd> {
         let crowd = Arc::new(Crowd::default());
         for _ in 0..100 {
@@ -154,14 +162,14 @@ mod tests {
         crowd
     }
 
-    /// How long the next entry waits while `in_flight` others are under way.
+    /// Returns how long the next entry is delayed, given the number of entries in flight.
     async fn waits(crowd: &Crowd, in_flight: &watch::Sender<usize>) -> Duration {
         let since = Instant::now();
         crowd.gathered(in_flight.subscribe()).await;
         since.elapsed()
     }
 
-    /// They come after so many ms each.
+    /// Schedules one request after each of these delays in milliseconds.
     fn come(crowd: &Arc<Crowd>, after: &[u32]) {
         for ms in after {
             let (crowd, after) = (crowd.clone(), *ms * MS);
@@ -173,9 +181,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_was_just_answered_is_waited_for() {
+    async fn waits_for_clients_that_just_got_a_response() {
         let (crowd, none) = (crowd(), watch::channel(0).0);
-        assert_eq!(waits(&crowd, &none).await, Duration::ZERO, "nobody was");
+        assert_eq!(waits(&crowd, &none).await, Duration::ZERO, "no client is expected");
         for _ in 0..100 {
             crowd.answered(3);
             come(&crowd, &[1, 5, 2]);
@@ -184,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn clients_that_do_not_come_back_are_soon_not_waited_for() {
+    async fn backs_off_if_clients_do_not_return() {
         let (crowd, none) = (crowd(), watch::channel(0).0);
         let mut waited = Duration::ZERO;
         for _ in 0..10_000 {
@@ -195,9 +203,10 @@ mod tests {
         assert!(waited > Duration::ZERO && waited < 100 * MS, "{waited:?}");
     }
 
-    /// With a slow disk one entry for all is worth more than two in turn, unless those of the first take long to come back.
+    /// With a slow disk, one entry for all clients is faster than two in sequence, unless the
+    /// clients of the first entry are slow to return.
     #[tokio::test(start_paused = true)]
-    async fn an_entry_waits_for_the_one_before_it_if_its_clients_return_at_once() {
+    async fn waits_for_the_entry_in_flight_if_its_clients_return_quickly() {
         for (return_ms, again) in [(1, true), (4, false)] {
             let (crowd, in_flight) = (crowd(), Arc::new(watch::channel(1).0));
             let (ends, count) = (crowd.clone(), in_flight.clone());
@@ -212,9 +221,9 @@ mod tests {
         }
     }
 
-    /// Where no majority answers nothing is held back for long.
+    /// Without a quorum, requests are not delayed for long.
     #[tokio::test(start_paused = true)]
-    async fn an_entry_that_does_not_end_is_not_waited_for() {
+    async fn does_not_wait_long_for_an_entry_that_never_completes() {
         let (crowd, in_flight) = (crowd(), watch::channel(1).0);
         assert!(waits(&crowd, &in_flight).await <= 21 * MS);
         assert_eq!(waits(&crowd, &in_flight).await, Duration::ZERO);

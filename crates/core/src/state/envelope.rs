@@ -1,11 +1,13 @@
-//! What `core` puts around a mode's command, and the metadata that it replicates beside the database.
+//! The envelope around a mode's command, and the metadata that is replicated alongside the
+//! database.
 //!
 //! ```text
-//!   command = format byte, Envelope, body of the mode (opaque, to the end)
+//!   command = format byte, Envelope, the mode's opaque body (the remaining bytes)
 //!   metadata = format byte, Metadata
 //! ```
 //!
-//! Idempotency keys are replicated beside `Metadata`, since they may be many (module `keys`).
+//! Idempotency keys are stored separately from `Metadata`, because there can be many of them (see
+//! `keys`).
 
 use crate::codec::{self, CodecError};
 use crate::state::{Key, Members};
@@ -13,60 +15,64 @@ use crate::{ClusterId, EntryId, NodeId, Payload};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// One run of one process: with a sequence number, it finds the clients that wait for a command.
+/// Identifies one run of one process. Together with a sequence number, it locates the clients that
+/// are waiting for a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Origin {
     pub node: NodeId,
-    /// Drawn at random at each start.
+    /// A random number generated at each start.
     pub boot: u64,
 }
 
-/// The head of a command.
+/// The header of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Envelope {
     pub origin: Origin,
-    /// Counts the commands of `origin`.
+    /// The sequence number of the command within `origin`.
     pub sequence: u64,
     pub content: Content,
 }
 
-/// The process that proposed a command.
+/// The kind of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Content {
-    /// Clients' requests: the body belongs to the mode.
+    /// Client requests. The mode defines the body.
     Requests { items: Vec<Item> },
-    /// The cluster's name and settings, written once by its first leader; no body.
+    /// The cluster id and settings, written by the first leader. No body.
     Genesis { cluster: ClusterId, settings: Bytes },
-    /// Nothing, at this place in the log: what strong reads wait for; no body.
+    /// A no-op entry that strong reads wait for. No body.
     Barrier,
-    /// A part, counted from 1, of a state that is to replace this one (module `loads`); the body has its chunks, as a list.
+    /// One part of a replacement state (see `loads`), numbered from 1. The body is a list of
+    /// chunks.
     Load {
         load: u64,
         part: u32,
-        /// Whether a request between its parts spoils it.
+        /// Whether a write between the parts invalidates the load.
         alone: bool,
     },
-    /// The state that came in so many parts replaces this one; of another number of them nothing is left. No body.
+    /// Replaces the state with a load of `parts` parts. If the number of parts does not match, the
+    /// load is discarded. No body.
     Replace { load: u64, parts: u32 },
-    /// The cluster's settings from here on, if it has `from` until here; no body.
+    /// Changes the cluster settings to `to`, provided that they are currently `from`. No body.
     Settings { from: Bytes, to: Bytes },
-    /// A survivor goes on alone, and its cluster has another name from here on (module `cluster::alone`); no body.
+    /// Changes the cluster id after recovery from quorum loss (see `cluster::force_new_cluster`).
+    /// No body.
     Renamed { cluster: ClusterId },
 }
 
-/// One request of a command.
+/// The header of one request in a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Item {
     pub key: Option<Key>,
 }
 
 impl Envelope {
-    /// The command's bytes.
+    /// Encodes the envelope followed by `body`.
     pub(crate) fn seal(&self, body: &[u8]) -> Bytes {
         codec::encode_with_body(self, body)
     }
 
-    /// Opens a command; the body shares its memory.
+    /// Decodes a command. The returned body shares memory with `command`.
     pub(crate) fn open(command: &Bytes) -> Result<(Self, Bytes), CodecError> {
         let (envelope, read) = codec::decode_prefix::<Self>(command)?;
         Ok((envelope, command.slice(read..)))
@@ -74,7 +80,8 @@ impl Envelope {
 }
 
 impl Payload {
-    /// What the mode is given to execute; none if it carries no requests.
+    /// Returns the body that the mode executes, or `None` if the payload contains no client
+    /// requests.
     #[must_use]
     pub fn requests(&self) -> Option<Bytes> {
         let Self::Command(command) = self else {
@@ -85,20 +92,22 @@ impl Payload {
     }
 }
 
-/// The cluster and its members at an entry's end (safety rule 5: versioned metadata).
+/// The membership, cluster id and settings as of one applied entry (safety rule 5: versioned
+/// metadata).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Metadata {
-    /// The entry that the members stand in.
+    /// The entry that contains this membership.
     pub members_at: Option<EntryId>,
     pub members: Members,
-    /// Zero until the first leader has named the cluster.
+    /// Zero until the genesis entry is applied.
     pub cluster: ClusterId,
-    /// What is equal on all members, opaque to `core`.
+    /// The cluster settings, opaque to this crate.
     pub settings: Bytes,
 }
 
 impl Metadata {
-    /// The cluster that `node` belongs to; zero if it isn't a member yet: a log that it takes in may begin under another name.
+    /// Returns the cluster id, or zero if `node` is not a member yet. A joining node may be
+    /// replaying a part of the log that has an earlier cluster id.
     pub(crate) fn cluster_of(&self, node: NodeId) -> ClusterId {
         match self.members.peers.contains_key(&node) {
             true => self.cluster,
@@ -106,7 +115,7 @@ impl Metadata {
         }
     }
 
-    /// Reads it back; empty bytes are those of a state that has seen no entry.
+    /// Decodes metadata. Empty bytes represent a state that has applied no entry.
     pub(crate) fn open(bytes: &[u8]) -> Result<Self, CodecError> {
         if bytes.is_empty() {
             return Ok(Self::default());
@@ -135,22 +144,22 @@ mod tests {
     }
 
     #[test]
-    fn the_body_is_the_rest_of_the_command() {
+    fn body_is_the_rest_of_the_command() {
         let command = envelope(None).seal(b"body");
         let (opened, body) = Envelope::open(&command).unwrap();
         assert_eq!((opened, &body[..]), (envelope(None), &b"body"[..]));
     }
 
     #[test]
-    fn a_key_travels_with_its_request() {
+    fn envelope_preserves_idempotency_keys() {
         let key = Key::of_gateway((1, 2, 3), b"request", LogIndex(4));
         let (opened, _) = Envelope::open(&envelope(Some(key.clone())).seal(b"")).unwrap();
         assert_eq!(opened, envelope(Some(key)));
     }
 
-    /// The bytes of `docs/formats.md`, "A command" and "`core`'s metadata".
+    /// Checks the encoding of commands and metadata specified in `docs/formats.md`.
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let seal = |content| {
             let envelope = Envelope {
                 content,
@@ -195,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn no_entry_yet_means_no_members_and_no_cluster() {
+    fn empty_metadata_has_no_members_and_no_cluster() {
         let side = Metadata::open(b"").unwrap();
         assert_eq!(side, Metadata::default());
         assert_eq!(Metadata::open(&codec::encode(&side)).unwrap(), side);

@@ -1,17 +1,23 @@
-//! The writer worker and the one epoch that may live on it. It has a thread if epochs execute ahead of the log.
+//! The writer worker, and the lifecycle of the epoch that runs on it. The worker has its own thread
+//! if the mode executes requests before they are committed.
 //!
 //! ```text
-//!   proposer     begin(term) ───► lead ──── run, seal ───┐ dropped = aborted
-//!   apply path   keep_only(term) ── interrupt ───────────┤
-//!   verdicts     end(epoch) ─────── interrupt ───────────┘
+//!   proposer         begin(term) ───► lead ──── run, seal ───┐ dropping the epoch aborts it
+//!   apply path       keep_only(term) ── interrupt ───────────┤
+//!   failed proposal  end(epoch) ─────── interrupt ───────────┘
 //! ```
 //!
-//! Invariant 1: at most one epoch lives, and it is dropped on the writer worker.
-//! Invariant 2: while an entry of a term is applied, no epoch of another term lives or begins (safety rule 24: epochs):
-//! `keep_only` bars them first, and returns when the last one is dropped.
-//! Invariant 3: none lives on a state that isn't trusted, and none begins in a term in which it wasn't.
-//! Invariant 4 (safety rule 26: split page sets): nothing runs while parts of the set that was sealed last weren't
-//! taken.
+//! Invariant 1: at most one epoch is live, and it is dropped on the writer worker.
+//!
+//! Invariant 2: while an entry is being applied, no epoch of a different term is live or can begin
+//! (safety rule 24: epochs). `keep_only` first blocks new epochs, and returns once the old epoch
+//! has been dropped.
+//!
+//! Invariant 3: no epoch runs on an untrusted state, and none begins in a term during which the
+//! state was untrusted.
+//!
+//! Invariant 4 (safety rule 26: split page sets): no request runs until all parts of the last
+//! sealed set have been taken.
 
 use crate::worker::Worker;
 use crate::{Epoch, EpochEnd, EpochId, Interrupt, Sealed, StateMachine, Term};
@@ -19,51 +25,53 @@ use sqlrep_env::{Env, Executor, InlineExecutor};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{oneshot, watch};
 
-/// The writer worker's value.
+/// The state owned by the writer worker.
 type Writer<M> = Option<Living<<M as StateMachine>::Epoch>>;
 
 struct Living<E> {
     id: EpochId,
     epoch: E,
-    /// Of the set that was sealed last.
+    /// Number of parts of the last sealed set that have not been taken.
     parts_left: u32,
 }
 
 struct Gate {
-    /// Term whose entries are being applied; an epoch of another one doesn't begin. None: none begins.
+    /// The term of the entries being applied. Only an epoch of this term can begin, and `None`
+    /// blocks all epochs.
     applying: Option<Term>,
     live: Option<Live>,
-    /// Whether this node's state isn't trusted: nothing is executed on it.
+    /// Whether the state is untrusted, which blocks all epochs.
     shut: bool,
-    /// The newest term in which it was: what was under way in it may be undecided, so none begins in it again.
+    /// The newest term in which the state was untrusted. Proposals of that term may still be
+    /// undecided, so no epoch begins in it again.
     shut_in: Option<Term>,
 }
 
 struct Live {
     id: EpochId,
-    /// None until `lead` has returned.
+    /// `None` until `lead` has returned.
     interrupt: Option<Box<dyn Interrupt>>,
-    /// Its end is queued on the worker.
+    /// Whether the job that drops the epoch has been queued.
     ending: bool,
 }
 
-/// Begins, uses and ends epochs.
+/// Manages the lifecycle of epochs.
 pub(crate) struct Epochs<M: StateMachine> {
     machine: Arc<M>,
     writer: Worker<Writer<M>>,
     gate: Arc<Mutex<Gate>>,
-    /// The epoch that lives, for those who wait for its end.
+    /// The live epoch, for tasks that wait for it to end.
     alive: watch::Sender<Option<EpochId>>,
 }
 
-/// A run that is queued or under way.
+/// A batch that is queued or running on the writer.
 pub(crate) struct Running<T, R, C>(oneshot::Receiver<Gave<T, R, C>>);
 
-/// What a run gave, and what came with its batch.
+/// The result of a batch, and the context that was collected with it.
 type Gave<T, R, C> = Option<(Ran<T, R>, Option<C>)>;
 
 impl<T, R, C> Running<T, R, C> {
-    /// Waits for it; may be dropped and called again.
+    /// Waits for the result. This method is cancel safe.
     pub(crate) async fn gave(&mut self) -> Gave<T, R, C> {
         (&mut self.0).await.ok().flatten()
     }
@@ -73,12 +81,12 @@ impl<T, R, C> Running<T, R, C> {
 pub(crate) struct Ran<T, R> {
     /// One per request, in order.
     pub steps: Vec<(T, crate::Step<R>)>,
-    /// The command, or its first part; or why there is none.
+    /// The sealed command or its first part, or the reason why the epoch ended.
     pub sealed: Result<Option<Sealed>, EpochEnd>,
 }
 
 fn lock(gate: &Mutex<Gate>) -> MutexGuard<'_, Gate> {
-    // Only fields are set under this lock.
+    // Ignore poisoning: this lock only guards field assignments.
     gate.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -103,7 +111,7 @@ impl<M: StateMachine> Epochs<M> {
         }
     }
 
-    /// The epoch that lives and isn't ending.
+    /// Returns the live epoch, unless it is ending.
     pub(crate) fn current(&self) -> Option<EpochId> {
         let gate = lock(&self.gate);
         gate.live
@@ -112,14 +120,14 @@ impl<M: StateMachine> Epochs<M> {
             .map(|live| live.id)
     }
 
-    /// Begins an epoch on the applied end. False if entries of another term are being applied, or another
-    /// epoch lives: the caller looks again at who leads.
+    /// Begins an epoch on the applied state. Returns `false` if entries of another term are being
+    /// applied or another epoch is live. The caller must then check leadership again.
     pub(crate) async fn begin(&self, id: EpochId) -> bool {
         let (machine, gate, alive) = (self.machine.clone(), self.gate.clone(), self.alive.clone());
         let lead = move |writer: &mut Writer<M>| {
             let begun = open(&gate, id);
             if begun {
-                assert!(writer.is_none(), "invariant 1: one epoch at a time");
+                assert!(writer.is_none(), "only one epoch may be live at a time");
                 alive.send_replace(Some(id));
                 let (epoch, interrupt) = machine.lead(id);
                 let parts_left = 0;
@@ -135,11 +143,13 @@ impl<M: StateMachine> Epochs<M> {
         self.writer.call(lead).await.unwrap_or(false)
     }
 
-    /// Queues a run in the epoch: `gather` gives the batch when its turn has come, `keyed` tells which replies are kept, and what
-    /// was run is sealed. One other run may be queued before it.
+    /// Queues a batch to run and be sealed in the epoch. `collect` is called to fetch the requests
+    /// when the job starts, and `keyed` says whether a request's reply is stored. At most one other
+    /// batch may be queued ahead of this one.
     ///
-    /// Comes to none if nothing was gathered: the epoch is gone, parts of a set were left, or `gather` gave nothing. An epoch that
-    /// has come to its end by itself gathers nothing either, and tells of it.
+    /// The result is `None` if no requests were fetched, because the epoch is gone, parts of a set
+    /// are outstanding, or `collect` returned `None`. An epoch that has ended on its own also
+    /// fetches no requests, but reports why it ended.
     pub(crate) fn run<T: Send + 'static, C: Send + 'static>(
         &self,
         id: EpochId,
@@ -153,14 +163,14 @@ impl<M: StateMachine> Epochs<M> {
         Running(self.writer.ask(run))
     }
 
-    /// The next part of the set that the epoch sealed last; or why it never comes.
+    /// Returns the next part of the last sealed set, or the reason why the epoch ended.
     pub(crate) async fn next_part(&self, id: EpochId) -> Result<Sealed, EpochEnd> {
         let next = move |writer: &mut Writer<M>| living(writer, id).map(Living::next_part);
         let given = self.writer.call(next).await.ok().flatten();
         given.unwrap_or(Err(EpochEnd::Interrupted))
     }
 
-    /// Does `job` in the epoch; none if that has ended.
+    /// Runs `job` in the epoch. Returns `None` if the epoch has ended.
     pub(crate) async fn within<T: Send + 'static>(
         &self,
         id: EpochId,
@@ -170,26 +180,26 @@ impl<M: StateMachine> Epochs<M> {
         self.writer.call(within).await.ok().flatten()
     }
 
-    /// Waits until the epoch `id` is dropped.
+    /// Waits until the epoch `id` has been dropped.
     pub(crate) async fn gone(&self, id: EpochId) {
         let mut alive = self.alive.subscribe();
-        // The sender is a field of `self`, so this can't end early.
+        // This cannot fail, because `self` owns the sender.
         alive.wait_for(|now| *now != Some(id)).await.ok();
     }
 
-    /// Ends the epoch `id` if it lives; returns when it is dropped.
+    /// Ends the epoch `id` if it is live, and returns once it has been dropped.
     pub(crate) async fn end(&self, id: EpochId) {
         self.end_if(|live| live == id).await;
     }
 
-    /// Ends whatever lives and lets none begin until entries are applied again.
+    /// Ends the live epoch and blocks new epochs until entries are applied again.
     pub(crate) async fn bar(&self) {
         lock(&self.gate).applying = None;
         self.end_if(|_| true).await;
     }
 
-    /// Ends whatever lives, without waiting for it, and lets none begin until [`reopen`](Self::reopen): this node's state isn't
-    /// trusted (invariant 3).
+    /// Ends the live epoch without waiting, and blocks new epochs until [`reopen`](Self::reopen).
+    /// Called when the state becomes untrusted (invariant 3).
     pub(crate) fn shut(&self) {
         {
             let mut gate = lock(&self.gate);
@@ -200,12 +210,13 @@ impl<M: StateMachine> Epochs<M> {
         self.mark_and_queue(&|_| true);
     }
 
-    /// The state is another one, and trusted.
+    /// Allows epochs again after the state has been replaced with a trusted one.
     pub(crate) fn reopen(&self) {
         lock(&self.gate).shut = false;
     }
 
-    /// Called before entries of `term` are applied (invariant 2).
+    /// Ends any epoch of a different term. Called before entries of `term` are applied (invariant
+    /// 2).
     pub(crate) async fn keep_only(&self, term: Term) {
         {
             let mut gate = lock(&self.gate);
@@ -223,11 +234,12 @@ impl<M: StateMachine> Epochs<M> {
             return;
         }
         let ended = |now: &Option<EpochId>| now.is_none_or(|id| !wanted(id));
-        // The sender is a field of `self`, so this can't end early.
+        // This cannot fail, because `self` owns the sender.
         alive.wait_for(ended).await.ok();
     }
 
-    /// Whether one lives that is wanted; its end is queued.
+    /// Interrupts the live epoch and queues its drop if it satisfies `wanted`. Returns whether it
+    /// does.
     fn mark_and_queue(&self, wanted: &impl Fn(EpochId) -> bool) -> bool {
         match mark(&self.gate, wanted) {
             Marked::Nothing => return false,
@@ -251,13 +263,13 @@ impl<M: StateMachine> Epochs<M> {
         });
     }
 
-    /// Stops the worker behind what is queued and calls `closed` once the writer is dropped.
+    /// Stops the worker after the queued jobs, and calls `closed` once the writer has been dropped.
     pub(crate) fn close(&self, closed: impl FnOnce() + Send + 'static) {
         self.writer.close(closed);
     }
 }
 
-/// Registers the epoch, unless it may not begin.
+/// Registers the epoch as live. Returns `false` if it is not allowed to begin.
 fn open(gate: &Mutex<Gate>, id: EpochId) -> bool {
     let mut gate = lock(gate);
     let decided = gate.shut_in.is_none_or(|shut| shut < id.term);
@@ -272,14 +284,15 @@ fn open(gate: &Mutex<Gate>, id: EpochId) -> bool {
     free
 }
 
-/// Keeps the handle; an end that was asked for while `lead` ran interrupts at once.
+/// Stores the epoch's interrupt handle, or uses it immediately if the epoch was ended while `lead`
+/// was running.
 fn led(gate: &Mutex<Gate>, interrupt: Box<dyn Interrupt>) {
     let late = {
         let mut gate = lock(gate);
         let live = gate
             .live
             .as_mut()
-            .expect("its end is queued behind this job");
+            .expect("the epoch is dropped only by a later job");
         if live.ending {
             Some(interrupt)
         } else {
@@ -293,11 +306,12 @@ fn led(gate: &Mutex<Gate>, interrupt: Box<dyn Interrupt>) {
 }
 
 enum Marked {
-    /// No such epoch lives.
+    /// No matching epoch is live.
     Nothing,
-    /// Somebody else has queued its end.
+    /// Another task has already queued the drop.
     Already,
-    /// The caller queues it, behind this interrupt. No lock is held meanwhile: the worker may run at once.
+    /// The caller must use this interrupt and then queue the drop. It must not hold the lock,
+    /// because the worker may run the job inline.
     Now(Option<Box<dyn Interrupt>>),
 }
 
@@ -313,7 +327,7 @@ fn mark(gate: &Mutex<Gate>, wanted: &impl Fn(EpochId) -> bool) -> Marked {
     }
 }
 
-/// The epoch `id`, if that is the one that lives.
+/// Returns the epoch `id` if it is live.
 fn living<E>(writer: &mut Option<Living<E>>, id: EpochId) -> Option<&mut Living<E>> {
     writer.as_mut().filter(|living| living.id == id)
 }
@@ -332,7 +346,7 @@ impl<E: Epoch> Living<E> {
         let (batch, with) = gather()?;
         let (clients, requests): (Vec<T>, _) = batch.into_iter().unzip();
         let steps = epoch.run_all(requests, &Vec::from_iter(clients.iter().map(keyed)));
-        assert_eq!(steps.len(), clients.len(), "each request has its step");
+        assert_eq!(steps.len(), clients.len(), "run_all must return one step per request");
         let ran = sealed(epoch, clients.into_iter().zip(steps).collect());
         if let Ok(Some(sealed)) = &ran.sealed {
             self.parts_left = sealed.parts_left;
@@ -345,13 +359,13 @@ impl<E: Epoch> Living<E> {
         if let Some(end) = self.epoch.ended() {
             return Err(end);
         }
-        let part = part.expect("an epoch that goes on gives the parts that it told of");
+        let part = part.expect("a live epoch must return all parts that it announced");
         self.parts_left = part.parts_left;
         Ok(part)
     }
 }
 
-/// Seals what `steps` took in.
+/// Seals the requests that produced `steps`.
 pub(crate) fn sealed<E: Epoch, T>(
     epoch: &mut E,
     steps: Vec<(T, crate::Step<E::Reply>)>,

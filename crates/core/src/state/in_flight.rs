@@ -1,12 +1,14 @@
-//! Clients whose request is in a command that was handed to Raft and has no verdict yet.
+//! The table of proposed commands whose outcome is not yet known, with the clients waiting for
+//! them.
 //!
-//! A verdict comes from the apply worker (done, or refused by the state on every node), or from Raft
-//! (certainly not proposed, or discarded: nobody knows). Each command gets exactly one.
+//! Each command gets exactly one outcome. It comes either from the apply worker (applied, or
+//! rejected on every node) or from Raft (never appended, or discarded with an unknown result).
 //!
-//! Invariant 1: an entry of the table holds one of the slots of safety rule 21 (entries in flight), so a slot is free
-//! only when its command is applied here or has another verdict.
-//! Invariant 2: all commands in the table belong to one epoch, because a new one begins only when the table is empty
-//! (safety rule 24: epochs).
+//! Invariant 1: each command in the table holds one of the slots of safety rule 21 (entries in
+//! flight). The slot is released only when the command has its outcome.
+//!
+//! Invariant 2: all commands in the table belong to one epoch, because a new epoch begins only when
+//! the table is empty (safety rule 24: epochs).
 
 use crate::state::keys::KeyKind;
 use crate::state::{Crowd, Key, Origin};
@@ -20,7 +22,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 pub(crate) struct Done<R> {
     pub reply: R,
     pub at: EntryId,
-    /// Whether an earlier request with the same key did it.
+    /// Whether an earlier request with the same key executed the write.
     pub replayed: bool,
 }
 
@@ -35,44 +37,45 @@ impl<R> Done<R> {
     }
 }
 
-/// The apply worker's verdict on a command.
+/// The apply worker's outcome for a command.
 #[derive(Debug)]
 pub(crate) enum Settled<R> {
-    /// Executed here: one outcome for each request.
+    /// The command was executed while being applied, with one result per request.
     Replies(Vec<Result<Done<R>, WriteError>>),
-    /// The replies are the held ones.
+    /// The command was applied, and the held replies can be sent.
     Accepted,
-    /// Not done, on any node.
+    /// The command was rejected on every node.
     Refused,
-    /// The verdict comes with a later part.
+    /// A later part decides the outcome.
     Part,
 }
 
-/// The answer that a client of the proposer gets.
+/// The proposer's response to a queued request.
 pub(crate) enum Answer<Q, R> {
     Outcome(Result<Done<R>, WriteError>),
-    /// The request itself, not looked at: this node doesn't lead.
+    /// The request is returned unprocessed, for example because this node is not the leader.
     Back(Q, WriteError),
 }
 
-/// Tells a client what became of its request.
+/// The channel on which a client receives its response.
 pub(crate) type Client<Q, R> = oneshot::Sender<Answer<Q, R>>;
 
-/// A request in a command: its reply if the leader already has it, and who waits for it.
+/// A request in a command: its reply, if the leader has already computed it, and its client.
 pub(crate) type Pending<Q, R> = (Option<R>, Client<Q, R>);
 
 type KeyName = (KeyKind, Bytes);
 
-/// The keys of all requests on the writer and without a verdict.
+/// The keys of all requests that are running on the writer or awaiting their outcome.
 type Claimed = Arc<Mutex<BTreeSet<KeyName>>>;
 
 fn lock(claimed: &Claimed) -> MutexGuard<'_, BTreeSet<KeyName>> {
-    // One insertion or removal at a time.
+    // Ignore poisoning: this lock only guards simple set operations.
     claimed.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The keys of one batch, from before it runs to its verdict: while this lives nothing else with one of them is executed (safety
-/// rule 27: keys in flight).
+/// The idempotency keys of one batch, claimed from before the batch runs until its outcome is
+/// known. No other request with one of these keys is executed in that time (safety rule 27: keys in
+/// flight).
 #[derive(Debug)]
 pub(crate) struct Claims {
     own: Vec<KeyName>,
@@ -80,7 +83,8 @@ pub(crate) struct Claims {
 }
 
 impl Claims {
-    /// Whether the key is this batch's from now on; else a request with it is under way.
+    /// Claims `key` for this batch. Returns `false` if a request with that key is already in
+    /// flight.
     pub(crate) fn claim(&mut self, key: &Key) -> bool {
         let name = (key.kind, key.name.clone());
         let is_free = lock(&self.all).insert(name.clone());
@@ -102,46 +106,47 @@ impl Drop for Claims {
     }
 }
 
-/// One command's clients.
+/// The clients of one command.
 pub(crate) struct Batch<Q, R> {
     pub clients: Vec<Pending<Q, R>>,
-    /// The keys of their requests.
+    /// The idempotency keys of the requests.
     pub keys: Claims,
-    /// Freed with the batch.
+    /// The in-flight slot, which is released with the batch.
     pub slot: OwnedSemaphorePermit,
 }
 
 struct Held<Q, R> {
     batch: Batch<Q, R>,
-    /// Told whether the command was done: replies computed on top of it wait here (safety rule 25: confirmed replies).
+    /// Notified of whether the command was applied. Replies that were computed on top of the
+    /// command wait for this (safety rule 25: confirmed replies).
     dependents: Vec<oneshot::Sender<bool>>,
 }
 
-/// What a reply without an entry was computed on.
+/// The status of the commands on top of which a reply without its own entry was computed.
 #[derive(Debug)]
 pub(crate) enum Base {
-    /// Nothing that is still open.
+    /// All of the commands have been applied.
     Done,
-    /// A command of this epoch wasn't done, and what came after it stood on it.
+    /// A command of this epoch failed, which invalidates everything computed after it.
     Undone,
-    /// Told whether it was done.
+    /// The newest command is in flight. The channel reports whether it was applied.
     Open(oneshot::Receiver<bool>),
 }
 
 struct Table<Q, R> {
     batches: BTreeMap<u64, Held<Q, R>>,
-    /// Whether a command of this epoch wasn't done.
+    /// Whether a command of this epoch has failed.
     undone: bool,
 }
 
-/// The table.
+/// The table of commands in flight.
 pub(crate) struct InFlight<Q, R> {
     origin: Origin,
     claimed: Claimed,
     table: Mutex<Table<Q, R>>,
-    /// Commands without a verdict.
+    /// Number of commands in flight.
     count: watch::Sender<usize>,
-    /// Who was answered and may ask again.
+    /// The group-commit delay, which tracks responses and new requests.
     pub crowd: Crowd,
 }
 
@@ -164,23 +169,23 @@ impl<Q, R> InFlight<Q, R> {
     }
 
     fn table(&self) -> MutexGuard<'_, Table<Q, R>> {
-        // Under this lock only the table is touched, which can't be left half done.
+        // Ignore poisoning: no code under this lock can leave the table inconsistent.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An epoch begins, on what every node has or will have.
+    /// Resets the table for a new epoch, which starts from committed state.
     pub(crate) fn begin_epoch(&self) {
         let mut table = self.table();
-        debug_assert!(table.batches.is_empty(), "invariant 2");
+        debug_assert!(table.batches.is_empty(), "an epoch must begin with no commands in flight");
         table.undone = false;
     }
 
-    /// How many commands have no verdict, and its changes.
+    /// Returns a channel for watching the number of commands in flight.
     pub(crate) fn count(&self) -> watch::Receiver<usize> {
         self.count.subscribe()
     }
 
-    /// Notes the clients of a command, before it is handed to Raft.
+    /// Registers the clients of a command before it is submitted to Raft.
     pub(crate) fn insert(&self, sequence: u64, batch: Batch<Q, R>) {
         let held = Held {
             batch,
@@ -195,7 +200,7 @@ impl<Q, R> InFlight<Q, R> {
         self.count.send_replace(count);
     }
 
-    /// For the keys of a batch; none so far.
+    /// Returns an empty set of claims for a new batch.
     pub(crate) fn claims(&self) -> Claims {
         Claims {
             own: Vec::new(),
@@ -203,7 +208,7 @@ impl<Q, R> InFlight<Q, R> {
         }
     }
 
-    /// What a reply stands on that was computed behind the newest command.
+    /// Returns the status of the commands that a reply computed now depends on.
     pub(crate) fn after_newest(&self) -> Base {
         let mut table = self.table();
         if table.undone {
@@ -228,7 +233,7 @@ impl<Q, R> InFlight<Q, R> {
         taken
     }
 
-    /// The apply worker's verdict on a command of `origin`.
+    /// Delivers the apply worker's outcome for a command of `origin`.
     pub(crate) fn settle(&self, origin: Origin, sequence: u64, id: EntryId, settled: Settled<R>) {
         if matches!(settled, Settled::Part) || origin != self.origin {
             return;
@@ -237,24 +242,25 @@ impl<Q, R> InFlight<Q, R> {
         let Some(held) = self.take(sequence, done) else {
             return;
         };
-        // Before anybody can be back.
+        // Count the clients before responding, so that their next requests cannot arrive first.
         self.crowd.answered(held.batch.clients.len());
         match settled {
             Settled::Replies(outcomes) => held.applied(outcomes, id),
             Settled::Accepted => held.accepted(id),
             Settled::Refused => held.fail(&WriteError::NotDone),
-            Settled::Part => unreachable!("answered above"),
+            Settled::Part => unreachable!("handled above"),
         }
     }
 
-    /// Raft's verdict; nothing if the apply worker was first.
+    /// Fails a command with an error from Raft, unless the apply worker has already delivered its
+    /// outcome.
     pub(crate) fn fail(&self, sequence: u64, error: &WriteError) {
         if let Some(held) = self.take(sequence, false) {
             held.fail(error);
         }
     }
 
-    /// Fails everything that still waits.
+    /// Fails all commands in flight.
     pub(crate) fn fail_all(&self, error: &WriteError) {
         let all = {
             let mut table = self.table();
@@ -269,10 +275,10 @@ impl<Q, R> InFlight<Q, R> {
 }
 
 impl<Q, R> Held<Q, R> {
-    /// Outcomes made by applying (statement mode).
+    /// Delivers the results that were computed while applying (statement mode).
     fn applied(self, outcomes: Vec<Result<Done<R>, WriteError>>, id: EntryId) {
         let (answered, waiting) = (outcomes.len(), self.batch.clients.len());
-        assert_eq!(answered, waiting, "one outcome for each item of {id}");
+        assert_eq!(answered, waiting, "entry {id} must have one result per request");
         drop(self.batch.keys);
         for (outcome, (_, client)) in outcomes.into_iter().zip(self.batch.clients) {
             reply_to(client, outcome);
@@ -281,11 +287,11 @@ impl<Q, R> Held<Q, R> {
         release(self.dependents, true);
     }
 
-    /// Replies held since execution (page mode).
+    /// Delivers the replies that were held since execution (page mode).
     fn accepted(self, id: EntryId) {
         drop(self.batch.keys);
         for (reply, client) in self.batch.clients {
-            let reply = reply.expect("what isn't executed on apply has been executed before");
+            let reply = reply.expect("a request that is not executed on apply has a held reply");
             reply_to(client, Ok(Done::now(reply, id)));
         }
         drop(self.batch.slot);
@@ -302,7 +308,8 @@ impl<Q, R> Held<Q, R> {
     }
 }
 
-/// A client that is gone has stopped waiting; its outcome stands all the same.
+/// Sends an outcome to a client. If the client has stopped waiting, the outcome is dropped but
+/// remains in effect.
 pub(crate) fn reply_to<Q, R>(client: Client<Q, R>, outcome: Result<Done<R>, WriteError>) {
     client.send(Answer::Outcome(outcome)).ok();
 }
@@ -338,7 +345,7 @@ mod tests {
     fn outcome(waits: &mut Waits) -> Option<Result<Done<u32>, WriteError>> {
         match waits.try_recv().ok()? {
             Answer::Outcome(outcome) => Some(outcome),
-            Answer::Back((), error) => panic!("handed back: {error}"),
+            Answer::Back((), error) => panic!("the request was returned: {error}"),
         }
     }
 
@@ -355,40 +362,40 @@ mod tests {
         (batch, waits)
     }
 
-    /// Rule 21: a slot is free when the command is applied, not earlier.
+    /// Rule 21: a slot is not released before its command is applied.
     #[test]
-    fn a_slot_is_held_until_the_verdict() {
+    fn slot_is_held_until_the_outcome_is_known() {
         let (table, slots) = (InFlight::new(origin(1)), Arc::new(Semaphore::new(2)));
         let (first, mut waits) = batch(&slots, Some(7));
         table.insert(1, first);
         assert_eq!((slots.available_permits(), *table.count().borrow()), (1, 1));
         table.settle(origin(2), 1, id(), Settled::Accepted);
         table.settle(origin(1), 1, id(), Settled::Part);
-        assert_eq!(outcome(&mut waits), None, "another boot's, or a part");
+        assert_eq!(outcome(&mut waits), None, "another process's command and a non-final part are ignored");
         table.settle(origin(1), 1, id(), Settled::Accepted);
         assert_eq!(outcome(&mut waits), Some(Ok(Done::now(7, id()))));
         assert_eq!((slots.available_permits(), *table.count().borrow()), (2, 0));
     }
 
-    /// Rule 22: what the state refuses on every node alike is a definite refusal.
+    /// Rule 22: a command that every node rejects is reported as definitely not executed.
     #[test]
-    fn a_refused_set_is_not_done_and_tells_those_that_built_on_it() {
+    fn rejected_set_fails_its_clients_and_dependents() {
         let (table, slots) = (InFlight::new(origin(1)), Arc::new(Semaphore::new(2)));
         assert!(matches!(table.after_newest(), Base::Done));
         let (first, mut waits) = batch(&slots, Some(7));
         table.insert(1, first);
         let Base::Open(mut dependent) = table.after_newest() else {
-            panic!("it is under way");
+            panic!("the command should be in flight");
         };
         table.settle(origin(1), 1, id(), Settled::Refused);
         assert_eq!(outcome(&mut waits), Some(Err(WriteError::NotDone)));
         assert_eq!(dependent.try_recv(), Ok(false));
     }
 
-    /// Rule 25: what was computed on a command that wasn't done is never told, also where the command has left the table
-    /// before the reply asks for it.
+    /// Rule 25: a reply computed on top of a failed command is never sent, even if the command has
+    /// already left the table.
     #[test]
-    fn a_base_that_was_refused_is_remembered_until_the_next_epoch() {
+    fn failed_command_is_remembered_until_the_next_epoch() {
         let (table, slots) = (InFlight::new(origin(1)), Arc::new(Semaphore::new(2)));
         let (first, _waits) = batch(&slots, Some(7));
         table.insert(1, first);
@@ -402,10 +409,11 @@ mod tests {
         assert!(matches!(table.after_newest(), Base::Done));
     }
 
-    /// Rule 27: a key is taken from before its request runs, on to the verdict on its command, or for as long as the batch lives
-    /// that never became one. In between two looks at what is in flight it could be executed twice.
+    /// Rule 27: a key is claimed without interruption from before its request runs until its
+    /// command has an outcome, or until its batch is dropped. Any gap could let the request execute
+    /// twice.
     #[test]
-    fn a_key_is_claimed_until_its_verdict() {
+    fn key_is_claimed_until_the_outcome_is_known() {
         let (table, slots) = (InFlight::new(origin(1)), Arc::new(Semaphore::new(1)));
         let key = Key {
             kind: KeyKind::Client,
@@ -421,14 +429,14 @@ mod tests {
         let (mut command, _waits) = batch(&slots, Some(7));
         command.keys = running;
         table.insert(1, command);
-        assert!(!table.claims().claim(&key), "it has no verdict");
+        assert!(!table.claims().claim(&key), "the command is still in flight");
         table.settle(origin(1), 1, id(), Settled::Accepted);
         assert!(table.claims().claim(&key));
-        assert!(table.claims().claim(&key), "that batch is gone");
+        assert!(table.claims().claim(&key), "dropping a batch releases its claims");
     }
 
     #[test]
-    fn the_first_verdict_counts() {
+    fn first_outcome_wins() {
         let (table, slots) = (InFlight::new(origin(1)), Arc::new(Semaphore::new(1)));
         let (first, mut waits) = batch(&slots, None);
         table.insert(1, first);

@@ -1,16 +1,22 @@
-//! A whole state that comes through the log, and takes the place of this one.
+//! Loads: replacing the whole state with one that is replicated through the log.
 //!
 //! ```text
-//!   Load 1, Load 2, … ─► a sink beside the live state ─► Replace ─► installed as that entry's end, on every node
+//!   Load 1, Load 2, … ─► staged in a sink ─► Replace ─► installed at that entry on every node
 //! ```
 //!
-//! Its parts are chunks as those of a snapshot; members, settings and idempotency keys stay what they are.
+//! The parts consist of snapshot chunks. The membership, settings and idempotency keys are not
+//! replaced.
 //!
-//! Invariant 1: whether a state is replaced follows from the log alone: all parts came, in order, and no request between them if
-//! the load has to be alone. If this node fails to write the state, it stages the parts again from
-//! the log after a transient error, such as a full disk, and goes out of service after any other.
-//! Invariant 2: while parts are here, no entry's end is checkpointed or sent: whoever begins at one finds all parts behind it.
-//! Invariant 3: an installed state is durable, so its entry is durable in the log before, and no epoch lives on the former one.
+//! Invariant 1: the log alone determines whether the state is replaced. All parts must have arrived
+//! in order, with no write in between if the load is exclusive. If this node fails to write the
+//! state, it stages the parts again from the log after a transient error, such as a full disk, and
+//! goes out of service after any other error.
+//!
+//! Invariant 2: no state is checkpointed or sent while a load is staged. A node that starts from a
+//! checkpoint or snapshot therefore finds all parts later in the log.
+//!
+//! Invariant 3: an installed state is durable, so its entry must be durable in the log first, and
+//! no epoch may be live on the previous state.
 
 use crate::codec;
 use crate::state::{Applier, ApplyWorker, Envelope, LocalState};
@@ -22,44 +28,44 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Between two looks at what is durable in the log.
+/// Interval between checks of the log's durable position.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// A load that has begun and isn't over.
+/// A load in progress.
 pub(crate) struct Staged<S> {
     load: u64,
-    /// The part that is due.
+    /// The number of the next expected part.
     next: u32,
     /// The log entries of the parts that were accepted, in order.
     entries: Vec<EntryId>,
-    /// Whether a request between its parts spoils it.
+    /// Whether a write between the parts invalidates the load.
     alone: bool,
     spoiled: bool,
-    /// Or why this node can't write it down.
+    /// The staged data, or the error that this node hit while writing it.
     sink: Result<S, MachineError>,
 }
 
-/// How loads stand at the applied entry.
+/// The status of loads as of the applied entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Loads {
-    /// The one that has begun, and the part that is due.
+    /// The id of the load in progress, and the number of its next expected part.
     pub staged: Option<(u64, u32)>,
-    /// The last one that was over.
+    /// The id and result of the last finished load.
     pub over: Option<(u64, LoadEnd)>,
 }
 
-/// How a load ended.
+/// The result of a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LoadEnd {
-    /// Its state is the cluster's since this entry.
+    /// The loaded state replaced the cluster's state at this entry.
     Replaced(EntryId),
-    /// Nothing has changed: parts were missing, or it was given up.
+    /// The state is unchanged, because parts were missing or the load was abandoned.
     Dropped,
-    /// Nothing has changed: the state had by then.
+    /// The state was not replaced, because it was written to during the load.
     Spoiled,
 }
 
-/// A step of a load, as the log has it.
+/// A load operation from the log.
 #[derive(Clone, Debug)]
 pub(crate) enum LoadStep {
     Part {
@@ -75,7 +81,8 @@ pub(crate) enum LoadStep {
 }
 
 impl<M: StateMachine> Applier<M> {
-    /// Takes a step; whether the state is another one now, with this entry's end.
+    /// Applies a load operation. Returns `true` if it replaced the state, which also completes the
+    /// entry.
     pub(super) fn load(&mut self, at: EntryId, step: LoadStep) -> Result<bool, MachineError> {
         match step {
             LoadStep::Part {
@@ -100,7 +107,7 @@ impl<M: StateMachine> Applier<M> {
             .as_ref()
             .is_some_and(|staged| staged.load == load)
         {
-            return; // Its first part was sent again.
+            return; // The first part was sent twice.
         }
         self.drop_load(LoadEnd::Dropped);
         self.state.machine.stage(true);
@@ -114,7 +121,8 @@ impl<M: StateMachine> Applier<M> {
         });
     }
 
-    /// A part that isn't due was sent twice, or belongs to a load that is over.
+    /// Stages a part. An unexpected part is ignored: it is a duplicate, or belongs to a finished
+    /// load.
     fn take_part(&mut self, at: EntryId, load: u64, part: u32, chunks: &[u8]) {
         let due = |staged: &&mut Staged<M::Sink>| staged.load == load && staged.next == part;
         let Some(staged) = self.staged.as_mut().filter(due) else {
@@ -125,21 +133,21 @@ impl<M: StateMachine> Applier<M> {
         if let Ok(sink) = &mut staged.sink
             && let Err(error) = write(sink, chunks)
         {
-            tracing::warn!(node = %self.state.node, %error, "a part of a database that is loaded can't be written here");
+            tracing::warn!(node = %self.state.node, %error, "failed to write a part of the database being loaded");
             staged.sink = Err(error);
         }
         let now = Some((load, staged.next));
         self.state.loads.send_modify(|loads| loads.staged = now);
     }
 
-    /// Requests were applied.
+    /// Invalidates an exclusive load, because client requests were applied.
     pub(super) fn spoil_load(&mut self) {
         if let Some(staged) = &mut self.staged {
             staged.spoiled |= staged.alone;
         }
     }
 
-    /// Nothing of it is left.
+    /// Discards the load in progress.
     pub(super) fn drop_load(&mut self, end: LoadEnd) {
         if let Some(staged) = self.staged.take() {
             self.over(staged.load, end);
@@ -177,7 +185,7 @@ impl<M: StateMachine> Applier<M> {
             self.install(sink)
         });
         if let Err(error) = installed {
-            // It comes again, and isn't another state's then.
+            // Keep the load, so that the retry of this entry does not treat it as unknown.
             let sink = Err(error.clone());
             self.staged = Some(Staged { sink, ..staged });
             // The retry passes through `make_replaceable`, which stages the parts again.
@@ -185,7 +193,7 @@ impl<M: StateMachine> Applier<M> {
             return Err(error);
         }
         self.over(load, LoadEnd::Replaced(at));
-        tracing::info!(node = %self.state.node, entry = %at.index, "the database was replaced by the one that was loaded");
+        tracing::info!(node = %self.state.node, entry = %at.index, "replaced the database with the loaded one");
         Ok(true)
     }
 
@@ -217,7 +225,8 @@ impl<M: StateMachine> Applier<M> {
         staged.sink.is_ok()
     }
 
-    /// Whether what came of `load` is a whole state that this node could switch to; none if it isn't the one that is staged.
+    /// Checks that the staged data of `load` is a complete, valid state. Returns `None` if `load`
+    /// is not the load in progress.
     pub(crate) fn check_load(&mut self, load: u64) -> Option<Result<(), MachineError>> {
         let staged = self.staged.as_mut().filter(|staged| staged.load == load);
         Some(match &mut staged?.sink {
@@ -248,7 +257,7 @@ impl<M: StateMachine> LocalState<M> {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         self.restage(worker).await;
-        // Without a worker nothing is applied any more.
+        // An error means that the worker has stopped and nothing more will be applied.
         worker
             .call(move |applier| applier.make_replaceable(at))
             .await

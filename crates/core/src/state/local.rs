@@ -1,4 +1,4 @@
-//! What one node holds, as its tasks share it.
+//! The local state that all tasks of a member share.
 
 use crate::codec::CodecError;
 use crate::state::{
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 
-/// What a node's state is made of.
+/// The inputs for creating a [`LocalState`].
 pub(crate) struct Ground<M: StateMachine> {
     pub node: NodeId,
     pub directory: DirectoryId,
@@ -26,7 +26,7 @@ pub(crate) struct Ground<M: StateMachine> {
     pub key_limits: KeyLimits,
 }
 
-/// What `core` keeps of an entry end, read back: where an applier starts.
+/// The decoded form of an applied state, from which the apply worker starts.
 pub(crate) struct Start {
     pub id: Option<EntryId>,
     pub metadata: Metadata,
@@ -43,7 +43,7 @@ impl Start {
     }
 }
 
-/// One per member, behind an `Arc`.
+/// The shared local state of one member.
 pub(crate) struct LocalState<M: StateMachine> {
     pub node: NodeId,
     pub directory: DirectoryId,
@@ -53,20 +53,21 @@ pub(crate) struct LocalState<M: StateMachine> {
     pub settings: Settings,
     pub epochs: Epochs<M>,
     pub in_flight: InFlight<Keyed<M::Request>, M::Reply>,
-    /// The state's own applied position, not openraft's (safety rule 16: repair below Raft).
+    /// The state machine's applied position, which may differ from openraft's (safety rule 16:
+    /// repair below Raft).
     pub applied: watch::Sender<Option<EntryId>>,
     /// The metadata at the applied entry.
     pub metadata: watch::Sender<Arc<Metadata>>,
     /// The idempotency keys at the applied entry.
     pub keys: watch::Sender<Keys>,
     pub key_limits: KeyLimits,
-    /// States that come through the log, as of the applied entry.
+    /// The status of loads at the applied entry.
     pub loads: watch::Sender<Loads>,
-    /// Whether all of that is trusted.
+    /// Whether the state is trusted.
     pub trust: watch::Sender<Trust>,
-    /// Index after the last entry that Raft has handed over, applied or not.
+    /// One past the last entry that Raft has delivered, whether or not it was applied.
     pub handed_over: AtomicU64,
-    /// Why the process has to stop.
+    /// The fatal error that requires the process to stop, if any.
     pub ended: watch::Sender<Option<MemberError>>,
     pub contact: Contact,
     pub rhythm: Rhythm,
@@ -75,7 +76,7 @@ pub(crate) struct LocalState<M: StateMachine> {
 }
 
 impl<M: StateMachine> LocalState<M> {
-    /// Begins where the state machine stands.
+    /// Creates the state at the state machine's current position.
     pub(crate) fn open(ground: Ground<M>, start: &Start) -> Arc<Self> {
         let Ground {
             node,
@@ -121,7 +122,7 @@ impl<M: StateMachine> LocalState<M> {
         })
     }
 
-    /// Takes note of what happened to the state. No epoch lives on one that serves nothing.
+    /// Applies a trust event, and blocks epochs while the node is out of service.
     pub(crate) fn note(&self, event: TrustEvent) {
         let (mut served, mut serves) = (true, true);
         self.trust.send_if_modified(|trust| {
@@ -139,38 +140,42 @@ impl<M: StateMachine> LocalState<M> {
         }
     }
 
-    /// Takes this node out of service: it can't read or write what it holds. It goes on acknowledging and voting (safety rule 16:
-    /// repair below Raft).
+    /// Takes this node out of service because it cannot read or write its data. The node continues
+    /// to acknowledge entries and vote (safety rule 16: repair below Raft).
     pub(crate) fn quarantine(&self, error: &MachineError) {
-        tracing::error!(node = %self.node, %error, "this node's state can't be used, it serves nothing until it is repaired");
+        tracing::error!(node = %self.node, %error, "this node's state is unusable; out of service until it is repaired");
         self.note(TrustEvent::Unreadable(error.to_string()));
         if error.is_final {
             self.ended.send_replace(Some(error.clone().into()));
         }
     }
 
-    /// Takes this node out of service for good: its state is wrong, for this process and the next.
+    /// Takes this node out of service because its state is wrong. This persists across restarts.
     pub(crate) fn diverged(&self, why: String) {
-        tracing::error!(node = %self.node, %why, "this node's state is wrong, it serves nothing until it is repaired");
+        tracing::error!(node = %self.node, %why, "this node's state has diverged; out of service until it is repaired");
         self.note(TrustEvent::Diverged(why));
     }
 
-    /// This state may be wrong: it is compared with the others' (safety rule 31: divergence).
+    /// Marks the state as suspect, which starts a comparison with the other nodes (safety rule 31:
+    /// divergence).
     pub(crate) fn suspect(&self, why: String) {
         if *self.trust.borrow() == Trust::Trusted {
-            tracing::error!(node = %self.node, %why, "this node's state may be wrong, it is compared with the others'");
+            tracing::error!(node = %self.node, %why, "this node's state may have diverged; comparing it with the other nodes");
         }
         self.note(TrustEvent::Suspect(why));
     }
 
-    /// While `entry` ran something happened that nobody foresaw: nothing is answered from its end on until the states were compared.
+    /// Withholds all results from `entry` onward, because applying it hit an internal error, until
+    /// the state has been compared with the other nodes.
     pub(crate) fn withhold(&self, entry: EntryId, what: &str) {
-        tracing::error!(node = %self.node, entry = %entry.index, what, "nothing is answered from this node's state until it is compared with the others'");
-        let why = format!("entry {} failed inside: {what}", entry.index);
+        tracing::error!(node = %self.node, entry = %entry.index, what, "internal error while applying an entry; withholding results until this node's state \
+             has been compared with the other nodes");
+        let why = format!("internal error in entry {}: {what}", entry.index);
         self.note(TrustEvent::Withhold(entry, why));
     }
 
-    /// The process has to end, and the next one begins with what is durable.
+    /// Reports a fatal error. The process must exit, and the next one recovers from the durable
+    /// state.
     pub(crate) fn end(&self, why: String) {
         let node = self.node;
         self.ended
@@ -181,18 +186,19 @@ impl<M: StateMachine> LocalState<M> {
         self.trust.borrow().serves()
     }
 
-    /// Waits until this node may answer from its state; false if it serves nothing.
+    /// Waits until this node may return results from its state. Returns `false` if it is out of
+    /// service.
     pub(crate) async fn may_answer(&self) -> bool {
         let mut trust = self.trust.subscribe();
         let decided = trust.wait_for(|trust| trust.answers() || !trust.serves());
-        // The sender is a field of `self`.
+        // This cannot fail, because `self` owns the sender.
         decided.await.is_ok_and(|trust| trust.serves())
     }
 
-    /// Waits until this node serves nothing.
+    /// Waits until this node is out of service.
     pub(crate) async fn out_of_service(&self) {
         let mut trust = self.trust.subscribe();
-        // The sender is a field of `self`.
+        // This cannot fail, because `self` owns the sender.
         trust.wait_for(|trust| !trust.serves()).await.ok();
     }
 
@@ -200,24 +206,25 @@ impl<M: StateMachine> LocalState<M> {
         self.applied.borrow().map_or(LogIndex(0), |id| id.index)
     }
 
-    /// Index after the last applied entry.
+    /// Returns the index after the last applied entry.
     pub(crate) fn next_index(&self) -> u64 {
         self.applied.borrow().map_or(0, |id| id.index.next().0)
     }
 
-    /// Waits until the cluster has its name.
+    /// Waits until the cluster id is known.
     pub(crate) async fn named(&self) {
         let mut metadata = self.metadata.subscribe();
         let named = metadata.wait_for(|metadata| metadata.cluster.0 != 0);
-        // The sender is a field of `self`.
+        // This cannot fail, because `self` owns the sender.
         named.await.ok();
     }
 
-    /// Waits until everything before `next` is applied, or nothing is applied any more.
+    /// Waits until all entries before `next` are applied, or until this node stops applying
+    /// entries.
     pub(crate) async fn applied_before(&self, next: LogIndex) {
         let (mut applied, mut trust) = (self.applied.subscribe(), self.trust.subscribe());
         let there = applied.wait_for(|id| id.map_or(0, |id| id.index.next().0) >= next.0);
-        // The senders are fields of `self`.
+        // Neither wait can fail, because `self` owns the senders.
         tokio::select! {
             biased;
             there = there => drop(there),
@@ -225,13 +232,13 @@ impl<M: StateMachine> LocalState<M> {
         }
     }
 
-    /// Raft has handed over everything up to `last`.
+    /// Records that Raft has delivered all entries up to `last`.
     pub(crate) fn hand_over(&self, last: Option<EntryId>) {
         let next = last.map_or(0, |last| last.index.next().0);
         self.handed_over.fetch_max(next, Ordering::SeqCst);
     }
 
-    /// The reply to a request that was done before, at `at`.
+    /// Returns the stored reply of a request that was already executed at `at`.
     pub(crate) fn replayed(
         &self,
         at: EntryId,

@@ -1,40 +1,42 @@
-//! How many bytes of log stand behind an index, in steps: what the bounds in bytes are kept by.
+//! An approximate map from log indexes to sizes, used for the retention limits in bytes.
 //!
-//! What was in the log before the start isn't counted, so after a restart more of it stays for a while, never
-//! less. Invariant 1: marks ascend in index and in bytes.
+//! Entries that were in the log before startup are not counted, so after a restart the log may
+//! temporarily keep more than the limit, but never less.
+//!
+//! Invariant 1: marks are sorted by both index and size.
 
 use crate::{Entry, LogIndex};
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// A mark is set at least this far behind the last one.
+/// Minimum number of bytes between two marks.
 const STEP_BYTES: u64 = 256 << 10;
 
-/// About 16 GiB of log; then the oldest marks go.
+/// Maximum number of marks, which covers about 16 GiB of log. Older marks are dropped.
 const MARKS_MAX: usize = 64 << 10;
 
 #[derive(Default)]
 struct State {
-    /// Bytes appended since the start.
+    /// Number of bytes appended since startup.
     total: u64,
-    /// Index, and bytes appended up to and with it.
+    /// Pairs of an index and the number of bytes appended up to and including that entry.
     marks: VecDeque<(LogIndex, u64)>,
 }
 
-/// The sizes of the log's newest part.
+/// Tracks the size of the recently appended part of the log.
 #[derive(Default)]
 pub(crate) struct LogSize(Mutex<State>);
 
 impl LogSize {
     fn state(&self) -> MutexGuard<'_, State> {
-        // Plain values only; nothing under this lock can panic half way.
+        // Ignore poisoning: no code under this lock can panic in the middle of an update.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn appended(&self, entries: &[Entry]) {
         let mut state = self.state();
         let Some(first) = entries.first() else { return };
-        // What stood there before was truncated.
+        // Drop the marks of entries that have been truncated.
         while state
             .marks
             .back()
@@ -47,7 +49,7 @@ impl LogSize {
         }
     }
 
-    /// The newest index known to have at least so many bytes behind it.
+    /// Returns the highest index that is known to be followed by at least `bytes` bytes.
     pub(crate) fn older_than(&self, bytes: u64) -> Option<LogIndex> {
         let state = self.state();
         let limit = state.total.checked_sub(bytes)?;
@@ -86,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_tell_what_is_older_and_a_truncation_takes_them_back() {
+    fn marks_locate_old_entries_and_are_dropped_on_truncation() {
         let tail = LogSize::default();
         let step = 256 << 10;
         for index in 0..8 {
@@ -99,6 +101,6 @@ mod tests {
         );
         assert_eq!(older(2 * step + 1), Some(4));
         tail.appended(&[entry(3, 1)]);
-        assert_eq!(older(1), Some(2), "all of 3 to 7 is gone");
+        assert_eq!(older(1), Some(2), "entries 3 to 7 were truncated");
     }
 }

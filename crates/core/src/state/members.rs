@@ -1,16 +1,16 @@
-//! Who belongs to the cluster, as the log and the embedder see it.
+//! Membership types, for the log and for the public API.
 
 use crate::{ClusterId, NodeId, Peer};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The members as the log, the replicated metadata and snapshots keep them.
+/// The membership as stored in the log, the replicated metadata and snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Members {
-    /// Voters; two sets while a change of them is under way (Raft's joint consensus).
+    /// The voters. There are two sets during a change (Raft's joint consensus).
     pub voters: Vec<BTreeSet<NodeId>>,
-    /// All members; those that are no voters are learners.
+    /// All members. A member that is not a voter is a learner.
     pub peers: BTreeMap<NodeId, Peer>,
 }
 
@@ -20,22 +20,22 @@ impl Members {
     }
 }
 
-/// A member's place.
+/// A member's addresses and role.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterMember {
-    /// How to reach it.
+    /// The member's addresses.
     pub peer: Peer,
-    /// Whether it votes.
+    /// Whether the member is a voter.
     pub voter: bool,
 }
 
-/// The cluster as Raft works with it here: a change of the members shows before it is committed, since from
-/// then on they have to reach each other.
+/// This node's view of the cluster. A membership change is visible before it is committed, because
+/// the members must be able to reach each other from that point on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cluster {
-    /// Its name; zero until it is applied here.
+    /// The cluster id, or zero until this node has applied the genesis entry.
     pub id: ClusterId,
-    /// What the members agreed on when it was formed.
+    /// The cluster settings.
     pub settings: Bytes,
     /// The members by node id.
     pub members: BTreeMap<NodeId, ClusterMember>,

@@ -1,20 +1,21 @@
-//! What one node holds: the replicated state, what is on its way into it, and whether it is trusted.
+//! The local state of a node: the replicated state, the entries in flight, and whether the state is
+//! trusted.
 //!
-//! | part | owns |
+//! | module | responsibility |
 //! | --- | --- |
-//! | `local` | the state as the node's tasks share it |
-//! | `trust` | whether the node trusts it |
-//! | `applier`, `replay` | the apply worker, and what it logs of a restart |
-//! | `replace` | another state in the place of this one, below Raft |
-//! | `loads` | another state in the place of this one, through the log |
-//! | `envelope`, `members`, `keys` | what is replicated beside the database: the cluster, its members, idempotency keys |
-//! | `in_flight` | entries that are proposed and not applied, and who waits for them |
-//! | `crowd` | clients that are answered and come back |
-//! | `epochs` | execution ahead of the log |
-//! | `checkpoint` | when the state becomes durable |
-//! | `retention`, `log_size` | which entries may be purged, and the sizes of the newest |
-//! | `contact` | when the leader was heard, so how fresh the state is |
-//! | `rhythm` | the times of what is done every so often |
+//! | `local` | the state shared by the node's tasks |
+//! | `trust` | whether the state is trusted |
+//! | `applier`, `replay` | the apply worker, and its progress logging after a restart |
+//! | `replace` | replacing the state in a repair, without involving Raft |
+//! | `loads` | replacing the state through the log |
+//! | `envelope`, `members`, `keys` | replicated metadata: cluster, membership, idempotency keys |
+//! | `in_flight` | proposed entries and their waiting clients |
+//! | `commit_delay` | the adaptive group-commit delay |
+//! | `epochs` | speculative execution on the leader |
+//! | `checkpoint` | making the state durable |
+//! | `retention`, `log_size` | deciding which entries may be purged |
+//! | `contact` | leader contact and data freshness |
+//! | `ticker` | aligned timers for periodic tasks |
 
 mod applier;
 pub(crate) mod checkpoint;

@@ -1,18 +1,22 @@
-//! Puts another state in the place of one that isn't trusted, below Raft (safety rule 16: repair below Raft).
+//! Replaces an untrusted state without involving Raft (safety rule 16: repair below Raft).
 //!
 //! ```text
-//!   admit ─► a whole state, every page verified ─► install ─► entries behind it from the own log, up to what Raft has handed over ─► Trusted
+//!   admit ─► receive and verify a whole state ─► install it
+//!     ─► replay the local log up to the last entry that Raft has delivered ─► Trusted
 //! ```
 //!
-//! Raft isn't told: for it these entries are applied long since, and it would take the snapshot for an old one. The
-//! new state may be behind or ahead of what Raft has handed over; ahead, the apply worker skips.
+//! Raft is not notified, because it considers these entries applied already and would ignore the
+//! snapshot as outdated. The new state may be older or newer than the last entry that Raft has
+//! delivered. If it is newer, the apply worker skips entries until Raft catches up.
 //!
-//! Invariant 1: an entry is handed over (`handed_over` is raised) before it is skipped, and skipping ends before `handed_over` is
-//! read for the last time: so no entry falls between the state that was installed and what is applied again.
-//! Invariant 2: a replacement isn't behind the durable position, so that the log still has what follows it: neither when it
-//! begins nor when it is switched to.
+//! Invariant 1: `delivered` is raised before an entry is skipped, and skipping stops before
+//! `delivered` is read for the last time. No entry can therefore be missed between the installed
+//! state and the replay.
 //!
-//! It doesn't choose who is wrong, and asks for nothing: module `trust` does.
+//! Invariant 2: the replacement is not older than the durable position, both when the transfer
+//! starts and when it is installed, so the log still contains the entries after it.
+//!
+//! The module `divergence` decides whether a state is wrong and requests the repair.
 
 use crate::state::{ApplyWorker, Halt, LocalState, Stuck, TrustEvent, one_leadership};
 use crate::worker::{Ended, called};
@@ -21,12 +25,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Bytes of entries read back at once.
+/// Maximum number of bytes in one log read during the replay.
 const READ_BYTES_MAX: usize = 4 << 20;
 
-const OVERTAKEN: &str = "a newer snapshot was installed meanwhile";
+const OVERTAKEN: &str = "a newer snapshot was installed in the meantime";
 
-/// Replaces the state of one node.
+/// Installs repairs on this node.
 pub(crate) struct Replacer<M: StateMachine> {
     state: Arc<LocalState<M>>,
     worker: ApplyWorker<M>,
@@ -51,34 +55,34 @@ impl<M: StateMachine> Replacer<M> {
         }
     }
 
-    /// Replacements since the start.
+    /// Returns the number of replacements since startup.
     pub(crate) fn replaced(&self) -> u64 {
         self.replaced.load(Ordering::Relaxed)
     }
 
-    /// Whether a state that shows `end` is welcome.
+    /// Checks whether a repair to the state `end` is acceptable.
     ///
     /// # Errors
     ///
-    /// Why it isn't.
+    /// Fails if this node needs no repair, or if `end` is older than the durable position.
     pub(crate) fn admit(&self, end: &EntryEnd) -> Result<(), MachineError> {
         if !self.state.trust.borrow().needs_replacement() {
             let node = self.state.node;
-            return Err(refused(format!("node {node} trusts its state")));
+            return Err(refused(format!("node {node} does not need a repair")));
         }
         let durable = self.state.machine.durable().id;
         if end.id < durable {
-            let what = "the state is older than the durable position here";
+            let what = "the repair is older than this node's durable position";
             return Err(refused(what.to_owned()));
         }
         Ok(())
     }
 
-    /// Switches to `sink`, catches up, and puts the node back into service.
+    /// Installs `sink`, replays the entries after it, and puts the node back into service.
     ///
     /// # Errors
     ///
-    /// Node-local; it is out of service then, if it wasn't before.
+    /// Errors are local to this node and leave it out of service.
     pub(crate) async fn replace(&self, sink: M::Sink) -> Result<(), MachineError> {
         let state = &self.state;
         state.note(TrustEvent::Installing);
@@ -92,7 +96,8 @@ impl<M: StateMachine> Replacer<M> {
         };
         let is_overtaken = event == TrustEvent::Overtaken;
         state.note(event);
-        // The former state, which is in place still, isn't applied to if it isn't served.
+        // If the repair was overtaken and the old state is still quarantined, nothing is applied to
+        // it.
         if state.trust.borrow().applies() {
             self.catch_up().await.map_err(|error| self.failed(error))?;
         }
@@ -102,7 +107,7 @@ impl<M: StateMachine> Replacer<M> {
         self.replaced.fetch_add(1, Ordering::Relaxed);
         state.note(TrustEvent::Replaced);
         let in_service = state.serves();
-        tracing::warn!(node = %state.node, in_service, "this node's state was replaced by the leader's");
+        tracing::warn!(node = %state.node, in_service, "replaced this node's state with the leader's");
         Ok(())
     }
 
@@ -111,7 +116,7 @@ impl<M: StateMachine> Replacer<M> {
         error
     }
 
-    /// Applies what Raft has handed over meanwhile.
+    /// Applies the entries that Raft has delivered beyond the installed state.
     async fn catch_up(&self) -> Result<(), MachineError> {
         loop {
             let next = self.state.next_index();
@@ -134,14 +139,14 @@ impl<M: StateMachine> Replacer<M> {
         loop {
             let applied = self.worker.call(move |applier| applier.apply(entries));
             let Err(Stuck { rest, halt }) = applied.await.map_err(ended)? else {
-                // Epochs may begin again behind a state that was replaced.
+                // If these entries replaced the state, new epochs are allowed again.
                 self.state.epochs.keep_only(term).await;
                 return Ok(());
             };
             match halt {
                 Halt::Failed(error) => return Err(error),
                 Halt::Replaces => self.state.make_replaceable(&self.worker, &rest).await,
-                Halt::Behind => unreachable!("entries of the log follow each other"),
+                Halt::Behind => unreachable!("entries read from the log are consecutive"),
             }
             entries = rest;
         }
@@ -156,7 +161,7 @@ impl<M: StateMachine> Replacer<M> {
         };
         let read = read.await.map_err(ended)?;
         let entries = read.map_err(failed)?;
-        assert!(!entries.is_empty(), "invariant 2: the log has what follows");
+        assert!(!entries.is_empty(), "the log must contain the entries after a repair");
         Ok(entries.into())
     }
 }

@@ -1,34 +1,36 @@
-//! The progress of a replay, for the operator: of the entries that the log held at the start, after the state's position.
+//! Progress logging for the replay at startup, which covers the entries between the applied
+//! position and the end of the log.
 //!
-//! Raft hands those entries over as it does later ones, some at once, the others when it knows them to be committed; so the
-//! end of the replay is the entry that the log ended with.
+//! Raft delivers these entries like any others: some immediately, and the rest once it knows that
+//! they are committed. The replay is therefore complete when the entry that was last in the log at
+//! startup has been applied.
 
 use crate::{EntryId, LogIndex};
 use sqlrep_env::Moment;
 use std::time::Duration;
 
-/// It is told at the first entry, and then so often.
+/// Interval between progress messages. The first entry is always logged.
 const TELL_EVERY: Duration = Duration::from_secs(1);
 
-/// A replay, until it is over.
+/// Tracks the progress of the replay.
 pub(crate) struct Replay {
-    /// Where the log ended; none once there is nothing to replay.
+    /// The last index of the log at startup, or `None` if there is nothing left to replay.
     upto: Option<LogIndex>,
-    /// The first entry and when it came.
+    /// The first replayed entry and the time at which it started.
     began: Option<(EntryId, Moment)>,
     told: Moment,
-    /// Applied again so far.
+    /// Number of entries replayed so far.
     entries: u64,
 }
 
-/// What there is to tell before an entry.
+/// The progress to log before an entry.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Progress {
     pub upto: LogIndex,
     pub entries: u64,
 }
 
-/// What there is to tell behind the last one.
+/// The summary to log after the last entry.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Over {
     pub from: EntryId,
@@ -37,7 +39,7 @@ pub(crate) struct Over {
 }
 
 impl Replay {
-    /// Of a log that ends with `last`, for a state at `applied`.
+    /// Creates a tracker for a log that ends with `last` and a state at `applied`.
     pub(crate) fn new(last: Option<EntryId>, applied: Option<EntryId>) -> Self {
         let upto = last.filter(|_| last > applied).map(|id| id.index);
         Self {
@@ -48,7 +50,7 @@ impl Replay {
         }
     }
 
-    /// Before `entry` is applied.
+    /// Called before `entry` is applied. Returns the progress if it is time to log it.
     pub(crate) fn begins(
         &mut self,
         entry: EntryId,
@@ -66,7 +68,8 @@ impl Replay {
         Some(Progress { upto, entries })
     }
 
-    /// Behind it. A snapshot that was installed meanwhile may have passed the end.
+    /// Called after `entry` is applied. Returns the summary if the replay is complete. A snapshot
+    /// may have skipped past the last entry.
     pub(crate) fn ended(&mut self, entry: EntryId, now: impl FnOnce() -> Moment) -> Option<Over> {
         let upto = self.upto?;
         self.entries += u64::from(entry.index <= upto);
@@ -100,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_told_at_the_first_entry_each_second_and_at_the_end() {
+    fn progress_is_reported_at_the_start_each_second_and_at_the_end() {
         let mut replay = Replay::new(Some(id(5)), Some(id(1)));
         let told = |entries| {
             let upto = LogIndex(5);
@@ -124,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_told_where_nothing_is_replayed() {
+    fn nothing_is_reported_without_a_replay() {
         for (last, applied) in [(None, None), (Some(id(3)), Some(id(3)))] {
             let mut replay = Replay::new(last, applied);
             assert_eq!(replay.begins(id(4), at(1)), None);
@@ -133,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_may_pass_its_end() {
+    fn snapshot_may_skip_past_the_end_of_the_replay() {
         let mut replay = Replay::new(Some(id(5)), None);
         replay.begins(id(0), at(0)).unwrap();
         replay.ended(id(0), at(0));

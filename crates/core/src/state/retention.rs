@@ -1,39 +1,42 @@
-//! How much of the log has to stay (safety rule 17: log retention): everything above the durable position, and
-//! everything that a follower needs behind a snapshot that is on its way to it.
+//! Log retention (safety rule 17: log retention). The log keeps all entries after the durable
+//! position, and all entries after a snapshot that is being sent to a follower.
 //!
-//! Invariant 1: the log's floor is the smallest of the durable position and the held indexes, and none before
-//! anything is durable. It never moves down while an index is held, except to that index. A held index too far
-//! behind is given up.
-//! Invariant 2: behind a snapshot that this node has taken in, the floor isn't below it. What is held for a transfer of its own, of a
-//! former leadership, ends there: the log goes on behind the snapshot, and what came before isn't connected to it.
+//! Invariant 1: the log's floor is the minimum of the durable position and the held indexes, or
+//! `None` before the first checkpoint. It decreases only when a lower index is held. A hold that is
+//! too far behind is cancelled.
+//!
+//! Invariant 2: the floor is never below a snapshot that this node has installed. Holds for
+//! outgoing transfers from an earlier leadership are cancelled then, because the log continues
+//! after the snapshot and older entries are no longer contiguous with it.
 
 use crate::{LogIndex, LogStore};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-/// A snapshot that has arrived is held on for this many checkpoint rounds, until its follower has asked for
-/// the entries behind it.
+/// Number of checkpoint rounds for which a hold outlives its transfer, so that the follower has
+/// time to fetch the entries after the snapshot.
 const ROUNDS_AFTER: u8 = 2;
 
 #[derive(Default)]
 struct State {
     durable: Option<LogIndex>,
-    /// The last snapshot of Raft's own that was taken in.
+    /// The index of the last installed Raft snapshot.
     installed: Option<LogIndex>,
-    /// By a running number: the index, and rounds left once its snapshot has ended.
+    /// The holds by sequence number: the index, and the rounds remaining once the transfer has
+    /// ended.
     held: BTreeMap<u64, (LogIndex, Option<u8>)>,
     next: u64,
 }
 
-/// Keeps the log's floor.
+/// Maintains the log's floor.
 pub(crate) struct Retention {
     log: Arc<dyn LogStore>,
     state: Mutex<State>,
     cut_off: watch::Sender<Option<LogIndex>>,
 }
 
-/// Holds the log behind one snapshot while it lives.
+/// Prevents the entries after one snapshot from being purged.
 pub(crate) struct Hold {
     retention: Arc<Retention>,
     number: u64,
@@ -49,11 +52,11 @@ impl Retention {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Plain values only; nothing under this lock can panic half way.
+        // Ignore poisoning: no code under this lock can panic in the middle of an update.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A checkpoint round has ended; the state is durable up to `index`.
+    /// Records the end of a checkpoint round, with the state durable up to `index`.
     pub(crate) fn durable(&self, index: Option<LogIndex>) {
         let mut state = self.state();
         state.durable = state.durable.max(index);
@@ -67,7 +70,7 @@ impl Retention {
         self.log.set_floor(state.floor());
     }
 
-    /// Holds the log behind `index`.
+    /// Retains the entries after `index`.
     pub(crate) fn hold(self: &Arc<Self>, index: LogIndex) -> Hold {
         let mut state = self.state();
         state.next += 1;
@@ -82,7 +85,8 @@ impl Retention {
         }
     }
 
-    /// Raft's snapshot up to `index` is this node's state, durably, and the log is about to be purged up to there (invariant 2).
+    /// Records that a Raft snapshot at `index` was installed durably, before the log is purged up
+    /// to that index (invariant 2).
     pub(crate) fn installed(&self, index: Option<LogIndex>) {
         let mut state = self.state();
         state.durable = state.durable.max(index);
@@ -91,7 +95,8 @@ impl Retention {
         self.log.set_floor(state.floor());
     }
 
-    /// Nothing at or below `index` is held any longer, whoever needs it (safety rule 17: log retention).
+    /// Cancels all holds at or below `index`, even if a follower still needs them (safety rule 17:
+    /// log retention).
     pub(crate) fn cut_off(&self, index: Option<LogIndex>) {
         let Some(index) = index else { return };
         {
@@ -106,19 +111,19 @@ impl Retention {
         });
     }
 
-    /// Up to where followers may not hold the log, and its changes.
+    /// Returns a channel for watching the index up to which followers cannot retain the log.
     pub(crate) fn cut_offs(&self) -> watch::Receiver<Option<LogIndex>> {
         self.cut_off.subscribe()
     }
 
-    /// The highest index that may be purged.
+    /// Returns the highest index that may be purged.
     pub(crate) fn floor(&self) -> Option<LogIndex> {
         self.state().floor()
     }
 }
 
 impl Hold {
-    /// Whether the log behind its snapshot is still there.
+    /// Returns whether the entries after the snapshot are still retained.
     pub(crate) fn is_kept(&self) -> bool {
         self.retention.state().held.contains_key(&self.number)
     }
@@ -146,9 +151,10 @@ mod tests {
     use super::*;
     use crate::memory::MemoryLog;
 
-    /// Rule 17: what a snapshot in flight needs next isn't purged, nor what isn't durable.
+    /// Rule 17: neither the entries after a snapshot in flight nor entries that are not yet
+    /// checkpointed are purged.
     #[test]
-    fn the_floor_is_the_smallest_of_durable_and_held() {
+    fn floor_is_the_minimum_of_the_durable_and_held_indexes() {
         let retention = Arc::new(Retention::new(Arc::new(MemoryLog::default())));
         let floor = |retention: &Retention| retention.floor().map(|index| index.0);
         assert_eq!(floor(&retention), None);
@@ -159,7 +165,7 @@ mod tests {
         assert_eq!(floor(&retention), Some(5));
         drop(first);
         retention.durable(Some(LogIndex(12)));
-        assert_eq!(floor(&retention), Some(5), "one round more");
+        assert_eq!(floor(&retention), Some(5), "a hold outlives its transfer by one more round");
         retention.durable(Some(LogIndex(12)));
         assert_eq!(floor(&retention), Some(7));
         drop(second);
@@ -168,9 +174,10 @@ mod tests {
         assert_eq!(floor(&retention), Some(13));
     }
 
-    /// Rule 17: the log behind a snapshot that came in begins there, whatever this node has sent before, or begins to send late.
+    /// Rule 17: after a snapshot is installed, the log starts there, regardless of earlier or late
+    /// outgoing transfers.
     #[test]
-    fn nothing_is_held_below_a_snapshot_that_came_in() {
+    fn nothing_is_held_below_an_installed_snapshot() {
         let retention = Arc::new(Retention::new(Arc::new(MemoryLog::default())));
         let former = retention.hold(LogIndex(5));
         let equal = retention.hold(LogIndex(20));

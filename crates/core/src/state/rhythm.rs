@@ -1,18 +1,20 @@
-//! The times at which a node does what it does every so often.
+//! Aligned timers for periodic tasks.
 //!
-//! Waking a thread costs more than any of these chores. All of them count from one origin, so those whose periods are multiples of each
-//! other share a wake-up.
+//! Waking a thread costs more than any of these tasks. All periods are measured from the same
+//! origin, so tasks whose periods are multiples of each other share a wakeup.
 
 use sqlrep_env::Clock;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Where the clock has no alarms. For each new timer that is due before all that it knew at its last wake-up, tokio wakes its driver by a system call, from the driver's own
-/// thread too. A timer that is due so soon behind a chore's, and then dropped, spares that to all which the chore sets.
+/// Offset of a guard timer that is used if the clock has no alarms. Tokio makes a system call to
+/// wake its driver for each new timer that is due before all timers known at the last wakeup, even
+/// on the driver's own thread. A guard timer that is due shortly after the tick, and is then
+/// dropped, avoids that call for all timers that the periodic task sets.
 const SOON: Duration = Duration::from_millis(10);
 
-/// Counts from the node's start.
+/// Produces ticks that are aligned to the node's start time.
 pub(crate) struct Rhythm {
     origin: Instant,
     clock: Arc<dyn Clock>,
@@ -26,7 +28,8 @@ impl Rhythm {
         }
     }
 
-    /// Waits for the next multiple of `period`, so for that long at most. Those that were missed aren't made up for.
+    /// Waits until the next multiple of `period`, which takes at most `period`. Missed ticks are
+    /// skipped.
     pub(crate) async fn next(&self, period: Duration) {
         let past_ns = self
             .origin
@@ -38,7 +41,7 @@ impl Rhythm {
             return alarm.await;
         }
         let ended = tokio::time::timeout(left.saturating_add(SOON), tokio::time::sleep(left));
-        // Either timer ends it: the time has come.
+        // The tick is due whichever of the two timers fired.
         ended.await.ok();
     }
 }
@@ -51,7 +54,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[tokio::test(start_paused = true)]
-    async fn chores_meet_however_long_each_of_them_took() {
+    async fn ticks_stay_aligned_regardless_of_task_duration() {
         let rhythm = Rhythm::begin(Env::inline(1).clock);
         for (took, period, next) in [
             (0, 100, 100),
@@ -66,14 +69,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn any_period_is_taken() {
+    async fn zero_and_maximum_periods_are_supported() {
         let rhythm = Rhythm::begin(Env::inline(1).clock);
         let ends = |period| tokio::time::timeout(MS, rhythm.next(period));
         assert!(ends(Duration::ZERO).await.is_ok());
         assert!(ends(Duration::MAX).await.is_err());
     }
 
-    /// Its alarms take twice their time.
+    /// A clock whose alarms take twice as long as requested.
     struct Late;
 
     impl Clock for Late {
@@ -91,7 +94,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_clock_that_has_alarms_is_asked_for_the_time_that_is_left() {
+    async fn clock_alarm_is_used_for_the_remaining_time() {
         let rhythm = Rhythm::begin(Arc::new(Late));
         tokio::time::advance(70 * MS).await;
         rhythm.next(100 * MS).await;

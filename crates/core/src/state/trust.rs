@@ -1,90 +1,93 @@
-//! Whether this node trusts its state (safety rules 16 (repair below Raft), 31 (divergence) and 36 (replies and
-//! failures)): one value, changed by one function.
+//! The state machine that tracks whether this node's data can be trusted (safety rules 16 (repair
+//! below Raft), 31 (divergence) and 36 (replies and failures)). All transitions are in
+//! [`Trust::next`].
 //!
 //! ```text
-//!             a checksum differs,                    equal
-//!             an entry failed inside              ┌────────► Trusted
-//!   Trusted ───────────────────────► Suspected ───┤ other engine
-//!      │                                 │        └────────► Foreign: serves until the leader's pages are here
-//!      │ can't be read, differs          │ differs               │
+//!             checksum mismatch or                   equal
+//!             internal error                      ┌────────► Trusted
+//!   Trusted ───────────────────────► Suspected ───┤ different engine
+//!      │                                 │        └────────► Foreign (still serves)
+//!      │ unreadable or corrupt           │ diverged              │
 //!      └──────────────► Quarantined ◄────┘                       │
 //!                            └────────────► Replacing ◄──────────┘
-//!                                               └── another state, caught up ──► Trusted
+//!                                               └── replaced and caught up ──► Trusted
 //! ```
 //!
-//! It doesn't decide who is wrong (`trust::judge`) nor replace anything (`replace`).
+//! `divergence::decision` decides which node has diverged, and `replace` installs the repair.
 
 use crate::EntryId;
 
-/// Why a state may be wrong.
+/// The reason why a state is suspect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Suspicion {
     pub why: String,
-    /// An entry that failed inside: nothing is answered from its end on before the states were compared.
+    /// An entry that hit an internal error. Results from that entry onward are withheld until the
+    /// state has been compared.
     pub withheld: Option<EntryId>,
 }
 
-/// What is wrong with a state that isn't served.
+/// The reason why a state is quarantined.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Flaw {
     pub why: String,
-    /// It differs from the others' or is damaged: the next process must not serve it either. Else it only couldn't be read, and a
-    /// restart may help.
+    /// Whether the state has diverged or is corrupt, so that it must not be served after a restart
+    /// either. Otherwise it was only unreadable, and a restart may help.
     pub diverged: bool,
-    /// The data directory says so.
+    /// Whether the quarantine has been recorded in the data directory.
     pub recorded: bool,
 }
 
 /// Whether this node trusts its state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Trust {
-    /// The node serves.
+    /// The node is in service.
     #[default]
     Trusted,
-    /// It serves, and is compared with the others'.
+    /// The node is in service while its state is compared with the other nodes.
     Suspected(Suspicion),
-    /// Made by another engine than the leader's (safety rule 32: SQLite versions): it serves until the leader's pages
-    /// are here.
+    /// The state differs because the leader uses a different engine (safety rule 32: SQLite
+    /// versions). The node stays in service until it has received the leader's pages.
     Foreign { withheld: Option<EntryId> },
-    /// It serves nothing; entries are acknowledged unapplied.
+    /// The node is out of service, and acknowledges entries without applying them.
     Quarantined(Flaw),
-    /// Another state is being put in its place.
+    /// The state is being replaced.
     Replacing {
-        /// Of the one that is replaced; none if that one serves meanwhile.
+        /// The fault of the old state, or `None` if the node stays in service during the
+        /// replacement.
         flaw: Option<Flaw>,
-        /// Whether the new one is in place, and entries are applied to it.
+        /// Whether the new state is installed and entries are being applied to it.
         applies: bool,
-        /// Against the state that is in place.
+        /// Any suspicion of the currently installed state.
         suspicion: Option<Suspicion>,
     },
 }
 
-/// What happens to a state.
+/// An event that affects trust in the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TrustEvent {
-    /// Its checksum differs from the log's or another node's.
+    /// The checksum differs from the log's or from another node's.
     Suspect(String),
-    /// This entry failed inside, and nobody knows whether it did so elsewhere.
+    /// This entry hit an internal error, which may not have occurred on other nodes.
     Withhold(EntryId, String),
-    /// The others have the same at this entry.
+    /// The comparison at this entry found the state to be correct.
     Equal(EntryId),
-    /// It differs from the leader's, which is made by another engine.
+    /// The state differs from the leader's, and the leader uses a different engine.
     OtherEngine,
     /// The state can't be read or written.
     Unreadable(String),
-    /// The state is wrong.
+    /// The state has diverged or is corrupt.
     Diverged(String),
-    /// The data directory says that it is wrong, or can't be made to.
+    /// The divergence has been recorded in the data directory, or recording it failed.
     Recorded,
-    /// A replacement is at hand; entries aren't applied meanwhile.
+    /// A replacement is about to be installed. No entries are applied in the meantime.
     Installing,
-    /// The replacement is in place, and is caught up with the log.
+    /// The replacement is installed and is about to replay the log.
     Installed,
-    /// The replacement came too late, the former state stays.
+    /// The replacement was outdated, so the old state remains.
     Overtaken,
-    /// The replacement is caught up.
+    /// The replacement has caught up with the log.
     Replaced,
-    /// Raft has installed a snapshot: nothing that was known of the former state counts.
+    /// Raft has installed a snapshot, which clears everything known about the old state.
     Snapshot,
 }
 
@@ -96,7 +99,7 @@ impl Suspicion {
 }
 
 impl Trust {
-    /// The state after `event`.
+    /// Returns the state after `event`.
     pub(crate) fn next(self, event: TrustEvent) -> Self {
         use TrustEvent as On;
         match (event, self) {
@@ -125,7 +128,7 @@ impl Trust {
             }),
             (On::Installing, state) => state.installing(),
             (On::Installed, Self::Replacing { flaw, .. }) => Self::catching_up(flaw),
-            // Found wrong in the moment in which it was replaced.
+            // The old state was quarantined while it was being replaced.
             (On::Installed, Self::Quarantined(flaw)) => Self::catching_up(Some(flaw)),
             (On::Overtaken, state) => state.kept(),
             (On::Replaced, Self::Replacing { suspicion, .. }) => {
@@ -136,7 +139,7 @@ impl Trust {
         }
     }
 
-    /// A suspicion against a state that has one already, or is about to be replaced.
+    /// Adds a suspicion to a state that is already suspect or is being replaced.
     fn suspected_in_place(mut self, why: String, entry: Option<EntryId>) -> Self {
         match &mut self {
             Self::Suspected(known) => known.withheld = known.withheld.max(entry),
@@ -154,7 +157,8 @@ impl Trust {
         self
     }
 
-    /// What was wrong before stays so, but for a state that is in place no longer.
+    /// Returns the fault for an unreadable state. An earlier divergence is preserved, unless that
+    /// state has since been replaced.
     fn unreadable(self, why: String) -> Flaw {
         let former = match self {
             Self::Quarantined(flaw) => Some(flaw),
@@ -177,7 +181,7 @@ impl Trust {
             Self::Quarantined(flaw) => (Some(flaw), None),
             Self::Suspected(suspicion) => (None, Some(suspicion)),
             Self::Foreign { withheld } => {
-                let why = "it was made by another build of SQLite".to_owned();
+                let why = "the state was produced by another build of SQLite".to_owned();
                 (None, Some(Suspicion { why, withheld }))
             }
             Self::Trusted | Self::Replacing { .. } => return self,
@@ -209,12 +213,12 @@ impl Trust {
         }
     }
 
-    /// Whether anything is answered from this state.
+    /// Returns whether the node is in service.
     pub(crate) fn serves(&self) -> bool {
         self.flaw().is_none()
     }
 
-    /// Why it serves nothing.
+    /// Returns the reason why the node is out of service.
     pub(crate) fn flaw(&self) -> Option<&Flaw> {
         match self {
             Self::Quarantined(flaw) => Some(flaw),
@@ -223,7 +227,8 @@ impl Trust {
         }
     }
 
-    /// Whether entries are applied; else they are acknowledged to Raft unapplied (safety rule 16: repair below Raft).
+    /// Returns whether entries are applied. Otherwise they are only acknowledged to Raft (safety
+    /// rule 16: repair below Raft).
     pub(crate) fn applies(&self) -> bool {
         match self {
             Self::Trusted | Self::Suspected(_) | Self::Foreign { .. } => true,
@@ -232,7 +237,7 @@ impl Trust {
         }
     }
 
-    /// Why it is compared with the others'.
+    /// Returns the reason why the state is being compared with the other nodes.
     pub(crate) fn suspicion(&self) -> Option<&Suspicion> {
         match self {
             Self::Suspected(suspicion) => Some(suspicion),
@@ -240,7 +245,7 @@ impl Trust {
         }
     }
 
-    /// The entry from whose end on nothing may be answered yet.
+    /// Returns the entry from which results are being withheld.
     pub(crate) fn withheld(&self) -> Option<EntryId> {
         match self {
             Self::Suspected(suspicion) => suspicion.withheld,
@@ -250,17 +255,18 @@ impl Trust {
         }
     }
 
-    /// Whether answers leave now.
+    /// Returns whether results may be sent to clients now.
     pub(crate) fn answers(&self) -> bool {
         self.serves() && self.withheld().is_none()
     }
 
-    /// Whether the leader's state is to be put in its place.
+    /// Returns whether the state must be replaced with the leader's.
     pub(crate) fn needs_replacement(&self) -> bool {
         !matches!(self, Self::Trusted | Self::Suspected(_))
     }
 
-    /// Wrong, and the data directory doesn't say so yet.
+    /// Returns the fault if the state has diverged and that has not been recorded in the data
+    /// directory yet.
     pub(crate) fn unrecorded(&self) -> Option<&Flaw> {
         match self {
             Self::Quarantined(flaw) if flaw.diverged && !flaw.recorded => Some(flaw),
@@ -322,7 +328,7 @@ mod tests {
         }
     }
 
-    /// Each row: a state, what happens, and the state after it.
+    /// Each row has a state, an event, and the expected next state.
     #[test]
     fn each_event_has_its_transition() {
         let trusted = || Trust::Trusted;
@@ -383,9 +389,9 @@ mod tests {
         }
     }
 
-    /// A snapshot of Raft's own makes every state one that is trusted.
+    /// Installing a Raft snapshot leads to `Trusted` from every state.
     #[test]
-    fn a_snapshot_voids_what_was_known_of_the_former_state() {
+    fn snapshot_clears_suspicion_and_quarantine() {
         let wrong = Some(flaw(true, true));
         for before in [
             suspected(Some(5)),
@@ -399,9 +405,9 @@ mod tests {
         }
     }
 
-    /// Rule 36: what an entry that fails inside leaves behind isn't answered from, whatever happens to the state meanwhile.
+    /// Rule 36: results after an internal error stay withheld across other transitions.
     #[test]
-    fn what_is_withheld_stays_so_until_it_is_compared_or_replaced() {
+    fn results_are_withheld_until_the_state_is_compared_or_replaced() {
         let state = foreign(Some(5)).next(Installing);
         assert!(state.serves() && !state.applies() && !state.answers());
         let overtaken = state.clone().next(Overtaken);
@@ -414,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_that_is_not_trusted_serves_nothing_and_is_replaced() {
+    fn each_state_determines_serving_applying_and_replacement() {
         for (state, serves, applies, needs) in [
             (Trust::Trusted, true, true, false),
             (suspected(None), true, true, false),

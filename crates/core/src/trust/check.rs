@@ -1,13 +1,15 @@
-//! From a suspicion to a verdict: what a node does whose state may be wrong (safety rule 31: divergence).
+//! The divergence check that a node runs when its state is suspect (safety rule 31: divergence).
 //!
 //! ```text
-//!   mismatch with the log, or another node's checksum differs ─► suspected
-//!   suspected ─► own pages verified ─► all voters asked at one index ─► judge ─┬─► equal: trusted again
-//!                  └─ damaged ──────────────────────────────────────► wrong ◄──┘    (open: asked again)
+//!   checksum differs from the log or from another node ─► suspected
+//!   suspected ─► verify local pages ─► collect the voters' checksums ─► decide ─┬─► trusted
+//!                  └─ corrupt ───────────────────────────────────► quarantined ◄┤
+//!                                                                               └─► retry
 //! ```
 //!
-//! Asking tells: a member that is asked and differs suspects itself too, so that a leader that is wrong finds out. A node
-//! that is suspected goes on as before, because as likely as not it is right; but it sends its state to nobody.
+//! A member that receives a different checksum in such a request also becomes suspected, so that a
+//! diverged leader detects its own divergence. A suspected node stays in service, because its state
+//! may well be correct, but it does not send its state to other nodes.
 
 use crate::peers::{Answer, Ask, Evidence};
 use crate::state::{ClusterMember, TrustEvent};
@@ -22,24 +24,24 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// While not all is known, members are asked again this often.
+/// Interval between comparisons while the result is inconclusive.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A member that doesn't answer within this time is asked again later.
+/// Timeout for a checksum request. A member that times out is queried again in the next round.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// A member that is asked waits this long for the entry.
+/// Maximum time for which a queried member waits until it has applied the requested entry.
 const APPLY_MAX: Duration = Duration::from_secs(2);
 
-/// The next step of a check.
+/// The next job of the checking task.
 enum Job {
     Check,
-    /// Why the state is wrong.
+    /// Record a divergence, with this reason, in the data directory.
     Record(String),
 }
 
 impl<M: StateMachine> Integrity<M> {
-    /// Compares this node's state whenever it is suspected, and notes in the data directory that it is wrong.
+    /// Checks the state whenever it is suspected, and records a divergence in the data directory.
     pub(super) async fn keep_checked(self: Arc<Self>) {
         let executor = &*self.state.env.executor;
         let worker = Worker::start(executor, "check", ());
@@ -61,20 +63,21 @@ impl<M: StateMachine> Integrity<M> {
         Some(wrong.map_or(Job::Check, Job::Record))
     }
 
-    /// A restart must not serve this state either.
+    /// Records the divergence durably, so that the state is not served after a restart either.
     async fn record(&self, worker: &Worker<()>, why: String) {
         let machine = self.state.machine.clone();
         let recorded = worker.call(move |()| machine.distrust(&why)).await;
         if let Ok(Err(error)) = recorded {
-            // It stays out of service all the same, until this process ends.
-            tracing::error!(node = %self.state.node, %error, "that this state is wrong can't be noted in the data directory");
+            // The node still stays out of service until this process exits.
+            tracing::error!(node = %self.state.node, %error, "failed to record the quarantine in the data directory");
         }
         self.state.note(TrustEvent::Recorded);
     }
 
     async fn check(&self, worker: &Worker<()>) {
         self.checks.fetch_add(1, Ordering::Relaxed);
-        // Where an entry failed inside nothing speaks against the pages, and clients wait.
+        // Skip page verification after an internal error: nothing suggests corruption, and clients
+        // are waiting.
         if self.state.trust.borrow().withheld().is_none()
             && let Err(why) = self.verified(worker).await
         {
@@ -88,14 +91,14 @@ impl<M: StateMachine> Integrity<M> {
         }
     }
 
-    /// Compares everything durable with what was written; tried again while it can't be read.
+    /// Verifies all durable pages, retrying after transient read errors.
     async fn verified(&self, worker: &Worker<()>) -> Result<(), String> {
         loop {
             let machine = self.state.machine.clone();
             match worker.call(move |()| machine.verify()).await {
                 Ok(Err(error)) if error.retry == Retry::Useless => return Err(error.to_string()),
                 Ok(Err(error)) => {
-                    tracing::warn!(node = %self.state.node, %error, "this node's pages can't be verified now");
+                    tracing::warn!(node = %self.state.node, %error, "failed to verify this node's pages; retrying");
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 Ok(Ok(())) | Err(_) => return Ok(()),
@@ -103,7 +106,7 @@ impl<M: StateMachine> Integrity<M> {
         }
     }
 
-    /// Asks all voters once; whether that gave a verdict.
+    /// Compares checksums with all voters once. Returns whether the result was conclusive.
     async fn compared(&self) -> bool {
         let (node, machine) = (self.state.node, &self.state.machine);
         let Some(entry) = *self.state.applied.borrow() else {
@@ -130,17 +133,18 @@ impl<M: StateMachine> Integrity<M> {
         let engine = leader.and_then(|leader| answers.get(&leader).copied().flatten());
         let other_engine = engine.is_some_and(|known| known.engine != machine.engine());
         let verdict = judge(&case);
-        tracing::error!(%node, %index, ?case, ?verdict, "states were compared");
+        tracing::error!(%node, %index, ?case, ?verdict, "compared checksums with the voters");
         let wrong =
-            |what| format!("its checksum at entry {index} is {own:016x}, {what} another one");
+            |what| format!("this node's checksum at entry {index} is {own:016x}, and {what} a different one");
         match verdict {
             Verdict::Open => return false,
             Verdict::Right => {
-                tracing::warn!(%node, "this node's state is right");
+                tracing::warn!(%node, "this node's state is correct");
                 self.state.note(TrustEvent::Equal(entry));
             }
             Verdict::Outvoted | Verdict::Unlike if other_engine => {
-                tracing::warn!(%node, "the leader runs another build of SQLite: its pages replace this node's");
+                tracing::warn!(%node, "the leader runs another build of SQLite; replacing this node's pages with \
+                     the leader's");
                 self.state.note(TrustEvent::OtherEngine);
             }
             Verdict::Outvoted => self.state.diverged(wrong("most voters have")),
@@ -152,7 +156,8 @@ impl<M: StateMachine> Integrity<M> {
         true
     }
 
-    /// What the `wanted` members have at `index`, where this node has `own`; `None` of those that don't answer.
+    /// Sends this node's checksum `own` to the `wanted` members and collects their checksums at
+    /// `index`. The value is `None` for a member that does not respond.
     pub(super) async fn ask_all(
         &self,
         wanted: impl Fn(&ClusterMember) -> bool,
@@ -197,18 +202,19 @@ impl<M: StateMachine> Integrity<M> {
         }
     }
 
-    /// The answer to the member `from`, which has `theirs` at `index`.
+    /// Handles a comparison request from the member `from`, whose checksum at `index` is `theirs`.
     pub(crate) async fn evidence(&self, from: NodeId, index: LogIndex, theirs: u64) -> Evidence {
         let mut applied = self.state.applied.subscribe();
         let there = applied.wait_for(|id| id.is_some_and(|id| id.index >= index));
-        // Late: then there is no checksum to tell.
+        // After a timeout, the response contains no checksum.
         tokio::time::timeout(APPLY_MAX, there).await.ok();
         let evidence = self.own_evidence(index);
         if let Some(own) = evidence.checksum
             && own != theirs
         {
             self.state.suspect(format!(
-                "at entry {index} its checksum is {own:016x}, node {from} has {theirs:016x}"
+                "this node's checksum at entry {index} is {own:016x}, but node {from} has \
+                 {theirs:016x}"
             ));
         }
         evidence

@@ -1,8 +1,8 @@
-//! Whether all replicas are equal: every member's checksum at one entry, for an operator.
+//! On-demand comparison of all members' checksums at one entry, for operators.
 //!
-//! It asks what a suspected node asks (module `check`), so asking tells: a member that differs from this one suspects itself
-//! from then on (safety rule 31: divergence). The state of a member that doesn't answer, or keeps no checksum of that entry any
-//! more, isn't known; all are asked again then, at a newer entry.
+//! It uses the same request as a divergence check (see `check`), so a member whose checksum differs
+//! from this node's becomes suspected (safety rule 31: divergence). If a member does not respond,
+//! or no longer has the checksum of that entry, the comparison is repeated at a newer entry.
 
 use crate::deadline::after;
 use crate::peers::Evidence;
@@ -13,31 +13,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often all are asked while somebody isn't known.
+/// Maximum number of rounds while a checksum is missing.
 const ROUNDS_MAX: u32 = 4;
 
-/// One member's answer.
+/// One member's result in a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ComparedMember {
     /// The member.
     pub node: NodeId,
-    /// Its checksum; none if it isn't known.
+    /// The member's checksum, or `None` if it is unknown.
     pub checksum: Option<u64>,
-    /// Whether it trusts its state; none if it didn't answer.
+    /// Whether the member is in service, or `None` if it did not respond.
     pub in_service: Option<bool>,
 }
 
-/// All members at one entry.
+/// The checksums of all members at one entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Comparison {
-    /// The entry; none if this node has applied none.
+    /// The index of the entry, or `None` if this node has not applied any entry.
     pub index: Option<LogIndex>,
-    /// By id.
+    /// The members, ordered by id.
     pub members: Vec<ComparedMember>,
 }
 
 impl Comparison {
-    /// Whether all are equal; none if that isn't known: nobody differs, but somebody's checksum is missing.
+    /// Returns whether all checksums are equal. Returns `None` if no checksum differs but at least
+    /// one is missing.
     #[must_use]
     pub fn equal(&self) -> Option<bool> {
         let all = self.members.iter().map(|member| member.checksum);
@@ -84,7 +85,7 @@ impl<M: StateMachine> Integrity<M> {
         Comparison { index, members }
     }
 
-    /// What is known where there is nothing to compare with: all members, and what this one says of itself.
+    /// Lists all members with only this node's own report, for when it has no checksum to compare.
     fn only_own(&self, index: Option<LogIndex>) -> BTreeMap<NodeId, Option<Evidence>> {
         let own = |node| index.filter(|_| node == self.state.node);
         let said = |node| own(node).map(|index| self.own_evidence(index));
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_missing_leaves_open_what_one_that_differs_decides() {
+    fn missing_checksum_is_inconclusive_unless_another_differs() {
         assert_eq!(equal(&[Some(1), Some(1), Some(1)]), Some(true));
         assert_eq!(equal(&[Some(1), None, Some(1)]), None);
         assert_eq!(equal(&[Some(1), None, Some(2)]), Some(false));

@@ -1,41 +1,43 @@
-//! Who is wrong where states differ (safety rule 31: divergence): a decision over checksums at one index, and nothing
-//! else.
+//! Decides whether this node has diverged (safety rule 31: divergence). The decision is a pure
+//! function of the checksums at one index.
 //!
 //! ```text
-//!   damage in its own pages?          ── yes ─► this node is wrong (asked before, by `check`)
-//!   a checksum of more than half of
-//!   all voters?                       ── yes ─► a node with another one is wrong, be it the leader
-//!   all voters have answered?         ── yes ─► the leader's counts: it is the one the log records
-//!        └─ no ─► open: asked again
+//!   are the local pages corrupt?                 ── yes ─► diverged (detected earlier, by `check`)
+//!   does a majority of voters share a checksum?  ── yes ─► any other is wrong, even the leader's
+//!   have all voters responded?                   ── yes ─► the leader's wins, as the log records it
+//!        └─ no ─► inconclusive: retry
 //! ```
 //!
-//! A voter that has found itself wrong already has no vote: two others that differ would wait for it for ever, and it for
-//! one of them to repair it. Each node judges itself alone. Invariant 1: of nodes that judge over the same answers none is found wrong that
-//! has the majority's checksum, and where there is no majority, none that has the leader's.
+//! A quarantined voter is not counted. Otherwise two other voters that disagree would wait for it
+//! forever, while it waits for one of them to repair it. Each node decides only about itself.
+//!
+//! Invariant 1: given the same responses, no node that has the majority's checksum is found to have
+//! diverged. Without a majority, no node that has the leader's checksum is.
 
 use crate::NodeId;
 use std::collections::BTreeMap;
 
-/// All that is known about one index.
+/// The checksums collected at one index.
 #[derive(Clone, Debug)]
 pub(crate) struct Case {
-    /// The one who judges itself; a voter or not.
+    /// The checksum of this node, which may or may not be a voter.
     pub own: u64,
-    /// Of all voters that trust their state, this node too if it is one; none of those who didn't answer.
+    /// The checksums of all voters that are not quarantined, including this node. `None` means no
+    /// response.
     pub voters: BTreeMap<NodeId, Option<u64>>,
     pub leader: Option<NodeId>,
 }
 
-/// The judgement.
+/// The result of the decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// This node's state is right.
+    /// This node's state is correct.
     Right,
-    /// More than half of the voters have another state.
+    /// A majority of the voters has a different state.
     Outvoted,
-    /// No two halves agree, and the log records another state.
+    /// There is no majority, and the leader has a different state.
     Unlike,
-    /// Too few have answered.
+    /// Too few voters have responded.
     Open,
 }
 
@@ -80,10 +82,11 @@ mod tests {
         }
     }
 
-    /// Rule 31: the minority is wrong, be it the leader; where nobody agrees the leader's counts; and nobody is
-    /// condemned while those are silent who could decide.
+    /// Rule 31: the minority has diverged, even if it includes the leader. Without a majority the
+    /// leader's checksum wins. There is no decision while voters that could change it have not
+    /// responded.
     #[test]
-    fn the_minority_is_wrong_be_it_the_leader() {
+    fn minority_has_diverged_even_if_it_includes_the_leader() {
         let (a, b, c) = (Some(1), Some(2), Some(3));
         for (own, voters, leader, verdict) in [
             (1, vec![a, a, b], 3, Verdict::Right),
@@ -108,7 +111,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn at_least_one_voter_who_answered_is_right_once_all_have(
+        fn exactly_one_checksum_wins_once_all_voters_have_responded(
             voters in proptest::collection::vec(1u64..4, 1..6),
             leader in 1u64..6,
         ) {

@@ -1,11 +1,11 @@
-//! What a node does about a state that it doesn't trust (`state::trust` says whether it does).
+//! Detection and repair of diverged states. `state::trust` tracks the current status.
 //!
-//! | part | owns |
+//! | module | responsibility |
 //! | --- | --- |
-//! | `check`, `judge` | from a suspicion to a verdict |
-//! | `compare` | the same question, asked by an operator |
-//! | `quarantine` | who doesn't stand for election |
-//! | `repair` | asking the leader for its state, and sending it |
+//! | `check`, `decision` | deciding whether a suspected state has diverged |
+//! | `compare` | on-demand comparison for operators |
+//! | `quarantine` | preventing unfit nodes from becoming the leader |
+//! | `repair` | requesting and sending the leader's state |
 
 mod check;
 mod compare;
@@ -23,15 +23,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Semaphore;
 
-/// Keeps one member's state equal to the others'.
+/// Keeps this member's state consistent with the other members.
 pub(crate) struct Integrity<M: StateMachine> {
     raft: Raft<M>,
     state: Arc<LocalState<M>>,
     peers: Arc<Peers<M>>,
     tasks: Tasks,
-    /// How often this state was compared with the others' because it was suspected.
+    /// Number of divergence checks that this node has run.
     checks: AtomicU64,
-    /// One repair goes out at a time.
+    /// A semaphore that limits outgoing repairs to one at a time.
     sending: Arc<Semaphore>,
 }
 

@@ -1,24 +1,26 @@
-//! Who doesn't stand for election.
+//! Prevents two kinds of nodes from starting elections.
 //!
-//! A node that doesn't trust its state (safety rule 16: repair below Raft): it goes on acknowledging and voting, and hands over
-//! leadership. Back in service, it stands again.
+//! A quarantined node (safety rule 16: repair below Raft) continues to acknowledge entries and
+//! vote, but transfers leadership away. It can be elected again once it is back in service.
 //!
-//! A node whose log names another data directory under its id: that was somebody else, long ago, and what its vote counted for is no
-//! business of this one. It is on its way to the entry that let it in. Raft itself can't tell, since it knows members by their ids alone: where the old one was
-//! the only voter, the new one would elect itself, and take writes that nobody else has.
+//! A node may also find a different data directory under its own id in its log. That membership
+//! describes an earlier node with the same id, and this node has not yet replayed the entry that
+//! added it. Raft cannot detect this, because it identifies members only by id. If the earlier node
+//! was the only voter, this node would elect itself and accept writes that no other node has.
 //!
-//! It doesn't repair anything: `repair` does.
+//! The repair itself is in `repair`.
 
 use crate::StateMachine;
 use crate::trust::Integrity;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Leadership is handed over at most this often: it may come back at once, where nobody trusts its state.
+/// Minimum interval between leadership transfers. If all nodes are quarantined, leadership may
+/// return immediately.
 const HAND_OVER_INTERVAL: Duration = Duration::from_millis(500);
 
 impl<M: StateMachine> Integrity<M> {
-    /// Follows the changes between in and out of service, and those of the members.
+    /// Enables or disables elections whenever the quarantine status or the membership changes.
     pub(super) async fn keep_quarantine(self: Arc<Self>) {
         let mut trust = self.state.trust.subscribe();
         let mut members = self.raft.changes();
@@ -29,7 +31,7 @@ impl<M: StateMachine> Integrity<M> {
                 biased;
                 changed = trust.changed() => changed.is_ok(),
                 goes_on = members.next(), if !is_out => goes_on,
-                () = self.lead_nothing(), if is_out => unreachable!("it never ends"),
+                () = self.lead_nothing(), if is_out => unreachable!("this future never completes"),
             };
             if !goes_on {
                 return;
@@ -37,11 +39,11 @@ impl<M: StateMachine> Integrity<M> {
         }
     }
 
-    /// Hands over whatever leadership there is.
+    /// Transfers leadership away whenever this node is the leader. Never returns.
     async fn lead_nothing(&self) {
         while self.raft.elected().await.is_some() {
             if let Some(to) = self.raft.successor(|_| true) {
-                tracing::warn!(node = %self.state.node, %to, "hands leadership over");
+                tracing::warn!(node = %self.state.node, %to, "this node is quarantined; transferring leadership");
                 self.raft.transfer(to).await;
             }
             tokio::time::sleep(HAND_OVER_INTERVAL).await;

@@ -1,11 +1,14 @@
-//! How a node whose state isn't trusted gets the leader's, below Raft (safety rule 16: repair below Raft).
+//! Repair of an untrusted state from the leader, without involving Raft (safety rule 16: repair
+//! below Raft).
 //!
 //! ```text
-//!   this node: Ask::Repair ────────────► leader: pins its newest entry end, streams it (every page checked against its hash)
-//!   this node: ◄─── header, chunks, end ─► state::replace
+//!   this node ── PeerRequest::Repair ──► leader: pins and streams its newest state, verifying pages
+//!   this node ◄── header, chunks, end ── leader
+//!      └─► state::replace
 //! ```
 //!
-//! It doesn't choose who is wrong, nor sends anything on a node that is suspected itself.
+//! This module does not decide which node has diverged. A node that is itself suspected sends no
+//! repairs.
 
 use crate::peers::{Answer, Ask};
 use crate::raft::send_repair;
@@ -15,22 +18,25 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The pause before a leader is asked again, at first and at most.
+/// Initial and maximum delay between repair requests.
 const RETRY_INTERVAL: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
 
-/// A leader answers this fast.
+/// Timeout for a repair request to the leader.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// So long a leader waits for the outcome where its own state is being compared: it may be again whenever it is asked.
+/// Maximum time for which a leader waits for its own divergence check to finish before it sends a
+/// repair. Without the wait, every request might coincide with a new check.
 const COMPARED_MAX: Duration = Duration::from_secs(4);
 
-/// A repair that was promised begins within this time.
+/// Timeout for an accepted repair to start.
 const ARRIVE_MAX: Duration = Duration::from_secs(10);
 
-/// A node that nobody repairs waits for this long before it ends, so that a restart replays its log.
+/// Time without a repair after which a node with an unreadable state exits, so that a restart can
+/// replay its log.
 const HELP_MAX: Duration = Duration::from_secs(20);
 
-/// The pages of a leader with another engine are taken over at most this often (safety rule 32: SQLite versions).
+/// Minimum interval between repairs from a leader that uses a different engine (safety rule 32:
+/// SQLite versions).
 const ENGINE_INTERVAL: Duration = Duration::from_secs(60);
 
 impl<M: StateMachine> Integrity<M> {
@@ -38,14 +44,14 @@ impl<M: StateMachine> Integrity<M> {
         self.state.trust.borrow().needs_replacement()
     }
 
-    /// Asks the leader for its state while this node's isn't trusted.
+    /// Requests a repair from the leader whenever this node's state must be replaced.
     pub(super) async fn keep_repaired(self: Arc<Self>) {
         let (first, most) = RETRY_INTERVAL;
         let mut pause = first;
         let mut helpless = None;
         let mut trust = self.state.trust.subscribe();
         loop {
-            // The sender is a field of `state`.
+            // This cannot fail, because `state` owns the sender.
             drop(trust.wait_for(|trust| trust.needs_replacement()).await);
             let stays_in_service = self.state.serves();
             tokio::time::sleep(pause).await;
@@ -55,7 +61,7 @@ impl<M: StateMachine> Integrity<M> {
                     self.arrived().await;
                 }
                 Err(why) => {
-                    tracing::debug!(node = %self.state.node, %why, "no repair yet");
+                    tracing::debug!(node = %self.state.node, %why, "repair request failed");
                     let since = *helpless.get_or_insert_with(Instant::now);
                     self.give_up(since, &why);
                 }
@@ -71,8 +77,9 @@ impl<M: StateMachine> Integrity<M> {
         }
     }
 
-    /// Where nobody can help, a state that isn't known to be wrong is begun anew by the next process, from what is durable
-    /// and the log: else members that were all unlucky with their disks would wait for each other for ever.
+    /// Stops the process if no node has repaired it in time and its state is only unreadable, not
+    /// diverged. The next process recovers from the checkpoint and the log. Otherwise members that
+    /// all had transient disk errors would wait for each other forever.
     fn give_up(&self, since: Instant, why: &str) {
         let flaw = self.state.trust.borrow().flaw().cloned();
         if let Some(flaw) = flaw.filter(|flaw| !flaw.diverged)
@@ -87,19 +94,20 @@ impl<M: StateMachine> Integrity<M> {
 
     async fn ask_for_repair(&self) -> Result<(), String> {
         if !self.needs_repair() {
-            return Err("it isn't needed any more".to_owned());
+            return Err("a repair is no longer needed".to_owned());
         }
         let leader = self.raft.leader_elsewhere();
-        let leader = leader.ok_or("no other node leads")?;
+        let leader = leader.ok_or("no other node is the leader")?;
         let deadline = Instant::now() + ANSWER_MAX;
         match self.peers.call(leader, Ask::Repair, deadline).await {
             Ok(Answer::Repair(answer)) => answer,
-            Ok(_) => Err("it answered something else".to_owned()),
+            Ok(_) => Err("unexpected response".to_owned()),
             Err(error) => Err(error.to_string()),
         }
     }
 
-    /// Waits until the state that was promised is here, or nothing comes.
+    /// Waits until the repair is complete, or until no transfer has been active for
+    /// `REPAIR_START_TIMEOUT`.
     async fn arrived(&self) {
         let mut since = Instant::now();
         while self.needs_repair() && since.elapsed() < ARRIVE_MAX {
@@ -110,31 +118,31 @@ impl<M: StateMachine> Integrity<M> {
         }
     }
 
-    /// Sends this leader's state to `to`, in the background.
+    /// Starts sending this leader's state to `to` in the background.
     ///
     /// # Errors
     ///
-    /// Why not.
+    /// Returns the reason why this node cannot send a repair.
     pub(crate) async fn send_repair(self: &Arc<Self>, to: NodeId) -> Result<(), String> {
         let node = self.state.node;
         let mut trust = self.state.trust.subscribe();
         let cleared = trust.wait_for(|trust| trust.suspicion().is_none());
         let cleared = tokio::time::timeout(COMPARED_MAX, cleared).await;
         if !cleared.is_ok_and(|now| now.is_ok_and(|trust| trust.serves())) {
-            return Err(format!("node {node} doesn't trust its own state"));
+            return Err(format!("node {node} does not trust its own state"));
         }
         if self.raft.leads().is_none() {
-            return Err(format!("node {node} doesn't lead"));
+            return Err(format!("node {node} is not the leader"));
         }
         let peer = self.raft.peer(to);
-        let peer = peer.ok_or_else(|| format!("node {to} is no member"))?;
+        let peer = peer.ok_or_else(|| format!("node {to} is not a member"))?;
         let permit = self.sending.clone().try_acquire_owned();
-        let permit = permit.map_err(|_| format!("node {node} repairs another one"))?;
+        let permit = permit.map_err(|_| format!("node {node} is already repairing another node"))?;
         let integrity = self.clone();
         self.tasks.spawn(async move {
             let _permit = permit;
             if let Err(error) = integrity.sent(to, &peer).await {
-                tracing::warn!(%to, %error, "a repair was not delivered");
+                tracing::warn!(%to, %error, "failed to send a repair");
             }
         });
         Ok(())

@@ -1,37 +1,42 @@
-//! A write across its attempts: what one leaves for the next.
+//! The state of a write across retries.
 //!
-//! Invariant 1 (safety rule 30: internal retries): all attempts of a write have the same key, and after one without a
-//! key whose outcome isn't known there is none.
-//! Invariant 2: once an attempt is unknown, no refusal of a later one is told as the outcome.
+//! Invariant 1 (safety rule 30: internal retries): all attempts of a write use the same key. An
+//! attempt without a key is never retried if its outcome is unknown.
+//!
+//! Invariant 2: once an attempt has an unknown outcome, the rejection of a later attempt is never
+//! reported as the outcome of the write.
 
 use crate::state::{Key, Keyed, LocalState};
 use crate::{EntryId, IdempotencyKey, NodeId, StateMachine, WriteError};
 use bytes::Bytes;
 
-/// Outcome of a write.
+/// The result of a successful write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Written<R> {
-    /// The state's answer.
+    /// The state machine's reply.
     pub reply: R,
-    /// Where the request stands in the log; where the log stood, for one that needed no entry.
+    /// The entry that contains the request. If the request needed no entry, this is the applied
+    /// position at the time.
     pub at: EntryId,
-    /// Who led it there; for one that was done before, who says so.
+    /// The leader that proposed the request, or that returned the stored reply.
     pub by: NodeId,
-    /// Whether an earlier request under the same key did it; `at` is where that stands.
+    /// Whether an earlier request with the same key executed the write. `at` is then the entry of
+    /// that request.
     pub replayed: bool,
 }
 
-/// A write until it has its outcome.
+/// A write whose final outcome is not yet known.
 pub(crate) struct Attempts<M: StateMachine> {
-    /// `None` once it was proposed here, unless it came back.
+    /// The request, or `None` once it has been queued on this node and not returned.
     pub(crate) request: Option<M::Request>,
     encoded: Option<Bytes>,
-    /// The client's, or this node's own from the first time on that it is forwarded; every attempt has the same.
+    /// The client's key, or a gateway key generated when the write is first forwarded. Every
+    /// attempt uses the same key.
     key: Option<Key>,
     /// Whether the caller supplied `key`.
     caller_has_key: bool,
-    /// Of an attempt that may have done it, or may still.
+    /// The error of an earlier attempt whose outcome is unknown.
     unknown: Option<WriteError>,
 }
 
@@ -58,7 +63,7 @@ impl<M: StateMachine> Attempts<M> {
     fn encoded(&mut self, state: &LocalState<M>) -> Bytes {
         let request = self.request.as_ref();
         let encode = || {
-            let request = request.expect("it is encoded before it is given away with a key");
+            let request = request.expect("a keyed request is encoded before it is queued");
             state.machine.encode_request(request)
         };
         self.encoded.get_or_insert_with(encode).clone()
@@ -74,7 +79,7 @@ impl<M: StateMachine> Attempts<M> {
         (encoded, key.clone())
     }
 
-    /// The request as it is proposed here.
+    /// Returns the request for proposing on this node.
     pub(crate) fn proposed(
         &mut self,
         state: &LocalState<M>,
@@ -83,10 +88,10 @@ impl<M: StateMachine> Attempts<M> {
         let request = match (self.request.take(), &self.encoded) {
             (Some(request), _) => Ok(request),
             (None, Some(encoded)) => state.machine.decode_request(encoded),
-            (None, None) => unreachable!("it isn't tried again when it isn't at hand"),
+            (None, None) => unreachable!("a write is retried only if its request is still available"),
         };
         let unreadable = |error: crate::MachineError| WriteError::Unsupported {
-            what: format!("the request can't be read back: {error}"),
+            what: format!("failed to decode the request for a retry: {error}"),
         };
         let request = request.map_err(unreadable)?;
         Ok(Keyed {
@@ -96,8 +101,8 @@ impl<M: StateMachine> Attempts<M> {
         })
     }
 
-    /// Notes why an attempt failed; whether there may be another. An unknown outcome is found out by another attempt
-    /// under the same key.
+    /// Records a failed attempt and returns whether to retry. Retrying with the same key resolves
+    /// an unknown outcome.
     pub(crate) fn may_retry(&mut self, error: &WriteError) -> bool {
         let is_unknown = matches!(error, WriteError::Unknown { .. });
         if is_unknown {
@@ -107,13 +112,14 @@ impl<M: StateMachine> Attempts<M> {
         is_at_hand && (is_not_proposed(error) || (is_unknown && self.key.is_some()))
     }
 
-    /// The outcome after the last attempt failed with `error`.
+    /// Returns the error to report after the last attempt has failed with `error`.
     pub(crate) fn outcome(self, error: WriteError) -> WriteError {
         let of_gateway = self.key.is_some() && !self.caller_has_key;
         outcome(error, self.unknown, of_gateway)
     }
 
-    /// The outcome of one that was done; a client that gave no key doesn't know of any.
+    /// Returns the result to report for a successful write. A replay is hidden from a caller that
+    /// supplied no key.
     pub(crate) fn written(&self, written: Written<M::Reply>) -> Written<M::Reply> {
         let replayed = written.replayed && self.caller_has_key;
         Written {
@@ -123,18 +129,19 @@ impl<M: StateMachine> Attempts<M> {
     }
 }
 
-/// Whether another attempt may be made, without a key too (safety rule 30: internal retries).
+/// Returns whether the write can be retried even without a key (safety rule 30: internal retries).
 pub(crate) fn is_not_proposed(error: &WriteError) -> bool {
     matches!(error, WriteError::NotLeader { .. } | WriteError::NotDone)
 }
 
-/// What a failure of the last attempt means where an earlier one is `unknown` (invariant 2).
+/// Combines the error of the last attempt with the `unknown` outcome of an earlier one (invariant
+/// 2).
 fn outcome(last: WriteError, unknown: Option<WriteError>, of_gateway: bool) -> WriteError {
     match (last, unknown) {
-        // Facts about all attempts, since they have one key.
+        // These errors apply to all attempts, because they share a key.
         (last @ (WriteError::KeyReused | WriteError::ReplyNotKept { .. }), _) => last,
         (_, Some(unknown)) => unknown,
-        // This node drew the key, and knows of no attempt that could have done it.
+        // This node generated the key and knows that no earlier attempt can have executed.
         (WriteError::KeyExpired, None) if of_gateway => WriteError::NotDone,
         (last, None) => last,
     }
@@ -145,9 +152,10 @@ mod tests {
     use super::*;
     use crate::Retry;
 
-    /// Rule 30: after an attempt that may have done it, the refusal of another one isn't the outcome.
+    /// Rule 30: after an attempt that may have executed, a later rejection is not the outcome of
+    /// the write.
     #[test]
-    fn an_unknown_attempt_stays_unknown_whatever_is_refused_later() {
+    fn unknown_outcome_is_not_masked_by_a_later_rejection() {
         let cause = "the link ended".to_owned();
         let unknown = || WriteError::Unknown {
             cause: cause.clone(),
@@ -171,9 +179,10 @@ mod tests {
         assert_eq!(reused, WriteError::KeyReused);
     }
 
-    /// Rule 28: an expired key of a client is unknown; that of a gateway, which has sent it once, certainly did nothing.
+    /// Rule 28: an expired client key has an unknown outcome. An expired gateway key that was sent
+    /// only once was definitely not executed.
     #[test]
-    fn whether_an_expired_key_is_unknown_depends_on_who_may_have_sent_it() {
+    fn expired_key_is_ambiguous_only_for_client_keys() {
         let of_client = outcome(WriteError::KeyExpired, None, false);
         assert_eq!(of_client.retry(), Retry::Ambiguous);
         let of_gateway = outcome(WriteError::KeyExpired, None, true);

@@ -1,6 +1,8 @@
-//! What the writer takes from the queue: the batch is put together by the job that runs it, at the moment it begins.
+//! Builds a batch from the write queue. The job that runs the batch builds it at the moment it
+//! starts.
 //!
-//! So it has everything that came while the one before it ran, and the writer waits for nobody between the two.
+//! The batch therefore includes all requests that arrived while the previous batch was running, and
+//! the writer is never idle between the two.
 
 use crate::state::LocalState;
 use crate::state::in_flight::{Claims, reply_to};
@@ -11,7 +13,7 @@ use crate::write::requests::{BatchOf, ClientOf, KeyedOf, Requests};
 use crate::{StateMachine, WriteError};
 use std::sync::Arc;
 
-/// Takes from the queue.
+/// Takes batches from the write queue.
 pub(crate) struct Batcher<M: StateMachine> {
     state: Arc<LocalState<M>>,
     queue: Arc<Requests<M>>,
@@ -31,7 +33,8 @@ impl<M: StateMachine> Batcher<M> {
         }
     }
 
-    /// The oldest requests and their keys; none if nothing may be taken out now.
+    /// Takes the oldest requests and claims their keys. Returns `None` if no request can be taken
+    /// now.
     pub(crate) fn next(&self) -> Option<(BatchOf<M>, Claims)> {
         let settings = &self.state.settings;
         let taken = self
@@ -44,8 +47,9 @@ impl<M: StateMachine> Batcher<M> {
         Some(self.claimed(taken))
     }
 
-    /// What is to be executed, with its keys. A request whose key this node's applied state knows is answered; one whose key
-    /// is under way waits for the first one's outcome: it goes back and is looked at again (safety rule 27: keys in flight).
+    /// Returns the requests to execute and the claims on their keys. A request whose key is already
+    /// in the applied state gets its response immediately. A request whose key is in flight is
+    /// returned to its caller for a retry (safety rule 27: keys in flight).
     fn claimed(&self, taken: Vec<(ClientOf<M>, KeyedOf<M>)>) -> (BatchOf<M>, Claims) {
         let (mut batch, mut claims) = (
             Vec::with_capacity(taken.len()),
@@ -61,7 +65,8 @@ impl<M: StateMachine> Batcher<M> {
                 continue;
             }
             let key = &keyed.key;
-            // Claimed before it is looked up: the outcome of an earlier claim is known before that ends.
+            // Claim the key before looking it up. An earlier claim is released only after its
+            // outcome has been recorded.
             let is_free = key.as_ref().is_none_or(|key| claims.claim(key));
             let known = key.as_ref().and_then(|key| {
                 let keys = self.state.keys.borrow();

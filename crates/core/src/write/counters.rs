@@ -1,18 +1,18 @@
-//! Counts of what was proposed, for metrics.
+//! Proposal counters, for metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Counts of one member; each only grows.
+/// Monotonic counters of one member.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    /// Requests that went into entries.
+    /// Number of requests taken into batches.
     pub requests: AtomicU64,
-    /// The most requests in one entry.
+    /// Largest number of requests in one batch.
     pub batch_max: AtomicU64,
 }
 
 impl Counters {
-    /// So many requests leave as one entry.
+    /// Records a batch with this number of requests.
     pub(crate) fn batched(&self, requests: usize) {
         let requests = requests as u64;
         self.requests.fetch_add(requests, Ordering::Relaxed);

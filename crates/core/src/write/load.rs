@@ -1,8 +1,9 @@
-//! The leader's side of a state that replaces the cluster's: its parts as entries, and the one that puts it in place (module
-//! `state::loads` has the other side).
+//! The leader's side of a load, which replaces the cluster's state: proposing its parts and its
+//! final entry. `state::loads` applies them.
 //!
-//! Invariant: while the last entry has no verdict nothing is taken from the queue, and what was is applied: no entry that was computed
-//! on the former state comes behind it.
+//! Invariant: all earlier requests are applied before the final entry is proposed, and the write
+//! queue is paused until its outcome is known. No entry that was computed on the old state can
+//! therefore follow it.
 
 use crate::log_store::ENTRY_FRAME_BYTES;
 use crate::state::{Content, LoadEnd};
@@ -14,10 +15,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// A load whose next part doesn't come for so long is given up: while it stands, no state can be checkpointed.
+/// Time without a new part after which a load is abandoned. A staged load blocks checkpoints.
 const IDLE_MAX: Duration = Duration::from_secs(20);
 
-/// A load can't go on.
+/// Returns the error for a load that cannot continue.
 pub(crate) fn over() -> WriteError {
     WriteError::Failed {
         what: "another load has begun, or a part of this one is missing".to_owned(),
@@ -65,7 +66,7 @@ impl<M: StateMachine> Writes<M> {
     ) -> Result<EntryId, WriteError> {
         let (sender, receiver) = oneshot::channel();
         let writes = self.clone();
-        // In a task of its own, which goes on if nobody waits for it any more.
+        // Run in a separate task, which continues if the caller is cancelled.
         self.tasks.spawn(async move {
             sender.send(writes.replace(load, parts).await).ok();
         });
@@ -76,7 +77,7 @@ impl<M: StateMachine> Writes<M> {
         if let Some((over, LoadEnd::Replaced(at))) = self.state.loads.borrow().over
             && over == load
         {
-            return Ok(at); // Its answer was lost.
+            return Ok(at); // An earlier attempt succeeded, but its response was lost.
         }
         let checked = self
             .raft
@@ -100,7 +101,7 @@ impl<M: StateMachine> Writes<M> {
         }
     }
 
-    /// Proposes an entry that isn't an epoch's, and waits for its verdict.
+    /// Proposes an entry outside of any epoch and waits for its outcome.
     pub(crate) async fn propose_alone(
         &self,
         content: Content,
@@ -121,20 +122,20 @@ impl<M: StateMachine> Writes<M> {
         applied.map_err(|error| refusal(self.state.node, error))
     }
 
-    /// Gives up, while this node leads, what stands still.
+    /// Abandons loads that make no progress, while this node is the leader.
     pub(crate) async fn keep_loads(self: Arc<Self>) {
         let mut loads = self.state.loads.subscribe();
         loop {
-            // The sender is a field of `state`.
+            // This cannot fail, because `state` owns the sender.
             let staged = loads.wait_for(|loads| loads.staged.is_some()).await;
             let Some((load, next)) = staged.ok().and_then(|loads| loads.staged) else {
                 return;
             };
             let moves = loads.wait_for(|loads| loads.staged != Some((load, next)));
             if tokio::time::timeout(IDLE_MAX, moves).await.is_err() && self.raft.leads().is_some() {
-                tracing::warn!(node = %self.state.node, "a database that was being loaded is given up: no more of it came");
+                tracing::warn!(node = %self.state.node, "abandoning a database load: timed out waiting for its next part");
                 let dropped = Content::Replace { load, parts: 0 };
-                // Else it is tried again.
+                // If this fails, the next iteration retries.
                 self.propose_alone(dropped, &[]).await.ok();
             }
         }

@@ -1,13 +1,13 @@
-//! The write path: from a client's request to its verdict.
+//! The write path, from a client's request to its outcome.
 //!
-//! | part | owns |
+//! | module | responsibility |
 //! | --- | --- |
-//! | `writes`, `attempts` | where a write goes, and its outcome where that isn't known |
-//! | `ordered` | several writes that go into one entry, in order |
-//! | `under_way` | the writes that wait on this node |
-//! | `queue`, `requests`, `proposer`, `batcher` | what waits, and which of it becomes one entry |
-//! | `load` | another state for the whole cluster |
-//! | `reserve` | transactions that have the writer for themselves |
+//! | `writes`, `attempts` | routing and retrying a write |
+//! | `ordered` | ordered batches of writes in one entry |
+//! | `pending` | tracking pending writes for shutdown |
+//! | `queue`, `requests`, `proposer`, `batcher` | queueing and group commit |
+//! | `load` | replacing the cluster's whole state |
+//! | `reserve` | transactions with exclusive use of the writer |
 
 mod attempts;
 mod batcher;

@@ -1,32 +1,35 @@
-//! Group commit above Raft: requests gather while entries are in flight, run in one epoch, and leave as one
-//! command.
+//! Group commit on top of Raft. Requests accumulate while earlier entries are in flight, run in an
+//! epoch, and are proposed as one command.
 //!
 //! ```text
-//!   queue ─► slot ─► epoch (begin if there is none) ─► gather ─► run, seal ─► in-flight table ─► Raft
-//!                        ▲                                                         │
-//!                        └──────────── any refusal ends the epoch ◄────────────────┘
+//!   queue ─► slot ─► epoch (begin if there is none) ─► batch ─► run, seal ─► in-flight table ─► Raft
+//!                        ▲                                                        │
+//!                        └─────────── any rejection ends the epoch ◄──────────────┘
 //! ```
 //!
-//! Where epochs execute ahead of the log a second batch is in line behind the one that runs, and gathers when that is sealed: the
-//! writer doesn't wait for this task between the two. A client's own transaction has the epoch for itself from its turn in the line
-//! to its end (`reserve`).
+//! If the mode executes requests before they are committed, a second batch is queued on the writer
+//! while the first runs, and is filled when the first is sealed. The writer thus does not wait for
+//! this task between batches. An interactive transaction has exclusive use of the epoch from when
+//! it reaches the front of the queue until it ends (see `reserve`).
 //!
-//! Invariant 1 (safety rule 21: entries in flight): a slot is taken before requests are, and is free again when the
-//! command has its verdict.
-//! Invariant 2 (safety rule 23: pipeline holes): every proposal names the leadership its epoch was begun in; a refusal
-//! ends the epoch, and nothing more of it is proposed.
-//! Invariant 3 (safety rule 24: epochs): an epoch begins when this node's own first entry of the term is applied here
-//! and no command is without a verdict; and not before the cluster has its name.
+//! Invariant 1 (safety rule 21: entries in flight): a slot is acquired before requests are taken
+//! from the queue, and is released when the command has its outcome.
 //!
-//! | Raft says | the client is told |
+//! Invariant 2 (safety rule 23: pipeline holes): every proposal specifies the term in which its
+//! epoch began. A rejected proposal ends the epoch, and nothing more from that epoch is proposed.
+//!
+//! Invariant 3 (safety rule 24: epochs): an epoch begins only when this node has applied the first
+//! entry of its term, no command is in flight, and the cluster has an id.
+//!
+//! | result from Raft | result for the client |
 //! | --- | --- |
-//! | applied | its reply, by the apply worker |
-//! | (not asked: no space for entries, here or on another voter) | not done, `DiskFull` |
-//! | forward to another node | not done, `NotLeader` |
-//! | forward to nobody (no lease yet, a transfer) | not done, `NotDone` |
-//! | discarded | `Unknown`: another leader may have it |
-//! | stopped before it was handed over | `Stopped` |
-//! | stopped afterwards | `Unknown` |
+//! | applied | its reply, from the apply worker |
+//! | not submitted: neither this node nor another voter has log space | `DiskFull` |
+//! | forward to another node | `NotLeader` |
+//! | forward to no node (no lease yet, or a transfer) | `NotDone` |
+//! | discarded | `Unknown`, because another leader may commit it |
+//! | stopped before submission | `Stopped` |
+//! | stopped after submission | `Unknown` |
 
 use crate::log_store::ENTRY_FRAME_BYTES;
 use crate::raft::{MakeWay, Proposal, Raft, Tasks, Unproposed};
@@ -46,37 +49,39 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-/// The largest command: with its envelope it fits a frame several times.
+/// Maximum size of a command. A frame can hold a command of this size and its envelope with a wide
+/// margin.
 const COMMAND_BYTES_MAX: usize = 32 << 20;
 
-/// Parts of one split set that are handed over and have no verdict: what the leader and its log hold of a set in memory.
+/// Maximum number of parts of one split set in flight. This bounds the memory that a set occupies
+/// on the leader and in its log.
 const PARTS_IN_FLIGHT_MAX: usize = 3;
 
-/// Between two looks where there is no event to wait for.
+/// Polling interval for conditions that have no event to wait on.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A batch on the writer.
+/// A batch that is queued or running on the writer.
 struct Round<M: StateMachine> {
     epoch: EpochId,
     slot: OwnedSemaphorePermit,
     running: Running<Waiting<M>, M::Reply, Claims>,
 }
 
-/// The one task that proposes.
+/// The single task that proposes client requests.
 pub(crate) struct Proposer<M: StateMachine> {
     pub(super) raft: Raft<M>,
     pub(super) state: Arc<LocalState<M>>,
     pub(super) queue: Arc<Requests<M>>,
-    /// Rounds that confirm this node as the leader.
+    /// The rounds that confirm this node's leadership.
     confirmations: Rounds,
     make_way: MakeWay,
     batcher: Arc<Batcher<M>>,
-    /// Whether a batch may be in line behind the one that runs.
+    /// Whether a second batch may be queued while one is running.
     queues_ahead: bool,
     tasks: Tasks,
-    /// Commands sealed so far by this process.
+    /// Number of commands sealed by this process.
     sequence: u64,
-    /// Epochs begun so far by this process.
+    /// Number of epochs begun by this process.
     epochs: u64,
 }
 
@@ -103,7 +108,7 @@ impl<M: StateMachine> Proposer<M> {
         }
     }
 
-    /// Proposes until the task is aborted.
+    /// Runs the proposer until its task is aborted.
     pub(crate) async fn run(mut self) {
         let slots = Arc::new(Semaphore::new(self.state.settings.in_flight_entries_max));
         let mut round = None;
@@ -115,14 +120,16 @@ impl<M: StateMachine> Proposer<M> {
         }
     }
 
-    /// With nothing on the writer: what waits longest, a batch or one client's own transaction.
+    /// Starts the oldest queued work while the writer is idle: either a batch or an interactive
+    /// transaction.
     async fn first(&mut self, slots: &Arc<Semaphore>) -> Option<Round<M>> {
         self.queue.filled().await;
         self.gathered().await;
         let ready = self.slot_and_epoch(slots).await;
         if ready.is_ok() && self.state.log.is_full() {
             drop(ready);
-            // Else the next round finds the new leader, which gets what waits.
+            // If leadership was transferred, the next iteration returns the queued requests for
+            // forwarding.
             if !self.make_way.ask().await {
                 self.queue.return_all(&WriteError::DiskFull);
             }
@@ -144,7 +151,8 @@ impl<M: StateMachine> Proposer<M> {
         None
     }
 
-    /// While `round` runs: another one behind it, once there is something to gather and a slot.
+    /// Waits for `round` and proposes its result. In the meantime, queues the next batch if there
+    /// are requests and a free slot.
     async fn behind(&mut self, mut round: Round<M>, slots: &Arc<Semaphore>) -> Option<Round<M>> {
         let (gave, next) = tokio::select! {
             biased;
@@ -165,7 +173,7 @@ impl<M: StateMachine> Proposer<M> {
         next
     }
 
-    /// Returns when an entry should take what waits.
+    /// Waits for the group-commit delay.
     async fn gathered(&self) {
         let in_flight = &self.state.in_flight;
         in_flight.crowd.gathered(in_flight.count()).await;
@@ -178,7 +186,7 @@ impl<M: StateMachine> Proposer<M> {
         self.queue.filled_with_requests().await;
         self.gathered().await;
         let slot = slots.clone().acquire_owned().await;
-        slot.expect("nobody closes it")
+        slot.expect("the semaphore is never closed")
     }
 
     fn begun(&self, slot: OwnedSemaphorePermit, epoch: EpochId) -> Round<M> {
@@ -192,7 +200,8 @@ impl<M: StateMachine> Proposer<M> {
         }
     }
 
-    /// A slot and a live epoch; or, if this node doesn't lead, who does.
+    /// Acquires a slot and a live epoch. If this node is not the leader, the error contains the
+    /// current leader, if known.
     async fn slot_and_epoch(
         &mut self,
         slots: &Arc<Semaphore>,
@@ -208,7 +217,7 @@ impl<M: StateMachine> Proposer<M> {
                 biased;
                 () = raft.lost(term) => {}
                 slot = free => {
-                    let slot = slot.expect("nobody closes it");
+                    let slot = slot.expect("the semaphore is never closed");
                     if let Some(epoch) = self.epoch(EpochId { term, node, epoch: 0 }).await {
                         return Ok((slot, epoch));
                     }
@@ -217,8 +226,8 @@ impl<M: StateMachine> Proposer<M> {
         }
     }
 
-    /// The live epoch of `wanted`'s term, begun if there is none. None if that can't be: who leads has to be
-    /// looked at again.
+    /// Returns the live epoch for the term of `wanted`, beginning one if necessary. Returns `None`
+    /// if that fails, in which case the caller must check leadership again.
     async fn epoch(&mut self, wanted: EpochId) -> Option<EpochId> {
         let live = self.state.epochs.current();
         if live.is_some_and(|live| live.term == wanted.term) {
@@ -243,11 +252,11 @@ impl<M: StateMachine> Proposer<M> {
         None
     }
 
-    /// Invariant 3.
+    /// Waits until an epoch may begin (invariant 3).
     async fn may_begin(&self, wanted: EpochId) {
         let mut applied = self.state.applied.subscribe();
         let own = |id: &Option<EntryId>| id.is_some_and(|id| id.term == wanted.term);
-        // Both senders live as long as `shared`.
+        // These waits cannot fail, because `state` owns both senders.
         applied.wait_for(own).await.ok();
         let mut in_flight = self.state.in_flight.count();
         in_flight.wait_for(|count| *count == 0).await.ok();
@@ -269,7 +278,7 @@ impl<M: StateMachine> Proposer<M> {
     ) {
         let is_over = self.state.epochs.current() != Some(epoch);
         let sealed = match ran.sealed {
-            // Invariant 2: what it stands on was refused.
+            // Invariant 2: the batch was computed on top of a rejected command.
             _ if is_over => return not_proposed::<M>(ran.steps),
             Ok(sealed) => sealed,
             Err(end) => return self.give_up(epoch, end, ran.steps).await,
@@ -293,7 +302,7 @@ impl<M: StateMachine> Proposer<M> {
         }
         assert!(
             clients.is_empty() || sealed.is_some(),
-            "what an epoch took in is in what it sealed"
+            "an epoch that accepted requests must seal a command"
         );
         let (mut proposal, mut spare) = (None, Some(slot));
         if let Some(sealed) = sealed
@@ -301,7 +310,7 @@ impl<M: StateMachine> Proposer<M> {
         {
             let first = self.sequence + 1;
             self.sequence = first + u64::from(sealed.parts_left);
-            // The verdict on a split set is that on its last part (safety rule 26: split page sets).
+            // The last part of a split set decides its outcome (safety rule 26: split page sets).
             let batch = Batch {
                 clients,
                 keys,
@@ -316,7 +325,7 @@ impl<M: StateMachine> Proposer<M> {
         }
     }
 
-    /// An epoch has ended by itself: nothing of the batch is proposed.
+    /// Handles an epoch that has ended on its own. No request of the batch is proposed.
     pub(crate) async fn give_up(
         &self,
         epoch: EpochId,
@@ -330,21 +339,24 @@ impl<M: StateMachine> Proposer<M> {
     async fn ended(&self, epoch: EpochId, end: EpochEnd) {
         match end {
             EpochEnd::Interrupted => {}
-            // A new epoch begins without what it was computed on; if the log was ahead of this state, nobody could.
+            // The error is transient and affected only speculative state, so a new epoch can start
+            // cleanly. Committed entries are not involved.
             EpochEnd::Failed(error) if error.retry == Retry::Safe && !error.is_final => {
                 let node = self.state.node;
-                tracing::warn!(%node, %error, "a request couldn't be executed; the requests of its batch are rolled back");
+                tracing::warn!(%node, %error, "failed to execute a request; rolling back its batch");
             }
             EpochEnd::Failed(error) => self.state.quarantine(&error),
         }
         self.state.epochs.end(epoch).await;
     }
 
-    /// Replies without an entry wait for what they were computed on, and for a round of confirmation that begins now,
-    /// after their execution (safety rule 25: confirmed replies). A read index of another term confirms another
-    /// leadership, this node's own perhaps, and says nothing about what was computed in this one.
+    /// Holds replies that have no entry until the commands that they depend on are applied, and a
+    /// round that starts now, after their execution, has confirmed leadership (safety rule 25:
+    /// confirmed replies). A read index from a different term does not count, even if this node is
+    /// the leader in that term too.
     ///
-    /// Where no command went with them they keep its slot, which bounds how many of them wait.
+    /// If the batch produced no command, the replies keep its slot, which limits how many of them
+    /// can wait.
     fn hold(
         &self,
         epoch: EpochId,
@@ -370,7 +382,8 @@ impl<M: StateMachine> Proposer<M> {
         });
     }
 
-    /// Whether what was computed by now may be told; the round of confirmation begins with this call.
+    /// Returns a future that reports whether the results computed so far may be sent to clients.
+    /// The confirmation round starts with this call.
     pub(crate) fn stands(&self, epoch: EpochId) -> impl Future<Output = bool> + Send + use<M> {
         let base = self.state.in_flight.after_newest();
         let confirmed = self.confirmations.join();
@@ -386,17 +399,20 @@ impl<M: StateMachine> Proposer<M> {
         }
     }
 
-    /// Hands the parts of one set to Raft, a few ahead of their proposals, and waits for the last ones in a task. No other set of the
-    /// epoch comes between (safety rule 26: split page sets): this task hands over nothing else meanwhile.
+    /// Submits the parts of one set to Raft, with a few parts in flight at a time, and spawns a
+    /// task that waits for the last ones. No other set of the epoch can be interleaved (safety rule
+    /// 26: split page sets), because this task submits nothing else in the meantime.
     async fn hand_over(&self, epoch: EpochId, first: u64, mut items: Vec<Item>, sealed: Sealed) {
         let last = first + u64::from(sealed.parts_left);
         let mut proposals = VecDeque::new();
         let mut next = Some(sealed.body);
         let mut refused = WriteError::NotDone;
         for sequence in first..=last {
-            // Without its last part a set never counts: what isn't handed over any more is certainly not done.
+            // A set takes effect only with its last part, so an incomplete set is definitely not
+            // executed.
             let Some(body) = next else { break };
-            // What has no verdict may not stand in the log yet. Raft takes an entry that the log refuses for the end of everything.
+            // Parts in flight may not be in the log yet, so check for space for them too. Raft
+            // treats a failed append as fatal.
             let under_way = proposals.len() as u64 + 1;
             if !self
                 .state
@@ -427,7 +443,7 @@ impl<M: StateMachine> Proposer<M> {
             .spawn(async move { watch(&state, epoch, last, proposals, cut).await });
     }
 
-    /// Hands one command to Raft; none if that has stopped.
+    /// Submits one command to Raft. Returns `None` if Raft has stopped.
     async fn proposed(
         &self,
         epoch: EpochId,
@@ -437,7 +453,7 @@ impl<M: StateMachine> Proposer<M> {
     ) -> Option<Proposal> {
         assert!(
             body.len() <= COMMAND_BYTES_MAX,
-            "a mode splits what is larger"
+            "the mode must split larger commands"
         );
         let envelope = Envelope {
             origin: self.state.in_flight.origin(),
@@ -447,11 +463,12 @@ impl<M: StateMachine> Proposer<M> {
         self.raft.propose(epoch.term, envelope.seal(body)).await
     }
 
-    /// The next part of a set, once few of those before it have no verdict. None, and the epoch has ended: it never comes.
+    /// Returns the next part of a set once the number of parts in flight is below the limit.
+    /// Returns `None` if the epoch has ended.
     async fn next_part(&self, epoch: EpochId, proposals: &mut VecDeque<Proposal>) -> Option<Bytes> {
         let raft = self.raft.clone();
         while proposals.len() >= PARTS_IN_FLIGHT_MAX {
-            let oldest = proposals.front_mut().expect("there are some");
+            let oldest = proposals.front_mut().expect("the queue of proposals is not empty");
             let refused = tokio::select! {
                 biased;
                 () = raft.lost(epoch.term) => true,
@@ -485,7 +502,8 @@ fn not_proposed<M: StateMachine>(steps: Vec<(Waiting<M>, Step<M::Reply>)>) {
     }
 }
 
-/// Waits for the verdicts on one set and answers the clients, where the apply worker doesn't. `cut`: why its last part never comes.
+/// Waits for the proposals of one set, and fails its clients unless the apply worker has responded
+/// to them. `cut` is the reason why the last part was never submitted, if it wasn't.
 async fn watch<M: StateMachine>(
     state: &LocalState<M>,
     epoch: EpochId,
@@ -509,15 +527,16 @@ async fn watch<M: StateMachine>(
     if let Some(refused) = cut {
         outcome = Err(refused);
     }
-    // After an apply, the apply worker has answered; what is still there was skipped by it.
-    let skipped = || "it is committed, but this node's state skipped it".to_owned();
+    // The apply worker responds to every command that it applies, so a command that is still in the
+    // table was skipped.
+    let skipped = || "the request was committed, but this node skipped applying it".to_owned();
     let error = outcome
         .err()
         .unwrap_or_else(|| WriteError::Unknown { cause: skipped() });
     state.in_flight.fail(last, &error);
 }
 
-/// The table at the head of this module.
+/// Converts a proposal error to a client error, following the table in the module documentation.
 pub(super) fn refusal(node: NodeId, error: Unproposed) -> WriteError {
     let unknown = |cause: &str| WriteError::Unknown {
         cause: cause.to_owned(),
@@ -527,9 +546,9 @@ pub(super) fn refusal(node: NodeId, error: Unproposed) -> WriteError {
             None => WriteError::NotDone,
             leader => WriteError::NotLeader { leader },
         },
-        Unproposed::Discarded => unknown("another leader took over before it was committed"),
+        Unproposed::Discarded => unknown("another leader took over before the request was committed"),
         Unproposed::Failed(cause) => unknown(&cause),
-        Unproposed::Stopped => unknown("the node stopped before it was committed"),
+        Unproposed::Stopped => unknown("the node stopped before the request was committed"),
     }
 }
 
@@ -537,9 +556,10 @@ pub(super) fn refusal(node: NodeId, error: Unproposed) -> WriteError {
 mod tests {
     use super::*;
 
-    /// Rule 23: a refused proposal is definite; what was appended and lost is unknown.
+    /// Rule 23: a rejected proposal was definitely not executed, while a discarded one has an
+    /// unknown outcome.
     #[test]
-    fn a_refused_proposal_is_definite_and_a_lost_one_unknown() {
+    fn rejected_proposal_is_definite_and_a_lost_one_is_unknown() {
         let node = |id| NodeId::new(id).unwrap();
         let refusal = |error| refusal(node(1), error);
         let leader = Some(node(2));

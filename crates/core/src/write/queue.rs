@@ -1,11 +1,12 @@
-//! The write queue: requests that wait for the proposer, and clients that want the writer for
-//! themselves, in the order in which they came.
+//! The write queue, which holds requests for the proposer and requests for exclusive use of the
+//! writer, in arrival order.
 //!
-//! A request in here has certainly not been proposed: it can be withdrawn, or handed back to whoever queued it. Both
-//! count and bytes are bounded; a full queue answers at once. While it is held (safety rule 20: leadership transfer),
-//! requests come in and none is taken out.
+//! A queued request has definitely not been proposed, so it can be withdrawn or returned to its
+//! caller. Both the number and the total size of requests are bounded, and a full queue rejects
+//! requests immediately. While the queue is paused (safety rule 20: leadership transfer), requests
+//! are accepted but none is taken out.
 //!
-//! Invariant: nothing is taken out before what came earlier (safety rule 41: sessions).
+//! Invariant: items leave the queue in FIFO order (safety rule 41: sessions).
 
 use crate::state::{Answer, Client};
 use crate::{Settings, WriteError};
@@ -14,9 +15,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
-/// A client wants the writer for a transaction of its own.
+/// A request for exclusive use of the writer, for an interactive transaction.
 pub(crate) struct Exclusive<G> {
-    /// The state that it has to begin on.
+    /// The version on which the transaction must begin.
     pub base: Option<u64>,
     pub to: oneshot::Sender<Result<G, WriteError>>,
 }
@@ -26,14 +27,14 @@ enum Waiting<Q, R, G> {
         request: Q,
         bytes: usize,
         client: Client<Q, R>,
-        /// It is taken out together with the request before it.
+        /// Whether the request is taken out together with the previous request.
         follows: bool,
     },
     Exclusive(Exclusive<G>),
 }
 
 impl<Q, R, G> Waiting<Q, R, G> {
-    /// Bytes of a request, `None` for an exclusive use.
+    /// Returns the size of a request, or `None` for an exclusive request.
     fn bytes(&self) -> Option<usize> {
         match self {
             Self::Request { bytes, .. } => Some(*bytes),
@@ -46,42 +47,42 @@ impl<Q, R, G> Waiting<Q, R, G> {
             Self::Request {
                 request, client, ..
             } => give_back(client, request, error),
-            // One that is gone doesn't want it any more.
+            // Sending fails only if the caller has stopped waiting.
             Self::Exclusive(exclusive) => drop(exclusive.to.send(Err(error.clone()))),
         }
     }
 }
 
 struct State<Q, R, G> {
-    /// By number: the order of arrival.
+    /// The queued items, by sequence number.
     waiting: BTreeMap<u64, Waiting<Q, R, G>>,
     next: u64,
     bytes: usize,
-    /// Why nothing is taken in any more.
+    /// The error for new requests once the queue is closed.
     closed: Option<WriteError>,
-    /// Holds that live; nothing is taken out meanwhile.
+    /// Number of active pauses. Nothing is taken out while it is nonzero.
     holds: usize,
 }
 
-/// The queue; `G` is what exclusive use is granted with.
+/// The write queue. `G` is the value that grants exclusive use of the writer.
 pub(crate) struct Queue<Q, R, G> {
     state: Mutex<State<Q, R, G>>,
-    /// Rung when something comes in, and when a hold begins or ends.
+    /// Notified when an item is added, and when a pause begins or ends.
     filled: Notify,
-    /// How many times something was taken out that is neither in flight nor answered yet.
+    /// Number of batches that have been taken out but are neither in flight nor completed.
     out: watch::Sender<usize>,
     requests_max: usize,
     bytes_max: usize,
     request_bytes_max: usize,
 }
 
-/// A place in the queue; dropping it withdraws a request that is still there.
+/// A handle to a queued request. Dropping it withdraws the request if it is still queued.
 pub(crate) struct Ticket<'a, Q, R, G> {
     place: Place<'a, Q, R, G>,
     answer: oneshot::Receiver<Answer<Q, R>>,
 }
 
-/// The place of a client that wants the writer for itself.
+/// A handle to a queued request for exclusive use of the writer.
 pub(crate) struct ExclusiveTicket<'a, Q, R, G> {
     place: Place<'a, Q, R, G>,
     answer: oneshot::Receiver<Result<G, WriteError>>,
@@ -112,7 +113,7 @@ impl<Q, R, G> Queue<Q, R, G> {
     }
 
     fn state(&self) -> MutexGuard<'_, State<Q, R, G>> {
-        // Map and sum change together without a panic in between.
+        // Ignore poisoning: nothing can panic between the updates of the map and the byte count.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -182,7 +183,7 @@ impl<Q, R, G> Queue<Q, R, G> {
         Ok(())
     }
 
-    /// Queues a client that wants the writer for itself.
+    /// Queues a request for exclusive use of the writer.
     pub(crate) fn push_exclusive(
         &self,
         base: Option<u64>,
@@ -205,41 +206,43 @@ impl<Q, R, G> Queue<Q, R, G> {
         })
     }
 
-    /// Waits until something waits and may be taken out. For one caller, the proposer.
+    /// Waits until an item can be taken out. Only the proposer may call this.
     pub(crate) async fn filled(&self) {
         while !self.state().may_take() {
             self.filled.notified().await;
         }
     }
 
-    /// Gives nothing out until the hold is dropped; what comes in waits.
+    /// Pauses the queue until the returned guard is dropped. New requests are still accepted.
     pub(crate) fn hold(&self) -> QueueHold<'_, Q, R, G> {
         self.state().holds += 1;
         self.filled.notify_one();
         QueueHold(self)
     }
 
-    /// Waits until it is held. For one caller, the proposer.
+    /// Waits until the queue is paused. Only the proposer may call this.
     pub(crate) async fn held(&self) {
         while self.state().holds == 0 {
             self.filled.notified().await;
         }
     }
 
-    /// Waits until a request is the oldest, and may be taken out. For one caller, the proposer.
+    /// Waits until the oldest item is an ordinary request that can be taken out. Only the proposer
+    /// may call this.
     pub(crate) async fn filled_with_requests(&self) {
         while !self.state().may_take_requests() {
             self.filled.notified().await;
         }
     }
 
-    /// Waits until all that was taken out is in flight or answered.
+    /// Waits until everything that was taken out is in flight or completed.
     pub(crate) async fn handed_over(&self) {
-        // The sender is a field of `self`, so this can't end early.
+        // This cannot fail, because `self` owns the sender.
         self.out.subscribe().wait_for(|out| *out == 0).await.ok();
     }
 
-    /// What was taken out at one time is in flight or answered. Called by the proposer.
+    /// Records that a batch that was taken out is now in flight or completed. Called by the
+    /// proposer.
     pub(crate) fn hand_over(&self) {
         self.out.send_modify(|out| *out -= 1);
     }
@@ -248,7 +251,7 @@ impl<Q, R, G> Queue<Q, R, G> {
         self.state().waiting.len()
     }
 
-    /// Takes the oldest of all, if that wants exclusive use.
+    /// Takes the oldest item if it is a request for exclusive use.
     pub(crate) fn next_exclusive(&self) -> Option<Exclusive<G>> {
         let mut state = self.state();
         if state.holds > 0 {
@@ -256,7 +259,7 @@ impl<Q, R, G> Queue<Q, R, G> {
         }
         match state.waiting.pop_first()? {
             (_, Waiting::Exclusive(exclusive)) => {
-                // Under the lock, as below.
+                // Update the count under the lock, as in `take_batch`.
                 self.out.send_modify(|out| *out += 1);
                 Some(exclusive)
             }
@@ -267,9 +270,9 @@ impl<Q, R, G> Queue<Q, R, G> {
         }
     }
 
-    /// Takes the oldest requests: up to `requests_max` of them, ending behind the one that reaches
-    /// `bytes_max`, and before one that wants exclusive use. A larger one than that travels alone. Requests
-    /// that were queued together are never separated.
+    /// Takes the oldest requests. The batch ends at `requests_max` requests, after the request that
+    /// reaches `bytes_max`, or before a request for exclusive use. A request larger than
+    /// `bytes_max` forms its own batch. Requests that were queued together are never separated.
     pub(crate) fn take_batch(
         &self,
         requests_max: usize,
@@ -291,13 +294,14 @@ impl<Q, R, G> Queue<Q, R, G> {
             taken.extend(state.take_out(number));
         }
         if !taken.is_empty() {
-            // Under the lock: whoever holds the queue afterwards sees it.
+            // Update the count under the lock, so that a task that pauses the queue afterwards sees
+            // this batch.
             self.out.send_modify(|out| *out += 1);
         }
         taken
     }
 
-    /// Hands everything back.
+    /// Returns all queued requests to their callers with `error`.
     pub(crate) fn return_all(&self, error: &WriteError) {
         let waiting = {
             let mut state = self.state();
@@ -313,19 +317,19 @@ impl<Q, R, G> Queue<Q, R, G> {
         self.state().closed.is_some()
     }
 
-    /// Takes nothing in any more, and hands everything back.
+    /// Rejects new requests and returns all queued requests to their callers.
     pub(crate) fn close(&self, error: &WriteError) {
         self.state().closed.get_or_insert_with(|| error.clone());
         self.return_all(error);
     }
 }
 
-/// A client that is gone doesn't want its request back.
+/// Returns an unprocessed request to its caller, unless the caller has stopped waiting.
 pub(crate) fn give_back<Q, R>(client: Client<Q, R>, request: Q, error: &WriteError) {
     client.send(Answer::Back(request, error.clone())).ok();
 }
 
-/// Holds a [`Queue`] while it lives.
+/// Keeps a [`Queue`] paused until it is dropped.
 pub(crate) struct QueueHold<'a, Q, R, G>(&'a Queue<Q, R, G>);
 
 impl<Q, R, G> Drop for QueueHold<'_, Q, R, G> {
@@ -351,7 +355,7 @@ impl<Q, R, G> State<Q, R, G> {
         self.next
     }
 
-    /// The oldest of all and its bytes, if it is a request.
+    /// Returns the sequence number and size of the oldest item, if it is an ordinary request.
     fn first_request(&self) -> Option<(u64, usize)> {
         let (number, waiting) = self.waiting.first_key_value()?;
         Some((*number, waiting.bytes()?))
@@ -379,24 +383,26 @@ impl<Q, R, G> State<Q, R, G> {
 }
 
 impl<Q, R, G> Ticket<'_, Q, R, G> {
-    /// Waits for the answer. At the deadline, a request that still waits is withdrawn: a definite answer.
+    /// Waits for the response. A request that is still queued at the deadline is withdrawn, so it
+    /// is definitely not executed.
     pub(crate) async fn answer(mut self, since: Instant, deadline: Instant) -> Answer<Q, R> {
         match tokio::time::timeout_at(deadline, &mut self.answer).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => unknown("the node stopped meanwhile"),
+            Ok(Err(_)) => unknown("the node stopped before the request completed"),
             Err(_) if self.place.withdraw() => Answer::Outcome(Err(WriteError::Expired {
                 waited: since.elapsed(),
             })),
             Err(_) => match self.answer.try_recv() {
                 Ok(answer) => answer,
-                Err(_) => unknown("the time is over, and it is proposed"),
+                Err(_) => unknown("timed out after the request was proposed"),
             },
         }
     }
 }
 
 impl<Q, R, G> ExclusiveTicket<'_, Q, R, G> {
-    /// Waits until it is granted. At the deadline it is withdrawn; what is granted then is given back by being dropped.
+    /// Waits until exclusive use is granted, or withdraws the request at the deadline. A grant that
+    /// arrives too late is released by being dropped.
     pub(crate) async fn granted(
         mut self,
         since: Instant,
@@ -465,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_end_the_gathering_and_a_large_request_travels_alone() {
+    fn byte_limit_ends_a_batch_and_a_large_request_is_alone() {
         let queue = queue(100, 1000);
         let sizes = [10, 30, 5, 200, 5, 5];
         let tickets: Vec<_> = (0..)
@@ -477,7 +483,7 @@ mod tests {
         assert_eq!(
             requests(queue.take_batch(100, 40)),
             [2],
-            "the large one is next"
+            "the large request forms the next batch"
         );
         assert_eq!(requests(queue.take_batch(100, 40)), [3]);
         assert_eq!(requests(queue.take_batch(1, 40)), [4]);
@@ -497,7 +503,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_still_waits_at_the_deadline_is_certainly_not_done() {
+    async fn request_still_queued_at_the_deadline_is_definitely_not_executed() {
         let queue = queue(10, 1000);
         let since = Instant::now();
         let deadline = since + Duration::from_secs(3);
@@ -517,9 +523,9 @@ mod tests {
         drop(taken);
     }
 
-    /// Rule 20: requests that arrive during a transfer wait; none is lost, none is taken out.
+    /// Rule 20: requests that arrive during a transfer wait in the queue, and none is lost.
     #[tokio::test(start_paused = true)]
-    async fn a_held_queue_takes_in_and_gives_nothing_out() {
+    async fn paused_queue_accepts_requests_but_releases_none() {
         let queue = queue(10, 1000);
         let _first = queue.push(1, 1);
         assert_eq!(queue.take_batch(1, 10).len(), 1);
@@ -528,7 +534,7 @@ mod tests {
         let hold = queue.hold();
         for left in [2, 1] {
             let over = tokio::time::timeout(Duration::from_secs(1), queue.handed_over());
-            assert!(over.await.is_err(), "{left} are gathered and on their way");
+            assert!(over.await.is_err(), "{left} batches are still being submitted");
             queue.hand_over();
         }
         queue.handed_over().await;
@@ -539,17 +545,18 @@ mod tests {
         assert_eq!(requests(queue.take_batch(10, 100)), [2]);
     }
 
-    /// Rule 41: one line for both, in the order of arrival; a wish that is given up leaves no gap.
+    /// Rule 41: ordinary and exclusive requests share one FIFO queue, and a withdrawn exclusive
+    /// request does not block it.
     #[tokio::test(start_paused = true)]
-    async fn a_wish_has_its_turn_between_requests() {
+    async fn exclusive_request_is_served_in_arrival_order() {
         let queue = queue(10, 1000);
         let _first = queue.push(1, 1);
         let wish = queue.push_exclusive(Some(7)).unwrap();
         let given_up = queue.push_exclusive(None).unwrap();
         let _second = queue.push(2, 1);
-        assert!(queue.next_exclusive().is_none(), "a request came before");
+        assert!(queue.next_exclusive().is_none(), "an ordinary request arrived first");
         assert_eq!(requests(queue.take_batch(10, 100)), [1]);
-        assert!(queue.take_batch(10, 100).is_empty(), "a wish is next");
+        assert!(queue.take_batch(10, 100).is_empty(), "an exclusive request is next");
         let taken = queue.next_exclusive().unwrap();
         assert_eq!(taken.base, Some(7));
         taken.to.send(Ok("granted")).unwrap();
@@ -564,7 +571,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_closed_queue_hands_back_and_takes_nothing() {
+    async fn closed_queue_returns_requests_and_accepts_none() {
         let queue = queue(10, 1000);
         let ticket = queue.push(1, 1).unwrap();
         queue.close(&WriteError::Stopped);

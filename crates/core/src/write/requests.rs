@@ -1,4 +1,5 @@
-//! What waits for the proposer, in the types of one state machine; and what it exchanges with a client that has the writer for itself.
+//! Type aliases for the write queue of a given state machine, and the messages between the proposer
+//! and an interactive transaction.
 
 use crate::state::{Answer, Client, Key, Keyed};
 use crate::write::queue::Queue;
@@ -10,13 +11,13 @@ pub(crate) type KeyedOf<M> = Keyed<<M as StateMachine>::Request>;
 pub(crate) type Requests<M> = Queue<KeyedOf<M>, <M as StateMachine>::Reply, GrantOf<M>>;
 pub(crate) type GrantOf<M> = Grant<<M as StateMachine>::Request, <M as StateMachine>::Reply>;
 pub(crate) type ClientOf<M> = Client<KeyedOf<M>, <M as StateMachine>::Reply>;
-/// Who waits for a request, and its key.
+/// The client of a request, and the request's idempotency key.
 pub(crate) type Waiting<M> = (ClientOf<M>, Option<Key>);
 /// Requests to be executed, in order.
 pub(crate) type BatchOf<M> = Vec<(Waiting<M>, <M as StateMachine>::Request)>;
 pub(crate) type AnswerOf<M> = Answer<KeyedOf<M>, <M as StateMachine>::Reply>;
 
-/// What a client asks of the proposer while the writer is its own.
+/// A command from an interactive transaction to the proposer.
 pub(crate) enum Call<Q, R> {
     Run(Q, oneshot::Sender<Result<Stepped<R>, WriteError>>),
     Commit(
@@ -25,18 +26,18 @@ pub(crate) enum Call<Q, R> {
     ),
 }
 
-/// How far a commit has come.
+/// The immediate result of a commit.
 pub(crate) enum Proposed<Q, R> {
-    /// Not at all; it is open still.
+    /// The commit failed, and the transaction is still open.
     Open(R),
-    /// It is proposed, and its outcome comes here.
+    /// The commit is being proposed, and its outcome arrives on this channel.
     Under(oneshot::Receiver<Answer<Keyed<Q>, R>>),
 }
 
-/// What its client gets with the writer.
+/// The handles that a client receives with exclusive use of the writer.
 pub(crate) struct Grant<Q, R> {
     pub(super) line: mpsc::Sender<Call<Q, R>>,
     pub(super) interrupt: Arc<dyn Interrupt>,
-    /// Why it is the client's no longer.
+    /// The reason why exclusive use has ended, once it has.
     pub(super) over: watch::Receiver<Option<WriteError>>,
 }

@@ -1,5 +1,5 @@
-//! The clients' writes that wait on this node for their outcome: a node that stops waits for them (safety rule 20:
-//! leadership transfer).
+//! Counts the client writes that are pending on this node, so that shutdown can wait for them
+//! (safety rule 20: leadership transfer).
 
 use tokio::sync::watch;
 
@@ -11,7 +11,7 @@ struct Count {
     closed: bool,
 }
 
-/// One of them.
+/// A guard for one pending write.
 pub(crate) struct Pass<'a>(&'a UnderWay);
 
 impl UnderWay {
@@ -19,7 +19,7 @@ impl UnderWay {
         Self(watch::channel(Count::default()).0)
     }
 
-    /// Admits a write; none once the node stops.
+    /// Registers a write. Returns `None` once the node is shutting down.
     pub(crate) fn enter(&self) -> Option<Pass<'_>> {
         let mut entered = false;
         self.0.send_if_modified(|count| {
@@ -30,15 +30,15 @@ impl UnderWay {
         entered.then(|| Pass(self))
     }
 
-    /// Admits no more.
+    /// Rejects all further writes.
     pub(crate) fn close(&self) {
         self.0.send_modify(|count| count.closed = true);
     }
 
-    /// Waits until none is left.
+    /// Waits until no write is pending.
     pub(crate) async fn ended(&self) {
         let mut count = self.0.subscribe();
-        // The sender is a field of `self`.
+        // This cannot fail, because `self` owns the sender.
         count.wait_for(|count| count.writes == 0).await.ok();
     }
 }

@@ -1,6 +1,8 @@
-//! Both tables as bytes: a format byte, a head, then the records of the clients' and of the gateways', oldest first.
+//! Encoding of both key tables: a format byte, a header, the client records, and then the gateway
+//! records, each oldest first.
 //!
-//! It is encoded piece by piece from a shared clone, so that neither a checkpoint nor a snapshot holds the whole.
+//! The tables are encoded in chunks from a cheap clone, so that neither a checkpoint nor a snapshot
+//! holds the whole encoding in memory.
 
 use super::{Keys, Record, Table};
 use crate::codec::{self, CodecError, FORMAT};
@@ -8,10 +10,10 @@ use crate::{EntryId, LogIndex};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// About how long a piece is.
+/// Approximate size of a chunk.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Expiry indexes and lengths of both tables, the clients' first.
+/// The horizons and record counts of both tables, with the client table first.
 #[derive(Serialize, Deserialize)]
 struct Head {
     horizons: [LogIndex; 2],
@@ -28,9 +30,9 @@ struct Row {
 
 struct Pieces {
     keys: Keys,
-    /// Whether the head is out.
+    /// Whether the header has been emitted.
     begun: bool,
-    /// Where the next piece begins: the table, and the age in it.
+    /// The position of the next chunk: the table, and the sequence number within that table.
     next: (usize, u64),
 }
 
@@ -39,7 +41,7 @@ impl Keys {
         [&self.clients, &self.gateways]
     }
 
-    /// Whether nothing was ever recorded.
+    /// Returns whether no key was ever recorded.
     pub(crate) fn is_empty(&self) -> bool {
         let untouched = |table: &Table| table.len() == 0 && table.horizon() == LogIndex(0);
         self.tables().into_iter().all(untouched)
@@ -53,7 +55,7 @@ impl Keys {
         }
     }
 
-    /// Reads them back; no bytes are those of empty tables.
+    /// Decodes both tables. Empty bytes represent empty tables.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         if bytes.is_empty() {
             return Ok(Self::default());
@@ -73,7 +75,7 @@ impl Keys {
     }
 }
 
-/// Adds the next record to `table`; answers its length.
+/// Decodes one record, adds it to `table`, and returns its encoded length.
 fn read_row(table: &mut Table, bytes: &[u8]) -> Result<usize, CodecError> {
     let (row, read) = codec::read::<Row>(bytes)?;
     if table.get(&row.name).is_some() {

@@ -1,14 +1,15 @@
-//! Keys as clients give them, and as entries carry them.
+//! Idempotency keys, as supplied by clients and as stored in entries.
 
 use crate::LogIndex;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-/// The longest name of a key.
+/// Maximum length of a key.
 const NAME_BYTES_MAX: usize = 64;
 
-/// A client's name for one request: the same request under the same name is done once.
+/// A client-chosen identifier for a request. A request that is repeated with the same key is
+/// executed only once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdempotencyKey {
     kind: KeyKind,
@@ -16,17 +17,18 @@ pub struct IdempotencyKey {
     known: Option<LogIndex>,
 }
 
-/// Why a text is no key.
+/// An invalid idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("an idempotency key has 1 to 64 printable ASCII characters")]
+#[error("an idempotency key must have 1 to 64 printable ASCII characters")]
 pub struct NoKey;
 
 impl IdempotencyKey {
-    /// A key of 1 to 64 printable ASCII characters; no two requests have the same.
+    /// Creates a key from 1 to 64 printable ASCII characters. Different requests must use different
+    /// keys.
     ///
     /// # Errors
     ///
-    /// [`NoKey`] for any other text.
+    /// Returns [`InvalidKey`] for any other text.
     pub fn new(name: &str) -> Result<Self, NoKey> {
         let printable = |byte: u8| (0x20..0x7f).contains(&byte);
         if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.bytes().all(printable) {
@@ -40,16 +42,17 @@ impl IdempotencyKey {
         })
     }
 
-    /// The same with a log index that its maker knew when it made the key: that of an earlier answer, or what the node
-    /// had applied. Every retry gives the same. With it, a retry is never executed once the key is forgotten; without
-    /// it, a retry after that is taken for a new request.
+    /// Attaches a log index that was known when the key was created, for example from an earlier
+    /// response or the node's applied position. Every retry must use the same index. With an index,
+    /// a retry is never executed after the key has been evicted. Without one, such a retry is
+    /// treated as a new request.
     #[must_use]
     pub fn known_at(self, index: LogIndex) -> Self {
         let known = Some(index);
         Self { known, ..self }
     }
 
-    /// The same key in the small table that serves the server's own retries, which forgets it after
+    /// Moves the key to the small table that serves the server's own retries, which evicts it after
     /// about 40,000 newer keys. Combine it with [`known_at`](Self::known_at).
     #[must_use]
     pub fn short_lived(self) -> Self {
@@ -57,8 +60,8 @@ impl IdempotencyKey {
         Self { kind, ..self }
     }
 
-    /// The key for another attempt, after the attempt under this key is known not to have run.
-    /// Every node derives the same successor, so a client's retry finds that attempt too.
+    /// Returns the key for another attempt, after the attempt under this key is known not to have
+    /// run. Every node derives the same successor, so a client's retry finds that attempt too.
     #[must_use]
     pub fn successor(&self) -> Self {
         let name = format!("~retry-{:032x}", xxh3_128(&self.name)).into();
@@ -68,7 +71,8 @@ impl IdempotencyKey {
         }
     }
 
-    /// As an entry carries it, for the request with these bytes; `now` stands in for an index that wasn't given.
+    /// Returns the key as stored in an entry, for the encoded `request`. `now` is used if the key
+    /// has no log index.
     pub(crate) fn of_request(&self, request: &[u8], now: LogIndex) -> Key {
         Key {
             kind: self.kind,
@@ -86,21 +90,22 @@ pub(crate) enum KeyKind {
     Gateway,
 }
 
-/// What makes a repeated request known again, in an entry and on its way to the leader.
+/// The key of a request, as forwarded to the leader and stored in an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Key {
     pub kind: KeyKind,
     pub name: Bytes,
-    /// xxh3 of the request: the same key with another one is an error.
+    /// The xxh3 hash of the request, which detects reuse of the key for a different request.
     pub digest: u64,
-    /// A log index known when the key was made.
+    /// A log index that was known when the key was created.
     pub known: LogIndex,
-    /// What retries get, where the reply is made before the entry (page mode).
+    /// The reply for retries, if it was computed before the entry was proposed (page mode).
     pub reply: Option<Bytes>,
 }
 
 impl Key {
-    /// A gateway's own, for the request with these bytes: `counter` counts those of one run of one process.
+    /// Creates a gateway key for the encoded `request`. `counter` is unique within one run of one
+    /// process.
     pub(crate) fn of_gateway(
         (node, boot, counter): (u64, u64, u64),
         request: &[u8],
@@ -116,7 +121,7 @@ impl Key {
         }
     }
 
-    /// Whether a member may have sent it.
+    /// Returns whether a key received from another member is well formed.
     pub(crate) fn is_sound(&self) -> bool {
         (1..=NAME_BYTES_MAX).contains(&self.name.len()) && self.reply.is_none()
     }
@@ -138,7 +143,7 @@ mod tests {
 
     /// Nodes of different releases must derive the same successor.
     #[test]
-    fn the_successor_is_stable_and_keeps_the_index() {
+    fn successor_is_stable_and_keeps_the_index() {
         let key = IdempotencyKey::new("k").unwrap().known_at(LogIndex(3));
         let name = format!("~retry-{:032x}", xxh3_128(b"k"));
         let expected = IdempotencyKey::new(&name).unwrap().known_at(LogIndex(3));
@@ -147,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_tells_requests_apart_and_an_index_that_is_given_counts() {
+    fn digest_distinguishes_requests_and_an_explicit_index_is_kept() {
         let key = IdempotencyKey::new("k").unwrap();
         let (one, two) = (
             key.of_request(b"1", LogIndex(9)),

@@ -1,4 +1,4 @@
-//! What is to be done with each request of an entry, decided before anything of it is executed.
+//! Deduplication of an entry's requests, decided before any of them is executed.
 
 use super::{Key, KeyKind, KeyLimits, Keys, Record};
 use crate::state::Item;
@@ -6,39 +6,39 @@ use crate::{EntryId, LogIndex, WriteError};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// What is to be done with one request.
+/// The action for one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Decision {
-    /// It is new, or has no key.
+    /// The key is new, or the request has no key.
     Execute,
-    /// The request was done earlier.
+    /// The request was executed in an earlier entry.
     Known(Record),
-    /// The request at this place of the same entry is the same one.
+    /// The request duplicates the request at this position in the same entry.
     SameAs(usize),
-    /// Not to be done.
+    /// The request is rejected.
     Refuse(WriteError),
 }
 
-/// The decisions on an entry's requests, in order.
+/// The decisions for an entry's requests, in order.
 #[derive(Debug)]
 pub(crate) struct Plan {
     at: EntryId,
     decisions: Vec<Decision>,
 }
 
-/// What a client is to be told of its request.
+/// The outcome to report to the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// The reply that was made here.
+    /// The request was executed now, so its own reply is returned.
     Executed,
-    /// The reply that was kept, if it was.
+    /// The request was executed earlier, so the stored reply is returned if there is one.
     Replayed { at: EntryId, reply: Option<Bytes> },
-    /// Why it wasn't done.
+    /// The request was rejected.
     Refused(WriteError),
 }
 
 impl Plan {
-    /// Decides on the requests of the entry at `at` (invariants 1 and 2).
+    /// Decides the action for each request of the entry `at` (invariants 1 and 2).
     pub(crate) fn of(keys: &Keys, limits: KeyLimits, at: EntryId, items: &[Item]) -> Self {
         let mut firsts: BTreeMap<(KeyKind, &Bytes), (usize, u64)> = BTreeMap::new();
         let mut decisions = Vec::with_capacity(items.len());
@@ -61,7 +61,7 @@ impl Plan {
         Self { at, decisions }
     }
 
-    /// Which requests mustn't be executed; empty: none.
+    /// Returns, for each request, whether to skip it. The result is empty if no request is skipped.
     pub(crate) fn skip(&self) -> Vec<bool> {
         let skip = |decision: &Decision| *decision != Decision::Execute;
         if self.decisions.iter().any(skip) {
@@ -71,8 +71,9 @@ impl Plan {
         }
     }
 
-    /// Records every request with a key that isn't recorded: what a leader executed before it was proposed is done, whatever
-    /// has expired meanwhile. Its retries get the reply that came with the key.
+    /// Records all keys that are not yet recorded, for requests that the leader executed before
+    /// proposing them. Such a request has taken effect even if its key has expired since. Retries
+    /// get the reply that is attached to the key.
     pub(crate) fn record_executed(&self, keys: &mut Keys, items: &[Item]) {
         for key in items.iter().filter_map(|item| item.key.as_ref()) {
             if keys.table(key.kind).get(&key.name).is_none() {
@@ -81,7 +82,8 @@ impl Plan {
         }
     }
 
-    /// Records what was done; `kept` is what retries of the request at a place get.
+    /// Records the keys of the executed requests. `kept` returns the reply to store for the request
+    /// at a position.
     pub(crate) fn record(
         &self,
         keys: &mut Keys,
@@ -95,7 +97,7 @@ impl Plan {
         }
     }
 
-    /// What the clients are told, given the tables behind the entry.
+    /// Returns the outcome for each request, given the tables after this entry.
     pub(crate) fn verdicts(self, keys: &Keys, items: &[Item]) -> Vec<Verdict> {
         let replayed = |record: &Record| Verdict::Replayed {
             at: record.at,
@@ -105,9 +107,9 @@ impl Plan {
             let key = items[place]
                 .key
                 .as_ref()
-                .expect("it was compared by its key");
+                .expect("a duplicated request has a key");
             let record = keys.table(key.kind).get(&key.name);
-            replayed(record.expect("it was recorded with this entry"))
+            replayed(record.expect("the key was recorded by this entry"))
         };
         let verdict = |decision| match decision {
             Decision::Execute => Verdict::Executed,
@@ -120,8 +122,8 @@ impl Plan {
 }
 
 impl Keys {
-    /// What a leader whose log ends at `newest` tells at once, before it executes; none: to be executed, as far as its applied
-    /// state tells.
+    /// Checks a key on the leader, whose log ends at `newest`, before its request is executed.
+    /// Returns `None` if the applied state gives no reason to skip the request.
     pub(crate) fn verdict(
         &self,
         limits: KeyLimits,
@@ -145,7 +147,7 @@ fn refused(error: WriteError) -> Decision {
 }
 
 fn decide(keys: &Keys, limits: KeyLimits, at: EntryId, key: &Key) -> Decision {
-    // An index from the future, another cluster's perhaps, could never expire.
+    // A key with a future index, possibly from another cluster, might never expire.
     match look(keys, limits, key) {
         Decision::Execute if key.known >= at.index => refused(foreign(key)),
         decision => decision,
@@ -155,7 +157,7 @@ fn decide(keys: &Keys, limits: KeyLimits, at: EntryId, key: &Key) -> Decision {
 fn foreign(key: &Key) -> WriteError {
     WriteError::Unsupported {
         what: format!(
-            "the idempotency key's log index {} isn't of this cluster's log",
+            "the idempotency key's log index {} is not in this cluster's log",
             key.known
         ),
     }

@@ -1,33 +1,34 @@
-//! One table of keys: by name, in the order in which their requests were done.
+//! One table of idempotency keys, indexed by name and by execution order.
 //!
-//! Both maps are persistent: a clone shares all nodes, and a change copies the few on its path. Trees, not hashes,
-//! so that nothing depends on a random order.
+//! Both maps are persistent data structures: a clone shares all nodes, and an update copies only
+//! the nodes on its path. They are trees rather than hash maps, so that iteration order is
+//! deterministic.
 
 use super::{FULL_FACTOR, KeyLimits};
 use crate::{EntryId, LogIndex};
 use bytes::Bytes;
 use rpds::RedBlackTreeMapSync;
 
-/// What a record costs beside name and reply, about.
+/// Approximate overhead of a record in bytes, excluding its name and reply.
 const RECORD_BYTES: u64 = 64;
 
-/// A request that was done.
+/// The record of an executed request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub digest: u64,
-    /// The entry that did it.
+    /// The entry that executed the request.
     pub at: EntryId,
-    /// None: it was too long, or has rows.
+    /// The stored reply, or `None` if it was too long or contained rows.
     pub reply: Option<Bytes>,
 }
 
-/// Keys and what came of them.
+/// A table of keys and their outcomes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Table {
-    /// Keys from below it may have been forgotten.
+    /// Keys with an index below this may have been evicted.
     horizon: LogIndex,
     by_name: RedBlackTreeMapSync<Bytes, Record>,
-    /// Names, oldest first, by a number that only this process counts.
+    /// Key names, oldest first, by a sequence number that is local to this process.
     by_age: RedBlackTreeMapSync<u64, Bytes>,
     next: u64,
     bytes: u64,
@@ -39,7 +40,7 @@ fn cost(name: &Bytes, record: &Record) -> u64 {
 }
 
 impl Table {
-    /// Nothing recorded, keys below `horizon` refused.
+    /// Creates an empty table that rejects keys below `horizon`.
     pub(crate) fn beyond(horizon: LogIndex) -> Self {
         Self {
             horizon,
@@ -59,31 +60,33 @@ impl Table {
         self.by_name.get(name)
     }
 
-    /// Adds what isn't there.
+    /// Adds a record.
     ///
     /// # Panics
     ///
-    /// If the name is: it would be done twice.
+    /// Panics if the name is already recorded, which would mean that a request was executed twice.
     pub(crate) fn insert(&mut self, name: Bytes, record: Record) {
         self.bytes += cost(&name, &record);
         self.by_age.insert_mut(self.next, name.clone());
         self.next += 1;
         self.by_name.insert_mut(name, record);
         let (names, ages) = (self.by_name.size(), self.by_age.size());
-        assert_eq!(names, ages, "a key is recorded once");
+        assert_eq!(names, ages, "a key must only be recorded once");
     }
 
-    /// Whether it takes no more keys: the oldest have to be kept, and it holds several times its share.
+    /// Returns whether the table rejects new keys, because retention has forced it to several times
+    /// its size limit.
     pub(crate) fn is_full(&self, limits: KeyLimits) -> bool {
         self.bytes >= limits.table_bytes.saturating_mul(FULL_FACTOR)
     }
 
-    /// Forgets the oldest while it holds more than its share, but none of the last `retention_entries` entries.
+    /// Evicts the oldest records while the table exceeds its size limit, except for records from
+    /// the last `retention_entries` entries.
     pub(crate) fn expire(&mut self, now: LogIndex, limits: KeyLimits) {
         while self.bytes > limits.table_bytes
             && let Some((age, name)) = self.oldest()
         {
-            let record = self.by_name.get(&name).expect("both maps hold the same");
+            let record = self.by_name.get(&name).expect("both maps contain the same keys");
             let at = record.at.index;
             if at.0.saturating_add(limits.retention_entries) > now.0 {
                 return;
@@ -100,10 +103,11 @@ impl Table {
         Some((*age, name.clone()))
     }
 
-    /// The oldest record from the age `from` on, and the age behind it.
+    /// Returns the oldest record whose sequence number is at least `from`, with the sequence number
+    /// that follows it.
     pub(crate) fn oldest_from(&self, from: u64) -> Option<(u64, &Bytes, &Record)> {
         let (age, name) = self.by_age.range(from..).next()?;
-        let record = self.by_name.get(name).expect("both maps hold the same");
+        let record = self.by_name.get(name).expect("both maps contain the same keys");
         Some((age + 1, name, record))
     }
 }

@@ -1,4 +1,4 @@
-//! The tables against a plain list, and the promises of rules 27 to 29 on random histories.
+//! Tests of the key tables against a simple model, and of rules 27 to 29 on random histories.
 
 use super::*;
 use crate::state::Item;
@@ -11,7 +11,7 @@ const LIMITS: KeyLimits = KeyLimits {
     table_bytes: 700,
 };
 
-/// A long reply, so that few records fill the table.
+/// Returns a long reply, so that a few records fill the table.
 fn reply(place: usize, index: u64) -> Option<Bytes> {
     let text = format!("reply {place} of {index}, {}", "x".repeat(60));
     (!index.is_multiple_of(5)).then(|| text.into())
@@ -24,7 +24,7 @@ fn id(index: u64) -> EntryId {
     }
 }
 
-/// A request by the number of its key; every retry carries the same index.
+/// A request, identified by the number of its key. Every retry carries the same index.
 #[derive(Clone, Copy, Debug)]
 struct Ask {
     number: u64,
@@ -44,7 +44,7 @@ fn item(ask: Ask) -> Item {
     Item { key: Some(key) }
 }
 
-/// Applies an entry; what its clients are told.
+/// Applies an entry and returns the outcome for each request.
 fn apply(keys: &mut Keys, index: u64, items: &[Item]) -> Vec<Verdict> {
     let plan = Plan::of(keys, LIMITS, id(index), items);
     plan.record(keys, items, |place, _| reply(place, index));
@@ -57,10 +57,10 @@ fn bytes(keys: &Keys) -> Vec<u8> {
     keys.pieces().flat_map(Vec::from).collect()
 }
 
-/// The same as a list, in the words of rule 28.
+/// A list-based model of a table that follows rule 28 literally.
 #[derive(Default)]
 struct Plain {
-    /// Number, digest, place and index of what was done.
+    /// The key number, digest, position and log index of each executed request.
     done: Vec<(u64, u64, usize, u64)>,
     horizon: u64,
 }
@@ -105,8 +105,9 @@ impl Plain {
     }
 }
 
-/// One step of a history: requests of an entry, as how far back in the list of keys each reaches (0: a new one), how
-/// old the index of a new one is, and whether it is another request under the key; or a restart from bytes.
+/// One step of a history: an entry, or a restart from the encoded tables. Each request of an entry
+/// has three fields: how far back its key is in the list of keys (0 for a new key), the age of a
+/// new key's index, and whether the key is reused for a different request.
 #[derive(Clone, Debug)]
 enum Event {
     Entry(Vec<(usize, u64, bool)>),
@@ -122,10 +123,10 @@ fn events() -> impl Strategy<Value = Vec<Event>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
-    /// Rule 28: no history of retries, expiry and restarts executes a key twice, or forgets one before its time; each
-    /// decision is that of the plain list.
+    /// Rule 28: no history of retries, expiry and restarts executes a key twice or evicts one too
+    /// early. Every decision matches the model.
     #[test]
-    fn a_key_is_executed_once_whatever_comes_between(events in events()) {
+    fn key_is_executed_once_in_any_history(events in events()) {
         let (mut keys, mut plain) = (Keys::default(), Plain::default());
         let mut made: Vec<Ask> = Vec::new();
         let mut executed: BTreeMap<u64, u64> = BTreeMap::new();
@@ -156,7 +157,7 @@ proptest! {
                     Verdict::Replayed { at, .. } => prop_assert_eq!(before, Some(at.index.0)),
                     Verdict::Refused(WriteError::KeyExpired) => {
                         let kept = before.is_some_and(|at| at + LIMITS.retention_entries > index);
-                        prop_assert!(!kept, "forgotten too early");
+                        prop_assert!(!kept, "the key was evicted too early");
                     }
                     Verdict::Refused(_) => {}
                 }
@@ -165,7 +166,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_read_without_a_panic(rest in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn decoding_arbitrary_bytes_does_not_panic(rest in proptest::collection::vec(any::<u8>(), 0..200)) {
         let bytes = [&[1][..], &rest].concat();
         if let Ok(keys) = Keys::decode(&bytes) {
             prop_assert_eq!(Keys::decode(&self::bytes(&keys)).unwrap(), keys);
@@ -181,9 +182,10 @@ fn ask(number: u64) -> Ask {
     }
 }
 
-/// Rule 27: the same key twice in one entry, or again while it is in flight, gets the first one's outcome.
+/// Rule 27: a key that is repeated within one entry, or while it is in flight, gets the outcome of
+/// its first use.
 #[test]
-fn a_key_twice_in_one_entry_is_done_once() {
+fn key_repeated_in_one_entry_is_executed_once() {
     let mut keys = Keys::default();
     let other = Ask {
         digest: 1,
@@ -214,9 +216,10 @@ fn entries_without_keys_skip_nothing() {
     assert!(plan.skip().is_empty());
 }
 
-/// Rule 29: a reply above 1 KiB isn't kept; the retry learns where the request was done.
+/// Rule 29: a reply above 1 KiB is not stored, but a retry still learns which entry executed the
+/// request.
 #[test]
-fn a_long_reply_leaves_a_marker() {
+fn long_reply_is_not_stored_but_its_key_is() {
     let mut keys = Keys::default();
     let items = [item(ask(1)), item(ask(2))];
     let plan = Plan::of(&keys, LIMITS, id(9), &items);
@@ -231,7 +234,7 @@ fn a_long_reply_leaves_a_marker() {
 
 /// Rule 28: an index that this log hasn't reached would never expire.
 #[test]
-fn an_index_from_the_future_is_refused() {
+fn key_with_a_future_index_is_rejected() {
     let future = Ask { known: 9, ..ask(1) };
     let told = apply(&mut Keys::default(), 9, &[item(future)]);
     let refused = |error: &WriteError| error.to_string().contains("index 9");
@@ -241,9 +244,9 @@ fn an_index_from_the_future_is_refused() {
     );
 }
 
-/// Rule 30: gateways' keys live in a table of their own, with a short retention.
+/// Rule 30: gateway keys have their own table, with a short retention.
 #[test]
-fn gateways_keys_take_a_bounded_share_and_no_client_s() {
+fn gateway_keys_are_bounded_and_do_not_evict_client_keys() {
     let (mut keys, request) = (Keys::default(), b"request");
     let node = NodeId::new(1).unwrap().get();
     let client = item(ask(1));
@@ -265,9 +268,9 @@ fn gateways_keys_take_a_bounded_share_and_no_client_s() {
     assert_eq!(told[2], Verdict::Refused(WriteError::KeyExpired));
 }
 
-/// Rule 5: a clone is another state; it doesn't follow.
+/// Rule 5: a clone is an independent version that later changes do not affect.
 #[test]
-fn a_clone_keeps_what_it_had() {
+fn clone_is_not_affected_by_later_changes() {
     let mut keys = Keys::default();
     apply(&mut keys, 20, &[item(ask(1))]);
     let before = keys.clone();

@@ -1,16 +1,20 @@
-//! The writer, reserved for one client's transaction (safety rule 41: sessions).
+//! Exclusive use of the writer for one interactive transaction (safety rule 41: sessions).
 //!
 //! ```text
-//!   Member::reserve ─► the write queue ─► its turn: begun, and what it stands on is committed ─► Reserved
-//!   run ─► the epoch ─► answered at once                                                          │
-//!   commit ─► the next command, alone in it ─► quorum ─► applied ─► its outcome                   │
-//!   dropped, or the epoch ends ─► rolled back, and the line goes on ◄─────────────────────────────┘
+//!   Member::reserve ─► write queue ─► begin, and wait until the base is committed ─► Reserved
+//!   run ─► executes in the epoch ─► immediate reply
+//!   commit ─► a command of its own ─► quorum ─► applied ─► outcome
+//!   drop, or the epoch ends ─► rollback, and the queue continues
 //! ```
 //!
-//! Invariant 1: while it is reserved nothing else runs in the epoch; what waits does so in order, each with its own deadline.
-//! Invariant 2 (safety rule 25: confirmed replies): the state that it begins on is committed, and this leadership confirmed
-//! behind its begin, before anything of it is told. So its client sees one state of its time, also if it never commits.
-//! Invariant 3: only `commit` proposes anything.
+//! Invariant 1: nothing else runs in the epoch during a reservation. Other requests wait in order,
+//! each with its own deadline.
+//!
+//! Invariant 2 (safety rule 25: confirmed replies): no result is returned until the base state is
+//! committed and leadership has been confirmed after the transaction began. The client therefore
+//! sees a current, committed state even if it never commits.
+//!
+//! Invariant 3: only `commit` proposes an entry.
 
 mod serve;
 
@@ -24,10 +28,11 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// Stands for the request under a commit's key.
+/// The request bytes from which the digest of a commit's key is computed.
 const COMMIT: &[u8] = b"COMMIT";
 
-/// The writer in one client's hand. Dropping it rolls back what isn't committed.
+/// An open transaction with exclusive use of the writer. Dropping it rolls back uncommitted
+/// changes.
 pub struct Reserved<M: StateMachine> {
     grant: Grant<M::Request, M::Reply>,
     writes: Arc<Writes<M>>,
@@ -36,13 +41,14 @@ pub struct Reserved<M: StateMachine> {
 /// Outcome of a COMMIT.
 #[derive(Debug)]
 pub enum Committing<R> {
-    /// It is done.
+    /// The transaction was committed.
     Done(Written<R>),
-    /// It can't be done as it stands, the reply says why; the transaction is open.
+    /// The transaction cannot commit in its current state and remains open. The reply gives the
+    /// reason.
     Open(R),
 }
 
-/// Ends what runs if its caller goes away.
+/// Interrupts the running request if the caller's future is dropped.
 struct Watching {
     interrupt: Arc<dyn Interrupt>,
     answered: bool,
@@ -77,11 +83,11 @@ impl<M: StateMachine> Writes<M> {
 }
 
 impl<M: StateMachine> Reserved<M> {
-    /// Runs one request. A future that is dropped before it is answered ends the transaction.
+    /// Runs one request. Dropping the future before it completes ends the transaction.
     ///
     /// # Errors
     ///
-    /// The transaction is over, and nothing of it will ever be done.
+    /// Any error means that the transaction has ended and none of its changes will be applied.
     pub async fn run(&mut self, request: M::Request) -> Result<Stepped<M::Reply>, WriteError> {
         let mut watching = Watching {
             interrupt: self.grant.interrupt.clone(),
@@ -93,21 +99,23 @@ impl<M: StateMachine> Reserved<M> {
         ran
     }
 
-    /// Commits.
+    /// Commits the transaction.
     ///
     /// # Errors
     ///
-    /// Every [`WriteError`]: the transaction is over. What has no outcome within `wait_max` is unknown.
+    /// Can return any [`WriteError`], which ends the transaction. If the commit does not complete
+    /// within `wait_max`, its outcome is unknown.
     pub async fn commit(&mut self, wait_max: Duration) -> Result<Committing<M::Reply>, WriteError> {
         self.commit_keyed(None, wait_max).await
     }
 
-    /// Commits under a `key`, so that the log tells later whether this was done: another write under it is refused then, and if one was done
-    /// before, this is.
+    /// Commits the transaction with an idempotency key, so that its outcome can be determined
+    /// later. After the commit, any other write with that key is rejected. If another write used
+    /// the key first, the commit is rejected.
     ///
     /// # Errors
     ///
-    /// As [`commit`](Self::commit); [`WriteError::KeyReused`] if the key is taken.
+    /// As for [`commit`](Self::commit), and [`WriteError::KeyReused`] if the key is already in use.
     pub async fn commit_keyed(
         &mut self,
         key: Option<&IdempotencyKey>,
@@ -129,15 +137,15 @@ impl<M: StateMachine> Reserved<M> {
         match tokio::time::timeout_at(deadline, outcome).await {
             Ok(Ok(Answer::Outcome(done))) => Ok(Committing::Done(writes.own(done?))),
             Ok(Ok(Answer::Back(_, error))) => Err(error),
-            Ok(Err(_)) => unknown("the node stopped meanwhile"),
-            Err(_) => unknown("the time is over, and it is proposed"),
+            Ok(Err(_)) => unknown("the node stopped before the request completed"),
+            Err(_) => unknown("timed out after the request was proposed"),
         }
     }
 
-    /// Waits until the writer isn't this client's any more, and tells why.
+    /// Waits until the reservation has ended, and returns the reason.
     pub async fn lost(&mut self) -> WriteError {
         let over = self.grant.over.wait_for(Option::is_some).await;
-        // Without a word it ended with its node.
+        // If the channel closed without a reason, the node has stopped.
         let why = over.ok().and_then(|why| why.clone());
         why.unwrap_or(WriteError::Stopped)
     }
@@ -147,7 +155,7 @@ impl<M: StateMachine> Reserved<M> {
         call: Call<M::Request, M::Reply>,
         answer: oneshot::Receiver<Result<T, WriteError>>,
     ) -> Result<T, WriteError> {
-        // A call that nobody takes is answered by the end of the line.
+        // If the proposer no longer accepts calls, report why the reservation ended.
         if self.grant.line.send(call).await.is_ok()
             && let Ok(told) = answer.await
         {

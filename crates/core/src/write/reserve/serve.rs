@@ -1,4 +1,5 @@
-//! The proposer's side: one client's transaction from its turn in the line to its end.
+//! The proposer's side of an interactive transaction, from the front of the queue until the
+//! transaction ends.
 
 use crate::state::in_flight::Claims;
 use crate::state::keys::Verdict;
@@ -15,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 
 type CallOf<M> = Call<<M as StateMachine>::Request, <M as StateMachine>::Reply>;
 type RanOf<M> = Ran<Waiting<M>, <M as StateMachine>::Reply>;
-/// What a commit came to, with the claim on its key and where its outcome comes.
+/// The result of a commit, the claim on its key, and the channel for its outcome.
 type ClosedOf<M> = (
     Closed<<M as StateMachine>::Reply, RanOf<M>>,
     Claims,
@@ -23,17 +24,18 @@ type ClosedOf<M> = (
 );
 type Begun = Result<Arc<dyn Interrupt>, WriteError>;
 
-/// What an epoch did, and why it has come to its end if it has.
+/// The result of a step, and the reason why the epoch ended, if it did.
 type Did<T> = (T, Option<EpochEnd>);
 
-/// What a commit came to in the epoch.
+/// The result of a commit within the epoch.
 enum Closed<R, Run> {
     Open(R),
     Over(Run),
 }
 
 impl<M: StateMachine> Proposer<M> {
-    /// Gives the epoch to one client, until its transaction is over. What is open then is rolled back.
+    /// Grants one client exclusive use of the epoch until its transaction ends, and then rolls back
+    /// any uncommitted changes.
     pub(crate) async fn lend(
         &mut self,
         slot: OwnedSemaphorePermit,
@@ -41,7 +43,7 @@ impl<M: StateMachine> Proposer<M> {
         exclusive: Exclusive<GrantOf<M>>,
     ) {
         let Exclusive { base, to } = exclusive;
-        // A client that is gone by now needs no answer.
+        // Send errors are ignored below: they mean that the client has stopped waiting.
         let interrupt = match self.begin_in(epoch, base).await {
             Ok(interrupt) => interrupt,
             Err(error) => return drop(to.send(Err(error))),
@@ -67,7 +69,7 @@ impl<M: StateMachine> Proposer<M> {
             interrupt: interrupt.clone(),
             over: heard,
         };
-        // One that is gone has dropped its end of the line: it is served no call.
+        // If the client has stopped waiting, the grant is dropped and `serve` returns immediately.
         drop(to.send(Ok(grant)));
         let end = self.serve(slot, epoch, calls, interrupt).await;
         over.send_replace(Some(end));
@@ -77,14 +79,15 @@ impl<M: StateMachine> Proposer<M> {
         let begun = self.step_in(epoch, move |it| it.begin(base)).await;
         let none = || match self.state.epochs.current() == Some(epoch) {
             true => WriteError::Unsupported {
-                what: "in this mode nobody has the writer for itself".to_owned(),
+                what: "this mode does not support exclusive use of the writer".to_owned(),
             },
             false => self.why(),
         };
         begun.unwrap_or_else(|| Err(none()))
     }
 
-    /// Invariant 2 of `reserve`.
+    /// Waits until the base state is committed and leadership is confirmed (invariant 2 of
+    /// `reserve`).
     async fn confirmed(&self, epoch: EpochId) -> Result<(), WriteError> {
         let stands = self.stands(epoch);
         tokio::select! {
@@ -94,7 +97,7 @@ impl<M: StateMachine> Proposer<M> {
         }
     }
 
-    /// Does what the client asks for; why it can ask no more.
+    /// Executes the client's calls. Returns the reason why the reservation ended.
     async fn serve(
         &mut self,
         slot: OwnedSemaphorePermit,
@@ -109,7 +112,7 @@ impl<M: StateMachine> Proposer<M> {
                 call = calls.recv() => call,
             };
             match call {
-                // Nobody hears of it.
+                // The client has dropped its handle, so it never sees this error.
                 None => return WriteError::NotDone,
                 Some(Call::Run(request, to)) => {
                     let ran = self.run_in(epoch, request, &*interrupt).await;
@@ -118,7 +121,7 @@ impl<M: StateMachine> Proposer<M> {
                         Ok(_) => Some(WriteError::NotDone),
                         Err(error) => Some(error.clone()),
                     };
-                    // A client that is gone is noticed in the next turn.
+                    // If the client is gone, the next iteration detects that.
                     to.send(ran).ok();
                     if let Some(end) = end {
                         return end;
@@ -131,7 +134,7 @@ impl<M: StateMachine> Proposer<M> {
                     }
                     Ok((Closed::Open(reply), ..)) => drop(to.send(Ok(Proposed::Open(reply)))),
                     Ok((Closed::Over(ran), claims, outcome)) => {
-                        // It is committed, whether anybody waits for it or not.
+                        // The commit is proposed even if the client has stopped waiting.
                         to.send(Ok(Proposed::Under(outcome))).ok();
                         self.propose(slot, epoch, ran, claims).await;
                         return WriteError::NotDone;
@@ -154,7 +157,7 @@ impl<M: StateMachine> Proposer<M> {
             ran = &mut running => ran.unwrap_or_else(|| Err(self.why())),
             error = self.cut(epoch) => {
                 interrupt.interrupt();
-                // Whatever it came to, it isn't told.
+                // Wait for the step to stop, and discard its result.
                 drop(running.await);
                 Err(error)
             }
@@ -175,7 +178,8 @@ impl<M: StateMachine> Proposer<M> {
         Ok((closed, claims, outcome))
     }
 
-    /// Takes a commit's key. Whoever has it already wanted to know what became of this commit, and was told that it won't be done.
+    /// Claims a commit's key. If the key is already in use, a caller has used it to resolve this
+    /// commit's outcome and was told that the commit will not happen.
     fn claimed(&self, key: Option<&Key>) -> Result<Claims, WriteError> {
         let mut claims = self.state.in_flight.claims();
         let Some(key) = key else {
@@ -192,11 +196,12 @@ impl<M: StateMachine> Proposer<M> {
     }
 
     async fn revoke(&self, epoch: EpochId) {
-        // Nothing is left of an epoch that has ended.
+        // If the epoch has ended, there is nothing to roll back.
         let _gone = self.step_in(epoch, |it| it.roll_back()).await;
     }
 
-    /// A step in the epoch; none if that has ended, or its mode knows none.
+    /// Runs a step in the epoch. Returns `None` if the epoch has ended or the mode does not support
+    /// interactive transactions.
     async fn step_in<T: Send + 'static>(
         &self,
         epoch: EpochId,
@@ -215,8 +220,8 @@ impl<M: StateMachine> Proposer<M> {
         Some(did)
     }
 
-    /// Waits until no transaction may go on in this epoch, and tells why: the leadership is lost or handed over, or the epoch has
-    /// ended.
+    /// Waits until the transaction must be aborted, because leadership is lost or being transferred
+    /// or the epoch has ended. Returns the error for the client.
     async fn cut(&self, epoch: EpochId) -> WriteError {
         tokio::select! {
             biased;
@@ -233,7 +238,7 @@ impl<M: StateMachine> Proposer<M> {
     }
 }
 
-/// Commits and seals.
+/// Commits the transaction and seals its command.
 fn closed<M: StateMachine>(
     epoch: &mut M::Epoch,
     client: Waiting<M>,
