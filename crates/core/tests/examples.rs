@@ -1,6 +1,6 @@
-//! The examples do what they say.
+//! Runs the examples and checks their results.
 
-#[allow(dead_code, reason = "its main is for the command line")]
+#[allow(dead_code, reason = "the example's main function is not called here")]
 #[path = "../examples/counter.rs"]
 mod counter;
 

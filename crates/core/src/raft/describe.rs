@@ -58,7 +58,7 @@ fn shown(at: Option<EntryId>) -> String {
 fn voted(vote: &Vote) -> String {
     let node = vote
         .node
-        .map_or("nobody".to_owned(), |node| node.to_string());
+        .map_or("no node".to_owned(), |node| node.to_string());
     let kind = if vote.committed {
         "follows"
     } else {

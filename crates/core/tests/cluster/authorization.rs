@@ -1,4 +1,4 @@
-//! A node that isn't a voter changes nothing unless the receiver's embedder authorizes it.
+//! A non-voter cannot change anything unless the receiving node's application authorizes it.
 
 use super::*;
 use bootstrap::plan;
@@ -8,7 +8,7 @@ use std::sync::Mutex;
 const WAIT: Duration = Duration::from_secs(10);
 const DENIED: &str = "only a read replica";
 
-/// Admits any read replica. A vote, and any change, takes the secret "voter".
+/// Admits any read replica. Becoming a voter, or making any change, requires the secret "voter".
 struct Guard(Mutex<&'static str>);
 
 #[async_trait]
@@ -54,7 +54,7 @@ async fn start(cluster: &mut Cluster, id: u64) -> Arc<Guard> {
     guard
 }
 
-/// Three voters, and node 4 as a read replica with its guard.
+/// Returns three voters plus node 4 as a read replica, and node 4's guard.
 async fn guarded() -> (Cluster, Arc<Guard>) {
     let mut cluster = Cluster::of_nobody();
     for id in 1..=3 {
@@ -74,7 +74,7 @@ fn votes(cluster: &Cluster) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_replica_changes_nothing_under_any_leader() {
+async fn read_replica_cannot_change_anything_under_any_leader() {
     let (cluster, _) = guarded().await;
     let (replica, member) = (cluster.node(4), &cluster.node(4).member);
     for leader in [1, 2, 3].map(node) {
@@ -118,7 +118,7 @@ async fn each_request_is_checked_with_the_current_voucher() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_replica_that_restarts_as_a_voter_needs_the_pass_of_a_voter() {
+async fn read_replica_that_restarts_as_a_voter_needs_voter_credentials() {
     let (cluster, guard) = guarded().await;
     for (secret, is_promoted) in [("", false), ("voter", true)] {
         *guard.0.lock().unwrap() = secret;
@@ -130,7 +130,7 @@ async fn a_read_replica_that_restarts_as_a_voter_needs_the_pass_of_a_voter() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_replica_can_not_take_the_place_of_a_voter() {
+async fn read_replica_cannot_replace_a_voter() {
     let (mut cluster, _) = guarded().await;
     cluster.take(3).member.stop().await;
     let mut other = Cluster::peer(3);

@@ -1,4 +1,4 @@
-//! Nodes that find each other and form one cluster, or join the one there is.
+//! Bootstrapping a cluster, and joining an existing one.
 
 use super::*;
 use membership::until;
@@ -48,7 +48,7 @@ async fn refused(entering: Entering, part: &str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_single_node_is_a_cluster_by_itself() {
+async fn single_node_bootstraps_its_own_cluster() {
     for (join, expect) in [(&[][..], None), (&[1][..], Some(1))] {
         let mut cluster = Cluster::of_nobody();
         let entering = cluster.enter(plan(1, join, expect)).await;
@@ -102,7 +102,7 @@ async fn a_cluster_is_not_formed_without_all_expected_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_founder_that_restarts_alone_goes_on() {
+async fn founder_that_restarts_alone_completes_the_bootstrap() {
     let mut cluster = Cluster::of_nobody();
     let first = plan(1, &[1, 2, 3], Some(3));
     let founder = cluster.start_new(1, &first.own.1).await;
@@ -121,7 +121,7 @@ async fn a_founder_that_restarts_alone_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_disagree_are_refused_by_name() {
+async fn mismatched_configurations_are_rejected_with_a_reason() {
     let mut cluster = Cluster::of_nobody();
     let first = cluster.enter(plan(1, &[1, 2, 3], Some(3))).await;
     let second = cluster.enter(plan(2, &[1, 2], Some(2))).await;
@@ -139,11 +139,11 @@ async fn nodes_that_disagree_are_refused_by_name() {
     let mut cluster = Cluster::of_nobody();
     let twice = cluster.enter(plan(1, &[2, 2, 1], Some(3))).await;
     let error = twice.await.unwrap().unwrap_err();
-    assert!(error.to_string().contains("stands twice"), "{error}");
+    assert!(error.to_string().contains("appears twice"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_nodes_with_one_id_are_told_so() {
+async fn duplicate_node_id_is_rejected() {
     let mut cluster = Cluster::of_nobody();
     let join = vec!["a".to_owned(), "b".to_owned(), "c".to_owned()];
     let mut entering = Vec::new();
@@ -157,20 +157,20 @@ async fn two_nodes_with_one_id_are_told_so() {
         entering.push(cluster.enter(plan).await);
     }
     let third = entering.pop().unwrap();
-    refused(third, "has node id 2 too").await;
-    refused(entering.pop().unwrap(), "has node id 2 too").await;
+    refused(third, "also has node id 2").await;
+    refused(entering.pop().unwrap(), "also has node id 2").await;
     refused(entering.pop().unwrap(), "both have node id 2").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_node_joins_the_cluster_that_is_there() {
+async fn new_node_joins_the_existing_cluster() {
     let mut cluster = Cluster::of_nobody();
     let first = cluster.enter(plan(1, &[], None)).await;
     first.await.unwrap().unwrap();
     cluster.node(1).send("a").await.unwrap();
     let second = cluster.enter(plan(2, &[1], None)).await;
     assert_eq!(second.await.unwrap().unwrap(), Entered::Joined);
-    // Through a follower, and although it would form one.
+    // Join through a follower, with a plan that would otherwise bootstrap a cluster.
     let third = cluster.enter(plan(3, &[2, 3], Some(2))).await;
     assert_eq!(third.await.unwrap().unwrap(), Entered::Joined);
     let mut replica = plan(4, &[2, 3], None);
@@ -188,7 +188,7 @@ async fn a_new_node_joins_the_cluster_that_is_there() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restarted_node_belongs_and_announces_where_it_is_now() {
+async fn restarted_node_stays_a_member_and_announces_its_new_address() {
     let mut cluster = Cluster::of_nobody();
     for id in 1..=3 {
         let entering = cluster
@@ -217,7 +217,7 @@ async fn a_restarted_node_belongs_and_announces_where_it_is_now() {
     let peer = moved.own.1.clone();
     let again = cluster.restart_at(3, &peer).await.member.enter(moved).await;
     assert_eq!(again.unwrap(), Entered::Belonged);
-    until("all know where it is", || {
+    until("all members know the new address", || {
         let knows =
             |node: &Node, id: u64| node.member.status().members[&super::node(id)].peer == peer;
         cluster.nodes.iter().all(|node| knows(node, 3))
@@ -228,7 +228,7 @@ async fn a_restarted_node_belongs_and_announces_where_it_is_now() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_wiped_of_three_form_no_second_cluster() {
+async fn two_wiped_nodes_of_three_do_not_form_a_second_cluster() {
     let mut cluster = Cluster::of_nobody();
     let mut entering = Vec::new();
     for id in 1..=3 {
@@ -264,7 +264,7 @@ async fn two_wiped_of_three_form_no_second_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removed_node_does_not_come_back_by_itself() {
+async fn removed_node_does_not_rejoin_by_itself() {
     let mut cluster = Cluster::of_nobody();
     for id in 1..=3 {
         let entering = cluster
@@ -280,7 +280,7 @@ async fn a_removed_node_does_not_come_back_by_itself() {
         .remove(node(3), 30 * SECOND)
         .await
         .unwrap();
-    until("it says so", || cluster.node(3).member.status().removed).await;
+    until("the node reports its removal", || cluster.node(3).member.status().removed).await;
     let same = plan(3, &[1], None);
     let again = cluster
         .restart_at(3, &same.own.1)
@@ -289,7 +289,7 @@ async fn a_removed_node_does_not_come_back_by_itself() {
         .enter(same)
         .await;
     let entered = match again {
-        // It had seen nothing of its removal; its status tells.
+        // The node's log does not contain its removal, so only its status reports it.
         Ok(Entered::Belonged) => true,
         Ok(other) => panic!("{other:?}"),
         Err(error) => {
@@ -298,7 +298,7 @@ async fn a_removed_node_does_not_come_back_by_itself() {
         }
     };
     if entered {
-        until("it says so again", || {
+        until("the node reports its removal again", || {
             cluster.node(3).member.status().removed
         })
         .await;
@@ -306,7 +306,7 @@ async fn a_removed_node_does_not_come_back_by_itself() {
     assert_eq!(cluster.node(1).member.status().members.len(), 2);
 }
 
-/// A network in which one name leads to all nodes that were started, as that of a headless service does.
+/// A network in which one host name resolves to all started nodes, like a headless service.
 struct Named {
     transport: ChannelTransport,
     started: Arc<AtomicU64>,
@@ -341,7 +341,7 @@ impl Transport for Named {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_have_one_name_form_one_cluster_and_more_join() {
+async fn nodes_behind_one_host_name_bootstrap_and_join_one_cluster() {
     let mut cluster = Cluster::of_nobody();
     let started = Arc::new(AtomicU64::new(0));
     let mut entering = Vec::new();

@@ -1,16 +1,16 @@
-//! Checkpoints, the purge behind them, and the snapshots that they make necessary.
+//! Checkpoints, the log purges that follow them, and the snapshots that purges make necessary.
 
 use super::*;
 use std::sync::atomic::Ordering;
 
-/// Keeps almost nothing of the log behind a checkpoint.
+/// Returns settings that retain almost no log entries after a checkpoint.
 fn short_log() -> Settings {
     let mut settings = Settings::default();
     settings.log_retention_entries = 2;
     settings
 }
 
-/// Waits until the member's log was purged up to this index.
+/// Waits until the member's log has been purged up to `index`.
 async fn purged(node: &Node, index: u64) {
     for _ in 0..1000 {
         let purged = node.member.status().purged;
@@ -25,10 +25,10 @@ async fn purged(node: &Node, index: u64) {
     );
 }
 
-/// Rules 15 and 17: Raft is told of what is durable, the log is purged behind it and never above it, and a tail
-/// stays.
+/// Rules 15 and 17: Raft is notified of the durable position, the log is never purged beyond that
+/// position, and a tail is kept.
 #[tokio::test(start_paused = true)]
-async fn the_log_is_purged_behind_a_checkpoint_and_never_above_it() {
+async fn log_is_purged_up_to_a_checkpoint_and_never_beyond() {
     let cluster = Cluster::form_with(3, Style::Late, short_log(), 1).await;
     let leader = cluster.leader().await;
     leader.machine.checkpoints.store(false, Ordering::Release);
@@ -43,7 +43,7 @@ async fn the_log_is_purged_behind_a_checkpoint_and_never_above_it() {
     assert_eq!(Some(durable), leader.member.status().durable);
     purged(leader, durable.index.0 - 2).await;
     let status = leader.member.status();
-    assert!(status.purged < status.durable, "a tail stays: {status:?}");
+    assert!(status.purged < status.durable, "a tail must be kept: {status:?}");
     assert!(leader.log.entries() >= 2);
     for node in &cluster.nodes {
         purged(node, 1).await;
@@ -52,7 +52,8 @@ async fn the_log_is_purged_behind_a_checkpoint_and_never_above_it() {
     }
 }
 
-/// Rule 15: what was purged comes as a snapshot of the newest state, not of what is durable.
+/// Rule 15: a member that needs purged entries gets a snapshot of the newest state, not of the
+/// durable state.
 #[tokio::test(start_paused = true)]
 async fn a_member_far_behind_gets_a_snapshot() {
     for style in [Style::Late, Style::Ahead] {
@@ -83,7 +84,7 @@ async fn a_member_far_behind_gets_a_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_is_tried_again_and_a_broken_state_goes_out_of_service() {
+async fn checkpoint_is_retried_on_a_full_disk_and_quarantines_on_a_permanent_error() {
     let cluster = Cluster::form(1, Style::Late).await;
     let node = cluster.leader().await;
     node.send("a").await.unwrap();
@@ -97,5 +98,5 @@ async fn a_full_disk_is_tried_again_and_a_broken_state_goes_out_of_service() {
     node.member.checkpoint(true).await.unwrap_err();
     assert!(node.member.status().out_of_service.is_some());
     let refused = node.member.checkpoint(true).await.unwrap_err();
-    assert!(refused.to_string().contains("isn't trusted"), "{refused}");
+    assert!(refused.to_string().contains("untrusted state"), "{refused}");
 }

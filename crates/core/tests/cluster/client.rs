@@ -8,14 +8,14 @@ fn ask(text: &'static str) -> Bytes {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_answer_each_other_in_any_order() {
+async fn every_member_can_call_every_member() {
     let cluster = Cluster::form(3, Style::Late).await;
     cluster.leader().await;
     cluster.agreed(0).await;
     for from in &cluster.nodes {
         for to in &cluster.nodes {
             let answer = from.member.ask(to.id, ask("hello"), SECOND).await;
-            let expected = format!("{} asks {}: hello", from.id, to.id);
+            let expected = format!("{} calls {}: hello", from.id, to.id);
             assert_eq!(answer.unwrap(), expected);
         }
     }
@@ -23,9 +23,10 @@ async fn members_answer_each_other_in_any_order() {
     assert_eq!(stranger.await.unwrap_err().retry(), Retry::Safe);
 }
 
-/// A partition swallows answers: the caller isn't kept waiting, and is told whether it was sent.
+/// A partition drops responses. The call fails before its deadline, and the error says whether it
+/// was sent.
 #[tokio::test(start_paused = true)]
-async fn a_call_into_a_partition_is_lost_and_the_next_certainly_not_sent() {
+async fn call_into_a_partition_is_ambiguous_and_the_next_is_not_sent() {
     let cluster = Cluster::form(3, Style::Late).await;
     cluster.leader().await;
     let (from, to) = (&cluster.nodes[0], cluster.nodes[1].id);
@@ -39,9 +40,9 @@ async fn a_call_into_a_partition_is_lost_and_the_next_certainly_not_sent() {
     from.member.ask(to, ask("after"), SECOND).await.unwrap();
 }
 
-/// A slow answer keeps no other one waiting, and isn't taken for a dead link.
+/// A slow response does not delay other calls, and is not mistaken for a dead link.
 #[tokio::test(start_paused = true)]
-async fn a_slow_answer_is_overtaken_and_waited_for() {
+async fn slow_response_neither_blocks_other_calls_nor_closes_the_link() {
     let cluster = Cluster::form(3, Style::Late).await;
     cluster.leader().await;
     let (from, to) = (cluster.nodes[0].member.clone(), cluster.nodes[1].id);
@@ -56,7 +57,7 @@ async fn a_slow_answer_is_overtaken_and_waited_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_beyond_the_bound_are_refused_at_once() {
+async fn calls_above_the_limit_are_rejected_immediately() {
     let mut settings = Settings::default();
     settings.client_calls_max = 3;
     let cluster = Cluster::form_with(3, Style::Late, settings, 1).await;
@@ -76,7 +77,7 @@ async fn calls_beyond_the_bound_are_refused_at_once() {
     }
     assert!(
         (3..=7).contains(&answered),
-        "{answered} answered, {refused} refused"
+        "{answered} completed, {refused} rejected"
     );
     assert_eq!(answered + refused, 20);
     let large = Bytes::from(vec![0; Lane::Client.frame_bytes_max()]);
@@ -84,7 +85,7 @@ async fn calls_beyond_the_bound_are_refused_at_once() {
     assert_eq!(refused.retry(), Retry::Useless, "{refused}");
 }
 
-/// Waits until so many requests wait at `node`.
+/// Waits until `wanted` requests are queued at `node`.
 async fn waiting(node: &Node, wanted: usize) {
     for _ in 0..1000 {
         if node.member.status().waiting == wanted {
@@ -92,10 +93,11 @@ async fn waiting(node: &Node, wanted: usize) {
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("{} wait after 10 s", node.member.status().waiting);
+    panic!("{} requests are queued after 10 s", node.member.status().waiting);
 }
 
-/// A leader that reaches one follower of four, so that nothing is committed and one entry fills its flight, until the board heals.
+/// A leader that reaches only one of four followers. Nothing is committed, and one entry occupies
+/// its only in-flight slot, until the network heals.
 struct Stuck {
     cluster: Cluster,
     leader: usize,
@@ -138,7 +140,7 @@ impl Stuck {
         &self.cluster.nodes[self.leader]
     }
 
-    /// A write that a follower forwards.
+    /// Starts a write that a follower forwards.
     fn write(&self, line: &str, wait_max: Duration) -> Writing {
         write(&self.cluster.nodes[self.via], line, wait_max)
     }
@@ -149,9 +151,10 @@ fn write(via: &Node, line: &str, wait_max: Duration) -> Writing {
     tokio::spawn(async move { member.write(ask, Route::Forward, wait_max).await })
 }
 
-/// A client that went away holds nothing at the leader either: what waits there is withdrawn, and never done.
+/// When a client cancels a forwarded write, the write is withdrawn from the leader's queue and
+/// never executed.
 #[tokio::test(start_paused = true)]
-async fn who_is_gone_leaves_nothing_waiting_at_the_leader() {
+async fn cancelled_write_is_withdrawn_from_the_leader() {
     let stuck = Stuck::begin().await;
     let gone = stuck.write("gone", 50 * SECOND);
     let stays = stuck.write("stays", 50 * SECOND);
@@ -166,10 +169,11 @@ async fn who_is_gone_leaves_nothing_waiting_at_the_leader() {
     assert_eq!(lines, ["before", "first", "stays"]);
 }
 
-/// A deadline travels with its write: the leader refuses a short one itself, in time for its answer to be a definite one, and
-/// keeps a long one longer than any default of its own.
+/// A forwarded write carries its deadline. The leader rejects a write with a short deadline early
+/// enough for the rejection to be definite, and honors a deadline that is longer than its own
+/// defaults.
 #[tokio::test(start_paused = true)]
-async fn the_leader_keeps_the_deadline_of_a_forwarded_write() {
+async fn leader_honors_the_deadline_of_a_forwarded_write() {
     let stuck = Stuck::begin().await;
     let began = tokio::time::Instant::now();
     let short = stuck.write("short", 2 * SECOND);

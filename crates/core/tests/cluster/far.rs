@@ -1,4 +1,5 @@
-//! Members far from each other: a link takes two round trips to be opened, TCP's and the handshake's, and each frame half a one.
+//! High-latency networks. Opening a link takes two round trips, for TCP and the handshake, and each
+//! frame takes half a round trip.
 
 use super::*;
 use sqlrep_core::{Lane, Link, TransportError};
@@ -43,7 +44,7 @@ async fn far_apart(round_trip: Duration, settings: Settings) -> Cluster {
     cluster
 }
 
-/// Waits for strict reads on every member: that a new cluster serves.
+/// Checks that every member serves a linearizable read within `limit`.
 async fn serves(cluster: &Cluster, limit: Duration) {
     let bound = ReadBound {
         wait_max: Some(limit),
@@ -57,7 +58,8 @@ async fn serves(cluster: &Cluster, limit: Duration) {
     }
 }
 
-/// Nothing is written, so that only heartbeats confirm the leader: linearizable reads on every member, the lease, one leader.
+/// Checks that an idle cluster, in which only heartbeats confirm the leader, serves linearizable
+/// and weak reads and keeps its leader.
 async fn idles_well(round_trip: Duration, settings: Settings) {
     let cluster = far_apart(round_trip, settings).await;
     serves(&cluster, 10 * SECOND).await;
@@ -76,9 +78,10 @@ async fn idles_well(round_trip: Duration, settings: Settings) {
 
 const MS: Duration = Duration::from_millis(1);
 
-/// A heartbeat gets 75 ms, and opening its link took as long at 25 ms for a round trip: none was ever open.
+/// A heartbeat times out after 75 ms, which is also the time needed to open its link at a round
+/// trip of 25 ms. The connection attempt must therefore outlive the heartbeat.
 #[tokio::test(start_paused = true)]
-async fn a_new_cluster_serves_at_fifty_milliseconds_for_a_round_trip() {
+async fn default_profile_works_with_a_50_ms_round_trip() {
     for round_trip in [10, 20, 30, 40, 50] {
         idles_well(round_trip * MS, Settings::default()).await;
     }
@@ -87,17 +90,17 @@ async fn a_new_cluster_serves_at_fifty_milliseconds_for_a_round_trip() {
     }
 }
 
-/// What the profile for wide networks is for.
+/// The wide profile is intended for these latencies.
 #[tokio::test(start_paused = true)]
-async fn a_wide_cluster_serves_at_a_hundred_and_fifty_milliseconds_for_a_round_trip() {
+async fn wide_profile_works_with_a_150_ms_round_trip() {
     for round_trip in [1, 50, 75, 100, 125, 150] {
         idles_well(round_trip * MS, Settings::wide()).await;
     }
 }
 
-/// A leader far away is replaced like a near one, and writes go on.
+/// Failover also works with high latency, and writes resume.
 #[tokio::test(start_paused = true)]
-async fn a_lost_leader_is_replaced_over_a_wide_network() {
+async fn failover_works_on_a_high_latency_network() {
     let cluster = far_apart(100 * MS, Settings::wide()).await;
     serves(&cluster, 10 * SECOND).await;
     let lost = cluster.leader().await.id;

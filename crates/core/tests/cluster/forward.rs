@@ -1,12 +1,12 @@
-//! Writes that reach the cluster on a node that doesn't lead.
+//! Writes that arrive at a node other than the leader.
 
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn every_node_takes_writes_and_tells_who_led_them() {
+async fn every_node_accepts_writes_and_reports_the_leader() {
     for style in [Style::Late, Style::Ahead] {
         let cluster = Cluster::form(3, style).await;
-        // The first ones come before anybody leads: they wait.
+        // The first write arrives before there is a leader, and waits.
         for (n, node) in cluster.nodes.iter().enumerate() {
             let written = node.send(&n.to_string()).await.unwrap();
             assert_eq!(written.reply, (n + 1).to_string());
@@ -17,7 +17,7 @@ async fn every_node_takes_writes_and_tells_who_led_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_for_this_node_alone_names_the_leader_at_once() {
+async fn unforwarded_write_on_a_follower_fails_with_the_leader_id() {
     let cluster = Cluster::form(3, Style::Late).await;
     let leader = cluster.leader().await.id;
     cluster.agreed(0).await;
@@ -28,7 +28,7 @@ async fn a_write_for_this_node_alone_names_the_leader_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_of_the_leader_comes_back_as_it_is() {
+async fn rejection_by_the_leader_is_returned_unchanged() {
     let cluster = Cluster::form(3, Style::Late).await;
     cluster.leader().await;
     for node in &cluster.nodes {
@@ -40,10 +40,10 @@ async fn a_refusal_of_the_leader_comes_back_as_it_is() {
     }
 }
 
-/// Rule 30: a forwarded write whose leader is lost under way is tried again under the key that the node gave it, so the
-/// client gets its reply, and the write is there once.
+/// Rule 30: if the leader fails during a forwarded write, the write is retried with its gateway
+/// key. The client gets its reply, and the write is applied once.
 #[tokio::test(start_paused = true)]
-async fn a_leader_lost_under_way_is_found_out_about_and_nothing_is_there_twice() {
+async fn forwarded_write_is_applied_once_across_a_failover() {
     for style in [Style::Late, Style::Ahead] {
         for (seed, cut_after_ms) in [(1, 1), (2, 3), (3, 5), (4, 8), (5, 12)] {
             let cluster = Cluster::form_with(3, style, Settings::default(), seed).await;
@@ -56,8 +56,8 @@ async fn a_leader_lost_under_way_is_found_out_about_and_nothing_is_there_twice()
                 cluster.board.isolate(old.id);
             });
             let outcome = outcome.unwrap();
-            assert!(!outcome.replayed, "the client gave no key");
-            // Until `via` follows somebody else, what it sends is lost with the old leader.
+            assert!(!outcome.replayed, "the client supplied no key");
+            // Until `via` has a new leader, its writes go to the old leader and are lost.
             let after = loop {
                 match via.send("after").await {
                     Ok(after) => break after,
@@ -73,7 +73,7 @@ async fn a_leader_lost_under_way_is_found_out_about_and_nothing_is_there_twice()
     }
 }
 
-/// A leader that can't be reached was certainly not asked: the write goes to the next one.
+/// A write that could not be delivered to the leader is sent to the next leader.
 #[tokio::test(start_paused = true)]
 async fn a_write_waits_for_the_next_leader() {
     let cluster = Cluster::form(3, Style::Ahead).await;

@@ -1,4 +1,4 @@
-//! How a cluster gets its name.
+//! Assignment of the cluster id.
 
 use super::*;
 use sqlrep_core::Cluster as Members;
@@ -9,7 +9,7 @@ fn name(node: &Node) -> (ClusterId, Bytes) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_members_agree_on_the_name_of_the_first_leader() {
+async fn all_members_use_the_cluster_id_of_the_first_leader() {
     let cluster = Cluster::form(3, Style::Late).await;
     cluster.nodes[0].send("a").await.unwrap();
     let leader = cluster.leader().await;
@@ -29,15 +29,15 @@ async fn all_members_agree_on_the_name_of_the_first_leader() {
     }
 }
 
-/// The first leader is gone before it could name the cluster: the next one does, and nothing of a client
-/// comes before.
+/// If the first leader fails before it commits the genesis entry, the next leader assigns the id,
+/// and no client request precedes it.
 #[tokio::test(start_paused = true)]
-async fn a_crash_before_the_name_leaves_it_to_the_next_leader() {
+async fn next_leader_assigns_the_id_after_a_crash_before_genesis() {
     for style in [Style::Late, Style::Ahead] {
         let mut cluster = Cluster::unformed(3, style, Settings::default(), 1).await;
         cluster.board.set_latency(Duration::from_millis(20));
         cluster.bootstrap(3).await;
-        // It has been elected, and its name is on its way: it is lost with it.
+        // Node 1 is elected, but fails before its genesis entry is replicated.
         let first = cluster.nodes[0].member.clone();
         while first.status().leader != Some(node(1)) {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -53,9 +53,9 @@ async fn a_crash_before_the_name_leaves_it_to_the_next_leader() {
     }
 }
 
-/// A name that was given is kept over restarts: by the state, and by the log behind it.
+/// The cluster id survives a restart, whether it is in the checkpoint or only in the log.
 #[tokio::test(start_paused = true)]
-async fn a_restart_keeps_the_name() {
+async fn cluster_id_survives_a_restart() {
     for checkpointed in [false, true] {
         let mut cluster = Cluster::form(1, Style::Ahead).await;
         cluster.nodes[0].send("a").await.unwrap();
@@ -78,12 +78,12 @@ async fn a_restart_keeps_the_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_without_a_name_forms_no_cluster() {
+async fn node_without_a_valid_genesis_cannot_bootstrap() {
     let cluster = Cluster::unformed(1, Style::Late, Settings::default(), 1).await;
     let nameless = cluster.start_nameless(2).await;
     let members = BTreeMap::from([(node(2), Cluster::peer(2))]);
     let refused = nameless.bootstrap(members).await.unwrap_err();
-    assert!(refused.to_string().contains("no name"), "{refused}");
+    assert!(refused.to_string().contains("without a cluster id"), "{refused}");
     let refused = cluster.start_zero(3).await.err().unwrap();
     assert!(refused.to_string().contains("cluster id 0"), "{refused}");
 }

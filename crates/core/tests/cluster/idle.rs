@@ -1,15 +1,15 @@
-//! What members do while nobody asks anything.
+//! The activity of an idle cluster.
 
 use super::*;
 
-/// All members share this thread, and it is parked whenever none has anything to do.
+/// Counts wakeups. All members share this thread, which parks whenever all of them are idle.
 fn wake_ups() -> u64 {
     let runtime = tokio::runtime::Handle::current();
     runtime.metrics().worker_park_count(0)
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_wake_for_little_else_than_heartbeats() {
+async fn idle_members_wake_up_mainly_for_heartbeats() {
     let cluster = Cluster::form(3, Style::Late).await;
     cluster.leader().await.push("a").await.unwrap();
     tokio::time::sleep(5 * SECOND).await;
@@ -17,12 +17,12 @@ async fn members_wake_for_little_else_than_heartbeats() {
     tokio::time::sleep(10 * SECOND).await;
     let heartbeats = 10_000 / cluster.settings.heartbeat_ms;
     let each = (wake_ups() - before) / heartbeats;
-    // openraft's ticks alone would be five on each member.
-    assert!(each < 8, "{each} wake-ups for each heartbeat");
+    // Openraft's ticks alone would cause five wakeups per heartbeat on each member.
+    assert!(each < 8, "{each} wakeups per heartbeat");
 }
 
 #[tokio::test(start_paused = true)]
-async fn followers_hear_every_heartbeat_and_miss_a_leader_in_time() {
+async fn followers_receive_every_heartbeat_and_detect_a_lost_leader_in_time() {
     let cluster = Cluster::form(3, Style::Late).await;
     let (leader, settings) = (cluster.leader().await, &cluster.settings);
     let followers = || cluster.nodes.iter().filter(|node| node.id != leader.id);
@@ -38,7 +38,7 @@ async fn followers_hear_every_heartbeat_and_miss_a_leader_in_time() {
     }
     let term = leader.member.status().term;
     cluster.board.isolate(leader.id);
-    // The leader's lease, the longest timeout, and the tick that finds it over.
+    // Allow for the leader's lease, the longest election timeout, and the tick that detects it.
     let longest_ms = 2 * settings.election_timeout_max_ms + settings.heartbeat_ms;
     tokio::time::sleep(Duration::from_millis(longest_ms)).await;
     assert!(followers().all(|node| node.member.status().term > term));

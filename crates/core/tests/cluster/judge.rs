@@ -1,12 +1,12 @@
-//! A member whose state differs from the others': who is found wrong, and how that one comes back (safety rules 16
-//! (repair below Raft) and 31 (divergence)).
+//! Detection and repair of a member whose state differs from the others (safety rules 16 (repair
+//! below Raft) and 31 (divergence)).
 
 use super::*;
 use sqlrep_core::{FrameSender, Lane, Link, Mismatch, StateMachine, Transport, TransportError};
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch;
 
-/// The node's next entry says that the log records another checksum than it has.
+/// Makes the node report a checksum mismatch when it applies its next entry.
 pub(crate) fn doubts(node: &Node) {
     let index = node.member.status().applied.unwrap().index;
     let (ours, recorded) = (1, 2);
@@ -38,9 +38,10 @@ pub(crate) async fn repaired(node: &Node) {
     .await;
 }
 
-/// Rules 16 and 31: the one that differs from the two others is wrong, and takes over the leader's state.
+/// Rules 16 and 31: a follower that differs from the other two members has diverged, and gets the
+/// leader's state.
 #[tokio::test(start_paused = true)]
-async fn a_follower_in_the_minority_is_wrong_and_is_repaired() {
+async fn follower_in_the_minority_is_repaired() {
     let (cluster, leader) = three().await;
     let sick = others(&cluster, leader)[0];
     sick.machine.corrupt();
@@ -60,9 +61,10 @@ async fn a_follower_in_the_minority_is_wrong_and_is_repaired() {
     );
 }
 
-/// Rule 31: a leader in the minority hears of it from those who ask, hands over, and is repaired by its successor.
+/// Rule 31: a leader in the minority detects its divergence from another member's comparison,
+/// transfers leadership, and is repaired by the new leader.
 #[tokio::test(start_paused = true)]
-async fn a_leader_in_the_minority_is_wrong() {
+async fn leader_in_the_minority_is_repaired() {
     let (cluster, leader) = three().await;
     let sick = cluster.leader().await;
     sick.machine.corrupt();
@@ -75,9 +77,10 @@ async fn a_leader_in_the_minority_is_wrong() {
     assert!(asker.counts.trials > 0 && asker.counts.repairs == 0);
 }
 
-/// Rule 31: whoever finds its own pages damaged is wrong, whatever the others say, and its conviction is kept.
+/// Rule 31: a member that finds corrupt pages is quarantined regardless of the other members'
+/// checksums.
 #[tokio::test(start_paused = true)]
-async fn a_member_with_damaged_pages_is_wrong_without_a_vote() {
+async fn member_with_corrupt_pages_is_repaired_without_a_comparison() {
     let (cluster, leader) = three().await;
     let nodes = others(&cluster, leader);
     cluster.board.isolate(nodes[1].id);
@@ -91,16 +94,17 @@ async fn a_member_with_damaged_pages_is_wrong_without_a_vote() {
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
 }
 
-/// Rule 31: while those are silent who could decide, nobody is condemned, and nobody sends a state in doubt.
+/// Rule 31: while the deciding voter is unreachable, no node is quarantined and no suspected state
+/// is sent.
 #[tokio::test(start_paused = true)]
-async fn a_verdict_waits_for_the_third() {
+async fn decision_waits_for_the_third_voter() {
     let (cluster, leader) = three().await;
     let (sick, third) = (others(&cluster, leader)[0], others(&cluster, leader)[1]);
     cluster.board.isolate(third.id);
     sick.machine.corrupt();
     doubts(sick);
     cluster.leader().await.push("b").await.unwrap();
-    until("in doubt", || sick.member.status().in_doubt.is_some()).await;
+    until("the node is suspected", || sick.member.status().in_doubt.is_some()).await;
     tokio::time::sleep(30 * SECOND).await;
     assert_eq!(sick.member.status().out_of_service, None);
     assert!(sick.member.status().in_doubt.is_some());
@@ -114,9 +118,9 @@ async fn a_verdict_waits_for_the_third() {
     );
 }
 
-/// Rule 31: a leader in doubt repairs nobody; once it knows that it is right, it does.
+/// Rule 31: a suspected leader sends no repair until its own state has been confirmed.
 #[tokio::test(start_paused = true)]
-async fn a_leader_in_doubt_sends_its_state_to_nobody() {
+async fn suspected_leader_sends_no_repair() {
     let (cluster, leader) = three().await;
     let (sick, third) = (others(&cluster, leader)[0], others(&cluster, leader)[1]);
     cluster.board.isolate(third.id);
@@ -124,7 +128,7 @@ async fn a_leader_in_doubt_sends_its_state_to_nobody() {
     sick.machine.corrupt();
     doubts(leader);
     leader.push("b").await.unwrap();
-    until("in doubt", || leader.member.status().in_doubt.is_some()).await;
+    until("the leader is suspected", || leader.member.status().in_doubt.is_some()).await;
     sick.member.distrust(&sqlrep_core::MachineError::new(
         std::io::Error::other("a page is damaged"),
         Retry::Useless,
@@ -139,9 +143,9 @@ async fn a_leader_in_doubt_sends_its_state_to_nobody() {
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
 }
 
-/// Rule 31: where no two agree, the leader's state counts.
+/// Rule 31: without a majority, the leader's state wins.
 #[tokio::test(start_paused = true)]
-async fn of_two_members_the_leader_is_right() {
+async fn leader_wins_in_a_two_member_cluster() {
     let cluster = Cluster::form(2, Style::Late).await;
     let leader = cluster.leader().await;
     leader.push("a").await.unwrap();
@@ -155,10 +159,10 @@ async fn of_two_members_the_leader_is_right() {
     assert_eq!(leader.member.status().counts.repairs, 0);
 }
 
-/// Rule 32: bytes that another library wrote may differ without being wrong. The leader's state is taken over and counted; the
-/// node stays in service meanwhile, and nothing is kept against its state.
+/// Rule 32: a different library may produce different bytes without being wrong. The node adopts
+/// the leader's state, which counts as a repair, but stays in service and records no quarantine.
 #[tokio::test(start_paused = true)]
-async fn a_node_with_another_engine_takes_the_state_over_and_stays_in_service() {
+async fn node_with_another_engine_adopts_the_leaders_state_and_stays_in_service() {
     let (cluster, leader) = three().await;
     let sick = others(&cluster, leader)[0];
     sick.machine.engine.store(7, Ordering::Release);
@@ -166,7 +170,7 @@ async fn a_node_with_another_engine_takes_the_state_over_and_stays_in_service() 
     doubts(sick);
     cluster.leader().await.push("b").await.unwrap();
     let mut service = 0;
-    until("taken over", || {
+    until("the state is replaced", || {
         let status = sick.member.status();
         assert_eq!(status.out_of_service, None);
         assert_eq!(sick.machine.distrusted(), None);
@@ -174,14 +178,14 @@ async fn a_node_with_another_engine_takes_the_state_over_and_stays_in_service() 
         status.counts.repairs == 1
     })
     .await;
-    assert!(service > 1, "it was looked at before");
+    assert!(service > 1, "the status must be checked before the repair too");
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
     assert_eq!(sick.machine.installs.load(Ordering::Relaxed), 1);
 }
 
-/// What a state was found guilty of outlives the process: it is repaired before it serves.
+/// A quarantine persists across a restart, so the node is repaired before it serves requests.
 #[tokio::test(start_paused = true)]
-async fn a_convicted_state_is_not_served_after_a_restart() {
+async fn quarantined_state_is_not_served_after_a_restart() {
     let mut cluster = Cluster::form(3, Style::Late).await;
     let leader = cluster.leader().await;
     leader.push("a").await.unwrap();
@@ -215,9 +219,9 @@ async fn a_convicted_state_is_not_served_after_a_restart() {
     assert_eq!(cluster.agreed(1).await, ["a"]);
 }
 
-/// Rule 16: while writes go on, a state is replaced again and again, and no entry is left out or applied twice.
+/// Rule 16: when a state is repeatedly replaced during writes, no entry is missed or applied twice.
 #[tokio::test(start_paused = true)]
-async fn no_entry_falls_between_a_repair_and_the_log() {
+async fn no_entry_is_lost_between_a_repair_and_the_log() {
     for seed in 1..=12 {
         let cluster = Cluster::form_with(3, Style::Late, Settings::default(), seed).await;
         let leader = cluster.leader().await;
@@ -244,9 +248,10 @@ async fn no_entry_falls_between_a_repair_and_the_log() {
     }
 }
 
-/// Everybody, learners too, has one checksum; one that is away leaves it open, and is asked again until it is back.
+/// All members have the same checksum. An unreachable member makes the result inconclusive, and is
+/// queried again until it returns.
 #[tokio::test(start_paused = true)]
-async fn a_comparison_tells_equal_and_not_known() {
+async fn comparison_reports_equal_or_inconclusive() {
     let (cluster, leader) = three().await;
     let asking = others(&cluster, leader)[0];
     let found = asking.member.compare(30 * SECOND).await;
@@ -266,12 +271,13 @@ async fn a_comparison_tells_equal_and_not_known() {
         cluster.board.heal();
     };
     let (found, ()) = tokio::join!(asking.member.compare(60 * SECOND), later);
-    assert_eq!(found.equal(), Some(true), "it was asked again");
+    assert_eq!(found.equal(), Some(true), "the missing member should be queried again");
 }
 
-/// Rule 31: who is asked and differs finds itself out; while it is repaired, it isn't known.
+/// Rule 31: a member whose checksum differs in a comparison detects its own divergence and is
+/// repaired.
 #[tokio::test(start_paused = true)]
-async fn a_comparison_starts_the_judge_of_the_one_that_differs() {
+async fn comparison_triggers_the_repair_of_a_diverged_member() {
     let (cluster, leader) = three().await;
     let sick = others(&cluster, leader)[0];
     sick.machine.corrupt();
@@ -282,7 +288,7 @@ async fn a_comparison_starts_the_judge_of_the_one_that_differs() {
     assert_eq!(found.equal(), Some(true), "{found:?}");
 }
 
-/// Refuses links for log entries while it is told to, and holds up the first link for a state behind its head.
+/// Can reject links on the append lane, and can stall the first snapshot link after its header.
 #[derive(Clone)]
 struct Gate {
     appends_refused: Arc<AtomicBool>,
@@ -341,7 +347,8 @@ impl Transport for Gated {
     }
 }
 
-/// A leader, and a member that is out of service, has no "b" and gets no entries, but is being sent the state.
+/// Returns a cluster with a quarantined member that lacks "b" and receives no entries, but is being
+/// repaired.
 async fn repaired_without_entries(settings: Settings, held: bool) -> (Cluster, Gate, NodeId) {
     let mut cluster = Cluster::unformed(0, Style::Late, settings, 1).await;
     let gate = Gate {
@@ -371,8 +378,8 @@ async fn repaired_without_entries(settings: Settings, held: bool) -> (Cluster, G
     (cluster, gate, id)
 }
 
-/// The leader's state may be ahead of what Raft has handed over here. It was told to Raft as a snapshot as soon as it was
-/// durable, which Raft takes for impossible: it ended, in builds that check. Found by the simulation.
+/// A repaired state may be ahead of the entries that Raft has delivered. It must not be reported to
+/// Raft as a snapshot until Raft has caught up, because that fails one of Raft's debug assertions.
 #[tokio::test(start_paused = true)]
 async fn a_repaired_state_may_be_ahead_of_raft() {
     let (cluster, gate, sick) = repaired_without_entries(Settings::default(), false).await;
@@ -386,10 +393,10 @@ async fn a_repaired_state_may_be_ahead_of_raft() {
     sick.member.checkpoint(true).await.unwrap();
 }
 
-/// Rule 16: Raft may install a snapshot while a repair is under way; the repair, older then, would take the state back to
-/// where the log isn't any more.
+/// Rule 16: Raft may install a snapshot during a repair. The older repair must be dropped, because
+/// the log no longer has the entries after it.
 #[tokio::test(start_paused = true)]
-async fn a_repair_that_a_snapshot_has_overtaken_is_dropped() {
+async fn repair_overtaken_by_a_snapshot_is_dropped() {
     let mut settings = Settings::default();
     settings.log_retention_entries = 1;
     let (cluster, gate, sick) = repaired_without_entries(settings, true).await;
@@ -423,17 +430,17 @@ fn unread() -> sqlrep_core::MachineError {
     )
 }
 
-/// Members that were all unlucky with a read of their disks waited for each other for ever. Now they end, and begin anew with
-/// their logs. Found by the simulation.
+/// If all members have read errors, none can repair another. They must exit and recover from their
+/// logs instead of waiting forever.
 #[tokio::test(start_paused = true)]
-async fn members_that_nobody_can_repair_end() {
+async fn members_that_no_node_can_repair_exit() {
     let (cluster, _) = three().await;
     for node in &cluster.nodes {
         node.member.suspend(&unread());
     }
     for node in &cluster.nodes {
         let failed = tokio::time::timeout(60 * SECOND, node.member.failed()).await;
-        let error = failed.expect("it ends").to_string();
+        let error = failed.expect("the member should fail").to_string();
         assert!(
             error.contains("a page can't be read; no other node could repair it"),
             "{error}"
@@ -441,9 +448,10 @@ async fn members_that_nobody_can_repair_end() {
     }
 }
 
-/// A restart wouldn't help a state that is known to be wrong, and a suspended one is repaired where somebody can.
+/// A restart cannot fix a diverged state, and a suspended member is repaired if another node can do
+/// so.
 #[tokio::test(start_paused = true)]
-async fn members_that_are_wrong_or_can_be_repaired_do_not_end() {
+async fn diverged_or_repairable_members_do_not_exit() {
     let (cluster, leader) = three().await;
     let sick = others(&cluster, leader)[0];
     sick.member.suspend(&unread());
@@ -457,9 +465,10 @@ async fn members_that_are_wrong_or_can_be_repaired_do_not_end() {
     }
 }
 
-/// Rule 36: where an entry failed inside on every node, all find out that they are equal, and answer; nobody is repaired.
+/// Rule 36: if an entry hits an internal error on every node, the comparison finds equal states,
+/// and results are returned without a repair.
 #[tokio::test(start_paused = true)]
-async fn members_that_failed_inside_alike_go_on() {
+async fn members_continue_after_an_identical_internal_error() {
     let (cluster, _) = three().await;
     for node in &cluster.nodes {
         node.machine.fails_inside.store(true, Ordering::Release);
@@ -475,10 +484,10 @@ async fn members_that_failed_inside_alike_go_on() {
     until("judged", || cluster.nodes.iter().all(trusts)).await;
 }
 
-/// Rule 36: a leader that failed inside alone answers nothing from its state: its client is told that nobody knows, and the write
-/// stands.
+/// Rule 36: a leader that alone hits an internal error returns no results from its state. The
+/// client gets an unknown outcome, and the write takes effect.
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_failed_inside_alone_tells_nothing_and_is_repaired() {
+async fn leader_with_a_local_internal_error_withholds_results_and_is_repaired() {
     let (cluster, _) = three().await;
     let sick = cluster.leader().await;
     sick.machine.fails_inside.store(true, Ordering::Release);

@@ -1,4 +1,4 @@
-//! Requests that come twice under one key.
+//! Requests that are repeated with the same idempotency key.
 
 use super::*;
 use sqlrep_core::EntryId;
@@ -35,9 +35,10 @@ fn told(written: Written<String>) -> (String, EntryId, bool) {
     (written.reply, written.at, written.replayed)
 }
 
-/// Rule 27: the same key many times at once, on every node: one is done, the others wait for its outcome.
+/// Rule 27: when one key is used concurrently on all nodes, one request is executed and the others
+/// wait for its outcome.
 #[tokio::test(start_paused = true)]
-async fn a_key_that_is_in_flight_is_waited_for() {
+async fn duplicate_of_a_key_in_flight_waits_for_its_outcome() {
     for style in BOTH {
         let cluster = Cluster::form(3, style).await;
         cluster.board.set_latency(Duration::from_millis(2));
@@ -68,9 +69,10 @@ async fn a_key_that_is_in_flight_is_waited_for() {
     }
 }
 
-/// Rule 27: a batch that is in line behind the one with the same key doesn't execute it once more.
+/// Rule 27: a batch that is queued after a batch with the same key does not execute the request
+/// again.
 #[tokio::test(start_paused = true)]
-async fn a_key_that_runs_is_waited_for() {
+async fn key_of_a_running_batch_is_not_executed_again() {
     let cluster = writes::in_small_batches(1).await;
     let leader = cluster.leader().await;
     let write = |_| {
@@ -83,7 +85,7 @@ async fn a_key_that_runs_is_waited_for() {
     };
     let waiting: Vec<_> = (0..12).map(write).collect();
     for wait in waiting {
-        // An answer that nothing was done is definite, and wakes whoever waits for the first outcome.
+        // A duplicate may be rejected, but only as definitely not executed.
         if let Err(error) = wait.await.unwrap() {
             assert_eq!(error.retry(), Retry::Safe);
         }
@@ -91,9 +93,10 @@ async fn a_key_that_runs_is_waited_for() {
     assert_eq!(cluster.agreed(1).await, ["once"]);
 }
 
-/// Rule 29: the first reply comes again from every node, for good; another request under the key is an error.
+/// Rule 29: every node returns the original reply to a retry, and rejects a different request with
+/// the same key.
 #[tokio::test(start_paused = true)]
-async fn a_retry_gets_the_first_reply_and_another_request_is_refused() {
+async fn retry_gets_the_original_reply_and_a_different_request_is_rejected() {
     for style in BOTH {
         let cluster = Cluster::form(3, style).await;
         cluster.leader().await;
@@ -111,7 +114,7 @@ async fn a_retry_gets_the_first_reply_and_another_request_is_refused() {
     }
 }
 
-/// Rules 5 and 29: keys are there after a restart.
+/// Rules 5 and 29: keys are restored after a restart.
 #[tokio::test(start_paused = true)]
 async fn keys_survive_a_restart() {
     for style in BOTH {
@@ -128,7 +131,8 @@ async fn keys_survive_a_restart() {
     }
 }
 
-/// Rule 28: once its key is forgotten, a request is refused with an unknown outcome; it isn't executed again.
+/// Rule 28: once its key has been evicted, a request fails with an unknown outcome and is not
+/// executed again.
 #[tokio::test(start_paused = true)]
 async fn an_expired_key_is_never_executed() {
     for style in BOTH {
@@ -162,16 +166,16 @@ async fn an_expired_key_is_never_executed() {
     }
 }
 
-/// Rule 30: a client's key stays the same on every way through the server, whoever leads.
+/// Rule 30: a client's key is preserved through forwarding and failover.
 #[tokio::test(start_paused = true)]
-async fn a_retry_after_a_lost_leader_is_done_once() {
+async fn retry_after_failover_is_executed_once() {
     for style in BOTH {
         for (seed, cut_after_ms) in [(1, 1), (2, 3), (3, 5), (4, 8), (5, 12)] {
             let cluster = Cluster::form_with(3, style, Settings::default(), seed).await;
             let old = cluster.leader().await;
             cluster.agreed(0).await;
             cluster.board.set_latency(Duration::from_millis(2));
-            // The old leader itself takes the request, and is cut off.
+            // The old leader accepts the request directly and is then partitioned.
             let (lost, ()) = tokio::join!(keyed(old, "k", "once"), async {
                 tokio::time::sleep(Duration::from_millis(cut_after_ms)).await;
                 cluster.board.isolate(old.id);
@@ -243,7 +247,7 @@ async fn no_write_of_a_batch_overtakes_a_rejected_write() {
         assert_eq!(done, [true, false, false]);
         assert_eq!(cluster.agreed(1).await, ["a"]);
 
-        // A leader of an earlier release gets one write at a time.
+        // A leader of an older release gets one write at a time.
         let follows = |node: &&Node| !std::ptr::eq(*node, leader);
         let follower = cluster.nodes.iter().find(follows).unwrap();
         assert_eq!(batch(follower, &["b", "c"], false).await.len(), 1);

@@ -1,4 +1,4 @@
-//! Lanes between members: what goes on while one of them stands still, and how much is under way on it.
+//! Independence of the lanes when one of them is stalled, and the limit on requests in flight.
 
 use super::*;
 use sqlrep_core::{FrameReceiver, FrameSender, Lane, Link, Role, TransportError};
@@ -6,14 +6,14 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::watch;
 
-/// One lane of all members.
+/// Observes and controls one lane of all members.
 pub(crate) struct Traffic {
     lane: Lane,
-    /// To whom each frame went.
+    /// The destination of each frame sent.
     sent: Mutex<Vec<NodeId>>,
-    /// Frames wait on links to these nodes.
+    /// Frames to these nodes are held back.
     held: watch::Sender<Vec<NodeId>>,
-    /// The most frames that were sent and not answered on one link.
+    /// The highest number of frames without a response on any link.
     unanswered_max: AtomicUsize,
 }
 
@@ -106,7 +106,7 @@ impl Transport for Watched {
     }
 }
 
-/// Three members; who leads, and who doesn't.
+/// Returns a cluster of three members, its traffic on `lane`, the leader and the followers.
 pub(crate) async fn three(
     lane: Lane,
     settings: Settings,
@@ -131,9 +131,9 @@ pub(crate) async fn three(
     (cluster, traffic, leader, others.try_into().unwrap())
 }
 
-/// Heartbeats have a lane of their own: no node stands for election while entries stand still.
+/// Heartbeats have their own lane, so stalled entries do not trigger an election.
 #[tokio::test(start_paused = true)]
-async fn entries_that_stand_still_cost_no_election() {
+async fn stalled_entries_cause_no_election() {
     let (cluster, entries, leader, others) = three(Lane::Append, Settings::default()).await;
     let term = cluster.node(leader).member.status().term;
     entries.hold(&[1, 2, 3]);
@@ -154,7 +154,7 @@ async fn entries_that_stand_still_cost_no_election() {
     assert_eq!(cluster.node(leader).member.status().term, term);
 }
 
-/// And so do votes: a leader is elected while no entry gets through.
+/// Votes also use the control lane, so a leader is elected while entries are stalled.
 #[tokio::test(start_paused = true)]
 async fn votes_do_not_wait_for_entries() {
     let (cluster, entries, leader, others) = three(Lane::Append, Settings::default()).await;
@@ -168,9 +168,10 @@ async fn votes_do_not_wait_for_entries() {
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
 }
 
-/// So many append requests are under way to a follower as its window has places, and no more.
+/// The number of append requests in flight to a follower reaches the window size and never exceeds
+/// it.
 #[tokio::test(start_paused = true)]
-async fn the_replication_window_is_kept() {
+async fn replication_window_is_respected() {
     for window in [1, 2, 5] {
         let mut settings = Settings::default();
         settings.replication_window = window;
@@ -181,7 +182,7 @@ async fn the_replication_window_is_kept() {
         let pushes = (0..100).map(|n| {
             let member = cluster.node(leader).member.clone();
             tokio::spawn(async move {
-                // One after the other, so that they don't leave in one request.
+                // Stagger the writes, so that they are not sent in one request.
                 tokio::time::sleep(Duration::from_millis(n)).await;
                 let ask = Ask::Push(n.to_string());
                 member.write(ask, Route::Here, 30 * SECOND).await
@@ -195,9 +196,10 @@ async fn the_replication_window_is_kept() {
     }
 }
 
-/// Freshness counts from the last contact, strict freshness from when everything was applied that the leader had committed.
+/// Freshness is measured from the last contact. Strict freshness is measured from when the node had
+/// applied everything that the leader had committed.
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_is_heard_but_behind_is_not_strictly_fresh() {
+async fn lagging_follower_with_leader_contact_is_not_strictly_fresh() {
     let (cluster, entries, leader, [behind, _]) = three(Lane::Append, Settings::default()).await;
     let fresh = async |freshness_strict| {
         let bound = ReadBound {
@@ -212,7 +214,7 @@ async fn a_follower_that_is_heard_but_behind_is_not_strictly_fresh() {
     entries.hold(&[behind]);
     cluster.node(leader).push("b").await.unwrap();
     tokio::time::sleep(3 * SECOND).await;
-    assert_eq!(fresh(false).await, Ok(()), "it hears its leader");
+    assert_eq!(fresh(false).await, Ok(()), "the follower has leader contact");
     assert_eq!(fresh(true).await, Err(ReadError::Stale));
     entries.hold(&[]);
     cluster.agreed(2).await;

@@ -1,5 +1,6 @@
-//! A replicated list of lines in both ways a mode can work: executed on apply, or executed ahead by the
-//! leader and fenced by a predecessor. It asserts what `core` owes it.
+//! A test state machine that holds a list of lines. It supports both kinds of mode: execution on
+//! apply, and speculative execution on the leader with fencing by predecessor. It asserts that its
+//! caller follows the trait contracts.
 
 use crate::list_snapshot::{Flaws, Sink, Source};
 use bytes::Bytes;
@@ -15,16 +16,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// How commands come about.
+/// The way in which commands are produced and applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Style {
-    /// The log carries requests, every node executes them (as statement mode).
+    /// The log carries requests, which every node executes (as in statement mode).
     Late,
-    /// The leader executes, the log carries results and names their predecessor (as page mode).
+    /// The leader executes requests, and the log carries results with their predecessor (as in page
+    /// mode).
     Ahead,
 }
 
-/// Names an accepted set: term, epoch, sequence.
+/// Identifies an accepted set: term, epoch, sequence number.
 pub(crate) type Tail = (u64, u64, u64);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,17 +39,17 @@ pub(crate) struct State {
 #[derive(Default)]
 struct Inner {
     applied: State,
-    /// Lines prepared, not finished.
+    /// The lines that are prepared but not finished.
     next: Option<(Vec<String>, Tail)>,
-    /// Lines of the parts of a set that isn't complete.
+    /// The lines from the parts of an incomplete set.
     staged: (Tail, Vec<String>),
     durable: State,
     live: Option<EpochId>,
-    /// By index, since the start or the last install.
+    /// Checksums by index, since startup or the last installation.
     checksums: BTreeMap<u64, u64>,
-    /// What `distrust` was told of this state.
+    /// The reason passed to `distrust` for this state.
     distrusted: Option<String>,
-    /// The newest state that may be kept or sent, while another one comes through the log.
+    /// During a load, the newest state that may be checkpointed or sent.
     before_load: Option<State>,
 }
 
@@ -61,35 +63,35 @@ impl Inner {
 pub(crate) struct List {
     style: Style,
     inner: Arc<Mutex<Inner>>,
-    /// Calls of prepare that fail from now on, and whether they may be tried again.
+    /// Number of upcoming `prepare` calls that fail, and whether they can be retried.
     pub(crate) failing: Mutex<Option<(u64, Retry)>>,
-    /// An entry waits while there are so many lines, and is tried again.
+    /// While the list has this many lines, applying fails with a retryable error.
     pub(crate) lines_max: AtomicU64,
     pub(crate) epochs: AtomicU64,
     pub(crate) checkpoints: AtomicBool,
-    /// Steps of a checkpoint before its last one, and the patience between them.
+    /// Number of checkpoint steps before the last, and the patience that they report.
     pub(crate) slices: Mutex<(u64, Duration)>,
-    /// Steps made.
+    /// Number of checkpoint steps performed.
     pub(crate) steps: AtomicU64,
-    /// What checkpoints fail with.
+    /// The kind of error with which checkpoints fail, if any.
     pub(crate) checkpoint_fails: Mutex<Option<Retry>>,
-    /// Snapshots taken over.
+    /// Number of snapshots installed.
     pub(crate) installs: AtomicU64,
-    /// The next command is refused as a whole, for a reason that nobody foresaw.
+    /// Makes the next command fail as a whole with an internal error.
     pub(crate) fails_inside: AtomicBool,
-    /// Told at the next applied entry.
+    /// The mismatch to report after the next applied entry.
     pub(crate) mismatch: Mutex<Option<Mismatch>>,
-    /// Whether what is durable reads back wrong.
+    /// Whether verification finds corruption.
     pub(crate) damaged: AtomicBool,
-    /// What goes wrong with snapshots that come in.
+    /// Faults to inject into incoming snapshots.
     pub(crate) flaws: Arc<Flaws>,
     pub(crate) engine: AtomicU64,
-    /// Lines in one command of an epoch; more are split.
+    /// Maximum number of lines in one command. A larger set is split.
     pub(crate) part_lines_max: AtomicU64,
     pub(crate) parts: Arc<Parts>,
 }
 
-/// Parts before the last ones of their sets.
+/// Counts the parts of sets, excluding each set's last part.
 #[derive(Default)]
 pub(crate) struct Parts {
     pub(crate) made: AtomicU64,
@@ -105,7 +107,7 @@ impl List {
         Self::on(style, State::default())
     }
 
-    /// A restarted one: only what was durable is there.
+    /// Creates a state machine that restarts from a durable state.
     pub(crate) fn on(style: Style, durable: State) -> Self {
         let inner = Inner {
             applied: durable.clone(),
@@ -137,7 +139,7 @@ impl List {
         lock(&self.inner).applied.lines.clone()
     }
 
-    /// Changes a line behind everybody's back.
+    /// Silently modifies a line, so that the state diverges.
     pub(crate) fn corrupt(&self) {
         let mut inner = lock(&self.inner);
         inner.applied.lines[0].push('!');
@@ -149,7 +151,7 @@ impl List {
         inner.checksums.insert(end.index.0, checksum);
     }
 
-    /// A restarted one that was told not to trust its state.
+    /// Marks the state as quarantined, as if that had been recorded before a restart.
     pub(crate) fn distrusting(self, why: &str) -> Self {
         lock(&self.inner).distrusted = Some(why.to_owned());
         self
@@ -170,16 +172,16 @@ pub(crate) fn error(what: &str, retry: Retry) -> MachineError {
     MachineError::new(io::Error::other(what.to_owned()), retry)
 }
 
-/// What a client asks.
+/// A client request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ask {
-    /// Adds a line; the reply is the number of lines.
+    /// Appends a line. The reply is the number of lines.
     Push(String),
-    /// The lines, as the leader's writer sees them.
+    /// Returns the lines as the leader's writer sees them.
     Show,
 }
 
-/// The leader's side.
+/// The leader's epoch.
 pub(crate) struct ListEpoch {
     style: Style,
     id: EpochId,
@@ -191,11 +193,11 @@ pub(crate) struct ListEpoch {
     stopped: Arc<AtomicBool>,
     part_lines_max: usize,
     parts: Arc<Parts>,
-    /// Of the set that is being sealed.
+    /// The remaining parts of the current set.
     left: VecDeque<String>,
-    /// Parts made before that one.
+    /// Number of parts produced before the current set.
     made_before: u64,
-    /// Lines of the transaction that is open.
+    /// The lines of the open transaction.
     own: Option<Vec<String>>,
 }
 
@@ -208,12 +210,12 @@ impl ListEpoch {
         let made = made.fetch_add(u64::from(parts_left > 0), Ordering::AcqRel);
         let applied = self.parts.applied.load(Ordering::Acquire);
         let ahead = made.saturating_sub(applied.max(self.made_before));
-        assert!(ahead <= PARTS_AHEAD_MAX, "{ahead} parts are under way");
+        assert!(ahead <= PARTS_AHEAD_MAX, "{ahead} parts are in flight");
         Some(Sealed { body, parts_left })
     }
 }
 
-/// Parts of one set that wait for their verdict, at most.
+/// Maximum number of parts of one set in flight.
 const PARTS_AHEAD_MAX: u64 = 3;
 
 impl Epoch for ListEpoch {
@@ -221,13 +223,13 @@ impl Epoch for ListEpoch {
     type Reply = String;
 
     fn run(&mut self, request: Ask) -> Step<String> {
-        assert_eq!(self.own, None, "nothing runs beside a transaction");
+        assert_eq!(self.own, None, "no request may run during a transaction");
         if self.stopped.load(Ordering::Acquire) {
             return Step::Refused(WriteError::NotDone);
         }
         match request {
             Ask::Push(line) if line.contains('\n') => Step::Refused(WriteError::Unsupported {
-                what: "a line has no line break".to_owned(),
+                what: "a line must not contain a line break".to_owned(),
             }),
             Ask::Push(line) => {
                 self.waiting.push(line.clone());
@@ -252,7 +254,7 @@ impl Epoch for ListEpoch {
     }
 
     fn seal(&mut self) -> Option<Sealed> {
-        assert_eq!(self.own, None, "its commit comes first");
+        assert_eq!(self.own, None, "an open transaction must end before a seal");
         if self.waiting.is_empty() {
             return None;
         }
@@ -264,7 +266,7 @@ impl Epoch for ListEpoch {
             "{} {} {} {} {} {}",
             before.0, before.1, before.2, own.0, own.1, own.2
         );
-        assert!(self.left.is_empty(), "no set comes between parts");
+        assert!(self.left.is_empty(), "no set may be sealed between the parts of another");
         let part = |lines: &[String]| format!("{head}\n{}", lines.join("\n"));
         self.left = lines.chunks(self.part_lines_max).map(part).collect();
         self.made_before = self.parts.made.load(Ordering::Acquire);
@@ -281,14 +283,14 @@ impl Epoch for ListEpoch {
     }
 }
 
-/// Replies are the number of lines, or the lines. A state's number is how many it has. An empty line can't be committed, and a line
-/// that is `end` ends the transaction.
+/// A reply is the number of lines, or the lines themselves. The version of a state is its number of
+/// lines. An empty line cannot be committed, and the line `end` aborts the transaction.
 impl Interactive for ListEpoch {
     type Request = Ask;
     type Reply = String;
 
     fn begin(&mut self, base: Option<u64>) -> Result<Arc<dyn Interrupt>, WriteError> {
-        assert!(self.own.is_none() && self.waiting.is_empty(), "duty 1");
+        assert!(self.own.is_none() && self.waiting.is_empty(), "a transaction must begin directly after a seal");
         if base.is_some_and(|base| base != self.ahead.len() as u64) {
             return Err(WriteError::Conflict);
         }
@@ -339,7 +341,7 @@ impl Interactive for ListEpoch {
 impl Drop for ListEpoch {
     fn drop(&mut self) {
         let was = lock(&self.inner).live.take();
-        assert_eq!(was, Some(self.id), "one epoch at a time");
+        assert_eq!(was, Some(self.id), "only one epoch may be live at a time");
     }
 }
 
@@ -365,7 +367,7 @@ fn parse(body: &[u8]) -> (u64, Tail, Tail, Vec<String>) {
 impl List {
     fn fail(&self) -> Result<(), MachineError> {
         if self.lines().len() as u64 >= self.lines_max.load(Ordering::Acquire) {
-            return Err(error("no room for another line", Retry::Safe));
+            return Err(error("no space for another line", Retry::Safe));
         }
         let mut failing = lock(&self.failing);
         match &mut *failing {
@@ -397,7 +399,7 @@ impl StateMachine for List {
         match text.strip_prefix('+') {
             Some(line) => Ok(Ask::Push(line.to_owned())),
             None if text == "?" => Ok(Ask::Show),
-            None => Err(error("no request", Retry::Useless)),
+            None => Err(error("invalid request", Retry::Useless)),
         }
     }
 
@@ -412,7 +414,7 @@ impl StateMachine for List {
     fn lead(&self, id: EpochId) -> (ListEpoch, Box<dyn Interrupt>) {
         self.epochs.fetch_add(1, Ordering::Relaxed);
         let mut inner = lock(&self.inner);
-        assert_eq!(inner.live, None, "the previous one has been dropped");
+        assert_eq!(inner.live, None, "the previous epoch must have been dropped");
         inner.live = Some(id);
         let stopped = Arc::new(AtomicBool::new(false));
         let epoch = ListEpoch {
@@ -439,7 +441,7 @@ impl StateMachine for List {
         let live = inner.live.map(|id| id.term);
         assert!(
             live.is_none_or(|live| live == command.id.term),
-            "duty 5: an epoch of {live:?} lives while {} is prepared",
+            "an epoch of term {live:?} is live while {} is prepared",
             command.id
         );
         let (parts_left, before, own, new) = parse(command.body);
@@ -458,7 +460,7 @@ impl StateMachine for List {
                 inner.next = Some((lines, own));
                 Ok(Applied::Replies(replies))
             }
-            // A function of the log alone (safety rule 22: page set order).
+            // This decision depends only on the log (safety rule 22: page set order).
             Style::Ahead if before == inner.applied.tail || own.2 == 1 => {
                 if inner.staged.0 != own {
                     inner.staged = (own, Vec::new());
@@ -478,14 +480,14 @@ impl StateMachine for List {
 
     fn finish(&self, end: EntryEnd) -> Result<(), MachineError> {
         let mut inner = lock(&self.inner);
-        assert!(end.id > inner.applied.end.id, "entries come once, in order");
+        assert!(end.id > inner.applied.end.id, "entries must be applied once, in order");
         if let Some((lines, tail)) = inner.next.take() {
             inner.applied.lines = lines;
             inner.applied.tail = tail;
         }
         inner.applied.end = end;
         let (Some(id), checksum) = (inner.applied.end.id, checksum(&inner.applied.lines)) else {
-            unreachable!("an entry was finished")
+            unreachable!("a finished entry has an id")
         };
         inner.checksums.insert(id.index.0, checksum);
         Ok(())
@@ -505,7 +507,7 @@ impl StateMachine for List {
         _now: bool,
     ) -> Result<CheckpointStep, MachineError> {
         if let Some(retry) = *lock(&self.checkpoint_fails) {
-            return Err(error("no checkpoint", retry));
+            return Err(error("checkpoint failed", retry));
         }
         let (steps, patience) = *lock(&self.slices);
         if self.steps.fetch_add(1, Ordering::AcqRel) % (steps + 1) < steps {
@@ -551,7 +553,7 @@ impl StateMachine for List {
         self.fail()?;
         self.installs.fetch_add(1, Ordering::Relaxed);
         let mut inner = lock(&self.inner);
-        assert_eq!(inner.live, None, "the epoch was dropped before");
+        assert_eq!(inner.live, None, "the epoch must be dropped before an installation");
         inner.checksums = state
             .end
             .id

@@ -1,4 +1,4 @@
-//! A list of lines on its way to another member, which tells what lines it has.
+//! Snapshots of the test list, including the receiver's offers of lines that it already has.
 
 use crate::list::{State, Tail, error};
 use bytes::Bytes;
@@ -9,20 +9,20 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Lines that one offer is about.
+/// Number of lines that one offer covers.
 const OFFER_LINES: usize = 4;
 
-/// Chunks before the lines.
+/// Number of chunks before the first line.
 const HEADS: usize = 2;
 
-/// What goes wrong with snapshots that come in.
+/// Faults to inject into incoming snapshots.
 #[derive(Default)]
 pub(crate) struct Flaws {
-    /// What was received reads back wrong, once.
+    /// Makes the next verification of received data fail.
     pub(crate) rots: AtomicBool,
-    /// A line that was offered is gone when it is to be taken, once.
+    /// Makes the next use of an offered line fail.
     pub(crate) forgets: AtomicBool,
-    /// What is offered is nonsense.
+    /// Makes all offers invalid.
     pub(crate) lies: AtomicBool,
 }
 
@@ -32,12 +32,13 @@ fn hash(line: &[u8]) -> u64 {
     hasher.finish()
 }
 
-/// A snapshot on its way out: the keys, the tail, then a chunk per line; no bytes for a line that the receiver has.
+/// An outgoing snapshot: the keys, the tail, and then one chunk per line. The chunk is empty for a
+/// line that the receiver has.
 pub(crate) struct Source {
     end: EntryEnd,
     chunks: Vec<Bytes>,
     next: usize,
-    /// Of the first lines.
+    /// The hashes that the receiver has offered, starting with the first line.
     offered: Vec<u64>,
     more: bool,
     spared: u64,
@@ -93,7 +94,7 @@ impl SnapshotSource for Source {
             Some((first, hashes)) => (u64::from_le_bytes(*first), hashes),
         };
         if !hashes.len().is_multiple_of(8) {
-            return Err(error("an offer that is none", Retry::Useless));
+            return Err(error("invalid offer", Retry::Useless));
         }
         let hashes = hashes.as_chunks().0.iter().copied().map(u64::from_le_bytes);
         self.offered.resize(first.try_into().unwrap(), 0);
@@ -111,7 +112,7 @@ impl SnapshotSource for Source {
     }
 }
 
-/// Keys that came as bytes.
+/// Wraps encoded keys in a table.
 fn keys_of(bytes: Bytes) -> KeyTable {
     if bytes.is_empty() {
         return KeyTable::default();
@@ -127,12 +128,12 @@ pub(crate) struct Sink {
     tail: Option<Tail>,
     lines: Vec<String>,
     complete: bool,
-    /// Lines that are here already.
+    /// The lines that this node already has.
     own: Vec<String>,
-    /// So many of them were offered; none: that was all.
+    /// Number of lines offered so far, or `None` once there are no more.
     offered: Option<usize>,
     flaws: Arc<Flaws>,
-    /// It came through the log: the tail is the live state's.
+    /// Whether the state was loaded through the log, in which case the live state's tail is kept.
     pub(crate) is_loaded: bool,
 }
 
@@ -152,7 +153,7 @@ impl Sink {
     }
 
     pub(crate) fn into_state(self) -> State {
-        assert!(self.complete, "verified before it is installed");
+        assert!(self.complete, "a snapshot must be completed before it is installed");
         State {
             lines: self.lines,
             tail: self.tail.unwrap(),
@@ -160,10 +161,10 @@ impl Sink {
         }
     }
 
-    /// The next line, from what is here.
+    /// Returns the next line from the local data.
     fn own_line(&self) -> Result<String, MachineError> {
         if self.flaws.forgets.swap(false, Ordering::AcqRel) {
-            return Err(error("a line isn't here as it was offered", Retry::Safe));
+            return Err(error("an offered line is missing", Retry::Safe));
         }
         Ok(self.own[self.lines.len()].clone())
     }
@@ -231,7 +232,7 @@ impl SnapshotSink for Sink {
     fn verify(&mut self) -> Result<(), MachineError> {
         self.offered = Some(0);
         if self.flaws.rots.swap(false, Ordering::AcqRel) {
-            return Err(error("what was received is damaged", Retry::Useless));
+            return Err(error("the received data is damaged", Retry::Useless));
         }
         Ok(())
     }

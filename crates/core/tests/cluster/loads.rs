@@ -1,4 +1,4 @@
-//! Another state for the whole cluster, through its log.
+//! Loads, which replace the cluster's state through the log.
 
 use super::membership::until;
 use super::*;
@@ -6,7 +6,7 @@ use sqlrep_core::{EntryId, Retry, Role, StateMachine};
 
 const LOAD: u64 = 77;
 
-/// The chunks of a list with these lines: its keys, its tail, the lines.
+/// Returns the chunks of a list with these lines: its keys, its tail, and the lines.
 fn chunks(lines: &[&str]) -> Vec<Bytes> {
     let heads = ["", "9 9 9"].into_iter();
     let all = heads.chain(lines.iter().copied());
@@ -24,7 +24,7 @@ impl Node {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_loaded_state_replaces_the_one_of_all_members() {
+async fn load_replaces_the_state_of_all_members() {
     for style in [Style::Late, Style::Ahead] {
         let cluster = Cluster::form(3, style).await;
         let leader = cluster.leader().await;
@@ -37,7 +37,7 @@ async fn a_loaded_state_replaces_the_one_of_all_members() {
         let first = keyed().await.unwrap();
         let chunks = chunks(&["x", "y", "z"]);
         leader.load_part(1, &chunks[..3]).await.unwrap();
-        // Nothing of it is seen, it may be sent twice, and others write meanwhile.
+        // A staged part is invisible, can be sent twice, and does not block writes.
         leader.load_part(1, &chunks[..3]).await.unwrap();
         leader.push("b").await.unwrap();
         assert_eq!(cluster.agreed(2).await, ["a", "b"]);
@@ -47,13 +47,13 @@ async fn a_loaded_state_replaces_the_one_of_all_members() {
         assert!(leader.push("c").await.unwrap().at > at);
         assert_eq!(cluster.agreed(4).await, ["x", "y", "z", "c"]);
         let again = keyed().await.unwrap();
-        assert_eq!((again.at, again.replayed), (first.at, true), "keys stay");
+        assert_eq!((again.at, again.replayed), (first.at, true), "keys survive a load");
         assert_eq!(leader.member.cluster(), cluster.nodes[0].member.cluster());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_leader_goes_on_with_it() {
+async fn load_continues_on_a_new_leader() {
     for style in [Style::Late, Style::Ahead] {
         let cluster = Cluster::form(3, style).await;
         let old = cluster.leader().await;
@@ -64,7 +64,7 @@ async fn another_leader_goes_on_with_it() {
         transfer.await.unwrap();
         let refused = old.load_part(2, &chunks[3..]).await.unwrap_err();
         assert!(matches!(refused, WriteError::NotLeader { .. }), "{refused}");
-        until("the next one leads", || next.member.role() == Role::Leader).await;
+        until("the target is the leader", || next.member.role() == Role::Leader).await;
         while next.load_part(2, &chunks[3..]).await == Err(WriteError::NotDone) {
             tokio::time::sleep(SECOND / 10).await;
         }
@@ -73,9 +73,9 @@ async fn another_leader_goes_on_with_it() {
     }
 }
 
-/// Whoever begins anew in the middle, from its own disk or from a snapshot, has all parts.
+/// A node that restarts or joins during a load still gets all parts.
 #[tokio::test(start_paused = true)]
-async fn restarts_and_new_members_in_the_middle_miss_nothing() {
+async fn nodes_that_restart_or_join_during_a_load_miss_no_part() {
     for style in [Style::Late, Style::Ahead] {
         let mut cluster = Cluster::form(3, style).await;
         cluster.leader().await.push("a").await.unwrap();
@@ -106,7 +106,7 @@ async fn restarts_and_new_members_in_the_middle_miss_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_load_that_isnt_whole_changes_nothing() {
+async fn incomplete_load_changes_nothing() {
     let cluster = Cluster::form(3, Style::Ahead).await;
     let leader = cluster.leader().await;
     leader.push("a").await.unwrap();
@@ -132,9 +132,9 @@ async fn a_load_that_isnt_whole_changes_nothing() {
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
 }
 
-/// A state that was made of another one counts only while that one stands.
+/// A load that was derived from a base state fails if that state has changed.
 #[tokio::test(start_paused = true)]
-async fn what_was_written_since_counts() {
+async fn load_conflicts_with_a_write_after_its_base() {
     let cluster = Cluster::form(3, Style::Late).await;
     let leader = cluster.leader().await;
     let at = leader.push("a").await.unwrap().at;
@@ -150,9 +150,9 @@ async fn what_was_written_since_counts() {
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
 }
 
-/// While parts stand, nothing newer becomes durable.
+/// A staged load blocks newer checkpoints until it is abandoned.
 #[tokio::test(start_paused = true)]
-async fn a_load_that_stands_still_is_given_up() {
+async fn stalled_load_is_abandoned() {
     let cluster = Cluster::form(3, Style::Late).await;
     let leader = cluster.leader().await;
     leader.load_part(1, &chunks(&["x"])).await.unwrap();

@@ -1,4 +1,4 @@
-//! A log in memory that breaks, stands still or is full on command, and says that it syncs.
+//! An in-memory log that can be made to fail, stall, fill up, or report that it is syncing.
 
 use sqlrep_core::memory::MemoryLog;
 use sqlrep_core::{Done, Entry, EntryId, LogIndex, LogState, LogStore, StorageError, Vote};
@@ -9,25 +9,26 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Clones share it.
+/// A log with fault injection. Clones share the log.
 #[derive(Clone, Default)]
 pub(crate) struct WatchedLog {
     log: MemoryLog,
-    /// Whether appends and votes fail for good.
+    /// Whether appends and votes fail permanently.
     pub(crate) broken: Arc<AtomicBool>,
-    /// For so many looks more it says that it syncs.
+    /// Number of upcoming `is_syncing` calls that return `true`.
     pub(crate) looks: Arc<AtomicU64>,
-    /// While it is full: appends that still find room.
+    /// While the log is full, the number of appends that still succeed.
     left: Arc<Mutex<Option<u8>>>,
-    /// Until then it stands still: an append is done only afterwards.
+    /// The end of a stall. Appends complete only after this time.
     still_until: Arc<Mutex<Option<Instant>>>,
 }
 
-/// What a leader begins with, and what was on its way when the log was full.
+/// Number of appends that a full log still accepts, for a new leader's first entries and for
+/// entries in flight.
 const LEFT: u8 = 12;
 
 impl WatchedLog {
-    /// Its disk is full from now on.
+    /// Makes the log report a full disk.
     pub(crate) fn fill(&self) {
         *self.left.lock().unwrap() = Some(LEFT);
     }
@@ -36,12 +37,12 @@ impl WatchedLog {
         *self.left.lock().unwrap() = None;
     }
 
-    /// Its disk stands still for as long.
+    /// Stalls the disk for `time`.
     pub(crate) fn stall(&self, time: Duration) {
         *self.still_until.lock().unwrap() = Some(Instant::now() + time);
     }
 
-    /// As a log on a disk does it: what finds no room is refused, and nothing has changed.
+    /// Rejects an append without changing anything if there is no space, as a log on disk does.
     fn room(&self) -> Result<(), StorageError> {
         match &mut *self.left.lock().unwrap() {
             None => Ok(()),
@@ -55,7 +56,7 @@ impl WatchedLog {
         }
     }
 
-    /// `done`, once the disk moves again.
+    /// Delays `done` until the stall has ended.
     fn later(&self, done: Done<()>) -> Done<()> {
         let until = *self.still_until.lock().unwrap();
         match until.filter(|until| Instant::now() < *until) {

@@ -1,7 +1,7 @@
-//! Members of one cluster in one process, on one thread, with a paused clock.
+//! Cluster tests that run all members in one process, on one thread, with a paused clock.
 #![allow(
     clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
+    reason = "tests report failures by panicking"
 )]
 
 mod authorization;
@@ -59,7 +59,8 @@ pub(crate) fn node(id: u64) -> NodeId {
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
-/// Says who was asked by whom, and what; thinks about some of it for ten seconds.
+/// Echoes each request with the caller and the receiver. A request that starts with "slow" takes
+/// ten seconds.
 struct Whispers(NodeId);
 
 #[async_trait]
@@ -69,11 +70,11 @@ impl PeerService for Whispers {
         if ask.starts_with("slow") {
             tokio::time::sleep(10 * SECOND).await;
         }
-        format!("{from} asks {}: {ask}", self.0).into()
+        format!("{from} calls {}: {ask}", self.0).into()
     }
 }
 
-/// One member with what it runs on.
+/// A member with its state machine and log.
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) machine: Arc<List>,
@@ -87,7 +88,7 @@ pub(crate) struct Cluster {
     pub(crate) keys: KeyLimits,
     pub(crate) style: Style,
     pub(crate) seed: u64,
-    /// How long each job of the writer takes; none: it is done inside the call, like that of every worker.
+    /// The duration of each writer job. With `None`, jobs run inline, as on all other workers.
     pub(crate) writer_takes: Option<Duration>,
     pub(crate) nodes: Vec<Node>,
 }
@@ -146,7 +147,7 @@ impl Cluster {
         self.start_parts(parts, log).await
     }
 
-    /// Starts a member; `log` is what is shown of its log.
+    /// Starts a member. `log` is the log that tests inspect.
     pub(crate) async fn start_parts(&mut self, parts: Parts<List>, log: MemoryLog) -> &Node {
         let (id, machine) = (parts.node, parts.machine.clone());
         let member = Member::start(parts).await.unwrap();
@@ -159,7 +160,7 @@ impl Cluster {
         self.nodes.last().unwrap()
     }
 
-    /// Starts a new, empty member on a transport that `wrap` makes of the usual one.
+    /// Starts a new, empty member whose transport is wrapped by `wrap`.
     pub(crate) async fn start_behind<T: Transport + 'static>(
         &mut self,
         id: u64,
@@ -167,7 +168,7 @@ impl Cluster {
     ) {
         let (machine, log) = (Arc::new(List::new(self.style)), MemoryLog::default());
         let mut parts = self.parts(id, machine, log.clone());
-        // The last plug of a node is the one that counts.
+        // Attaching the node again replaces its previous endpoint.
         parts.transport = Arc::new(wrap(self.board.plug(node(id))));
         self.start_parts(parts, log).await;
     }
@@ -202,7 +203,7 @@ impl Cluster {
         }
     }
 
-    /// A member on a log of the caller's; what it holds in memory isn't shown.
+    /// Starts a member on `log`. The node's own `log` field is then an unused placeholder.
     pub(crate) async fn start_watched(&mut self, id: u64, log: &WatchedLog) {
         let machine = Arc::new(List::new(self.style));
         let parts = Parts {
@@ -212,7 +213,7 @@ impl Cluster {
         self.start_parts(parts, MemoryLog::default()).await;
     }
 
-    /// A member that was given no name for a cluster.
+    /// Starts a member without a genesis.
     pub(crate) async fn start_nameless(&self, id: u64) -> Member<List> {
         let machine = Arc::new(List::new(self.style));
         let parts = Parts {
@@ -222,14 +223,14 @@ impl Cluster {
         Member::start(parts).await.unwrap()
     }
 
-    /// A member that would call its cluster "none".
+    /// Starts a member whose genesis has the reserved cluster id 0.
     pub(crate) async fn start_zero(&self, id: u64) -> Result<Member<List>, MemberError> {
         let mut parts = self.parts(id, Arc::new(List::new(self.style)), MemoryLog::default());
         parts.genesis.as_mut().unwrap().cluster = ClusterId(0);
         Member::start(parts).await
     }
 
-    /// The member that can confirm that it leads.
+    /// Waits for a member that can confirm its leadership, and returns it.
     pub(crate) async fn leader(&self) -> &Node {
         for _ in 0..2000 {
             for node in &self.nodes {
@@ -244,10 +245,11 @@ impl Cluster {
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        panic!("nobody leads after 20 s");
+        panic!("no leader after 20 s");
     }
 
-    /// Waits until all members show the same lines, and returns them.
+    /// Waits until all members have the same lines, at least `lines` of them, and returns the
+    /// lines.
     pub(crate) async fn agreed(&self, lines: usize) -> Vec<String> {
         for _ in 0..1000 {
             let shown: Vec<_> = self.nodes.iter().map(|node| node.machine.lines()).collect();
@@ -267,7 +269,7 @@ impl Node {
         self.member.write(ask, Route::Here, 5 * SECOND).await
     }
 
-    /// From any node.
+    /// Like `push`, but forwards the write to the leader.
     pub(crate) async fn send(&self, line: &str) -> Result<Written<String>, WriteError> {
         let ask = Ask::Push(line.to_owned());
         self.member.write(ask, Route::Forward, 5 * SECOND).await
@@ -278,7 +280,7 @@ impl Node {
     }
 }
 
-/// Waits, in simulated time, until something holds.
+/// Waits, in simulated time, until a condition holds.
 pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     for _ in 0..2000 {
         if holds() {
@@ -286,5 +288,5 @@ pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("after 20 s: not {what}");
+    panic!("timed out after 20 s waiting until: {what}");
 }

@@ -1,10 +1,10 @@
-//! Members that join, move and leave, and leadership that is handed over.
+//! Members that join, move and leave, and leadership transfers.
 
 use super::*;
 use sqlrep_core::{MemberError, Role};
 
 impl Cluster {
-    /// No members yet.
+    /// Creates a cluster without members.
     pub(crate) fn of_nobody() -> Self {
         Self {
             board: Switchboard::default(),
@@ -17,7 +17,7 @@ impl Cluster {
         }
     }
 
-    /// Starts a member at an address and with a directory of its own.
+    /// Starts a member with the address and directory id of `peer`.
     pub(crate) async fn start_at(
         &mut self,
         id: u64,
@@ -43,13 +43,13 @@ impl Cluster {
         self.nodes.last().unwrap()
     }
 
-    /// Starts an empty member there.
+    /// Starts an empty member at `peer`.
     pub(crate) async fn start_new(&mut self, id: u64, peer: &Peer) -> &Node {
         let machine = Arc::new(List::new(self.style));
         self.start_at(id, peer, machine, MemoryLog::default()).await
     }
 
-    /// Stops a member and starts it again on what was durable, there.
+    /// Stops a member and restarts it at `peer` from its durable state.
     pub(crate) async fn restart_at(&mut self, id: u64, peer: &Peer) -> &Node {
         let old = self.take(id);
         old.member.stop().await;
@@ -72,7 +72,7 @@ impl Cluster {
     }
 }
 
-/// Waits, at most a minute of simulated time, until it is so.
+/// Waits for up to a minute of simulated time until a condition holds.
 pub(crate) async fn until(what: &str, is_so: impl Fn() -> bool) {
     for _ in 0..6000 {
         if is_so() {
@@ -80,7 +80,7 @@ pub(crate) async fn until(what: &str, is_so: impl Fn() -> bool) {
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("not within a minute: {what}");
+    panic!("timed out after a minute waiting until: {what}");
 }
 
 fn ids(node: &Node) -> Vec<u64> {
@@ -143,15 +143,15 @@ async fn a_learner_has_no_vote_until_it_is_promoted() {
     assert_eq!(cluster.node(2).member.status().role, Role::Learner);
     refused(
         leader.member.transfer(Some(node(2)), SECOND).await,
-        "no voter",
+        "not a voter",
     );
     join(true).await.unwrap();
     join(false).await.unwrap();
-    assert_eq!(voters(leader), [1, 2], "a voter stays one");
+    assert_eq!(voters(leader), [1, 2], "a join never demotes a voter");
 }
 
 #[tokio::test(start_paused = true)]
-async fn changes_that_come_at_once_are_made_one_after_the_other() {
+async fn concurrent_changes_are_serialized() {
     let mut cluster = Cluster::form(3, Style::Late).await;
     cluster.start(4).await;
     cluster.start(5).await;
@@ -173,7 +173,7 @@ async fn changes_that_come_at_once_are_made_one_after_the_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_joiner_that_never_catches_up_holds_up_nobody() {
+async fn joiner_that_never_catches_up_blocks_no_other_change() {
     let cluster = Cluster::form(3, Style::Late).await;
     let leader = cluster.leader().await;
     let others = cluster.followers(leader.id);
@@ -182,7 +182,7 @@ async fn a_joiner_that_never_catches_up_holds_up_nobody() {
             .member
             .join(node(4), Cluster::peer(4), true, 10 * SECOND),
         async {
-            until("it is a learner", || ids(leader).contains(&4)).await;
+            until("node 4 is a learner", || ids(leader).contains(&4)).await;
             let begun = tokio::time::Instant::now();
             others[0]
                 .member
@@ -196,12 +196,12 @@ async fn a_joiner_that_never_catches_up_holds_up_nobody() {
             ids(next)
         }
     );
-    assert!(joined.is_err(), "nobody runs there");
+    assert!(joined.is_err(), "node 4 is not running");
     assert_eq!(removed.len(), 2, "{removed:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removed_follower_says_so_and_disturbs_nobody() {
+async fn removed_follower_reports_its_removal_and_causes_no_election() {
     let cluster = Cluster::form(3, Style::Late).await;
     let leader = cluster.leader().await;
     let gone = cluster.followers(leader.id)[0];
@@ -209,7 +209,7 @@ async fn a_removed_follower_says_so_and_disturbs_nobody() {
     leader.member.remove(gone.id, 30 * SECOND).await.unwrap();
     assert_eq!(voters(leader).len(), 2);
     let term = leader.member.status().term;
-    until("it says so", || gone.member.status().removed).await;
+    until("the node reports its removal", || gone.member.status().removed).await;
     tokio::time::sleep(30 * SECOND).await;
     let status = leader.member.status();
     assert_eq!((status.role, status.term), (Role::Leader, term));
@@ -217,9 +217,9 @@ async fn a_removed_follower_says_so_and_disturbs_nobody() {
     leader.push("a").await.unwrap();
 }
 
-/// Rule 20: a leader that is removed hands over first.
+/// Rule 20: a leader that is being removed transfers leadership first.
 #[tokio::test(start_paused = true)]
-async fn a_removed_leader_hands_over_first() {
+async fn removed_leader_transfers_leadership_first() {
     for asks_itself in [true, false] {
         let cluster = Cluster::form(3, Style::Late).await;
         let old = cluster.leader().await;
@@ -229,19 +229,19 @@ async fn a_removed_leader_hands_over_first() {
         };
         asked.member.remove(old.id, 30 * SECOND).await.unwrap();
         let rest = cluster.followers(old.id);
-        until("a member leads", || {
+        until("a remaining member is the leader", || {
             rest.iter()
                 .any(|node| node.member.status().role == Role::Leader)
         })
         .await;
         rest[0].send("a").await.unwrap();
         assert!(!ids(rest[0]).contains(&old.id.get()));
-        until("it says so", || old.member.status().removed).await;
+        until("the node reports its removal", || old.member.status().removed).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_voter_stays_and_so_does_a_majority() {
+async fn removal_preserves_the_last_voter_and_a_quorum() {
     let single = Cluster::form(1, Style::Late).await;
     let leader = single.leader().await;
     refused(
@@ -287,7 +287,7 @@ async fn a_member_that_moved_is_found_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_directory_under_a_known_id_is_refused() {
+async fn different_directory_with_a_known_id_is_rejected() {
     let cluster = Cluster::form(3, Style::Late).await;
     let leader = cluster.leader().await;
     let asked = cluster.followers(leader.id)[0];
@@ -301,9 +301,10 @@ async fn another_directory_under_a_known_id_is_refused() {
     assert_eq!(ids(leader), [1, 2, 3]);
 }
 
-/// Under its name a node without its data is another member to Raft, and the one that it was is removed first.
+/// A node that has lost its data keeps its name but is a new member to Raft. Its old member is
+/// removed first.
 #[tokio::test(start_paused = true)]
-async fn a_node_without_its_data_takes_its_own_place() {
+async fn node_without_its_data_replaces_its_old_member() {
     let mut cluster = Cluster::form(3, Style::Late).await;
     cluster.leader().await.push("a").await.unwrap();
     let leader = cluster.leader().await.id.get();
@@ -330,7 +331,8 @@ async fn a_node_without_its_data_takes_its_own_place() {
     cluster.leader().await.push("b").await.unwrap();
 }
 
-/// Rule 20: leadership goes to whom it is given to, and what arrives meanwhile isn't lost.
+/// Rule 20: leadership moves to the chosen target, and requests that arrive during the transfer are
+/// not lost.
 #[tokio::test(start_paused = true)]
 async fn a_transfer_loses_no_request() {
     for (style, seed) in [Style::Late, Style::Ahead]
@@ -367,9 +369,9 @@ async fn a_transfer_loses_no_request() {
     }
 }
 
-/// Rule 20: a transfer that fails leaves the leader what it was, and it takes in requests again.
+/// Rule 20: after a failed transfer, the node remains the leader and accepts requests again.
 #[tokio::test(start_paused = true)]
-async fn a_failed_transfer_admits_again() {
+async fn writes_resume_after_a_failed_transfer() {
     let cluster = Cluster::form(3, Style::Late).await;
     let leader = cluster.leader().await;
     let away = cluster.followers(leader.id)[0];
@@ -387,16 +389,16 @@ async fn a_failed_transfer_admits_again() {
         matches!(transfer, Err(MemberError::Timeout { .. })),
         "{transfer:?}"
     );
-    assert!(held.unwrap() >= 2 * SECOND, "nothing is proposed meanwhile");
+    assert!(held.unwrap() >= 2 * SECOND, "nothing is proposed during the transfer");
     assert_eq!(cluster.leader().await.id, leader.id);
     leader.push("c").await.unwrap();
     cluster.board.heal();
     assert_eq!(cluster.agreed(3).await, ["a", "b", "c"]);
 }
 
-/// Rule 20: a target that takes leadership and vanishes doesn't end the cluster.
+/// Rule 20: the cluster recovers if the target of a transfer becomes unreachable.
 #[tokio::test(start_paused = true)]
-async fn a_target_that_never_takes_over_costs_an_election() {
+async fn cluster_recovers_if_the_target_never_takes_over() {
     let cluster = Cluster::form(3, Style::Late).await;
     let leader = cluster.leader().await;
     let away = cluster.followers(leader.id)[0];
@@ -413,9 +415,10 @@ async fn a_target_that_never_takes_over_costs_an_election() {
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
 }
 
-/// Rule 20: disks that stand still longer than one attempt lasts are waited for by whoever has the time.
+/// Rule 20: if disks stall for longer than one attempt, the transfer is retried until the caller's
+/// deadline.
 #[tokio::test(start_paused = true)]
-async fn a_transfer_outlasts_disks_that_stand_still() {
+async fn transfer_outlasts_stalled_disks() {
     for to_anybody in [true, false] {
         let (cluster, logs) = space::three(Style::Late).await;
         let leader = cluster.leader().await;
@@ -441,11 +444,11 @@ async fn a_transfer_outlasts_disks_that_stand_still() {
     }
 }
 
-/// Rule 20, and joining: who asked for a change sees it, in what the leader shows of its members, as soon as it is answered. Raft
-/// answers before it publishes, so on several threads a node that had just been let in could be told that it "was removed
-/// meanwhile", and a new cluster's second node ended with that.
+/// Rule 20: a membership change is visible in the leader's status as soon as the call returns. Raft
+/// responds before it publishes its metrics, so on a multi-threaded runtime a node that has just
+/// been added could otherwise be reported as removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_is_seen_once_it_is_answered() {
+async fn change_is_visible_once_the_call_returns() {
     let cluster = Cluster::form(1, Style::Late).await;
     let leader = cluster.leader().await;
     for turn in 0..300 {
@@ -453,16 +456,17 @@ async fn a_change_is_seen_once_it_is_answered() {
             .member
             .join(node(2), Cluster::peer(2), false, 30 * SECOND);
         join.await.unwrap();
-        assert_eq!(ids(leader), [1, 2], "let in, turn {turn}");
+        assert_eq!(ids(leader), [1, 2], "after joining, round {turn}");
         leader.member.remove(node(2), 30 * SECOND).await.unwrap();
-        assert_eq!(ids(leader), [1], "removed, turn {turn}");
+        assert_eq!(ids(leader), [1], "after removal, round {turn}");
     }
 }
 
-/// openraft asks that ids never return, because it knows members by nothing else. Here a directory that takes up an old id is on its way through a
-/// log in which that id was once the only voter, and is cut off there: it must not take that for its own.
+/// Openraft requires that ids are never reused, because it identifies members only by id. Here a
+/// new directory reuses an old id, and is partitioned while replaying a part of the log in which
+/// that id was the only voter. It must not elect itself.
 #[tokio::test(start_paused = true)]
-async fn an_id_that_returns_doesnt_lead_by_what_was_long_ago() {
+async fn reused_id_does_not_elect_itself_from_an_old_membership() {
     let mut settings = Settings::default();
     (settings.replication_window, settings.replication_bytes_max) = (1, 200);
     let mut cluster = Cluster::form_with(1, Style::Late, settings, 1).await;
@@ -503,7 +507,7 @@ async fn an_id_that_returns_doesnt_lead_by_what_was_long_ago() {
     let join = leader.member.join(node(1), again, true, 60 * SECOND);
     let cut_off = async {
         let held = || returned.member.status().last.map_or(0, |id| id.index.0);
-        until("it has some of the old entries", || held() > 20).await;
+        until("the node has some of the old entries", || held() > 20).await;
         cluster.board.isolate(node(1));
         tokio::time::sleep(20 * SECOND).await;
         assert!(held() < 150, "{}", held());
@@ -515,7 +519,7 @@ async fn an_id_that_returns_doesnt_lead_by_what_was_long_ago() {
     joined.unwrap();
     assert_eq!(cluster.agreed(200).await.len(), 200);
     assert_eq!(voters(cluster.leader().await), [1, 2, 3]);
-    // And it leads like any other.
+    // Once it has joined, the node can become the leader like any other voter.
     leader
         .member
         .transfer(Some(node(1)), 5 * SECOND)
@@ -524,9 +528,10 @@ async fn an_id_that_returns_doesnt_lead_by_what_was_long_ago() {
     cluster.node(1).push("more").await.unwrap();
 }
 
-/// A leader that reaches only a minority holds nobody back for ever: whoever hears it and the others may elect another one.
+/// A leader that reaches only a minority does not block an election forever. A follower that still
+/// receives its heartbeats eventually votes for another node.
 #[tokio::test(start_paused = true)]
-async fn a_leader_of_a_minority_makes_way() {
+async fn leader_of_a_minority_allows_an_election() {
     let cluster = Cluster::form(5, Style::Late).await;
     let old = cluster.leader().await;
     cluster.agreed(0).await;
@@ -535,11 +540,12 @@ async fn a_leader_of_a_minority_makes_way() {
         .iter()
         .filter(|node| node.id != old.id)
         .collect();
-    // The first one hears everybody but the last, which is down: no majority without it.
+    // `others[0]` reaches every node except `others[3]`, which is down. No majority is possible
+    // without `others[0]`.
     cluster.board.isolate(others[3].id);
     cluster.board.cut(old.id, others[1].id);
     cluster.board.cut(old.id, others[2].id);
-    until("another one leads", || {
+    until("another node is the leader", || {
         let leads = |node: &&Node| node.member.role() == Role::Leader;
         others[..3].iter().any(leads)
     })

@@ -1,4 +1,4 @@
-//! Members that come back elsewhere, and find each other by what they are.
+//! Members that restart at new addresses and recognize each other by identity.
 
 use super::bootstrap::{Entering, peer, plan};
 use super::*;
@@ -6,12 +6,12 @@ use membership::until;
 use sqlrep_core::{BootstrapPlan, Entered, MemberStatus, Role};
 use tokio::time::Instant;
 
-/// Of node `id` among the addresses.
+/// Returns the index of node `id` in an address list.
 fn place(id: u64) -> usize {
     usize::try_from(id).unwrap() - 1
 }
 
-/// A member that is down: its state and its log.
+/// A stopped member: its id, state and log.
 type Remains = (u64, Arc<List>, MemoryLog);
 
 fn at(id: u64, address: &str) -> Peer {
@@ -22,7 +22,7 @@ fn at(id: u64, address: &str) -> Peer {
     }
 }
 
-/// The plan of node `id` at `address`.
+/// Returns the plan for node `id` at `address`.
 fn plan_at(id: u64, address: &str, join: &[&str]) -> BootstrapPlan {
     BootstrapPlan {
         own: (node(id), at(id, address)),
@@ -36,7 +36,7 @@ const OLD: [&str; 3] = ["old-1", "old-2", "old-3"];
 const NEW: [&str; 3] = ["new-1", "new-2", "new-3"];
 
 impl Cluster {
-    /// Three members at the old addresses, with one line that all of them have.
+    /// Forms a cluster of three members at the old addresses and replicates one line.
     async fn at_old_addresses() -> Self {
         let mut cluster = Self::of_nobody();
         let mut entering = Vec::new();
@@ -73,7 +73,8 @@ impl Cluster {
         tokio::spawn(async move { member.enter(plan).await })
     }
 
-    /// Writes within five seconds of now, and waits until every member has everybody's address.
+    /// Checks that a write succeeds within five seconds, and waits until every member has all new
+    /// addresses.
     async fn found_again(&self, entering: Vec<Entering>, addresses: [&str; 3]) {
         let since = Instant::now();
         self.node(1).send("b").await.unwrap();
@@ -94,7 +95,7 @@ impl Cluster {
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_nodes_come_back_under_new_addresses() {
+async fn all_nodes_restart_at_new_addresses() {
     let mut cluster = Cluster::at_old_addresses().await;
     let mut entering = Vec::new();
     for (remains, address) in cluster.all_stopped().await.into_iter().zip(NEW) {
@@ -104,7 +105,7 @@ async fn all_nodes_come_back_under_new_addresses() {
     cluster.found_again(entering, NEW).await;
 }
 
-/// Nothing but the log tells who the members are: no state was made durable before they were killed.
+/// The membership is known only from the log, because the nodes were killed before any checkpoint.
 #[tokio::test(start_paused = true)]
 async fn nodes_that_have_applied_nothing_yet_are_found_too() {
     let mut cluster = Cluster::at_old_addresses().await;
@@ -118,7 +119,7 @@ async fn nodes_that_have_applied_nothing_yet_are_found_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_come_back_minutes_apart_are_found() {
+async fn nodes_that_restart_minutes_apart_are_found() {
     let mut cluster = Cluster::at_old_addresses().await;
     let mut entering = Vec::new();
     for (remains, address) in cluster.all_stopped().await.into_iter().zip(NEW) {
@@ -129,7 +130,8 @@ async fn nodes_that_come_back_minutes_apart_are_found() {
     cluster.found_again(entering, NEW).await;
 }
 
-/// Whoever moved names the old addresses only: through the one that still answers all find each other.
+/// The moved nodes are configured with only the old addresses, and find each other through the one
+/// that still works.
 #[tokio::test(start_paused = true)]
 async fn one_old_address_that_still_works_is_enough() {
     let addresses = ["old-1", "new-2", "new-3"];
@@ -140,7 +142,7 @@ async fn one_old_address_that_still_works_is_enough() {
             true => cluster.all_stopped().await,
             false => vec![cluster.stopped(2).await, cluster.stopped(3).await],
         };
-        // The one that stayed comes last.
+        // The node that has not moved restarts last.
         remains.reverse();
         for remains in remains {
             let plan = plan_at(remains.0, addresses[place(remains.0)], &OLD);
@@ -151,7 +153,7 @@ async fn one_old_address_that_still_works_is_enough() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_nodes_that_swapped_their_addresses_are_told_apart() {
+async fn two_nodes_that_swapped_addresses_are_distinguished() {
     let addresses = ["old-2", "old-1", "old-3"];
     for third_runs in [true, false] {
         let mut cluster = Cluster::at_old_addresses().await;
@@ -168,9 +170,10 @@ async fn two_nodes_that_swapped_their_addresses_are_told_apart() {
     }
 }
 
-/// Neither a stranger nor another directory under a member's id gets its place, wherever it is.
+/// Neither an unknown node nor a different directory with a member's id is accepted as that member,
+/// at any address.
 #[tokio::test(start_paused = true)]
-async fn nobody_else_is_taken_for_a_member() {
+async fn other_nodes_are_not_mistaken_for_members() {
     let mut cluster = Cluster::at_old_addresses().await;
     let mut remains = cluster.all_stopped().await;
     let mut wiped = plan_at(3, "new-3", &NEW);
@@ -181,7 +184,7 @@ async fn nobody_else_is_taken_for_a_member() {
     let first = cluster.back(remains.remove(0), first).await;
     tokio::time::sleep(60 * SECOND).await;
     let leads = cluster.node(1).member.role() == Role::Leader;
-    assert!(!leads, "two of three are strangers");
+    assert!(!leads, "the other two nodes are not members");
     for id in [3, 4] {
         assert_eq!(cluster.node(id).member.status().last, None, "node {id}");
     }

@@ -1,4 +1,4 @@
-//! Steps of a checkpoint beside a log that syncs.
+//! Pacing of checkpoint steps while the log is syncing.
 
 use super::*;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,7 +7,8 @@ use tokio::time::Instant;
 const PATIENCE: Duration = Duration::from_millis(20);
 const STEPS: u64 = 10;
 
-/// A member on its own whose checkpoints take [`STEPS`] steps before the last, and the looks that its log answers.
+/// Returns a single member whose checkpoints take [`STEPS`] steps before the last, and the counter
+/// that makes its log report syncs.
 async fn alone(patience: Duration) -> (Cluster, Arc<AtomicU64>) {
     let mut cluster = Cluster::unformed(0, Style::Late, quiet_rounds(), 1).await;
     let log = WatchedLog::default();
@@ -19,7 +20,7 @@ async fn alone(patience: Duration) -> (Cluster, Arc<AtomicU64>) {
     (cluster, log.looks)
 }
 
-/// No rounds but those that are asked for.
+/// Returns settings without periodic checkpoints.
 fn quiet_rounds() -> Settings {
     let mut settings = Settings::default();
     settings.checkpoint_every_ms = 1_000_000_000;
@@ -35,13 +36,13 @@ async fn round(node: &Node, now: bool) -> Duration {
     began.elapsed()
 }
 
-/// Rule 12: before each step a checkpoint lets the log's syncs go first, up to its patience, and always comes to its
-/// end; once the log is quiet it goes on at once.
+/// Rule 12: before each step, a checkpoint yields to log syncs for at most its patience, so it
+/// always finishes. It continues as soon as the log is idle.
 #[tokio::test(start_paused = true)]
-async fn a_checkpoint_yields_to_a_log_that_syncs_up_to_its_patience() {
+async fn checkpoint_yields_to_log_syncs_up_to_its_patience() {
     let (cluster, looks) = alone(PATIENCE).await;
     let node = cluster.leader().await;
-    assert_eq!(round(node, false).await, Duration::ZERO, "the log is quiet");
+    assert_eq!(round(node, false).await, Duration::ZERO, "the log is idle");
     looks.store(u64::MAX, Ordering::Release);
     let busy = round(node, false).await;
     let yielded = PATIENCE * u32::try_from(STEPS).unwrap();
@@ -52,10 +53,10 @@ async fn a_checkpoint_yields_to_a_log_that_syncs_up_to_its_patience() {
     assert!((ms(5)..ms(15)).contains(&short), "{short:?}");
 }
 
-/// Rule 12: a checkpoint of a state whose memory is full has no patience, and one that somebody waits for doesn't use
+/// Rule 12: a checkpoint does not yield if the state's memory is full or a caller is waiting for
 /// it.
 #[tokio::test(start_paused = true)]
-async fn a_checkpoint_that_is_in_a_hurry_yields_to_nobody() {
+async fn urgent_checkpoint_does_not_yield() {
     let (cluster, looks) = alone(Duration::ZERO).await;
     let node = cluster.leader().await;
     looks.store(u64::MAX, Ordering::Release);
@@ -64,7 +65,7 @@ async fn a_checkpoint_that_is_in_a_hurry_yields_to_nobody() {
     assert_eq!(
         round(node, true).await,
         Duration::ZERO,
-        "it is asked for now"
+        "the checkpoint is forced"
     );
     let began = Instant::now();
     let first = async {
@@ -81,9 +82,9 @@ async fn a_checkpoint_that_is_in_a_hurry_yields_to_nobody() {
     assert!((first..4 * PATIENCE).contains(&second), "{second:?}");
 }
 
-/// Rule 16: once the state isn't trusted any more, no further step of a checkpoint is made.
+/// Rule 16: no further checkpoint step runs once the state is untrusted.
 #[tokio::test(start_paused = true)]
-async fn a_checkpoint_under_way_ends_when_the_state_is_not_trusted_any_more() {
+async fn running_checkpoint_stops_when_the_state_becomes_untrusted() {
     let (cluster, looks) = alone(PATIENCE).await;
     let node = cluster.leader().await;
     looks.store(u64::MAX, Ordering::Release);
@@ -94,6 +95,6 @@ async fn a_checkpoint_under_way_ends_when_the_state_is_not_trusted_any_more() {
     };
     let (ended, ()) = tokio::join!(node.member.checkpoint(false), failing);
     let ended = ended.unwrap_err().to_string();
-    assert!(ended.contains("isn't trusted"), "{ended}");
+    assert!(ended.contains("untrusted state"), "{ended}");
     assert!(node.machine.steps.load(Ordering::Acquire) < STEPS);
 }

@@ -1,4 +1,4 @@
-//! A member that doesn't trust its own state, and one whose log has failed.
+//! Quarantined members, and members whose log has failed.
 
 use super::*;
 use sqlrep_core::Term;
@@ -10,10 +10,11 @@ fn settings() -> Settings {
     settings
 }
 
-/// Rule 16: out of service, a leader hands over, answers no reads and doesn't stand again; it goes on
-/// acknowledging, so the cluster keeps its quorum. A snapshot of the leader's brings it back.
+/// Rule 16: a quarantined leader transfers leadership, serves no reads and starts no elections. It
+/// still acknowledges entries, so the cluster keeps its quorum. A snapshot from the leader restores
+/// it.
 #[tokio::test(start_paused = true)]
-async fn a_leader_out_of_service_hands_over_and_goes_on_acknowledging() {
+async fn quarantined_leader_transfers_leadership_and_keeps_acknowledging() {
     for style in [Style::Late, Style::Ahead] {
         let cluster = Cluster::form_with(3, style, settings(), 1).await;
         let sick = cluster.leader().await;
@@ -22,7 +23,7 @@ async fn a_leader_out_of_service_hands_over_and_goes_on_acknowledging() {
         *sick.machine.failing.lock().unwrap() = Some((u64::MAX, Retry::Useless));
         let unknown = sick.push("b").await.unwrap_err();
         assert_eq!(unknown.retry(), Retry::Ambiguous, "{unknown}");
-        until("another leader", || {
+        until("another node is the leader", || {
             let leader = sick.member.status().leader;
             leader.is_some_and(|leader| leader != sick.id)
         })
@@ -31,7 +32,7 @@ async fn a_leader_out_of_service_hands_over_and_goes_on_acknowledging() {
             let read = sick.member.permit(level, ReadBound::default()).await;
             assert_eq!(read.unwrap_err(), ReadError::Quarantined);
         }
-        // One of the healthy ones is gone: no quorum without the sick one.
+        // Partition one healthy node, so that the quorum needs the quarantined node.
         let leader = cluster.leader().await;
         let third = cluster
             .nodes
@@ -42,15 +43,15 @@ async fn a_leader_out_of_service_hands_over_and_goes_on_acknowledging() {
         leader.push("c").await.unwrap();
         assert_eq!(leader.machine.lines(), ["a", "b", "c"]);
         assert_eq!(sick.machine.lines(), ["a"]);
-        assert!(sick.send("d").await.is_ok(), "it forwards");
+        assert!(sick.send("d").await.is_ok(), "a quarantined node still forwards writes");
         cluster.board.heal();
         back_in_service(&cluster, sick).await;
     }
 }
 
-/// Rule 16: it doesn't stand for election, whoever is gone.
+/// Rule 16: a quarantined member starts no election, even if the leader fails.
 #[tokio::test(start_paused = true)]
-async fn a_member_out_of_service_is_never_elected() {
+async fn quarantined_member_is_never_elected() {
     for seed in 1..=6 {
         let cluster = Cluster::form_with(3, Style::Late, settings(), seed).await;
         let leader = cluster.leader().await;
@@ -59,19 +60,20 @@ async fn a_member_out_of_service_is_never_elected() {
         let (sick, healthy) = (others.next().unwrap(), others.next().unwrap());
         *sick.machine.failing.lock().unwrap() = Some((u64::MAX, Retry::Useless));
         leader.push("a").await.unwrap();
-        until("out of service", || {
+        until("the node is out of service", || {
             sick.member.status().out_of_service.is_some()
         })
         .await;
         let before = leader.member.status().term;
         cluster.board.isolate(leader.id);
-        until("another leader", || {
+        until("the old leader is gone", || {
             sick.member.status().leader != Some(leader.id)
         })
         .await;
-        until("a leader", || sick.member.status().leader.is_some()).await;
+        until("there is a new leader", || sick.member.status().leader.is_some()).await;
         assert_eq!(sick.member.status().leader, Some(healthy.id), "seed {seed}");
-        // Had it been elected and handed over at once, that were two terms.
+        // If the quarantined node had been elected and had transferred leadership, the term would
+        // have increased by two.
         assert_eq!(
             healthy.member.status().term,
             Term(before.0 + 1),
@@ -81,7 +83,8 @@ async fn a_member_out_of_service_is_never_elected() {
     }
 }
 
-/// It misses what is purged meanwhile, so the leader sends a snapshot; then it may lead again.
+/// Makes the node miss purged entries, so that the leader sends it a snapshot, and checks that it
+/// can then be elected.
 async fn back_in_service(cluster: &Cluster, sick: &Node) {
     let healthy = || cluster.nodes.iter().filter(|node| node.id != sick.id);
     cluster.board.isolate(sick.id);
@@ -97,21 +100,22 @@ async fn back_in_service(cluster: &Cluster, sick: &Node) {
     .await;
     *sick.machine.failing.lock().unwrap() = None;
     cluster.board.heal();
-    until("in service", || {
+    until("the node is in service", || {
         sick.member.status().out_of_service.is_none()
     })
     .await;
     cluster.agreed(14).await;
-    // Only it may lead now: of the others one is away, and the other doesn't trust its state.
+    // Make it the only eligible node: one of the others is quarantined, and the other will be
+    // partitioned.
     let other = healthy().find(|node| node.id != leader.id).unwrap();
     *other.machine.failing.lock().unwrap() = Some((u64::MAX, Retry::Useless));
     cluster.leader().await.send("last").await.unwrap();
-    until("out of service", || {
+    until("the other node is out of service", || {
         other.member.status().out_of_service.is_some()
     })
     .await;
-    // It can be elected only with all that is committed.
-    until("caught up", || {
+    // The node can be elected only if it has all committed entries.
+    until("the node has caught up", || {
         sick.machine
             .lines()
             .last()
@@ -124,14 +128,14 @@ async fn back_in_service(cluster: &Cluster, sick: &Node) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_log_that_fails_for_good_ends_the_member_and_says_so() {
+async fn permanent_log_failure_is_reported_as_fatal() {
     let mut cluster = Cluster::unformed(0, Style::Late, Settings::default(), 1).await;
     let log = WatchedLog::default();
     cluster.start_watched(1, &log).await;
     cluster.bootstrap(1).await;
     let member = cluster.leader().await.member.clone();
     let waiting = tokio::time::timeout(60 * SECOND, member.failed()).await;
-    assert!(waiting.is_err(), "it works");
+    assert!(waiting.is_err(), "the member should not fail yet");
     log.broken.store(true, Ordering::Release);
     let (failed, written) = tokio::join!(member.failed(), cluster.nodes[0].push("a"));
     assert!(failed.to_string().contains("injected"), "{failed}");
@@ -147,9 +151,10 @@ async fn a_member_that_was_stopped_has_not_failed() {
     assert!(waiting.is_err());
 }
 
-/// Rule 21: how full Raft's channel to the state is can be seen: it fills while an entry can't be applied, and empties behind it.
+/// Rule 21: the status shows the backlog in Raft's state machine channel. It grows while an entry
+/// cannot be applied, and drains afterwards.
 #[tokio::test(start_paused = true)]
-async fn what_waits_for_a_state_that_is_stuck_is_told() {
+async fn status_reports_the_backlog_of_a_stuck_state_machine() {
     let cluster = Cluster::form(3, Style::Late).await;
     let leader = cluster.leader().await;
     leader.push("0").await.unwrap();
@@ -165,10 +170,10 @@ async fn what_waits_for_a_state_that_is_stuck_is_told() {
     for n in 1..20 {
         leader.push(&n.to_string()).await.unwrap();
     }
-    // The first of them is at work; the others wait behind it.
-    until("they wait", || stuck.member.status().unapplied == 18).await;
+    // The first entry is being retried, and the other 18 are queued.
+    until("the entries are queued", || stuck.member.status().unapplied == 18).await;
     assert_eq!(leader.member.status().unapplied, 0);
     *stuck.machine.failing.lock().unwrap() = None;
-    until("they are applied", || stuck.machine.lines().len() == 20).await;
+    until("the entries are applied", || stuck.machine.lines().len() == 20).await;
     assert_eq!(stuck.member.status().unapplied, 0);
 }

@@ -4,7 +4,8 @@ use super::*;
 use sqlrep_core::Lane;
 use std::sync::atomic::Ordering;
 
-/// Whether the node is caught up, and whether it serves a read with a freshness of one second.
+/// Returns whether the node is caught up, and whether it serves a read with a freshness of one
+/// second.
 async fn state(node: &Node) -> (bool, bool) {
     let bound = ReadBound {
         freshness: Some(SECOND),

@@ -1,4 +1,4 @@
-//! What reads may show.
+//! Consistency of reads at each level.
 
 use super::*;
 use sqlrep_core::ReadPermit;
@@ -21,7 +21,7 @@ async fn read(node: &Node, level: ReadLevel) -> Result<usize, ReadError> {
     Ok(again.map_or(shown, |_| node.machine.lines().len()))
 }
 
-/// Lines acknowledged so far: what a strict read that begins now has to show.
+/// Number of lines acknowledged so far, all of which a linearizable read that starts now must see.
 #[derive(Default)]
 struct Floor(Mutex<usize>);
 
@@ -36,7 +36,7 @@ impl Floor {
     }
 }
 
-/// Writes through `via` for a while.
+/// Writes through `via` for the duration `time`.
 async fn write_for(via: &Node, floor: &Floor, time: Duration) {
     let end = tokio::time::Instant::now() + time;
     while tokio::time::Instant::now() < end {
@@ -47,7 +47,7 @@ async fn write_for(via: &Node, floor: &Floor, time: Duration) {
     }
 }
 
-/// Reads on `node` for a while; how many were served.
+/// Reads on `node` for the duration `time`, and returns the number of successful reads.
 async fn read_for(node: &Node, level: ReadLevel, floor: &Floor, time: Duration) -> usize {
     let (end, mut served) = (tokio::time::Instant::now() + time, 0);
     while tokio::time::Instant::now() < end {
@@ -96,7 +96,8 @@ async fn strict_reads_show_what_was_acknowledged(level: ReadLevel, seed: u64) {
     assert!(floor.get() > 100);
 }
 
-/// Rule 43: on every node, the old leader that doesn't know yet that it is none included.
+/// Rule 43: linearizable reads are current on every node, including a deposed leader that does not
+/// know it yet.
 #[tokio::test(start_paused = true)]
 async fn linearizable_reads_are_never_stale() {
     for seed in 1..3 {
@@ -111,7 +112,7 @@ async fn strong_reads_are_never_stale() {
     Box::pin(reads).await;
 }
 
-/// Rule 42: on whichever node leads, through a leader that is cut off and leaderships that are handed over.
+/// Rule 42: weak reads are current on the leader, across a partition and leadership transfers.
 #[tokio::test(start_paused = true)]
 async fn weak_reads_are_never_stale() {
     for seed in 1..3 {
@@ -149,9 +150,10 @@ async fn weak_reads_are_never_stale() {
     }
 }
 
-/// Rule 43: a follower's waiting reads share the question to the leader, and those of the leader's rounds.
+/// Rule 43: a follower's waiting reads share one request to the leader, and such requests share the
+/// leader's rounds.
 #[tokio::test(start_paused = true)]
-async fn reads_that_wait_share_a_round() {
+async fn waiting_reads_share_a_round() {
     let cluster = Cluster::form(3, Style::Late).await;
     let leader = cluster.leader().await;
     cluster.agreed(0).await;
@@ -188,9 +190,9 @@ async fn reads_that_wait_share_a_round() {
     }
 }
 
-/// Rule 42: a leader knows its lease without asking Raft, before the rows are computed and afterwards.
+/// Rule 42: a leader checks its lease without querying Raft's task, both before and after a read.
 #[tokio::test(start_paused = true)]
-async fn weak_reads_ask_nobody_while_the_lease_is_known() {
+async fn weak_reads_need_no_round_while_the_lease_is_known() {
     for size in [1, 3] {
         let cluster = Cluster::form(size, Style::Late).await;
         let leader = cluster.leader().await;
@@ -206,10 +208,11 @@ async fn weak_reads_ask_nobody_while_the_lease_is_known() {
     }
 }
 
-/// Rule 42: where Raft has to be asked for the lease, all reads that wait share the question, before their rows are computed and
-/// again behind the last of them. A leader that needs nobody, and whose learner is gone, has no news of a lease.
+/// Rule 42: if Raft's task must be queried for the lease, all waiting reads share one query before
+/// they run and one afterwards. That happens on a sole voter whose learner is unreachable, because
+/// it gets no acknowledgements.
 #[tokio::test(start_paused = true)]
-async fn weak_reads_that_wait_share_the_question_after_the_lease() {
+async fn waiting_weak_reads_share_a_lease_query() {
     let mut cluster = Cluster::form(1, Style::Late).await;
     cluster.start(2).await;
     let (first, learner) = (cluster.leader().await, Cluster::peer(2));
@@ -228,11 +231,11 @@ async fn weak_reads_that_wait_share_the_question_after_the_lease() {
     let waiting = permits.iter().map(|permit| leader.member.recheck(permit));
     let rechecked = futures_util::future::join_all(waiting).await;
     assert!(rechecked.iter().all(|again| *again == Ok(None)));
-    assert!((1..=3).contains(&(asked() - begun)), "each is asked again");
+    assert!((1..=3).contains(&(asked() - begun)), "the lease is queried again after the reads");
 }
 
 #[tokio::test(start_paused = true)]
-async fn weak_reads_are_the_leaders() {
+async fn weak_reads_are_served_only_by_the_leader() {
     let cluster = Cluster::form(3, Style::Late).await;
     let leader = cluster.leader().await.id;
     cluster.agreed(0).await;
@@ -252,9 +255,10 @@ async fn weak(node: &Node) -> ReadPermit {
     permit.await.unwrap()
 }
 
-/// Rule 42: rows computed under a lease leave only while it lasts; later, only if nothing newer is committed.
+/// Rule 42: results computed under a lease are returned only while the lease is valid, or if
+/// nothing newer has been committed.
 #[tokio::test(start_paused = true)]
-async fn a_weak_read_whose_lease_ended_goes_on_as_a_linearizable_one() {
+async fn weak_read_whose_lease_expired_is_retried_as_linearizable() {
     let cluster = Cluster::form(3, Style::Late).await;
     let old = cluster.leader().await;
     old.push("a").await.unwrap();
@@ -268,16 +272,16 @@ async fn a_weak_read_whose_lease_ended_goes_on_as_a_linearizable_one() {
         tokio::time::sleep(SECOND).await;
         cluster.board.heal();
     });
-    let again = again.unwrap().expect("something newer is committed");
+    let again = again.unwrap().expect("a newer entry is committed");
     assert_eq!(again.level, ReadLevel::Linearizable);
     assert!(again.at > permit.at);
     assert!(old.machine.lines().contains(&"b".to_owned()));
 }
 
-/// Rule 42: members may have other times than their leader, as in any change of them one node after the other: it relies on none
-/// of its followers for longer than any of them promises.
+/// Rule 42: members may have different timeouts than the leader, for example during a rolling
+/// change. The leader's lease is never longer than any follower's.
 #[tokio::test(start_paused = true)]
-async fn no_lease_is_longer_than_what_other_members_promise() {
+async fn lease_is_not_longer_than_that_of_any_profile() {
     let mut cluster = Cluster::unformed(1, Style::Late, Settings::wide(), 1).await;
     cluster.settings = Settings::fast();
     for id in [2, 3] {
@@ -288,7 +292,7 @@ async fn no_lease_is_longer_than_what_other_members_promise() {
     let via = &cluster.nodes[1];
     while cluster.leader().await.id != old.id {
         let to = Some(old.id);
-        // Whatever became of it, who leads is looked at again.
+        // Ignore the result, because the loop checks the leader again.
         via.member.transfer(to, SECOND).await.ok();
     }
     old.push("a").await.unwrap();
@@ -299,10 +303,11 @@ async fn no_lease_is_longer_than_what_other_members_promise() {
     let lease = Duration::from_millis(Settings::wide().election_timeout_max_ms);
     assert!(since.elapsed() < lease, "{:?}", since.elapsed());
     let read = old.member.permit(ReadLevel::Weak, within(MS)).await;
-    assert!(read.is_err(), "it shows {:?}", old.machine.lines());
+    assert!(read.is_err(), "the old leader served {:?}", old.machine.lines());
 }
 
-/// Rule 42: where the shortest promise is over and another heartbeat isn't answered yet, a round confirms the leader.
+/// Rule 42: if the shortest lease has expired and the next heartbeat is not yet acknowledged, a
+/// round confirms leadership.
 #[tokio::test(start_paused = true)]
 async fn a_weak_read_between_two_leases_waits_for_a_round() {
     let cluster = Cluster::form_with(3, Style::Late, Settings::wide(), 1).await;
@@ -323,9 +328,10 @@ async fn a_weak_read_between_two_leases_waits_for_a_round() {
     assert!(waited.contains(&Duration::ZERO), "{waited:?}");
 }
 
-/// Rule 42: a leadership takes its lease along when it is handed over: the next leader waits for nobody's promise.
+/// Rule 42: a leadership transfer revokes the lease, because the new leader does not wait for it to
+/// expire.
 #[tokio::test(start_paused = true)]
-async fn no_lease_outlives_a_leadership_that_is_handed_over() {
+async fn lease_does_not_outlive_a_leadership_transfer() {
     let cluster = Cluster::form(3, Style::Late).await;
     let old = cluster.leader().await;
     old.push("a").await.unwrap();
@@ -338,7 +344,8 @@ async fn no_lease_outlives_a_leadership_that_is_handed_over() {
     let since = tokio::time::Instant::now();
     let hand_over = old.member.transfer(Some(next.id), SECOND);
     let meanwhile = async {
-        // What hands over is on its way; nobody's request for a vote is, and nothing else tells it that it leads no more.
+        // The transfer message is in flight, but no vote request is, so no message tells the old
+        // leader that it was replaced.
         tokio::time::sleep(way / 2).await;
         cluster.board.isolate(old.id);
         while next.push("b").await.is_err() {
@@ -347,16 +354,17 @@ async fn no_lease_outlives_a_leadership_that_is_handed_over() {
         let lease = Duration::from_millis(Settings::default().election_timeout_max_ms);
         assert!(since.elapsed() < lease / 2, "{:?}", since.elapsed());
         let late = tokio::time::timeout(way, old.member.recheck(&permit)).await;
-        assert!(late.is_err(), "nobody confirms what it saw: {late:?}");
+        assert!(late.is_err(), "the read must not be confirmed: {late:?}");
         let new = old.member.permit(ReadLevel::Weak, within(way)).await;
         assert!(new.is_err(), "{new:?}");
     };
     let (_, ()) = tokio::join!(hand_over, meanwhile);
 }
 
-/// Rule 42: what this leader has committed may be shown elsewhere before it is applied here, and a read that comes then shows it too.
+/// Rule 42: an entry may be visible on a follower before the leader has applied it. A weak read
+/// that arrives then must see it too.
 #[tokio::test(start_paused = true)]
-async fn a_weak_read_waits_for_what_others_may_show() {
+async fn weak_read_waits_for_entries_visible_on_followers() {
     let cluster = Cluster::form(3, Style::Late).await;
     let leader = cluster.leader().await;
     cluster.agreed(0).await;
@@ -364,22 +372,22 @@ async fn a_weak_read_waits_for_what_others_may_show() {
     let follower = cluster.nodes.iter().find(|node| node.id != leader.id);
     let follower = follower.unwrap();
     let written = async {
-        // One after the other, so that the second isn't handed to the apply worker with the first.
+        // Write sequentially, so that the two entries are not passed to the apply worker together.
         let second = async {
-            until("the first is shown", || follower.machine.lines() == ["a"]).await;
+            until("the follower has the first line", || follower.machine.lines() == ["a"]).await;
             leader.push("b").await
         };
         tokio::join!(leader.push("a"), second)
     };
     let read = async {
         let shown = |lines: usize| move |node: &Node| node.machine.lines().len() == lines;
-        until("both are shown", || shown(2)(follower)).await;
+        until("the follower has both lines", || shown(2)(follower)).await;
         let read = leader.member.permit(ReadLevel::Weak, within(60 * SECOND));
         let mut read = std::pin::pin!(read);
         let early = tokio::time::timeout(SECOND, &mut read).await;
         assert!(early.is_err(), "{early:?}");
         leader.machine.lines_max.store(1, Ordering::Release);
-        until("the first is applied", || shown(1)(leader)).await;
+        until("the leader has the first line", || shown(1)(leader)).await;
         let early = tokio::time::timeout(SECOND, &mut read).await;
         assert!(early.is_err(), "{early:?}");
         leader.machine.lines_max.store(u64::MAX, Ordering::Release);
@@ -394,7 +402,8 @@ async fn a_weak_read_waits_for_what_others_may_show() {
     );
 }
 
-/// Rule 42: cut off, nobody can say whether the rows still hold, so they don't leave.
+/// Rule 42: a partitioned leader cannot confirm that a read's results are current, so it does not
+/// return them.
 #[tokio::test(start_paused = true)]
 async fn a_weak_read_that_cannot_be_confirmed_fails() {
     let cluster = Cluster::form(3, Style::Late).await;
@@ -417,10 +426,10 @@ async fn a_weak_read_that_cannot_be_confirmed_fails() {
     );
 }
 
-/// Rule 25: what a leader computed without an entry leaves only when a round that began later has confirmed
-/// it: one that was overtaken without its knowledge shows nothing old.
+/// Rule 25: a reply without an entry is sent only after a later round has confirmed leadership, so
+/// a deposed leader returns no stale data.
 #[tokio::test(start_paused = true)]
-async fn an_old_leader_gives_no_reply_of_its_writer() {
+async fn deposed_leader_returns_no_unconfirmed_reply() {
     for style in [Style::Late, Style::Ahead] {
         let cluster = Cluster::form(3, style).await;
         let old = cluster.leader().await;
@@ -438,9 +447,10 @@ async fn an_old_leader_gives_no_reply_of_its_writer() {
     }
 }
 
-/// Rule 25: what was computed on an entry in flight leaves behind that entry, however soon the leader is confirmed.
+/// Rule 25: a reply that was computed on top of an entry in flight waits for that entry, even if
+/// leadership is confirmed earlier.
 #[tokio::test(start_paused = true)]
-async fn what_stands_on_an_entry_in_flight_waits_for_it() {
+async fn reply_waits_for_the_entry_in_flight_that_it_depends_on() {
     let cluster = Cluster::form(3, Style::Ahead).await;
     let leader = cluster.leader().await;
     cluster.agreed(0).await;
@@ -448,7 +458,7 @@ async fn what_stands_on_an_entry_in_flight_waits_for_it() {
     let follower = cluster.nodes.iter().find(|node| node.id != leader.id);
     let follower = follower.unwrap();
     let shown = async {
-        until("another node has it", || follower.machine.lines() == ["a"]).await;
+        until("a follower has the line", || follower.machine.lines() == ["a"]).await;
         let mut show = std::pin::pin!(leader.show());
         let early = tokio::time::timeout(SECOND, &mut show).await;
         assert!(early.is_err(), "{early:?}");
@@ -461,9 +471,10 @@ async fn what_stands_on_an_entry_in_flight_waits_for_it() {
     assert!(shown.at >= pushed.at);
 }
 
-/// A leader that is cut off stays leader by its own knowledge: what it shows grows old, and freshness says so.
+/// A partitioned leader still considers itself the leader, but its data becomes stale and fails the
+/// freshness check.
 #[tokio::test(start_paused = true)]
-async fn freshness_counts_on_a_leader_too() {
+async fn freshness_applies_to_a_leader_too() {
     let cluster = Cluster::form(3, Style::Late).await;
     let leader = cluster.leader().await;
     leader.push("one").await.unwrap();
@@ -485,7 +496,7 @@ async fn freshness_counts_on_a_leader_too() {
     assert!(fresh.is_ok(), "{fresh:?}");
 }
 
-/// A read replica shows what it has, also while nobody leads; a voter asks the leader.
+/// A read replica serves its local state even without a leader, while a voter requires the leader.
 #[tokio::test(start_paused = true)]
 async fn auto_is_none_on_a_learner_and_weak_on_a_voter() {
     let mut cluster = Cluster::form(1, Style::Late).await;
@@ -515,9 +526,9 @@ async fn auto_is_none_on_a_learner_and_weak_on_a_voter() {
     assert_eq!(auto(2).await.unwrap_err(), ReadError::NotLeader { leader });
 }
 
-/// Rule 43: an index of another cluster says nothing about this one, at whatever level and on whatever node.
+/// Rule 43: an index from another cluster is rejected at every level and on every node.
 #[tokio::test(start_paused = true)]
-async fn an_index_of_another_cluster_is_refused() {
+async fn index_of_another_cluster_is_rejected() {
     let cluster = Cluster::form(3, Style::Late).await;
     let at = cluster.leader().await.push("a").await.unwrap().at;
     cluster.agreed(1).await;
@@ -535,9 +546,10 @@ async fn an_index_of_another_cluster_is_refused() {
     }
 }
 
-/// However short its wait was, nobody is told of a timeout where the reason is that nobody leads.
+/// If there is no leader, clients get that error rather than a timeout, however short their
+/// deadline is.
 #[tokio::test(start_paused = true)]
-async fn without_a_leader_that_is_what_clients_are_told() {
+async fn missing_leader_is_reported_instead_of_a_timeout() {
     let cluster = Cluster::form(3, Style::Late).await;
     let old = cluster.leader().await.id;
     for id in 1..=3 {
@@ -554,7 +566,7 @@ async fn without_a_leader_that_is_what_clients_are_told() {
                 let told = told.unwrap_err().to_string();
                 assert_eq!(told, "leader not found", "{level:?} on node {}", node.id);
             }
-            // What the old leader has proposed is unknown.
+            // Skip the old leader, where a write is proposed and has an unknown outcome.
             if node.id != old {
                 let ask = Ask::Push("x".to_owned());
                 let told = node.member.write(ask, Route::Forward, wait).await;

@@ -1,4 +1,4 @@
-//! The leader removes silent members, but not for a silence that may be its own fault.
+//! The leader removes unresponsive members, unless the fault may be its own.
 
 use super::*;
 
@@ -18,7 +18,7 @@ async fn members(cluster: &Cluster) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pause_of_all_nodes_removes_nobody_and_a_lost_voter_is_removed() {
+async fn pause_of_all_nodes_removes_no_member_but_a_lost_voter_is_removed() {
     let cluster = reaping_cluster().await;
     for _ in 0..5 {
         // No task runs while the clock jumps.
@@ -31,12 +31,13 @@ async fn a_pause_of_all_nodes_removes_nobody_and_a_lost_voter_is_removed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_had_no_majority_removes_nobody() {
+async fn leader_without_a_majority_removes_no_member() {
     let cluster = reaping_cluster().await;
     for node in &cluster.nodes {
         cluster.board.isolate(node.id);
     }
-    // Longer than the timeout, and too short for the leader to make way for another one.
+    // This is longer than the removal timeout, but too short for the leader to pause its
+    // heartbeats.
     tokio::time::sleep(Duration::from_millis(3600)).await;
     cluster.board.heal();
     assert_eq!(members(&cluster).await, 3);

@@ -1,4 +1,4 @@
-//! A transport that writes down what members say to each other.
+//! A transport that records the messages between members.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
 
-/// From whom to whom.
+/// The sender and the receiver.
 type Way = (NodeId, NodeId);
 
-/// What was said since it was last asked for, without heartbeats, and without answers that tell nothing new.
+/// The messages since the last call to `take`, without heartbeats and repetitions.
 #[derive(Default)]
 pub(crate) struct Messages {
     lines: Vec<(Instant, Way, String)>,
@@ -30,7 +30,8 @@ impl Messages {
         self.lines.push((Instant::now(), way, said));
     }
 
-    /// In order of time; what is said at one time in order of the nodes, whichever task was first.
+    /// Returns the messages in time order. Simultaneous messages are sorted by node, so that the
+    /// result does not depend on task scheduling.
     pub(crate) fn take(&mut self) -> String {
         self.last.retain(|_, said| said.starts_with("stored"));
         let mut lines = std::mem::take(&mut self.lines);

@@ -33,8 +33,8 @@ impl Transport for Called {
     }
 }
 
-/// Starts the node `name` at node 1's address, on a new directory, as a cluster by itself. `called`
-/// is the node that a member's rejected call was for.
+/// Starts the node `name` at node 1's address, with a new directory and a plan for a single-node
+/// cluster. `called` is the node that a member's rejected call was meant for.
 async fn start_empty(
     cluster: &mut Cluster,
     name: u64,
@@ -61,7 +61,8 @@ async fn start_empty(
     started.member.enter(alone).await
 }
 
-/// A cluster that the nodes 2 and 3 have joined, and whose first node has been gone for a while.
+/// Returns a cluster that nodes 2 and 3 have joined, and whose first node has been down for
+/// `gone_for`.
 async fn without_first_node(voter: bool, gone_for: Duration) -> Cluster {
     let mut cluster = Cluster::of_nobody();
     for (id, join) in [(1, &[][..]), (2, &[1]), (3, &[1])] {
@@ -87,9 +88,9 @@ async fn a_first_node_that_lost_its_data_rejoins() {
     }
 }
 
-/// Read replicas call for no votes. Only their greetings reveal the cluster.
+/// Read replicas request no votes, so only their probes reveal the cluster.
 #[tokio::test(start_paused = true)]
-async fn no_second_cluster_is_formed_beside_one_that_has_no_leader() {
+async fn no_second_cluster_is_formed_while_the_first_has_no_leader() {
     let mut cluster = without_first_node(false, 60 * SECOND + WAIT / 10).await;
     let error = start_empty(&mut cluster, 1, None).await.unwrap_err();
     assert!(matches!(error, MemberError::Timeout { .. }), "{error}");

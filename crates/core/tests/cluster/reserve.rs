@@ -1,4 +1,4 @@
-//! The writer, reserved for one client's transaction.
+//! Interactive transactions with exclusive use of the writer.
 
 use super::*;
 use sqlrep_core::{Committing, Reserved, Stepped};
@@ -19,7 +19,7 @@ async fn commit(reserved: &mut Reserved<List>) -> Result<String, WriteError> {
     }
 }
 
-/// A write that waits in line once this returns.
+/// Starts a write, which is queued by the time this function returns.
 async fn behind(node: &Node, line: &str) -> JoinHandle<Result<Written<String>, WriteError>> {
     let (member, ask) = (node.member.clone(), Ask::Push(line.to_owned()));
     let sent = tokio::spawn(async move { member.write(ask, Route::Here, 5 * SECOND).await });
@@ -27,9 +27,10 @@ async fn behind(node: &Node, line: &str) -> JoinHandle<Result<Written<String>, W
     sent
 }
 
-/// Rule 41: each has its turn in the order of arrival; what waits behind a transaction runs on what it committed.
+/// Rule 41: requests and transactions are served in arrival order, and a request that waits for a
+/// transaction sees its changes.
 #[tokio::test(start_paused = true)]
-async fn requests_and_transactions_stand_in_one_line() {
+async fn requests_and_transactions_share_one_queue() {
     for size in [1, 3] {
         let cluster = Cluster::form(size, Style::Ahead).await;
         let leader = cluster.leader().await;
@@ -55,7 +56,7 @@ async fn requests_and_transactions_stand_in_one_line() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_cant_be_committed_stays_open_and_what_is_over_is_over() {
+async fn failed_commit_stays_open_and_an_ended_transaction_rejects_calls() {
     let cluster = Cluster::form(3, Style::Ahead).await;
     let leader = cluster.leader().await;
     let mut open = reserve(leader).await;
@@ -75,9 +76,10 @@ async fn what_cant_be_committed_stays_open_and_what_is_over_is_over() {
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
 }
 
-/// Rule 41: the wait for a turn is bounded, and so is that of requests behind a transaction: both are told that nothing was done.
+/// Rule 41: both a reservation and a write that wait for a transaction time out as definitely not
+/// executed.
 #[tokio::test(start_paused = true)]
-async fn a_wait_ends_in_time_and_leaves_no_gap() {
+async fn waiting_times_out_and_does_not_block_the_queue() {
     let cluster = Cluster::form(3, Style::Ahead).await;
     let leader = cluster.leader().await;
     let held = reserve(leader).await;
@@ -91,7 +93,8 @@ async fn a_wait_ends_in_time_and_leaves_no_gap() {
     assert_eq!(cluster.agreed(1).await, ["b"]);
 }
 
-/// Rule 20: handing over waits for no client that thinks, and tells it at once; who waits in line goes to the next leader.
+/// Rule 20: a transfer aborts an idle transaction immediately and notifies its client. Queued
+/// writes go to the new leader.
 #[tokio::test(start_paused = true)]
 async fn a_transfer_ends_a_transaction() {
     let cluster = Cluster::form(3, Style::Ahead).await;
@@ -112,10 +115,10 @@ async fn a_transfer_ends_a_transaction() {
     assert_eq!(cluster.agreed(1).await, ["b"]);
 }
 
-/// Rule 25: nothing is shown of a state that may never have been, nor under a leadership that is over: without a majority no
-/// transaction begins, and a commit has no outcome.
+/// Rule 25: a transaction sees no uncommitted state and runs under no expired leadership. Without a
+/// majority, no transaction begins and a commit has an unknown outcome.
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_is_cut_off_lends_nothing() {
+async fn partitioned_leader_grants_no_reservation() {
     let cluster = Cluster::form(3, Style::Ahead).await;
     let leader = cluster.leader().await;
     let mut held = reserve(leader).await;
@@ -126,7 +129,7 @@ async fn a_leader_that_is_cut_off_lends_nothing() {
     let begun = leader.member.reserve(None, 2 * SECOND).await.err();
     assert!(begun.is_some());
     cluster.board.heal();
-    until("another write is done", || {
+    until("all nodes have a leader", || {
         cluster
             .nodes
             .iter()
@@ -138,9 +141,9 @@ async fn a_leader_that_is_cut_off_lends_nothing() {
     assert!(lines == ["b"] || lines == ["a", "b"], "{lines:?}");
 }
 
-/// A mode that needs no writer for transactions says so.
+/// A mode that does not use the writer for transactions rejects reservations.
 #[tokio::test(start_paused = true)]
-async fn where_nothing_runs_ahead_nothing_is_lent() {
+async fn reservation_is_unsupported_without_speculative_execution() {
     let cluster = Cluster::form(1, Style::Late).await;
     let leader = cluster.leader().await;
     let refused = leader.member.reserve(None, SECOND).await.err();
@@ -148,9 +151,9 @@ async fn where_nothing_runs_ahead_nothing_is_lent() {
     leader.push("a").await.unwrap();
 }
 
-/// Whoever asks for a commit's outcome under its key gets an answer that lasts.
+/// Resolving a commit's outcome through its key gives a final result.
 #[tokio::test(start_paused = true)]
-async fn a_key_tells_whether_a_commit_was_done() {
+async fn key_determines_whether_a_commit_took_effect() {
     let cluster = Cluster::form(3, Style::Ahead).await;
     let leader = cluster.leader().await;
     let key = |name: &str| IdempotencyKey::new(name).unwrap();

@@ -1,7 +1,9 @@
-//! Situations that one can read: each script of `tests/scenarios` is what happens, and what members say to each other meanwhile. It
-//! fails when a message changes; `UPDATE_GOLDENFILES=1` writes down what is said now, to be read before it is committed.
+//! Readable scenarios. Each script in `tests/scenarios` lists commands, and the messages that
+//! members exchange in response. A test fails when a message changes. Set `UPDATE_GOLDENFILES=1` to
+//! record the current messages, and review them before committing.
 //!
-//! Heartbeats, and what repeats itself, are left out. Time is simulated and passes only while a command runs.
+//! Heartbeats and repeated messages are omitted. Time is simulated and advances only while a
+//! command runs.
 
 use super::recorded::{Messages, Recorded};
 use super::*;
@@ -13,30 +15,30 @@ use std::str::FromStr;
 use std::sync::Mutex;
 use tokio::runtime::{Builder, Runtime};
 
-/// Behind a command, until followers have heard of a commit.
+/// Time to wait after a command, so that followers learn of a commit.
 const SETTLE: Duration = Duration::from_millis(60);
 
-/// So that what one node says comes behind what it has heard.
+/// A nonzero latency, so that each response is recorded after its request.
 const LATENCY: Duration = Duration::from_millis(1);
 
 #[derive(goldenscript::Command)]
 enum Command {
-    /// Forms a cluster of so many members; in page mode the leader executes.
+    /// Forms a cluster of `size` members. In page mode the leader executes requests.
     Cluster {
         size: u64,
         #[arg(key, optional)]
         page: bool,
-        /// Applied entries that stay in the log.
+        /// Number of applied entries to keep in the log.
         #[arg(key)]
         retention: Option<u64>,
     },
-    /// Starts a new, empty member, on a disk of another number than its own if that is said.
+    /// Starts a new, empty member. `disk` sets a directory id that differs from the node id.
     Start {
         node: u64,
         #[arg(key)]
         disk: Option<u64>,
     },
-    /// Adds a line to the replicated list, through any node.
+    /// Appends a line to the replicated list, through any node.
     Write {
         node: u64,
         line: String,
@@ -49,11 +51,11 @@ enum Command {
         #[arg(key)]
         level: Level,
     },
-    /// Lets time pass.
+    /// Advances the clock.
     Sleep {
         ms: u64,
     },
-    /// Nothing gets from one node to the other, nor back.
+    /// Drops all messages between two nodes.
     Cut {
         a: u64,
         b: u64,
@@ -62,15 +64,15 @@ enum Command {
         node: u64,
     },
     Heal,
-    /// Ends a member as a crash does.
+    /// Crashes a member.
     Kill {
         node: u64,
     },
-    /// Starts it on its log, and on what was durable of its state.
+    /// Restarts a member from its log and durable state.
     Restart {
         node: u64,
     },
-    /// Stops a member in order.
+    /// Shuts a member down gracefully.
     Stop {
         node: u64,
     },
@@ -85,20 +87,20 @@ enum Command {
     Transfer {
         to: u64,
     },
-    /// Changes a line of one node's list behind everybody's back.
+    /// Silently modifies a line of one node's list.
     Corrupt {
         node: u64,
     },
-    /// Asks all members for their checksums.
+    /// Compares the checksums of all members.
     Compare {
         node: u64,
     },
     Checkpoint {
         node: u64,
     },
-    /// Who leads, and how each member is.
+    /// Prints the role and state of each member.
     Status,
-    /// A member's log.
+    /// Prints a member's log.
     Log {
         node: u64,
     },
@@ -115,12 +117,12 @@ impl FromStr for Level {
             "weak" => ReadLevel::Weak,
             "linearizable" => ReadLevel::Linearizable,
             "strong" => ReadLevel::Strong,
-            _ => return Err(format!("no level {text}")),
+            _ => return Err(format!("unknown level {text}")),
         }))
     }
 }
 
-/// What was left of a member that was killed.
+/// The state and log of a killed member.
 struct Left {
     id: u64,
     machine: Arc<List>,
@@ -147,7 +149,7 @@ impl Scenario {
     }
 }
 
-/// A scenario's cluster, and what members say in it.
+/// A scenario's cluster and its recorded messages.
 struct Scene<'a> {
     cluster: &'a mut Cluster,
     messages: Arc<Mutex<Messages>>,
@@ -157,7 +159,7 @@ struct Scene<'a> {
 impl Scene<'_> {
     fn member(&self, id: u64) -> &Node {
         let is_it = |one: &&Node| one.id == node(id);
-        self.cluster.nodes.iter().find(is_it).expect("it runs")
+        self.cluster.nodes.iter().find(is_it).expect("the node is running")
     }
 
     async fn start(&mut self, id: u64, machine: List, log: MemoryLog) {
@@ -175,10 +177,10 @@ impl Scene<'_> {
         self.cluster.start_parts(parts, log).await;
     }
 
-    /// Takes the member out without a word.
+    /// Removes the member without a graceful shutdown.
     fn kill(&mut self, id: u64) {
         let at = self.cluster.nodes.iter().position(|one| one.id == node(id));
-        let Node { machine, log, .. } = self.cluster.nodes.remove(at.expect("it runs"));
+        let Node { machine, log, .. } = self.cluster.nodes.remove(at.expect("the node is running"));
         self.left.push(Left { id, machine, log });
     }
 
@@ -190,7 +192,7 @@ impl Scene<'_> {
                     self.start(id, List::new(style), MemoryLog::default()).await;
                 }
                 self.cluster.bootstrap(*size).await;
-                format!("node {} leads", self.cluster.leader().await.id)
+                format!("node {} is the leader", self.cluster.leader().await.id)
             }
             Command::Start { node: id, disk } => {
                 let (machine, log) = (List::new(style), MemoryLog::default());
@@ -209,7 +211,7 @@ impl Scene<'_> {
                         written.at,
                         written.by,
                         if written.replayed {
-                            ", done before"
+                            ", replayed"
                         } else {
                             ""
                         }
@@ -250,7 +252,7 @@ impl Scene<'_> {
             }
             Command::Restart { node } => {
                 let at = self.left.iter().position(|left| left.id == *node);
-                let left = self.left.remove(at.expect("it was killed"));
+                let left = self.left.remove(at.expect("the node was killed"));
                 let machine = List::on(style, left.machine.durable_state());
                 self.start(*node, machine, left.log).await;
                 String::new()
@@ -289,7 +291,7 @@ impl Scene<'_> {
                 match found.equal() {
                     Some(true) => "equal".to_owned(),
                     Some(false) => "different".to_owned(),
-                    None => "not known".to_owned(),
+                    None => "inconclusive".to_owned(),
                 }
             }
             Command::Checkpoint { node } => {
@@ -308,7 +310,7 @@ impl Scene<'_> {
         for node in nodes {
             let status = node.member.status();
             let role = match status.role {
-                Role::Leader => "leads",
+                Role::Leader => "leader",
                 Role::Learner => "learner",
                 Role::Follower => "follower",
                 Role::Candidate => "candidate",
@@ -349,7 +351,7 @@ impl Scene<'_> {
 
 fn outcome(done: Result<(), MemberError>) -> String {
     done.err()
-        .map_or("done".to_owned(), |error| error.to_string())
+        .map_or("ok".to_owned(), |error| error.to_string())
 }
 
 impl Runner for Scenario {
@@ -374,7 +376,7 @@ impl Runner for Scenario {
             cluster: self
                 .cluster
                 .as_mut()
-                .ok_or("the first command is cluster")?,
+                .ok_or("the first command must be cluster")?,
             messages: self.messages.clone(),
             left: &mut self.left,
         };

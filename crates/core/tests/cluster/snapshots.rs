@@ -1,20 +1,22 @@
-//! Snapshots that take long, stall, or are overtaken.
+//! Snapshot transfers that are slow, stalled, interrupted or superseded.
 
 use super::*;
 use sqlrep_core::{FrameSender, Lane, Link, SnapshotSource, StateMachine, TransportError, Which};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Fifty windows of chunks, each a round trip.
+/// Fifty windows of chunks, each of which takes a round trip.
 const LINES: usize = 1600;
 
-/// A cluster in which one member needs a snapshot of [`LINES`] chunks, on a slow network: about two seconds.
+/// Returns a cluster in which one member needs a snapshot of [`LINES`] chunks, which takes about
+/// two seconds on a slow network.
 async fn one_behind(settings: Settings) -> (Cluster, usize, usize) {
     let cluster = Cluster::form_with(3, Style::Late, settings, 1).await;
     falls_behind(cluster, LINES).await
 }
 
-/// One member of `cluster` is cut off and needs a snapshot of `lines` chunks, and a few more.
+/// Partitions one member of `cluster` until it needs a snapshot of slightly more than `lines`
+/// chunks. Returns the positions of the leader and of that member in `cluster.nodes`.
 pub(crate) async fn falls_behind(cluster: Cluster, lines: usize) -> (Cluster, usize, usize) {
     let leader = cluster.leader().await;
     cluster.agreed(0).await;
@@ -50,7 +52,7 @@ pub(crate) fn short_log() -> Settings {
     settings
 }
 
-/// Makes everything durable that there is, again and again, and writes meanwhile.
+/// Writes a line and forces a checkpoint, `rounds` times.
 pub(crate) async fn go_on(leader: &Node, rounds: usize, line: &str) {
     for _ in 0..rounds {
         leader.push(line).await.unwrap();
@@ -63,10 +65,10 @@ fn floor(node: &Node) -> Option<LogIndex> {
     node.member.status().floor
 }
 
-/// Rules 17 and 18: a transfer takes as long as bytes are acknowledged; the log behind it stays meanwhile, so one
-/// snapshot is enough.
+/// Rules 17 and 18: a transfer continues as long as bytes are acknowledged. The log entries after
+/// the snapshot are retained in the meantime, so one snapshot is enough.
 #[tokio::test(start_paused = true)]
-async fn a_long_transfer_is_waited_for_and_the_log_behind_it_stays() {
+async fn long_transfer_completes_and_the_log_after_it_is_retained() {
     let (cluster, leader, behind) = one_behind(short_log()).await;
     let (leader, behind) = (&cluster.nodes[leader], &cluster.nodes[behind]);
     cluster.board.set_latency(Duration::from_millis(20));
@@ -77,14 +79,15 @@ async fn a_long_transfer_is_waited_for_and_the_log_behind_it_stays() {
     assert_eq!(
         behind.machine.installs.load(Ordering::Relaxed),
         0,
-        "under way"
+        "the transfer is still in progress"
     );
-    assert!(floor(leader) <= Some(held), "{:?} is needed next", held);
+    assert!(floor(leader) <= Some(held), "the entries after {:?} are still needed", held);
     cluster.agreed(LINES + 9).await;
     assert_eq!(behind.machine.installs.load(Ordering::Relaxed), 1);
 }
 
-/// Rules 11 and 18: when nothing is acknowledged any more and the time to go on is over, the transfer ends and holds nothing.
+/// Rules 11 and 18: once acknowledgements stop and the resume period has passed, the transfer ends
+/// and releases the log.
 #[tokio::test(start_paused = true)]
 async fn a_stalled_transfer_ends() {
     let mut settings = short_log();
@@ -99,7 +102,7 @@ async fn a_stalled_transfer_ends() {
     go_on(leader, 10, "on").await;
     tokio::time::sleep(11 * SECOND).await;
     go_on(leader, 5, "on").await;
-    assert!(floor(leader) <= Some(held), "it may go on");
+    assert!(floor(leader) <= Some(held), "the transfer may still resume");
     tokio::time::sleep(5 * SECOND).await;
     go_on(leader, 5, "on").await;
     assert!(floor(leader) > Some(held), "{:?}", leader.member.status());
@@ -107,9 +110,10 @@ async fn a_stalled_transfer_ends() {
     cluster.agreed(LINES + 24).await;
 }
 
-/// Rule 17: a transfer holds the log up to a bound; beyond it the log goes, and another snapshot follows.
+/// Rule 17: a transfer retains the log only up to a limit. Beyond that, the log is purged and
+/// another snapshot follows.
 #[tokio::test(start_paused = true)]
-async fn a_transfer_that_holds_too_much_of_the_log_is_given_up() {
+async fn transfer_that_retains_too_much_log_is_abandoned() {
     let mut settings = short_log();
     settings.log_retention_max_bytes = 1 << 20;
     let (cluster, leader, behind) = one_behind(settings).await;
@@ -123,18 +127,19 @@ async fn a_transfer_that_holds_too_much_of_the_log_is_given_up() {
     assert_eq!(
         behind.machine.installs.load(Ordering::Relaxed),
         0,
-        "under way"
+        "the transfer is still in progress"
     );
     assert!(floor(leader) > Some(held), "{:?}", leader.member.status());
-    // The second one waits for an offer every few lines.
+    // Lower the latency, because the second snapshot waits for an offer every few lines.
     cluster.board.set_latency(Duration::from_millis(5));
     cluster.agreed(LINES + 9).await;
     assert!(behind.machine.installs.load(Ordering::Relaxed) >= 2);
 }
 
-/// Rule 17: what a former leader held for its own transfer is over when it takes in a snapshot itself: the log goes on behind that.
+/// Rule 17: when a former leader installs a snapshot, the holds of its own transfers are cancelled,
+/// and its log continues after the snapshot.
 #[tokio::test(start_paused = true)]
-async fn a_former_leaders_transfer_holds_nothing_behind_an_install() {
+async fn installing_a_snapshot_cancels_a_former_leaders_holds() {
     let mut settings = short_log();
     // A hold outlives its transfer by two rounds.
     settings.checkpoint_every_ms = 15_000;
@@ -149,7 +154,7 @@ async fn a_former_leaders_transfer_holds_nothing_behind_an_install() {
     cluster.board.set_latency(Duration::from_millis(1));
     let others = || cluster.nodes.iter().filter(|node| node.id != former.id);
     let leads = |node: &&Node| node.member.role() == sqlrep_core::Role::Leader;
-    until("another one leads", || others().any(|node| leads(&node))).await;
+    until("another node is the leader", || others().any(|node| leads(&node))).await;
     let next = others().find(leads).unwrap();
     next.send("first").await.unwrap();
     go_on(next, 5, "on").await;
@@ -159,16 +164,16 @@ async fn a_former_leaders_transfer_holds_nothing_behind_an_install() {
         former.machine.installs.load(Ordering::Relaxed) > 0
     })
     .await;
-    next.push("behind it").await.unwrap();
+    next.push("after the snapshot").await.unwrap();
     assert_eq!(
         cluster.agreed(LINES + 11).await.last().unwrap(),
-        "behind it"
+        "after the snapshot"
     );
 }
 
-/// Rules 5 and 29: a node that took in a snapshot answers a retry as the others do.
+/// Rules 5 and 29: a node that has installed a snapshot responds to a retry like the other nodes.
 #[tokio::test(start_paused = true)]
-async fn keys_come_with_a_snapshot() {
+async fn snapshot_includes_idempotency_keys() {
     let (cluster, leader, behind) = one_behind(short_log()).await;
     let (leader, behind) = (&cluster.nodes[leader], &cluster.nodes[behind]);
     let write = |node: &Node| {
@@ -197,16 +202,17 @@ async fn keys_come_with_a_snapshot() {
     assert!(retry.replayed && retry.by == behind.id);
 }
 
-/// The snapshot lane of all members: links break behind so many frames, and are counted.
+/// Breaks the snapshot links of all members after a given number of frames, and counts the frames.
 #[derive(Default)]
 pub(crate) struct Breaks {
-    /// Frames until each of the next links breaks; the last figure is for all that follow.
+    /// The number of frames after which each successive link breaks. The last number applies to all
+    /// further links.
     frames: Mutex<Vec<usize>>,
-    /// Whether the receiver doesn't notice.
+    /// Whether a link breaks without the receiver noticing.
     are_silent: AtomicBool,
-    /// The links that it didn't notice of.
+    /// The silently broken links, which are kept open.
     kept: Mutex<Vec<Box<dyn FrameSender>>>,
-    /// Frames that each link took, its head too.
+    /// The number of frames sent on each link, including the header.
     taken: Mutex<Vec<usize>>,
 }
 
@@ -216,7 +222,7 @@ struct Breaking {
 }
 
 struct BreakingSender {
-    /// None: broken.
+    /// `None` once the link is broken.
     sender: Option<Box<dyn FrameSender>>,
     link: usize,
     left: usize,
@@ -227,7 +233,7 @@ struct BreakingSender {
 impl FrameSender for BreakingSender {
     async fn send(&mut self, frame: Bytes) -> Result<(), TransportError> {
         if self.left == 0 {
-            // All that is out arrives and is acknowledged before.
+            // Let the frames in flight arrive and be acknowledged first.
             tokio::time::sleep(Duration::from_millis(1)).await;
             let broken = self.sender.take();
             if self.breaks.are_silent.load(Ordering::Acquire) {
@@ -283,7 +289,8 @@ impl Transport for Breaking {
     }
 }
 
-/// A cluster with one member that needs a snapshot, over links that break behind so many frames.
+/// Returns a cluster with one member that needs a snapshot, over links that break after the given
+/// numbers of frames.
 pub(crate) async fn behind_breaks(frames: &[usize]) -> (Cluster, usize, usize, Arc<Breaks>) {
     let mut cluster = Cluster::unformed(0, Style::Late, short_log(), 1).await;
     let breaks = Arc::new(Breaks::default());
@@ -298,11 +305,12 @@ pub(crate) async fn behind_breaks(frames: &[usize]) -> (Cluster, usize, usize, A
     (cluster, leader, behind, breaks)
 }
 
-/// A cluster whose first transfer broke behind so many frames, then another node came to lead; which that is and which is behind,
-/// cut off still.
+/// Returns a cluster whose first transfer broke after `frames` frames and whose leadership was then
+/// transferred, with the positions of the new leader and of the lagging member, which is still
+/// partitioned.
 pub(crate) async fn broken_and_handed_on(frames: usize) -> (Cluster, usize, usize, Arc<Breaks>) {
     let (cluster, leader, behind, breaks) = behind_breaks(&[frames, usize::MAX]).await;
-    // Of three.
+    // The third of the positions 0, 1 and 2.
     let next = 3 - leader - behind;
     let [leader, next_one, behind_one] = [leader, next, behind].map(|at| &cluster.nodes[at]);
     cluster.board.heal();
@@ -312,7 +320,7 @@ pub(crate) async fn broken_and_handed_on(frames: usize) -> (Cluster, usize, usiz
     until("purged", || next_one.member.status().purged.is_some()).await;
     let handed = leader.member.transfer(Some(next_one.id), 5 * SECOND).await;
     handed.unwrap();
-    until("it leads", || {
+    until("the target is the leader", || {
         next_one.member.status().leader == Some(next_one.id)
     })
     .await;
@@ -321,7 +329,7 @@ pub(crate) async fn broken_and_handed_on(frames: usize) -> (Cluster, usize, usiz
     (cluster, next, behind, breaks)
 }
 
-/// Chunks of the leader's newest snapshot, and their bytes.
+/// Returns the number of chunks and bytes in the leader's newest snapshot.
 pub(crate) fn whole(leader: &Node) -> (usize, u64) {
     let mut source = leader.machine.snapshot(Which::Newest).unwrap().unwrap();
     let (mut chunks, mut bytes) = (0, 0);
@@ -336,9 +344,10 @@ pub(crate) fn taken(breaks: &Breaks) -> Vec<usize> {
     breaks.taken.lock().unwrap().clone()
 }
 
-/// Rule 11: a transfer that breaks behind any of its chunks goes on there; the second link brings the rest and nothing else.
+/// Rule 11: a transfer that breaks after any chunk resumes there, and the second link carries only
+/// the remainder.
 #[tokio::test(start_paused = true)]
-async fn a_transfer_goes_on_behind_the_chunk_where_it_broke() {
+async fn transfer_resumes_after_the_last_received_chunk() {
     for place in 1.. {
         let (cluster, leader, behind, breaks) = behind_breaks(&[1 + place, usize::MAX]).await;
         let (leader, behind) = (&cluster.nodes[leader], &cluster.nodes[behind]);
@@ -349,22 +358,23 @@ async fn a_transfer_goes_on_behind_the_chunk_where_it_broke() {
         let counts = leader.member.status().counts;
         assert_eq!(behind.machine.installs.load(Ordering::Relaxed), 1);
         if place > chunks {
-            assert_eq!(taken(&breaks), [1 + chunks + 1], "it didn't break");
+            assert_eq!(taken(&breaks), [1 + chunks + 1], "the link should not break");
             assert_eq!(counts.snapshot_resumes, 0);
             break;
         }
         let rest = chunks - place;
         assert_eq!(taken(&breaks), [1 + place, 1 + rest + 1]);
-        assert_eq!(counts.snapshot_resumes, 1, "behind {place}");
-        // The link broke before the next chunk, or the end, was out.
+        assert_eq!(counts.snapshot_resumes, 1, "after chunk {place}");
+        // The link broke before the next frame was sent, so no chunk was sent twice.
         let lost = counts.snapshot_sent_bytes - bytes;
-        assert_eq!(lost, 0, "behind {place}");
+        assert_eq!(lost, 0, "after chunk {place}");
     }
 }
 
-/// Rule 11: also over links that each bring one chunk, and where the receiver doesn't notice that they broke.
+/// Rule 11: a transfer completes even if each link carries only one chunk, and even if the receiver
+/// does not notice the breaks.
 #[tokio::test(start_paused = true)]
-async fn a_transfer_goes_on_as_often_as_it_has_to() {
+async fn transfer_resumes_as_often_as_necessary() {
     for silent in [false, true] {
         let (cluster, leader, behind, breaks) = behind_breaks(&[2]).await;
         breaks.are_silent.store(silent, Ordering::Release);
@@ -379,9 +389,9 @@ async fn a_transfer_goes_on_as_often_as_it_has_to() {
     }
 }
 
-/// Rules 3 and 11: what reads back wrong isn't gone on with, all of it comes again.
+/// Rules 3 and 11: if the partial data is corrupt, the transfer restarts from the beginning.
 #[tokio::test(start_paused = true)]
-async fn a_transfer_whose_kept_part_is_damaged_begins_at_zero() {
+async fn transfer_restarts_if_the_partial_data_is_damaged() {
     let (cluster, leader, behind, breaks) = behind_breaks(&[6, usize::MAX]).await;
     let (leader, behind) = (&cluster.nodes[leader], &cluster.nodes[behind]);
     let (chunks, _) = whole(leader);
@@ -393,9 +403,10 @@ async fn a_transfer_whose_kept_part_is_damaged_begins_at_zero() {
     assert_eq!(behind.machine.installs.load(Ordering::Relaxed), 1);
 }
 
-/// Rule 11: neither side keeps anything for ever: after the time to go on, another state is sent from its beginning.
+/// Rule 11: neither side keeps a transfer forever. After the resume period, a new state is sent
+/// from the beginning.
 #[tokio::test(start_paused = true)]
-async fn a_transfer_that_comes_too_late_begins_at_zero() {
+async fn transfer_restarts_after_the_resume_period() {
     let (cluster, leader, behind, breaks) = behind_breaks(&[6, usize::MAX]).await;
     let (leader, behind) = (&cluster.nodes[leader], &cluster.nodes[behind]);
     let held = leader.member.status().applied.unwrap().index;
@@ -403,7 +414,7 @@ async fn a_transfer_that_comes_too_late_begins_at_zero() {
     until("the first link breaks", || taken(&breaks) == [6]).await;
     cluster.board.isolate(behind.id);
     go_on(leader, 5, "on").await;
-    assert!(floor(leader) <= Some(held), "it may go on");
+    assert!(floor(leader) <= Some(held), "the transfer may still resume");
     let resume = Duration::from_millis(cluster.settings.snapshot_resume_ms);
     tokio::time::sleep(resume + 5 * SECOND).await;
     go_on(leader, 5, "on").await;
@@ -416,9 +427,9 @@ async fn a_transfer_that_comes_too_late_begins_at_zero() {
     assert_eq!(behind.machine.installs.load(Ordering::Relaxed), 1);
 }
 
-/// Rule 11: what one leader has sent isn't taken for the beginning of another's state.
+/// Rule 11: partial data from one leader is not treated as the start of another leader's snapshot.
 #[tokio::test(start_paused = true)]
-async fn another_leaders_transfer_begins_at_zero() {
+async fn transfer_from_another_leader_starts_from_the_beginning() {
     let (cluster, next, behind, breaks) = broken_and_handed_on(6).await;
     let (next, behind) = (&cluster.nodes[next], &cluster.nodes[behind]);
     cluster.board.heal();

@@ -1,8 +1,8 @@
-//! Logs whose disks are full.
+//! Members whose log disk is full.
 
 use super::*;
 
-/// Three members on logs that can be filled.
+/// Returns a cluster of three members with logs that can be made full.
 pub(crate) async fn three(style: Style) -> (Cluster, Vec<WatchedLog>) {
     let mut cluster = Cluster::unformed(0, style, Settings::default(), 1).await;
     let logs: Vec<WatchedLog> = (0..3).map(|_| WatchedLog::default()).collect();
@@ -10,7 +10,7 @@ pub(crate) async fn three(style: Style) -> (Cluster, Vec<WatchedLog>) {
         cluster.start_watched(id, log).await;
     }
     cluster.bootstrap(3).await;
-    until("the cluster has its name", || {
+    until("all members know the cluster id", || {
         let named = |node: &Node| node.member.cluster() != ClusterId(0);
         cluster.nodes.iter().all(named)
     })
@@ -36,9 +36,10 @@ fn names_the_disk(read: Result<(), ReadError>) {
     assert!(error.to_string().contains("disk is full"), "{error}");
 }
 
-/// A leader without space hands over to a voter that has some: no write is refused, wherever it is sent.
+/// A leader whose disk is full transfers leadership to a voter with space, so no write is rejected
+/// on any node.
 #[tokio::test(start_paused = true)]
-async fn a_full_leader_makes_way() {
+async fn full_leader_transfers_leadership() {
     let (cluster, logs) = three(Style::Late).await;
     let full = at(&cluster, cluster.leader().await.id);
     logs[full].fill();
@@ -53,9 +54,10 @@ async fn a_full_leader_makes_way() {
     read(old, ReadLevel::Linearizable).await.unwrap();
 }
 
-/// Where nobody has space, writes and strong reads are refused by name, whoever asks how often, and the leader stays what it is.
+/// If all disks are full, writes and strong reads consistently fail with a disk-full error, and the
+/// leader does not change.
 #[tokio::test(start_paused = true)]
-async fn full_nodes_refuse_by_name_and_keep_their_leader() {
+async fn full_cluster_rejects_writes_and_keeps_its_leader() {
     let (cluster, logs) = three(Style::Late).await;
     logs.iter().for_each(WatchedLog::fill);
     let leader = cluster.leader().await;
@@ -76,9 +78,10 @@ async fn full_nodes_refuse_by_name_and_keep_their_leader() {
     assert_eq!(cluster.agreed(1).await, ["b"]);
 }
 
-/// Rule 26: a set that finds no space for its next part is refused whole, and the leader goes on.
+/// Rule 26: a set that has no space for its next part is rejected as a whole, and the leader
+/// continues.
 #[tokio::test(start_paused = true)]
-async fn a_set_that_finds_no_space_is_not_done() {
+async fn set_that_runs_out_of_space_is_not_executed() {
     let (cluster, logs) = three(Style::Ahead).await;
     let leader = writes::split_leader(&cluster).await;
     let parts = leader.machine.parts.clone();
@@ -95,7 +98,7 @@ async fn a_set_that_finds_no_space_is_not_done() {
             Err(retry) => assert_eq!(retry, Retry::Safe),
         }
     }
-    assert!(done < 10, "{done} were done");
+    assert!(done < 10, "{done} writes were executed");
     assert_eq!(leader.member.status().failed, None);
     logs.iter().for_each(WatchedLog::empty);
     while leader.send("new").await.is_err() {}

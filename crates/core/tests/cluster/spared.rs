@@ -1,4 +1,4 @@
-//! Snapshots and repairs for members that have a part of the state already.
+//! Incremental snapshots and repairs, for members that already have part of the state.
 
 use super::*;
 use crate::judge::{doubts, repaired};
@@ -9,13 +9,14 @@ fn bytes_of(lines: &[String]) -> u64 {
     lines.iter().map(|line| line.len() as u64).sum()
 }
 
-/// Bytes of snapshots that a leader sent, and lines that it didn't send.
+/// Returns the number of snapshot bytes that a leader has sent, and of lines that it has omitted.
 fn sent(node: &Node) -> (u64, u64) {
     let counts = node.member.status().counts;
     (counts.snapshot_sent_bytes, counts.snapshot_spared_pages)
 }
 
-/// A cluster of which all have so many lines; then one is cut off and needs a snapshot of eight more, and a few.
+/// Returns a cluster in which all members have `lines` lines, and one partitioned member needs a
+/// snapshot with twelve more.
 async fn behind_with(lines: usize) -> (Cluster, usize, usize) {
     let cluster = Cluster::form_with(3, Style::Late, short_log(), 1).await;
     for line in 0..lines {
@@ -30,9 +31,9 @@ async fn behind_with(lines: usize) -> (Cluster, usize, usize) {
     falls_behind(cluster, 8).await
 }
 
-/// Rule 11: whatever part of the state a follower has, it is sent the rest.
+/// Rule 11: a follower is sent only the part of the state that it lacks.
 #[tokio::test(start_paused = true)]
-async fn a_follower_is_sent_what_it_has_not() {
+async fn follower_is_sent_only_what_it_lacks() {
     for lines in [0, 1, 3, 4, 5, 11] {
         let (cluster, leader, behind) = behind_with(lines).await;
         let (leader, behind) = (&cluster.nodes[leader], &cluster.nodes[behind]);
@@ -45,7 +46,8 @@ async fn a_follower_is_sent_what_it_has_not() {
     }
 }
 
-/// Rule 11: what one leader has sent before its link broke isn't sent again by the next one, though its state is another.
+/// Rule 11: data received from one leader before the link broke is not sent again by the next
+/// leader, even though its state differs.
 #[tokio::test(start_paused = true)]
 async fn the_next_leader_sends_only_the_rest() {
     for place in 1..=14usize {
@@ -57,14 +59,15 @@ async fn the_next_leader_sends_only_the_rest() {
         let came = place.saturating_sub(2);
         let came = &next.machine.lines()[..came];
         let expected = (bytes - bytes_of(came), came.len() as u64);
-        assert_eq!(sent(next), expected, "behind {place}");
+        assert_eq!(sent(next), expected, "after chunk {place}");
         assert_eq!(behind.machine.installs.load(Ordering::Relaxed), 1);
     }
 }
 
-/// Rules 3 and 11: what was kept and is damaged is offered all the same, part by part: each is compared when it is taken.
+/// Rules 3 and 11: damaged partial data is still offered, part by part, and each part is verified
+/// when it is used.
 #[tokio::test(start_paused = true)]
-async fn whole_parts_of_a_damaged_beginning_are_not_sent_again() {
+async fn intact_parts_of_damaged_partial_data_are_not_sent_again() {
     let (cluster, leader, behind, _) = behind_breaks(&[6, usize::MAX]).await;
     let (leader, behind) = (&cluster.nodes[leader], &cluster.nodes[behind]);
     let (_, bytes) = whole(leader);
@@ -75,21 +78,21 @@ async fn whole_parts_of_a_damaged_beginning_are_not_sent_again() {
     assert_eq!(sent(leader), (bytes + keys_and_tail, lines.len() as u64));
 }
 
-/// Bytes that are sent again with each new beginning.
+/// Returns the number of bytes that every restarted transfer sends again.
 fn whole_heads(leader: &Node) -> u64 {
     whole(leader).1 - bytes_of(&leader.machine.lines())
 }
 
-/// Rules 3 and 11: where what was offered is gone when it is to be taken, nothing has changed, and the next transfer takes
-/// nothing from what is here.
+/// Rules 3 and 11: if offered data is missing when it is needed, the state is unchanged, and the
+/// next transfer reuses no local data.
 #[tokio::test(start_paused = true)]
-async fn a_transfer_that_failed_on_what_was_here_is_followed_by_a_whole_one() {
+async fn failed_incremental_transfer_is_followed_by_a_full_one() {
     let (cluster, leader, behind) = behind_with(4).await;
     let (leader, behind) = (&cluster.nodes[leader], &cluster.nodes[behind]);
     let (before, (_, bytes)) = (behind.machine.lines(), whole(leader));
     behind.machine.flaws.forgets.store(true, Ordering::Release);
     cluster.board.heal();
-    until("it was forgotten", || {
+    until("the fault has been triggered", || {
         !behind.machine.flaws.forgets.load(Ordering::Acquire)
     })
     .await;
@@ -102,9 +105,9 @@ async fn a_transfer_that_failed_on_what_was_here_is_followed_by_a_whole_one() {
     assert_eq!(behind.machine.installs.load(Ordering::Relaxed), 1);
 }
 
-/// An offer that is none says nothing of the leader's own state: it ends the transfer and nothing else.
+/// An invalid offer fails the transfer, but does not quarantine the leader.
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_is_offered_nonsense_stays_in_service() {
+async fn leader_stays_in_service_after_an_invalid_offer() {
     let (cluster, leader, behind) = behind_with(4).await;
     let (leader, behind) = (&cluster.nodes[leader], &cluster.nodes[behind]);
     behind.machine.flaws.lies.store(true, Ordering::Release);
@@ -117,7 +120,8 @@ async fn a_leader_that_is_offered_nonsense_stays_in_service() {
     assert_eq!(behind.machine.installs.load(Ordering::Relaxed), 1);
 }
 
-/// Rules 11 and 16: a member that doesn't trust its state offers it all the same; only what is equal stays.
+/// Rules 11 and 16: a quarantined member still offers its data, and only the parts that match are
+/// reused.
 #[tokio::test(start_paused = true)]
 async fn a_repair_sends_only_what_differs() {
     let cluster = Cluster::form_with(3, Style::Late, Settings::default(), 1).await;

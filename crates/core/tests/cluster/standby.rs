@@ -1,4 +1,5 @@
-//! A follower that the majority does without. Messages take no time here, so whatever time passes is a pause that somebody waited for.
+//! Followers on standby. The network has no latency here, so any elapsed time is a standby pause
+//! that a client waited for.
 
 use super::lanes::{Traffic, three};
 use super::*;
@@ -7,14 +8,14 @@ use tokio::time::Instant;
 
 const MS: Duration = Duration::from_millis(1);
 
-/// Writes need the first, linearizable reads the second.
+/// Writes use the first lane, and linearizable reads the second.
 const LANES: [Lane; 2] = [Lane::Append, Lane::Control];
 
-/// How long so many requests wait, one after the other.
+/// Runs `requests` requests sequentially and returns their total latency.
 async fn ask(at: &Node, lane: Lane, requests: usize) -> Duration {
     let mut waited = Duration::ZERO;
     for _ in 0..requests {
-        // openraft sleeps between two syncs that end within a microsecond.
+        // Openraft sleeps between two syncs that finish within a microsecond.
         tokio::time::advance(Duration::from_micros(2)).await;
         let began = Instant::now();
         if lane == Lane::Append {
@@ -30,7 +31,7 @@ async fn ask(at: &Node, lane: Lane, requests: usize) -> Duration {
     waited
 }
 
-/// The second follower came too late, and stands by.
+/// Returns a cluster whose second follower was late and is on standby.
 async fn one_stands_by(lane: Lane) -> (Cluster, Arc<Traffic>, u64, [u64; 2]) {
     let (cluster, traffic, leader, others) = three(lane, Settings::default()).await;
     tokio::time::sleep(SECOND).await;
@@ -42,7 +43,7 @@ async fn one_stands_by(lane: Lane) -> (Cluster, Arc<Traffic>, u64, [u64; 2]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_is_sent_one_request_for_many_and_nobody_waits() {
+async fn standby_follower_gets_batched_requests_without_delaying_clients() {
     for lane in LANES {
         let (cluster, traffic, leader, [needed, late]) = one_stands_by(lane).await;
         let before = [needed, late].map(|id| traffic.sent_to(id));
@@ -57,7 +58,7 @@ async fn it_is_sent_one_request_for_many_and_nobody_waits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_takes_the_place_of_one_that_stalls() {
+async fn standby_follower_replaces_a_stalled_follower() {
     for lane in LANES {
         let (cluster, traffic, leader, [needed, _]) = one_stands_by(lane).await;
         traffic.hold(&[needed]);
@@ -67,7 +68,7 @@ async fn it_takes_the_place_of_one_that_stalls() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn its_own_clients_wait_for_no_pause() {
+async fn clients_of_a_standby_follower_are_not_delayed() {
     for lane in LANES {
         let (cluster, _, _, [_, late]) = one_stands_by(Lane::Append).await;
         assert_eq!(ask(cluster.node(late), lane, 5).await, Duration::ZERO);
@@ -75,7 +76,7 @@ async fn its_own_clients_wait_for_no_pause() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_acknowledged_for_it() {
+async fn standby_does_not_count_as_an_acknowledgement() {
     for lane in LANES {
         let (cluster, traffic, leader, others) = one_stands_by(lane).await;
         traffic.hold(&others);

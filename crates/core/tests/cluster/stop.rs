@@ -1,17 +1,17 @@
-//! The end of a member.
+//! Graceful shutdown of a member.
 
 use super::*;
 use sqlrep_core::Role;
 use std::sync::Mutex;
 use tokio::time::Instant;
 
-/// Clusters that differ in their randomness.
+/// Number of random seeds to test.
 pub(crate) const SEEDS: u64 = 6;
 
-/// Rule 20: a leader that stops hands over: no write fails, none that was acknowledged is lost, and writes go on
-/// long before an election would have been over.
+/// Rule 20: a leader that shuts down transfers leadership. No write fails, no acknowledged write is
+/// lost, and writes resume much faster than after an election.
 #[tokio::test(start_paused = true)]
-async fn a_stopping_leader_hands_over_under_load() {
+async fn stopping_leader_transfers_leadership_under_load() {
     for (style, seed) in [Style::Late, Style::Ahead]
         .into_iter()
         .cycle()
@@ -46,24 +46,24 @@ async fn a_stopping_leader_hands_over_under_load() {
         let acknowledged = acknowledged.lock().unwrap().clone();
         assert!(
             acknowledged.len() > 400,
-            "the clients of the others went on"
+            "the clients of the other nodes should continue"
         );
         let gaps = acknowledged.windows(2).map(|pair| pair[1].0 - pair[0].0);
         let gap = gaps.max().unwrap();
         assert!(
             gap < Duration::from_millis(100),
-            "writes stood still for {gap:?}"
+            "writes stalled for {gap:?}"
         );
         let shown = cluster.followers(leader.id)[0].machine.lines();
         for (_, line) in &acknowledged {
-            assert!(shown.contains(line), "{line} was acknowledged and is lost");
+            assert!(shown.contains(line), "{line} was acknowledged but is lost");
         }
     }
 }
 
-/// Rule 20: alone, what is admitted is still done.
+/// Rule 20: a single node completes the writes that it has accepted before it stops.
 #[tokio::test(start_paused = true)]
-async fn a_single_node_does_what_it_has_admitted() {
+async fn single_node_completes_accepted_writes_before_stopping() {
     let cluster = Cluster::form(1, Style::Late).await;
     let leader = cluster.leader().await;
     let mut waiting = Vec::new();
@@ -80,7 +80,7 @@ async fn a_single_node_does_what_it_has_admitted() {
     for wait in waiting {
         match wait.await.unwrap() {
             Ok(_) => done += 1,
-            Err(error) => assert_eq!(error, WriteError::Stopped, "it came too late"),
+            Err(error) => assert_eq!(error, WriteError::Stopped, "the write arrived after the shutdown began"),
         }
     }
     assert!(done > 0);
@@ -88,9 +88,9 @@ async fn a_single_node_does_what_it_has_admitted() {
     assert_eq!(leader.push("late").await.unwrap_err(), WriteError::Stopped);
 }
 
-/// Rule 20: every step of the end is bounded.
+/// Rule 20: every step of the shutdown has a timeout.
 #[tokio::test(start_paused = true)]
-async fn a_leader_without_the_others_stops_in_time() {
+async fn partitioned_leader_stops_in_time() {
     let cluster = Cluster::form(3, Style::Late).await;
     let leader = cluster.leader().await;
     cluster.board.isolate(leader.id);

@@ -1,4 +1,4 @@
-//! The way of a write.
+//! The write path.
 
 use super::*;
 use std::sync::atomic::Ordering;
@@ -30,9 +30,10 @@ async fn three_voters_agree() {
     three_writes(Style::Ahead, 3).await;
 }
 
-/// Rule 21: while entries are in flight, requests gather: a thousand at once are a handful of entries.
+/// Rule 21: requests are batched while entries are in flight, so a thousand concurrent requests
+/// need only a few entries.
 #[tokio::test(start_paused = true)]
-async fn requests_gather_into_few_entries() {
+async fn requests_are_batched_into_few_entries() {
     for style in [Style::Late, Style::Ahead] {
         let cluster = Cluster::form(3, style).await;
         cluster.board.set_latency(Duration::from_millis(2));
@@ -55,10 +56,10 @@ async fn requests_gather_into_few_entries() {
     }
 }
 
-/// Rules 23 and 24: the outcomes of a leader that is cut off. What it proposed is unknown, what it didn't is
-/// definitely not done, and it leads no epoch that survives.
+/// Rules 23 and 24: on a partitioned leader, a proposed write has an unknown outcome, and an
+/// unproposed write is definitely not executed. Its epoch does not survive.
 #[tokio::test(start_paused = true)]
-async fn a_leader_cut_off_tells_unknown_from_not_done() {
+async fn partitioned_leader_distinguishes_unknown_from_not_executed() {
     for style in [Style::Late, Style::Ahead] {
         let cluster = Cluster::form(3, style).await;
         let old = cluster.leader().await;
@@ -80,7 +81,7 @@ async fn a_leader_cut_off_tells_unknown_from_not_done() {
             if leader.id != old.id {
                 break leader;
             }
-            // The clock is paused: the old lease ends only if something waits.
+            // The clock is paused, so the old lease expires only if a task sleeps.
             tokio::time::sleep(Duration::from_millis(10)).await;
         };
         new.push("new").await.unwrap();
@@ -91,9 +92,9 @@ async fn a_leader_cut_off_tells_unknown_from_not_done() {
     }
 }
 
-/// Rule 24: leadership that is lost and regained at once begins another epoch; what waited for the former one is told what
-/// became of it, and nothing is there twice. The list asserts that one epoch lives at a time, and none of another term than
-/// the one applied.
+/// Rule 24: losing and immediately regaining leadership starts a new epoch. Requests of the old
+/// epoch get their outcome, and none is applied twice. The list asserts that only one epoch is live
+/// at a time, and only in the term being applied.
 #[tokio::test(start_paused = true)]
 async fn leadership_lost_and_regained_at_once_mixes_no_epochs() {
     for style in [Style::Late, Style::Ahead] {
@@ -144,9 +145,10 @@ async fn leadership_lost_and_regained_at_once_mixes_no_epochs() {
     }
 }
 
-/// Rule 16: a restart begins from what was durable and reads the rest from the log, applying nothing twice.
+/// Rule 16: a restart begins from the durable state and replays the rest from the log, applying no
+/// entry twice.
 #[tokio::test(start_paused = true)]
-async fn a_restarted_member_applies_what_its_log_holds() {
+async fn restarted_member_replays_its_log() {
     for style in [Style::Late, Style::Ahead] {
         let mut cluster = Cluster::form(1, style).await;
         let node = cluster.leader().await;
@@ -164,7 +166,8 @@ async fn a_restarted_member_applies_what_its_log_holds() {
     }
 }
 
-/// A leader whose sets are split into parts of one line each; its epoch begins with the first write.
+/// Returns the leader, configured to split sets into parts of one line. Its epoch begins with the
+/// first write.
 pub(crate) async fn split_leader(cluster: &Cluster) -> &Node {
     let leader = cluster.leader().await;
     leader.machine.part_lines_max.store(1, Ordering::Release);
@@ -172,7 +175,7 @@ pub(crate) async fn split_leader(cluster: &Cluster) -> &Node {
     leader
 }
 
-/// Many lines at once, which leave as one set.
+/// Starts many concurrent writes, which are proposed as one set.
 pub(crate) fn many(
     node: &Node,
     lines: u64,
@@ -188,10 +191,10 @@ pub(crate) fn many(
     (0..lines).map(push).collect()
 }
 
-/// Rule 26: parts of a set are made a few ahead of their verdicts (the list asserts it), and nothing is seen of them before
-/// the last one.
+/// Rule 26: only a few parts of a set are in flight at a time (the list asserts this), and none is
+/// visible before the last.
 #[tokio::test(start_paused = true)]
-async fn parts_are_made_as_they_are_applied() {
+async fn parts_are_produced_as_they_are_applied() {
     let cluster = Cluster::form(3, Style::Ahead).await;
     let leader = split_leader(&cluster).await;
     let parts = leader.machine.parts.clone();
@@ -200,7 +203,7 @@ async fn parts_are_made_as_they_are_applied() {
         parts.applied.load(Ordering::Acquire) > 50
     })
     .await;
-    assert!(leader.machine.lines().len() < 100, "a set is under way");
+    assert!(leader.machine.lines().len() < 100, "the set is still in progress");
     for write in writes {
         write.await.unwrap().unwrap();
     }
@@ -208,9 +211,9 @@ async fn parts_are_made_as_they_are_applied() {
     assert!(parts.made.load(Ordering::Acquire) > 150);
 }
 
-/// Rules 23 and 26: a set whose leader is cut off half way is definitely not done, on any node, ever.
+/// Rules 23 and 26: a set whose leader is partitioned halfway through is never applied on any node.
 #[tokio::test(start_paused = true)]
-async fn a_set_without_its_last_part_is_not_done() {
+async fn set_without_its_last_part_is_not_executed() {
     let cluster = Cluster::form(3, Style::Ahead).await;
     let old = split_leader(&cluster).await;
     let parts = old.machine.parts.clone();
@@ -222,7 +225,7 @@ async fn a_set_without_its_last_part_is_not_done() {
     cluster.board.isolate(old.id);
     let others = cluster.nodes.iter().filter(|node| node.id != old.id);
     let term = old.member.status().term;
-    until("another one leads", || {
+    until("another node is the leader", || {
         others.clone().any(|node| {
             let status = node.member.status();
             status.term > term && status.leader == Some(node.id)
@@ -230,7 +233,7 @@ async fn a_set_without_its_last_part_is_not_done() {
     })
     .await;
     cluster.board.heal();
-    // What gathered first left as sets of few lines.
+    // The first few writes were proposed as small sets of their own.
     let mut done = 0;
     for write in writes {
         match write.await.unwrap().map_err(|error| error.retry()) {
@@ -238,13 +241,14 @@ async fn a_set_without_its_last_part_is_not_done() {
             Err(retry) => assert_eq!(retry, Retry::Safe),
         }
     }
-    assert!(done < 10, "{done} were done");
+    assert!(done < 10, "{done} writes were executed");
     let new = cluster.leader().await;
     new.push("new").await.unwrap();
     assert_eq!(cluster.agreed(1).await.len(), done + 1);
 }
 
-/// A cluster whose leader takes few requests at a time and a while for them, so that a batch is in line behind the one that runs.
+/// Returns a cluster whose leader runs small, slow batches, so that a second batch is queued while
+/// one is running.
 pub(crate) async fn in_small_batches(requests_max: usize) -> Cluster {
     let mut settings = Settings::default();
     settings.gather_requests_max = requests_max;
@@ -257,10 +261,10 @@ pub(crate) async fn in_small_batches(requests_max: usize) -> Cluster {
     cluster
 }
 
-/// Rule 26: a batch that is in line while parts of a set are still to be made gathers nothing before the last one (the list
-/// asserts it).
+/// Rule 26: a queued batch takes no requests until the last part of the previous set has been
+/// produced (the list asserts this).
 #[tokio::test(start_paused = true)]
-async fn a_batch_in_line_comes_behind_all_parts() {
+async fn queued_batch_runs_after_all_parts() {
     let cluster = in_small_batches(10).await;
     let leader = split_leader(&cluster).await;
     for write in many(leader, 100) {
@@ -268,12 +272,13 @@ async fn a_batch_in_line_comes_behind_all_parts() {
     }
     assert_eq!(cluster.agreed(100).await.len(), 100);
     let made = leader.machine.parts.made.load(Ordering::Acquire);
-    assert!((80..=90).contains(&made), "{made} in sets of ten and fewer");
+    assert!((80..=90).contains(&made), "{made} parts in sets of at most ten");
 }
 
-/// Rule 20: leadership is handed over behind all that was gathered, batches in line too: nobody is left without an outcome.
+/// Rule 20: a transfer waits for all batches, including queued ones, so every write gets an
+/// outcome.
 #[tokio::test(start_paused = true)]
-async fn a_transfer_waits_for_the_batches_in_line() {
+async fn transfer_waits_for_queued_batches() {
     let cluster = in_small_batches(1).await;
     let leader = cluster.leader().await;
     cluster.board.set_latency(Duration::from_millis(2));
@@ -285,7 +290,7 @@ async fn a_transfer_waits_for_the_batches_in_line() {
         })
     };
     let writes: Vec<_> = (0..60).map(write).collect();
-    until("some are done", || leader.machine.lines().len() > 5).await;
+    until("some writes are applied", || leader.machine.lines().len() > 5).await;
     leader.member.transfer(None, 5 * SECOND).await.unwrap();
     for write in writes {
         write.await.unwrap().unwrap();
