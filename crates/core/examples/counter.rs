@@ -22,7 +22,10 @@ struct Counter(Ends<u64>);
 /// Decodes a number from a log entry, a peer message or a snapshot.
 fn number(bytes: &[u8]) -> Result<u64, MachineError> {
     let malformed = |_| {
-        let what = io::Error::new(io::ErrorKind::InvalidData, "expected a number of eight bytes");
+        let what = io::Error::new(
+            io::ErrorKind::InvalidData,
+            "expected a number of eight bytes",
+        );
         MachineError::new(what, Retry::Useless)
     };
     let eight = <[u8; 8]>::try_from(bytes);

@@ -33,6 +33,7 @@ mod cluster;
 mod codec;
 pub mod conformance;
 mod deadline;
+mod divergence;
 mod entry;
 mod error;
 mod ids;
@@ -50,11 +51,11 @@ mod settings;
 mod state;
 mod state_machine;
 mod transport;
-mod trust;
 mod worker;
 mod write;
 
 pub use cluster::{BootstrapPlan, Entered, Genesis, alone, is_name, place_at, place_in};
+pub use divergence::{ComparedMember, Comparison};
 pub use entry::{Entry, Payload, Vote};
 pub use error::MemberError;
 pub use ids::{ClusterId, DirectoryId, EntryId, LogIndex, NodeId, OutOfRange, Peer, Term};
@@ -78,5 +79,4 @@ pub use state_machine::{
 pub use transport::{
     FrameReceiver, FrameSender, Lane, Link, MemberCall, Transport, TransportError,
 };
-pub use trust::{ComparedMember, Comparison};
 pub use write::{Committing, Reserved, Route, Written};

@@ -40,8 +40,10 @@ pub enum WriteError {
     DiskFull,
     /// The write was committed to the log but rolled back on every node, because the state that it
     /// was based on had changed.
-    #[error("conflict: the database changed after the transaction started; nothing was written, \
-         retry the transaction")]
+    #[error(
+        "conflict: the database changed after the transaction started; nothing was written, \
+         retry the transaction"
+    )]
     Conflict,
     /// The idempotency key is older than the retention period, so it is no longer known whether its
     /// request was executed.

@@ -571,7 +571,10 @@ pub trait SnapshotSink: Send + Sync + 'static {
     /// As for [`write`](Self::write). The default implementation always fails, which disables
     /// loading.
     fn becomes(&mut self, end: EntryEnd) -> Result<(), MachineError> {
-        let what = format!("this state machine does not support loading a state (at entry {:?})", end.id);
+        let what = format!(
+            "this state machine does not support loading a state (at entry {:?})",
+            end.id
+        );
         Err(MachineError::new(
             std::io::Error::other(what),
             Retry::Useless,

@@ -29,7 +29,11 @@ impl<S: Send + 'static> Worker<S> {
 
     pub(crate) fn send(&self, job: impl FnOnce(&mut S) + Send + 'static) {
         let queued = self.0.send(job);
-        assert_eq!(queued, Ok(()), "the job queue never fills, because each caller waits for its job");
+        assert_eq!(
+            queued,
+            Ok(()),
+            "the job queue never fills, because each caller waits for its job"
+        );
     }
 
     /// Queues `job` and returns a channel for its result. The channel closes without a value if the

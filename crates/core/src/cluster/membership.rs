@@ -19,8 +19,8 @@
 //! remaining voters is responding.
 
 use crate::cluster::Membership;
+use crate::cluster::bootstrap::other_directory;
 use crate::cluster::change::POLL_INTERVAL;
-use crate::cluster::founding::other_directory;
 use crate::peers::{ChangeError, Greeting};
 use crate::raft::{Change, Changed};
 use crate::state::Members;

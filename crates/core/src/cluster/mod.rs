@@ -15,37 +15,37 @@
 //! | `disk_full` | transferring leadership when the leader's disk is full |
 //! | `check_quorum` | allowing an election when the leader reaches only a minority |
 
-mod absent;
-mod alone;
+mod address_book;
+mod bootstrap;
 mod change;
-mod enter;
-mod founder;
-mod founding;
-mod greet;
-mod leaderless;
-mod lookout;
+mod check_quorum;
+mod diagnostics;
+mod disk_full;
+mod failure_detector;
+mod force_new_cluster;
+mod genesis;
+mod join;
+mod leader_search;
 mod membership;
+mod probe;
 mod rejoin;
 mod settings;
-mod silence;
-mod space;
 mod stall;
 mod transfer;
-mod whereabouts;
 
-pub use alone::{alone, place_at, place_in};
-pub use enter::{BootstrapPlan, Entered, is_name};
-pub use founder::Genesis;
+pub use force_new_cluster::{alone, place_at, place_in};
+pub use genesis::Genesis;
+pub use join::{BootstrapPlan, Entered, is_name};
 
 use crate::StateMachine;
 use crate::peers::{PeerService, Peers, Terms};
 use crate::raft::{Raft, Tasks, WayRequests};
 use crate::state::LocalState;
 use crate::write::Writes;
+use address_book::Whereabouts;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
-use whereabouts::Whereabouts;
 
 /// The cluster management state of one member.
 pub(crate) struct Membership<M: StateMachine> {
@@ -79,7 +79,7 @@ impl<M: StateMachine> Membership<M> {
         tasks: &Tasks,
     ) -> Arc<Self> {
         if let Some(own) = genesis.clone() {
-            tasks.spawn(founder::found(raft.clone(), own));
+            tasks.spawn(genesis::found(raft.clone(), own));
         }
         let membership = Arc::new(Self {
             raft: raft.clone(),

@@ -15,8 +15,8 @@
 //! during the wait, it forms a new cluster.
 
 use crate::cluster::Membership;
-use crate::cluster::greet::greet_all;
 use crate::cluster::membership::ADDRESS_BYTES_MAX;
+use crate::cluster::probe::greet_all;
 use crate::deadline::after;
 use crate::{MemberError, NodeId, Peer, StateMachine};
 use std::collections::BTreeSet;

@@ -92,7 +92,9 @@ impl<M: StateMachine> Membership<M> {
         let refused = |what: String| Err(ChangeError::refused(what));
         match to {
             Some(to) if self.raft.members().votes(to) => Ok(to),
-            Some(to) => refused(format!("node {to} is not a voter, and only a voter can be the leader")),
+            Some(to) => refused(format!(
+                "node {to} is not a voter, and only a voter can be the leader"
+            )),
             None => match self.raft.successor(|_| true) {
                 Some(to) => Ok(to),
                 None => refused("no other voter is available to become the leader".to_owned()),

@@ -2,10 +2,10 @@
 
 use crate::cluster::{BootstrapPlan, Entered};
 use crate::deadline::after;
+use crate::divergence::Comparison;
 use crate::member::{Member, checkpoints};
 use crate::peers::{Answer, Ask, AskError, ChangeRequest};
 use crate::state::Cluster;
-use crate::trust::Comparison;
 use crate::write::{Reserved, Route, Written};
 use crate::{
     EntryId, IdempotencyKey, MachineError, MemberError, NodeId, Peer, ReadBound, ReadError,

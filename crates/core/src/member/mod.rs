@@ -25,11 +25,11 @@ pub use status::{Counts, MemberStatus, Status};
 
 use crate::cluster::{Genesis, Membership};
 use crate::codec::CodecError;
+use crate::divergence::Integrity;
 use crate::peers::{PeerService, Peers};
 use crate::raft::{Raft, RaftShared, Tasks, make_way};
 use crate::read::Reads;
 use crate::state::{Ground, KeyLimits, LocalState, Start, apply_worker};
-use crate::trust::Integrity;
 use crate::write::{Counters, Proposer, Writes};
 use crate::{DirectoryId, LogStore, MemberError, NodeId, Settings, StateMachine, Transport};
 use sqlrep_env::Env;

@@ -317,7 +317,10 @@ fn decode_write<M: StateMachine>(
         .decode_request(request)
         .map_err(|error| {
             tracing::warn!(%from, %error, "failed to decode a forwarded request");
-            let what = format!("node {} failed to decode the request: {error}", inner.state.node);
+            let what = format!(
+                "node {} failed to decode the request: {error}",
+                inner.state.node
+            );
             WriteError::Unsupported { what }
         })
 }

@@ -187,7 +187,9 @@ mod tests {
             bytes_max,
             Box::new(move |found| sender.send(found).unwrap()),
         );
-        let found = receiver.try_recv().expect("an in-memory read completes immediately");
+        let found = receiver
+            .try_recv()
+            .expect("an in-memory read completes immediately");
         let indexes = |found: Vec<Entry>| found.iter().map(|entry| entry.id.index.0).collect();
         found.map(indexes).map_err(|error| error.to_string())
     }

@@ -8,14 +8,14 @@
 //!   [`StateMachine`](crate::StateMachine).
 //! - [`RuntimeTimer`] runs the simulated workers and clocks of `sqlrep_env` on the same clock.
 
-mod ends;
 mod log;
-mod switchboard;
+mod network;
+mod snapshot;
+mod state;
 mod timer;
-mod whole;
 
-pub use ends::Ends;
 pub use log::MemoryLog;
-pub use switchboard::{ChannelTransport, Switchboard};
+pub use network::{ChannelTransport, Switchboard};
+pub use snapshot::Whole;
+pub use state::Ends;
 pub use timer::RuntimeTimer;
-pub use whole::Whole;

@@ -20,20 +20,20 @@
 //! Invariant 2: if a call fails after it was passed to a link, its outcome is unknown. If it fails
 //! earlier, it was definitely not delivered. The error distinguishes the two cases.
 
+mod byte_limit;
 mod change;
+mod connections;
 mod describe;
 mod error;
-mod greeting;
-mod held;
-mod lines;
-mod visit;
+mod node_info;
+mod one_shot;
 mod wire;
 
+pub(crate) use byte_limit::Held;
 pub(crate) use change::{ChangeError, ChangeRequest, HOPS_MAX, Pass};
-pub(crate) use greeting::{Bearing, Greeting, Terms};
-pub(crate) use held::Held;
-pub(crate) use lines::fitting;
-pub(crate) use visit::{Visit, VisitError, ask_at};
+pub(crate) use connections::fitting;
+pub(crate) use node_info::{Bearing, Greeting, Terms};
+pub(crate) use one_shot::{Visit, VisitError, ask_at};
 pub(crate) use wire::{Answer, Ask, Call, Evidence, Return};
 
 pub use describe::{describe_entry, describe_frame};
@@ -43,7 +43,7 @@ use crate::raft::{Raft, Tasks};
 use crate::{NodeId, StateMachine};
 use async_trait::async_trait;
 use bytes::Bytes;
-use lines::Lines;
+use connections::Lines;
 use std::sync::Arc;
 use tokio::time::Instant;
 

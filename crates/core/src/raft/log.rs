@@ -108,7 +108,9 @@ impl LogAdapter {
 async fn wait<T: Send + 'static>(start: impl FnOnce(Done<T>)) -> io::Result<T> {
     match called(start).await {
         Ok(result) => result.map_err(into_io),
-        Err(_) => Err(io::Error::other("the log's worker stopped without completing the operation")),
+        Err(_) => Err(io::Error::other(
+            "the log's worker stopped without completing the operation",
+        )),
     }
 }
 

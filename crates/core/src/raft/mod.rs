@@ -31,21 +31,21 @@
 
 mod addresses;
 mod client;
+mod commit_notify;
 mod describe;
 mod handle;
 mod lease;
 mod log;
 mod machine;
-mod make_way;
 mod members;
 mod network;
-mod news;
 mod propose;
 mod read_index;
 mod serve;
 mod shared;
 mod snapshot;
 mod standby;
+mod step_down;
 mod stream;
 mod tasks;
 mod timers;
@@ -56,11 +56,11 @@ pub(crate) use addresses::Addresses;
 pub(crate) use describe::{describe, entry as describe_entry};
 pub(crate) use handle::Raft;
 pub(crate) use log::LogAdapter;
-pub(crate) use make_way::{MakeWay, WayRequests, make_way};
 pub(crate) use members::{Change, Changed};
 pub(crate) use propose::{Proposal, Unproposed};
 pub(crate) use shared::RaftShared;
 pub(crate) use snapshot::send_repair;
+pub(crate) use step_down::{MakeWay, WayRequests, make_way};
 pub(crate) use tasks::Tasks;
 pub use view::Role;
 
@@ -139,9 +139,9 @@ fn vote_out(vote: &RaftVote) -> Vote {
 }
 
 fn vote_in(vote: Vote) -> Result<RaftVote, CodecError> {
-    let node = vote
-        .node
-        .ok_or_else(|| CodecError::Meaning(format!("vote in term {} has no candidate", vote.term)))?;
+    let node = vote.node.ok_or_else(|| {
+        CodecError::Meaning(format!("vote in term {} has no candidate", vote.term))
+    })?;
     Ok(if vote.committed {
         RaftVote::new_committed(vote.term.0, node.get())
     } else {

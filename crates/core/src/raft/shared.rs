@@ -1,8 +1,8 @@
 //! State shared by the Raft tasks of this node.
 
 use crate::raft::addresses::Addresses;
+use crate::raft::commit_notify::News;
 use crate::raft::lease::Lease;
-use crate::raft::news::News;
 use crate::raft::snapshot::Inbox;
 use crate::raft::standby::Standby;
 use crate::raft::timers::Timers;

@@ -21,8 +21,8 @@ use super::TypeConfig;
 use super::client::{Client, Rpc, unreachable};
 use super::wire::{Append, Appended};
 use crate::codec::{self, CodecError};
+use crate::raft::commit_notify::News;
 use crate::raft::lease::Lease;
-use crate::raft::news::News;
 use crate::raft::standby::{Standby, Streak};
 use crate::{
     FrameReceiver, FrameSender, Lane, Link, LogIndex, NodeId, Settings, StateMachine,
@@ -203,7 +203,10 @@ impl Requests {
                 return std::future::pending().await;
             };
             let before = window.unanswered.fetch_add(1, Ordering::AcqRel);
-            debug_assert!(before < window.requests, "requests in flight exceed the window");
+            debug_assert!(
+                before < window.requests,
+                "requests in flight exceed the window"
+            );
             let passed = window.passed_by(&request);
             let frame = codec::encode(&Append::out(request, &self.lease));
             if sender.send(frame).await.is_err() {
@@ -335,7 +338,10 @@ mod tests {
         assert!(waits(None).await && waits(Some(7)).await);
         assert!(!waits(Some(6)).await);
         retention.cut_off(Some(LogIndex(2)));
-        assert!(!waits(Some(6)).await, "the cut-off position never decreases");
+        assert!(
+            !waits(Some(6)).await,
+            "the cut-off position never decreases"
+        );
     }
 
     /// Returns both ends of a link on the append lane.

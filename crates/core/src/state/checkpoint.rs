@@ -61,7 +61,8 @@ impl<M: StateMachine> Checkpointer<M> {
                 flaw.why
             )),
             None if !trust.answers() => refused(
-                "cannot checkpoint until this node's state has been compared with the other nodes".to_owned(),
+                "cannot checkpoint until this node's state has been compared with the other nodes"
+                    .to_owned(),
             ),
             None => Ok(()),
         }

@@ -346,7 +346,11 @@ impl<E: Epoch> Living<E> {
         let (batch, with) = gather()?;
         let (clients, requests): (Vec<T>, _) = batch.into_iter().unzip();
         let steps = epoch.run_all(requests, &Vec::from_iter(clients.iter().map(keyed)));
-        assert_eq!(steps.len(), clients.len(), "run_all must return one step per request");
+        assert_eq!(
+            steps.len(),
+            clients.len(),
+            "run_all must return one step per request"
+        );
         let ran = sealed(epoch, clients.into_iter().zip(steps).collect());
         if let Ok(Some(sealed)) = &ran.sealed {
             self.parts_left = sealed.parts_left;

@@ -176,7 +176,10 @@ impl<Q, R> InFlight<Q, R> {
     /// Resets the table for a new epoch, which starts from committed state.
     pub(crate) fn begin_epoch(&self) {
         let mut table = self.table();
-        debug_assert!(table.batches.is_empty(), "an epoch must begin with no commands in flight");
+        debug_assert!(
+            table.batches.is_empty(),
+            "an epoch must begin with no commands in flight"
+        );
         table.undone = false;
     }
 
@@ -278,7 +281,10 @@ impl<Q, R> Held<Q, R> {
     /// Delivers the results that were computed while applying (statement mode).
     fn applied(self, outcomes: Vec<Result<Done<R>, WriteError>>, id: EntryId) {
         let (answered, waiting) = (outcomes.len(), self.batch.clients.len());
-        assert_eq!(answered, waiting, "entry {id} must have one result per request");
+        assert_eq!(
+            answered, waiting,
+            "entry {id} must have one result per request"
+        );
         drop(self.batch.keys);
         for (outcome, (_, client)) in outcomes.into_iter().zip(self.batch.clients) {
             reply_to(client, outcome);
@@ -371,7 +377,11 @@ mod tests {
         assert_eq!((slots.available_permits(), *table.count().borrow()), (1, 1));
         table.settle(origin(2), 1, id(), Settled::Accepted);
         table.settle(origin(1), 1, id(), Settled::Part);
-        assert_eq!(outcome(&mut waits), None, "another process's command and a non-final part are ignored");
+        assert_eq!(
+            outcome(&mut waits),
+            None,
+            "another process's command and a non-final part are ignored"
+        );
         table.settle(origin(1), 1, id(), Settled::Accepted);
         assert_eq!(outcome(&mut waits), Some(Ok(Done::now(7, id()))));
         assert_eq!((slots.available_permits(), *table.count().borrow()), (2, 0));
@@ -429,10 +439,16 @@ mod tests {
         let (mut command, _waits) = batch(&slots, Some(7));
         command.keys = running;
         table.insert(1, command);
-        assert!(!table.claims().claim(&key), "the command is still in flight");
+        assert!(
+            !table.claims().claim(&key),
+            "the command is still in flight"
+        );
         table.settle(origin(1), 1, id(), Settled::Accepted);
         assert!(table.claims().claim(&key));
-        assert!(table.claims().claim(&key), "dropping a batch releases its claims");
+        assert!(
+            table.claims().claim(&key),
+            "dropping a batch releases its claims"
+        );
     }
 
     #[test]

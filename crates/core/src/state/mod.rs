@@ -19,8 +19,8 @@
 
 mod applier;
 pub(crate) mod checkpoint;
+mod commit_delay;
 mod contact;
-mod crowd;
 mod envelope;
 pub(crate) mod epochs;
 pub(crate) mod in_flight;
@@ -32,12 +32,12 @@ mod members;
 mod replace;
 mod replay;
 mod retention;
-mod rhythm;
+mod ticker;
 mod trust;
 
 pub(crate) use applier::{Applier, ApplyWorker, Halt, Stuck, apply_worker, one_leadership};
+pub(crate) use commit_delay::Crowd;
 pub(crate) use contact::Contact;
-pub(crate) use crowd::Crowd;
 pub(crate) use envelope::{Content, Envelope, Item, Metadata, Origin};
 pub(crate) use epochs::{Epochs, Ran};
 pub(crate) use in_flight::{Answer, Client, Done, InFlight};
@@ -50,5 +50,5 @@ pub(crate) use members::Members;
 pub use members::{Cluster, ClusterMember};
 pub(crate) use replace::Replacer;
 pub(crate) use retention::{Hold, Retention};
-pub(crate) use rhythm::Rhythm;
+pub(crate) use ticker::Rhythm;
 pub(crate) use trust::{Flaw, Trust, TrustEvent};

@@ -161,7 +161,10 @@ impl<M: StateMachine> Replacer<M> {
         };
         let read = read.await.map_err(ended)?;
         let entries = read.map_err(failed)?;
-        assert!(!entries.is_empty(), "the log must contain the entries after a repair");
+        assert!(
+            !entries.is_empty(),
+            "the log must contain the entries after a repair"
+        );
         Ok(entries.into())
     }
 }

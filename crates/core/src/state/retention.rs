@@ -165,7 +165,11 @@ mod tests {
         assert_eq!(floor(&retention), Some(5));
         drop(first);
         retention.durable(Some(LogIndex(12)));
-        assert_eq!(floor(&retention), Some(5), "a hold outlives its transfer by one more round");
+        assert_eq!(
+            floor(&retention),
+            Some(5),
+            "a hold outlives its transfer by one more round"
+        );
         retention.durable(Some(LogIndex(12)));
         assert_eq!(floor(&retention), Some(7));
         drop(second);

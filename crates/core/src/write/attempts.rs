@@ -88,7 +88,9 @@ impl<M: StateMachine> Attempts<M> {
         let request = match (self.request.take(), &self.encoded) {
             (Some(request), _) => Ok(request),
             (None, Some(encoded)) => state.machine.decode_request(encoded),
-            (None, None) => unreachable!("a write is retried only if its request is still available"),
+            (None, None) => {
+                unreachable!("a write is retried only if its request is still available")
+            }
         };
         let unreadable = |error: crate::MachineError| WriteError::Unsupported {
             what: format!("failed to decode the request for a retry: {error}"),

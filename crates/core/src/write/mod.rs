@@ -14,11 +14,11 @@ mod batcher;
 mod counters;
 mod load;
 mod ordered;
+mod pending;
 mod proposer;
 mod queue;
 mod requests;
 mod reserve;
-mod under_way;
 mod writes;
 
 pub use attempts::Written;

@@ -468,7 +468,9 @@ impl<M: StateMachine> Proposer<M> {
     async fn next_part(&self, epoch: EpochId, proposals: &mut VecDeque<Proposal>) -> Option<Bytes> {
         let raft = self.raft.clone();
         while proposals.len() >= PARTS_IN_FLIGHT_MAX {
-            let oldest = proposals.front_mut().expect("the queue of proposals is not empty");
+            let oldest = proposals
+                .front_mut()
+                .expect("the queue of proposals is not empty");
             let refused = tokio::select! {
                 biased;
                 () = raft.lost(epoch.term) => true,
@@ -546,7 +548,9 @@ pub(super) fn refusal(node: NodeId, error: Unproposed) -> WriteError {
             None => WriteError::NotDone,
             leader => WriteError::NotLeader { leader },
         },
-        Unproposed::Discarded => unknown("another leader took over before the request was committed"),
+        Unproposed::Discarded => {
+            unknown("another leader took over before the request was committed")
+        }
         Unproposed::Failed(cause) => unknown(&cause),
         Unproposed::Stopped => unknown("the node stopped before the request was committed"),
     }

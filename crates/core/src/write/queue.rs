@@ -534,7 +534,10 @@ mod tests {
         let hold = queue.hold();
         for left in [2, 1] {
             let over = tokio::time::timeout(Duration::from_secs(1), queue.handed_over());
-            assert!(over.await.is_err(), "{left} batches are still being submitted");
+            assert!(
+                over.await.is_err(),
+                "{left} batches are still being submitted"
+            );
             queue.hand_over();
         }
         queue.handed_over().await;
@@ -554,9 +557,15 @@ mod tests {
         let wish = queue.push_exclusive(Some(7)).unwrap();
         let given_up = queue.push_exclusive(None).unwrap();
         let _second = queue.push(2, 1);
-        assert!(queue.next_exclusive().is_none(), "an ordinary request arrived first");
+        assert!(
+            queue.next_exclusive().is_none(),
+            "an ordinary request arrived first"
+        );
         assert_eq!(requests(queue.take_batch(10, 100)), [1]);
-        assert!(queue.take_batch(10, 100).is_empty(), "an exclusive request is next");
+        assert!(
+            queue.take_batch(10, 100).is_empty(),
+            "an exclusive request is next"
+        );
         let taken = queue.next_exclusive().unwrap();
         assert_eq!(taken.base, Some(7));
         taken.to.send(Ok("granted")).unwrap();

@@ -16,8 +16,8 @@ use crate::peers::{Answer as PeerAnswer, Ask, AskError, Peers};
 use crate::raft::{Raft, Tasks};
 use crate::state::{Answer, Done, Key, Keyed, LocalState};
 use crate::write::attempts::{Attempts, Written};
+use crate::write::pending::UnderWay;
 use crate::write::requests::{AnswerOf, Requests};
-use crate::write::under_way::UnderWay;
 use crate::{EntryId, IdempotencyKey, NodeId, StateMachine, WriteError};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -255,8 +255,10 @@ impl<M: StateMachine> Writes<M> {
         };
         let reply = self.state.machine.decode_reply(&reply);
         let unreadable = |error: crate::MachineError| WriteError::Unknown {
-            cause: format!("the request was executed, but the reply from node {leader} could not be \
-                 decoded: {error}"),
+            cause: format!(
+                "the request was executed, but the reply from node {leader} could not be \
+                 decoded: {error}"
+            ),
         };
         Ok(Written {
             reply: reply.map_err(unreadable)?,

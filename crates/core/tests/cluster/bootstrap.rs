@@ -280,7 +280,10 @@ async fn removed_node_does_not_rejoin_by_itself() {
         .remove(node(3), 30 * SECOND)
         .await
         .unwrap();
-    until("the node reports its removal", || cluster.node(3).member.status().removed).await;
+    until("the node reports its removal", || {
+        cluster.node(3).member.status().removed
+    })
+    .await;
     let same = plan(3, &[1], None);
     let again = cluster
         .restart_at(3, &same.own.1)

@@ -43,7 +43,10 @@ async fn log_is_purged_up_to_a_checkpoint_and_never_beyond() {
     assert_eq!(Some(durable), leader.member.status().durable);
     purged(leader, durable.index.0 - 2).await;
     let status = leader.member.status();
-    assert!(status.purged < status.durable, "a tail must be kept: {status:?}");
+    assert!(
+        status.purged < status.durable,
+        "a tail must be kept: {status:?}"
+    );
     assert!(leader.log.entries() >= 2);
     for node in &cluster.nodes {
         purged(node, 1).await;

@@ -83,7 +83,10 @@ async fn node_without_a_valid_genesis_cannot_bootstrap() {
     let nameless = cluster.start_nameless(2).await;
     let members = BTreeMap::from([(node(2), Cluster::peer(2))]);
     let refused = nameless.bootstrap(members).await.unwrap_err();
-    assert!(refused.to_string().contains("without a cluster id"), "{refused}");
+    assert!(
+        refused.to_string().contains("without a cluster id"),
+        "{refused}"
+    );
     let refused = cluster.start_zero(3).await.err().unwrap();
     assert!(refused.to_string().contains("cluster id 0"), "{refused}");
 }

@@ -214,7 +214,11 @@ async fn lagging_follower_with_leader_contact_is_not_strictly_fresh() {
     entries.hold(&[behind]);
     cluster.node(leader).push("b").await.unwrap();
     tokio::time::sleep(3 * SECOND).await;
-    assert_eq!(fresh(false).await, Ok(()), "the follower has leader contact");
+    assert_eq!(
+        fresh(false).await,
+        Ok(()),
+        "the follower has leader contact"
+    );
     assert_eq!(fresh(true).await, Err(ReadError::Stale));
     entries.hold(&[]);
     cluster.agreed(2).await;

@@ -266,7 +266,10 @@ impl Epoch for ListEpoch {
             "{} {} {} {} {} {}",
             before.0, before.1, before.2, own.0, own.1, own.2
         );
-        assert!(self.left.is_empty(), "no set may be sealed between the parts of another");
+        assert!(
+            self.left.is_empty(),
+            "no set may be sealed between the parts of another"
+        );
         let part = |lines: &[String]| format!("{head}\n{}", lines.join("\n"));
         self.left = lines.chunks(self.part_lines_max).map(part).collect();
         self.made_before = self.parts.made.load(Ordering::Acquire);
@@ -290,7 +293,10 @@ impl Interactive for ListEpoch {
     type Reply = String;
 
     fn begin(&mut self, base: Option<u64>) -> Result<Arc<dyn Interrupt>, WriteError> {
-        assert!(self.own.is_none() && self.waiting.is_empty(), "a transaction must begin directly after a seal");
+        assert!(
+            self.own.is_none() && self.waiting.is_empty(),
+            "a transaction must begin directly after a seal"
+        );
         if base.is_some_and(|base| base != self.ahead.len() as u64) {
             return Err(WriteError::Conflict);
         }
@@ -414,7 +420,10 @@ impl StateMachine for List {
     fn lead(&self, id: EpochId) -> (ListEpoch, Box<dyn Interrupt>) {
         self.epochs.fetch_add(1, Ordering::Relaxed);
         let mut inner = lock(&self.inner);
-        assert_eq!(inner.live, None, "the previous epoch must have been dropped");
+        assert_eq!(
+            inner.live, None,
+            "the previous epoch must have been dropped"
+        );
         inner.live = Some(id);
         let stopped = Arc::new(AtomicBool::new(false));
         let epoch = ListEpoch {
@@ -480,7 +489,10 @@ impl StateMachine for List {
 
     fn finish(&self, end: EntryEnd) -> Result<(), MachineError> {
         let mut inner = lock(&self.inner);
-        assert!(end.id > inner.applied.end.id, "entries must be applied once, in order");
+        assert!(
+            end.id > inner.applied.end.id,
+            "entries must be applied once, in order"
+        );
         if let Some((lines, tail)) = inner.next.take() {
             inner.applied.lines = lines;
             inner.applied.tail = tail;
@@ -553,7 +565,10 @@ impl StateMachine for List {
         self.fail()?;
         self.installs.fetch_add(1, Ordering::Relaxed);
         let mut inner = lock(&self.inner);
-        assert_eq!(inner.live, None, "the epoch must be dropped before an installation");
+        assert_eq!(
+            inner.live, None,
+            "the epoch must be dropped before an installation"
+        );
         inner.checksums = state
             .end
             .id

@@ -153,7 +153,10 @@ impl Sink {
     }
 
     pub(crate) fn into_state(self) -> State {
-        assert!(self.complete, "a snapshot must be completed before it is installed");
+        assert!(
+            self.complete,
+            "a snapshot must be completed before it is installed"
+        );
         State {
             lines: self.lines,
             tail: self.tail.unwrap(),

@@ -47,7 +47,11 @@ async fn load_replaces_the_state_of_all_members() {
         assert!(leader.push("c").await.unwrap().at > at);
         assert_eq!(cluster.agreed(4).await, ["x", "y", "z", "c"]);
         let again = keyed().await.unwrap();
-        assert_eq!((again.at, again.replayed), (first.at, true), "keys survive a load");
+        assert_eq!(
+            (again.at, again.replayed),
+            (first.at, true),
+            "keys survive a load"
+        );
         assert_eq!(leader.member.cluster(), cluster.nodes[0].member.cluster());
     }
 }
@@ -64,7 +68,10 @@ async fn load_continues_on_a_new_leader() {
         transfer.await.unwrap();
         let refused = old.load_part(2, &chunks[3..]).await.unwrap_err();
         assert!(matches!(refused, WriteError::NotLeader { .. }), "{refused}");
-        until("the target is the leader", || next.member.role() == Role::Leader).await;
+        until("the target is the leader", || {
+            next.member.role() == Role::Leader
+        })
+        .await;
         while next.load_part(2, &chunks[3..]).await == Err(WriteError::NotDone) {
             tokio::time::sleep(SECOND / 10).await;
         }

@@ -1,47 +1,44 @@
 //! Cluster tests that run all members in one process, on one thread, with a paused clock.
-#![allow(
-    clippy::unwrap_used,
-    reason = "tests report failures by panicking"
-)]
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 mod authorization;
 mod bootstrap;
 mod checkpoint;
-mod client;
-mod far;
+mod disk_full;
+mod divergence;
+mod faulty_log;
 mod forward;
 mod genesis;
 mod idle;
-mod judge;
+mod incremental_snapshots;
 mod keys;
 mod lanes;
+mod latency;
 mod list;
 mod list_snapshot;
 mod loads;
-mod log;
 mod membership;
 mod moved;
 mod pacing;
+mod peer_calls;
 mod proxy;
 mod quarantine;
 mod readiness;
 mod reads;
 mod reaping;
-mod recorded;
+mod recording;
 mod rejoin;
 mod reserve;
 mod scenarios;
 mod snapshots;
-mod space;
-mod spared;
 mod standby;
 mod stop;
 mod writes;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use faulty_log::WatchedLog;
 use list::{Ask, List, Style};
-use log::WatchedLog;
 use sqlrep_core::memory::{ChannelTransport, MemoryLog, RuntimeTimer, Switchboard};
 use sqlrep_core::{
     ClusterId, DirectoryId, Genesis, IdempotencyKey, KeyLimits, LogIndex, Member, MemberError,

@@ -209,7 +209,10 @@ async fn removed_follower_reports_its_removal_and_causes_no_election() {
     leader.member.remove(gone.id, 30 * SECOND).await.unwrap();
     assert_eq!(voters(leader).len(), 2);
     let term = leader.member.status().term;
-    until("the node reports its removal", || gone.member.status().removed).await;
+    until("the node reports its removal", || {
+        gone.member.status().removed
+    })
+    .await;
     tokio::time::sleep(30 * SECOND).await;
     let status = leader.member.status();
     assert_eq!((status.role, status.term), (Role::Leader, term));
@@ -236,7 +239,10 @@ async fn removed_leader_transfers_leadership_first() {
         .await;
         rest[0].send("a").await.unwrap();
         assert!(!ids(rest[0]).contains(&old.id.get()));
-        until("the node reports its removal", || old.member.status().removed).await;
+        until("the node reports its removal", || {
+            old.member.status().removed
+        })
+        .await;
     }
 }
 
@@ -389,7 +395,10 @@ async fn writes_resume_after_a_failed_transfer() {
         matches!(transfer, Err(MemberError::Timeout { .. })),
         "{transfer:?}"
     );
-    assert!(held.unwrap() >= 2 * SECOND, "nothing is proposed during the transfer");
+    assert!(
+        held.unwrap() >= 2 * SECOND,
+        "nothing is proposed during the transfer"
+    );
     assert_eq!(cluster.leader().await.id, leader.id);
     leader.push("c").await.unwrap();
     cluster.board.heal();
@@ -420,7 +429,7 @@ async fn cluster_recovers_if_the_target_never_takes_over() {
 #[tokio::test(start_paused = true)]
 async fn transfer_outlasts_stalled_disks() {
     for to_anybody in [true, false] {
-        let (cluster, logs) = space::three(Style::Late).await;
+        let (cluster, logs) = disk_full::three(Style::Late).await;
         let leader = cluster.leader().await;
         leader.push("a").await.unwrap();
         cluster.agreed(1).await;

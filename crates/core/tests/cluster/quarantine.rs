@@ -43,7 +43,10 @@ async fn quarantined_leader_transfers_leadership_and_keeps_acknowledging() {
         leader.push("c").await.unwrap();
         assert_eq!(leader.machine.lines(), ["a", "b", "c"]);
         assert_eq!(sick.machine.lines(), ["a"]);
-        assert!(sick.send("d").await.is_ok(), "a quarantined node still forwards writes");
+        assert!(
+            sick.send("d").await.is_ok(),
+            "a quarantined node still forwards writes"
+        );
         cluster.board.heal();
         back_in_service(&cluster, sick).await;
     }
@@ -70,7 +73,10 @@ async fn quarantined_member_is_never_elected() {
             sick.member.status().leader != Some(leader.id)
         })
         .await;
-        until("there is a new leader", || sick.member.status().leader.is_some()).await;
+        until("there is a new leader", || {
+            sick.member.status().leader.is_some()
+        })
+        .await;
         assert_eq!(sick.member.status().leader, Some(healthy.id), "seed {seed}");
         // If the quarantined node had been elected and had transferred leadership, the term would
         // have increased by two.
@@ -171,9 +177,15 @@ async fn status_reports_the_backlog_of_a_stuck_state_machine() {
         leader.push(&n.to_string()).await.unwrap();
     }
     // The first entry is being retried, and the other 18 are queued.
-    until("the entries are queued", || stuck.member.status().unapplied == 18).await;
+    until("the entries are queued", || {
+        stuck.member.status().unapplied == 18
+    })
+    .await;
     assert_eq!(leader.member.status().unapplied, 0);
     *stuck.machine.failing.lock().unwrap() = None;
-    until("the entries are applied", || stuck.machine.lines().len() == 20).await;
+    until("the entries are applied", || {
+        stuck.machine.lines().len() == 20
+    })
+    .await;
     assert_eq!(stuck.member.status().unapplied, 0);
 }

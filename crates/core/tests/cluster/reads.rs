@@ -231,7 +231,10 @@ async fn waiting_weak_reads_share_a_lease_query() {
     let waiting = permits.iter().map(|permit| leader.member.recheck(permit));
     let rechecked = futures_util::future::join_all(waiting).await;
     assert!(rechecked.iter().all(|again| *again == Ok(None)));
-    assert!((1..=3).contains(&(asked() - begun)), "the lease is queried again after the reads");
+    assert!(
+        (1..=3).contains(&(asked() - begun)),
+        "the lease is queried again after the reads"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -303,7 +306,11 @@ async fn lease_is_not_longer_than_that_of_any_profile() {
     let lease = Duration::from_millis(Settings::wide().election_timeout_max_ms);
     assert!(since.elapsed() < lease, "{:?}", since.elapsed());
     let read = old.member.permit(ReadLevel::Weak, within(MS)).await;
-    assert!(read.is_err(), "the old leader served {:?}", old.machine.lines());
+    assert!(
+        read.is_err(),
+        "the old leader served {:?}",
+        old.machine.lines()
+    );
 }
 
 /// Rule 42: if the shortest lease has expired and the next heartbeat is not yet acknowledged, a
@@ -374,7 +381,10 @@ async fn weak_read_waits_for_entries_visible_on_followers() {
     let written = async {
         // Write sequentially, so that the two entries are not passed to the apply worker together.
         let second = async {
-            until("the follower has the first line", || follower.machine.lines() == ["a"]).await;
+            until("the follower has the first line", || {
+                follower.machine.lines() == ["a"]
+            })
+            .await;
             leader.push("b").await
         };
         tokio::join!(leader.push("a"), second)
@@ -458,7 +468,10 @@ async fn reply_waits_for_the_entry_in_flight_that_it_depends_on() {
     let follower = cluster.nodes.iter().find(|node| node.id != leader.id);
     let follower = follower.unwrap();
     let shown = async {
-        until("a follower has the line", || follower.machine.lines() == ["a"]).await;
+        until("a follower has the line", || {
+            follower.machine.lines() == ["a"]
+        })
+        .await;
         let mut show = std::pin::pin!(leader.show());
         let early = tokio::time::timeout(SECOND, &mut show).await;
         assert!(early.is_err(), "{early:?}");

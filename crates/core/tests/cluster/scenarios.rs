@@ -5,7 +5,7 @@
 //! Heartbeats and repeated messages are omitted. Time is simulated and advances only while a
 //! command runs.
 
-use super::recorded::{Messages, Recorded};
+use super::recording::{Messages, Recorded};
 use super::*;
 use goldenscript::{Context, Runner};
 use sqlrep_core::{LogStore, Role, describe_entry};
@@ -159,7 +159,11 @@ struct Scene<'a> {
 impl Scene<'_> {
     fn member(&self, id: u64) -> &Node {
         let is_it = |one: &&Node| one.id == node(id);
-        self.cluster.nodes.iter().find(is_it).expect("the node is running")
+        self.cluster
+            .nodes
+            .iter()
+            .find(is_it)
+            .expect("the node is running")
     }
 
     async fn start(&mut self, id: u64, machine: List, log: MemoryLog) {
@@ -210,11 +214,7 @@ impl Scene<'_> {
                         written.reply,
                         written.at,
                         written.by,
-                        if written.replayed {
-                            ", replayed"
-                        } else {
-                            ""
-                        }
+                        if written.replayed { ", replayed" } else { "" }
                     ),
                     Err(error) => format!("{:?}: {error}", error.retry()),
                 }
@@ -416,7 +416,7 @@ const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scenarios");
 scenarios! {
     an_election
     a_lost_leader
-    an_isolated_follower_disturbs_nobody
+    an_isolated_follower_causes_no_election
     a_write_on_the_leader
     a_write_through_a_follower
     a_write_without_a_majority
@@ -424,7 +424,7 @@ scenarios! {
     a_conflicting_log
     an_idempotent_retry
     an_idempotent_retry_after_a_lost_leader
-    a_key_of_another_request
+    a_key_reused_for_another_request
     a_read_at_level_none
     a_weak_read
     a_linearizable_read_on_the_leader
@@ -435,19 +435,19 @@ scenarios! {
     a_page_mode_write
     a_page_mode_abort
     a_quarantine_and_repair
-    a_wrong_leader
+    a_diverged_leader
     a_member_joins
     a_learner_joins
     a_member_leaves
     the_leader_leaves
     a_member_is_replaced
     an_old_id_with_a_new_disk
-    a_transfer
+    a_leadership_transfer
     the_leader_stops
     a_snapshot_for_a_new_member
     a_restarted_follower
-    a_restart_of_all
-    a_node_on_its_own
+    a_restart_of_all_nodes
+    a_single_node
     a_partition_that_heals
     a_checkpoint_and_a_purge
 }

@@ -81,7 +81,11 @@ async fn long_transfer_completes_and_the_log_after_it_is_retained() {
         0,
         "the transfer is still in progress"
     );
-    assert!(floor(leader) <= Some(held), "the entries after {:?} are still needed", held);
+    assert!(
+        floor(leader) <= Some(held),
+        "the entries after {:?} are still needed",
+        held
+    );
     cluster.agreed(LINES + 9).await;
     assert_eq!(behind.machine.installs.load(Ordering::Relaxed), 1);
 }
@@ -154,7 +158,10 @@ async fn installing_a_snapshot_cancels_a_former_leaders_holds() {
     cluster.board.set_latency(Duration::from_millis(1));
     let others = || cluster.nodes.iter().filter(|node| node.id != former.id);
     let leads = |node: &&Node| node.member.role() == sqlrep_core::Role::Leader;
-    until("another node is the leader", || others().any(|node| leads(&node))).await;
+    until("another node is the leader", || {
+        others().any(|node| leads(&node))
+    })
+    .await;
     let next = others().find(leads).unwrap();
     next.send("first").await.unwrap();
     go_on(next, 5, "on").await;
@@ -358,7 +365,11 @@ async fn transfer_resumes_after_the_last_received_chunk() {
         let counts = leader.member.status().counts;
         assert_eq!(behind.machine.installs.load(Ordering::Relaxed), 1);
         if place > chunks {
-            assert_eq!(taken(&breaks), [1 + chunks + 1], "the link should not break");
+            assert_eq!(
+                taken(&breaks),
+                [1 + chunks + 1],
+                "the link should not break"
+            );
             assert_eq!(counts.snapshot_resumes, 0);
             break;
         }

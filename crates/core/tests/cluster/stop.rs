@@ -80,7 +80,11 @@ async fn single_node_completes_accepted_writes_before_stopping() {
     for wait in waiting {
         match wait.await.unwrap() {
             Ok(_) => done += 1,
-            Err(error) => assert_eq!(error, WriteError::Stopped, "the write arrived after the shutdown began"),
+            Err(error) => assert_eq!(
+                error,
+                WriteError::Stopped,
+                "the write arrived after the shutdown began"
+            ),
         }
     }
     assert!(done > 0);

@@ -203,7 +203,10 @@ async fn parts_are_produced_as_they_are_applied() {
         parts.applied.load(Ordering::Acquire) > 50
     })
     .await;
-    assert!(leader.machine.lines().len() < 100, "the set is still in progress");
+    assert!(
+        leader.machine.lines().len() < 100,
+        "the set is still in progress"
+    );
     for write in writes {
         write.await.unwrap().unwrap();
     }
@@ -272,7 +275,10 @@ async fn queued_batch_runs_after_all_parts() {
     }
     assert_eq!(cluster.agreed(100).await.len(), 100);
     let made = leader.machine.parts.made.load(Ordering::Acquire);
-    assert!((80..=90).contains(&made), "{made} parts in sets of at most ten");
+    assert!(
+        (80..=90).contains(&made),
+        "{made} parts in sets of at most ten"
+    );
 }
 
 /// Rule 20: a transfer waits for all batches, including queued ones, so every write gets an
@@ -290,7 +296,10 @@ async fn transfer_waits_for_queued_batches() {
         })
     };
     let writes: Vec<_> = (0..60).map(write).collect();
-    until("some writes are applied", || leader.machine.lines().len() > 5).await;
+    until("some writes are applied", || {
+        leader.machine.lines().len() > 5
+    })
+    .await;
     leader.member.transfer(None, 5 * SECOND).await.unwrap();
     for write in writes {
         write.await.unwrap().unwrap();

@@ -25,8 +25,8 @@
 //!
 //! [`Settings::snapshot_resume_ms`]: crate::Settings::snapshot_resume_ms
 
-mod ahead;
 mod inbox;
+mod read_ahead;
 mod receive;
 mod send;
 

@@ -7,8 +7,8 @@
 //! A new transfer offers existing data, including the remains of another snapshot. After a failed
 //! transfer, the next one offers nothing.
 
-use super::ahead::Ahead;
 use super::inbox::{Inbox, Kept, Staged, Turn};
+use super::read_ahead::Ahead;
 use super::{Carrier, Snapshot, TransferError};
 use crate::codec;
 use crate::raft::wire::{Piece, Progress, SnapshotName, snapshot_fits, stored};
@@ -183,7 +183,9 @@ async fn staged<M: StateMachine>(
             let verified = kept.sink.call(|sink| begun(sink).verify());
             match attended(&mut *link.sender, kept.bytes, verified).await? {
                 Ok(()) => return Ok(kept),
-                Err(error) => tracing::warn!(%error, "the partially received snapshot is damaged; restarting the transfer"),
+                Err(error) => {
+                    tracing::warn!(%error, "the partially received snapshot is damaged; restarting the transfer")
+                }
             }
             Some(kept)
         }
@@ -252,7 +254,9 @@ async fn collect<M: StateMachine>(
             }
             Piece::End => return Ok(()),
             Piece::Head { .. } | Piece::Repair { .. } => {
-                return Err(TransferError::Refused("unexpected second snapshot header".to_owned()));
+                return Err(TransferError::Refused(
+                    "unexpected second snapshot header".to_owned(),
+                ));
             }
         }
     }

@@ -68,7 +68,9 @@ async fn transfer<M: StateMachine>(
     let connect = || client.connect(Lane::Snapshot);
     match sent(client.shared(), connect, head, source).await? {
         Outcome::Done(vote) => Ok(SnapshotResponse::new(vote_in(vote)?)),
-        Outcome::Repaired => Err(TransferError::Refused("unexpected repair response to a snapshot".to_owned())),
+        Outcome::Repaired => Err(TransferError::Refused(
+            "unexpected repair response to a snapshot".to_owned(),
+        )),
     }
 }
 
@@ -82,7 +84,9 @@ pub(crate) async fn send_repair<M: StateMachine>(
     let head = |name, id, side| Piece::Repair { name, id, side };
     match sent(shared, connect, head, source).await? {
         Outcome::Repaired => Ok(()),
-        Outcome::Done(_) => Err(TransferError::Refused("unexpected snapshot response to a repair".to_owned())),
+        Outcome::Done(_) => Err(TransferError::Refused(
+            "unexpected snapshot response to a repair".to_owned(),
+        )),
     }
 }
 
@@ -103,7 +107,8 @@ where
     C: Future<Output = Result<Link, TransportError>>,
 {
     let EntryEnd { id, side, .. } = source.end();
-    let id = id.ok_or_else(|| TransferError::Refused("cannot send an empty snapshot".to_owned()))?;
+    let id =
+        id.ok_or_else(|| TransferError::Refused("cannot send an empty snapshot".to_owned()))?;
     let name = SnapshotName(shared.state.env.entropy.next());
     let head = codec::encode(&head(name, id, side));
     let mut transfer = Transfer::new(shared, id, source);
@@ -267,7 +272,10 @@ impl<'a, M: StateMachine> Transfer<'a, M> {
 
     async fn begin_at(&self, chunks: u64) -> Result<u64, TransferError> {
         if chunks > self.sent_chunks {
-            let what = format!("the follower claims to have {chunks} chunks, but only {} were sent", self.sent_chunks);
+            let what = format!(
+                "the follower claims to have {chunks} chunks, but only {} were sent",
+                self.sent_chunks
+            );
             return Err(TransferError::Refused(what));
         }
         if chunks > 0 {

@@ -86,7 +86,10 @@ impl Table {
         while self.bytes > limits.table_bytes
             && let Some((age, name)) = self.oldest()
         {
-            let record = self.by_name.get(&name).expect("both maps contain the same keys");
+            let record = self
+                .by_name
+                .get(&name)
+                .expect("both maps contain the same keys");
             let at = record.at.index;
             if at.0.saturating_add(limits.retention_entries) > now.0 {
                 return;
@@ -107,7 +110,10 @@ impl Table {
     /// that follows it.
     pub(crate) fn oldest_from(&self, from: u64) -> Option<(u64, &Bytes, &Record)> {
         let (age, name) = self.by_age.range(from..).next()?;
-        let record = self.by_name.get(name).expect("both maps contain the same keys");
+        let record = self
+            .by_name
+            .get(name)
+            .expect("both maps contain the same keys");
         Some((age + 1, name, record))
     }
 }

@@ -9,7 +9,7 @@
 
 mod check;
 mod compare;
-mod judge;
+mod decision;
 mod quarantine;
 mod repair;
 

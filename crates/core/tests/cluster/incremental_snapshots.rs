@@ -1,7 +1,7 @@
 //! Incremental snapshots and repairs, for members that already have part of the state.
 
 use super::*;
-use crate::judge::{doubts, repaired};
+use crate::divergence::{doubts, repaired};
 use crate::snapshots::{behind_breaks, broken_and_handed_on, falls_behind, short_log, whole};
 use std::sync::atomic::Ordering;
 

@@ -11,7 +11,7 @@
 //! The repair itself is in `repair`.
 
 use crate::StateMachine;
-use crate::trust::Integrity;
+use crate::divergence::Integrity;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -9,7 +9,7 @@
 //! Invariant: an address is recorded only if the member itself responded there, with the expected
 //! node id, data directory and cluster.
 
-use crate::cluster::founding::Heard;
+use crate::cluster::bootstrap::Heard;
 use crate::cluster::membership::ADDRESS_BYTES_MAX;
 use crate::peers::Greeting;
 use crate::raft::Addresses;
@@ -146,7 +146,7 @@ fn is_member(said: &Greeting, node: NodeId, known: &Peer, cluster: ClusterId) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::founding::Silence;
+    use crate::cluster::bootstrap::Silence;
 
     const OURS: ClusterId = ClusterId(7);
 
@@ -209,7 +209,11 @@ mod tests {
     #[test]
     fn member_is_recognized_by_id_directory_and_cluster() {
         assert_eq!(found(&[silent("b"), at("c", 2, 20, 7)]), "c");
-        assert_eq!(found(&[at("c", 2, 20, 0)]), "c", "a member may not know the cluster id yet");
+        assert_eq!(
+            found(&[at("c", 2, 20, 0)]),
+            "c",
+            "a member may not know the cluster id yet"
+        );
         for stranger in [
             at("c", 2, 21, 7),
             at("c", 3, 20, 7),

@@ -40,7 +40,10 @@ impl<S: Clone> Ends<S> {
     /// Panics if an entry is applied twice.
     pub fn finish(&self, end: EntryEnd) {
         let mut inner = self.lock();
-        assert!(end.id > inner.applied.1.id, "an entry must only be applied once");
+        assert!(
+            end.id > inner.applied.1.id,
+            "an entry must only be applied once"
+        );
         if let Some(next) = inner.next.take() {
             inner.applied.0 = next;
         }

@@ -93,7 +93,10 @@ async fn waiting(node: &Node, wanted: usize) {
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("{} requests are queued after 10 s", node.member.status().waiting);
+    panic!(
+        "{} requests are queued after 10 s",
+        node.member.status().waiting
+    );
 }
 
 /// A leader that reaches only one of four followers. Nothing is committed, and one entry occupies

@@ -5,9 +5,9 @@
 //! or no longer has the checksum of that entry, the comparison is repeated at a newer entry.
 
 use crate::deadline::after;
+use crate::divergence::Integrity;
+use crate::divergence::check::{ANSWER_MAX, RETRY_INTERVAL};
 use crate::peers::Evidence;
-use crate::trust::Integrity;
-use crate::trust::check::{ANSWER_MAX, RETRY_INTERVAL};
 use crate::{LogIndex, NodeId, StateMachine};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -171,7 +171,11 @@ mod tests {
         let alone = vec![(0, request(4, None)), (50, request(4, Some(5)))];
         assert_eq!(leave(&news, alone).await, [(1, 4, 0), (50, 4, 1)]);
         let last = vec![(0, request(4, None))];
-        assert_eq!(leave(&news, last).await, [(0, 4, 0)], "there is no delay at the end of the stream");
+        assert_eq!(
+            leave(&news, last).await,
+            [(0, 4, 0)],
+            "there is no delay at the end of the stream"
+        );
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,7 +3,7 @@
 //! The decisions based on the results are made in `bootstrap`.
 
 use crate::cluster::Membership;
-use crate::cluster::founding::{Heard, Silence};
+use crate::cluster::bootstrap::{Heard, Silence};
 use crate::peers::{Answer, Ask, Bearing, Greeting, Visit, VisitError};
 use crate::{NodeId, Peer, StateMachine, Transport, TransportError};
 use futures_util::future::join_all;

@@ -116,7 +116,9 @@ impl<M: StateMachine> Membership<M> {
                              it with an empty data directory and it will rejoin under the same \
                              name")
                     }
-                    News::Back(node) => tracing::info!(%node, here, all, "a voter is responding again"),
+                    News::Back(node) => {
+                        tracing::info!(%node, here, all, "a voter is responding again")
+                    }
                 }
             }
         }
@@ -219,7 +221,11 @@ mod tests {
         let mut absent = Absent::default();
         assert_eq!(absent.look(&all, &nodes(&[1, 2])), []);
         tokio::time::advance(QUIET / 2).await;
-        assert_eq!(absent.look(&all, &all), [], "a short outage is not reported");
+        assert_eq!(
+            absent.look(&all, &all),
+            [],
+            "a short outage is not reported"
+        );
         assert_eq!(absent.look(&all, &nodes(&[1, 2])), []);
         tokio::time::advance(QUIET).await;
         assert_eq!(absent.look(&all, &nodes(&[1, 2])), [News::Gone(third)]);
@@ -228,6 +234,10 @@ mod tests {
         absent.look(&all, &nodes(&[1, 2]));
         tokio::time::advance(QUIET).await;
         let left = nodes(&[1, 2]);
-        assert_eq!(absent.look(&left, &left), [], "a removed voter is not reported");
+        assert_eq!(
+            absent.look(&left, &left),
+            [],
+            "a removed voter is not reported"
+        );
     }
 }

@@ -183,7 +183,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn waits_for_clients_that_just_got_a_response() {
         let (crowd, none) = (crowd(), watch::channel(0).0);
-        assert_eq!(waits(&crowd, &none).await, Duration::ZERO, "no client is expected");
+        assert_eq!(
+            waits(&crowd, &none).await,
+            Duration::ZERO,
+            "no client is expected"
+        );
         for _ in 0..100 {
             crowd.answered(3);
             come(&crowd, &[1, 5, 2]);

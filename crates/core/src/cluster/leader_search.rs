@@ -12,9 +12,9 @@
 //! cluster: members that have a leader reject its pre-votes.
 
 use crate::cluster::Membership;
-use crate::cluster::founding::Heard;
-use crate::cluster::greet::greet_all;
-use crate::cluster::leaderless::Search;
+use crate::cluster::bootstrap::Heard;
+use crate::cluster::diagnostics::Search;
+use crate::cluster::probe::greet_all;
 use crate::peers::{Bearing, Greeting};
 use crate::state::Metadata;
 use crate::{EntryId, NodeId, Peer, Role, StateMachine};

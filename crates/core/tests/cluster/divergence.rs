@@ -104,7 +104,10 @@ async fn decision_waits_for_the_third_voter() {
     sick.machine.corrupt();
     doubts(sick);
     cluster.leader().await.push("b").await.unwrap();
-    until("the node is suspected", || sick.member.status().in_doubt.is_some()).await;
+    until("the node is suspected", || {
+        sick.member.status().in_doubt.is_some()
+    })
+    .await;
     tokio::time::sleep(30 * SECOND).await;
     assert_eq!(sick.member.status().out_of_service, None);
     assert!(sick.member.status().in_doubt.is_some());
@@ -128,7 +131,10 @@ async fn suspected_leader_sends_no_repair() {
     sick.machine.corrupt();
     doubts(leader);
     leader.push("b").await.unwrap();
-    until("the leader is suspected", || leader.member.status().in_doubt.is_some()).await;
+    until("the leader is suspected", || {
+        leader.member.status().in_doubt.is_some()
+    })
+    .await;
     sick.member.distrust(&sqlrep_core::MachineError::new(
         std::io::Error::other("a page is damaged"),
         Retry::Useless,
@@ -178,7 +184,10 @@ async fn node_with_another_engine_adopts_the_leaders_state_and_stays_in_service(
         status.counts.repairs == 1
     })
     .await;
-    assert!(service > 1, "the status must be checked before the repair too");
+    assert!(
+        service > 1,
+        "the status must be checked before the repair too"
+    );
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
     assert_eq!(sick.machine.installs.load(Ordering::Relaxed), 1);
 }
@@ -271,7 +280,11 @@ async fn comparison_reports_equal_or_inconclusive() {
         cluster.board.heal();
     };
     let (found, ()) = tokio::join!(asking.member.compare(60 * SECOND), later);
-    assert_eq!(found.equal(), Some(true), "the missing member should be queried again");
+    assert_eq!(
+        found.equal(),
+        Some(true),
+        "the missing member should be queried again"
+    );
 }
 
 /// Rule 31: a member whose checksum differs in a comparison detects its own divergence and is

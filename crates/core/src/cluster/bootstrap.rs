@@ -346,7 +346,10 @@ fn answers(heard: &[Heard]) -> String {
                 heard.address, other.node, other.cluster
             )
         }
-        Ok(other) => format!("{}: node {}, not in a cluster yet", heard.address, other.node),
+        Ok(other) => format!(
+            "{}: node {}, not in a cluster yet",
+            heard.address, other.node
+        ),
         Err(silence) => format!("{}: {}", heard.address, silence.why),
     };
     heard.iter().map(answer).collect::<Vec<_>>().join("; ")
@@ -558,7 +561,10 @@ mod tests {
         let own = empty(4, &[4]);
         let verdict = judged(&own, &[member(1, &[1, 2, 3])]);
         assert_eq!(verdict, Verdict::Join("host1".to_owned()));
-        waits(judged(&own, &[member(1, &[1, 4])]), "has not received any entries yet");
+        waits(
+            judged(&own, &[member(1, &[1, 4])]),
+            "has not received any entries yet",
+        );
         let mut other = member(1, &[1]);
         other.terms.as_mut().unwrap().mode = "page".to_owned();
         refused(judged(&own, &[other]), "must use the same mode");
@@ -621,7 +627,10 @@ mod tests {
             ..member(4, &[1, 4])
         };
         let mut told = member(1, &[1, 2, 3]);
-        waits(judged(&own, &[told.clone()]), "waiting for confirmation from the leader");
+        waits(
+            judged(&own, &[told.clone()]),
+            "waiting for confirmation from the leader",
+        );
         told.leader = Some(node(1));
         refused(judged(&own, &[told]), "was removed");
     }

@@ -5,7 +5,7 @@
 //! leader.
 
 use crate::NodeId;
-use crate::cluster::founding::Heard;
+use crate::cluster::bootstrap::Heard;
 use crate::peers::Bearing;
 use crate::state::Members;
 use std::collections::BTreeSet;
@@ -119,7 +119,7 @@ impl Search<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::founding::Silence;
+    use crate::cluster::bootstrap::Silence;
     use crate::peers::Greeting;
     use crate::{ClusterId, DirectoryId, EntryId, LogIndex, Peer, Term};
     use std::collections::BTreeMap;
@@ -211,7 +211,10 @@ mod tests {
 
         let (answers, advice) = told(&[heard(2, 20, None), heard(9, 9, None), silent()]);
         assert!(answers.contains("the member has"), "{answers}");
-        assert!(answers.contains("node 9, which is not a member"), "{answers}");
+        assert!(
+            answers.contains("node 9, which is not a member"),
+            "{answers}"
+        );
         assert!(
             advice.contains("1 of 3 voters are responding and 2 are needed: start node 2 or 3"),
             "{advice}"

@@ -11,7 +11,7 @@
 //! passed to [`PeerService::unclaimed`], because it may refer to a resource that has to be
 //! released.
 
-use super::held::Held;
+use super::byte_limit::Held;
 use super::wire::{Answer, Ask, Call, Return};
 use super::{AskError, Pass};
 use crate::codec;
@@ -469,7 +469,11 @@ impl Session<'_> {
 
     /// Waits for a free in-flight slot and the next queued call.
     async fn take(&self, queue: &mut mpsc::Receiver<Outgoing>) -> Option<Outgoing> {
-        let slot = self.slots.acquire().await.expect("the semaphore is never closed");
+        let slot = self
+            .slots
+            .acquire()
+            .await
+            .expect("the semaphore is never closed");
         let outgoing = queue.recv().await?;
         slot.forget();
         Some(outgoing)

@@ -13,7 +13,7 @@
 //!
 //! The plan is not persisted: the caller supplies it on every start.
 
-use crate::cluster::founding::{Heard, Verdict, judge, misplaced, other_directory};
+use crate::cluster::bootstrap::{Heard, Verdict, judge, misplaced, other_directory};
 use crate::cluster::{Genesis, Membership};
 use crate::peers::{Answer, Ask, ChangeError, ChangeRequest, HOPS_MAX, Pass, Terms, ask_at};
 use crate::state::Metadata;
@@ -118,7 +118,8 @@ impl BootstrapPlan {
         let only_own = self.join.iter().all(|address| *address == peer.raft);
         match self.expect {
             None if only_own && !self.join.is_empty() => wrong(
-                "the only join address is this node's own: add other addresses, or expect 1 node".to_owned(),
+                "the only join address is this node's own: add other addresses, or expect 1 node"
+                    .to_owned(),
             ),
             None => Ok(()),
             Some(0) => wrong("the expected number of nodes must be at least 1".to_owned()),
@@ -129,7 +130,8 @@ impl BootstrapPlan {
             ),
             Some(expect) => {
                 let (least, most) = (self.join.len(), self.named());
-                let leads_to_several = expect as usize > most && self.join.iter().any(|address| is_name(address));
+                let leads_to_several =
+                    expect as usize > most && self.join.iter().any(|address| is_name(address));
                 if leads_to_several || (least..=most).contains(&(expect as usize)) {
                     return Ok(());
                 }
@@ -153,9 +155,10 @@ impl BootstrapPlan {
         if fits || !forms {
             return Ok(());
         }
-        let what = "a node that may bootstrap a cluster needs a genesis with the same settings as its \
+        let what =
+            "a node that may bootstrap a cluster needs a genesis with the same settings as its \
              plan"
-            .to_owned();
+                .to_owned();
         Err(MemberError::Settings { what })
     }
 
@@ -424,7 +427,9 @@ impl<M: StateMachine> Entry<'_, M> {
             Ok(_) => "unexpected response".to_owned(),
             Err(error) => error.to_string(),
         };
-        self.log(format!("failed to join through the member at {address}: {why}"));
+        self.log(format!(
+            "failed to join through the member at {address}: {why}"
+        ));
         Ok(())
     }
 

@@ -10,9 +10,9 @@
 //! This module does not decide which node has diverged. A node that is itself suspected sends no
 //! repairs.
 
+use crate::divergence::Integrity;
 use crate::peers::{Answer, Ask};
 use crate::raft::send_repair;
-use crate::trust::Integrity;
 use crate::{NodeId, Peer, StateMachine};
 use std::sync::Arc;
 use std::time::Duration;
@@ -137,7 +137,8 @@ impl<M: StateMachine> Integrity<M> {
         let peer = self.raft.peer(to);
         let peer = peer.ok_or_else(|| format!("node {to} is not a member"))?;
         let permit = self.sending.clone().try_acquire_owned();
-        let permit = permit.map_err(|_| format!("node {node} is already repairing another node"))?;
+        let permit =
+            permit.map_err(|_| format!("node {node} is already repairing another node"))?;
         let integrity = self.clone();
         self.tasks.spawn(async move {
             let _permit = permit;

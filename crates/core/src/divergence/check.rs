@@ -11,10 +11,10 @@
 //! diverged leader detects its own divergence. A suspected node stays in service, because its state
 //! may well be correct, but it does not send its state to other nodes.
 
+use crate::divergence::Integrity;
+use crate::divergence::decision::{Case, Verdict, judge};
 use crate::peers::{Answer, Ask, Evidence};
 use crate::state::{ClusterMember, TrustEvent};
-use crate::trust::Integrity;
-use crate::trust::judge::{Case, Verdict, judge};
 use crate::worker::Worker;
 use crate::{LogIndex, NodeId, Retry, StateMachine};
 use futures_util::future::join_all;
@@ -134,8 +134,11 @@ impl<M: StateMachine> Integrity<M> {
         let other_engine = engine.is_some_and(|known| known.engine != machine.engine());
         let verdict = judge(&case);
         tracing::error!(%node, %index, ?case, ?verdict, "compared checksums with the voters");
-        let wrong =
-            |what| format!("this node's checksum at entry {index} is {own:016x}, and {what} a different one");
+        let wrong = |what| {
+            format!(
+                "this node's checksum at entry {index} is {own:016x}, and {what} a different one"
+            )
+        };
         match verdict {
             Verdict::Open => return false,
             Verdict::Right => {
