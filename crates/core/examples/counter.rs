@@ -3,11 +3,11 @@
 //! Run it with `cargo run -p sqlrep-core --example counter`.
 
 use bytes::Bytes;
-use sqlrep_core::memory::{Ends, Switchboard, Whole};
+use sqlrep_core::memory::{MemoryNetwork, MemorySnapshot, MemoryState};
 use sqlrep_core::{
-    Applied, CheckpointStep, Committed, EntryEnd, EntryId, Epoch, EpochId, Interrupt, MachineError,
-    Member, NodeId, NothingRuns, Peer, ReadBound, ReadLevel, Retry, Route, Sealed, StateMachine,
-    Step, Which,
+    Applied, AppliedState, CheckpointStep, Committed, EntryId, Epoch, EpochId, Interrupt,
+    MachineError, Member, NoInterrupt, NodeId, Peer, ReadBound, ReadLevel, Retry, Route, Sealed,
+    SnapshotKind, StateMachine, Step,
 };
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// The replicated state machine.
 #[derive(Default)]
-struct Counter(Ends<u64>);
+struct Counter(MemoryState<u64>);
 
 /// Decodes a number from a log entry, a peer message or a snapshot.
 fn number(bytes: &[u8]) -> Result<u64, MachineError> {
@@ -38,9 +38,9 @@ fn bytes(number: u64) -> Bytes {
 
 /// The leader's epoch, which buffers the increments received since the last entry.
 #[derive(Default)]
-struct Adding(Vec<u64>);
+struct CounterEpoch(Vec<u64>);
 
-impl Epoch for Adding {
+impl Epoch for CounterEpoch {
     type Request = u64;
     type Reply = u64;
 
@@ -59,9 +59,9 @@ impl Epoch for Adding {
 impl StateMachine for Counter {
     type Request = u64;
     type Reply = u64;
-    type Epoch = Adding;
-    type Source = Whole;
-    type Sink = Whole;
+    type Epoch = CounterEpoch;
+    type Source = MemorySnapshot;
+    type Sink = MemorySnapshot;
 
     fn encode_request(&self, request: &u64) -> Bytes {
         bytes(*request)
@@ -75,8 +75,8 @@ impl StateMachine for Counter {
     fn decode_reply(&self, bytes: &[u8]) -> Result<u64, MachineError> {
         number(bytes)
     }
-    fn lead(&self, _epoch: EpochId) -> (Adding, Box<dyn Interrupt>) {
-        (Adding::default(), Box::new(NothingRuns))
+    fn lead(&self, _epoch: EpochId) -> (CounterEpoch, Box<dyn Interrupt>) {
+        (CounterEpoch::default(), Box::new(NoInterrupt))
     }
     fn prepare(&self, command: Committed<'_>) -> Result<Applied<u64>, MachineError> {
         let (mut value, mut replies) = (self.0.state(), Vec::new());
@@ -87,34 +87,34 @@ impl StateMachine for Counter {
         self.0.prepare(value);
         Ok(Applied::Replies(replies))
     }
-    fn finish(&self, end: EntryEnd) -> Result<(), MachineError> {
+    fn finish(&self, end: AppliedState) -> Result<(), MachineError> {
         self.0.finish(end);
         Ok(())
     }
-    fn applied(&self) -> EntryEnd {
+    fn applied(&self) -> AppliedState {
         self.0.applied()
     }
-    fn durable(&self) -> EntryEnd {
+    fn durable(&self) -> AppliedState {
         self.0.durable()
     }
     fn checkpoint_step(&self, log: EntryId, _now: bool) -> Result<CheckpointStep, MachineError> {
         Ok(CheckpointStep::Done(self.0.checkpoint(log)))
     }
-    fn snapshot(&self, which: Which) -> Result<Option<Whole>, MachineError> {
-        let whole = |(value, end)| Whole {
+    fn snapshot(&self, kind: SnapshotKind) -> Result<Option<MemorySnapshot>, MachineError> {
+        let snapshot = |(value, end)| MemorySnapshot {
             end,
             bytes: bytes(value).into(),
             sent: 0,
         };
-        Ok(self.0.at(which).map(whole))
+        Ok(self.0.at(kind).map(snapshot))
     }
-    fn receive(&self, end: EntryEnd) -> Result<Whole, MachineError> {
-        Ok(Whole {
+    fn receive(&self, end: AppliedState) -> Result<MemorySnapshot, MachineError> {
+        Ok(MemorySnapshot {
             end,
-            ..Whole::default()
+            ..MemorySnapshot::default()
         })
     }
-    fn install(&self, sink: Whole) -> Result<(), MachineError> {
+    fn install(&self, sink: MemorySnapshot) -> Result<(), MachineError> {
         self.0.install(number(&sink.bytes)?, sink.end);
         Ok(())
     }
@@ -123,12 +123,12 @@ impl StateMachine for Counter {
 /// Increments the counter once through each of three members, and reads the value from the last
 /// member.
 pub(crate) async fn count() -> Result<u64, Box<dyn Error>> {
-    let board = Switchboard::default();
+    let network = MemoryNetwork::default();
     let (mut members, mut peers) = (Vec::new(), BTreeMap::<NodeId, Peer>::new());
     for node in [1u64, 2, 3] {
         let (node, machine) = (NodeId::try_from(node)?, Arc::new(Counter::default()));
-        peers.insert(node, Switchboard::peer(node));
-        let member = Member::start(board.parts(node, machine.clone())).await?;
+        peers.insert(node, MemoryNetwork::peer(node));
+        let member = Member::start(network.parts(node, machine.clone())).await?;
         members.push((member, machine));
     }
     members[0].0.bootstrap(peers).await?;

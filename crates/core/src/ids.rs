@@ -27,7 +27,7 @@ pub struct OutOfRange {
     pub number: u64,
 }
 
-fn bounded(what: &'static str, number: u64) -> Result<u64, OutOfRange> {
+fn check_range(what: &'static str, number: u64) -> Result<u64, OutOfRange> {
     if number <= NodeId::MAX.0 {
         Ok(number)
     } else {
@@ -39,7 +39,7 @@ impl TryFrom<u64> for NodeId {
     type Error = OutOfRange;
 
     fn try_from(number: u64) -> Result<Self, OutOfRange> {
-        bounded("node id", number).map(Self)
+        check_range("node id", number).map(Self)
     }
 }
 
@@ -72,9 +72,9 @@ impl NodeId {
     /// Derives an id for one data directory from this node name and the number `random`. A name of
     /// more than eight digits leaves no space for the random part and is returned unchanged.
     #[must_use]
-    pub const fn of_directory(self, drawn: u64) -> Self {
+    pub const fn for_directory(self, random: u64) -> Self {
         if self.0 < NAMES {
-            Self(OF_DIRECTORIES + self.0 * DRAWN + drawn % DRAWN)
+            Self(FIRST_DIRECTORY_ID + self.0 * IDS_PER_NAME + random % IDS_PER_NAME)
         } else {
             self
         }
@@ -84,7 +84,7 @@ impl NodeId {
     /// number of up to eight digits. Returns `None` if `text` is empty or is a number above the
     /// maximum. Use [`named`](Self::named) to also display the node by that text.
     #[must_use]
-    pub fn called(text: &str) -> Option<Self> {
+    pub fn from_name(text: &str) -> Option<Self> {
         if text.bytes().all(|byte| byte.is_ascii_digit()) {
             return text.parse().ok().and_then(Self::new);
         }
@@ -94,8 +94,8 @@ impl NodeId {
     /// Returns the node's name: the id without the part that is specific to the data directory.
     #[must_use]
     pub const fn name(self) -> Self {
-        match self.0.checked_sub(OF_DIRECTORIES) {
-            Some(rest) if rest < NAMES * DRAWN => Self(rest / DRAWN),
+        match self.0.checked_sub(FIRST_DIRECTORY_ID) {
+            Some(rest) if rest < NAMES * IDS_PER_NAME => Self(rest / IDS_PER_NAME),
             _ => self,
         }
     }
@@ -103,9 +103,9 @@ impl NodeId {
 
 /// The smallest directory-specific id. `NAMES` is the number of possible names, and `IDS_PER_NAME`
 /// the number of ids for each name.
-const OF_DIRECTORIES: u64 = 7 * NAMES * DRAWN;
+const FIRST_DIRECTORY_ID: u64 = 7 * NAMES * IDS_PER_NAME;
 const NAMES: u64 = 100_000_000;
-const DRAWN: u64 = 10_000_000_000;
+const IDS_PER_NAME: u64 = 10_000_000_000;
 
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -117,7 +117,7 @@ impl fmt::Display for NodeId {
 }
 
 /// Defines id types whose values are generated randomly.
-macro_rules! drawn {
+macro_rules! random_id_types {
     ($($(#[$doc:meta])* $name:ident)*) => {$(
         $(#[$doc])*
         #[derive(
@@ -133,7 +133,7 @@ macro_rules! drawn {
     )*};
 }
 
-drawn! {
+random_id_types! {
     /// The id of a data directory, generated randomly when the directory is created. A node that
     /// returns with a different directory id has lost or copied its disk and must not vote under
     /// its old node id.
@@ -144,7 +144,7 @@ drawn! {
 }
 
 /// Defines counter types with the upper bound described in [`OutOfRange`].
-macro_rules! counted {
+macro_rules! counter_types {
     ($($(#[$doc:meta])* $name:ident: $what:literal)*) => {$(
         $(#[$doc])*
         #[derive(
@@ -157,7 +157,7 @@ macro_rules! counted {
             type Error = OutOfRange;
 
             fn try_from(number: u64) -> Result<Self, OutOfRange> {
-                bounded($what, number).map(Self)
+                check_range($what, number).map(Self)
             }
         }
 
@@ -175,7 +175,7 @@ macro_rules! counted {
     )*};
 }
 
-counted! {
+counter_types! {
     /// A Raft term.
     Term: "term"
     /// A position in the log. Index 0 is a real entry (the first membership), so "no entry" is
@@ -216,7 +216,7 @@ pub struct Peer {
     pub raft: String,
     /// `host:port` for clients, prefixed with the node's name if it has one: `node1@10.0.0.1:4001`.
     /// See [`http_address`](Self::http_address).
-    #[serde(deserialize_with = "crate::names::noted")]
+    #[serde(deserialize_with = "crate::names::deserialize_and_register")]
     pub http: String,
     /// The id of the member's data directory.
     pub directory: DirectoryId,
@@ -243,15 +243,15 @@ mod tests {
     fn directory_specific_id_is_displayed_as_its_name() {
         for name in [0, 3, NAMES - 1] {
             let name = NodeId(name);
-            let (one, other) = (name.of_directory(5), name.of_directory(u64::MAX));
+            let (one, other) = (name.for_directory(5), name.for_directory(u64::MAX));
             assert!(one != other && one != name && other <= NodeId::MAX);
             assert_eq!((one.name(), other.name()), (name, name));
             assert_eq!(one.to_string(), name.to_string());
         }
-        let raw = NodeId(3).of_directory(5).get().to_string();
+        let raw = NodeId(3).for_directory(5).get().to_string();
         assert_eq!(raw, ["7", "00000003", "0000000005"].concat());
-        for id in [NodeId(NAMES), NodeId::MAX, NodeId(OF_DIRECTORIES - 1)] {
-            assert_eq!((id.of_directory(5), id.name()), (id, id));
+        for id in [NodeId(NAMES), NodeId::MAX, NodeId(FIRST_DIRECTORY_ID - 1)] {
+            assert_eq!((id.for_directory(5), id.name()), (id, id));
         }
     }
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// Outcome of a step of an interactive transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stepped<R> {
+pub struct StepOutcome<R> {
     /// The reply for the client.
     pub reply: R,
     /// Whether the transaction is still open. If it is not, none of its changes will ever be
@@ -25,7 +25,7 @@ pub struct Stepped<R> {
 
 /// Outcome of a COMMIT.
 #[derive(Debug)]
-pub enum Closing<R> {
+pub enum CommitStep<R> {
     /// The transaction has ended: it is part of the next command, needs no entry, or was rejected.
     Over(Step<R>),
     /// The transaction cannot commit in its current state and remains open. The reply gives the
@@ -62,10 +62,10 @@ pub trait Interactive {
     /// # Errors
     ///
     /// Any error means that the transaction has ended and was rolled back.
-    fn step(&mut self, request: Self::Request) -> Result<Stepped<Self::Reply>, WriteError>;
+    fn step(&mut self, request: Self::Request) -> Result<StepOutcome<Self::Reply>, WriteError>;
 
     /// Commits the transaction by adding it to the next command.
-    fn commit(&mut self) -> Closing<Self::Reply>;
+    fn commit(&mut self) -> CommitStep<Self::Reply>;
 
     /// Rolls back the open transaction, if there is one.
     fn roll_back(&mut self);

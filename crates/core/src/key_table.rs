@@ -38,7 +38,7 @@ impl KeyTable {
     pub fn bytes(&self) -> Bytes {
         let mut all = BytesMut::new();
         if let Some(encode) = &self.0 {
-            encode().for_each(|piece| all.extend(piece));
+            encode().for_each(|chunk| all.extend(chunk));
         }
         all.freeze()
     }

@@ -33,6 +33,7 @@ mod cluster;
 mod codec;
 pub mod conformance;
 mod deadline;
+mod deprecated;
 mod divergence;
 mod entry;
 mod error;
@@ -54,29 +55,39 @@ mod transport;
 mod worker;
 mod write;
 
-pub use cluster::{BootstrapPlan, Entered, Genesis, alone, is_name, place_at, place_in};
+pub use cluster::{
+    BootstrapPlan, Genesis, JoinOutcome, force_new_cluster, has_host_name, peer_in_metadata,
+    peer_in_payload,
+};
+#[allow(deprecated, reason = "the former names remain available")]
+pub use deprecated::{
+    AskError, Closing, Committing, Entered, EntryEnd, Stepped, Which, alone, is_name, place_at,
+    place_in,
+};
 pub use divergence::{ComparedMember, Comparison};
 pub use entry::{Entry, Payload, Vote};
 pub use error::MemberError;
 pub use ids::{ClusterId, DirectoryId, EntryId, LogIndex, NodeId, OutOfRange, Peer, Term};
-pub use interactive::{Closing, Interactive, Stepped};
+pub use interactive::{CommitStep, Interactive, StepOutcome};
 pub use key_table::{EncodeTable, KeyTable, TableChunks};
 pub use log_store::{Done, LogState, LogStore, StorageError};
 pub use member::{Counts, Leadership, Member, MemberStatus, Parts, Status};
 pub use names::NameError;
 pub use outcome::{ReadBound, ReadError, ReadLevel, WriteError};
-pub use peers::{AskError, NoPeerService, PeerService, describe_entry, describe_frame};
+pub use peers::{NoPeerService, PeerError, PeerService, describe_entry, describe_frame};
 pub use raft::Role;
 pub use read::ReadPermit;
 pub use settings::Settings;
 pub use sqlrep_env::Retry;
-pub use state::{Cluster, ClusterMember, IdempotencyKey, KeyLimits, NoKey};
+pub use state::{Cluster, ClusterMember, IdempotencyKey, InvalidKey, KeyLimits};
 pub use state_machine::{
-    Applied, CheckpointStep, Committed, EntryEnd, Epoch, EpochEnd, EpochId, Interrupt,
-    MachineError, Mismatch, NothingRuns, Sealed, SnapshotSink, SnapshotSource, StateMachine, Step,
-    Which,
+    Applied, AppliedState, CheckpointStep, Committed, Epoch, EpochEnd, EpochId, Interrupt,
+    MachineError, Mismatch, NoInterrupt, Sealed, SnapshotKind, SnapshotSink, SnapshotSource,
+    StateMachine, Step,
 };
 pub use transport::{
     FrameReceiver, FrameSender, Lane, Link, MemberCall, Transport, TransportError,
 };
-pub use write::{Committing, Reserved, Route, Written};
+pub use write::{CommitOutcome, Reserved, Route, Written};
+#[doc(hidden)]
+pub use {state::InvalidKey as NoKey, state_machine::NoInterrupt as NothingRuns};

@@ -32,7 +32,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
-static BOOK: RwLock<BTreeMap<NodeId, Arc<str>>> = RwLock::new(BTreeMap::new());
+static REGISTRY: RwLock<BTreeMap<NodeId, Arc<str>>> = RwLock::new(BTreeMap::new());
 
 /// An invalid node name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -61,21 +61,21 @@ impl NodeId {
     ///
     /// Returns a [`NameError`] if the name is invalid.
     pub fn named(text: &str) -> Result<Self, NameError> {
-        let id = Self::called(text).ok_or_else(|| NameError::NoId(text.to_owned()))?;
+        let id = Self::from_name(text).ok_or_else(|| NameError::NoId(text.to_owned()))?;
         if text.bytes().all(|byte| byte.is_ascii_digit()) {
             return Ok(id);
         }
         if text.chars().any(char::is_control) {
             return Err(NameError::Control(text.to_owned()));
         }
-        let bytes = escaped(text).len();
+        let bytes = escape(text).len();
         if bytes > NAME_BYTES_MAX {
             return Err(NameError::Long(bytes));
         }
         // Ignore poisoning: no code under this lock can panic in the middle of an update.
-        let mut book = BOOK.write().unwrap_or_else(PoisonError::into_inner);
-        if book.len() < NAMES_MAX {
-            book.entry(id).or_insert_with(|| text.into());
+        let mut registry = REGISTRY.write().unwrap_or_else(PoisonError::into_inner);
+        if registry.len() < NAMES_MAX {
+            registry.entry(id).or_insert_with(|| text.into());
         }
         Ok(id)
     }
@@ -83,21 +83,21 @@ impl NodeId {
     /// Returns the registered name of this node, or `None` if the node is displayed by number.
     #[must_use]
     pub fn text(self) -> Option<Arc<str>> {
-        let book = BOOK.read().unwrap_or_else(PoisonError::into_inner);
-        book.get(&self.name()).cloned()
+        let registry = REGISTRY.read().unwrap_or_else(PoisonError::into_inner);
+        registry.get(&self.name()).cloned()
     }
 }
 
-fn escaped(name: &str) -> String {
+fn escape(name: &str) -> String {
     utf8_percent_encode(name, ESCAPED).to_string()
 }
 
 impl Peer {
     /// Returns this peer with the name of `node`, if it has one, prefixed to the client address.
     #[must_use]
-    pub fn of(mut self, node: NodeId) -> Self {
+    pub fn with_node_name(mut self, node: NodeId) -> Self {
         if let Some(name) = node.text() {
-            self.http = format!("{}@{}", escaped(&name), self.http_address());
+            self.http = format!("{}@{}", escape(&name), self.http_address());
         }
         self
     }
@@ -113,7 +113,9 @@ impl Peer {
 }
 
 /// Deserializes a peer's `http` field and registers the node name that it contains.
-pub(crate) fn noted<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+pub(crate) fn deserialize_and_register<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<String, D::Error> {
     let http = String::deserialize(from)?;
     if let Some((name, _)) = http.rsplit_once('@')
         && let Ok(name) = percent_decode_str(name).decode_utf8()
@@ -140,15 +142,18 @@ mod tests {
     #[test]
     fn name_is_registered_when_a_peer_is_decoded() {
         let text = "told by/a peer: ü@1";
-        let node = NodeId::called(text).unwrap();
+        let node = NodeId::from_name(text).unwrap();
         assert_eq!(node.to_string(), node.get().to_string());
-        let told = peer("told%20by%2Fa%20peer%3A%20%C3%BC%401@b:22");
-        let read: Peer = codec::decode(&codec::encode(&told)).unwrap();
-        assert_eq!((&read, read.http_address()), (&told, "b:22"));
+        let peer_with_name = peer("told%20by%2Fa%20peer%3A%20%C3%BC%401@b:22");
+        let read: Peer = codec::decode(&codec::encode(&peer_with_name)).unwrap();
+        assert_eq!((&read, read.http_address()), (&peer_with_name, "b:22"));
         assert_eq!(node.to_string(), text);
-        assert_eq!(node.of_directory(5).to_string(), text);
+        assert_eq!(node.for_directory(5).to_string(), text);
         for before in ["b:22", "another@b:22"] {
-            assert_eq!(peer(before).of(node.of_directory(5)), told);
+            assert_eq!(
+                peer(before).with_node_name(node.for_directory(5)),
+                peer_with_name
+            );
         }
     }
 
@@ -156,7 +161,7 @@ mod tests {
     fn numeric_name_is_used_as_the_id() {
         let seven = NodeId::named("7").unwrap();
         assert_eq!((seven.get(), seven.to_string()), (7, "7".to_owned()));
-        assert_eq!(peer("b:22").of(seven), peer("b:22"));
+        assert_eq!(peer("b:22").with_node_name(seven), peer("b:22"));
         assert_eq!(peer("b:22").http_address(), "b:22");
     }
 
@@ -165,7 +170,7 @@ mod tests {
         let long = "x".repeat(NAME_BYTES_MAX + 1);
         let umlauts = "ü".repeat(NAME_BYTES_MAX / 6 + 1);
         assert!(NodeId::named(&long[1..]).is_ok());
-        for (text, says) in [
+        for (text, expected) in [
             ("", "choose a number from 0"),
             ("9223372036854775808", "choose a number from 0"),
             ("a\nb", "control characters"),
@@ -173,11 +178,11 @@ mod tests {
             (&umlauts, "of 246 bytes"),
         ] {
             let refused = NodeId::named(text).unwrap_err().to_string();
-            assert!(refused.contains(says), "{refused}");
-            let odd = peer(&format!("{}@b:22", escaped(text)));
+            assert!(refused.contains(expected), "{refused}");
+            let odd = peer(&format!("{}@b:22", escape(text)));
             let read: Peer = codec::decode(&codec::encode(&odd)).unwrap();
             assert_eq!(read, odd);
-            if let Some(node) = NodeId::called(text) {
+            if let Some(node) = NodeId::from_name(text) {
                 assert_eq!(node.text(), None);
             }
         }

@@ -54,7 +54,8 @@ pub enum WriteError {
     KeyReused,
     /// The request was already executed under this key, but its reply was not stored (safety rule
     /// 29: kept replies).
-    #[error("already executed at index {}; the reply was not stored", at.index)]
+    // The HTTP API documents this text and clients may match it, so it must not change.
+    #[error("done at index {}, reply not kept", at.index)]
     ReplyNotKept {
         /// The entry that executed the request.
         at: EntryId,
@@ -90,7 +91,7 @@ impl WriteError {
         !matches!(self, Self::ReplyNotKept { .. }) && !matches!(self.retry(), Retry::Ambiguous)
     }
 
-    /// Whether the client may send the same request again.
+    /// Returns whether the client may send the same request again.
     #[must_use]
     pub const fn retry(&self) -> Retry {
         match self {

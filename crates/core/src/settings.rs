@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// The shortest follower lease of any profile (that of [`Settings::fast`]). During its lease a
 /// follower votes for no other node.
-const PROMISED_MIN_MS: u64 = 300;
+const LEASE_MIN_MS: u64 = 300;
 
 /// The timeouts and limits of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -154,8 +154,8 @@ impl Settings {
 
     /// Returns how long a leader can rely on a follower not voting for another node after an
     /// acknowledged request, regardless of the follower's profile.
-    pub(crate) fn promised(&self) -> Duration {
-        Duration::from_millis(self.election_timeout_max_ms.min(PROMISED_MIN_MS))
+    pub(crate) fn lease_duration(&self) -> Duration {
+        Duration::from_millis(self.election_timeout_max_ms.min(LEASE_MIN_MS))
     }
 
     /// Converts the settings to an openraft configuration.
@@ -167,7 +167,8 @@ impl Settings {
             election_timeout_min: self.election_timeout_min_ms,
             election_timeout_max: self.election_timeout_max_ms,
             enable_pre_vote: Some(true),
-            // A writer epoch is unique only within one process and term (safety rule 19: no restored leader).
+            // A writer epoch is unique only within one process and term (safety rule 19: no
+            // restored leader).
             enable_leader_restore: Some(false),
             max_payload_entries: 1024,
             state_machine_channel_size: Some(self.state_machine_channel_size),
@@ -223,11 +224,14 @@ mod tests {
     #[test]
     fn leader_lease_is_the_shortest_of_all_profiles() {
         let all = [Settings::default(), Settings::fast(), Settings::wide()];
-        let promises = all
+        let leases = all
             .iter()
             .map(|settings| settings.raft().unwrap().election_timeout_max);
-        let shortest = Duration::from_millis(promises.min().unwrap());
-        assert!(all.iter().all(|settings| settings.promised() == shortest));
+        let shortest = Duration::from_millis(leases.min().unwrap());
+        assert!(
+            all.iter()
+                .all(|settings| settings.lease_duration() == shortest)
+        );
     }
 
     /// Rule 21: the capacity of the state machine channel is set explicitly.

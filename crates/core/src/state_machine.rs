@@ -171,9 +171,9 @@ pub trait Interrupt: Send + Sync {
 
 /// An [`Interrupt`] that does nothing, for epochs that only buffer or encode requests and so never
 /// block for long.
-pub struct NothingRuns;
+pub struct NoInterrupt;
 
-impl Interrupt for NothingRuns {
+impl Interrupt for NoInterrupt {
     fn interrupt(&self) {}
 }
 
@@ -205,7 +205,7 @@ pub enum Applied<R> {
 
 /// Selects the state that a snapshot contains (safety rule 15: snapshot position).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Which {
+pub enum SnapshotKind {
     /// The last checkpointed state. It is reported to Raft at startup and determines how far the
     /// log can be purged.
     Durable,
@@ -216,7 +216,7 @@ pub enum Which {
 /// Describes the state immediately after a log entry: the entry's id and this crate's metadata at
 /// that point.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EntryEnd {
+pub struct AppliedState {
     /// The last applied entry, or `None` before the first entry.
     pub id: Option<EntryId>,
     /// Encoded membership and cluster settings. The state machine treats them as opaque, and stores
@@ -237,7 +237,7 @@ pub enum CheckpointStep {
         patience: Duration,
     },
     /// The checkpoint is complete, and this state is durable.
-    Done(EntryEnd),
+    Done(AppliedState),
 }
 
 /// A failure local to this node, such as a disk error, memory exhaustion or corruption. It must not
@@ -386,13 +386,13 @@ pub trait StateMachine: Send + Sync + 'static {
     /// # Errors
     ///
     /// Errors are local to this node (contract item 4).
-    fn finish(&self, end: EntryEnd) -> Result<(), MachineError>;
+    fn finish(&self, end: AppliedState) -> Result<(), MachineError>;
 
     /// Returns the applied state.
-    fn applied(&self) -> EntryEnd;
+    fn applied(&self) -> AppliedState;
 
     /// Returns the durable state, from which a restart begins.
-    fn durable(&self) -> EntryEnd;
+    fn durable(&self) -> AppliedState;
 
     /// Performs one step of a checkpoint, if a checkpoint is due or `now` is set. A step writes at
     /// most 1 MiB and syncs it before returning (safety rule 12: paced checkpoints). `prepare`,
@@ -414,7 +414,7 @@ pub trait StateMachine: Send + Sync + 'static {
     /// # Errors
     ///
     /// As for [`checkpoint_step`](Self::checkpoint_step).
-    fn checkpoint(&self, log_durable: EntryId, now: bool) -> Result<EntryEnd, MachineError> {
+    fn checkpoint(&self, log_durable: EntryId, now: bool) -> Result<AppliedState, MachineError> {
         loop {
             if let CheckpointStep::Done(end) = self.checkpoint_step(log_durable, now)? {
                 return Ok(end);
@@ -427,14 +427,14 @@ pub trait StateMachine: Send + Sync + 'static {
     /// # Errors
     ///
     /// Errors are local to this node.
-    fn snapshot(&self, which: Which) -> Result<Option<Self::Source>, MachineError>;
+    fn snapshot(&self, kind: SnapshotKind) -> Result<Option<Self::Source>, MachineError>;
 
     /// Starts receiving a snapshot of the state `end`. The idempotency keys arrive with the chunks.
     ///
     /// # Errors
     ///
     /// Errors are local to this node, and a full disk is [`Retry::Safe`].
-    fn receive(&self, end: EntryEnd) -> Result<Self::Sink, MachineError>;
+    fn receive(&self, end: AppliedState) -> Result<Self::Sink, MachineError>;
 
     /// Switches to a complete snapshot atomically and durably (safety rule 3: whole installs). Any
     /// epoch has already been dropped.
@@ -507,7 +507,7 @@ pub trait StateMachine: Send + Sync + 'static {
 /// A snapshot being sent: pages and idempotency keys at one index, in chunks.
 pub trait SnapshotSource: Send + Sync + 'static {
     /// Returns the applied state that the snapshot contains.
-    fn end(&self) -> EntryEnd;
+    fn end(&self) -> AppliedState;
 
     /// Returns the next chunk, of at most 256 KiB, or `None` at the end.
     ///
@@ -554,7 +554,7 @@ pub trait SnapshotSource: Send + Sync + 'static {
 pub trait SnapshotSink: Send + Sync + 'static {
     /// Returns the applied state that the snapshot contains. The keys are available once the
     /// snapshot is complete.
-    fn end(&self) -> EntryEnd;
+    fn end(&self) -> AppliedState;
 
     /// Writes the next chunk.
     ///
@@ -570,7 +570,7 @@ pub trait SnapshotSink: Send + Sync + 'static {
     ///
     /// As for [`write`](Self::write). The default implementation always fails, which disables
     /// loading.
-    fn becomes(&mut self, end: EntryEnd) -> Result<(), MachineError> {
+    fn becomes(&mut self, end: AppliedState) -> Result<(), MachineError> {
         let what = format!(
             "this state machine does not support loading a state (at entry {:?})",
             end.id

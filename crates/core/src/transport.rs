@@ -80,7 +80,7 @@ pub enum TransportError {
 }
 
 impl TransportError {
-    /// Whether connecting again may help.
+    /// Returns whether connecting again may help.
     #[must_use]
     pub const fn retry(&self) -> Retry {
         match self {

@@ -11,7 +11,7 @@ const JOBS_MAX: usize = 16;
 /// The worker has stopped, because its member has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the node is stopping")]
-pub(crate) struct Ended;
+pub(crate) struct WorkerStopped;
 
 /// Owns a value and runs jobs on it sequentially. Clones share the worker.
 pub(crate) struct Worker<S>(Actor<S>);
@@ -38,7 +38,7 @@ impl<S: Send + 'static> Worker<S> {
 
     /// Queues `job` and returns a channel for its result. The channel closes without a value if the
     /// worker has stopped.
-    pub(crate) fn ask<T: Send + 'static>(
+    pub(crate) fn submit<T: Send + 'static>(
         &self,
         job: impl FnOnce(&mut S) -> T + Send + 'static,
     ) -> oneshot::Receiver<T> {
@@ -54,8 +54,8 @@ impl<S: Send + 'static> Worker<S> {
     pub(crate) async fn call<T: Send + 'static>(
         &self,
         job: impl FnOnce(&mut S) -> T + Send + 'static,
-    ) -> Result<T, Ended> {
-        self.ask(job).await.map_err(|_| Ended)
+    ) -> Result<T, WorkerStopped> {
+        self.submit(job).await.map_err(|_| WorkerStopped)
     }
 
     /// Stops the worker after the queued jobs, and calls `closed` once the value has been dropped.
@@ -66,13 +66,13 @@ impl<S: Send + 'static> Worker<S> {
 
 /// Passes a completion callback to `start` and waits for the result. Returns [`WorkerStopped`] if
 /// the callback is dropped without being called.
-pub(crate) async fn called<T: Send + 'static>(
+pub(crate) async fn await_callback<T: Send + 'static>(
     start: impl FnOnce(Done<T>),
-) -> Result<Result<T, StorageError>, Ended> {
+) -> Result<Result<T, StorageError>, WorkerStopped> {
     let (sender, receiver) = oneshot::channel();
     start(Box::new(move |result| {
         // Sending fails only if the caller has stopped waiting.
         sender.send(result).ok();
     }));
-    receiver.await.map_err(|_| Ended)
+    receiver.await.map_err(|_| WorkerStopped)
 }

@@ -9,9 +9,9 @@
 //! Invariant: an address is recorded only if the member itself responded there, with the expected
 //! node id, data directory and cluster.
 
-use crate::cluster::bootstrap::Heard;
+use crate::cluster::bootstrap::ProbeResult;
 use crate::cluster::membership::ADDRESS_BYTES_MAX;
-use crate::peers::Greeting;
+use crate::peers::NodeInfo;
 use crate::raft::Addresses;
 use crate::{ClusterId, DirectoryId, NodeId, Peer};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,58 +19,64 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 /// Maximum number of reported addresses waiting to be probed.
-const TOLD_MAX: usize = 64;
+const REPORTED_MAX: usize = 64;
 
 #[derive(Default)]
-struct Book {
+struct Inner {
     /// This node's configured address. `join` holds the configured addresses of other nodes.
     own: String,
     join: Vec<String>,
     /// Addresses that other nodes have reported, to be probed in the next round.
-    told: BTreeSet<String>,
+    reported: BTreeSet<String>,
 }
 
 /// The addresses at which this node looks for members.
 #[derive(Default)]
-pub(crate) struct Whereabouts {
-    book: Mutex<Book>,
-    news: Notify,
+pub(crate) struct AddressBook {
+    inner: Mutex<Inner>,
+    new_address: Notify,
 }
 
-impl Whereabouts {
-    fn book(&self) -> MutexGuard<'_, Book> {
+impl AddressBook {
+    fn lock(&self) -> MutexGuard<'_, Inner> {
         // Ignore poisoning: no code under this lock can panic in the middle of an update.
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets this node's own address and its configured join addresses.
     pub(crate) fn begin(&self, own: &str, join: &[String]) {
-        let mut book = self.book();
+        let mut book = self.lock();
         book.own = own.to_owned();
         book.join = join.iter().filter(|other| *other != own).cloned().collect();
     }
 
     /// Handles a report from `node` that it is at `peer`. Schedules a probe if the address is new.
-    pub(crate) fn hear(&self, addresses: &Addresses, node: NodeId, known: &Peer, peer: &Peer) {
+    pub(crate) fn record_announcement(
+        &self,
+        addresses: &Addresses,
+        node: NodeId,
+        known: &Peer,
+        peer: &Peer,
+    ) {
         if known.directory == peer.directory && addresses.of(node, known).raft != peer.raft {
-            self.look_at(&mut self.book(), &peer.raft);
+            self.schedule_probe(&mut self.lock(), &peer.raft);
         }
     }
 
-    fn look_at(&self, book: &mut Book, address: &str) {
+    fn schedule_probe(&self, book: &mut Inner, address: &str) {
         let fits = (1..=ADDRESS_BYTES_MAX).contains(&address.len());
         if fits
             && address != book.own
-            && book.told.len() < TOLD_MAX
-            && book.told.insert(address.to_owned())
+            && book.reported.len() < REPORTED_MAX
+            && book.reported.insert(address.to_owned())
         {
-            self.news.notify_one();
+            self.new_address.notify_one();
         }
     }
 
     /// Waits until there is a new address to probe.
-    pub(crate) async fn news(&self) {
-        self.news.notified().await;
+    pub(crate) async fn wait_for_new_address(&self) {
+        self.new_address.notified().await;
     }
 
     /// Returns all addresses at which one of `members` may be found, starting with the join
@@ -80,11 +86,11 @@ impl Whereabouts {
         addresses: &Addresses,
         members: &BTreeMap<NodeId, Peer>,
     ) -> Vec<String> {
-        let mut book = self.book();
-        let told = std::mem::take(&mut book.told);
+        let mut book = self.lock();
+        let reported = std::mem::take(&mut book.reported);
         let found = addresses.all().into_iter();
         let known = members.values().map(|peer| peer.raft.clone());
-        let mut more: BTreeSet<String> = found.chain(known).chain(told).collect();
+        let mut more: BTreeSet<String> = found.chain(known).chain(reported).collect();
         more.remove(&book.own);
         let mut all = book.join.clone();
         all.extend(more.into_iter().filter(|more| !book.join.contains(more)));
@@ -92,61 +98,65 @@ impl Whereabouts {
     }
 
     /// Records the addresses at which `members` responded to probes.
-    pub(crate) fn note(
+    pub(crate) fn record_probes(
         &self,
         addresses: &Addresses,
         cluster: ClusterId,
         members: &BTreeMap<NodeId, Peer>,
-        heard: &[Heard],
+        probes: &[ProbeResult],
     ) {
-        addresses.keep(members);
+        addresses.retain(members);
         for (id, known) in members {
-            let is_it = |heard: &&Heard| {
-                let said = heard.said.as_ref();
-                said.is_ok_and(|said| is_member(said, *id, known, cluster))
+            let is_it = |probe: &&ProbeResult| {
+                let info = probe.info.as_ref();
+                info.is_ok_and(|info| is_member(info, *id, known, cluster))
             };
-            let places = heard.iter().filter(is_it).map(|heard| &heard.address);
-            let places: Vec<&String> = places.collect();
-            if places.contains(&&known.raft) {
+            let addresses_found = probes.iter().filter(is_it).map(|probe| &probe.address);
+            let addresses_found: Vec<&String> = addresses_found.collect();
+            if addresses_found.contains(&&known.raft) {
                 addresses.forget(*id);
                 continue;
             }
-            let stays = |found: String| places.contains(&&found);
-            if let Some(at) = places.first()
+            let stays = |found: String| addresses_found.contains(&&found);
+            if let Some(at) = addresses_found.first()
                 && !addresses.at(*id).is_some_and(stays)
             {
                 tracing::info!(node = %id, known = %known.raft, %at, "a member has moved");
-                addresses.note(*id, &known.raft, at);
+                addresses.record(*id, &known.raft, at);
             }
         }
-        self.hear_of(members, heard);
+        self.schedule_reported_addresses(members, probes);
     }
 
     /// Schedules probes for the addresses that responding nodes have for other members, unless they
     /// were just probed.
-    fn hear_of(&self, members: &BTreeMap<NodeId, Peer>, heard: &[Heard]) {
-        let greetings = heard.iter().filter_map(|heard| heard.said.as_ref().ok());
-        for (id, peer) in greetings.flat_map(|greeting| &greeting.members) {
+    fn schedule_reported_addresses(
+        &self,
+        members: &BTreeMap<NodeId, Peer>,
+        probes: &[ProbeResult],
+    ) {
+        let infos = probes.iter().filter_map(|probe| probe.info.as_ref().ok());
+        for (id, peer) in infos.flat_map(|info| &info.members) {
             let ours = members.get(id);
             let ours = ours.is_some_and(|known| known.directory == peer.directory);
-            if ours && heard.iter().all(|heard| heard.address != peer.raft) {
-                self.look_at(&mut self.book(), &peer.raft);
+            if ours && probes.iter().all(|probe| probe.address != peer.raft) {
+                self.schedule_probe(&mut self.lock(), &peer.raft);
             }
         }
     }
 }
 
 /// Returns whether `info` comes from the member `node` itself (see the module's invariant).
-fn is_member(said: &Greeting, node: NodeId, known: &Peer, cluster: ClusterId) -> bool {
-    let named = said.cluster.0 != 0 && cluster.0 != 0;
-    let itself = known.directory != DirectoryId(0) && said.directory == known.directory;
-    said.node == node && itself && (!named || said.cluster == cluster)
+fn is_member(info: &NodeInfo, node: NodeId, known: &Peer, cluster: ClusterId) -> bool {
+    let named = info.cluster.0 != 0 && cluster.0 != 0;
+    let itself = known.directory != DirectoryId(0) && info.directory == known.directory;
+    info.node == node && itself && (!named || info.cluster == cluster)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::bootstrap::Silence;
+    use crate::cluster::bootstrap::ProbeFailure;
 
     const OURS: ClusterId = ClusterId(7);
 
@@ -166,10 +176,10 @@ mod tests {
         BTreeMap::from([(node(1), peer(1, "a")), (node(2), peer(2, "b"))])
     }
 
-    fn at(address: &str, id: u64, directory: u64, cluster: u64) -> Heard {
-        Heard {
+    fn at(address: &str, id: u64, directory: u64, cluster: u64) -> ProbeResult {
+        ProbeResult {
             address: address.to_owned(),
-            said: Ok(Greeting {
+            info: Ok(NodeInfo {
                 node: node(id),
                 directory: DirectoryId(directory),
                 empty: false,
@@ -178,31 +188,31 @@ mod tests {
                 leader: None,
                 members: BTreeMap::new(),
                 members_at: None,
-                terms: None,
+                config: None,
             }),
-            bearing: None,
+            election_state: None,
         }
     }
 
-    fn silent(address: &str) -> Heard {
-        let silence = Silence {
+    fn silent(address: &str) -> ProbeResult {
+        let failure = ProbeFailure {
             why: "nobody".to_owned(),
             refused: false,
             other_cluster: false,
         };
-        Heard {
-            said: Err(silence),
+        ProbeResult {
+            info: Err(failure),
             ..at(address, 0, 0, 0)
         }
     }
 
-    fn books() -> (Whereabouts, Addresses) {
-        (Whereabouts::default(), Addresses::default())
+    fn books() -> (AddressBook, Addresses) {
+        (AddressBook::default(), Addresses::default())
     }
 
-    fn found(heard: &[Heard]) -> String {
+    fn found(probes: &[ProbeResult]) -> String {
         let (book, addresses) = books();
-        book.note(&addresses, OURS, &members(), heard);
+        book.record_probes(&addresses, OURS, &members(), probes);
         addresses.of(node(2), &peer(2, "b")).raft
     }
 
@@ -225,7 +235,7 @@ mod tests {
         let mut unknown = members();
         unknown.get_mut(&node(2)).unwrap().directory = DirectoryId(0);
         let (book, addresses) = books();
-        book.note(&addresses, OURS, &unknown, &[at("c", 2, 0, 7)]);
+        book.record_probes(&addresses, OURS, &unknown, &[at("c", 2, 0, 7)]);
         assert_eq!(addresses.of(node(2), &unknown[&node(2)]).raft, "b");
     }
 
@@ -233,10 +243,10 @@ mod tests {
     fn member_that_responds_at_its_registered_address_has_not_moved() {
         assert_eq!(found(&[at("c", 2, 20, 7), at("b", 2, 20, 7)]), "b");
         let (book, addresses) = books();
-        book.note(&addresses, OURS, &members(), &[at("c", 2, 20, 7)]);
-        book.note(&addresses, OURS, &members(), &[silent("c"), silent("b")]);
+        book.record_probes(&addresses, OURS, &members(), &[at("c", 2, 20, 7)]);
+        book.record_probes(&addresses, OURS, &members(), &[silent("c"), silent("b")]);
         assert_eq!(addresses.of(node(2), &peer(2, "b")).raft, "c");
-        book.note(
+        book.record_probes(
             &addresses,
             OURS,
             &members(),
@@ -248,7 +258,7 @@ mod tests {
     #[test]
     fn newer_replicated_address_takes_precedence() {
         let (book, addresses) = books();
-        book.note(&addresses, OURS, &members(), &[at("c", 2, 20, 7)]);
+        book.record_probes(&addresses, OURS, &members(), &[at("c", 2, 20, 7)]);
         assert_eq!(addresses.of(node(2), &peer(2, "d")).raft, "d");
     }
 
@@ -256,22 +266,22 @@ mod tests {
     fn reported_addresses_are_probed_once_and_bounded() {
         let (book, addresses) = books();
         book.begin("own", &["z".to_owned(), "own".to_owned()]);
-        book.hear(&addresses, node(2), &peer(2, "b"), &peer(2, "own"));
+        book.record_announcement(&addresses, node(2), &peer(2, "b"), &peer(2, "own"));
         let known = peer(2, "b");
-        book.hear(&addresses, node(2), &known, &known);
-        book.hear(&addresses, node(2), &known, &peer(3, "stranger"));
+        book.record_announcement(&addresses, node(2), &known, &known);
+        book.record_announcement(&addresses, node(2), &known, &peer(3, "stranger"));
         assert_eq!(book.addresses(&addresses, &members()), ["z", "a", "b"]);
-        book.hear(&addresses, node(2), &known, &peer(2, "c"));
+        book.record_announcement(&addresses, node(2), &known, &peer(2, "c"));
         assert_eq!(book.addresses(&addresses, &members()), ["z", "a", "b", "c"]);
         assert_eq!(book.addresses(&addresses, &members()), ["z", "a", "b"]);
-        book.hear(&addresses, node(2), &known, &peer(2, &"x".repeat(600)));
+        book.record_announcement(&addresses, node(2), &known, &peer(2, &"x".repeat(600)));
         assert_eq!(book.addresses(&addresses, &members()), ["z", "a", "b"]);
         for number in 0..1000 {
-            book.hear(&addresses, node(2), &known, &peer(2, &number.to_string()));
+            book.record_announcement(&addresses, node(2), &known, &peer(2, &number.to_string()));
         }
         assert_eq!(
             book.addresses(&addresses, &BTreeMap::new()).len(),
-            1 + TOLD_MAX
+            1 + REPORTED_MAX
         );
     }
 }

@@ -11,7 +11,7 @@
 
 use crate::cluster::Membership;
 use crate::deadline::after;
-use crate::peers::{Answer, Ask, ChangeError, ChangeRequest, HOPS_MAX};
+use crate::peers::{ChangeError, ChangeRequest, HOPS_MAX, PeerRequest, PeerResponse};
 use crate::{MemberError, NodeId, StateMachine};
 use bytes::Bytes;
 use std::time::Duration;
@@ -30,17 +30,17 @@ impl<M: StateMachine> Membership<M> {
         let since = Instant::now();
         let deadline = after(since, wait_max);
         loop {
-            let undone = match self.change_once(change.clone(), deadline, HOPS_MAX).await {
+            let error = match self.change_once(change.clone(), deadline, HOPS_MAX).await {
                 Ok(()) => return Ok(()),
-                Err(undone) => undone,
+                Err(error) => error,
             };
-            let again = match &undone {
+            let again = match &error {
                 ChangeError::NotLeader { .. } => true,
                 ChangeError::Timeout { .. } => change.is_idempotent(),
                 ChangeError::Refused { .. } => false,
             };
             if !again || Instant::now() + POLL_INTERVAL >= deadline {
-                return Err(match undone {
+                return Err(match error {
                     // Report the total time of all attempts.
                     ChangeError::Timeout { .. } => ChangeError::Timeout {
                         waited: since.elapsed(),
@@ -60,7 +60,7 @@ impl<M: StateMachine> Membership<M> {
         deadline: Instant,
         hops: u8,
     ) -> Result<(), ChangeError> {
-        if self.raft.leads().is_some() {
+        if self.raft.leader_term().is_some() {
             let since = Instant::now();
             let made = tokio::time::timeout_at(deadline, Box::pin(self.change_here(change)));
             let waited = |_| ChangeError::Timeout {
@@ -68,7 +68,7 @@ impl<M: StateMachine> Membership<M> {
             };
             return made.await.unwrap_or_else(|late| Err(waited(late)));
         }
-        match self.raft.leader_elsewhere() {
+        match self.raft.remote_leader() {
             Some(leader) if hops > 0 => {
                 Box::pin(self.change_at(leader, change, deadline, hops - 1)).await
             }
@@ -81,7 +81,7 @@ impl<M: StateMachine> Membership<M> {
             ChangeRequest::Join { node, peer, voter } => {
                 self.join_here(node, peer, voter, Bytes::new()).await
             }
-            ChangeRequest::JoinBy {
+            ChangeRequest::JoinWithCredentials {
                 node,
                 peer,
                 voter,
@@ -89,7 +89,7 @@ impl<M: StateMachine> Membership<M> {
             } => self.join_here(node, peer, voter, pass.0).await,
             ChangeRequest::Remove { node } => self.remove_here(node).await,
             ChangeRequest::Transfer { to } => self.transfer_here(to).await,
-            ChangeRequest::Settings { from, to } => self.settle_on(from, to).await,
+            ChangeRequest::Settings { from, to } => self.change_settings_here(from, to).await,
             ChangeRequest::Vote { node, votes } => self.vote_here(node, votes).await,
         }
     }
@@ -102,9 +102,9 @@ impl<M: StateMachine> Membership<M> {
         hops: u8,
     ) -> Result<(), ChangeError> {
         let since = Instant::now();
-        let ask = Ask::change(change, deadline, hops);
-        match self.peers.call(leader, ask, deadline).await {
-            Ok(Answer::Changed(made)) => made,
+        let request = PeerRequest::change(change, deadline, hops);
+        match self.peers.call(leader, request, deadline).await {
+            Ok(PeerResponse::Changed(made)) => made,
             Err(error) if error.retry() == crate::Retry::Safe => Err(ChangeError::NotLeader {
                 leader: Some(leader),
             }),

@@ -25,24 +25,29 @@ const PATIENCE: u32 = 8;
 const SILENT: u32 = 3;
 
 impl<M: StateMachine> Membership<M> {
-    pub(super) async fn keep_silence(self: Arc<Self>) {
+    pub(super) async fn run_quorum_check(self: Arc<Self>) {
         let (raft, node) = (&self.raft, self.state.node);
         let election = raft.election_timeout_max();
         let mut missed = 0;
-        while raft.elected().await.is_some() {
-            self.state.rhythm.next(election).await;
+        while raft.wait_until_leader().await.is_some() {
+            self.state.ticker.next(election).await;
             let is_followed = raft.quorum_age().is_none_or(|age| age < election);
             missed = if is_followed { 0 } else { missed + 1 };
-            let Some(term) = raft.leads().filter(|_| missed >= PATIENCE) else {
+            let Some(term) = raft.leader_term().filter(|_| missed >= PATIENCE) else {
                 continue;
             };
-            tracing::warn!(%node, %term, "the leader has lost its quorum; pausing heartbeats so that another leader can \
-                 be elected");
-            raft.beat(false);
-            let silent = tokio::time::timeout(SILENT * election, raft.lost(term));
+            tracing::warn!(
+                %node,
+                %term,
+                "the leader has lost its quorum; pausing heartbeats so that another leader can be \
+                 elected"
+            );
+            raft.enable_heartbeats(false);
+            let silent =
+                tokio::time::timeout(SILENT * election, raft.wait_for_leadership_loss(term));
             // A timeout means that no other leader was elected.
             silent.await.ok();
-            raft.beat(true);
+            raft.enable_heartbeats(true);
             missed = 0;
         }
     }

@@ -5,82 +5,83 @@
 //! leader.
 
 use crate::NodeId;
-use crate::cluster::bootstrap::Heard;
-use crate::peers::Bearing;
+use crate::cluster::bootstrap::ProbeResult;
+use crate::peers::ElectionState;
 use crate::state::Members;
 use std::collections::BTreeSet;
 
 /// The results of one round of probes by a node that has no leader.
-pub(crate) struct Search<'a> {
+pub(crate) struct SearchReport<'a> {
     pub node: NodeId,
-    pub own: &'a Bearing,
+    pub own: &'a ElectionState,
     /// This node's address for the other members.
     pub address: &'a str,
     pub members: &'a Members,
-    pub heard: &'a [Heard],
+    pub probes: &'a [ProbeResult],
 }
 
-impl Search<'_> {
-    pub(crate) fn answers(&self) -> String {
-        let answer = |heard: &Heard| format!("{}: {}", heard.address, self.answer(heard));
-        let answers: Vec<String> = self.heard.iter().map(answer).collect();
+impl SearchReport<'_> {
+    pub(crate) fn describe_probes(&self) -> String {
+        let describe_one =
+            |probe: &ProbeResult| format!("{}: {}", probe.address, self.describe_probe(probe));
+        let answers: Vec<String> = self.probes.iter().map(describe_one).collect();
         match answers.is_empty() {
             true => "no address of another node is known".to_owned(),
             false => answers.join("; "),
         }
     }
 
-    fn answer(&self, heard: &Heard) -> String {
-        let said = match &heard.said {
-            Ok(said) => said,
-            Err(silence) => return silence.why.clone(),
+    fn describe_probe(&self, probe: &ProbeResult) -> String {
+        let info = match &probe.info {
+            Ok(info) => info,
+            Err(failure) => return failure.why.clone(),
         };
-        let node = said.node;
+        let node = info.node;
         match self.members.peers.get(&node) {
             None => return format!("node {node}, which is not a member"),
-            Some(known) if known.directory != said.directory => {
+            Some(known) if known.directory != info.directory => {
                 return format!(
                     "node {node} with data directory {}, but the member has {}",
-                    said.directory, known.directory
+                    info.directory, known.directory
                 );
             }
             Some(_) => {}
         }
-        let Some(bearing) = &heard.bearing else {
+        let Some(election_state) = &probe.election_state else {
             return format!("node {node}");
         };
-        let mut told = match (bearing.follows, bearing.votes_for) {
+        let mut text = match (election_state.follows, election_state.votes_for) {
             (Some(leader), _) if leader == node => format!("node {node} is the leader"),
             (Some(leader), _) => format!("node {node} follows node {leader}"),
             (None, Some(voted)) => {
                 format!(
                     "node {node} votes for node {voted} in term {}",
-                    bearing.term
+                    election_state.term
                 )
             }
             (None, None) => format!("node {node} has no leader"),
         };
-        if bearing.last > self.own.last {
-            let last = bearing.last.unwrap_or_default();
-            told += &format!(", its log is newer and ends with entry {last}");
+        if election_state.last > self.own.last {
+            let last = election_state.last.unwrap_or_default();
+            text += &format!(", its log is newer and ends with entry {last}");
         }
-        if let Some(why) = &bearing.out_of_service {
-            told += &format!(", out of service: {why}");
+        if let Some(why) = &election_state.out_of_service {
+            text += &format!(", out of service: {why}");
         }
-        told
+        text
     }
 
     /// Returns the members that responded, including this node.
     fn reached(&self) -> BTreeSet<NodeId> {
-        let said = self
-            .heard
+        let info = self
+            .probes
             .iter()
-            .filter_map(|heard| heard.said.as_ref().ok());
-        let members = said.filter(|said| {
-            let known = self.members.peers.get(&said.node);
-            known.is_some_and(|known| known.directory == said.directory)
+            .filter_map(|probe| probe.info.as_ref().ok());
+        let members = info.filter(|info| {
+            let known = self.members.peers.get(&info.node);
+            known.is_some_and(|known| known.directory == info.directory)
         });
-        members.map(|said| said.node).chain([self.node]).collect()
+        members.map(|info| info.node).chain([self.node]).collect()
     }
 
     /// Returns advice for the operator.
@@ -88,8 +89,11 @@ impl Search<'_> {
         let voters = self.members.voters.last().cloned().unwrap_or_default();
         let reached = self.reached();
         let (here, all) = (voters.intersection(&reached).count(), voters.len());
-        let bearings = self.heard.iter().filter_map(|heard| heard.bearing.as_ref());
-        let elsewhere = bearings.filter_map(|bearing| bearing.follows);
+        let states = self
+            .probes
+            .iter()
+            .filter_map(|probe| probe.election_state.as_ref());
+        let elsewhere = states.filter_map(|election_state| election_state.follows);
         if let Some(leader) = elsewhere.filter(|leader| *leader != self.node).min() {
             return format!(
                 "node {leader} is the leader but its messages do not arrive here: check that it \
@@ -119,8 +123,8 @@ impl Search<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::bootstrap::Silence;
-    use crate::peers::Greeting;
+    use crate::cluster::bootstrap::ProbeFailure;
+    use crate::peers::NodeInfo;
     use crate::{ClusterId, DirectoryId, EntryId, LogIndex, Peer, Term};
     use std::collections::BTreeMap;
 
@@ -140,8 +144,8 @@ mod tests {
         }
     }
 
-    fn heard(id: u64, directory: u64, bearing: Option<Bearing>) -> Heard {
-        let said = Greeting {
+    fn probe_of(id: u64, directory: u64, election_state: Option<ElectionState>) -> ProbeResult {
+        let info = NodeInfo {
             node: node(id),
             directory: DirectoryId(directory),
             empty: false,
@@ -150,37 +154,37 @@ mod tests {
             leader: None,
             members: BTreeMap::new(),
             members_at: None,
-            terms: None,
+            config: None,
         };
-        Heard {
+        ProbeResult {
             address: format!("host{id}"),
-            said: Ok(said),
-            bearing,
+            info: Ok(info),
+            election_state,
         }
     }
 
-    fn silent() -> Heard {
-        let silence = Silence {
+    fn silent() -> ProbeResult {
+        let failure = ProbeFailure {
             why: "can't reach host3: refused".to_owned(),
             refused: false,
             other_cluster: false,
         };
-        Heard {
-            said: Err(silence),
-            ..heard(3, 3, None)
+        ProbeResult {
+            info: Err(failure),
+            ..probe_of(3, 3, None)
         }
     }
 
     /// Returns the responses and the advice that node 1 would log.
-    fn told(heard: &[Heard]) -> (String, String) {
-        let search = Search {
+    fn describe(probes: &[ProbeResult]) -> (String, String) {
+        let search = SearchReport {
             node: node(1),
-            own: &Bearing::default(),
+            own: &ElectionState::default(),
             address: "host1",
             members: &members(),
-            heard,
+            probes,
         };
-        (search.answers(), search.advice())
+        (search.describe_probes(), search.advice())
     }
 
     #[test]
@@ -189,19 +193,19 @@ mod tests {
             term: Term(2),
             index: LogIndex(9),
         };
-        let voter = Bearing {
+        let voter = ElectionState {
             term: Term(4),
             votes_for: Some(node(2)),
             last: Some(last),
             follows: None,
             out_of_service: Some("page 7".to_owned()),
         };
-        let (answers, advice) = told(&[heard(2, 2, Some(voter)), silent()]);
+        let (answers, advice) = describe(&[probe_of(2, 2, Some(voter)), silent()]);
         assert_eq!(
             answers,
             format!(
-                "host2: node 2 votes for node 2 in term 4, its log is newer and ends with entry {last}, out of service: \
-                 page 7; host3: can't reach host3: refused"
+                "host2: node 2 votes for node 2 in term 4, its log is newer and ends with entry \
+                 {last}, out of service: page 7; host3: can't reach host3: refused"
             )
         );
         assert!(
@@ -209,7 +213,7 @@ mod tests {
             "{advice}"
         );
 
-        let (answers, advice) = told(&[heard(2, 20, None), heard(9, 9, None), silent()]);
+        let (answers, advice) = describe(&[probe_of(2, 20, None), probe_of(9, 9, None), silent()]);
         assert!(answers.contains("the member has"), "{answers}");
         assert!(
             answers.contains("node 9, which is not a member"),
@@ -223,11 +227,11 @@ mod tests {
 
     #[test]
     fn reports_a_leader_that_only_reaches_other_nodes() {
-        let follower = Bearing {
+        let follower = ElectionState {
             follows: Some(node(3)),
-            ..Bearing::default()
+            ..ElectionState::default()
         };
-        let (answers, advice) = told(&[heard(2, 2, Some(follower)), silent()]);
+        let (answers, advice) = describe(&[probe_of(2, 2, Some(follower)), silent()]);
         assert!(answers.contains("node 2 follows node 3"), "{answers}");
         assert!(
             advice.contains("node 3 is the leader but its messages do not arrive here"),

@@ -15,8 +15,8 @@
 //! [`QUERY_INTERVAL`], and rejects writes immediately.
 
 use crate::cluster::Membership;
-use crate::peers::{Answer, Ask};
-use crate::raft::WayRequests;
+use crate::peers::{PeerRequest, PeerResponse};
+use crate::raft::StepDownRequests;
 use crate::{NodeId, StateMachine};
 use futures_util::future::join_all;
 use std::sync::Arc;
@@ -27,81 +27,89 @@ use tokio::time::Instant;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Minimum interval between queries for the other voters' free space.
-const ASK_INTERVAL: Duration = Duration::from_secs(2);
+const QUERY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Timeout for a query. A voter that does not respond in time is assumed to be full.
-const ASK_MAX: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl<M: StateMachine> Membership<M> {
     /// Logs when the disk becomes full and when it has space again. While the disk is full, tries
     /// to transfer leadership, both periodically and on request.
-    pub(super) async fn keep_space(self: Arc<Self>, mut requests: WayRequests) {
-        let (mut was_full, mut nobody_had) = (false, None);
+    pub(super) async fn run_disk_full_handler(self: Arc<Self>, mut requests: StepDownRequests) {
+        let (mut was_full, mut last_failure) = (false, None);
         loop {
-            let asked = tokio::select! {
+            let request = tokio::select! {
                 biased;
-                asked = requests.recv() => asked,
-                () = self.state.rhythm.next(POLL_INTERVAL) => None,
+                request = requests.recv() => request,
+                () = self.state.ticker.next(POLL_INTERVAL) => None,
             };
             let (node, is_full) = (self.state.node, self.state.log.is_full());
             if is_full && !was_full {
-                tracing::error!(%node, "the disk is full: this node accepts no entries until there is space for its log");
+                tracing::error!(
+                    %node,
+                    "the disk is full: this node accepts no entries until there is space for its \
+                     log"
+                );
             } else if was_full && !is_full {
                 tracing::info!(%node, "the log's disk has free space again");
             }
             was_full = is_full;
-            let made_way = match is_full {
-                true => self.make_way(&mut nobody_had).await,
-                false => self.raft.leads().is_none(),
+            let stepped_down = match is_full {
+                true => self.step_down(&mut last_failure).await,
+                false => self.raft.leader_term().is_none(),
             };
-            if let Some(asked) = asked {
+            if let Some(request) = request {
                 // The caller may have stopped waiting.
-                asked.send(made_way).ok();
+                request.send(stepped_down).ok();
             }
         }
     }
 
     /// Transfers leadership to a voter whose log has space. Returns whether this node is no longer
     /// the leader. `last_failure` is the time of the last unsuccessful attempt.
-    async fn make_way(&self, nobody_had: &mut Option<Instant>) -> bool {
-        if self.raft.leads().is_none() {
+    async fn step_down(&self, last_failure: &mut Option<Instant>) -> bool {
+        if self.raft.leader_term().is_none() {
             return true;
         }
-        if nobody_had.is_some_and(|at| at.elapsed() < ASK_INTERVAL) {
+        if last_failure.is_some_and(|at| at.elapsed() < QUERY_INTERVAL) {
             return false;
         }
-        let handed_over = match self.successor_with_space().await {
-            Some(to) => self.hand_to(to).await,
+        let transferred = match self.successor_with_space().await {
+            Some(to) => self.transfer_to(to).await,
             None => false,
         };
-        *nobody_had = (!handed_over).then(Instant::now);
-        handed_over
+        *last_failure = (!transferred).then(Instant::now);
+        transferred
     }
 
-    async fn hand_to(&self, to: NodeId) -> bool {
+    async fn transfer_to(&self, to: NodeId) -> bool {
         let node = self.state.node;
-        tracing::warn!(%node, %to, "the disk is full; transferring leadership to a node that has space");
+        tracing::warn!(
+            %node,
+            %to,
+            "the disk is full; transferring leadership to a node that has space"
+        );
         let patience = Duration::from_millis(self.state.settings.transfer_ms);
-        let Ok(_turn) = tokio::time::timeout(patience, self.turn()).await else {
+        let Ok(_lock) = tokio::time::timeout(patience, self.lock_changes()).await else {
             return false;
         };
-        if let Err(undone) = self.hand_leadership(Some(to)).await {
-            let error = undone.error();
+        if let Err(error) = self.transfer_once(Some(to)).await {
+            let error = error.error();
             tracing::warn!(%node, %to, %error, "failed to transfer leadership");
         }
-        self.raft.leads().is_none()
+        self.raft.leader_term().is_none()
     }
 
     /// Returns the most up-to-date voter among the voters that have free space.
     async fn successor_with_space(&self) -> Option<NodeId> {
-        let deadline = Instant::now() + ASK_MAX;
-        let others = self.raft.voters_heard();
+        let deadline = Instant::now() + QUERY_TIMEOUT;
+        let others = self.raft.responsive_voters();
         let others = others.into_iter().filter(|id| *id != self.state.node);
-        let asked = others.map(|node| async move {
-            let answer = self.peers.call(node, Ask::Space, deadline).await;
-            matches!(answer, Ok(Answer::Space(true))).then_some(node)
+        let request = others.map(|node| async move {
+            let response = self.peers.call(node, PeerRequest::Space, deadline).await;
+            matches!(response, Ok(PeerResponse::Space(true))).then_some(node)
         });
-        let with_space: Vec<NodeId> = join_all(asked).await.into_iter().flatten().collect();
+        let with_space: Vec<NodeId> = join_all(request).await.into_iter().flatten().collect();
         self.raft.successor(|node| with_space.contains(&node))
     }
 

@@ -14,11 +14,11 @@ use tokio::time::Instant;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time after which an unresponsive voter is logged. A normal restart takes less.
-const QUIET: Duration = Duration::from_secs(10);
+const WARN_AFTER: Duration = Duration::from_secs(10);
 
 /// For each unresponsive voter, when it stopped responding and whether that has been logged.
 #[derive(Default)]
-struct Absent(BTreeMap<NodeId, (Instant, bool)>);
+struct UnresponsiveVoters(BTreeMap<NodeId, (Instant, bool)>);
 
 /// A longer interval between two checks means that this process was paused.
 const INTERVAL_MAX: Duration = Duration::from_millis(1500);
@@ -26,15 +26,15 @@ const INTERVAL_MAX: Duration = Duration::from_millis(1500);
 /// How long each member has been silent. Time counts only while this leader was running and a
 /// majority was responding to it: otherwise the fault may be the leader's own.
 #[derive(Default)]
-struct Silences {
+struct UnresponsiveTimes {
     members: BTreeMap<NodeId, Duration>,
     /// The time of the previous check, if a majority was responding then.
     checked: Option<Instant>,
 }
 
-impl Silences {
+impl UnresponsiveTimes {
     /// `members` has the age of each member's last acknowledgement, if there was one. `quorum_age`
-    /// is that of the majority's, or `None` if no majority is responding.
+    /// is the age of the majority's, or `None` if no majority is responding.
     fn update(
         &mut self,
         members: impl Iterator<Item = (NodeId, Option<Duration>)>,
@@ -62,61 +62,71 @@ impl Silences {
 
 /// A change in a voter's availability that should be logged.
 #[derive(Debug, PartialEq, Eq)]
-enum News {
-    Gone(NodeId),
-    Back(NodeId),
+enum VoterEvent {
+    Unresponsive(NodeId),
+    Recovered(NodeId),
 }
 
-impl Absent {
+impl UnresponsiveVoters {
     /// Records that the voters in `responsive` are currently responding, and returns the changes to
     /// log.
-    fn look(&mut self, voters: &BTreeSet<NodeId>, heard: &BTreeSet<NodeId>) -> Vec<News> {
-        let mut news = Vec::new();
-        self.0.retain(|node, (_, told)| {
-            let is_back = heard.contains(node);
-            if is_back && *told {
-                news.push(News::Back(*node));
+    fn update(
+        &mut self,
+        voters: &BTreeSet<NodeId>,
+        responsive: &BTreeSet<NodeId>,
+    ) -> Vec<VoterEvent> {
+        let mut events = Vec::new();
+        self.0.retain(|node, (_, logged)| {
+            let is_back = responsive.contains(node);
+            if is_back && *logged {
+                events.push(VoterEvent::Recovered(*node));
             }
             !is_back && voters.contains(node)
         });
-        for node in voters.difference(heard) {
-            let (since, told) = self.0.entry(*node).or_insert((Instant::now(), false));
-            if !*told && since.elapsed() >= QUIET {
-                *told = true;
-                news.push(News::Gone(*node));
+        for node in voters.difference(responsive) {
+            let (since, logged) = self.0.entry(*node).or_insert((Instant::now(), false));
+            if !*logged && since.elapsed() >= WARN_AFTER {
+                *logged = true;
+                events.push(VoterEvent::Unresponsive(*node));
             }
         }
-        news
+        events
     }
 }
 
 impl<M: StateMachine> Membership<M> {
     /// While this node is the leader, logs and removes members that stay unresponsive.
-    pub(super) async fn keep_watch(&self) {
-        let mut absent = Absent::default();
-        let mut silences = Silences::default();
+    pub(super) async fn run_failure_detector(&self) {
+        let mut unresponsive = UnresponsiveVoters::default();
+        let mut times = UnresponsiveTimes::default();
         loop {
-            self.state.rhythm.next(POLL_INTERVAL).await;
-            if self.raft.leads().is_none() {
-                (absent, silences) = (Absent::default(), Silences::default());
+            self.state.ticker.next(POLL_INTERVAL).await;
+            if self.raft.leader_term().is_none() {
+                (unresponsive, times) =
+                    (UnresponsiveVoters::default(), UnresponsiveTimes::default());
                 continue;
             }
             let members = self.raft.members().peers.into_keys();
             let ages = members.map(|node| (node, self.raft.follower(node).acknowledged));
-            silences.update(ages, self.recent_quorum_age());
-            self.reap(&silences).await;
+            times.update(ages, self.recent_quorum_age());
+            self.reap(&times).await;
             let voters: BTreeSet<NodeId> =
                 self.raft.members().voters.into_iter().flatten().collect();
-            let heard = self.raft.voters_heard();
-            let (here, all) = (heard.len(), voters.len());
-            for news in absent.look(&voters, &heard) {
-                match news {
-                    News::Gone(node) => {
-                        tracing::warn!(%node, here, all, "a voter is not responding; if it has lost its log or disk, restart \
+            let responsive = self.raft.responsive_voters();
+            let (here, all) = (responsive.len(), voters.len());
+            for events in unresponsive.update(&voters, &responsive) {
+                match events {
+                    VoterEvent::Unresponsive(node) => {
+                        tracing::warn!(
+                            %node,
+                            here,
+                            all,
+                            "a voter is not responding; if it has lost its log or disk, restart \
                              it with an empty data directory and it will rejoin under the same \
-                             name")
+                             name"
+                        )
                     }
-                    News::Back(node) => {
+                    VoterEvent::Recovered(node) => {
                         tracing::info!(%node, here, all, "a voter is responding again")
                     }
                 }
@@ -133,7 +143,7 @@ impl<M: StateMachine> Membership<M> {
     }
 
     /// Removes one member that has been unresponsive for longer than its limit, if there is any.
-    async fn reap(&self, silences: &Silences) {
+    async fn reap(&self, times: &UnresponsiveTimes) {
         let members = self.raft.members();
         let settings = &self.state.settings;
         let is_dead = |node: &&NodeId| {
@@ -141,7 +151,7 @@ impl<M: StateMachine> Membership<M> {
                 true => settings.reap_voter_ms,
                 false => settings.reap_learner_ms,
             };
-            let silent = silences.of(**node);
+            let silent = times.of(**node);
             allowed > 0 && **node != self.state.node && silent >= Duration::from_millis(allowed)
         };
         let Some(node) = members.peers.keys().find(is_dead) else {
@@ -160,9 +170,13 @@ impl<M: StateMachine> Membership<M> {
             Ok(()) => tracing::warn!(%node, "removed a member that was unresponsive for too long"),
             // Too few other voters are responding, or leadership has changed. The next check
             // retries.
-            Err(undone) => {
-                let error = undone.error();
-                tracing::info!(%node, %error, "failed to remove an unresponsive member; will retry");
+            Err(error) => {
+                let error = error.error();
+                tracing::info!(
+                    %node,
+                    %error,
+                    "failed to remove an unresponsive member; will retry"
+                );
             }
         }
     }
@@ -175,41 +189,45 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     /// Makes one check per second, while the majority responds.
-    async fn run(silences: &mut Silences, seconds: u32, members: &[(NodeId, Option<Duration>)]) {
+    async fn run(
+        times: &mut UnresponsiveTimes,
+        seconds: u32,
+        members: &[(NodeId, Option<Duration>)],
+    ) {
         for _ in 0..seconds {
             tokio::time::advance(SECOND).await;
-            silences.update(members.iter().copied(), Some(Duration::ZERO));
+            times.update(members.iter().copied(), Some(Duration::ZERO));
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn silence_of_a_new_member_is_counted_from_when_it_joined() {
         let [old, new] = [1, 2].map(|id| NodeId::new(id).unwrap());
-        let mut silences = Silences::default();
-        run(&mut silences, 60, &[(old, None)]).await;
-        run(&mut silences, 2, &[(old, None), (new, None)]).await;
-        assert_eq!((silences.of(old), silences.of(new)), (61 * SECOND, SECOND));
-        run(&mut silences, 1, &[(old, Some(SECOND))]).await;
-        assert_eq!(silences.of(old), SECOND);
-        run(&mut silences, 1, &[(old, None), (new, None)]).await;
-        assert_eq!(silences.of(new), Duration::ZERO, "it has rejoined");
+        let mut times = UnresponsiveTimes::default();
+        run(&mut times, 60, &[(old, None)]).await;
+        run(&mut times, 2, &[(old, None), (new, None)]).await;
+        assert_eq!((times.of(old), times.of(new)), (61 * SECOND, SECOND));
+        run(&mut times, 1, &[(old, Some(SECOND))]).await;
+        assert_eq!(times.of(old), SECOND);
+        run(&mut times, 1, &[(old, None), (new, None)]).await;
+        assert_eq!(times.of(new), Duration::ZERO, "it has rejoined");
     }
 
     #[tokio::test(start_paused = true)]
     async fn time_in_which_the_leader_was_paused_or_had_no_majority_is_not_silence() {
         let node = NodeId::new(2).unwrap();
         let silent = [(node, Some(1000 * SECOND))];
-        let mut silences = Silences::default();
-        run(&mut silences, 3, &silent).await;
+        let mut times = UnresponsiveTimes::default();
+        run(&mut times, 3, &silent).await;
         tokio::time::advance(60 * SECOND).await;
-        run(&mut silences, 1, &silent).await;
-        assert_eq!(silences.of(node), 2 * SECOND);
+        run(&mut times, 1, &silent).await;
+        assert_eq!(times.of(node), 2 * SECOND);
         for _ in 0..60 {
             tokio::time::advance(SECOND).await;
-            silences.update(silent.into_iter(), None);
+            times.update(silent.into_iter(), None);
         }
-        run(&mut silences, 2, &silent).await;
-        assert_eq!(silences.of(node), 3 * SECOND);
+        run(&mut times, 2, &silent).await;
+        assert_eq!(times.of(node), 3 * SECOND);
     }
 
     #[tokio::test(start_paused = true)]
@@ -218,24 +236,30 @@ mod tests {
             ids.iter().filter_map(|id| NodeId::new(*id)).collect()
         };
         let (all, third) = (nodes(&[1, 2, 3]), NodeId::new(3).unwrap());
-        let mut absent = Absent::default();
-        assert_eq!(absent.look(&all, &nodes(&[1, 2])), []);
-        tokio::time::advance(QUIET / 2).await;
+        let mut unresponsive = UnresponsiveVoters::default();
+        assert_eq!(unresponsive.update(&all, &nodes(&[1, 2])), []);
+        tokio::time::advance(WARN_AFTER / 2).await;
         assert_eq!(
-            absent.look(&all, &all),
+            unresponsive.update(&all, &all),
             [],
             "a short outage is not reported"
         );
-        assert_eq!(absent.look(&all, &nodes(&[1, 2])), []);
-        tokio::time::advance(QUIET).await;
-        assert_eq!(absent.look(&all, &nodes(&[1, 2])), [News::Gone(third)]);
-        assert_eq!(absent.look(&all, &nodes(&[1, 2])), []);
-        assert_eq!(absent.look(&all, &all), [News::Back(third)]);
-        absent.look(&all, &nodes(&[1, 2]));
-        tokio::time::advance(QUIET).await;
+        assert_eq!(unresponsive.update(&all, &nodes(&[1, 2])), []);
+        tokio::time::advance(WARN_AFTER).await;
+        assert_eq!(
+            unresponsive.update(&all, &nodes(&[1, 2])),
+            [VoterEvent::Unresponsive(third)]
+        );
+        assert_eq!(unresponsive.update(&all, &nodes(&[1, 2])), []);
+        assert_eq!(
+            unresponsive.update(&all, &all),
+            [VoterEvent::Recovered(third)]
+        );
+        unresponsive.update(&all, &nodes(&[1, 2]));
+        tokio::time::advance(WARN_AFTER).await;
         let left = nodes(&[1, 2]);
         assert_eq!(
-            absent.look(&left, &left),
+            unresponsive.update(&left, &left),
             [],
             "a removed voter is not reported"
         );

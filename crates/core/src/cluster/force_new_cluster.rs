@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 /// Returns the addresses of `node` if `payload` is a membership entry that includes it.
 #[must_use]
-pub fn place_in(payload: &Payload, node: NodeId) -> Option<Peer> {
+pub fn peer_in_payload(payload: &Payload, node: NodeId) -> Option<Peer> {
     let Payload::Membership(members) = payload else {
         return None;
     };
@@ -26,7 +26,7 @@ pub fn place_in(payload: &Payload, node: NodeId) -> Option<Peer> {
 
 /// Returns the addresses of `node` from the encoded metadata of an applied state.
 #[must_use]
-pub fn place_at(side: &[u8], node: NodeId) -> Option<Peer> {
+pub fn peer_in_metadata(side: &[u8], node: NodeId) -> Option<Peer> {
     let metadata = Metadata::open(side).ok()?;
     metadata.members.peers.get(&node).cloned()
 }
@@ -34,7 +34,12 @@ pub fn place_at(side: &[u8], node: NodeId) -> Option<Peer> {
 /// Returns the vote and the entries that make `node`, at `peer`, the only member of a new cluster
 /// with id `cluster`. The vote must be saved first.
 #[must_use]
-pub fn alone(node: NodeId, peer: Peer, cluster: ClusterId, log: &LogState) -> (Vote, Vec<Entry>) {
+pub fn force_new_cluster(
+    node: NodeId,
+    peer: Peer,
+    cluster: ClusterId,
+    log: &LogState,
+) -> (Vote, Vec<Entry>) {
     let voted = log.vote.map_or(Term(0), |vote| vote.term);
     let written = log.last.map_or(Term(0), |last| last.term);
     let term = Term(voted.max(written).0 + 1);

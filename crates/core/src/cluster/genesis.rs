@@ -26,24 +26,24 @@ pub struct Genesis {
 }
 
 /// Proposes the genesis entry if this node becomes the leader before the cluster has an id.
-pub(super) async fn found<M: StateMachine>(raft: Raft<M>, own: Genesis) {
+pub(super) async fn run_genesis<M: StateMachine>(raft: Raft<M>, own: Genesis) {
     tokio::select! {
         biased;
-        () = raft.state().named() => {}
-        () = propose_until_named(&raft, &own) => {}
+        () = raft.state().wait_for_cluster_id() => {}
+        () = propose_until_applied(&raft, &own) => {}
     }
 }
 
-async fn propose_until_named<M: StateMachine>(raft: &Raft<M>, own: &Genesis) {
+async fn propose_until_applied<M: StateMachine>(raft: &Raft<M>, own: &Genesis) {
     let state = raft.state();
-    while let Some(term) = raft.elected().await {
+    while let Some(term) = raft.wait_until_leader().await {
         // Once an entry of this term is applied, so are all earlier entries, including any genesis
         // entry.
         let mut applied = state.applied.subscribe();
         let begun = applied.wait_for(|id| id.is_some_and(|id| id.term == term));
         tokio::select! {
             biased;
-            () = raft.lost(term) => continue,
+            () = raft.wait_for_leadership_loss(term) => continue,
             // This cannot fail, because `state` owns the sender.
             begun = begun => drop(begun),
         }

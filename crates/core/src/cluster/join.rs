@@ -13,9 +13,14 @@
 //!
 //! The plan is not persisted: the caller supplies it on every start.
 
-use crate::cluster::bootstrap::{Heard, Verdict, judge, misplaced, other_directory};
+use crate::cluster::bootstrap::{
+    Decision, ProbeResult, decide, detect_wrong_cluster, directory_mismatch_message,
+};
 use crate::cluster::{Genesis, Membership};
-use crate::peers::{Answer, Ask, ChangeError, ChangeRequest, HOPS_MAX, Pass, Terms, ask_at};
+use crate::peers::{
+    BootstrapConfig, ChangeError, ChangeRequest, Credentials, HOPS_MAX, PeerRequest, PeerResponse,
+    call_address,
+};
 use crate::state::Metadata;
 use crate::{MemberError, NodeId, Peer, StateMachine};
 use bytes::Bytes;
@@ -25,14 +30,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Interval between rounds of probes.
-const GREET_INTERVAL: Duration = Duration::from_millis(500);
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Time after which a delay is logged as a warning. Short delays are normal, because the nodes of a
 /// new cluster rarely start simultaneously.
-const QUIET: Duration = Duration::from_secs(10);
+const WARN_AFTER: Duration = Duration::from_secs(10);
 
 /// Timeout for one join request.
-const JOIN_MAX: Duration = Duration::from_secs(10);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Describes how a node bootstraps or joins a cluster. All nodes of a new cluster use the same
 /// plan, except for `own`.
@@ -60,7 +65,7 @@ pub struct BootstrapPlan {
 /// Describes how this node became a member of its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Entered {
+pub enum JoinOutcome {
     /// The node was already a member.
     Belonged,
     /// The node bootstrapped the cluster, alone or with other nodes.
@@ -71,21 +76,24 @@ pub enum Entered {
 
 impl<M: StateMachine> Membership<M> {
     /// See [`Member::join_or_bootstrap`](crate::Member::join_or_bootstrap).
-    pub(crate) async fn enter(&self, plan: BootstrapPlan) -> Result<Entered, MemberError> {
+    pub(crate) async fn join_or_bootstrap(
+        &self,
+        plan: BootstrapPlan,
+    ) -> Result<JoinOutcome, MemberError> {
         plan.check(self.state.node, &self.state.directory)?;
         plan.check_genesis(self.genesis.as_ref())?;
-        self.terms.send_replace(Some(plan.terms()));
-        self.whereabouts.begin(&plan.own.1.raft, &plan.join);
-        let mut entry = Entry {
+        self.config.send_replace(Some(plan.config()));
+        self.address_book.begin(&plan.own.1.raft, &plan.join);
+        let mut attempt = JoinAttempt {
             membership: self,
             since: Instant::now(),
-            waits_for: String::new(),
+            wait_reason: String::new(),
             warned: false,
             formed: false,
             accepted: false,
             plan,
         };
-        Box::pin(entry.run()).await
+        Box::pin(attempt.run()).await
     }
 
     /// See [`Member::bootstrap`](crate::Member::bootstrap).
@@ -129,10 +137,10 @@ impl BootstrapPlan {
                     .to_owned(),
             ),
             Some(expect) => {
-                let (least, most) = (self.join.len(), self.named());
-                let leads_to_several =
-                    expect as usize > most && self.join.iter().any(|address| is_name(address));
-                if leads_to_several || (least..=most).contains(&(expect as usize)) {
+                let (least, most) = (self.join.len(), self.address_count());
+                let may_resolve_to_several = expect as usize > most
+                    && self.join.iter().any(|address| has_host_name(address));
+                if may_resolve_to_several || (least..=most).contains(&(expect as usize)) {
                     return Ok(());
                 }
                 wrong(format!(
@@ -143,7 +151,7 @@ impl BootstrapPlan {
     }
 
     /// Returns the number of addresses in the plan, including this node's own.
-    fn named(&self) -> usize {
+    fn address_count(&self) -> usize {
         self.join.len() + usize::from(!self.join.contains(&self.own.1.raft))
     }
 
@@ -162,8 +170,8 @@ impl BootstrapPlan {
         Err(MemberError::Settings { what })
     }
 
-    fn terms(&self) -> Terms {
-        Terms {
+    fn config(&self) -> BootstrapConfig {
+        BootstrapConfig {
             peer: self.own.1.clone(),
             mode: self.mode.clone(),
             settings: self.settings.clone(),
@@ -178,8 +186,8 @@ impl BootstrapPlan {
         if pass.is_empty() {
             return ChangeRequest::Join { node, peer, voter };
         }
-        let pass = Pass(pass);
-        ChangeRequest::JoinBy {
+        let pass = Credentials(pass);
+        ChangeRequest::JoinWithCredentials {
             node,
             peer,
             voter,
@@ -187,7 +195,7 @@ impl BootstrapPlan {
         }
     }
 
-    fn is_alone(&self) -> bool {
+    fn is_single_node(&self) -> bool {
         let own = &self.own.1.raft;
         self.join.iter().all(|address| address == own) && self.expect.unwrap_or(1) == 1
     }
@@ -196,46 +204,46 @@ impl BootstrapPlan {
 /// Returns whether `address` has a host name rather than an IP address. A host name may resolve to
 /// several hosts.
 #[must_use]
-pub fn is_name(address: &str) -> bool {
+pub fn has_host_name(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_matches(['[', ']']).parse::<IpAddr>().is_err()
 }
 
 /// The state of this node's attempt to bootstrap or join a cluster.
-struct Entry<'a, M: StateMachine> {
+struct JoinAttempt<'a, M: StateMachine> {
     membership: &'a Membership<M>,
     plan: BootstrapPlan,
     since: Instant,
     /// The current reason for waiting. It is logged once, and again as a warning if it persists.
-    waits_for: String,
+    wait_reason: String,
     warned: bool,
     formed: bool,
     accepted: bool,
 }
 
-impl<M: StateMachine> Entry<'_, M> {
-    async fn run(&mut self) -> Result<Entered, MemberError> {
-        if let Some(known) = self.known() {
-            self.in_its_place().await?;
-            return self.announce(&known).await.map(|()| Entered::Belonged);
+impl<M: StateMachine> JoinAttempt<'_, M> {
+    async fn run(&mut self) -> Result<JoinOutcome, MemberError> {
+        if let Some(known) = self.own_record() {
+            self.check_cluster().await?;
+            return self.announce(&known).await.map(|()| JoinOutcome::Belonged);
         }
-        let fresh = self.membership.greeting().empty;
-        if fresh && self.plan.is_alone() {
+        let fresh = self.membership.node_info().empty;
+        if fresh && self.plan.is_single_node() {
             let own = BTreeMap::from([self.plan.own.clone()]);
             self.form(own).await?;
         }
         loop {
-            if let Some(known) = self.known().filter(|_| self.belongs()) {
+            if let Some(known) = self.own_record().filter(|_| self.is_admitted()) {
                 if !fresh {
                     // The node found its membership in its own log, possibly with an old address.
-                    return self.announce(&known).await.map(|()| Entered::Belonged);
+                    return self.announce(&known).await.map(|()| JoinOutcome::Belonged);
                 }
                 return Ok(match self.formed {
-                    true => Entered::Formed,
-                    false => Entered::Joined,
+                    true => JoinOutcome::Formed,
+                    false => JoinOutcome::Joined,
                 });
             }
-            self.in_time()?;
+            self.check_deadline()?;
             if !self.formed && !self.accepted {
                 self.step().await?;
             }
@@ -243,33 +251,33 @@ impl<M: StateMachine> Entry<'_, M> {
         }
     }
 
-    fn in_time(&self) -> Result<(), MemberError> {
+    fn check_deadline(&self) -> Result<(), MemberError> {
         let waited = self.since.elapsed();
         if waited < self.plan.wait_max {
             return Ok(());
         }
-        let why = &self.waits_for;
+        let why = &self.wait_reason;
         tracing::warn!(node = %self.plan.own.0, %why, "waiting to join or bootstrap a cluster");
         Err(MemberError::Timeout { waited })
     }
 
     /// Returns whether the applied membership includes this node in the planned role.
-    fn belongs(&self) -> bool {
+    fn is_admitted(&self) -> bool {
         let metadata = self.membership.state.metadata.borrow();
         is_member(&metadata, &self.plan)
     }
 
     /// Returns this node's record in the applied membership.
-    fn known(&self) -> Option<Peer> {
+    fn own_record(&self) -> Option<Peer> {
         let metadata = self.membership.state.metadata.borrow();
         metadata.members.peers.get(&self.plan.own.0).cloned()
     }
 
     /// Checks that the reachable addresses do not belong to a different cluster than this data
     /// directory.
-    async fn in_its_place(&self) -> Result<(), MemberError> {
-        let heard = self.membership.look_around().await;
-        match misplaced(&self.membership.greeting(), &self.plan.join, &heard) {
+    async fn check_cluster(&self) -> Result<(), MemberError> {
+        let probes = self.membership.probe_known_addresses().await;
+        match detect_wrong_cluster(&self.membership.node_info(), &self.plan.join, &probes) {
             Some(what) => Err(MemberError::Refused { what }),
             None => Ok(()),
         }
@@ -278,16 +286,16 @@ impl<M: StateMachine> Entry<'_, M> {
     /// Reports to the leader any change in this node's addresses or role since it last ran.
     async fn announce(&mut self, known: &Peer) -> Result<(), MemberError> {
         // The node's name may be known only from the membership.
-        let named = self.plan.own.1.clone().of(self.plan.own.0);
+        let named = self.plan.own.1.clone().with_node_name(self.plan.own.0);
         self.plan.own.1 = named;
         let (node, own) = &self.plan.own;
         if known.directory != own.directory {
-            let what = other_directory(*node, known, own);
+            let what = directory_mismatch_message(*node, known, own);
             return Err(MemberError::Refused { what });
         }
         let promoted =
             !self.plan.voter || self.membership.state.metadata.borrow().members.votes(*node);
-        self.agrees()?;
+        self.check_settings()?;
         if known == own && promoted {
             return Ok(());
         }
@@ -318,14 +326,18 @@ impl<M: StateMachine> Entry<'_, M> {
         if !self.plan.voter || !is_member || members.votes(*node) {
             return false;
         }
-        tracing::warn!(%node, %why, "the leader rejected this node's promotion to voter; it remains a read replica");
+        tracing::warn!(
+            %node,
+            %why,
+            "the leader rejected this node's promotion to voter; it remains a read replica"
+        );
         self.plan.voter = false;
         true
     }
 
     /// Checks this node's settings against the cluster's, which take precedence (safety rule 36:
     /// replies and failures).
-    fn agrees(&self) -> Result<(), MemberError> {
+    fn check_settings(&self) -> Result<(), MemberError> {
         let metadata = self.membership.state.metadata.borrow();
         let agreed = self.plan.settings.is_empty()
             || self.plan.settings == metadata.settings
@@ -347,8 +359,8 @@ impl<M: StateMachine> Entry<'_, M> {
                 .await?
         {
             (self.plan.join, self.plan.expect) = (addresses, None);
-            let whereabouts = &self.membership.whereabouts;
-            whereabouts.begin(&self.plan.own.1.raft, &self.plan.join);
+            let address_book = &self.membership.address_book;
+            address_book.begin(&self.plan.own.1.raft, &self.plan.join);
             return Ok(());
         }
         tracing::info!(node = %self.plan.own.0, members = members.len(), "forming a cluster");
@@ -359,30 +371,30 @@ impl<M: StateMachine> Entry<'_, M> {
 
     /// Probes all addresses, decides on the next action, and performs it.
     async fn step(&mut self) -> Result<(), MemberError> {
-        let mut heard = self.membership.look_around().await;
-        self.take_over_settings(&mut heard);
-        let found = heard.iter().filter_map(|heard| heard.said.as_ref().ok());
-        let mut seen: BTreeSet<_> = found.map(|greeting| greeting.directory).collect();
+        let mut probes = self.membership.probe_known_addresses().await;
+        self.adopt_settings(&mut probes);
+        let found = probes.iter().filter_map(|probe| probe.info.as_ref().ok());
+        let mut seen: BTreeSet<_> = found.map(|info| info.directory).collect();
         seen.insert(self.membership.state.directory);
-        let terms = Terms {
+        let config = BootstrapConfig {
             seen,
-            ..self.plan.terms()
+            ..self.plan.config()
         };
-        self.membership.terms.send_replace(Some(terms.clone()));
-        match judge(
-            &self.membership.greeting(),
-            &terms,
-            self.plan.named(),
-            &heard,
+        self.membership.config.send_replace(Some(config.clone()));
+        match decide(
+            &self.membership.node_info(),
+            &config,
+            self.plan.address_count(),
+            &probes,
         ) {
-            Verdict::Refused(what) => Err(MemberError::Refused { what }),
-            Verdict::Disagrees(address, settings) => Err(MemberError::Disagrees {
+            Decision::Refused(what) => Err(MemberError::Refused { what }),
+            Decision::Disagrees(address, settings) => Err(MemberError::Disagrees {
                 with: format!("the node at {address}"),
                 settings,
             }),
-            Verdict::Form(members) => self.form(members).await,
-            Verdict::Join(address) => self.ask_to_join(&address).await,
-            Verdict::Wait(why) => {
+            Decision::Form(members) => self.form(members).await,
+            Decision::Join(address) => self.request_join(&address).await,
+            Decision::Wait(why) => {
                 self.log(why);
                 Ok(())
             }
@@ -390,40 +402,40 @@ impl<M: StateMachine> Entry<'_, M> {
     }
 
     /// Treats cluster settings that the state machine can adopt as equal to this node's settings.
-    fn take_over_settings(&self, heard: &mut [Heard]) {
-        let said = heard
+    fn adopt_settings(&self, probes: &mut [ProbeResult]) {
+        let info = probes
             .iter_mut()
-            .filter_map(|heard| heard.said.as_mut().ok());
-        for greeting in said.filter(|greeting| greeting.cluster.0 != 0) {
-            if self.membership.state.machine.takes(&greeting.settings) {
-                greeting.settings = self.plan.settings.clone();
+            .filter_map(|probe| probe.info.as_mut().ok());
+        for info in info.filter(|info| info.cluster.0 != 0) {
+            if self.membership.state.machine.takes(&info.settings) {
+                info.settings = self.plan.settings.clone();
             }
         }
     }
 
-    async fn ask_to_join(&mut self, address: &str) -> Result<(), MemberError> {
-        let deadline = Instant::now() + JOIN_MAX;
+    async fn request_join(&mut self, address: &str) -> Result<(), MemberError> {
+        let deadline = Instant::now() + JOIN_TIMEOUT;
         let pass = self.membership.service.pass();
-        let ask = Ask::change(self.plan.change(pass), deadline, HOPS_MAX);
-        let why = match ask_at(
+        let request = PeerRequest::change(self.plan.change(pass), deadline, HOPS_MAX);
+        let why = match call_address(
             &*self.membership.raft.shared.transport,
             address,
-            ask,
+            request,
             deadline,
         )
         .await
         {
-            Ok(Answer::Changed(Ok(()))) => {
+            Ok(PeerResponse::Changed(Ok(()))) => {
                 self.accepted = true;
                 return Ok(());
             }
-            Ok(Answer::Changed(Err(ChangeError::Refused { what }))) => {
+            Ok(PeerResponse::Changed(Err(ChangeError::Refused { what }))) => {
                 return match self.give_up_promotion(&what) {
                     true => Ok(()),
                     false => Err(MemberError::Refused { what }),
                 };
             }
-            Ok(Answer::Changed(Err(undone))) => undone.error().to_string(),
+            Ok(PeerResponse::Changed(Err(error))) => error.error().to_string(),
             Ok(_) => "unexpected response".to_owned(),
             Err(error) => error.to_string(),
         };
@@ -435,16 +447,16 @@ impl<M: StateMachine> Entry<'_, M> {
 
     fn log(&mut self, why: String) {
         let node = self.plan.own.0;
-        if self.waits_for == why && (self.warned || self.since.elapsed() < QUIET) {
+        if self.wait_reason == why && (self.warned || self.since.elapsed() < WARN_AFTER) {
             return;
         }
-        self.warned = self.since.elapsed() >= QUIET;
+        self.warned = self.since.elapsed() >= WARN_AFTER;
         if self.warned {
             tracing::warn!(%node, %why, "waiting to join or bootstrap a cluster");
         } else {
             tracing::info!(%node, %why, "waiting to join or bootstrap a cluster");
         }
-        self.waits_for = why;
+        self.wait_reason = why;
     }
 
     /// Waits until the next round of probes is due, or until this node has become a member.
@@ -452,7 +464,7 @@ impl<M: StateMachine> Entry<'_, M> {
         let mut metadata = self.membership.state.metadata.subscribe();
         let member = metadata.wait_for(|metadata| is_member(metadata, &self.plan));
         // The caller checks the membership again in both cases.
-        drop(tokio::time::timeout(GREET_INTERVAL, member).await);
+        drop(tokio::time::timeout(PROBE_INTERVAL, member).await);
     }
 }
 
@@ -515,6 +527,6 @@ mod tests {
         ] {
             assert_eq!(check(right).map_err(|error| error.to_string()), Ok(()));
         }
-        assert!(plan(&["a"], Some(1)).is_alone() && !plan(&["b"], None).is_alone());
+        assert!(plan(&["a"], Some(1)).is_single_node() && !plan(&["b"], None).is_single_node());
     }
 }

@@ -12,10 +12,10 @@
 //! cluster: members that have a leader reject its pre-votes.
 
 use crate::cluster::Membership;
-use crate::cluster::bootstrap::Heard;
-use crate::cluster::diagnostics::Search;
-use crate::cluster::probe::greet_all;
-use crate::peers::{Bearing, Greeting};
+use crate::cluster::bootstrap::ProbeResult;
+use crate::cluster::diagnostics::SearchReport;
+use crate::cluster::probe::probe_all;
+use crate::peers::{ElectionState, NodeInfo};
 use crate::state::Metadata;
 use crate::{EntryId, NodeId, Peer, Role, StateMachine};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(500), Duratio
 const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Duration of the initial period of more frequent probes.
-const FIRST_WHILE: Duration = Duration::from_secs(10);
+const INITIAL_PERIOD: Duration = Duration::from_secs(10);
 
 /// Number of maximum election timeouts without a leader before the first warning.
 const ELECTIONS: u32 = 4;
@@ -40,15 +40,15 @@ const ELECTIONS: u32 = 4;
 const LOG_INTERVAL_MAX: Duration = Duration::from_secs(300);
 
 /// A period without a leader.
-struct Alone {
+struct LeaderlessPeriod {
     since: Instant,
     /// The time of the next warning.
     log_at: Instant,
     logged: bool,
 }
 
-impl Alone {
-    fn begins(patience: Duration) -> Self {
+impl LeaderlessPeriod {
+    fn start(patience: Duration) -> Self {
         let since = Instant::now();
         Self {
             since,
@@ -59,7 +59,7 @@ impl Alone {
 
     fn pause(&self) -> Duration {
         let (first, later) = POLL_INTERVAL;
-        match self.since.elapsed() < FIRST_WHILE {
+        match self.since.elapsed() < INITIAL_PERIOD {
             true => first,
             false => later,
         }
@@ -68,113 +68,119 @@ impl Alone {
 
 impl<M: StateMachine> Membership<M> {
     /// Searches for a leader whenever there is none. Runs until the member stops.
-    pub(super) async fn keep_lookout(self: Arc<Self>) {
+    pub(super) async fn run_leader_search(self: Arc<Self>) {
         let patience = ELECTIONS * self.raft.election_timeout_max();
-        let mut alone: Option<Alone> = None;
+        let mut period: Option<LeaderlessPeriod> = None;
         loop {
-            let pause = alone.as_ref().map_or(POLL_INTERVAL.0, Alone::pause);
-            let has_news = self.next_look(pause).await;
-            if self.is_left_alone() {
-                let alone = alone.get_or_insert_with(|| Alone::begins(patience));
-                let heard = self.look_around().await;
-                let removed = self.is_gone_on_without(&heard);
-                if !removed && Instant::now() >= alone.log_at && self.is_left_alone() {
-                    self.log_search(alone, &heard);
+            let pause = period
+                .as_ref()
+                .map_or(POLL_INTERVAL.0, LeaderlessPeriod::pause);
+            let has_new_address = self.wait_for_next_round(pause).await;
+            if self.is_leaderless() {
+                let period = period.get_or_insert_with(|| LeaderlessPeriod::start(patience));
+                let probes = self.probe_known_addresses().await;
+                let removed = self.check_removal(&probes);
+                if !removed && Instant::now() >= period.log_at && self.is_leaderless() {
+                    self.log_search(period, &probes);
                 }
                 continue;
             }
-            if let Some(alone) = alone.take().filter(|alone| alone.logged) {
-                let (node, after) = (self.state.node, alone.since.elapsed());
+            if let Some(period) = period.take().filter(|period| period.logged) {
+                let (node, after) = (self.state.node, period.since.elapsed());
                 tracing::warn!(%node, ?after, "a leader is available again");
             }
-            self.note_removed(false);
-            if has_news {
-                self.look_around().await;
+            self.set_removed(false);
+            if has_new_address {
+                self.probe_known_addresses().await;
             }
         }
     }
 
     /// Waits for up to `pause`. Returns `true` if the wait ended because a new address was
     /// reported.
-    async fn next_look(&self, pause: Duration) -> bool {
+    async fn wait_for_next_round(&self, pause: Duration) -> bool {
         let earliest = Instant::now() + ROUND_INTERVAL_MIN;
-        let has_news = tokio::select! {
+        let has_new_address = tokio::select! {
             biased;
-            () = self.whereabouts.news() => true,
-            () = self.state.rhythm.next(pause) => false,
+            () = self.address_book.wait_for_new_address() => true,
+            () = self.state.ticker.next(pause) => false,
         };
         tokio::time::sleep_until(earliest).await;
-        has_news
+        has_new_address
     }
 
     /// Returns whether this node is a member without contact to a leader, or a leader without
     /// contact to a majority.
-    fn is_left_alone(&self) -> bool {
+    fn is_leaderless(&self) -> bool {
         let ended = self.raft.view().role == Role::Stopped;
-        !ended && !self.raft.members().peers.is_empty() && self.raft.leader_heard().is_none()
+        !ended && !self.raft.members().peers.is_empty() && self.raft.recent_leader().is_none()
     }
 
     /// Probes all known addresses and records where the members are. The probes also announce this
     /// node's address.
-    pub(crate) async fn look_around(&self) -> Vec<Heard> {
+    pub(crate) async fn probe_known_addresses(&self) -> Vec<ProbeResult> {
         let members = self.raft.members().peers;
-        let own = self.terms.borrow().as_ref().map(|terms| terms.peer.clone());
+        let own = self
+            .config
+            .borrow()
+            .as_ref()
+            .map(|config| config.peer.clone());
         let own = own.or_else(|| members.get(&self.state.node).cloned());
         let others = members.iter().filter(|(id, _)| **id != self.state.node);
         let others = others.map(|(id, peer)| (*id, peer.clone())).collect();
         let addresses = self
-            .whereabouts
+            .address_book
             .addresses(&self.raft.shared.addresses, &others);
         let own = own.filter(|_| !members.is_empty());
-        let heard = greet_all(&*self.raft.shared.transport, &addresses, own.as_ref()).await;
+        let probes = probe_all(&*self.raft.shared.transport, &addresses, own.as_ref()).await;
         let cluster = self.state.metadata.borrow().cluster;
-        self.whereabouts
-            .note(&self.raft.shared.addresses, cluster, &others, &heard);
-        heard
+        self.address_book
+            .record_probes(&self.raft.shared.addresses, cluster, &others, &probes);
+        probes
     }
 
     /// Handles the announcement that the member `from` is at `peer`, and returns this node's
     /// election state.
-    pub(crate) fn met(&self, from: NodeId, peer: &Peer) -> Bearing {
+    pub(crate) fn handle_announcement(&self, from: NodeId, peer: &Peer) -> ElectionState {
         let members = self.raft.members().peers;
         if members.is_empty() {
             self.record_caller(peer);
         }
         if let Some(known) = members.get(&from) {
-            self.whereabouts
-                .hear(&self.raft.shared.addresses, from, known, peer);
+            self.address_book
+                .record_announcement(&self.raft.shared.addresses, from, known, peer);
         }
-        self.bearing()
+        self.election_state()
     }
 
-    fn bearing(&self) -> Bearing {
+    fn election_state(&self) -> ElectionState {
         let vote = self.raft.vote();
-        Bearing {
+        ElectionState {
             term: vote.term,
             votes_for: vote.node.filter(|_| vote.term.0 > 0),
             last: self.state.log.state().last,
-            follows: self.raft.leader_heard(),
+            follows: self.raft.recent_leader(),
             out_of_service: self
                 .state
                 .trust
                 .borrow()
-                .flaw()
-                .map(|flaw| flaw.why.clone()),
+                .fault()
+                .map(|fault| fault.why.clone()),
         }
     }
 
     /// Updates and returns whether the probe results show that this node was removed.
-    fn is_gone_on_without(&self, heard: &[Heard]) -> bool {
+    fn check_removal(&self, probes: &[ProbeResult]) -> bool {
         let metadata: Arc<Metadata> = self.state.metadata.borrow().clone();
         let node = self.state.node;
-        let mut said = heard.iter().filter_map(|heard| heard.said.as_ref().ok());
+        let mut info = probes.iter().filter_map(|probe| probe.info.as_ref().ok());
         let belonged = metadata.members_at.is_some();
-        let removed = belonged && said.any(|said| says_removed(said, node, &metadata));
-        self.note_removed(removed);
+        let removed = belonged && info.any(|info| indicates_removal(info, node, &metadata));
+        self.set_removed(removed);
         removed
     }
 
-    fn note_removed(&self, removed: bool) {
+    fn set_removed(&self, removed: bool) {
         let was = self.removed.send_replace(removed);
         if removed && !was {
             let node = self.state.node;
@@ -182,39 +188,45 @@ impl<M: StateMachine> Membership<M> {
         }
     }
 
-    fn log_search(&self, alone: &mut Alone, heard: &[Heard]) {
-        let (node, without) = (self.state.node, alone.since.elapsed());
-        let (own, members) = (self.bearing(), self.raft.members());
+    fn log_search(&self, period: &mut LeaderlessPeriod, probes: &[ProbeResult]) {
+        let (node, without) = (self.state.node, period.since.elapsed());
+        let (own, members) = (self.election_state(), self.raft.members());
         let address = self
-            .terms
+            .config
             .borrow()
             .as_ref()
-            .map(|terms| terms.peer.raft.clone());
-        let search = Search {
+            .map(|config| config.peer.raft.clone());
+        let search = SearchReport {
             node,
             own: &own,
             address: &address.unwrap_or_default(),
             members: &members,
-            heard,
+            probes,
         };
-        let (answers, advice) = (search.answers(), search.advice());
+        let (answers, advice) = (search.describe_probes(), search.advice());
         match self.raft.view().role {
             Role::Leader => {
-                tracing::warn!(%node, ?without, %answers, %advice, "this node is the leader, but a majority is not responding");
+                tracing::warn!(
+                    %node,
+                    ?without,
+                    %answers,
+                    %advice,
+                    "this node is the leader, but a majority is not responding"
+                );
             }
             _ => tracing::warn!(%node, ?without, %answers, %advice, "no leader found"),
         }
-        alone.logged = true;
-        alone.log_at = Instant::now() + without.min(LOG_INTERVAL_MAX);
+        period.logged = true;
+        period.log_at = Instant::now() + without.min(LOG_INTERVAL_MAX);
     }
 }
 
 /// Returns whether `info` comes from a member of the same cluster that has a leader and an equally
 /// new or newer membership without `node`.
-fn says_removed(greeting: &Greeting, node: NodeId, metadata: &Metadata) -> bool {
+fn indicates_removal(info: &NodeInfo, node: NodeId, metadata: &Metadata) -> bool {
     let newer = |theirs: Option<EntryId>| theirs >= metadata.members_at;
-    greeting.cluster == metadata.cluster
-        && greeting.leader.is_some()
-        && newer(greeting.members_at)
-        && !greeting.members.contains_key(&node)
+    info.cluster == metadata.cluster
+        && info.leader.is_some()
+        && newer(info.members_at)
+        && !info.members.contains_key(&node)
 }

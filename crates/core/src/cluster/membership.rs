@@ -19,10 +19,10 @@
 //! remaining voters is responding.
 
 use crate::cluster::Membership;
-use crate::cluster::bootstrap::other_directory;
+use crate::cluster::bootstrap::directory_mismatch_message;
 use crate::cluster::change::POLL_INTERVAL;
-use crate::peers::{ChangeError, Greeting};
-use crate::raft::{Change, Changed};
+use crate::peers::{ChangeError, NodeInfo};
+use crate::raft::{Change, ChangeOutcome};
 use crate::state::Members;
 use crate::{NodeId, Peer, StateMachine};
 use bytes::Bytes;
@@ -39,7 +39,7 @@ pub(crate) const ADDRESS_BYTES_MAX: usize = 512;
 const MEMBERS_MAX: usize = 256;
 
 /// The lock that is held while a change runs.
-pub(super) type Turn = Arc<OwnedSemaphorePermit>;
+pub(super) type ChangeLock = Arc<OwnedSemaphorePermit>;
 
 /// The relationship between a joining node and the current membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ enum Admission {
     /// The node has moved to the registered address of this other member.
     Replaces(NodeId),
     /// The node has lost its data, and was previously this member.
-    Succeeds(NodeId),
+    Rejoins(NodeId),
     Known,
 }
 
@@ -64,7 +64,9 @@ fn admit(members: &Members, node: NodeId, peer: &Peer) -> Result<Admission, Chan
     if let Some(known) = members.peers.get(&node)
         && known.directory != peer.directory
     {
-        return Err(ChangeError::refused(other_directory(node, known, peer)));
+        return Err(ChangeError::refused(directory_mismatch_message(
+            node, known, peer,
+        )));
     }
     for (other, known) in members.peers.iter().filter(|(other, _)| **other != node) {
         if known.directory == peer.directory {
@@ -78,26 +80,26 @@ fn admit(members: &Members, node: NodeId, peer: &Peer) -> Result<Admission, Chan
     let others = || members.peers.iter().filter(|(other, _)| **other != node);
     let holder = others().find(|(_, known)| known.raft == peer.raft);
     let holder = holder.map(|(other, _)| *other);
-    let namesake = others().find(|(other, _)| other.name() == node.name());
-    let namesake = namesake.map(|(other, _)| *other);
+    let same_name = others().find(|(other, _)| other.name() == node.name());
+    let same_name = same_name.map(|(other, _)| *other);
     match members.peers.get(&node) {
         Some(known) if known == peer => Ok(Admission::Known),
         Some(known) => Ok(match holder.filter(|_| known.raft != peer.raft) {
             Some(other) => Admission::Replaces(other),
             None => Admission::Moved,
         }),
-        None if holder.is_some() && holder != namesake => Err(address_of(holder, node, peer)),
-        None if namesake.is_none() && members.peers.len() >= MEMBERS_MAX => {
+        None if holder.is_some() && holder != same_name => Err(address_in_use(holder, node, peer)),
+        None if same_name.is_none() && members.peers.len() >= MEMBERS_MAX => {
             Err(ChangeError::refused(format!(
                 "the cluster already has the maximum of {MEMBERS_MAX} members"
             )))
         }
-        None => Ok(namesake.map_or(Admission::New, Admission::Succeeds)),
+        None => Ok(same_name.map_or(Admission::New, Admission::Rejoins)),
     }
 }
 
 /// Returns the error for a node that claims another member's address.
-fn address_of(holder: Option<NodeId>, node: NodeId, peer: &Peer) -> ChangeError {
+fn address_in_use(holder: Option<NodeId>, node: NodeId, peer: &Peer) -> ChangeError {
     let other = holder.map_or_else(String::new, |other| other.to_string());
     ChangeError::refused(format!(
         "address {peer} belongs to node {other}: give node {node} another address, or remove \
@@ -107,9 +109,9 @@ fn address_of(holder: Option<NodeId>, node: NodeId, peer: &Peer) -> ChangeError 
 
 impl<M: StateMachine> Membership<M> {
     /// Waits until no other change is running, and returns the lock.
-    pub(crate) async fn turn(&self) -> Turn {
-        let turn = self.changes.clone().acquire_owned().await;
-        Arc::new(turn.expect("the semaphore is never closed"))
+    pub(crate) async fn lock_changes(&self) -> ChangeLock {
+        let lock = self.changes.clone().acquire_owned().await;
+        Arc::new(lock.expect("the semaphore is never closed"))
     }
 
     pub(crate) async fn join_here(
@@ -119,15 +121,15 @@ impl<M: StateMachine> Membership<M> {
         voter: bool,
         pass: Bytes,
     ) -> Result<(), ChangeError> {
-        let turn = self.turn().await;
-        self.settle(&turn).await?;
+        let lock = self.lock_changes().await;
+        self.finish_joint_consensus(&lock).await?;
         let members = self.raft.members();
         let admission = admit(&members, node, &peer)?;
         // `Some(true)` if the credentials must allow joining as a voter.
         let checked_as = match admission {
             Admission::New => Some(voter),
             // Replacing a voter removes its vote, so it requires a voter's credentials.
-            Admission::Succeeds(before) => Some(voter || members.votes(before)),
+            Admission::Rejoins(before) => Some(voter || members.votes(before)),
             _ => (voter && !members.votes(node)).then_some(true),
         };
         if let Some(as_voter) = checked_as {
@@ -135,35 +137,35 @@ impl<M: StateMachine> Membership<M> {
             admitted.map_err(ChangeError::refused)?;
         }
         match admission {
-            Admission::Replaces(other) => self.has_left(other, node, &peer).await?,
-            Admission::Succeeds(before) => self.take_place(before, &peer, &turn).await?,
+            Admission::Replaces(other) => self.check_address_vacated(other, node, &peer).await?,
+            Admission::Rejoins(before) => self.remove_previous_member(before, &peer, &lock).await?,
             _ => {}
         }
         match admission {
             Admission::Known => {}
-            Admission::New | Admission::Succeeds(_) => {
-                let added = self.commit(Change::Add(node, peer), &turn);
+            Admission::New | Admission::Rejoins(_) => {
+                let added = self.commit(Change::Add(node, peer), &lock);
                 added.await?;
             }
             Admission::Moved | Admission::Replaces(_) => {
-                self.not_a_copy(node, &peer).await?;
-                let moved = self.commit(Change::Move(node, peer), &turn);
+                self.check_not_a_copy(node, &peer).await?;
+                let moved = self.commit(Change::Move(node, peer), &lock);
                 moved.await?;
             }
         }
         if !voter || self.raft.members().votes(node) {
             return Ok(());
         }
-        drop(turn);
-        self.caught_up(node).await?;
+        drop(lock);
+        self.wait_until_caught_up(node).await?;
         self.promote(node).await
     }
 
     async fn promote(&self, node: NodeId) -> Result<(), ChangeError> {
-        let turn = self.turn().await;
-        self.settle(&turn).await?;
+        let lock = self.lock_changes().await;
+        self.finish_joint_consensus(&lock).await?;
         if !self.raft.members().votes(node) {
-            let promoted = self.commit(Change::Promote(Some(node)), &turn);
+            let promoted = self.commit(Change::Promote(Some(node)), &lock);
             promoted.await?;
         }
         Ok(())
@@ -171,14 +173,19 @@ impl<M: StateMachine> Membership<M> {
 
     /// Rejects the move of `node` to the registered address of `other`, unless `node` itself
     /// responds at that address.
-    async fn has_left(&self, other: NodeId, node: NodeId, peer: &Peer) -> Result<(), ChangeError> {
+    async fn check_address_vacated(
+        &self,
+        other: NodeId,
+        node: NodeId,
+        peer: &Peer,
+    ) -> Result<(), ChangeError> {
         if node == self.state.node {
             return Ok(());
         }
         let since = Instant::now();
-        match self.greeting_at(&peer.raft).await {
-            Some(said) if said.node == node && said.directory == peer.directory => Ok(()),
-            Some(_) => Err(address_of(Some(other), node, peer)),
+        match self.node_info_at(&peer.raft).await {
+            Some(info) if info.node == node && info.directory == peer.directory => Ok(()),
+            Some(_) => Err(address_in_use(Some(other), node, peer)),
             // A retry may succeed.
             None => Err(ChangeError::Timeout {
                 waited: since.elapsed(),
@@ -189,20 +196,20 @@ impl<M: StateMachine> Membership<M> {
     /// Rejects the move of `node` to `peer` if another process is still running with the same data
     /// directory id at the old address. One of the two directories is then a copy, and together
     /// they could vote twice.
-    async fn not_a_copy(&self, node: NodeId, peer: &Peer) -> Result<(), ChangeError> {
+    async fn check_not_a_copy(&self, node: NodeId, peer: &Peer) -> Result<(), ChangeError> {
         let known = self.raft.members().peers.get(&node).cloned();
         let Some(known) = known.filter(|known| known.raft != peer.raft) else {
             return Ok(());
         };
         let there = if node == self.state.node {
-            self.greeting().terms
+            self.node_info().config
         } else {
-            let said = self.greeting_at(&known.raft).await;
-            let same = |greeting: &Greeting| greeting.directory == peer.directory;
-            said.filter(same).and_then(|greeting| greeting.terms)
+            let info = self.node_info_at(&known.raft).await;
+            let same = |info: &NodeInfo| info.directory == peer.directory;
+            info.filter(same).and_then(|info| info.config)
         };
         match there {
-            Some(terms) if terms.peer.raft != peer.raft => Err(ChangeError::refused(format!(
+            Some(config) if config.peer.raft != peer.raft => Err(ChangeError::refused(format!(
                 "node {node} is already running at {known} with data directory {}, which is also \
                  in use at {peer}: the directory was copied; stop one of the two nodes and \
                  delete its directory, then let it join with an empty directory and a new node id",
@@ -214,36 +221,41 @@ impl<M: StateMachine> Membership<M> {
 
     /// Removes the member that a node was before it lost its data, unless that member is still
     /// running.
-    async fn take_place(
+    async fn remove_previous_member(
         &self,
         before: NodeId,
         peer: &Peer,
-        turn: &Turn,
+        lock: &ChangeLock,
     ) -> Result<(), ChangeError> {
         let since = Instant::now();
         let Some(known) = self.raft.peer(before) else {
             return Ok(());
         };
-        let said = self.greeting_at(&known.raft).await;
-        let is_there = |greeting: &Greeting| greeting.directory == known.directory;
-        if before == self.state.node || said.as_ref().is_some_and(is_there) {
+        let info = self.node_info_at(&known.raft).await;
+        let is_there = |info: &NodeInfo| info.directory == known.directory;
+        if before == self.state.node || info.as_ref().is_some_and(is_there) {
             return Err(ChangeError::refused(format!(
                 "node {before} is running at {known} with data directory {}, and this is data \
                  directory {}: give this node another node id",
                 known.directory, peer.directory
             )));
         }
-        let lately = self.raft.voters_heard().contains(&before);
-        if said.is_none() && lately {
+        let recently_responsive = self.raft.responsive_voters().contains(&before);
+        if info.is_none() && recently_responsive {
             // A retry may succeed.
             return Err(ChangeError::Timeout {
                 waited: since.elapsed(),
             });
         }
-        tracing::warn!(node = %before, lost = %known.directory, new = %peer.directory, "a node is rejoining without its data: removing the old member and adding the node \
-             as a new member");
-        let taken_out = self.take_out(before, turn).await;
-        taken_out.map_err(|undone| match undone {
+        tracing::warn!(
+            node = %before,
+            lost = %known.directory,
+            new = %peer.directory,
+            "a node is rejoining without its data: removing the old member and adding the node as \
+             a new member"
+        );
+        let removed = self.remove_member(before, lock).await;
+        removed.map_err(|error| match error {
             // Too few other voters are responding at the moment, so a retry may succeed.
             ChangeError::Refused { what } => {
                 tracing::warn!(node = %before, %what, "the node cannot rejoin yet");
@@ -251,13 +263,13 @@ impl<M: StateMachine> Membership<M> {
                     waited: since.elapsed(),
                 }
             }
-            undone => undone,
+            error => error,
         })
     }
 
     pub(crate) async fn vote_here(&self, node: NodeId, votes: bool) -> Result<(), ChangeError> {
-        let turn = self.turn().await;
-        self.settle(&turn).await?;
+        let lock = self.lock_changes().await;
+        self.finish_joint_consensus(&lock).await?;
         let members = self.raft.members();
         if !members.peers.contains_key(&node) {
             return Err(ChangeError::refused(format!("node {node} is not a member")));
@@ -266,75 +278,77 @@ impl<M: StateMachine> Membership<M> {
             return Ok(());
         }
         if votes {
-            drop(turn);
-            self.caught_up(node).await?;
+            drop(lock);
+            self.wait_until_caught_up(node).await?;
             return self.promote(node).await;
         }
-        self.can_spare(node, &members).await?;
-        self.let_another_lead(node).await?;
-        self.commit(Change::Demote(node), &turn).await
+        self.check_quorum_without(node, &members).await?;
+        self.step_down_if_target(node).await?;
+        self.commit(Change::Demote(node), &lock).await
     }
 
     /// If `node` is this leader, transfers leadership and returns `NotLeader`, so that the change
     /// is retried on the new leader.
-    async fn let_another_lead(&self, node: NodeId) -> Result<(), ChangeError> {
+    async fn step_down_if_target(&self, node: NodeId) -> Result<(), ChangeError> {
         if node != self.state.node {
             return Ok(());
         }
-        self.hand_leadership(None).await?;
+        self.transfer_once(None).await?;
         let leader = self.raft.view().leader;
         Err(ChangeError::NotLeader { leader })
     }
 
     pub(crate) async fn remove_here(&self, node: NodeId) -> Result<(), ChangeError> {
-        let turn = self.turn().await;
-        self.settle(&turn).await?;
-        self.take_out(node, &turn).await
+        let lock = self.lock_changes().await;
+        self.finish_joint_consensus(&lock).await?;
+        self.remove_member(node, &lock).await
     }
 
-    async fn take_out(&self, node: NodeId, turn: &Turn) -> Result<(), ChangeError> {
+    async fn remove_member(&self, node: NodeId, lock: &ChangeLock) -> Result<(), ChangeError> {
         let members = self.raft.members();
         if !members.peers.contains_key(&node) {
             return Ok(());
         }
         if !members.votes(node) {
-            return self.commit(Change::RemoveLearner(node), turn).await;
+            return self.commit(Change::RemoveLearner(node), lock).await;
         }
-        self.can_spare(node, &members).await?;
-        self.let_another_lead(node).await?;
-        self.commit(Change::RemoveVoter(node), turn).await
+        self.check_quorum_without(node, &members).await?;
+        self.step_down_if_target(node).await?;
+        self.commit(Change::RemoveVoter(node), lock).await
     }
 
     /// Completes a joint-consensus change that a previous leader left unfinished.
-    async fn settle(&self, turn: &Turn) -> Result<(), ChangeError> {
+    async fn finish_joint_consensus(&self, lock: &ChangeLock) -> Result<(), ChangeError> {
         if self.raft.members().voters.len() < 2 {
             return Ok(());
         }
-        self.commit(Change::Promote(None), turn).await
+        self.commit(Change::Promote(None), lock).await
     }
 
     /// Commits a change and waits until Raft's metrics show it, so that the next check sees the new
     /// membership.
     ///
     /// Invariant 1: the change runs in its own task, so it continues if the caller is cancelled.
-    async fn commit(&self, change: Change, turn: &Turn) -> Result<(), ChangeError> {
+    async fn commit(&self, change: Change, lock: &ChangeLock) -> Result<(), ChangeError> {
         loop {
             let (sender, receiver) = oneshot::channel();
-            let (raft, turn, change) = (self.raft.clone(), turn.clone(), change.clone());
+            let (raft, lock, change) = (self.raft.clone(), lock.clone(), change.clone());
             self.tasks.spawn(async move {
                 // The caller may have stopped waiting.
                 sender.send(raft.change_members(change).await).ok();
-                drop(turn);
+                drop(lock);
             });
             match receiver.await {
-                Ok(Changed::Made(at)) => {
-                    let shown = self.raft.shows(at).await;
+                Ok(ChangeOutcome::Made(at)) => {
+                    let shown = self.raft.wait_for_membership(at).await;
                     let ended = ChangeError::NotLeader { leader: None };
                     return shown.then_some(()).ok_or(ended);
                 }
-                Ok(Changed::Busy) => tokio::time::sleep(POLL_INTERVAL).await,
-                Ok(Changed::Refused(what)) => return Err(ChangeError::refused(what)),
-                Ok(Changed::NotLeader(leader)) => return Err(ChangeError::NotLeader { leader }),
+                Ok(ChangeOutcome::Busy) => tokio::time::sleep(POLL_INTERVAL).await,
+                Ok(ChangeOutcome::Refused(what)) => return Err(ChangeError::refused(what)),
+                Ok(ChangeOutcome::NotLeader(leader)) => {
+                    return Err(ChangeError::NotLeader { leader });
+                }
                 Err(_stopped) => return Err(ChangeError::NotLeader { leader: None }),
             }
         }
@@ -342,11 +356,11 @@ impl<M: StateMachine> Membership<M> {
 
     /// Waits until `node` has caught up, which means that one round of replication took less than
     /// an election timeout. Otherwise the new voter would delay commits.
-    async fn caught_up(&self, node: NodeId) -> Result<(), ChangeError> {
+    async fn wait_until_caught_up(&self, node: NodeId) -> Result<(), ChangeError> {
         let quick = Duration::from_millis(self.state.settings.election_timeout_min_ms);
         loop {
             let begun = Instant::now();
-            self.matches_last(node).await?;
+            self.wait_for_last_entry(node).await?;
             if begun.elapsed() <= quick {
                 return Ok(());
             }
@@ -354,11 +368,11 @@ impl<M: StateMachine> Membership<M> {
     }
 
     /// Waits until `node` has acknowledged all entries that are currently in this leader's log.
-    pub(super) async fn matches_last(&self, node: NodeId) -> Result<(), ChangeError> {
+    pub(super) async fn wait_for_last_entry(&self, node: NodeId) -> Result<(), ChangeError> {
         let last = self.state.log.state().last;
         let mut progress = self.raft.progress();
         loop {
-            self.still_leads()?;
+            self.ensure_leader()?;
             if !self.raft.members().peers.contains_key(&node) {
                 let what = format!("node {node} was removed in the meantime");
                 return Err(ChangeError::refused(what));
@@ -372,17 +386,21 @@ impl<M: StateMachine> Membership<M> {
         }
     }
 
-    pub(super) fn still_leads(&self) -> Result<(), ChangeError> {
-        match self.raft.leads() {
+    pub(super) fn ensure_leader(&self) -> Result<(), ChangeError> {
+        match self.raft.leader_term() {
             Some(_) => Ok(()),
             None => Err(ChangeError::NotLeader {
-                leader: self.raft.leader_elsewhere(),
+                leader: self.raft.remote_leader(),
             }),
         }
     }
 
     /// Checks that the cluster can keep a quorum without the voter `node` (invariant 3).
-    async fn can_spare(&self, node: NodeId, members: &Members) -> Result<(), ChangeError> {
+    async fn check_quorum_without(
+        &self,
+        node: NodeId,
+        members: &Members,
+    ) -> Result<(), ChangeError> {
         let target = members.voters.last().cloned().unwrap_or_default();
         let rest: BTreeSet<NodeId> = target.into_iter().filter(|id| *id != node).collect();
         if rest.is_empty() {
@@ -392,8 +410,8 @@ impl<M: StateMachine> Membership<M> {
         }
         let until = Instant::now() + 2 * self.raft.election_timeout_max();
         loop {
-            let heard = self.raft.voters_heard();
-            let here = rest.iter().filter(|id| heard.contains(id)).count();
+            let responsive = self.raft.responsive_voters();
+            let here = rest.iter().filter(|id| responsive.contains(id)).count();
             if here * 2 > rest.len() {
                 return Ok(());
             }
@@ -454,11 +472,11 @@ mod tests {
     #[test]
     fn node_without_its_data_replaces_only_its_own_old_member() {
         let back = |name: u64, address| {
-            let id = node(name).of_directory(7);
+            let id = node(name).for_directory(7);
             admit(&members(), id, &peer(address, 30)).map_err(|error| error.error().to_string())
         };
         for address in ["b", "c"] {
-            assert_eq!(back(2, address), Ok(Admission::Succeeds(node(2))));
+            assert_eq!(back(2, address), Ok(Admission::Rejoins(node(2))));
         }
         let refused = back(2, "a").unwrap_err();
         assert!(refused.contains("address a belongs to node 1"), "{refused}");

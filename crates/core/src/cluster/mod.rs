@@ -33,16 +33,16 @@ mod settings;
 mod stall;
 mod transfer;
 
-pub use force_new_cluster::{alone, place_at, place_in};
+pub use force_new_cluster::{force_new_cluster, peer_in_metadata, peer_in_payload};
 pub use genesis::Genesis;
-pub use join::{BootstrapPlan, Entered, is_name};
+pub use join::{BootstrapPlan, JoinOutcome, has_host_name};
 
 use crate::StateMachine;
-use crate::peers::{PeerService, Peers, Terms};
-use crate::raft::{Raft, Tasks, WayRequests};
+use crate::peers::{BootstrapConfig, PeerService, Peers};
+use crate::raft::{Raft, StepDownRequests, Tasks};
 use crate::state::LocalState;
 use crate::write::Writes;
-use address_book::Whereabouts;
+use address_book::AddressBook;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
@@ -60,10 +60,10 @@ pub(crate) struct Membership<M: StateMachine> {
     /// A semaphore with one permit, which serializes membership changes.
     changes: Arc<Semaphore>,
     /// This node's bootstrap configuration, once the plan has been supplied.
-    terms: watch::Sender<Option<Terms>>,
+    config: watch::Sender<Option<BootstrapConfig>>,
     /// Whether this node has been removed from the cluster.
     removed: watch::Sender<bool>,
-    whereabouts: Whereabouts,
+    address_book: AddressBook,
     /// Addresses of the nodes that introduced themselves while this node had no cluster.
     callers: watch::Sender<BTreeSet<String>>,
 }
@@ -75,11 +75,11 @@ impl<M: StateMachine> Membership<M> {
         writes: &Arc<Writes<M>>,
         service: Arc<dyn PeerService>,
         genesis: Option<Genesis>,
-        way_requests: WayRequests,
+        step_down_requests: StepDownRequests,
         tasks: &Tasks,
     ) -> Arc<Self> {
         if let Some(own) = genesis.clone() {
-            tasks.spawn(genesis::found(raft.clone(), own));
+            tasks.spawn(genesis::run_genesis(raft.clone(), own));
         }
         let membership = Arc::new(Self {
             raft: raft.clone(),
@@ -90,22 +90,22 @@ impl<M: StateMachine> Membership<M> {
             tasks: tasks.clone(),
             genesis,
             changes: Arc::new(Semaphore::new(1)),
-            terms: watch::channel(None).0,
+            config: watch::channel(None).0,
             removed: watch::channel(false).0,
-            whereabouts: Whereabouts::default(),
+            address_book: AddressBook::default(),
             callers: watch::Sender::default(),
         });
-        tasks.spawn(membership.clone().keep_space(way_requests));
-        tasks.spawn(membership.clone().keep_silence());
+        tasks.spawn(membership.clone().run_disk_full_handler(step_down_requests));
+        tasks.spawn(membership.clone().run_quorum_check());
         let watcher = membership.clone();
         tasks.spawn(async move {
             tokio::join!(
-                watcher.keep_watch(),
+                watcher.run_failure_detector(),
                 watcher.detect_stalls(),
                 watcher.introduce_to_silent_members()
             );
         });
-        tasks.spawn(membership.clone().keep_lookout());
+        tasks.spawn(membership.clone().run_leader_search());
         membership
     }
 

@@ -16,7 +16,7 @@
 
 use crate::cluster::Membership;
 use crate::cluster::membership::ADDRESS_BYTES_MAX;
-use crate::cluster::probe::greet_all;
+use crate::cluster::probe::probe_all;
 use crate::deadline::after;
 use crate::{MemberError, NodeId, Peer, StateMachine};
 use std::collections::BTreeSet;
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Interval at which a leader probes the members that don't respond to it.
-const GREETING_INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Additional wait for a member's address once a call has proved that the cluster exists.
 const ADDRESS_WAIT: Duration = Duration::from_secs(5);
@@ -91,15 +91,20 @@ impl<M: StateMachine> Membership<M> {
     ) -> Result<Option<Vec<String>>, MemberError> {
         let node = self.state.node;
         let callers = Vec::from_iter(self.callers.send_replace(BTreeSet::new()));
-        for heard in greet_all(&*self.raft.shared.transport, &callers, None).await {
-            let Ok(greeting) = heard.said else { continue };
-            for (id, peer) in &greeting.members {
+        for probe in probe_all(&*self.raft.shared.transport, &callers, None).await {
+            let Ok(info) = probe.info else { continue };
+            for (id, peer) in &info.members {
                 let is_here = peer.raft == own.raft;
                 if id.name() == node.name() && (is_here || is_called) {
-                    tracing::warn!(%node, cluster = %greeting.cluster, "the data directory is empty, but this node is a member of a running cluster; rejoining it");
-                    let others = greeting.members.iter().filter(|(other, _)| *other != id);
+                    tracing::warn!(
+                        %node,
+                        cluster = %info.cluster,
+                        "the data directory is empty, but this node is a member of a running \
+                         cluster; rejoining it"
+                    );
+                    let others = info.members.iter().filter(|(other, _)| *other != id);
                     let others = others.map(|(_, other)| other.raft.clone());
-                    let all: BTreeSet<_> = others.chain([heard.address.clone()]).collect();
+                    let all: BTreeSet<_> = others.chain([probe.address.clone()]).collect();
                     return Ok(Some(Vec::from_iter(all)));
                 }
                 if is_here {
@@ -137,8 +142,8 @@ impl<M: StateMachine> Membership<M> {
     pub(super) async fn introduce_to_silent_members(&self) {
         let mut silent_before = BTreeSet::new();
         loop {
-            self.state.rhythm.next(GREETING_INTERVAL).await;
-            if self.raft.leads().is_none() {
+            self.state.ticker.next(PROBE_INTERVAL).await;
+            if self.raft.leader_term().is_none() {
                 silent_before.clear();
                 continue;
             }
@@ -152,7 +157,7 @@ impl<M: StateMachine> Membership<M> {
             let lasting = silent.intersection(&silent_before);
             let peers = lasting.filter_map(|node| self.raft.peer(*node));
             let addresses: Vec<_> = peers.map(|peer| peer.raft).collect();
-            greet_all(&*self.raft.shared.transport, &addresses, own.as_ref()).await;
+            probe_all(&*self.raft.shared.transport, &addresses, own.as_ref()).await;
             silent_before = silent;
         }
     }

@@ -12,10 +12,14 @@ use bytes::Bytes;
 
 impl<M: StateMachine> Membership<M> {
     /// Replaces the settings `from` with `to`.
-    pub(super) async fn settle_on(&self, from: Bytes, to: Bytes) -> Result<(), ChangeError> {
-        let _turn = self.turn().await;
-        self.still_leads()?;
-        let _hold = self.writes.queue.hold();
+    pub(super) async fn change_settings_here(
+        &self,
+        from: Bytes,
+        to: Bytes,
+    ) -> Result<(), ChangeError> {
+        let _lock = self.lock_changes().await;
+        self.ensure_leader()?;
+        let _pause = self.writes.queue.pause();
         self.writes.drained().await;
         let is_current = |settings: &Bytes| self.state.metadata.borrow().settings == *settings;
         if is_current(&to) {
@@ -25,7 +29,7 @@ impl<M: StateMachine> Membership<M> {
             from,
             to: to.clone(),
         };
-        let changed = self.writes.propose_alone(content, &[]);
+        let changed = self.writes.propose_internal(content, &[]);
         changed.await.map_err(|error| match error {
             WriteError::NotLeader { leader } => ChangeError::NotLeader { leader },
             error if error.retry() == Retry::Useless => ChangeError::refused(error.to_string()),

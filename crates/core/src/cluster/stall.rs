@@ -59,7 +59,7 @@ impl<M: StateMachine> Membership<M> {
         let (raft, node) = (&self.raft, self.state.node);
         let mut detector = StallDetector::default();
         loop {
-            self.state.rhythm.next(POLL_INTERVAL).await;
+            self.state.ticker.next(POLL_INTERVAL).await;
             let (committed, last) = (raft.committed(), self.state.log.state().last);
             let waiting = last > committed && self.recent_quorum_age().is_some();
             match detector.check(committed, waiting) {

@@ -21,14 +21,14 @@ impl<M: StateMachine> Membership<M> {
     /// Transfers leadership to `to`, or to any voter if `to` is `None`. Retries until the caller
     /// stops waiting.
     pub(crate) async fn transfer_here(&self, to: Option<NodeId>) -> Result<(), ChangeError> {
-        let _turn = self.turn().await;
-        let mut until = Some(self.first_lease());
+        let _lock = self.lock_changes().await;
+        let mut until = Some(self.successor_deadline());
         loop {
-            let next = self.successor_by(until, to).await?;
+            let next = self.wait_for_successor(until, to).await?;
             match self.attempt_transfer(next).await {
                 // This node is still the leader, so it is safe to retry, possibly with a different
                 // voter.
-                Err(ChangeError::Timeout { .. }) if self.raft.leads().is_some() => {}
+                Err(ChangeError::Timeout { .. }) if self.raft.leader_term().is_some() => {}
                 done => return done,
             }
             // A voter has responded before and may only be stalled on its disk, so wait without a
@@ -38,8 +38,10 @@ impl<M: StateMachine> Membership<M> {
     }
 
     /// Makes one attempt to transfer leadership. The caller holds the membership change lock.
-    pub(crate) async fn hand_leadership(&self, to: Option<NodeId>) -> Result<(), ChangeError> {
-        let to = self.successor_by(Some(self.first_lease()), to).await?;
+    pub(crate) async fn transfer_once(&self, to: Option<NodeId>) -> Result<(), ChangeError> {
+        let to = self
+            .wait_for_successor(Some(self.successor_deadline()), to)
+            .await?;
         self.attempt_transfer(to).await
     }
 
@@ -51,33 +53,33 @@ impl<M: StateMachine> Membership<M> {
         let late = |_| ChangeError::Timeout {
             waited: begun.elapsed(),
         };
-        let _hold = self.writes.queue.hold();
+        let _pause = self.writes.queue.pause();
         let drain = Duration::from_millis(self.state.settings.drain_ms);
-        let ready = tokio::time::timeout(drain, self.ready_to_hand_over(to));
+        let ready = tokio::time::timeout(drain, self.prepare_transfer(to));
         ready.await.map_err(late)??;
         if !self.raft.transfer(to).await {
             return Err(ChangeError::NotLeader { leader: None });
         }
         let transfer = Duration::from_millis(self.state.settings.transfer_ms);
-        let taken = tokio::time::timeout(transfer, self.raft.succeeded());
+        let taken = tokio::time::timeout(transfer, self.raft.wait_for_successor_elected());
         taken.await.map_err(late)
     }
 
     /// Returns the deadline for finding a responsive voter. A newly elected leader may not have
     /// received any response yet, so it waits for one lease period.
-    fn first_lease(&self) -> Instant {
+    fn successor_deadline(&self) -> Instant {
         Instant::now() + self.raft.election_timeout_max()
     }
 
     /// Returns the transfer target. If `to` is `None`, waits for a responsive voter until the
     /// deadline `until`, if there is one.
-    async fn successor_by(
+    async fn wait_for_successor(
         &self,
         until: Option<Instant>,
         to: Option<NodeId>,
     ) -> Result<NodeId, ChangeError> {
         loop {
-            self.still_leads()?;
+            self.ensure_leader()?;
             let found = self.successor(to);
             let is_late = until.is_some_and(|until| Instant::now() >= until);
             if found.is_ok() || to.is_some() || is_late {
@@ -102,8 +104,8 @@ impl<M: StateMachine> Membership<M> {
         }
     }
 
-    async fn ready_to_hand_over(&self, to: NodeId) -> Result<(), ChangeError> {
+    async fn prepare_transfer(&self, to: NodeId) -> Result<(), ChangeError> {
         self.writes.drained().await;
-        self.matches_last(to).await
+        self.wait_for_last_entry(to).await
     }
 }

@@ -11,17 +11,17 @@ type Snapshot = openraft::alias::SnapshotOf<TypeConfig, ()>;
 
 /// The applied position and the membership. A snapshot contains the same two values.
 #[derive(Clone, Default)]
-pub(super) struct Noted {
+pub(super) struct PositionOnly {
     applied: Option<LogId>,
     members: Membership,
     snapshot: Option<SnapshotMeta>,
 }
 
-fn carried(meta: SnapshotMeta) -> Snapshot {
+fn snapshot_of(meta: SnapshotMeta) -> Snapshot {
     Snapshot { meta, snapshot: () }
 }
 
-impl RaftStateMachine<TypeConfig> for Noted {
+impl RaftStateMachine<TypeConfig> for PositionOnly {
     type SnapshotData = ();
     type SnapshotBuilder = Self;
 
@@ -61,15 +61,15 @@ impl RaftStateMachine<TypeConfig> for Noted {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        Ok(self.snapshot.clone().map(carried))
+        Ok(self.snapshot.clone().map(snapshot_of))
     }
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Noted {
+impl RaftSnapshotBuilder<TypeConfig> for PositionOnly {
     type SnapshotData = ();
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let nothing = || io::Error::other("the snapshot was requested before it was built");
-        self.snapshot.clone().map(carried).ok_or_else(nothing)
+        self.snapshot.clone().map(snapshot_of).ok_or_else(nothing)
     }
 }

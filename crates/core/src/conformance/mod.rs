@@ -8,7 +8,7 @@ mod machine;
 use crate::raft::LogAdapter;
 use crate::raft::TypeConfig;
 use crate::{Done, Entry, EntryId, LogIndex, LogState, LogStore, Vote};
-use machine::Noted;
+use machine::PositionOnly;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use std::ops::Range;
@@ -29,7 +29,7 @@ pub fn log_store(make: impl Fn() -> Arc<dyn LogStore> + Send + Sync + 'static) {
             .enable_time()
             .build()
             .expect("failed to build the test runtime");
-        let suite = Suite::test_all(Maker(make));
+        let suite = Suite::test_all(LogBuilder(make));
         runtime.block_on(crate::raft::scoped(1, suite))
     };
     #[allow(
@@ -43,26 +43,26 @@ pub fn log_store(make: impl Fn() -> Arc<dyn LogStore> + Send + Sync + 'static) {
     }
 }
 
-struct Maker<F>(F);
+struct LogBuilder<F>(F);
 
-impl<F> StoreBuilder<TypeConfig, LogAdapter, Noted> for Maker<F>
+impl<F> StoreBuilder<TypeConfig, LogAdapter, PositionOnly> for LogBuilder<F>
 where
     F: Fn() -> Arc<dyn LogStore> + Send + Sync,
 {
-    async fn build(&self) -> Result<((), LogAdapter, Noted), StorageError<TypeConfig>> {
-        let log = Arc::new(Raised((self.0)()));
+    async fn build(&self) -> Result<((), LogAdapter, PositionOnly), StorageError<TypeConfig>> {
+        let log = Arc::new(FloorRaisingLog((self.0)()));
         Ok((
             (),
             LogAdapter::new(log, 4 << 20, Arc::default(), None),
-            Noted::default(),
+            PositionOnly::default(),
         ))
     }
 }
 
 /// A log wrapper that raises the floor before each purge.
-struct Raised(Arc<dyn LogStore>);
+struct FloorRaisingLog(Arc<dyn LogStore>);
 
-impl LogStore for Raised {
+impl LogStore for FloorRaisingLog {
     fn state(&self) -> LogState {
         self.0.state()
     }

@@ -6,8 +6,8 @@
 
 use crate::deadline::after;
 use crate::divergence::Integrity;
-use crate::divergence::check::{ANSWER_MAX, RETRY_INTERVAL};
-use crate::peers::Evidence;
+use crate::divergence::check::{REQUEST_TIMEOUT, RETRY_INTERVAL};
+use crate::peers::ChecksumReport;
 use crate::{LogIndex, NodeId, StateMachine};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -70,28 +70,28 @@ impl<M: StateMachine> Integrity<M> {
 
     async fn compare_once(&self, until: Instant) -> Comparison {
         let index = self.state.applied.borrow().map(|id| id.index);
-        let own = index.and_then(|index| Some((index, self.own_evidence(index).checksum?)));
-        let until = until.min(Instant::now() + ANSWER_MAX);
-        let answers = match own {
-            Some((index, own)) => self.ask_all(|_| true, index, own, until).await,
+        let own = index.and_then(|index| Some((index, self.own_report(index).checksum?)));
+        let until = until.min(Instant::now() + REQUEST_TIMEOUT);
+        let reports = match own {
+            Some((index, own)) => self.collect_checksums(|_| true, index, own, until).await,
             None => self.only_own(index),
         };
-        let member = |(node, answer): (NodeId, Option<Evidence>)| ComparedMember {
+        let member = |(node, response): (NodeId, Option<ChecksumReport>)| ComparedMember {
             node,
-            checksum: answer.and_then(|known| known.checksum),
-            in_service: answer.map(|known| known.trusted),
+            checksum: response.and_then(|known| known.checksum),
+            in_service: response.map(|known| known.trusted),
         };
-        let members = answers.into_iter().map(member).collect();
+        let members = reports.into_iter().map(member).collect();
         Comparison { index, members }
     }
 
     /// Lists all members with only this node's own report, for when it has no checksum to compare.
-    fn only_own(&self, index: Option<LogIndex>) -> BTreeMap<NodeId, Option<Evidence>> {
+    fn only_own(&self, index: Option<LogIndex>) -> BTreeMap<NodeId, Option<ChecksumReport>> {
         let own = |node| index.filter(|_| node == self.state.node);
-        let said = |node| own(node).map(|index| self.own_evidence(index));
+        let report_of = |node| own(node).map(|index| self.own_report(index));
         let cluster = self.raft.cluster();
         let nodes = cluster.members.keys().copied();
-        nodes.map(|node| (node, said(node))).collect()
+        nodes.map(|node| (node, report_of(node))).collect()
     }
 }
 

@@ -4,7 +4,7 @@
 //! ```text
 //!   are the local pages corrupt?                 ── yes ─► diverged (detected earlier, by `check`)
 //!   does a majority of voters share a checksum?  ── yes ─► any other is wrong, even the leader's
-//!   have all voters responded?                   ── yes ─► the leader's wins, as the log records it
+//!   have all voters responded?                   ── yes ─► the leader's checksum wins
 //!        └─ no ─► inconclusive: retry
 //! ```
 //!
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 /// The checksums collected at one index.
 #[derive(Clone, Debug)]
-pub(crate) struct Case {
+pub(crate) struct Checksums {
     /// The checksum of this node, which may or may not be a voter.
     pub own: u64,
     /// The checksums of all voters that are not quarantined, including this node. `None` means no
@@ -30,38 +30,38 @@ pub(crate) struct Case {
 
 /// The result of the decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Decision {
     /// This node's state is correct.
-    Right,
+    Correct,
     /// A majority of the voters has a different state.
-    Outvoted,
+    DiffersFromMajority,
     /// There is no majority, and the leader has a different state.
-    Unlike,
+    DiffersFromLeader,
     /// Too few voters have responded.
-    Open,
+    Inconclusive,
 }
 
-pub(crate) fn judge(case: &Case) -> Verdict {
+pub(crate) fn decide(checksums: &Checksums) -> Decision {
     let mut votes: BTreeMap<u64, usize> = BTreeMap::new();
-    for checksum in case.voters.values().flatten() {
+    for checksum in checksums.voters.values().flatten() {
         *votes.entry(*checksum).or_default() += 1;
     }
-    let wins = |(_, count): &(&u64, &usize)| **count * 2 > case.voters.len();
+    let wins = |(_, count): &(&u64, &usize)| **count * 2 > checksums.voters.len();
     if let Some((right, _)) = votes.iter().find(wins) {
-        return if case.own == *right {
-            Verdict::Right
+        return if checksums.own == *right {
+            Decision::Correct
         } else {
-            Verdict::Outvoted
+            Decision::DiffersFromMajority
         };
     }
-    let all_answered = case.voters.values().all(Option::is_some);
-    let recorded = case
+    let all_responded = checksums.voters.values().all(Option::is_some);
+    let recorded = checksums
         .leader
-        .and_then(|leader| case.voters.get(&leader).copied().flatten());
+        .and_then(|leader| checksums.voters.get(&leader).copied().flatten());
     match recorded {
-        Some(recorded) if all_answered && recorded == case.own => Verdict::Right,
-        Some(_) if all_answered => Verdict::Unlike,
-        _ => Verdict::Open,
+        Some(recorded) if all_responded && recorded == checksums.own => Decision::Correct,
+        Some(_) if all_responded => Decision::DiffersFromLeader,
+        _ => Decision::Inconclusive,
     }
 }
 
@@ -70,12 +70,12 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn case(own: u64, voters: &[Option<u64>], leader: u64) -> Case {
+    fn checksums(own: u64, voters: &[Option<u64>], leader: u64) -> Checksums {
         let node = |(at, checksum): (usize, &Option<u64>)| {
             let id = NodeId::new(at as u64 + 1).unwrap();
             (id, *checksum)
         };
-        Case {
+        Checksums {
             own,
             voters: voters.iter().enumerate().map(node).collect(),
             leader: NodeId::new(leader),
@@ -88,22 +88,22 @@ mod tests {
     #[test]
     fn minority_has_diverged_even_if_it_includes_the_leader() {
         let (a, b, c) = (Some(1), Some(2), Some(3));
-        for (own, voters, leader, verdict) in [
-            (1, vec![a, a, b], 3, Verdict::Right),
-            (2, vec![a, a, b], 3, Verdict::Outvoted),
-            (1, vec![a, a, None], 3, Verdict::Right),
-            (2, vec![a, b, None], 1, Verdict::Open),
-            (1, vec![a, b, None], 1, Verdict::Open),
-            (1, vec![a, b, c], 1, Verdict::Right),
-            (2, vec![a, b, c], 1, Verdict::Unlike),
-            (2, vec![a, b], 1, Verdict::Unlike),
-            (2, vec![a, b], 9, Verdict::Open),
-            (9, vec![a, a, b], 1, Verdict::Outvoted),
-            (1, vec![a], 1, Verdict::Right),
+        for (own, voters, leader, decision) in [
+            (1, vec![a, a, b], 3, Decision::Correct),
+            (2, vec![a, a, b], 3, Decision::DiffersFromMajority),
+            (1, vec![a, a, None], 3, Decision::Correct),
+            (2, vec![a, b, None], 1, Decision::Inconclusive),
+            (1, vec![a, b, None], 1, Decision::Inconclusive),
+            (1, vec![a, b, c], 1, Decision::Correct),
+            (2, vec![a, b, c], 1, Decision::DiffersFromLeader),
+            (2, vec![a, b], 1, Decision::DiffersFromLeader),
+            (2, vec![a, b], 9, Decision::Inconclusive),
+            (9, vec![a, a, b], 1, Decision::DiffersFromMajority),
+            (1, vec![a], 1, Decision::Correct),
         ] {
             assert_eq!(
-                judge(&case(own, &voters, leader)),
-                verdict,
+                decide(&checksums(own, &voters, leader)),
+                decision,
                 "{own} {voters:?} {leader}"
             );
         }
@@ -117,12 +117,12 @@ mod tests {
         ) {
             let leader = leader.min(voters.len() as u64);
             let all: Vec<Option<u64>> = voters.iter().copied().map(Some).collect();
-            let verdicts = voters.iter().map(|own| judge(&case(*own, &all, leader)));
-            let verdicts: Vec<Verdict> = verdicts.collect();
-            prop_assert!(verdicts.contains(&Verdict::Right));
-            prop_assert!(!verdicts.contains(&Verdict::Open));
-            let right: Vec<u64> = voters.iter().zip(&verdicts)
-                .filter(|(_, verdict)| **verdict == Verdict::Right)
+            let decisions = voters.iter().map(|own| decide(&checksums(*own, &all, leader)));
+            let decisions: Vec<Decision> = decisions.collect();
+            prop_assert!(decisions.contains(&Decision::Correct));
+            prop_assert!(!decisions.contains(&Decision::Inconclusive));
+            let right: Vec<u64> = voters.iter().zip(&decisions)
+                .filter(|(_, decision)| **decision == Decision::Correct)
                 .map(|(own, _)| *own)
                 .collect();
             prop_assert!(right.windows(2).all(|pair| pair[0] == pair[1]));

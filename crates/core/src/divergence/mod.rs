@@ -45,9 +45,9 @@ impl<M: StateMachine> Integrity<M> {
             checks: AtomicU64::new(0),
             sending: Arc::new(Semaphore::new(1)),
         });
-        tasks.spawn(integrity.clone().keep_quarantine());
-        tasks.spawn(integrity.clone().keep_repaired());
-        tasks.spawn(integrity.clone().keep_checked());
+        tasks.spawn(integrity.clone().run_quarantine());
+        tasks.spawn(integrity.clone().run_repairs());
+        tasks.spawn(integrity.clone().run_checks());
         integrity
     }
 

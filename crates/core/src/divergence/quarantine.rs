@@ -17,36 +17,41 @@ use std::time::Duration;
 
 /// Minimum interval between leadership transfers. If all nodes are quarantined, leadership may
 /// return immediately.
-const HAND_OVER_INTERVAL: Duration = Duration::from_millis(500);
+const TRANSFER_INTERVAL: Duration = Duration::from_millis(500);
 
 impl<M: StateMachine> Integrity<M> {
     /// Enables or disables elections whenever the quarantine status or the membership changes.
-    pub(super) async fn keep_quarantine(self: Arc<Self>) {
+    pub(super) async fn run_quarantine(self: Arc<Self>) {
         let mut trust = self.state.trust.subscribe();
         let mut members = self.raft.changes();
         loop {
             let is_out = !trust.borrow_and_update().serves();
-            self.raft.stand(!is_out && self.raft.is_itself());
-            let goes_on = tokio::select! {
+            self.raft
+                .enable_elections(!is_out && self.raft.matches_own_directory());
+            let is_running = tokio::select! {
                 biased;
                 changed = trust.changed() => changed.is_ok(),
-                goes_on = members.next(), if !is_out => goes_on,
-                () = self.lead_nothing(), if is_out => unreachable!("this future never completes"),
+                is_running = members.next(), if !is_out => is_running,
+                () = self.avoid_leadership(), if is_out => unreachable!("never completes"),
             };
-            if !goes_on {
+            if !is_running {
                 return;
             }
         }
     }
 
     /// Transfers leadership away whenever this node is the leader. Never returns.
-    async fn lead_nothing(&self) {
-        while self.raft.elected().await.is_some() {
+    async fn avoid_leadership(&self) {
+        while self.raft.wait_until_leader().await.is_some() {
             if let Some(to) = self.raft.successor(|_| true) {
-                tracing::warn!(node = %self.state.node, %to, "this node is quarantined; transferring leadership");
+                tracing::warn!(
+                    node = %self.state.node,
+                    %to,
+                    "this node is quarantined; transferring leadership"
+                );
                 self.raft.transfer(to).await;
             }
-            tokio::time::sleep(HAND_OVER_INTERVAL).await;
+            tokio::time::sleep(TRANSFER_INTERVAL).await;
         }
         std::future::pending().await
     }

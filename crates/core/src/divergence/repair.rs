@@ -2,7 +2,7 @@
 //! below Raft).
 //!
 //! ```text
-//!   this node ── PeerRequest::Repair ──► leader: pins and streams its newest state, verifying pages
+//!   this node ── PeerRequest::Repair ──► leader: pins its newest state and streams it
 //!   this node ◄── header, chunks, end ── leader
 //!      └─► state::replace
 //! ```
@@ -11,7 +11,7 @@
 //! repairs.
 
 use crate::divergence::Integrity;
-use crate::peers::{Answer, Ask};
+use crate::peers::{PeerRequest, PeerResponse};
 use crate::raft::send_repair;
 use crate::{NodeId, Peer, StateMachine};
 use std::sync::Arc;
@@ -22,18 +22,18 @@ use tokio::time::Instant;
 const RETRY_INTERVAL: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
 
 /// Timeout for a repair request to the leader.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum time for which a leader waits for its own divergence check to finish before it sends a
 /// repair. Without the wait, every request might coincide with a new check.
-const COMPARED_MAX: Duration = Duration::from_secs(4);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Timeout for an accepted repair to start.
-const ARRIVE_MAX: Duration = Duration::from_secs(10);
+const REPAIR_START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time without a repair after which a node with an unreadable state exits, so that a restart can
 /// replay its log.
-const HELP_MAX: Duration = Duration::from_secs(20);
+const GIVE_UP_AFTER: Duration = Duration::from_secs(20);
 
 /// Minimum interval between repairs from a leader that uses a different engine (safety rule 32:
 /// SQLite versions).
@@ -45,24 +45,24 @@ impl<M: StateMachine> Integrity<M> {
     }
 
     /// Requests a repair from the leader whenever this node's state must be replaced.
-    pub(super) async fn keep_repaired(self: Arc<Self>) {
+    pub(super) async fn run_repairs(self: Arc<Self>) {
         let (first, most) = RETRY_INTERVAL;
         let mut pause = first;
-        let mut helpless = None;
+        let mut failing_since = None;
         let mut trust = self.state.trust.subscribe();
         loop {
             // This cannot fail, because `state` owns the sender.
             drop(trust.wait_for(|trust| trust.needs_replacement()).await);
             let stays_in_service = self.state.serves();
             tokio::time::sleep(pause).await;
-            match self.ask_for_repair().await {
+            match self.request_repair().await {
                 Ok(()) => {
-                    helpless = None;
-                    self.arrived().await;
+                    failing_since = None;
+                    self.wait_for_repair().await;
                 }
                 Err(why) => {
                     tracing::debug!(node = %self.state.node, %why, "repair request failed");
-                    let since = *helpless.get_or_insert_with(Instant::now);
+                    let since = *failing_since.get_or_insert_with(Instant::now);
                     self.give_up(since, &why);
                 }
             }
@@ -70,7 +70,7 @@ impl<M: StateMachine> Integrity<M> {
                 pause = (pause * 2).min(most);
                 continue;
             }
-            (pause, helpless) = (first, None);
+            (pause, failing_since) = (first, None);
             if stays_in_service {
                 tokio::time::sleep(ENGINE_INTERVAL).await;
             }
@@ -81,26 +81,26 @@ impl<M: StateMachine> Integrity<M> {
     /// diverged. The next process recovers from the checkpoint and the log. Otherwise members that
     /// all had transient disk errors would wait for each other forever.
     fn give_up(&self, since: Instant, why: &str) {
-        let flaw = self.state.trust.borrow().flaw().cloned();
-        if let Some(flaw) = flaw.filter(|flaw| !flaw.diverged)
-            && since.elapsed() >= HELP_MAX
+        let fault = self.state.trust.borrow().fault().cloned();
+        if let Some(fault) = fault.filter(|fault| !fault.diverged)
+            && since.elapsed() >= GIVE_UP_AFTER
         {
             self.state.end(format!(
                 "{}; no other node could repair it: {why}",
-                flaw.why
+                fault.why
             ));
         }
     }
 
-    async fn ask_for_repair(&self) -> Result<(), String> {
+    async fn request_repair(&self) -> Result<(), String> {
         if !self.needs_repair() {
             return Err("a repair is no longer needed".to_owned());
         }
-        let leader = self.raft.leader_elsewhere();
+        let leader = self.raft.remote_leader();
         let leader = leader.ok_or("no other node is the leader")?;
-        let deadline = Instant::now() + ANSWER_MAX;
-        match self.peers.call(leader, Ask::Repair, deadline).await {
-            Ok(Answer::Repair(answer)) => answer,
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        match self.peers.call(leader, PeerRequest::Repair, deadline).await {
+            Ok(PeerResponse::Repair(response)) => response,
             Ok(_) => Err("unexpected response".to_owned()),
             Err(error) => Err(error.to_string()),
         }
@@ -108,9 +108,9 @@ impl<M: StateMachine> Integrity<M> {
 
     /// Waits until the repair is complete, or until no transfer has been active for
     /// `REPAIR_START_TIMEOUT`.
-    async fn arrived(&self) {
+    async fn wait_for_repair(&self) {
         let mut since = Instant::now();
-        while self.needs_repair() && since.elapsed() < ARRIVE_MAX {
+        while self.needs_repair() && since.elapsed() < REPAIR_START_TIMEOUT {
             if self.raft.shared.snapshots.repairs.is_busy() {
                 since = Instant::now();
             }
@@ -127,11 +127,11 @@ impl<M: StateMachine> Integrity<M> {
         let node = self.state.node;
         let mut trust = self.state.trust.subscribe();
         let cleared = trust.wait_for(|trust| trust.suspicion().is_none());
-        let cleared = tokio::time::timeout(COMPARED_MAX, cleared).await;
+        let cleared = tokio::time::timeout(CHECK_TIMEOUT, cleared).await;
         if !cleared.is_ok_and(|now| now.is_ok_and(|trust| trust.serves())) {
             return Err(format!("node {node} does not trust its own state"));
         }
-        if self.raft.leads().is_none() {
+        if self.raft.leader_term().is_none() {
             return Err(format!("node {node} is not the leader"));
         }
         let peer = self.raft.peer(to);
@@ -142,14 +142,14 @@ impl<M: StateMachine> Integrity<M> {
         let integrity = self.clone();
         self.tasks.spawn(async move {
             let _permit = permit;
-            if let Err(error) = integrity.sent(to, &peer).await {
+            if let Err(error) = integrity.stream_repair(to, &peer).await {
                 tracing::warn!(%to, %error, "failed to send a repair");
             }
         });
         Ok(())
     }
 
-    async fn sent(
+    async fn stream_repair(
         &self,
         to: NodeId,
         peer: &Peer,

@@ -1,10 +1,10 @@
 //! The public methods of [`Member`]. Each method delegates to the responsible component.
 
-use crate::cluster::{BootstrapPlan, Entered};
+use crate::cluster::{BootstrapPlan, JoinOutcome};
 use crate::deadline::after;
 use crate::divergence::Comparison;
 use crate::member::{Member, checkpoints};
-use crate::peers::{Answer, Ask, AskError, ChangeRequest};
+use crate::peers::{ChangeRequest, PeerError, PeerRequest, PeerResponse};
 use crate::state::Cluster;
 use crate::write::{Reserved, Route, Written};
 use crate::{
@@ -222,8 +222,8 @@ impl<M: StateMachine> Member<M> {
     ///
     /// An existing member that could not announce its new address gets [`MemberError::Timeout`] or
     /// [`MemberError::NotLeader`], but remains a member.
-    pub async fn enter(&self, plan: BootstrapPlan) -> Result<Entered, MemberError> {
-        self.inner.membership.enter(plan).await
+    pub async fn join_or_bootstrap(&self, plan: BootstrapPlan) -> Result<JoinOutcome, MemberError> {
+        self.inner.membership.join_or_bootstrap(plan).await
     }
 
     /// Adds `node`, which runs at `peer`, to the cluster. It joins as a learner and, if `voter` is
@@ -335,27 +335,31 @@ impl<M: StateMachine> Member<M> {
     /// # Errors
     ///
     /// Can return any [`PeerError`].
-    pub async fn ask(
+    pub async fn call_peer(
         &self,
         node: NodeId,
-        ask: Bytes,
+        request: Bytes,
         wait_max: Duration,
-    ) -> Result<Bytes, AskError> {
+    ) -> Result<Bytes, PeerError> {
         let inner = &self.inner;
         if node == inner.state.node {
-            let answer = inner.service.call(node, ask);
-            let timeout = |_| AskError::Timeout {
+            let response = inner.service.call(node, request);
+            let timeout = |_| PeerError::Timeout {
                 node,
                 waited: wait_max,
             };
-            return tokio::time::timeout(wait_max, answer)
+            return tokio::time::timeout(wait_max, response)
                 .await
                 .map_err(timeout);
         }
         let deadline = after(Instant::now(), wait_max);
-        match inner.peers.call(node, Ask::Opaque(ask), deadline).await? {
-            Answer::Opaque(answer) => Ok(answer),
-            _ => Err(AskError::Mismatch { node }),
+        match inner
+            .peers
+            .call(node, PeerRequest::Opaque(request), deadline)
+            .await?
+        {
+            PeerResponse::Opaque(response) => Ok(response),
+            _ => Err(PeerError::Mismatch { node }),
         }
     }
 }
@@ -370,7 +374,7 @@ impl<M: StateMachine> Member<M> {
     /// Returns the state machine's error, which can be retried if the disk was full. Returns
     /// [`MemberError::Refused`] if this node is out of service.
     pub async fn checkpoint(&self, now: bool) -> Result<Option<EntryId>, MemberError> {
-        checkpoints::demand(&self.inner.demands, now, self.inner.state.node).await
+        checkpoints::request(&self.inner.checkpoint_requests, now, self.inner.state.node).await
     }
 
     /// Collects the checksums of all voters and learners at this node's last applied entry. Retries

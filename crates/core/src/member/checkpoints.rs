@@ -14,17 +14,17 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 /// Maximum number of queued checkpoint requests.
-pub(super) const DEMANDS_MAX: usize = 64;
+pub(super) const REQUESTS_MAX: usize = 64;
 
 /// A request for a checkpoint. `now` forces a checkpoint even if none is due.
-pub(super) struct Demand {
+pub(super) struct CheckpointRequest {
     now: bool,
     done: oneshot::Sender<Result<Option<EntryId>, MemberError>>,
 }
 
 /// Requests a checkpoint and waits for the result.
-pub(super) async fn demand(
-    demands: &mpsc::Sender<Demand>,
+pub(super) async fn request(
+    checkpoint_requests: &mpsc::Sender<CheckpointRequest>,
     now: bool,
     node: NodeId,
 ) -> Result<Option<EntryId>, MemberError> {
@@ -33,39 +33,43 @@ pub(super) async fn demand(
         node,
         why: "the checkpoint task has stopped".to_owned(),
     };
-    let demanded = demands.send(Demand { now, done }).await;
-    demanded.map_err(|_| stopped())?;
+    let received = checkpoint_requests
+        .send(CheckpointRequest { now, done })
+        .await;
+    received.map_err(|_| stopped())?;
     outcome.await.map_err(|_| stopped())?
 }
 
 /// Runs checkpoints one at a time, periodically and on request.
-pub(super) async fn keep_checkpoints<M: StateMachine>(
+pub(super) async fn run_checkpoints<M: StateMachine>(
     raft: Raft<M>,
-    mut demands: mpsc::Receiver<Demand>,
+    mut checkpoint_requests: mpsc::Receiver<CheckpointRequest>,
 ) {
     let state = raft.state();
     let checkpointer = Checkpointer::start(state.clone());
     let every = Duration::from_millis(state.settings.checkpoint_every_ms);
     loop {
-        let demand = tokio::select! {
+        let request = tokio::select! {
             biased;
-            demand = demands.recv() => match demand {
-                Some(demand) => Some(demand),
+            request = checkpoint_requests.recv() => match request {
+                Some(request) => Some(request),
                 None => return,
             },
-            () = state.rhythm.next(every) => None,
+            () = state.ticker.next(every) => None,
         };
-        let now = demand.as_ref().is_some_and(|demand| demand.now);
-        let outcome = checkpointer.run(now, || !demands.is_empty()).await;
+        let now = request.as_ref().is_some_and(|request| request.now);
+        let outcome = checkpointer
+            .run(now, || !checkpoint_requests.is_empty())
+            .await;
         if let Ok(Some(durable)) = outcome {
             raft.note_durable(durable).await;
             if let Some(upto) = state.purgeable() {
                 raft.purge(upto).await;
             }
         }
-        if let Some(demand) = demand {
+        if let Some(request) = request {
             // The caller may have stopped waiting.
-            demand.done.send(outcome).ok();
+            request.done.send(outcome).ok();
         } else if let Err(error) = outcome {
             tracing::debug!(node = %state.node, %error, "checkpoint failed");
         }

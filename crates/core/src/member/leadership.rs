@@ -16,7 +16,7 @@ pub struct Leadership<M: StateMachine> {
 impl<M: StateMachine> Leadership<M> {
     /// Waits until this leadership has ended.
     pub async fn lost(&self) {
-        self.raft.lost(self.term).await;
+        self.raft.wait_for_leadership_loss(self.term).await;
     }
 }
 
@@ -28,7 +28,7 @@ impl<M: StateMachine> Member<M> {
     /// Returns [`WriteError::NotLeader`] if this node is not the leader.
     pub fn leadership(&self) -> Result<Leadership<M>, WriteError> {
         let raft = self.inner.raft.clone();
-        match raft.leads() {
+        match raft.leader_term() {
             Some(term) => Ok(Leadership { raft, term }),
             None => Err(self.inner.writes.not_leader()),
         }
@@ -42,7 +42,7 @@ impl<M: StateMachine> Member<M> {
     pub async fn leader(&self, wait_max: Duration) -> Result<NodeId, WriteError> {
         let deadline = after(Instant::now(), wait_max);
         loop {
-            if let Some(leader) = self.inner.raft.leader_heard() {
+            if let Some(leader) = self.inner.raft.recent_leader() {
                 return Ok(leader);
             }
             if !self.inner.raft.poll_leader(deadline).await {
@@ -72,7 +72,7 @@ impl<M: StateMachine> Member<M> {
 
     async fn raft_failed(&self) -> MemberError {
         let inner = &self.inner;
-        let why = inner.raft.ended().await;
+        let why = inner.raft.wait_until_stopped().await;
         if inner.writes.queue.is_closed() {
             // A normal shutdown is not a failure.
             std::future::pending::<()>().await;

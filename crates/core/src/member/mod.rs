@@ -27,9 +27,9 @@ use crate::cluster::{Genesis, Membership};
 use crate::codec::CodecError;
 use crate::divergence::Integrity;
 use crate::peers::{PeerService, Peers};
-use crate::raft::{Raft, RaftShared, Tasks, make_way};
+use crate::raft::{Raft, RaftShared, Tasks, step_down_channel};
 use crate::read::Reads;
-use crate::state::{Ground, KeyLimits, LocalState, Start, apply_worker};
+use crate::state::{KeyLimits, LocalState, Start, StateInputs, apply_worker};
 use crate::write::{Counters, Proposer, Writes};
 use crate::{DirectoryId, LogStore, MemberError, NodeId, Settings, StateMachine, Transport};
 use sqlrep_env::Env;
@@ -83,7 +83,7 @@ struct Guard(Tasks);
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        self.0.end();
+        self.0.abort_all();
     }
 }
 
@@ -98,7 +98,7 @@ struct Inner<M: StateMachine> {
     membership: Arc<Membership<M>>,
     service: Arc<dyn PeerService>,
     counters: Arc<Counters>,
-    demands: mpsc::Sender<checkpoints::Demand>,
+    checkpoint_requests: mpsc::Sender<checkpoints::CheckpointRequest>,
     tasks: Tasks,
     stopped: Mutex<bool>,
 }
@@ -116,7 +116,7 @@ impl<M: StateMachine> Member<M> {
             let what = "cluster id 0 is reserved for nodes without a cluster".to_owned();
             return Err(MemberError::Settings { what });
         }
-        let ground = Ground {
+        let inputs = StateInputs {
             node: parts.node,
             directory: parts.directory,
             machine: parts.machine,
@@ -130,11 +130,11 @@ impl<M: StateMachine> Member<M> {
             node,
             what: error.to_string(),
         };
-        let start = Start::at(&ground.machine.applied()).map_err(unreadable)?;
+        let start = Start::at(&inputs.machine.applied()).map_err(unreadable)?;
         if !start.metadata.settings.is_empty() {
-            ground.machine.configure(&start.metadata.settings)?;
+            inputs.machine.configure(&start.metadata.settings)?;
         }
-        let state = LocalState::open(ground, &start);
+        let state = LocalState::open(inputs, &start);
         let worker = apply_worker(state.clone(), start);
         let shared = RaftShared::new(state, worker, parts.transport);
         let raft = Raft::start(shared).await?;
@@ -145,22 +145,22 @@ impl<M: StateMachine> Member<M> {
     fn run(raft: &Raft<M>, service: Arc<dyn PeerService>, genesis: Option<Genesis>) -> Self {
         let state = raft.state().clone();
         let tasks = Tasks::new(state.env.entropy.clone());
-        let (make_way, way_requests) = make_way();
-        let (demands, demanded) = mpsc::channel(checkpoints::DEMANDS_MAX);
+        let (step_down, step_down_requests) = step_down_channel();
+        let (checkpoint_requests, received) = mpsc::channel(checkpoints::REQUESTS_MAX);
         let counters = Arc::<Counters>::default();
         let peers = Arc::new(Peers::new(raft.clone(), service.clone(), tasks.clone()));
-        let reads = Reads::start(raft, &peers, &make_way, &tasks);
+        let reads = Reads::start(raft, &peers, &step_down, &tasks);
         let writes = Arc::new(Writes::new(raft.clone(), peers.clone(), tasks.clone()));
         let confirmations = reads.confirmations().clone();
         let proposer = Proposer::new(
             &writes,
             counters.clone(),
             confirmations,
-            make_way,
+            step_down,
             tasks.clone(),
         );
         tasks.spawn(proposer.run());
-        tasks.spawn(writes.clone().keep_loads());
+        tasks.spawn(writes.clone().run_load_watchdog());
         let integrity = Integrity::start(raft, &peers, &tasks);
         let membership = Membership::start(
             raft,
@@ -168,13 +168,13 @@ impl<M: StateMachine> Member<M> {
             &writes,
             service.clone(),
             genesis,
-            way_requests,
+            step_down_requests,
             &tasks,
         );
         raft.publish_cluster_now();
         tasks.spawn(raft.clone().publish_cluster());
-        tasks.spawn(raft.clone().keep_time());
-        tasks.spawn(checkpoints::keep_checkpoints(raft.clone(), demanded));
+        tasks.spawn(raft.clone().run_timers());
+        tasks.spawn(checkpoints::run_checkpoints(raft.clone(), received));
         let inner = Arc::new(Inner {
             raft: raft.clone(),
             state,
@@ -185,7 +185,7 @@ impl<M: StateMachine> Member<M> {
             membership,
             service,
             counters,
-            demands,
+            checkpoint_requests,
             tasks: tasks.clone(),
             stopped: Mutex::new(false),
         });

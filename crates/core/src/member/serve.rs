@@ -10,7 +10,10 @@
 
 use crate::codec::{self, CodecError};
 use crate::member::Inner;
-use crate::peers::{Answer, Ask, Call, ChangeError, HOPS_MAX, Held, Return, fitting};
+use crate::peers::{
+    ByteReservation, ChangeError, HOPS_MAX, PeerRequest, PeerResponse, RequestFrame, ResponseFrame,
+    limit_response_size,
+};
 use crate::raft::scoped;
 use crate::state::{Done, Key, Keyed};
 use crate::{
@@ -64,11 +67,11 @@ pub(super) async fn accept_all<M: StateMachine>(inner: Arc<Inner<M>>) {
 
 /// Serves one link of the client lane until it ends.
 async fn serve<M: StateMachine>(from: NodeId, link: Link, inner: Arc<Inner<M>>) {
-    let (answers, outgoing) = mpsc::channel(inner.state.settings.client_calls_max);
+    let (responses, outgoing) = mpsc::channel(inner.state.settings.client_calls_max);
     let served = tokio::select! {
         biased;
         written = write(link.sender, outgoing) => written,
-        read = read(from, link.receiver, answers, inner) => read,
+        read = read(from, link.receiver, responses, inner) => read,
     };
     if let Err(error) = served {
         tracing::debug!(%from, %error, "a client link failed");
@@ -77,10 +80,10 @@ async fn serve<M: StateMachine>(from: NodeId, link: Link, inner: Arc<Inner<M>>) 
 
 async fn write(
     mut sender: Box<dyn FrameSender>,
-    mut outgoing: mpsc::Receiver<Return>,
+    mut outgoing: mpsc::Receiver<ResponseFrame>,
 ) -> Result<(), ServeError> {
-    while let Some(answer) = outgoing.recv().await {
-        sender.send(codec::encode(&answer)).await?;
+    while let Some(response) = outgoing.recv().await {
+        sender.send(codec::encode(&response)).await?;
     }
     Ok(())
 }
@@ -88,49 +91,57 @@ async fn write(
 async fn read<M: StateMachine>(
     from: NodeId,
     mut receiver: Box<dyn FrameReceiver>,
-    answers: mpsc::Sender<Return>,
+    responses: mpsc::Sender<ResponseFrame>,
     inner: Arc<Inner<M>>,
 ) -> Result<(), ServeError> {
     let (mut calls, bytes) = (Calls::default(), Arc::new(AtomicUsize::new(0)));
     let (settings, mut voucher) = (&inner.state.settings, Bytes::new());
     while let Some(frame) = receiver.receive().await? {
-        let Call { number, ask } = codec::decode(&frame)?;
+        let RequestFrame { number, request } = codec::decode(&frame)?;
         calls.reap();
-        if let Ask::Withdraw { calls: numbers } = ask {
+        if let PeerRequest::Withdraw { calls: numbers } = request {
             calls.withdraw(&numbers);
             continue;
         }
-        if let Ask::Voucher(pass) = ask {
+        if let PeerRequest::Voucher(pass) = request {
             let fits = pass.0.len() <= VOUCHER_BYTES_MAX;
             voucher = if fits { pass.0 } else { Bytes::new() };
             continue;
         }
-        let room = calls.tasks.len() < settings.client_calls_max;
-        let Some(held) = room
-            .then(|| Held::new(&bytes, ask.bytes(), settings.client_bytes_max))
+        let has_capacity = calls.tasks.len() < settings.client_calls_max;
+        let Some(held) = has_capacity
+            .then(|| ByteReservation::new(&bytes, request.bytes(), settings.client_bytes_max))
             .flatten()
         else {
-            let answer = match ask {
-                Ask::Echo => Answer::Echo,
-                _ => Answer::Overloaded,
+            let response = match request {
+                PeerRequest::Echo => PeerResponse::Echo,
+                _ => PeerResponse::Overloaded,
             };
-            answers.send(Return { number, answer }).await.ok();
+            responses
+                .send(ResponseFrame { number, response })
+                .await
+                .ok();
             continue;
         };
-        let withdrawn = calls.enter(number, &ask);
-        let (answers, inner, voucher) = (answers.clone(), inner.clone(), voucher.clone());
+        let withdrawn = calls.register(number, &request);
+        let (responses, inner, voucher) = (responses.clone(), inner.clone(), voucher.clone());
         let seed = inner.state.env.entropy.next();
         calls.tasks.spawn(scoped(seed, async move {
-            let question = inner.raft.shared.news.asked();
-            let answer = tokio::select! {
+            let pending = inner.raft.shared.commit_notifier.begin_request();
+            let response = tokio::select! {
                 biased;
-                answer = Box::pin(answer(from, ask, voucher, &inner)) => fitting(answer),
-                () = withdrawn => Answer::Withdrawn,
+                response = Box::pin(handle_request(from, request, voucher, &inner)) => {
+                    limit_response_size(response)
+                }
+                () = withdrawn => PeerResponse::Withdrawn,
             };
-            question.answered(inner.state.applied_index());
+            pending.complete(inner.state.applied_index());
             drop(held);
             // Sending fails only if the link has closed.
-            answers.send(Return { number, answer }).await.ok();
+            responses
+                .send(ResponseFrame { number, response })
+                .await
+                .ok();
             number
         }));
     }
@@ -147,8 +158,8 @@ struct Calls {
 
 impl Calls {
     /// Registers a call. The returned future completes if the call is withdrawn.
-    fn enter(&mut self, number: u64, ask: &Ask) -> impl Future<Output = ()> + use<> {
-        let caller = ask.ends_with_caller().then(oneshot::channel::<()>);
+    fn register(&mut self, number: u64, request: &PeerRequest) -> impl Future<Output = ()> + use<> {
+        let caller = request.is_cancellable().then(oneshot::channel::<()>);
         let withdrawn = caller.map(|(caller, withdrawn)| {
             self.callers.insert(number, caller);
             withdrawn
@@ -182,17 +193,19 @@ impl Calls {
 /// Returns a rejection if the request needs an authorization that `from` doesn't have.
 async fn rejection(
     from: NodeId,
-    ask: &Ask,
+    request: &PeerRequest,
     voucher: &Bytes,
     service: &dyn PeerService,
-) -> Option<Answer> {
-    let reject: fn(String) -> Answer = match ask {
-        Ask::Write { .. } => |what| Answer::Written(Err(WriteError::Unsupported { what })),
-        Ask::WriteBatch { .. } => {
-            |what| Answer::BatchWritten(vec![Err(WriteError::Unsupported { what })])
+) -> Option<PeerResponse> {
+    let reject: fn(String) -> PeerResponse = match request {
+        PeerRequest::Write { .. } => {
+            |what| PeerResponse::Written(Err(WriteError::Unsupported { what }))
         }
-        Ask::Change { change, .. } if !change.is_open_to(from) => {
-            |what| Answer::Changed(Err(ChangeError::Refused { what }))
+        PeerRequest::WriteBatch { .. } => {
+            |what| PeerResponse::BatchWritten(vec![Err(WriteError::Unsupported { what })])
+        }
+        PeerRequest::Change { change, .. } if !change.needs_no_authorization(from) => {
+            |what| PeerResponse::Changed(Err(ChangeError::Refused { what }))
         }
         _ => return None,
     };
@@ -200,67 +213,70 @@ async fn rejection(
     authorized.err().map(reject)
 }
 
-async fn answer<M: StateMachine>(
+async fn handle_request<M: StateMachine>(
     from: NodeId,
-    ask: Ask,
+    request: PeerRequest,
     voucher: Bytes,
     inner: &Arc<Inner<M>>,
-) -> Answer {
-    let is_restricted = ask.may_change() && !inner.raft.is_voter(from);
-    if is_restricted && let Some(rejection) = rejection(from, &ask, &voucher, &*inner.service).await
+) -> PeerResponse {
+    let is_restricted = request.may_change() && !inner.raft.is_voter(from);
+    if is_restricted
+        && let Some(rejection) = rejection(from, &request, &voucher, &*inner.service).await
     {
         return rejection;
     }
-    match ask {
-        Ask::Echo => Answer::Echo,
-        Ask::Withdraw { .. } | Ask::Voucher(_) => Answer::Withdrawn,
-        Ask::Write {
+    match request {
+        PeerRequest::Echo => PeerResponse::Echo,
+        PeerRequest::Withdraw { .. } | PeerRequest::Voucher(_) => PeerResponse::Withdrawn,
+        PeerRequest::Write {
             request,
             key,
             wait_ms,
         } => {
             let wait = Duration::from_millis(wait_ms).min(WAIT_MAX);
-            Answer::Written(written(from, &request, key, wait, inner).await)
+            PeerResponse::Written(write_forwarded(from, &request, key, wait, inner).await)
         }
-        Ask::WriteBatch { writes, wait_ms } => {
+        PeerRequest::WriteBatch { writes, wait_ms } => {
             let wait = Duration::from_millis(wait_ms).min(WAIT_MAX);
-            Answer::BatchWritten(write_batch(from, writes, wait, inner).await)
+            PeerResponse::BatchWritten(write_batch(from, writes, wait, inner).await)
         }
-        Ask::ReadIndex => Answer::Index(inner.reads.confirmations().join().await),
-        Ask::Barrier => Answer::Index(inner.reads.barriers().join().await),
-        Ask::Opaque(bytes) if is_restricted => Answer::Opaque(
+        PeerRequest::ReadIndex => PeerResponse::Index(inner.reads.confirmations().join().await),
+        PeerRequest::Barrier => PeerResponse::Index(inner.reads.barriers().join().await),
+        PeerRequest::Opaque(bytes) if is_restricted => PeerResponse::Opaque(
             inner
                 .service
                 .call_from_non_voter(from, voucher, bytes)
                 .await,
         ),
-        Ask::Opaque(bytes) => Answer::Opaque(inner.service.call(from, bytes).await),
-        Ask::Greet => Answer::Greeting(Box::new(inner.membership.greeting())),
-        Ask::Change {
+        PeerRequest::Opaque(bytes) => PeerResponse::Opaque(inner.service.call(from, bytes).await),
+        PeerRequest::GetNodeInfo => PeerResponse::NodeInfo(Box::new(inner.membership.node_info())),
+        PeerRequest::Change {
             change,
             wait_ms,
             hops,
         } => {
             let wait = Duration::from_millis(wait_ms).min(WAIT_MAX);
             let hops = hops.min(HOPS_MAX);
-            Answer::Changed(
+            PeerResponse::Changed(
                 inner
                     .membership
                     .change_once(change, Instant::now() + wait, hops)
                     .await,
             )
         }
-        Ask::Compare { index, checksum } => {
-            Answer::Compared(inner.integrity.evidence(from, index, checksum).await)
+        PeerRequest::Compare { index, checksum } => {
+            PeerResponse::Compared(inner.integrity.handle_compare(from, index, checksum).await)
         }
-        Ask::Repair => Answer::Repair(inner.integrity.send_repair(from).await),
-        Ask::Space => Answer::Space(inner.membership.has_space()),
-        Ask::Meet { peer } => Answer::Met(inner.membership.met(from, &peer)),
+        PeerRequest::Repair => PeerResponse::Repair(inner.integrity.send_repair(from).await),
+        PeerRequest::Space => PeerResponse::Space(inner.membership.has_space()),
+        PeerRequest::Announce { peer } => {
+            PeerResponse::Announced(inner.membership.handle_announcement(from, &peer))
+        }
     }
 }
 
 /// Proposes a forwarded write on this node, without forwarding it again.
-async fn written<M: StateMachine>(
+async fn write_forwarded<M: StateMachine>(
     from: NodeId,
     request: &Bytes,
     key: Key,
@@ -307,7 +323,7 @@ fn decode_write<M: StateMachine>(
     key: &Key,
     inner: &Inner<M>,
 ) -> Result<M::Request, WriteError> {
-    if !key.is_sound() {
+    if !key.is_valid() {
         let what = "a forwarded request has an invalid idempotency key".to_owned();
         return Err(WriteError::Unsupported { what });
     }

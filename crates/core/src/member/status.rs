@@ -97,8 +97,8 @@ pub struct Status {
     /// Time since the last contact with a leader, or `None` if this node has never followed one.
     pub contact: Option<Duration>,
     /// Whether this node has the cluster's data. False after a start, a snapshot or a long loss of
-    /// contact, until the node has applied what was committed meanwhile, and while committed entries
-    /// fail to reach it. A node that is merely busy applying a long write stays caught up.
+    /// contact, until the node has applied what was committed meanwhile, and while committed
+    /// entries fail to reach it. A node that is merely busy applying a long write stays caught up.
     pub caught_up: bool,
     /// Whether this node has been removed from the cluster.
     pub removed: bool,
@@ -132,7 +132,7 @@ impl<M: StateMachine> Member<M> {
             settings: state.metadata.borrow().settings.clone(),
             role: view.role,
             term: view.term,
-            leader: raft.leader_heard(),
+            leader: raft.recent_leader(),
             last: log.last,
             committed,
             applied,
@@ -148,7 +148,7 @@ impl<M: StateMachine> Member<M> {
             contact: state.contact.age(),
             caught_up: self.inner.reads.is_caught_up(),
             removed: self.inner.membership.is_removed(),
-            out_of_service: trust.flaw().map(|flaw| flaw.why.clone()),
+            out_of_service: trust.fault().map(|fault| fault.why.clone()),
             in_doubt: trust.suspicion().map(|suspicion| suspicion.why.clone()),
             is_full: state.log.is_full(),
             failed: raft.failure(),
@@ -161,7 +161,7 @@ impl<M: StateMachine> Member<M> {
     ///
     /// # Errors
     ///
-    /// Those of a linearizable read.
+    /// As for a linearizable read.
     pub async fn catch_up(&self, wait_max: Duration) -> Result<(), ReadError> {
         self.inner.reads.catch_up(wait_max).await
     }
@@ -182,7 +182,7 @@ impl<M: StateMachine> Member<M> {
     /// nor applied before this start.
     fn unapplied(&self, committed: Option<EntryId>, applied: Option<EntryId>) -> u64 {
         let next = |id: Option<EntryId>| id.map_or(0, |id| id.index.next().0);
-        let handed = self.inner.state.handed_over.load(Ordering::SeqCst);
+        let handed = self.inner.state.delivered.load(Ordering::SeqCst);
         next(committed).saturating_sub(handed.max(next(applied)))
     }
 

@@ -24,10 +24,10 @@ impl<M: StateMachine> Member<M> {
         if std::mem::replace(&mut *stopped, true) {
             return;
         }
-        Box::pin(inner.retire()).await;
+        Box::pin(inner.drain_writes()).await;
         inner.writes.queue.close(&WriteError::Stopped);
         inner.raft.stop().await;
-        inner.tasks.end();
+        inner.tasks.abort_all();
         let cause = "the node stopped before the request was committed".to_owned();
         inner
             .state
@@ -44,31 +44,38 @@ impl<M: StateMachine> Member<M> {
 
 impl<M: StateMachine> Inner<M> {
     /// Transfers leadership and waits for pending writes to finish.
-    async fn retire(&self) {
+    async fn drain_writes(&self) {
         let settings = &self.state.settings;
         let drain = Duration::from_millis(settings.drain_ms);
         let bound = drain + Duration::from_millis(settings.transfer_ms);
-        if tokio::time::timeout(bound, self.step_aside())
+        if tokio::time::timeout(bound, self.transfer_leadership())
             .await
             .is_err()
         {
-            tracing::warn!(node = %self.state.node, "leadership transfer timed out during shutdown");
+            tracing::warn!(
+                node = %self.state.node,
+                "leadership transfer timed out during shutdown"
+            );
         }
-        self.raft.stand(false);
-        self.writes.under_way.close();
-        let ended = tokio::time::timeout(drain, self.writes.under_way.ended());
+        self.raft.enable_elections(false);
+        self.writes.pending.close();
+        let ended = tokio::time::timeout(drain, self.writes.pending.wait_until_empty());
         if ended.await.is_err() {
             tracing::warn!(node = %self.state.node, "shutting down with writes still pending");
         }
     }
 
     /// Transfers leadership to another voter, if possible.
-    async fn step_aside(&self) {
-        if self.raft.leads().is_some()
+    async fn transfer_leadership(&self) {
+        if self.raft.leader_term().is_some()
             && let Err(undone) = self.membership.transfer_here(None).await
         {
             let error = undone.error();
-            tracing::info!(node = %self.state.node, %error, "failed to transfer leadership during shutdown");
+            tracing::info!(
+                node = %self.state.node,
+                %error,
+                "failed to transfer leadership during shutdown"
+            );
         }
     }
 }

@@ -15,7 +15,14 @@ mod state;
 mod timer;
 
 pub use log::MemoryLog;
-pub use network::{ChannelTransport, Switchboard};
-pub use snapshot::Whole;
-pub use state::Ends;
+pub use network::{ChannelTransport, MemoryNetwork};
+pub use snapshot::MemorySnapshot;
+pub use state::MemoryState;
 pub use timer::RuntimeTimer;
+
+#[doc(hidden)]
+pub use {network::MemoryNetwork as Switchboard, state::MemoryState as Ends};
+
+/// The former name of [`MemorySnapshot`].
+#[deprecated(note = "renamed to `MemorySnapshot`")]
+pub type Whole = MemorySnapshot;

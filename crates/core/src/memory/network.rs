@@ -30,12 +30,12 @@ type Arrival = (NodeId, Lane, Link);
 
 /// A network that connects members within one process. Clones share the network.
 #[derive(Clone, Default)]
-pub struct Switchboard(Arc<Mutex<Board>>);
+pub struct MemoryNetwork(Arc<Mutex<NetworkState>>);
 
 #[derive(Default)]
-struct Board {
+struct NetworkState {
     /// The attached members, by address.
-    plugs: BTreeMap<String, Plug>,
+    endpoints: BTreeMap<String, Endpoint>,
     /// Number of endpoints created so far.
     count: u64,
     /// The `(from, to)` pairs between which frames are dropped.
@@ -47,7 +47,7 @@ struct Board {
 
 /// The endpoint at which a member accepts links.
 #[derive(Clone)]
-struct Plug {
+struct Endpoint {
     number: u64,
     node: NodeId,
     /// `None` matches any directory.
@@ -70,13 +70,13 @@ pub struct ChannelTransport {
     node: NodeId,
     /// The address and sequence number of the member's endpoint.
     plug: (String, u64),
-    board: Switchboard,
+    network: MemoryNetwork,
     arrivals: tokio::sync::Mutex<mpsc::Receiver<Arrival>>,
     closed: watch::Sender<bool>,
 }
 
-impl Switchboard {
-    fn board(&self) -> MutexGuard<'_, Board> {
+impl MemoryNetwork {
+    fn network(&self) -> MutexGuard<'_, NetworkState> {
         // Ignore poisoning: no code under this lock can panic in the middle of an update.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -85,7 +85,7 @@ impl Switchboard {
     /// replaces any previous endpoint at that address.
     #[must_use]
     pub fn plug(&self, node: NodeId) -> ChannelTransport {
-        self.plug_in(node, Self::peer(node).raft, None)
+        self.attach(node, Self::peer(node).raft, None)
     }
 
     /// Attaches `node` and returns the parts for starting it: `machine`, an in-memory log, the fast
@@ -113,10 +113,10 @@ impl Switchboard {
     /// endpoint at that address. Several endpoints may claim the same node id.
     #[must_use]
     pub fn plug_at(&self, node: NodeId, peer: &Peer) -> ChannelTransport {
-        self.plug_in(node, peer.raft.clone(), Some(peer.directory))
+        self.attach(node, peer.raft.clone(), Some(peer.directory))
     }
 
-    fn plug_in(
+    fn attach(
         &self,
         node: NodeId,
         address: String,
@@ -124,21 +124,21 @@ impl Switchboard {
     ) -> ChannelTransport {
         let (sender, receiver) = mpsc::channel(QUEUE);
         let number = {
-            let mut board = self.board();
-            board.count += 1;
-            let plug = Plug {
-                number: board.count,
+            let mut network = self.network();
+            network.count += 1;
+            let plug = Endpoint {
+                number: network.count,
                 node,
                 directory,
                 arrivals: sender,
             };
-            board.plugs.insert(address.clone(), plug);
-            board.count
+            network.endpoints.insert(address.clone(), plug);
+            network.count
         };
         ChannelTransport {
             node,
             plug: (address, number),
-            board: self.clone(),
+            network: self.clone(),
             arrivals: receiver.into(),
             closed: watch::channel(false).0,
         }
@@ -155,7 +155,7 @@ impl Switchboard {
 
     /// Sets the one-way delay of all subsequent frames.
     pub fn set_latency(&self, latency: Duration) {
-        self.board().latency = latency;
+        self.network().latency = latency;
     }
 
     /// Drops all frames between `a` and `b`, in both directions.
@@ -166,12 +166,17 @@ impl Switchboard {
 
     /// Drops all frames sent from `from` to `to`.
     pub fn cut_one_way(&self, from: NodeId, to: NodeId) {
-        self.board().cut.insert((from, to));
+        self.network().cut.insert((from, to));
     }
 
     /// Partitions `node` from all other nodes.
     pub fn isolate(&self, node: NodeId) {
-        let others: BTreeSet<NodeId> = self.board().plugs.values().map(|plug| plug.node).collect();
+        let others: BTreeSet<NodeId> = self
+            .network()
+            .endpoints
+            .values()
+            .map(|plug| plug.node)
+            .collect();
         for other in others.into_iter().filter(|other| *other != node) {
             self.cut(node, other);
         }
@@ -180,9 +185,9 @@ impl Switchboard {
     /// Heals all partitions and resets the links that lost a frame.
     pub fn heal(&self) {
         let broken: Vec<Arc<Wire>> = {
-            let mut board = self.board();
-            board.cut.clear();
-            let wires = board.wires.iter().filter_map(Weak::upgrade);
+            let mut network = self.network();
+            network.cut.clear();
+            let wires = network.wires.iter().filter_map(Weak::upgrade);
             wires
                 .filter(|wire| wire.broken.load(Ordering::Acquire))
                 .collect()
@@ -193,15 +198,18 @@ impl Switchboard {
     }
 
     fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
-        self.board().cut.contains(&(from, to))
+        self.network().cut.contains(&(from, to))
     }
 
-    fn find(&self, node: Option<NodeId>, peer: &Peer) -> Result<Plug, TransportError> {
-        let board = self.board();
+    fn find(&self, node: Option<NodeId>, peer: &Peer) -> Result<Endpoint, TransportError> {
+        let network = self.network();
         let found = if peer.raft.is_empty() {
-            board.plugs.values().find(|plug| Some(plug.node) == node)
+            network
+                .endpoints
+                .values()
+                .find(|plug| Some(plug.node) == node)
         } else {
-            board.plugs.get(&peer.raft)
+            network.endpoints.get(&peer.raft)
         };
         let plug = found.ok_or_else(|| TransportError::Unreachable {
             address: peer.raft.clone(),
@@ -225,14 +233,14 @@ impl Switchboard {
     }
 
     /// Removes an endpoint, unless it has already been replaced.
-    fn unplug(&self, (address, number): &(String, u64)) {
-        let mut board = self.board();
-        if board
-            .plugs
+    fn detach(&self, (address, number): &(String, u64)) {
+        let mut network = self.network();
+        if network
+            .endpoints
             .get(address)
             .is_some_and(|plug| plug.number == *number)
         {
-            board.plugs.remove(address);
+            network.endpoints.remove(address);
         }
     }
 
@@ -246,15 +254,15 @@ impl Switchboard {
             ended: watch::channel(false).0,
         });
         {
-            let mut board = self.board();
-            board.wires.retain(|wire| wire.strong_count() > 0);
-            board.wires.push(Arc::downgrade(&wire));
+            let mut network = self.network();
+            network.wires.retain(|wire| wire.strong_count() > 0);
+            network.wires.push(Arc::downgrade(&wire));
         }
         let ended = wire.ended.subscribe();
         let sender = ChannelSender {
             frames: sender,
             wire: wire.clone(),
-            board: self.clone(),
+            network: self.clone(),
             lane,
         };
         let receiver = ChannelReceiver {
@@ -268,7 +276,7 @@ impl Switchboard {
 
 fn unreachable(node: NodeId, kind: io::ErrorKind) -> TransportError {
     TransportError::Unreachable {
-        address: Switchboard::peer(node).raft,
+        address: MemoryNetwork::peer(node).raft,
         source: kind.into(),
     }
 }
@@ -284,14 +292,14 @@ impl Transport for ChannelTransport {
         if *self.closed.borrow() {
             return Err(TransportError::Closed);
         }
-        let Plug {
+        let Endpoint {
             node: to, arrivals, ..
-        } = self.board.find(node, peer)?;
-        if self.board.is_cut(self.node, to) || self.board.is_cut(to, self.node) {
+        } = self.network.find(node, peer)?;
+        if self.network.is_cut(self.node, to) || self.network.is_cut(to, self.node) {
             return Err(unreachable(to, io::ErrorKind::TimedOut));
         }
-        let (sender, far_receiver) = self.board.wire(self.node, to, lane);
-        let (far_sender, receiver) = self.board.wire(to, self.node, lane);
+        let (sender, far_receiver) = self.network.wire(self.node, to, lane);
+        let (far_sender, receiver) = self.network.wire(to, self.node, lane);
         let arrival = (self.node, lane, link(far_sender, far_receiver));
         let refused = |_| unreachable(to, io::ErrorKind::ConnectionRefused);
         arrivals.send(arrival).await.map_err(refused)?;
@@ -310,10 +318,10 @@ impl Transport for ChannelTransport {
 
     fn close(&self) {
         self.closed.send_replace(true);
-        self.board.unplug(&self.plug);
+        self.network.detach(&self.plug);
         let wires: Vec<Arc<Wire>> = {
-            let board = self.board.board();
-            let wires = board.wires.iter().filter_map(Weak::upgrade);
+            let network = self.network.network();
+            let wires = network.wires.iter().filter_map(Weak::upgrade);
             wires
                 .filter(|wire| wire.from == self.node || wire.to == self.node)
                 .collect()
@@ -334,7 +342,7 @@ fn link(sender: ChannelSender, receiver: ChannelReceiver) -> Link {
 struct ChannelSender {
     frames: mpsc::Sender<(Instant, Bytes)>,
     wire: Arc<Wire>,
-    board: Switchboard,
+    network: MemoryNetwork,
     lane: Lane,
 }
 
@@ -351,18 +359,18 @@ impl FrameSender for ChannelSender {
         if frame.len() > self.lane.frame_bytes_max() {
             self.wire.ended.send_replace(true);
             return Err(TransportError::Malformed {
-                address: Switchboard::peer(from).raft,
+                address: MemoryNetwork::peer(from).raft,
                 what: format!("a frame of {} bytes", frame.len()),
             });
         }
         if *self.wire.ended.borrow() {
             return Err(unreachable(to, io::ErrorKind::ConnectionReset));
         }
-        if self.wire.broken.load(Ordering::Acquire) || self.board.is_cut(from, to) {
+        if self.wire.broken.load(Ordering::Acquire) || self.network.is_cut(from, to) {
             self.wire.broken.store(true, Ordering::Release);
             return Ok(());
         }
-        let due = Instant::now() + self.board.board().latency;
+        let due = Instant::now() + self.network.network().latency;
         let reset = |_| unreachable(to, io::ErrorKind::ConnectionReset);
         self.frames.send((due, frame)).await.map_err(reset)
     }
@@ -395,7 +403,7 @@ impl FrameReceiver for ChannelReceiver {
 
 impl Drop for ChannelSender {
     fn drop(&mut self) {
-        if self.board.is_cut(self.wire.from, self.wire.to) {
+        if self.network.is_cut(self.wire.from, self.wire.to) {
             self.wire.broken.store(true, Ordering::Release);
         }
     }
@@ -409,8 +417,8 @@ mod tests {
         NodeId::new(id).unwrap()
     }
 
-    async fn pair(board: &Switchboard) -> (ChannelTransport, ChannelTransport, Link, Link) {
-        let (a, b) = (board.plug(node(1)), board.plug(node(2)));
+    async fn pair(network: &MemoryNetwork) -> (ChannelTransport, ChannelTransport, Link, Link) {
+        let (a, b) = (network.plug(node(1)), network.plug(node(2)));
         let near = a
             .connect(Some(node(2)), &Peer::default(), Lane::Control)
             .await
@@ -422,9 +430,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn frames_arrive_in_order_after_their_latency() {
-        let board = Switchboard::default();
-        board.set_latency(Duration::from_millis(5));
-        let (_a, _b, mut near, mut far) = pair(&board).await;
+        let network = MemoryNetwork::default();
+        network.set_latency(Duration::from_millis(5));
+        let (_a, _b, mut near, mut far) = pair(&network).await;
         let begun = Instant::now();
         for byte in 0..3u8 {
             near.sender
@@ -442,9 +450,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn partition_drops_frames_silently_and_healing_resets_the_link() {
-        let board = Switchboard::default();
-        let (a, _b, mut near, mut far) = pair(&board).await;
-        board.isolate(node(2));
+        let network = MemoryNetwork::default();
+        let (a, _b, mut near, mut far) = pair(&network).await;
+        network.isolate(node(2));
         near.sender.send(Bytes::from_static(b"lost")).await.unwrap();
         let silence = tokio::time::timeout(Duration::from_secs(60), far.receiver.receive());
         assert!(silence.await.is_err(), "no frame should arrive");
@@ -452,11 +460,11 @@ mod tests {
             .connect(Some(node(2)), &Peer::default(), Lane::Append)
             .await;
         assert!(refused.is_err());
-        board.heal();
+        network.heal();
         assert!(far.receiver.receive().await.is_err());
         assert!(near.sender.send(Bytes::new()).await.is_err());
         assert!(
-            a.connect(None, &Switchboard::peer(node(2)), Lane::Append)
+            a.connect(None, &MemoryNetwork::peer(node(2)), Lane::Append)
                 .await
                 .is_ok()
         );
@@ -464,15 +472,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn connection_to_the_wrong_node_or_directory_is_rejected() {
-        let board = Switchboard::default();
+        let network = MemoryNetwork::default();
         let peer = |address: &str, directory| Peer {
             raft: address.to_owned(),
             directory: DirectoryId(directory),
             ..Peer::default()
         };
-        let a = board.plug(node(1));
-        let _b = board.plug_at(node(2), &peer("b", 20));
-        let _twin = board.plug_at(node(2), &peer("c", 21));
+        let a = network.plug(node(1));
+        let _b = network.plug_at(node(2), &peer("b", 20));
+        let _twin = network.plug_at(node(2), &peer("c", 21));
         let refused = |error| matches!(error, Some(TransportError::Refused { .. }));
         for (id, at, is_refused) in [
             (Some(node(2)), peer("b", 20), false),
@@ -487,8 +495,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn oversized_frame_ends_the_link() {
-        let board = Switchboard::default();
-        let (_a, _b, mut near, mut far) = pair(&board).await;
+        let network = MemoryNetwork::default();
+        let (_a, _b, mut near, mut far) = pair(&network).await;
         let large = Bytes::from(vec![0; Lane::Control.frame_bytes_max() + 1]);
         assert!(near.sender.send(large).await.is_err());
         assert!(far.receiver.receive().await.is_err());
@@ -496,8 +504,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn closed_transport_neither_accepts_nor_opens_links() {
-        let board = Switchboard::default();
-        let (a, b, _near, mut far) = pair(&board).await;
+        let network = MemoryNetwork::default();
+        let (a, b, _near, mut far) = pair(&network).await;
         b.close();
         assert!(b.accept().await.is_none());
         assert!(far.receiver.receive().await.is_err());

@@ -1,6 +1,6 @@
 //! An in-memory snapshot, which can be both sent and received in chunks.
 
-use crate::{EntryEnd, MachineError, SnapshotSink, SnapshotSource};
+use crate::{AppliedState, MachineError, SnapshotSink, SnapshotSource};
 use bytes::Bytes;
 
 /// The maximum chunk size that [`SnapshotSource`] allows.
@@ -8,17 +8,17 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 /// A snapshot that holds the entire serialized state in memory.
 #[derive(Clone, Debug, Default)]
-pub struct Whole {
+pub struct MemorySnapshot {
     /// The applied state that the snapshot contains.
-    pub end: EntryEnd,
+    pub end: AppliedState,
     /// The serialized state, or the part received so far.
     pub bytes: Vec<u8>,
     /// Number of bytes sent so far.
     pub sent: usize,
 }
 
-impl SnapshotSource for Whole {
-    fn end(&self) -> EntryEnd {
+impl SnapshotSource for MemorySnapshot {
+    fn end(&self) -> AppliedState {
         self.end.clone()
     }
 
@@ -36,8 +36,8 @@ impl SnapshotSource for Whole {
     }
 }
 
-impl SnapshotSink for Whole {
-    fn end(&self) -> EntryEnd {
+impl SnapshotSink for MemorySnapshot {
+    fn end(&self) -> AppliedState {
         self.end.clone()
     }
 
@@ -62,7 +62,7 @@ mod tests {
     #[test]
     fn snapshot_sent_in_chunks_arrives_intact() {
         let bytes: Vec<u8> = (0..600_000u32).map(|n| n.to_le_bytes()[0]).collect();
-        let (mut source, mut sink) = (Whole::default(), Whole::default());
+        let (mut source, mut sink) = (MemorySnapshot::default(), MemorySnapshot::default());
         source.bytes.clone_from(&bytes);
         let mut chunks = 0;
         while let Some(chunk) = source.next().unwrap() {

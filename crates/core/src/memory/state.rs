@@ -1,22 +1,22 @@
 //! An in-memory store that implements items 1, 2, 6 and 7 of the
 //! [`StateMachine`](crate::StateMachine) contract for a state that is small enough to clone.
 
-use crate::{EntryEnd, EntryId, Which};
+use crate::{AppliedState, EntryId, SnapshotKind};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Holds the applied, prepared and durable versions of a state `S`. As with
 /// [`MemoryLog`](super::MemoryLog), "durable" data lasts only as long as the process.
 #[derive(Default)]
-pub struct Ends<S>(Mutex<Inner<S>>);
+pub struct MemoryState<S>(Mutex<Inner<S>>);
 
 #[derive(Default)]
 struct Inner<S> {
-    applied: (S, EntryEnd),
+    applied: (S, AppliedState),
     next: Option<S>,
-    durable: (S, EntryEnd),
+    durable: (S, AppliedState),
 }
 
-impl<S: Clone> Ends<S> {
+impl<S: Clone> MemoryState<S> {
     fn lock(&self) -> MutexGuard<'_, Inner<S>> {
         // Ignore poisoning: a test that hit the assertion in `finish` has already failed.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -38,7 +38,7 @@ impl<S: Clone> Ends<S> {
     /// # Panics
     ///
     /// Panics if an entry is applied twice.
-    pub fn finish(&self, end: EntryEnd) {
+    pub fn finish(&self, end: AppliedState) {
         let mut inner = self.lock();
         assert!(
             end.id > inner.applied.1.id,
@@ -52,20 +52,20 @@ impl<S: Clone> Ends<S> {
 
     /// Returns the applied state.
     #[must_use]
-    pub fn applied(&self) -> EntryEnd {
+    pub fn applied(&self) -> AppliedState {
         self.lock().applied.1.clone()
     }
 
     /// Returns the durable state.
     #[must_use]
-    pub fn durable(&self) -> EntryEnd {
+    pub fn durable(&self) -> AppliedState {
         self.lock().durable.1.clone()
     }
 
     /// Makes the applied state durable, unless it is after `log_durable`. Returns the durable
     /// state.
     #[must_use]
-    pub fn checkpoint(&self, log_durable: EntryId) -> EntryEnd {
+    pub fn checkpoint(&self, log_durable: EntryId) -> AppliedState {
         let mut inner = self.lock();
         if inner.applied.1.id <= Some(log_durable) {
             inner.durable = inner.applied.clone();
@@ -75,17 +75,17 @@ impl<S: Clone> Ends<S> {
 
     /// Returns the selected value and its applied state, or `None` before the first entry.
     #[must_use]
-    pub fn at(&self, which: Which) -> Option<(S, EntryEnd)> {
+    pub fn at(&self, kind: SnapshotKind) -> Option<(S, AppliedState)> {
         let inner = self.lock();
-        let (state, end) = match which {
-            Which::Durable => inner.durable.clone(),
-            Which::Newest => inner.applied.clone(),
+        let (state, end) = match kind {
+            SnapshotKind::Durable => inner.durable.clone(),
+            SnapshotKind::Newest => inner.applied.clone(),
         };
         end.id.is_some().then_some((state, end))
     }
 
     /// Replaces all versions with a received snapshot.
-    pub fn install(&self, state: S, end: EntryEnd) {
+    pub fn install(&self, state: S, end: AppliedState) {
         let mut inner = self.lock();
         inner.next = None;
         inner.applied = (state, end);
@@ -98,44 +98,44 @@ mod tests {
     use super::*;
     use crate::{LogIndex, Term};
 
-    fn end(index: u64) -> EntryEnd {
-        EntryEnd {
+    fn end(index: u64) -> AppliedState {
+        AppliedState {
             id: Some(EntryId {
                 term: Term(1),
                 index: LogIndex(index),
             }),
-            ..EntryEnd::default()
+            ..AppliedState::default()
         }
     }
 
     #[test]
     fn prepared_value_is_invisible_until_finish() {
-        let ends = Ends::<u8>::default();
-        assert_eq!(ends.at(Which::Newest), None);
-        ends.prepare(7);
-        assert_eq!(ends.state(), 0);
-        ends.finish(end(1));
-        ends.finish(end(2));
-        assert_eq!(ends.at(Which::Newest), Some((7, end(2))));
-        assert_eq!(ends.at(Which::Durable), None);
+        let state = MemoryState::<u8>::default();
+        assert_eq!(state.at(SnapshotKind::Newest), None);
+        state.prepare(7);
+        assert_eq!(state.state(), 0);
+        state.finish(end(1));
+        state.finish(end(2));
+        assert_eq!(state.at(SnapshotKind::Newest), Some((7, end(2))));
+        assert_eq!(state.at(SnapshotKind::Durable), None);
     }
 
     #[test]
     fn checkpoint_never_passes_the_durable_log_position() {
-        let ends = Ends::<u8>::default();
-        ends.finish(end(2));
-        let durable = |index| ends.checkpoint(end(index).id.unwrap());
-        assert_eq!(durable(1), EntryEnd::default());
+        let state = MemoryState::<u8>::default();
+        state.finish(end(2));
+        let durable = |index| state.checkpoint(end(index).id.unwrap());
+        assert_eq!(durable(1), AppliedState::default());
         assert_eq!(durable(2), end(2));
-        ends.install(9, end(5));
-        assert_eq!(ends.at(Which::Durable), Some((9, end(5))));
+        state.install(9, end(5));
+        assert_eq!(state.at(SnapshotKind::Durable), Some((9, end(5))));
     }
 
     #[test]
     #[should_panic(expected = "applied once")]
     fn applying_an_entry_twice_panics() {
-        let ends = Ends::<u8>::default();
-        ends.finish(end(2));
-        ends.finish(end(2));
+        let state = MemoryState::<u8>::default();
+        state.finish(end(2));
+        state.finish(end(2));
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 type Event = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
-struct Agenda {
+struct Schedule {
     /// Pending events, ordered by due time and then by the order of the `after` calls.
     events: BTreeMap<(Duration, u64), Event>,
     next: u64,
@@ -22,7 +22,7 @@ struct Agenda {
 /// A timer that follows the clock of the tokio runtime in which it was created.
 pub struct RuntimeTimer {
     start: Instant,
-    agenda: Mutex<Agenda>,
+    schedule: Mutex<Schedule>,
     changed: Notify,
 }
 
@@ -36,7 +36,7 @@ impl RuntimeTimer {
     pub fn begin() -> Arc<Self> {
         let timer = Arc::new(Self {
             start: Instant::now(),
-            agenda: Mutex::default(),
+            schedule: Mutex::default(),
             changed: Notify::new(),
         });
         let own = timer.clone();
@@ -44,13 +44,13 @@ impl RuntimeTimer {
         timer
     }
 
-    fn agenda(&self) -> MutexGuard<'_, Agenda> {
-        self.agenda.lock().unwrap_or_else(PoisonError::into_inner)
+    fn schedule(&self) -> MutexGuard<'_, Schedule> {
+        self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn run(&self) {
         loop {
-            let first = self.agenda().events.keys().next().copied();
+            let first = self.schedule().events.keys().next().copied();
             let Some((due, number)) = first else {
                 self.changed.notified().await;
                 continue;
@@ -63,7 +63,7 @@ impl RuntimeTimer {
                 }
                 continue;
             }
-            let event = self.agenda().events.remove(&(due, number));
+            let event = self.schedule().events.remove(&(due, number));
             event.expect("only this task removes events")();
         }
     }
@@ -76,11 +76,11 @@ impl Timer for RuntimeTimer {
 
     fn after(&self, delay: Duration, event: Event) {
         let due = self.start.elapsed() + delay;
-        let mut agenda = self.agenda();
-        agenda.next += 1;
-        let number = agenda.next;
-        agenda.events.insert((due, number), event);
-        drop(agenda);
+        let mut schedule = self.schedule();
+        schedule.next += 1;
+        let number = schedule.next;
+        schedule.events.insert((due, number), event);
+        drop(schedule);
         self.changed.notify_one();
     }
 }

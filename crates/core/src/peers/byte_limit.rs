@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// One call's share of the byte limit, released on drop.
-pub(crate) struct Held {
+pub(crate) struct ByteReservation {
     all: Arc<AtomicUsize>,
     own: usize,
 }
 
-impl Held {
+impl ByteReservation {
     /// Reserves `own` bytes, or returns `None` if that would exceed `bytes_max`. The reservation
     /// always succeeds if there is no other.
     pub(crate) fn new(all: &Arc<AtomicUsize>, own: usize, bytes_max: usize) -> Option<Self> {
@@ -24,7 +24,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for ByteReservation {
     fn drop(&mut self) {
         self.all.fetch_sub(self.own, Ordering::AcqRel);
     }
@@ -37,13 +37,13 @@ mod tests {
     #[test]
     fn limit_is_enforced_except_for_a_single_large_call() {
         let all = Arc::new(AtomicUsize::new(0));
-        let large = Held::new(&all, 200, 100);
-        assert!(large.is_some() && Held::new(&all, 1, 100).is_none());
+        let large = ByteReservation::new(&all, 200, 100);
+        assert!(large.is_some() && ByteReservation::new(&all, 1, 100).is_none());
         drop(large);
-        let first = Held::new(&all, 60, 100);
-        let second = Held::new(&all, 40, 100);
+        let first = ByteReservation::new(&all, 60, 100);
+        let second = ByteReservation::new(&all, 40, 100);
         assert!(first.is_some() && second.is_some());
-        assert!(Held::new(&all, 1, 100).is_none());
+        assert!(ByteReservation::new(&all, 1, 100).is_none());
         drop((first, second));
         assert_eq!(all.load(Ordering::Acquire), 0);
     }

@@ -28,19 +28,19 @@ pub(crate) enum ChangeRequest {
     /// Promotes or demotes a member.
     Vote { node: NodeId, votes: bool },
     /// Like [`Join`](Self::Join), with credentials.
-    JoinBy {
+    JoinWithCredentials {
         node: NodeId,
         peer: Peer,
         voter: bool,
-        pass: Pass,
+        pass: Credentials,
     },
 }
 
 /// The credentials that a node presents. They may be secret, so `Debug` omits them.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Pass(pub(crate) Bytes);
+pub(crate) struct Credentials(pub(crate) Bytes);
 
-impl fmt::Debug for Pass {
+impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Pass")
     }
@@ -74,9 +74,9 @@ impl ChangeError {
 impl ChangeRequest {
     /// Returns whether `from` may request this change without authorization. A join is checked
     /// against its own credentials, and a node may always remove itself.
-    pub(crate) fn is_open_to(&self, from: NodeId) -> bool {
+    pub(crate) fn needs_no_authorization(&self, from: NodeId) -> bool {
         match self {
-            Self::Join { .. } | Self::JoinBy { .. } => true,
+            Self::Join { .. } | Self::JoinWithCredentials { .. } => true,
             Self::Remove { node } => *node == from,
             Self::Transfer { .. } | Self::Settings { .. } | Self::Vote { .. } => false,
         }

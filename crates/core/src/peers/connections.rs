@@ -11,9 +11,9 @@
 //! passed to [`PeerService::unclaimed`], because it may refer to a resource that has to be
 //! released.
 
-use super::byte_limit::Held;
-use super::wire::{Answer, Ask, Call, Return};
-use super::{AskError, Pass};
+use super::byte_limit::ByteReservation;
+use super::wire::{PeerRequest, PeerResponse, RequestFrame, ResponseFrame};
+use super::{Credentials, PeerError};
 use crate::codec;
 use crate::raft::Tasks;
 use crate::{
@@ -35,7 +35,7 @@ const CONNECT_MAX: Duration = Duration::from_secs(2);
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// Interval at which echo requests and withdrawals are sent while calls are in flight.
-const BEAT: Duration = Duration::from_millis(500);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Bytes of a frame that are reserved for a request's fixed fields.
 const FRAME_MARGIN: usize = 4 << 10;
@@ -43,19 +43,19 @@ const FRAME_MARGIN: usize = 4 << 10;
 /// The call number used for echo requests. Regular calls start at the next number.
 const ECHO: u64 = 0;
 
-type Told = Result<Answer, AskError>;
+type CallResult = Result<PeerResponse, PeerError>;
 
 /// A call that is waiting to be sent.
 struct Outgoing {
-    ask: Ask,
+    request: PeerRequest,
     /// See [`PeerService::voucher`].
     with_pass: bool,
     /// Keeps the call's bytes reserved while it is queued.
-    _held: Arc<Held>,
+    _held: Arc<ByteReservation>,
     /// Set by the link when it sends the call, or by the caller when it withdraws the call,
     /// whichever happens first.
     taken: Arc<AtomicBool>,
-    answer: oneshot::Sender<Told>,
+    response: oneshot::Sender<CallResult>,
 }
 
 /// Handles responses whose caller has stopped waiting.
@@ -66,38 +66,38 @@ struct Unclaimed {
 }
 
 impl Unclaimed {
-    fn tell(&self, from: NodeId, told: Told) {
-        if let Ok(Answer::Opaque(answer)) = told {
+    fn report(&self, from: NodeId, result: CallResult) {
+        if let Ok(PeerResponse::Opaque(response)) = result {
             let service = self.service.clone();
             self.tasks
-                .spawn(async move { service.unclaimed(from, answer).await });
+                .spawn(async move { service.unclaimed(from, response).await });
         }
     }
 }
 
 struct Caller<'a> {
     node: NodeId,
-    answer: oneshot::Receiver<Told>,
+    response: oneshot::Receiver<CallResult>,
     unclaimed: &'a Unclaimed,
 }
 
 impl Drop for Caller<'_> {
     fn drop(&mut self) {
-        self.answer.close();
+        self.response.close();
         // The response may have arrived just as the caller stopped waiting.
-        if let Ok(told) = self.answer.try_recv() {
-            self.unclaimed.tell(self.node, told);
+        if let Ok(result) = self.response.try_recv() {
+            self.unclaimed.report(self.node, result);
         }
     }
 }
 
-struct Line {
+struct Connection {
     peer: Peer,
     queue: mpsc::Sender<Outgoing>,
 }
 
 /// The calling side of the client lane.
-pub(crate) struct Lines {
+pub(crate) struct Connections {
     transport: Arc<dyn Transport>,
     tasks: Tasks,
     unclaimed: Unclaimed,
@@ -106,10 +106,10 @@ pub(crate) struct Lines {
     /// Maximum total size in bytes of all outstanding calls.
     bytes_max: usize,
     bytes: Arc<AtomicUsize>,
-    lines: Mutex<BTreeMap<NodeId, Line>>,
+    connections: Mutex<BTreeMap<NodeId, Connection>>,
 }
 
-impl Lines {
+impl Connections {
     pub(crate) fn new(
         transport: Arc<dyn Transport>,
         service: Arc<dyn PeerService>,
@@ -127,7 +127,7 @@ impl Lines {
             calls_max: settings.client_calls_max,
             bytes_max: settings.client_bytes_max,
             bytes: Arc::default(),
-            lines: Mutex::default(),
+            connections: Mutex::default(),
         }
     }
 
@@ -136,124 +136,131 @@ impl Lines {
         &self,
         node: NodeId,
         peer: &Peer,
-        ask: Ask,
+        request: PeerRequest,
         with_pass: bool,
         deadline: Instant,
-    ) -> Told {
-        fits(ask.bytes())?;
-        let held = Held::new(&self.bytes, ask.bytes(), self.bytes_max);
-        let held = Arc::new(held.ok_or(AskError::Overloaded { node })?);
+    ) -> CallResult {
+        check_size(request.bytes())?;
+        let held = ByteReservation::new(&self.bytes, request.bytes(), self.bytes_max);
+        let held = Arc::new(held.ok_or(PeerError::Overloaded { node })?);
         let since = Instant::now();
         let taken = Arc::new(AtomicBool::new(false));
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         let outgoing = Outgoing {
-            ask,
+            request,
             with_pass,
             _held: held.clone(),
             taken: taken.clone(),
-            answer: sender,
+            response: sender,
         };
         let queued = self.queue(node, peer).try_send(outgoing);
         queued.map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => AskError::Overloaded { node },
-            mpsc::error::TrySendError::Closed(_) => AskError::Stopped,
+            mpsc::error::TrySendError::Full(_) => PeerError::Overloaded { node },
+            mpsc::error::TrySendError::Closed(_) => PeerError::Stopped,
         })?;
         let mut caller = Caller {
             node,
-            answer,
+            response,
             unclaimed: &self.unclaimed,
         };
-        let told = match tokio::time::timeout_at(deadline, &mut caller.answer).await {
-            Ok(Ok(told)) => checked(node, told),
+        let result = match tokio::time::timeout_at(deadline, &mut caller.response).await {
+            Ok(Ok(result)) => check_response(node, result),
             ended => {
                 let sent = taken.swap(true, Ordering::AcqRel);
-                Err(unanswered(node, sent, ended.is_ok(), since.elapsed()))
+                Err(no_response_error(
+                    node,
+                    sent,
+                    ended.is_ok(),
+                    since.elapsed(),
+                ))
             }
         };
         drop(held);
-        told
+        result
     }
 
-    fn lines(&self) -> MutexGuard<'_, BTreeMap<NodeId, Line>> {
+    fn connections(&self) -> MutexGuard<'_, BTreeMap<NodeId, Connection>> {
         // Ignore poisoning: this lock only guards simple map operations.
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
+        self.connections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the queue for calls to `node`. Creates a new connection if the node's address has
     /// changed.
     fn queue(&self, node: NodeId, peer: &Peer) -> mpsc::Sender<Outgoing> {
-        let mut lines = self.lines();
-        if let Some(line) = lines.get(&node)
-            && line.peer == *peer
+        let mut connections = self.connections();
+        if let Some(connection) = connections.get(&node)
+            && connection.peer == *peer
         {
-            return line.queue.clone();
+            return connection.queue.clone();
         }
         let (queue, receiver) = mpsc::channel(self.calls_max);
-        let far = Far {
+        let task = ConnectionTask {
             node,
             peer: peer.clone(),
             transport: self.transport.clone(),
             unclaimed: self.unclaimed.clone(),
             calls_max: self.calls_max,
         };
-        self.tasks.spawn(far.run(receiver));
-        let line = Line {
+        self.tasks.spawn(task.run(receiver));
+        let connection = Connection {
             peer: peer.clone(),
             queue: queue.clone(),
         };
-        lines.insert(node, line);
+        connections.insert(node, connection);
         queue
     }
 }
 
 /// Returns the error for a call without a response, given whether it was `sent` and whether the
 /// connection task has `ended`.
-fn unanswered(node: NodeId, sent: bool, ended: bool, waited: Duration) -> AskError {
+fn no_response_error(node: NodeId, sent: bool, ended: bool, waited: Duration) -> PeerError {
     match (sent, ended) {
-        (true, true) => AskError::Lost {
+        (true, true) => PeerError::Lost {
             node,
             cause: "this node is stopping".to_owned(),
         },
-        (true, false) => AskError::Timeout { node, waited },
-        (false, true) => AskError::Stopped,
-        (false, false) => AskError::Unreachable {
+        (true, false) => PeerError::Timeout { node, waited },
+        (false, true) => PeerError::Stopped,
+        (false, false) => PeerError::Unreachable {
             node,
             cause: format!("no connection within {waited:?}"),
         },
     }
 }
 
-fn fits(bytes: usize) -> Result<(), AskError> {
+fn check_size(bytes: usize) -> Result<(), PeerError> {
     let limit = Lane::Client.frame_bytes_max() - FRAME_MARGIN;
     if bytes <= limit {
         return Ok(());
     }
-    Err(AskError::TooLarge {
+    Err(PeerError::TooLarge {
         bytes: bytes as u64,
         limit_bytes: limit as u64,
     })
 }
 
-fn checked(node: NodeId, told: Told) -> Told {
-    match told? {
-        Answer::Overloaded => Err(AskError::Overloaded { node }),
-        Answer::TooLarge { bytes } => Err(AskError::AnswerTooLarge { node, bytes }),
-        answer => Ok(answer),
+fn check_response(node: NodeId, result: CallResult) -> CallResult {
+    match result? {
+        PeerResponse::Overloaded => Err(PeerError::Overloaded { node }),
+        PeerResponse::TooLarge { bytes } => Err(PeerError::AnswerTooLarge { node, bytes }),
+        response => Ok(response),
     }
 }
 
 /// Replaces a response that does not fit in a frame with `TooLarge`.
-pub(crate) fn fitting(answer: Answer) -> Answer {
-    match fits(answer.bytes()) {
-        Ok(()) => answer,
-        Err(_) => Answer::TooLarge {
-            bytes: answer.bytes() as u64,
+pub(crate) fn limit_response_size(response: PeerResponse) -> PeerResponse {
+    match check_size(response.bytes()) {
+        Ok(()) => response,
+        Err(_) => PeerResponse::TooLarge {
+            bytes: response.bytes() as u64,
         },
     }
 }
 
 /// The task that manages the link to one peer.
-struct Far {
+struct ConnectionTask {
     node: NodeId,
     peer: Peer,
     transport: Arc<dyn Transport>,
@@ -261,11 +268,11 @@ struct Far {
     calls_max: usize,
 }
 
-impl Far {
+impl ConnectionTask {
     /// Sends queued calls until the queue is closed.
     async fn run(self, mut queue: mpsc::Receiver<Outgoing>) {
         while let Some(first) = queue.recv().await {
-            if first.answer.is_closed() {
+            if first.response.is_closed() {
                 continue;
             }
             match self.connect().await {
@@ -291,51 +298,51 @@ impl Far {
     }
 
     fn unreachable(&self, outgoing: Outgoing, cause: &str) {
-        let error = AskError::Unreachable {
+        let error = PeerError::Unreachable {
             node: self.node,
             cause: cause.to_owned(),
         };
-        outgoing.answer.send(Err(error)).ok();
+        outgoing.response.send(Err(error)).ok();
     }
 
     /// Uses one link until it fails, and then fails all calls in flight as lost.
     async fn session(&self, link: Link, first: Outgoing, queue: &mut mpsc::Receiver<Outgoing>) {
         let session = Session {
-            far: self,
+            task: self,
             slots: Semaphore::new(self.calls_max),
             pending: Mutex::default(),
-            heard: AtomicU64::new(0),
+            frames_received: AtomicU64::new(0),
         };
         let cause = tokio::select! {
             biased;
             cause = session.read(link.receiver) => cause,
             cause = session.write(link.sender, first, queue) => cause,
-            cause = session.silence() => cause,
+            cause = session.detect_silence() => cause,
         };
         let node = self.node;
         tracing::debug!(%node, %cause, "a client link closed");
         let pending = std::mem::take(&mut *session.pending());
-        for Pending { answer, .. } in pending.into_values() {
+        for Pending { response, .. } in pending.into_values() {
             let cause = cause.clone();
-            answer.send(Err(AskError::Lost { node, cause })).ok();
+            response.send(Err(PeerError::Lost { node, cause })).ok();
         }
     }
 }
 
 /// A call that was sent and is waiting for its response.
 struct Pending {
-    answer: oneshot::Sender<Told>,
+    response: oneshot::Sender<CallResult>,
     withdrawn: bool,
 }
 
 /// One open link.
 struct Session<'a> {
-    far: &'a Far,
+    task: &'a ConnectionTask,
     /// One permit for each call that may be in flight.
     slots: Semaphore,
     pending: Mutex<BTreeMap<u64, Pending>>,
     /// Number of frames received.
-    heard: AtomicU64,
+    frames_received: AtomicU64,
 }
 
 impl Session<'_> {
@@ -344,7 +351,7 @@ impl Session<'_> {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn waits(&self) -> bool {
+    fn has_pending(&self) -> bool {
         !self.pending().is_empty()
     }
 
@@ -356,8 +363,8 @@ impl Session<'_> {
                 Ok(None) => return "closed by the peer".to_owned(),
                 Err(error) => return error.to_string(),
             };
-            self.heard.fetch_add(1, Ordering::Relaxed);
-            let Return { number, answer } = match codec::decode(&frame) {
+            self.frames_received.fetch_add(1, Ordering::Relaxed);
+            let ResponseFrame { number, response } = match codec::decode(&frame) {
                 Ok(returned) => returned,
                 Err(error) => return error.to_string(),
             };
@@ -368,8 +375,8 @@ impl Session<'_> {
                 return format!("received a response to unknown call {number}");
             };
             self.slots.add_permits(1);
-            if let Err(told) = caller.answer.send(Ok(answer)) {
-                self.far.unclaimed.tell(self.far.node, told);
+            if let Err(result) = caller.response.send(Ok(response)) {
+                self.task.unclaimed.report(self.task.node, result);
             }
         }
     }
@@ -383,10 +390,11 @@ impl Session<'_> {
     ) -> String {
         let mut next = Some(first);
         let mut number = ECHO;
-        let mut beat = tokio::time::interval_at(Instant::now() + BEAT, BEAT);
-        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut keepalive =
+            tokio::time::interval_at(Instant::now() + KEEPALIVE_INTERVAL, KEEPALIVE_INTERVAL);
+        keepalive.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // The keepalive timer is disabled while no calls are in flight.
-        let mut rests = false;
+        let mut is_idle = false;
         let mut presented = Bytes::new();
         loop {
             let outgoing = match next.take() {
@@ -401,7 +409,7 @@ impl Session<'_> {
                 None => tokio::select! {
                     biased;
                     // Poll the timer first, so that a steady stream of calls cannot starve it.
-                    _ = beat.tick(), if !rests => None,
+                    _ = keepalive.tick(), if !is_idle => None,
                     outgoing = self.take(queue) => match outgoing {
                         Some(outgoing) => Some(outgoing),
                         None => return "this node is stopping".to_owned(),
@@ -410,19 +418,19 @@ impl Session<'_> {
             };
             let calls = match outgoing {
                 Some(outgoing) => {
-                    if std::mem::take(&mut rests) {
-                        beat.reset();
+                    if std::mem::take(&mut is_idle) {
+                        keepalive.reset();
                     }
                     number += 1;
                     let voucher = self.voucher(&outgoing, &mut presented);
                     voucher
                         .into_iter()
-                        .chain(self.noted(number, outgoing))
+                        .chain(self.register_pending(number, outgoing))
                         .collect()
                 }
                 None => {
-                    rests = !self.waits();
-                    self.beat()
+                    is_idle = !self.has_pending();
+                    self.keepalive()
                 }
             };
             for call in calls {
@@ -434,37 +442,45 @@ impl Session<'_> {
     }
 
     /// The voucher to send before `outgoing`, unless it is the one last `presented` on this link.
-    fn voucher(&self, outgoing: &Outgoing, presented: &mut Bytes) -> Option<Call> {
-        if !outgoing.ask.may_change() {
+    fn voucher(&self, outgoing: &Outgoing, presented: &mut Bytes) -> Option<RequestFrame> {
+        if !outgoing.request.may_change() {
             return None;
         }
-        let service = &self.far.unclaimed.service;
-        let voucher = service.voucher(self.far.node, outgoing.with_pass);
+        let service = &self.task.unclaimed.service;
+        let voucher = service.voucher(self.task.node, outgoing.with_pass);
         if voucher == *presented {
             return None;
         }
         presented.clone_from(&voucher);
-        let ask = Ask::Voucher(Pass(voucher));
-        Some(Call { number: ECHO, ask })
+        let request = PeerRequest::Voucher(Credentials(voucher));
+        Some(RequestFrame {
+            number: ECHO,
+            request,
+        })
     }
 
     /// Returns the keepalive frames to send: an echo request and any withdrawals.
-    fn beat(&self) -> Vec<Call> {
-        let (number, waits, calls) = (ECHO, self.waits(), self.forsaken());
-        let withdraw = (!calls.is_empty()).then_some(Ask::Withdraw { calls });
-        let asks = waits.then_some(Ask::Echo).into_iter().chain(withdraw);
-        asks.map(|ask| Call { number, ask }).collect()
+    fn keepalive(&self) -> Vec<RequestFrame> {
+        let (number, waits, calls) = (ECHO, self.has_pending(), self.abandoned_calls());
+        let withdraw = (!calls.is_empty()).then_some(PeerRequest::Withdraw { calls });
+        let requests = waits
+            .then_some(PeerRequest::Echo)
+            .into_iter()
+            .chain(withdraw);
+        requests
+            .map(|request| RequestFrame { number, request })
+            .collect()
     }
 
     /// Returns the calls whose callers have stopped waiting. Each call is returned only once.
-    fn forsaken(&self) -> Vec<u64> {
+    fn abandoned_calls(&self) -> Vec<u64> {
         let mut pending = self.pending();
-        let gone = |(number, call): (&u64, &mut Pending)| {
-            let told = call.withdrawn || !call.answer.is_closed();
-            call.withdrawn |= !told;
-            (!told).then_some(*number)
+        let abandoned = |(number, call): (&u64, &mut Pending)| {
+            let skip = call.withdrawn || !call.response.is_closed();
+            call.withdrawn |= !skip;
+            (!skip).then_some(*number)
         };
-        pending.iter_mut().filter_map(gone).collect()
+        pending.iter_mut().filter_map(abandoned).collect()
     }
 
     /// Waits for a free in-flight slot and the next queued call.
@@ -480,27 +496,32 @@ impl Session<'_> {
     }
 
     /// Registers a call as pending and returns its frame, or `None` if the caller has withdrawn it.
-    fn noted(&self, number: u64, outgoing: Outgoing) -> Option<Call> {
+    fn register_pending(&self, number: u64, outgoing: Outgoing) -> Option<RequestFrame> {
         let Outgoing {
-            ask, taken, answer, ..
+            request,
+            taken,
+            response,
+            ..
         } = outgoing;
-        if answer.is_closed() || taken.swap(true, Ordering::AcqRel) {
+        if response.is_closed() || taken.swap(true, Ordering::AcqRel) {
             self.slots.add_permits(1);
             return None;
         }
         let pending = Pending {
-            answer,
+            response,
             withdrawn: false,
         };
         self.pending().insert(number, pending);
-        Some(Call { number, ask })
+        Some(RequestFrame { number, request })
     }
 
     /// Returns when calls were in flight for a whole period in which no frame was received.
-    async fn silence(&self) -> String {
+    async fn detect_silence(&self) -> String {
         let mut before = None;
         loop {
-            let now = self.waits().then(|| self.heard.load(Ordering::Relaxed));
+            let now = self
+                .has_pending()
+                .then(|| self.frames_received.load(Ordering::Relaxed));
             if now.is_some() && now == before {
                 return format!("nothing was received for {SILENCE_MAX:?}");
             }

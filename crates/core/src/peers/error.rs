@@ -6,7 +6,7 @@ use std::time::Duration;
 /// An error from [`Member::call_peer`](crate::Member::call_peer).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum AskError {
+pub enum PeerError {
     /// The request was not delivered, because there was no link to the member.
     #[error("can't reach node {node}: {cause}")]
     Unreachable {
@@ -65,7 +65,7 @@ pub enum AskError {
     Stopped,
 }
 
-impl AskError {
+impl PeerError {
     /// Returns whether the request can be retried.
     #[must_use]
     pub const fn retry(&self) -> Retry {

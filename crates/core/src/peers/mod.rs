@@ -29,21 +29,21 @@ mod node_info;
 mod one_shot;
 mod wire;
 
-pub(crate) use byte_limit::Held;
-pub(crate) use change::{ChangeError, ChangeRequest, HOPS_MAX, Pass};
-pub(crate) use connections::fitting;
-pub(crate) use node_info::{Bearing, Greeting, Terms};
-pub(crate) use one_shot::{Visit, VisitError, ask_at};
-pub(crate) use wire::{Answer, Ask, Call, Evidence, Return};
+pub(crate) use byte_limit::ByteReservation;
+pub(crate) use change::{ChangeError, ChangeRequest, Credentials, HOPS_MAX};
+pub(crate) use connections::limit_response_size;
+pub(crate) use node_info::{BootstrapConfig, ElectionState, NodeInfo};
+pub(crate) use one_shot::{OneShotClient, OneShotError, call_address};
+pub(crate) use wire::{ChecksumReport, PeerRequest, PeerResponse, RequestFrame, ResponseFrame};
 
 pub use describe::{describe_entry, describe_frame};
-pub use error::AskError;
+pub use error::PeerError;
 
 use crate::raft::{Raft, Tasks};
 use crate::{NodeId, StateMachine};
 use async_trait::async_trait;
 use bytes::Bytes;
-use connections::Lines;
+use connections::Connections;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -52,7 +52,7 @@ use tokio::time::Instant;
 #[async_trait]
 pub trait PeerService: Send + Sync {
     /// Handles a request from the member `from`. The future is dropped if `from` stops waiting.
-    async fn call(&self, from: NodeId, ask: Bytes) -> Bytes;
+    async fn call(&self, from: NodeId, request: Bytes) -> Bytes;
 
     /// Returns the credentials that this node presents to join a cluster, which the leader checks
     /// with [`admits`](Self::admits). Empty bytes mean no credentials.
@@ -88,15 +88,15 @@ pub trait PeerService: Send + Sync {
 
     /// Called instead of [`call`](Self::call) if `from` isn't a voter. Only the application knows
     /// which of its own requests need [authorization](Self::authorize).
-    async fn call_from_non_voter(&self, from: NodeId, voucher: Bytes, ask: Bytes) -> Bytes {
+    async fn call_from_non_voter(&self, from: NodeId, voucher: Bytes, request: Bytes) -> Bytes {
         let _ = voucher;
-        self.call(from, ask).await
+        self.call(from, request).await
     }
 
     /// Handles a response from `from` that arrived after its caller had stopped waiting, so that
     /// any resource that it refers to can be released.
-    async fn unclaimed(&self, from: NodeId, answer: Bytes) {
-        let _ = (from, answer);
+    async fn unclaimed(&self, from: NodeId, response: Bytes) {
+        let _ = (from, response);
     }
 }
 
@@ -106,7 +106,7 @@ pub struct NoPeerService;
 
 #[async_trait]
 impl PeerService for NoPeerService {
-    async fn call(&self, _from: NodeId, _ask: Bytes) -> Bytes {
+    async fn call(&self, _from: NodeId, _request: Bytes) -> Bytes {
         Bytes::new()
     }
 }
@@ -114,28 +114,30 @@ impl PeerService for NoPeerService {
 /// The client for calls to other members.
 pub(crate) struct Peers<M: StateMachine> {
     raft: Raft<M>,
-    lines: Lines,
+    connections: Connections,
 }
 
 impl<M: StateMachine> Peers<M> {
     pub(crate) fn new(raft: Raft<M>, service: Arc<dyn PeerService>, tasks: Tasks) -> Self {
         let transport = raft.shared.transport.clone();
-        let lines = Lines::new(transport, service, tasks, &raft.state().settings);
-        Self { raft, lines }
+        let connections = Connections::new(transport, service, tasks, &raft.state().settings);
+        Self { raft, connections }
     }
 
     /// Sends a request to a member of Raft's effective membership.
     pub(crate) async fn call(
         &self,
         node: NodeId,
-        ask: Ask,
+        request: PeerRequest,
         deadline: Instant,
-    ) -> Result<Answer, AskError> {
+    ) -> Result<PeerResponse, PeerError> {
         let Some(peer) = self.raft.peer(node) else {
             let cause = "it is not a member".to_owned();
-            return Err(AskError::Unreachable { node, cause });
+            return Err(PeerError::Unreachable { node, cause });
         };
         let with_pass = !self.raft.is_voter(self.raft.node()) && self.raft.is_voter(node);
-        self.lines.call(node, &peer, ask, with_pass, deadline).await
+        self.connections
+            .call(node, &peer, request, with_pass, deadline)
+            .await
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A member's election state, reported to another member that cannot find a leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Bearing {
+pub(crate) struct ElectionState {
     pub term: Term,
     /// The candidate that the member voted for in `term`.
     pub votes_for: Option<NodeId>,
@@ -20,7 +20,7 @@ pub(crate) struct Bearing {
 
 /// The configuration that a node was started with. Founding members must agree on it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Terms {
+pub(crate) struct BootstrapConfig {
     pub peer: Peer,
     pub mode: String,
     pub settings: Bytes,
@@ -31,7 +31,7 @@ pub(crate) struct Terms {
 
 /// A node's identity and its view of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Greeting {
+pub(crate) struct NodeInfo {
     pub node: NodeId,
     pub directory: DirectoryId,
     /// Whether the node's log is empty.
@@ -46,12 +46,12 @@ pub(crate) struct Greeting {
     pub members: BTreeMap<NodeId, Peer>,
     pub members_at: Option<EntryId>,
     /// `None` until the node has been given its bootstrap plan.
-    pub terms: Option<Terms>,
+    pub config: Option<BootstrapConfig>,
 }
 
-impl Greeting {
+impl NodeInfo {
     /// Returns whether the node is part of a cluster.
-    pub(crate) fn belongs(&self) -> bool {
+    pub(crate) fn is_in_cluster(&self) -> bool {
         !self.empty || !self.members.is_empty()
     }
 }

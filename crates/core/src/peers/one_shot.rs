@@ -4,67 +4,81 @@
 //! cannot use the persistent links of `connections`, which are tied to known members.
 
 use crate::codec::{self, CodecError};
-use crate::peers::{Answer, Ask, Call, Return};
+use crate::peers::{PeerRequest, PeerResponse, RequestFrame, ResponseFrame};
 use crate::{Lane, Link, Peer, Transport, TransportError};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// An error from a request to an address.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum VisitError {
+pub(crate) enum OneShotError {
     #[error(transparent)]
     Transport(#[from] TransportError),
     #[error("invalid response: {0}")]
     Codec(#[from] CodecError),
     #[error("the peer closed the connection; it may be stopping or running an older release")]
-    Ended,
+    Closed,
     #[error("no response within {0:?}")]
-    Late(Duration),
+    Timeout(Duration),
     #[error("unexpected response")]
     Mismatch,
 }
 
 /// Sends one request to the node at `address`.
-pub(crate) async fn ask_at(
+pub(crate) async fn call_address(
     transport: &dyn Transport,
     address: &str,
-    ask: Ask,
+    request: PeerRequest,
     deadline: Instant,
-) -> Result<Answer, VisitError> {
+) -> Result<PeerResponse, OneShotError> {
     let since = Instant::now();
-    let exchange = async { Visit::to(transport, address).await?.ask(ask).await };
+    let exchange = async {
+        OneShotClient::connect(transport, address)
+            .await?
+            .call(request)
+            .await
+    };
     let exchange = tokio::time::timeout_at(deadline, exchange);
-    let late = |_| VisitError::Late(since.elapsed());
+    let late = |_| OneShotError::Timeout(since.elapsed());
     exchange.await.map_err(late)?
 }
 
 /// A link to the node at an address.
-pub(crate) struct Visit {
+pub(crate) struct OneShotClient {
     link: Link,
-    asked: u64,
+    calls_sent: u64,
 }
 
-impl Visit {
-    pub(crate) async fn to(transport: &dyn Transport, address: &str) -> Result<Self, VisitError> {
+impl OneShotClient {
+    pub(crate) async fn connect(
+        transport: &dyn Transport,
+        address: &str,
+    ) -> Result<Self, OneShotError> {
         let peer = Peer {
             raft: address.to_owned(),
             ..Peer::default()
         };
         let link = transport.connect(None, &peer, Lane::Client).await?;
-        Ok(Self { link, asked: 0 })
+        Ok(Self {
+            link,
+            calls_sent: 0,
+        })
     }
 
-    pub(crate) async fn ask(&mut self, ask: Ask) -> Result<Answer, VisitError> {
-        self.asked += 1;
-        let number = self.asked;
-        let call = codec::encode(&Call { number, ask });
+    pub(crate) async fn call(
+        &mut self,
+        request: PeerRequest,
+    ) -> Result<PeerResponse, OneShotError> {
+        self.calls_sent += 1;
+        let number = self.calls_sent;
+        let call = codec::encode(&RequestFrame { number, request });
         self.link.sender.send(call).await?;
         let frame = self.link.receiver.receive().await?;
-        let returned: Return = codec::decode(&frame.ok_or(VisitError::Ended)?)?;
+        let returned: ResponseFrame = codec::decode(&frame.ok_or(OneShotError::Closed)?)?;
         if returned.number == number {
-            Ok(returned.answer)
+            Ok(returned.response)
         } else {
-            Err(VisitError::Mismatch)
+            Err(OneShotError::Mismatch)
         }
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Add new variants only at the end. A member that receives an unknown request closes the link.
 
-use crate::peers::{Bearing, ChangeError, ChangeRequest, Greeting, Pass};
+use crate::peers::{ChangeError, ChangeRequest, Credentials, ElectionState, NodeInfo};
 use crate::state::Key;
 use crate::{EntryId, LogIndex, Peer, ReadError, WriteError};
 use bytes::Bytes;
@@ -15,22 +15,22 @@ const BATCH_ITEM_BYTES: usize = 256;
 
 /// A request with its call number.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Call {
+pub(crate) struct RequestFrame {
     /// Chosen by the caller, and unique among the calls in flight on a link.
     pub number: u64,
-    pub ask: Ask,
+    pub request: PeerRequest,
 }
 
 /// The response to the call with this number.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Return {
+pub(crate) struct ResponseFrame {
     pub number: u64,
-    pub answer: Answer,
+    pub response: PeerResponse,
 }
 
 /// A request between members.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Ask {
+pub(crate) enum PeerRequest {
     /// A liveness check.
     Echo,
     /// Asks the leader to propose an encoded client request. The receiver never forwards it again.
@@ -47,7 +47,7 @@ pub(crate) enum Ask {
     /// An application request.
     Opaque(Bytes),
     /// Asks for the receiver's [`NodeInfo`].
-    Greet,
+    GetNodeInfo,
     /// Asks for a cluster change. A receiver that is not the leader forwards it if `hops` is not
     /// zero.
     Change {
@@ -65,19 +65,19 @@ pub(crate) enum Ask {
     /// Asks whether the receiver's log has free space, so that it could become the leader.
     Space,
     /// Announces the caller's current address, and asks for the receiver's election state.
-    Meet { peer: Peer },
+    Announce { peer: Peer },
     /// Like `Write`, for several requests that go into one entry, in order.
     WriteBatch {
         writes: Vec<(Bytes, Key)>,
         wait_ms: u64,
     },
     /// The caller's credentials for the following calls on this link. Has no response.
-    Voucher(Pass),
+    Voucher(Credentials),
 }
 
 /// A response to a [`PeerRequest`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Answer {
+pub(crate) enum PeerResponse {
     Echo,
     /// The request was not processed, because too many calls are in flight.
     Overloaded,
@@ -92,10 +92,10 @@ pub(crate) enum Answer {
     Index(Result<EntryId, ReadError>),
     /// An application response.
     Opaque(Bytes),
-    Greeting(Box<Greeting>),
+    NodeInfo(Box<NodeInfo>),
     Changed(Result<(), ChangeError>),
     /// The response to `Compare`.
-    Compared(Evidence),
+    Compared(ChecksumReport),
     /// The response to `Repair`: either the transfer has started, or the reason why it has not.
     Repair(Result<(), String>),
     /// The call was withdrawn before it completed.
@@ -103,14 +103,14 @@ pub(crate) enum Answer {
     /// Whether the log has free space.
     Space(bool),
     /// The response to `Announce`.
-    Met(Bearing),
+    Announced(ElectionState),
     /// The results of the first writes of a batch, each as in `Written`.
     BatchWritten(Vec<Result<(Bytes, EntryId, bool), WriteError>>),
 }
 
 /// A member's report about its state in a checksum comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Evidence {
+pub(crate) struct ChecksumReport {
     /// The checksum after the requested entry, or `None` if it is not known.
     pub checksum: Option<u64>,
     /// Whether the member trusts its own state. An untrusted checksum does not count toward the
@@ -120,7 +120,7 @@ pub(crate) struct Evidence {
     pub engine: u64,
 }
 
-impl Ask {
+impl PeerRequest {
     /// Creates a request for a cluster change that may be forwarded `hops` times.
     pub(crate) fn change(change: ChangeRequest, deadline: Instant, hops: u8) -> Self {
         let left = deadline.saturating_duration_since(Instant::now());
@@ -135,9 +135,13 @@ impl Ask {
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Write { request: bytes, .. } | Self::Opaque(bytes) => bytes.len(),
-            Self::Echo | Self::ReadIndex | Self::Barrier | Self::Greet | Self::Change { .. } => 0,
+            Self::Echo
+            | Self::ReadIndex
+            | Self::Barrier
+            | Self::GetNodeInfo
+            | Self::Change { .. } => 0,
             Self::Compare { .. } | Self::Repair | Self::Withdraw { .. } => 0,
-            Self::Space | Self::Meet { .. } | Self::Voucher(_) => 0,
+            Self::Space | Self::Announce { .. } | Self::Voucher(_) => 0,
             Self::WriteBatch { writes, .. } => {
                 let bytes = |(request, _): &(Bytes, Key)| BATCH_ITEM_BYTES + request.len();
                 writes.iter().map(bytes).sum()
@@ -152,15 +156,17 @@ impl Ask {
             | Self::WriteBatch { .. }
             | Self::Change { .. }
             | Self::Opaque(_) => true,
-            Self::Echo | Self::ReadIndex | Self::Barrier | Self::Greet | Self::Repair => false,
+            Self::Echo | Self::ReadIndex | Self::Barrier | Self::GetNodeInfo | Self::Repair => {
+                false
+            }
             Self::Compare { .. } | Self::Withdraw { .. } | Self::Space => false,
-            Self::Meet { .. } | Self::Voucher(_) => false,
+            Self::Announce { .. } | Self::Voucher(_) => false,
         }
     }
 
     /// Returns whether the request is cancelled when its caller stops waiting. A cluster change
     /// continues, and the caller can check its result later.
-    pub(crate) fn ends_with_caller(&self) -> bool {
+    pub(crate) fn is_cancellable(&self) -> bool {
         matches!(
             self,
             Self::Write { .. }
@@ -172,7 +178,7 @@ impl Ask {
     }
 }
 
-impl Answer {
+impl PeerResponse {
     /// Returns the approximate payload size in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match self {
@@ -189,18 +195,26 @@ impl Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peers::Terms;
+    use crate::peers::BootstrapConfig;
     use crate::state::keys::KeyKind;
     use crate::{ClusterId, DirectoryId, NodeId, Term, codec};
     use proptest::prelude::*;
     use std::time::Duration;
 
-    fn asked(ask: Ask) -> Vec<u8> {
-        codec::encode(&Call { number: 9, ask }).to_vec()
+    fn encode_request(message: PeerRequest) -> Vec<u8> {
+        codec::encode(&RequestFrame {
+            number: 9,
+            request: message,
+        })
+        .to_vec()
     }
 
-    fn answered(answer: Answer) -> Vec<u8> {
-        codec::encode(&Return { number: 9, answer }).to_vec()
+    fn encode_response(response: PeerResponse) -> Vec<u8> {
+        codec::encode(&ResponseFrame {
+            number: 9,
+            response,
+        })
+        .to_vec()
     }
 
     fn node() -> NodeId {
@@ -219,10 +233,10 @@ mod tests {
     #[test]
     fn request_encoding_is_stable() {
         let request = Bytes::from_static(b"ab");
-        let opaque = Ask::Opaque(request.clone());
-        assert_eq!(asked(Ask::Echo), b"\x01\x09\x00");
+        let opaque = PeerRequest::Opaque(request.clone());
+        assert_eq!(encode_request(PeerRequest::Echo), b"\x01\x09\x00");
         let write = |key| {
-            asked(Ask::Write {
+            encode_request(PeerRequest::Write {
                 request: request.clone(),
                 key,
                 wait_ms: 1000,
@@ -248,27 +262,30 @@ mod tests {
             write(of_gateway),
             b"\x01\x09\x01\x02ab\x01\x01k\x05\x06\x01\x01r\xfb\xe8\x03"
         );
-        let compare = Ask::Compare {
+        let compare = PeerRequest::Compare {
             index: LogIndex(4),
             checksum: 5,
         };
-        assert_eq!(asked(compare), b"\x01\x09\x07\x04\x05");
-        assert_eq!(asked(Ask::Repair), b"\x01\x09\x08");
+        assert_eq!(encode_request(compare), b"\x01\x09\x07\x04\x05");
+        assert_eq!(encode_request(PeerRequest::Repair), b"\x01\x09\x08");
         let calls = vec![1, 2];
-        assert_eq!(asked(Ask::Withdraw { calls }), b"\x01\x09\x09\x02\x01\x02");
-        assert_eq!(asked(Ask::Space), b"\x01\x09\x0a");
         assert_eq!(
-            asked(Ask::Meet { peer: peer() }),
+            encode_request(PeerRequest::Withdraw { calls }),
+            b"\x01\x09\x09\x02\x01\x02"
+        );
+        assert_eq!(encode_request(PeerRequest::Space), b"\x01\x09\x0a");
+        assert_eq!(
+            encode_request(PeerRequest::Announce { peer: peer() }),
             b"\x01\x09\x0b\x03a:1\x03b:2\x08"
         );
-        let voucher = Ask::Voucher(Pass(request.clone()));
-        assert_eq!(asked(voucher), b"\x01\x09\x0d\x02ab");
-        assert_eq!(asked(Ask::ReadIndex), b"\x01\x09\x02");
-        assert_eq!(asked(Ask::Barrier), b"\x01\x09\x03");
-        assert_eq!(asked(opaque), b"\x01\x09\x04\x02ab");
-        assert_eq!(asked(Ask::Greet), b"\x01\x09\x05");
+        let voucher = PeerRequest::Voucher(Credentials(request.clone()));
+        assert_eq!(encode_request(voucher), b"\x01\x09\x0d\x02ab");
+        assert_eq!(encode_request(PeerRequest::ReadIndex), b"\x01\x09\x02");
+        assert_eq!(encode_request(PeerRequest::Barrier), b"\x01\x09\x03");
+        assert_eq!(encode_request(opaque), b"\x01\x09\x04\x02ab");
+        assert_eq!(encode_request(PeerRequest::GetNodeInfo), b"\x01\x09\x05");
         let change = |change| {
-            asked(Ask::Change {
+            encode_request(PeerRequest::Change {
                 change,
                 wait_ms: 5,
                 hops: 255,
@@ -284,11 +301,11 @@ mod tests {
             change(join),
             b"\x01\x09\x06\x00\x07\x03a:1\x03b:2\x08\x01\x05\xff"
         );
-        let join = ChangeRequest::JoinBy {
+        let join = ChangeRequest::JoinWithCredentials {
             node,
             peer: self::peer(),
             voter: true,
-            pass: Pass(Bytes::from_static(b"ab")),
+            pass: Credentials(Bytes::from_static(b"ab")),
         };
         assert_eq!(
             change(join),
@@ -323,10 +340,13 @@ mod tests {
             index: LogIndex(4),
         };
         let bytes = Bytes::from_static(b"ab");
-        assert_eq!(answered(Answer::Echo), b"\x01\x09\x00");
-        assert_eq!(answered(Answer::Overloaded), b"\x01\x09\x01");
-        assert_eq!(answered(Answer::TooLarge { bytes: 5 }), b"\x01\x09\x02\x05");
-        let met = Answer::Met(Bearing {
+        assert_eq!(encode_response(PeerResponse::Echo), b"\x01\x09\x00");
+        assert_eq!(encode_response(PeerResponse::Overloaded), b"\x01\x09\x01");
+        assert_eq!(
+            encode_response(PeerResponse::TooLarge { bytes: 5 }),
+            b"\x01\x09\x02\x05"
+        );
+        let met = PeerResponse::Announced(ElectionState {
             term: Term(3),
             votes_for: Some(node()),
             last: Some(id),
@@ -334,17 +354,23 @@ mod tests {
             out_of_service: Some("x".to_owned()),
         });
         assert_eq!(
-            answered(met),
+            encode_response(met),
             b"\x01\x09\x0c\x03\x01\x07\x01\x03\x04\x00\x01\x01x"
         );
-        let written = Answer::Written(Ok((bytes.clone(), id, true)));
-        assert_eq!(answered(written), b"\x01\x09\x03\x00\x02ab\x03\x04\x01");
-        assert_eq!(answered(Answer::Index(Ok(id))), b"\x01\x09\x04\x00\x03\x04");
+        let written = PeerResponse::Written(Ok((bytes.clone(), id, true)));
         assert_eq!(
-            answered(Answer::Opaque(bytes.clone())),
+            encode_response(written),
+            b"\x01\x09\x03\x00\x02ab\x03\x04\x01"
+        );
+        assert_eq!(
+            encode_response(PeerResponse::Index(Ok(id))),
+            b"\x01\x09\x04\x00\x03\x04"
+        );
+        assert_eq!(
+            encode_response(PeerResponse::Opaque(bytes.clone())),
             b"\x01\x09\x05\x02ab"
         );
-        let greeting = Greeting {
+        let info = NodeInfo {
             node: node(),
             directory: DirectoryId(8),
             empty: true,
@@ -353,7 +379,7 @@ mod tests {
             leader: Some(node()),
             members: [(node(), peer())].into(),
             members_at: Some(id),
-            terms: Some(Terms {
+            config: Some(BootstrapConfig {
                 peer: peer(),
                 mode: "m".to_owned(),
                 settings: bytes,
@@ -364,34 +390,43 @@ mod tests {
         let expected =
             b"\x01\x09\x06\x07\x08\x01\x09\x02ab\x01\x07\x01\x07\x03a:1\x03b:2\x08\x01\x03\x04\
             \x01\x03a:1\x03b:2\x08\x01m\x02ab\x01\x03\x01\x08";
-        assert_eq!(answered(Answer::Greeting(Box::new(greeting))), expected);
-        assert_eq!(answered(Answer::Changed(Ok(()))), b"\x01\x09\x07\x00");
-        let evidence = Evidence {
+        assert_eq!(
+            encode_response(PeerResponse::NodeInfo(Box::new(info))),
+            expected
+        );
+        assert_eq!(
+            encode_response(PeerResponse::Changed(Ok(()))),
+            b"\x01\x09\x07\x00"
+        );
+        let report = ChecksumReport {
             checksum: Some(5),
             trusted: true,
             engine: 6,
         };
         assert_eq!(
-            answered(Answer::Compared(evidence)),
+            encode_response(PeerResponse::Compared(report)),
             b"\x01\x09\x08\x01\x05\x01\x06"
         );
-        assert_eq!(answered(Answer::Repair(Ok(()))), b"\x01\x09\x09\x00");
-        let refused = Answer::Repair(Err("x".to_owned()));
-        assert_eq!(answered(refused), b"\x01\x09\x09\x01\x01x");
-        assert_eq!(answered(Answer::Withdrawn), b"\x01\x09\x0a");
-        let undone = |undone| answered(Answer::Changed(Err(undone)));
+        assert_eq!(
+            encode_response(PeerResponse::Repair(Ok(()))),
+            b"\x01\x09\x09\x00"
+        );
+        let refused = PeerResponse::Repair(Err("x".to_owned()));
+        assert_eq!(encode_response(refused), b"\x01\x09\x09\x01\x01x");
+        assert_eq!(encode_response(PeerResponse::Withdrawn), b"\x01\x09\x0a");
+        let error_bytes = |error_bytes| encode_response(PeerResponse::Changed(Err(error_bytes)));
         let leader = None;
         assert_eq!(
-            undone(ChangeError::NotLeader { leader }),
+            error_bytes(ChangeError::NotLeader { leader }),
             b"\x01\x09\x07\x01\x00\x00"
         );
         assert_eq!(
-            undone(ChangeError::refused("x")),
+            error_bytes(ChangeError::refused("x")),
             b"\x01\x09\x07\x01\x01\x01x"
         );
         let waited = Duration::new(5, 6);
         assert_eq!(
-            undone(ChangeError::Timeout { waited }),
+            error_bytes(ChangeError::Timeout { waited }),
             b"\x01\x09\x07\x01\x02\x05\x06"
         );
     }
@@ -424,7 +459,7 @@ mod tests {
             (WriteError::Failed { what: what.clone() }, b"\x0d\x01x"),
         ];
         for (error, expected) in writes {
-            let bytes = answered(Answer::Written(Err(error)));
+            let bytes = encode_response(PeerResponse::Written(Err(error)));
             assert_eq!(bytes, [b"\x01\x09\x03\x01", expected].concat());
         }
         let (ours, theirs) = (ClusterId(5), ClusterId(6));
@@ -439,7 +474,7 @@ mod tests {
             (ReadError::Stopped, b"\x07"),
         ];
         for (error, expected) in reads {
-            let bytes = answered(Answer::Index(Err(error)));
+            let bytes = encode_response(PeerResponse::Index(Err(error)));
             assert_eq!(bytes, [b"\x01\x09\x04\x01", expected].concat());
         }
     }
@@ -448,21 +483,29 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(256))]
 
         #[test]
-        fn arbitrary_frames_do_not_panic(mut bytes in proptest::collection::vec(any::<u8>(), 1..200)) {
+        fn arbitrary_frames_do_not_panic(
+            mut bytes in proptest::collection::vec(any::<u8>(), 1..200),
+        ) {
             bytes[0] = codec::FORMAT;
-            let _call = codec::decode::<Call>(&bytes);
-            let _answer = codec::decode::<Return>(&bytes);
+            let _call = codec::decode::<RequestFrame>(&bytes);
+            let _response = codec::decode::<ResponseFrame>(&bytes);
         }
 
         #[test]
-        fn write_request_round_trips(request in proptest::collection::vec(any::<u8>(), 0..300), wait_ms: u64) {
+        fn write_request_round_trips(
+            request in proptest::collection::vec(any::<u8>(), 0..300),
+            wait_ms: u64,
+        ) {
             let key = Key::of_gateway((1, 2, wait_ms), &request, LogIndex(3));
-            let ask = Ask::Write { request: request.clone().into(), key: key.clone(), wait_ms };
-            let call = codec::decode::<Call>(&codec::encode(&Call { number: 9, ask })).unwrap();
+            let message =
+                PeerRequest::Write { request: request.clone().into(), key: key.clone(), wait_ms };
+            let frame = codec::encode(&RequestFrame { number: 9, request: message });
+            let call = codec::decode::<RequestFrame>(&frame).unwrap();
             prop_assert_eq!(call.number, 9);
             let is_same = matches!(
-                call.ask,
-                Ask::Write { request: r, key: k, wait_ms: w } if r == request && w == wait_ms && k == key
+                call.request,
+                PeerRequest::Write { request: r, key: k, wait_ms: w }
+                    if r == request && w == wait_ms && k == key
             );
             prop_assert!(is_same);
         }

@@ -34,7 +34,7 @@ impl Addresses {
     }
 
     /// Records that the member `node`, registered at `instead_of`, was found at `at`.
-    pub(crate) fn note(&self, node: NodeId, instead_of: &str, at: &str) {
+    pub(crate) fn record(&self, node: NodeId, instead_of: &str, at: &str) {
         let found = Found {
             instead_of: instead_of.to_owned(),
             at: at.to_owned(),
@@ -48,7 +48,7 @@ impl Addresses {
     }
 
     /// Removes the overrides of members whose replicated address has changed.
-    pub(crate) fn keep(&self, members: &BTreeMap<NodeId, Peer>) {
+    pub(crate) fn retain(&self, members: &BTreeMap<NodeId, Peer>) {
         self.found().retain(|node, found| {
             let known = members.get(node);
             known.is_some_and(|known| known.raft == found.instead_of)

@@ -7,7 +7,7 @@
 //! and snapshots each use their own link.
 
 use super::standby::{PAUSE, Streak};
-use super::wire::{Answer, Ask};
+use super::wire::{ControlRequest, ControlResponse};
 use super::{RaftShared, TypeConfig, node_id};
 use crate::codec;
 use crate::{Lane, Link, NodeId, Peer, StateMachine, TransportError};
@@ -23,7 +23,7 @@ pub(super) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
 /// The purpose for which openraft created a client.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Use {
+pub(super) enum Purpose {
     /// Entries, votes, snapshots.
     All,
     /// Heartbeats only, with one request in flight at a time.
@@ -35,12 +35,12 @@ pub(crate) struct Client<M: StateMachine> {
     shared: Arc<RaftShared<M>>,
     node: NodeId,
     peer: Peer,
-    use_for: Use,
+    purpose: Purpose,
     /// The control link, kept open between calls.
     control: Option<Link>,
     opening: Option<Opening>,
     /// Number of consecutive heartbeats that timed out on an open link.
-    late: u32,
+    timeouts: u32,
     /// The time of the last heartbeat response, if a read was confirmed before that response
     /// arrived.
     passed: Option<Instant>,
@@ -48,7 +48,7 @@ pub(crate) struct Client<M: StateMachine> {
 }
 
 /// Number of consecutive heartbeat timeouts after which a warning is logged.
-const LATE_TOLD: u32 = 20;
+const TIMEOUTS_BEFORE_WARNING: u32 = 20;
 
 /// A connection attempt, which outlives the call that started it.
 struct Opening {
@@ -73,15 +73,20 @@ pub(super) fn failed(what: impl Into<String>) -> RPCError<TypeConfig> {
 }
 
 impl<M: StateMachine> Client<M> {
-    pub(super) fn new(shared: Arc<RaftShared<M>>, node: u64, peer: &Peer, use_for: Use) -> Self {
+    pub(super) fn new(
+        shared: Arc<RaftShared<M>>,
+        node: u64,
+        peer: &Peer,
+        purpose: Purpose,
+    ) -> Self {
         Self {
             shared,
             node: node_id(node),
             peer: peer.clone(),
-            use_for,
+            purpose,
             control: None,
             opening: None,
-            late: 0,
+            timeouts: 0,
             passed: None,
             streak: Streak::default(),
         }
@@ -95,8 +100,8 @@ impl<M: StateMachine> Client<M> {
         self.node
     }
 
-    pub(super) fn use_for(&self) -> Use {
-        self.use_for
+    pub(super) fn purpose(&self) -> Purpose {
+        self.purpose
     }
 
     pub(super) fn connect(
@@ -116,10 +121,10 @@ impl<M: StateMachine> Client<M> {
     /// Opens a link for a request with the timeout `limit`. If connecting took so long that a
     /// heartbeat would time out, the heartbeat is skipped and the link is kept for the next one.
     /// Otherwise the timeout would drop the link every time.
-    async fn opened_for(&mut self, limit: Duration) -> Rpc<Link> {
+    async fn open_link_for(&mut self, limit: Duration) -> Rpc<Link> {
         let since = Instant::now();
-        let (link, opening) = self.opened().await?;
-        if self.use_for == Use::Heartbeats && since.elapsed() + opening > limit {
+        let (link, opening) = self.open_link().await?;
+        if self.purpose == Purpose::Heartbeats && since.elapsed() + opening > limit {
             self.control = Some(link);
             return Err(failed("the link was opened too late for this heartbeat"));
         }
@@ -129,7 +134,7 @@ impl<M: StateMachine> Client<M> {
     /// Opens a control link and returns it with an upper bound on the time taken to connect. An
     /// attempt from an earlier call is reused, unless it is older than the minimum election
     /// timeout.
-    async fn opened(&mut self) -> Rpc<(Link, Duration)> {
+    async fn open_link(&mut self) -> Rpc<(Link, Duration)> {
         let patience = Duration::from_millis(self.shared.state.settings.election_timeout_min_ms);
         let begun = self.opening.take();
         let begun = begun.filter(|opening| opening.since.elapsed() < patience);
@@ -147,29 +152,37 @@ impl<M: StateMachine> Client<M> {
 
     /// Sends a heartbeat. Openraft dates the acknowledgement from when it issued the request, so a
     /// pause here never extends a lease.
-    pub(super) async fn heartbeat(&mut self, ask: Ask, limit: Duration) -> Rpc<Answer> {
+    pub(super) async fn heartbeat(
+        &mut self,
+        request: ControlRequest,
+        limit: Duration,
+    ) -> Rpc<ControlResponse> {
         let confirmed = self.shared.confirmed.load(Ordering::Relaxed);
         let was_late = self.passed.take().is_some_and(|at| at.elapsed() < PAUSE);
-        if self.streak.pauses(was_late) {
+        if self.streak.should_pause(was_late) {
             self.shared.heartbeat_standby.pause(self.node).await;
         }
-        let answer = self.call(ask, limit).await?;
+        let response = self.call(request, limit).await?;
         let is_passed = self.shared.confirmed.load(Ordering::Relaxed) > confirmed;
         self.passed = is_passed.then(Instant::now);
-        Ok(answer)
+        Ok(response)
     }
 
     /// Sends a request on the control lane and waits for the response.
-    pub(super) async fn call(&mut self, ask: Ask, limit: Duration) -> Rpc<Answer> {
-        match tokio::time::timeout(limit, self.exchange(&ask, limit)).await {
-            Ok(Ok((answer, link))) => {
+    pub(super) async fn call(
+        &mut self,
+        request: ControlRequest,
+        limit: Duration,
+    ) -> Rpc<ControlResponse> {
+        match tokio::time::timeout(limit, self.exchange(&request, limit)).await {
+            Ok(Ok((response, link))) => {
                 self.control = Some(link);
-                self.late = 0;
-                Ok(answer)
+                self.timeouts = 0;
+                Ok(response)
             }
             Ok(Err(error)) => Err(error),
             Err(_elapsed) => {
-                self.note_late(limit);
+                self.record_timeout(limit);
                 let what = format!("node {} did not respond within {limit:?}", self.node);
                 Err(failed(what))
             }
@@ -178,29 +191,37 @@ impl<M: StateMachine> Client<M> {
 
     /// Counts a heartbeat timeout, and warns if the network latency appears too high for this
     /// node's profile. Timeouts while connecting are not counted.
-    fn note_late(&mut self, limit: Duration) {
-        if self.use_for != Use::Heartbeats || self.opening.is_some() {
+    fn record_timeout(&mut self, limit: Duration) {
+        if self.purpose != Purpose::Heartbeats || self.opening.is_some() {
             return;
         }
-        self.late = self.late.saturating_add(1);
-        if self.late == LATE_TOLD {
+        self.timeouts = self.timeouts.saturating_add(1);
+        if self.timeouts == TIMEOUTS_BEFORE_WARNING {
             let node = self.node;
-            tracing::warn!(%node, ?limit, "heartbeats to a connected node keep timing out: the node is stalled, or the \
-                 network latency is too high for this node's profile");
+            tracing::warn!(
+                %node,
+                ?limit,
+                "heartbeats to a connected node keep timing out: the node is stalled, or the \
+                 network latency is too high for this node's profile"
+            );
         }
     }
 
-    async fn exchange(&mut self, ask: &Ask, limit: Duration) -> Rpc<(Answer, Link)> {
+    async fn exchange(
+        &mut self,
+        request: &ControlRequest,
+        limit: Duration,
+    ) -> Rpc<(ControlResponse, Link)> {
         let mut link = match self.control.take() {
             Some(link) => link,
-            None => self.opened_for(limit).await?,
+            None => self.open_link_for(limit).await?,
         };
-        let sent = link.sender.send(codec::encode(ask)).await;
+        let sent = link.sender.send(codec::encode(request)).await;
         sent.map_err(|error| unreachable(&error))?;
         let frame = link.receiver.receive().await;
         let frame = frame.map_err(|error| unreachable(&error))?;
         let ended = || unreachable(&io::Error::from(io::ErrorKind::UnexpectedEof));
-        let answer = codec::decode(&frame.ok_or_else(ended)?);
-        Ok((answer.map_err(|error| failed(error.to_string()))?, link))
+        let response = codec::decode(&frame.ok_or_else(ended)?);
+        Ok((response.map_err(|error| failed(error.to_string()))?, link))
     }
 }

@@ -24,56 +24,60 @@ use tokio::sync::watch;
 const WAIT_MAX: Duration = Duration::from_millis(1);
 
 /// A guard for a pending request from another member.
-pub(crate) struct Question<'a>(&'a News);
+pub(crate) struct PendingRequest<'a>(&'a CommitNotifier);
 
-impl Question<'_> {
+impl PendingRequest<'_> {
     /// Marks the request as completed, with `applied` as the last entry applied on this node.
-    pub(crate) fn answered(self, applied: LogIndex) {
-        let behind = applied.next().0;
-        let News(hurry) = self.0;
-        hurry.send_modify(|hurry| hurry.behind = hurry.behind.max(behind));
+    pub(crate) fn complete(self, applied: LogIndex) {
+        let urgent_end = applied.next().0;
+        let CommitNotifier(urgency) = self.0;
+        urgency.send_modify(|urgency| urgency.urgent_end = urgency.urgent_end.max(urgent_end));
     }
 }
 
-impl Drop for Question<'_> {
+impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        let News(hurry) = self.0;
-        hurry.send_modify(|hurry| hurry.asked -= 1);
+        let CommitNotifier(urgency) = self.0;
+        urgency.send_modify(|urgency| urgency.pending_requests -= 1);
     }
 }
 
 /// Decides which commit notifications must be sent without delay.
 #[derive(Default)]
-pub(crate) struct News(watch::Sender<Hurry>);
+pub(crate) struct CommitNotifier(watch::Sender<Urgency>);
 
 #[derive(Clone, Copy, Default)]
-struct Hurry {
+struct Urgency {
     /// Number of pending requests from other members.
-    asked: usize,
+    pending_requests: usize,
     /// One past the last entry whose commit must be announced immediately.
-    behind: u64,
+    urgent_end: u64,
 }
 
-impl Hurry {
-    fn is_on(&self, committed: u64) -> bool {
-        self.asked > 0 || self.behind >= committed
+impl Urgency {
+    fn is_urgent(&self, committed: u64) -> bool {
+        self.pending_requests > 0 || self.urgent_end >= committed
     }
 }
 
-impl News {
+impl CommitNotifier {
     /// Registers a request from another member. It is pending until the returned guard is dropped.
-    pub(crate) fn asked(&self) -> Question<'_> {
-        self.0.send_modify(|hurry| hurry.asked += 1);
-        Question(self)
+    pub(crate) fn begin_request(&self) -> PendingRequest<'_> {
+        self.0.send_modify(|urgency| urgency.pending_requests += 1);
+        PendingRequest(self)
     }
 
     /// Returns when a follower that knows of the commits up to `announced` may need a newer commit
     /// index immediately.
-    pub(super) async fn urgent_behind(&self, told: LogIndex) {
-        let mut hurry = self.0.subscribe();
-        let untold = told.next();
+    pub(super) async fn wait_until_urgent(&self, announced: LogIndex) {
+        let mut urgency = self.0.subscribe();
+        let unannounced = announced.next();
         // This cannot fail, because `self` owns the sender.
-        drop(hurry.wait_for(|hurry| hurry.is_on(untold.next().0)).await);
+        drop(
+            urgency
+                .wait_for(|urgency| urgency.is_urgent(unannounced.next().0))
+                .await,
+        );
     }
 
     /// Returns the next request to send, skipping empty requests that a later request supersedes.
@@ -86,7 +90,7 @@ impl News {
         if !request.entries.is_empty() {
             return Some(request);
         }
-        let mut hurry = self.0.subscribe();
+        let mut urgency = self.0.subscribe();
         let mut over = std::pin::pin!(tokio::time::sleep(WAIT_MAX));
         while request.entries.is_empty() {
             let committed = request
@@ -100,7 +104,7 @@ impl News {
                     None => break,
                 },
                 // This cannot fail, because `self` owns the sender.
-                _ = hurry.wait_for(|hurry| hurry.is_on(committed)) => break,
+                _ = urgency.wait_for(|urgency| urgency.is_urgent(committed)) => break,
                 () = &mut over => break,
             }
         }
@@ -145,17 +149,17 @@ mod tests {
 
     /// Feeds in each request at its time in milliseconds, and returns the time, commit index and
     /// entry count of each request that is sent.
-    async fn leave(
-        news: &News,
-        coming: Vec<(u64, AppendEntriesRequest<TypeConfig>)>,
+    async fn collect_sent(
+        commit_notifier: &CommitNotifier,
+        input: Vec<(u64, AppendEntriesRequest<TypeConfig>)>,
     ) -> Vec<(u64, u64, usize)> {
         let begun = Instant::now();
-        let coming = stream::iter(coming).then(|(at, request)| async move {
+        let input = stream::iter(input).then(|(at, request)| async move {
             tokio::time::sleep_until(begun + Duration::from_millis(at)).await;
             request
         });
-        let (mut coming, mut left) = (Box::pin(coming).fuse(), Vec::new());
-        while let Some(request) = news.next(&mut coming).await {
+        let (mut input, mut left) = (Box::pin(input).fuse(), Vec::new());
+        while let Some(request) = commit_notifier.next(&mut input).await {
             let at = u64::try_from(begun.elapsed().as_millis()).unwrap();
             let committed = request.leader_commit.unwrap().index();
             left.push((at, committed, request.entries.len()));
@@ -165,14 +169,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn commit_index_piggybacks_on_entries_or_is_sent_after_a_short_delay() {
-        let news = News::default();
+        let commit_notifier = CommitNotifier::default();
         let together = vec![(0, request(4, None)), (1, request(4, Some(5)))];
-        assert_eq!(leave(&news, together).await, [(1, 4, 1)]);
+        assert_eq!(collect_sent(&commit_notifier, together).await, [(1, 4, 1)]);
         let alone = vec![(0, request(4, None)), (50, request(4, Some(5)))];
-        assert_eq!(leave(&news, alone).await, [(1, 4, 0), (50, 4, 1)]);
+        assert_eq!(
+            collect_sent(&commit_notifier, alone).await,
+            [(1, 4, 0), (50, 4, 1)]
+        );
         let last = vec![(0, request(4, None))];
         assert_eq!(
-            leave(&news, last).await,
+            collect_sent(&commit_notifier, last).await,
             [(0, 4, 0)],
             "there is no delay at the end of the stream"
         );
@@ -180,26 +187,32 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn commit_covered_by_a_response_is_sent_immediately() {
-        let news = News::default();
-        news.asked().answered(LogIndex(4));
-        let coming = vec![
+        let commit_notifier = CommitNotifier::default();
+        commit_notifier.begin_request().complete(LogIndex(4));
+        let input = vec![
             (0, request(4, None)),
             (10, request(5, None)),
             (50, request(5, Some(6))),
         ];
         assert_eq!(
-            leave(&news, coming).await,
+            collect_sent(&commit_notifier, input).await,
             [(0, 4, 0), (11, 5, 0), (50, 5, 1)]
         );
     }
 
     #[tokio::test(start_paused = true)]
     async fn no_delay_while_a_peer_request_is_pending() {
-        let news = News::default();
-        let question = news.asked();
-        let coming = || vec![(0, request(4, None)), (10, request(5, Some(6)))];
-        assert_eq!(leave(&news, coming()).await, [(0, 4, 0), (10, 5, 1)]);
-        drop(question);
-        assert_eq!(leave(&news, coming()).await, [(1, 4, 0), (10, 5, 1)]);
+        let commit_notifier = CommitNotifier::default();
+        let pending = commit_notifier.begin_request();
+        let input = || vec![(0, request(4, None)), (10, request(5, Some(6)))];
+        assert_eq!(
+            collect_sent(&commit_notifier, input()).await,
+            [(0, 4, 0), (10, 5, 1)]
+        );
+        drop(pending);
+        assert_eq!(
+            collect_sent(&commit_notifier, input()).await,
+            [(1, 4, 0), (10, 5, 1)]
+        );
     }
 }

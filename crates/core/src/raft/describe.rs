@@ -1,61 +1,74 @@
 //! Human-readable descriptions of Raft frames, for tests and debugging tools.
 
-use super::wire::{Answer, Append, Appended, Ask, Ballot, Beat, Piece, Progress};
+use super::wire::{
+    AppendRequest, AppendResponse, Ballot, ControlRequest, ControlResponse, HeartbeatResponse,
+    SnapshotFrame, SnapshotProgress,
+};
 use crate::codec::{self, CodecError};
 use crate::state::{Content, Envelope, Members};
 use crate::{Entry, EntryId, Lane, Payload, Vote};
 
 /// Describes a frame on one of Raft's lanes. `is_request` says whether it comes from the side that
 /// opened the link.
-pub(crate) fn describe(lane: Lane, asked: bool, frame: &[u8]) -> Result<String, CodecError> {
-    Ok(match (lane, asked) {
+pub(crate) fn describe(lane: Lane, is_request: bool, frame: &[u8]) -> Result<String, CodecError> {
+    Ok(match (lane, is_request) {
         (Lane::Append, true) => append(&codec::decode(frame)?),
         (Lane::Append, false) => match codec::decode(frame)? {
-            Appended::Matching(at) => format!("stored up to {}", shown(at)),
-            Appended::Conflict(at) => format!("conflict: no entry {at} here"),
-            Appended::HigherVote(vote) => format!("rejected: {}", voted(&vote)),
+            AppendResponse::Matching(at) => format!("stored up to {}", describe_position(at)),
+            AppendResponse::Conflict(at) => format!("conflict: no entry {at} here"),
+            AppendResponse::HigherVote(vote) => format!("rejected: {}", describe_vote(&vote)),
         },
         (Lane::Control, true) => match codec::decode(frame)? {
-            Ask::Heartbeat(beat) => append(&beat),
-            Ask::Vote(ballot) => format!("request vote, {}", candidate(&ballot)),
-            Ask::PreVote(ballot) => format!("request pre-vote, {}", candidate(&ballot)),
-            Ask::Transfer { from, to, .. } => {
+            ControlRequest::Heartbeat(beat) => append(&beat),
+            ControlRequest::Vote(ballot) => format!("request vote, {}", candidate(&ballot)),
+            ControlRequest::PreVote(ballot) => format!("request pre-vote, {}", candidate(&ballot)),
+            ControlRequest::Transfer { from, to, .. } => {
                 format!("transfer leadership of term {} to node {to}", from.term)
             }
         },
         (Lane::Control, false) => match codec::decode(frame)? {
-            Answer::Heartbeat(Beat::Success) => "heartbeat acknowledged".to_owned(),
-            Answer::Heartbeat(Beat::Partial(at)) => format!("stored up to {}", shown(at)),
-            Answer::Heartbeat(Beat::Conflict) => "conflict".to_owned(),
-            Answer::Heartbeat(Beat::HigherVote(vote)) => format!("rejected: {}", voted(&vote)),
-            Answer::Vote { granted: true, .. } => "vote granted".to_owned(),
-            Answer::Vote { vote, .. } => format!("vote rejected: {}", voted(&vote)),
-            Answer::Transfer(Ok(())) => "leadership accepted".to_owned(),
-            Answer::Transfer(Err(_)) => "leadership rejected".to_owned(),
+            ControlResponse::Heartbeat(HeartbeatResponse::Success) => {
+                "heartbeat acknowledged".to_owned()
+            }
+            ControlResponse::Heartbeat(HeartbeatResponse::Partial(at)) => {
+                format!("stored up to {}", describe_position(at))
+            }
+            ControlResponse::Heartbeat(HeartbeatResponse::Conflict) => "conflict".to_owned(),
+            ControlResponse::Heartbeat(HeartbeatResponse::HigherVote(vote)) => {
+                format!("rejected: {}", describe_vote(&vote))
+            }
+            ControlResponse::Vote { granted: true, .. } => "vote granted".to_owned(),
+            ControlResponse::Vote { vote, .. } => {
+                format!("vote rejected: {}", describe_vote(&vote))
+            }
+            ControlResponse::Transfer(Ok(())) => "leadership accepted".to_owned(),
+            ControlResponse::Transfer(Err(_)) => "leadership rejected".to_owned(),
         },
         (Lane::Snapshot | Lane::Client, true) => match codec::decode(frame)? {
-            Piece::Head { id, .. } => format!("snapshot at {id}"),
-            Piece::Repair { id, .. } => format!("repair at {id}"),
-            Piece::Chunk(bytes) => format!("chunk of {} bytes", bytes.len()),
-            Piece::End => "end of the snapshot".to_owned(),
+            SnapshotFrame::Header { id, .. } => format!("snapshot at {id}"),
+            SnapshotFrame::Repair { id, .. } => format!("repair at {id}"),
+            SnapshotFrame::Chunk(bytes) => format!("chunk of {} bytes", bytes.len()),
+            SnapshotFrame::End => "end of the snapshot".to_owned(),
         },
         (Lane::Snapshot | Lane::Client, false) => match codec::decode(frame)? {
-            Progress::Bytes(bytes) => format!("received {bytes} bytes"),
-            Progress::Done(_) => "snapshot installed".to_owned(),
-            Progress::Failed(why) => format!("snapshot rejected: {why}"),
-            Progress::Repaired => "state replaced".to_owned(),
-            Progress::From(chunks) => format!("begin at chunk {chunks}"),
-            Progress::Offer(offer) if offer.is_empty() => "nothing more to offer".to_owned(),
-            Progress::Offer(offer) => format!("offer of {} bytes", offer.len()),
+            SnapshotProgress::Bytes(bytes) => format!("received {bytes} bytes"),
+            SnapshotProgress::Done(_) => "snapshot installed".to_owned(),
+            SnapshotProgress::Failed(why) => format!("snapshot rejected: {why}"),
+            SnapshotProgress::Repaired => "state replaced".to_owned(),
+            SnapshotProgress::From(chunks) => format!("begin at chunk {chunks}"),
+            SnapshotProgress::Offer(offer) if offer.is_empty() => {
+                "nothing more to offer".to_owned()
+            }
+            SnapshotProgress::Offer(offer) => format!("offer of {} bytes", offer.len()),
         },
     })
 }
 
-fn shown(at: Option<EntryId>) -> String {
+fn describe_position(at: Option<EntryId>) -> String {
     at.map_or("nothing".to_owned(), |at| at.to_string())
 }
 
-fn voted(vote: &Vote) -> String {
+fn describe_vote(vote: &Vote) -> String {
     let node = vote
         .node
         .map_or("no node".to_owned(), |node| node.to_string());
@@ -71,12 +84,12 @@ fn candidate(ballot: &Ballot) -> String {
     format!(
         "term {}, last entry {}",
         ballot.vote.term,
-        shown(ballot.last)
+        describe_position(ballot.last)
     )
 }
 
-fn append(append: &Append) -> String {
-    let committed = shown(append.committed);
+fn append(append: &AppendRequest) -> String {
+    let committed = describe_position(append.committed);
     if append.entries.is_empty() {
         return format!(
             "heartbeat of term {}, committed {committed}",
@@ -84,7 +97,7 @@ fn append(append: &Append) -> String {
         );
     }
     let entries: Vec<String> = append.entries.iter().map(entry).collect();
-    let previous = shown(append.previous);
+    let previous = describe_position(append.previous);
     let entries = entries.join(", ");
     format!("append {entries} after {previous}, committed {committed}")
 }
@@ -94,7 +107,7 @@ pub(crate) fn entry(entry: &Entry) -> String {
     let what = match &entry.payload {
         Payload::Blank => "new leader".to_owned(),
         Payload::Membership(bytes) => match codec::decode::<Members>(bytes) {
-            Ok(members) => listed(&members),
+            Ok(members) => describe_members(&members),
             Err(error) => error.to_string(),
         },
         Payload::Command(bytes) => match Envelope::open(bytes) {
@@ -114,7 +127,7 @@ pub(crate) fn entry(entry: &Entry) -> String {
     format!("{} ({what})", entry.id)
 }
 
-fn listed(members: &Members) -> String {
+fn describe_members(members: &Members) -> String {
     let names = |nodes: Vec<String>| nodes.join(" ");
     let sets = members.voters.iter();
     let sets: Vec<String> = sets

@@ -77,8 +77,8 @@ impl<M: StateMachine> Raft<M> {
     }
 
     /// Sets whether this node may start elections.
-    pub(crate) fn stand(&self, stands: bool) {
-        self.openraft.runtime_config().elect(stands);
+    pub(crate) fn enable_elections(&self, enabled: bool) {
+        self.openraft.runtime_config().elect(enabled);
     }
 
     /// Starts a leadership transfer to `to`. Returns `false` if Raft has stopped.
@@ -118,15 +118,15 @@ impl<M: StateMachine> Raft<M> {
     }
 
     /// Waits until Raft has stopped, and returns the reason.
-    pub(crate) async fn ended(&self) -> String {
+    pub(crate) async fn wait_until_stopped(&self) -> String {
         // This channel closes when Raft's task exits, after the task has published its error.
         // Unlike the full metrics, it does not change with every entry.
         let mut changes = self.changes();
         loop {
-            let goes_on = changes.next().await;
+            let is_running = changes.next().await;
             match self.failure() {
                 Some(why) => return why,
-                None if !goes_on => return "the Raft task has exited".to_owned(),
+                None if !is_running => return "the Raft task has exited".to_owned(),
                 None => {}
             }
         }

@@ -62,58 +62,58 @@ use std::time::Duration;
 pub(crate) struct Lease {
     /// One past the last index announced to another node as committed. It is 0 before the first
     /// such message, and at least 1 afterwards.
-    told: AtomicU64,
+    announced_end: AtomicU64,
     /// The highest term whose lease has been revoked.
-    ended: AtomicU64,
+    revoked: AtomicU64,
 }
 
 impl Lease {
     /// Records that a message with entries or with this commit position is about to be sent
     /// (invariant 3).
-    pub(crate) fn tell(&self, committed: Option<EntryId>) {
-        let behind = committed.map_or(0, |id| id.index.next().0).max(1);
+    pub(crate) fn record_commit(&self, committed: Option<EntryId>) {
+        let end = committed.map_or(0, |id| id.index.next().0).max(1);
         // Most messages announce nothing new. Skip the write then, because readers share this cache
         // line.
-        if self.told() < behind {
-            self.told.fetch_max(behind, Ordering::SeqCst);
+        if self.announced_end() < end {
+            self.announced_end.fetch_max(end, Ordering::SeqCst);
         }
     }
 
     /// Records that a message that transfers the leadership of `term` is about to be sent
     /// (invariant 1).
-    pub(crate) fn hand_over(&self, term: Term) {
-        self.ended.fetch_max(term.0, Ordering::SeqCst);
+    pub(crate) fn record_transfer(&self, term: Term) {
+        self.revoked.fetch_max(term.0, Ordering::SeqCst);
     }
 
     /// Records that a response with a vote in `term` is about to be sent (invariant 2).
-    pub(crate) fn vote(&self, term: Term) {
+    pub(crate) fn record_vote(&self, term: Term) {
         let before = term.0.saturating_sub(1);
-        self.ended.fetch_max(before, Ordering::SeqCst);
+        self.revoked.fetch_max(before, Ordering::SeqCst);
     }
 
-    pub(crate) fn told(&self) -> u64 {
-        self.told.load(Ordering::SeqCst)
+    pub(crate) fn announced_end(&self) -> u64 {
+        self.announced_end.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn has_ended(&self, term: Term) -> bool {
-        term.0 <= self.ended.load(Ordering::SeqCst)
+    pub(crate) fn is_revoked(&self, term: Term) -> bool {
+        term.0 <= self.revoked.load(Ordering::SeqCst)
     }
 
     /// Returns the term in which `node` is the leader with a currently valid lease of this length,
     /// according to `metrics`.
-    pub(super) fn stands(
+    pub(super) fn valid_term(
         &self,
-        figures: &RaftMetrics<TypeConfig>,
+        metrics: &RaftMetrics<TypeConfig>,
         node: NodeId,
         length: Duration,
     ) -> Option<Term> {
-        let leads = figures.current_leader == Some(node.get());
-        let leads = leads && figures.state == ServerState::Leader;
-        let term = leads.then_some(Term(figures.current_term))?;
-        let acknowledged = figures.last_quorum_acked.as_ref();
-        let promised = || acknowledged.is_some_and(|at| at.elapsed() < length);
-        let is_safe = self.told() == 0 || promised();
-        (is_safe && !self.has_ended(term)).then_some(term)
+        let leads = metrics.current_leader == Some(node.get());
+        let leads = leads && metrics.state == ServerState::Leader;
+        let term = leads.then_some(Term(metrics.current_term))?;
+        let acknowledged = metrics.last_quorum_acked.as_ref();
+        let is_valid = || acknowledged.is_some_and(|at| at.elapsed() < length);
+        let is_safe = self.announced_end() == 0 || is_valid();
+        (is_safe && !self.is_revoked(term)).then_some(term)
     }
 }
 
@@ -138,9 +138,9 @@ mod tests {
         metrics
     }
 
-    fn spoken() -> Lease {
+    fn after_first_message() -> Lease {
         let lease = Lease::default();
-        lease.tell(None);
+        lease.record_commit(None);
         lease
     }
 
@@ -149,45 +149,48 @@ mod tests {
     /// paused.
     #[tokio::test(start_paused = true)]
     async fn lease_expires_even_if_the_metrics_are_stale() {
-        let (lease, figures) = (spoken(), led_by(1));
-        let stands = || lease.stands(&figures, node(1), 600 * MS);
-        assert_eq!(stands(), Some(Term(7)));
+        let (lease, metrics) = (after_first_message(), led_by(1));
+        let valid_term = || lease.valid_term(&metrics, node(1), 600 * MS);
+        assert_eq!(valid_term(), Some(Term(7)));
         tokio::time::advance(599 * MS).await;
-        assert_eq!(stands(), Some(Term(7)));
+        assert_eq!(valid_term(), Some(Term(7)));
         tokio::time::advance(MS).await;
-        assert_eq!(stands(), None);
+        assert_eq!(valid_term(), None);
         tokio::time::advance(3_600_000 * MS).await;
-        assert_eq!(stands(), None);
+        assert_eq!(valid_term(), None);
     }
 
     /// Rule 42: only a leader has a lease. It must have been acknowledged or have sent nothing yet,
     /// and the lease must not have been revoked.
     #[tokio::test(start_paused = true)]
     async fn lease_requires_a_leader_that_was_acknowledged_or_has_sent_nothing() {
-        let stands = |lease: &Lease, figures| lease.stands(&figures, node(1), 600 * MS);
+        let valid_term = |lease: &Lease, metrics| lease.valid_term(&metrics, node(1), 600 * MS);
         let last_quorum_acked = None;
-        let unheard = || RaftMetrics {
+        let unacknowledged = || RaftMetrics {
             last_quorum_acked,
             ..led_by(1)
         };
-        assert_eq!(stands(&spoken(), led_by(1)), Some(Term(7)));
-        assert_eq!(stands(&spoken(), unheard()), None);
-        assert_eq!(stands(&Lease::default(), unheard()), Some(Term(7)));
-        for lease in [Lease::default(), spoken()] {
+        assert_eq!(valid_term(&after_first_message(), led_by(1)), Some(Term(7)));
+        assert_eq!(valid_term(&after_first_message(), unacknowledged()), None);
+        assert_eq!(
+            valid_term(&Lease::default(), unacknowledged()),
+            Some(Term(7))
+        );
+        for lease in [Lease::default(), after_first_message()] {
             for state in [
                 ServerState::Follower,
                 ServerState::Candidate,
                 ServerState::Learner,
                 ServerState::Shutdown,
             ] {
-                let figures = RaftMetrics { state, ..led_by(1) };
-                assert_eq!(stands(&lease, figures), None);
+                let metrics = RaftMetrics { state, ..led_by(1) };
+                assert_eq!(valid_term(&lease, metrics), None);
             }
-            assert_eq!(stands(&lease, led_by(2)), None);
-            lease.hand_over(Term(6));
-            assert_eq!(stands(&lease, led_by(1)), Some(Term(7)));
-            lease.vote(Term(8));
-            assert_eq!(stands(&lease, led_by(1)), None);
+            assert_eq!(valid_term(&lease, led_by(2)), None);
+            lease.record_transfer(Term(6));
+            assert_eq!(valid_term(&lease, led_by(1)), Some(Term(7)));
+            lease.record_vote(Term(8));
+            assert_eq!(valid_term(&lease, led_by(1)), None);
         }
     }
 
@@ -196,15 +199,15 @@ mod tests {
     #[test]
     fn transfers_and_votes_revoke_leases() {
         let lease = Lease::default();
-        let ended = |term| lease.has_ended(Term(term));
-        lease.vote(Term(0));
-        assert!(!ended(1));
-        lease.vote(Term(7));
-        assert!(ended(6) && !ended(7));
-        lease.hand_over(Term(7));
-        assert!(ended(7) && !ended(8));
-        lease.vote(Term(3));
-        assert!(ended(7) && !ended(8));
+        let revoked = |term| lease.is_revoked(Term(term));
+        lease.record_vote(Term(0));
+        assert!(!revoked(1));
+        lease.record_vote(Term(7));
+        assert!(revoked(6) && !revoked(7));
+        lease.record_transfer(Term(7));
+        assert!(revoked(7) && !revoked(8));
+        lease.record_vote(Term(3));
+        assert!(revoked(7) && !revoked(8));
     }
 
     #[test]
@@ -216,9 +219,9 @@ mod tests {
                 index: LogIndex(index),
             })
         };
-        for (told, behind) in [(None, 1), (id(4), 5), (id(2), 5), (None, 5), (id(5), 6)] {
-            lease.tell(told);
-            assert_eq!(lease.told(), behind);
+        for (announced_end, end) in [(None, 1), (id(4), 5), (id(2), 5), (None, 5), (id(5), 6)] {
+            lease.record_commit(announced_end);
+            assert_eq!(lease.announced_end(), end);
         }
     }
 }

@@ -4,7 +4,7 @@
 use super::wire::{entry_in, entry_out};
 use super::{LogId, RaftEntry, RaftVote, TypeConfig, entry_id, log_id, vote_in, vote_out};
 use crate::state::LogSize;
-use crate::worker::called;
+use crate::worker::await_callback;
 use crate::{Done, Entry, LogIndex, LogStore, Payload, StorageError};
 use futures_util::{Stream, StreamExt, stream};
 use openraft::OptionalSend;
@@ -55,7 +55,7 @@ impl LogAdapter {
 
     /// Reads entries from the start of `range` and advances it. Returns `None` if the log has no
     /// entries in the range.
-    async fn next_of(&self, range: &mut Range<u64>) -> io::Result<Option<Vec<Entry>>> {
+    async fn read_next(&self, range: &mut Range<u64>) -> io::Result<Option<Vec<Entry>>> {
         let state = self.log.state();
         let first = state.purged.map_or(0, |id| id.index.next().0);
         let last = state.last.map_or(0, |id| id.index.next().0);
@@ -69,13 +69,13 @@ impl LogAdapter {
     }
 
     /// Returns one past the last committed entry that fits within the replay limit.
-    fn replayed_below(&self, committed: LogIndex) -> u64 {
-        let behind = |below: u64| self.log.bytes_behind(below.checked_sub(1).map(LogIndex));
+    fn replay_end(&self, committed: LogIndex) -> u64 {
+        let bytes_after = |below: u64| self.log.bytes_behind(below.checked_sub(1).map(LogIndex));
         let mut fits = self.applied.map_or(0, |applied| applied.next().0);
-        let (all, mut top) = (behind(fits), committed.next().0);
+        let (all, mut top) = (bytes_after(fits), committed.next().0);
         while fits < top {
             let middle = top - (top - fits) / 2;
-            if all - behind(middle) <= REPLAY_BYTES_MAX {
+            if all - bytes_after(middle) <= REPLAY_BYTES_MAX {
                 fits = middle;
             } else {
                 top = middle - 1;
@@ -88,7 +88,7 @@ impl LogAdapter {
     /// such entries, 64 at a time, only for ids and memberships, and their commands might not fit
     /// in memory. Entries that are applied later come from `entries_stream`, and entries for
     /// replication from `limited_get_log_entries`.
-    fn at_start(&self, entry: Entry) -> Entry {
+    fn strip_unless_replayed(&self, entry: Entry) -> Entry {
         let payload = match entry.payload {
             Payload::Command(_) if entry.id.index.0 >= self.replayed.load(Ordering::SeqCst) => {
                 Payload::Command(bytes::Bytes::new())
@@ -106,7 +106,7 @@ impl LogAdapter {
 
 /// Calls `start` and waits for its completion callback.
 async fn wait<T: Send + 'static>(start: impl FnOnce(Done<T>)) -> io::Result<T> {
-    match called(start).await {
+    match await_callback(start).await {
         Ok(result) => result.map_err(into_io),
         Err(_) => Err(io::Error::other(
             "the log's worker stopped without completing the operation",
@@ -148,8 +148,11 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
     {
         let mut range = bounds(&range);
         let mut found: Vec<Entry> = Vec::new();
-        while let Some(part) = self.next_of(&mut range).await? {
-            found.extend(part.into_iter().map(|entry| self.at_start(entry)));
+        while let Some(part) = self.read_next(&mut range).await? {
+            found.extend(
+                part.into_iter()
+                    .map(|entry| self.strip_unless_replayed(entry)),
+            );
         }
         all_in(found)
     }
@@ -164,7 +167,7 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let next = |(log, mut range): (Self, Range<u64>)| async move {
-            let part = log.next_of(&mut range).await.transpose()?;
+            let part = log.read_next(&mut range).await.transpose()?;
             let entries = match part.and_then(all_in) {
                 Ok(entries) => entries.into_iter().map(Ok).collect(),
                 Err(error) => {
@@ -223,7 +226,7 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
             self.replayed.store(applied, Ordering::SeqCst);
             return Ok(None);
         };
-        let below = self.replayed_below(committed.index);
+        let below = self.replay_end(committed.index);
         self.replayed.store(below, Ordering::SeqCst);
         if below > committed.index.0 {
             return Ok(Some(log_id(committed)));
@@ -291,14 +294,14 @@ mod tests {
     /// not fit.
     #[tokio::test]
     async fn replay_at_startup_is_bounded() {
-        for (entries, applied, told) in [
+        for (entries, applied, committed_index) in [
             (5, None, 4),
             (40, None, 7),
             (40, Some(20), 28),
             (40, Some(39), 39),
         ] {
             let committed = adapter(entries, applied).read_committed().await.unwrap();
-            assert_eq!(committed.map(|id| id.index()), Some(told));
+            assert_eq!(committed.map(|id| id.index()), Some(committed_index));
         }
     }
 
@@ -307,17 +310,20 @@ mod tests {
     #[tokio::test]
     async fn startup_scan_does_not_load_commands() {
         let mut adapter = adapter(80, Some(4));
-        let told = adapter.read_committed().await.unwrap().unwrap().index();
+        let committed_index = adapter.read_committed().await.unwrap().unwrap().index();
         let mut reader = adapter.get_log_reader().await;
         let bytes = |entries: Vec<RaftEntry>| -> usize {
             let sizes = entries.into_iter().map(|entry| entry_out(entry).payload);
             sizes.map(|payload| payload.size_bytes()).sum()
         };
-        let replayed = reader.try_get_log_entries(5..=told).await.unwrap();
-        assert_eq!((told, bytes(replayed)), (12, 64 << 20));
-        let looked_through = reader.try_get_log_entries(16..80).await.unwrap();
-        assert_eq!(looked_through.len(), 64);
-        let held = bytes(looked_through);
+        let replayed = reader
+            .try_get_log_entries(5..=committed_index)
+            .await
+            .unwrap();
+        assert_eq!((committed_index, bytes(replayed)), (12, 64 << 20));
+        let scanned = reader.try_get_log_entries(16..80).await.unwrap();
+        assert_eq!(scanned.len(), 64);
+        let held = bytes(scanned);
         assert!(held < 1 << 20, "{held} bytes at once");
     }
 

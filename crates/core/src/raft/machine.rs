@@ -13,14 +13,14 @@
 //! Invariant 3: a snapshot never covers more entries than Raft has delivered, even if a repair has
 //! made a later state durable.
 
-use super::snapshot::Carrier;
+use super::snapshot::SnapshotPayload;
 use super::wire::{entry_out, stored};
 use super::{LogId, Membership, SnapshotMeta, TypeConfig, log_id};
 use crate::codec::CodecError;
 use crate::raft::RaftShared;
-use crate::state::{Halt, Metadata, Stuck, one_leadership};
+use crate::state::{Halt, Metadata, Unapplied, split_off_term};
 use crate::{
-    Entry, EntryEnd, LogIndex, MachineError, Retry, SnapshotSink, SnapshotSource, StateMachine,
+    AppliedState, Entry, LogIndex, MachineError, Retry, SnapshotSink, SnapshotSource, StateMachine,
     WriteError,
 };
 use futures_util::{FutureExt, Stream, StreamExt};
@@ -41,7 +41,7 @@ const CHUNK_BYTES: usize = 4 << 20;
 /// Interval between attempts to apply an entry after a transient error, such as a full disk.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-type Snapshot<M> = openraft::alias::SnapshotOf<TypeConfig, Carrier<M>>;
+type Snapshot<M> = openraft::alias::SnapshotOf<TypeConfig, SnapshotPayload<M>>;
 
 /// Adapts a [`StateMachine`] for openraft.
 pub(crate) struct MachineAdapter<M: StateMachine> {
@@ -60,11 +60,11 @@ impl<M: StateMachine> MachineAdapter<M> {
         };
         let (state, term) = (&self.shared.state, first.id.term);
         state.epochs.keep_only(term).await;
-        state.hand_over(entries.back().map(|last| last.id));
+        state.record_delivered(entries.back().map(|last| last.id));
         let mut last_failed = None;
         while state.trust.borrow().applies() {
             let applied = self.shared.worker.call(|applier| applier.apply(entries));
-            let Err(Stuck { rest, halt }) = applied.await.map_err(io::Error::other)? else {
+            let Err(Unapplied { rest, halt }) = applied.await.map_err(io::Error::other)? else {
                 // If these entries replaced the state, new epochs are allowed again.
                 state.epochs.keep_only(term).await;
                 return Ok(());
@@ -72,7 +72,7 @@ impl<M: StateMachine> MachineAdapter<M> {
             let failed = rest.front().map(|entry| entry.id);
             let error = match halt {
                 Halt::Failed(error) => error,
-                Halt::Behind => {
+                Halt::Gap => {
                     let next = failed.map_or(LogIndex(0), |id| id.index);
                     state.applied_before(next).await;
                     entries = rest;
@@ -97,7 +97,7 @@ impl<M: StateMachine> MachineAdapter<M> {
         Ok(())
     }
 
-    fn described(&self, end: &EntryEnd) -> io::Result<Option<Snapshot<M>>> {
+    fn described(&self, end: &AppliedState) -> io::Result<Option<Snapshot<M>>> {
         let Some(id) = end.id else { return Ok(None) };
         let last_log_id = Some(log_id(id));
         let last_membership = members(end)?;
@@ -106,7 +106,7 @@ impl<M: StateMachine> MachineAdapter<M> {
                 last_log_id,
                 last_membership,
             },
-            snapshot: Carrier::Position,
+            snapshot: SnapshotPayload::Position,
         }))
     }
 
@@ -118,13 +118,13 @@ impl<M: StateMachine> MachineAdapter<M> {
         };
         let described = self.described(&source.end())?;
         Ok(described.map(|described| Snapshot::<M> {
-            snapshot: Carrier::Source(source),
+            snapshot: SnapshotPayload::Source(source),
             ..described
         }))
     }
 }
 
-fn members(end: &EntryEnd) -> Result<Membership, CodecError> {
+fn members(end: &AppliedState) -> Result<Membership, CodecError> {
     let metadata = Metadata::open(&end.side)?;
     stored(metadata.members_at, metadata.members)
 }
@@ -160,12 +160,12 @@ where
 }
 
 impl<M: StateMachine> RaftStateMachine<TypeConfig> for MachineAdapter<M> {
-    type SnapshotData = Carrier<M>;
+    type SnapshotData = SnapshotPayload<M>;
     type SnapshotBuilder = Builder<M>;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
         let end = self.shared.state.machine.applied();
-        self.shared.state.hand_over(end.id);
+        self.shared.state.record_delivered(end.id);
         Ok((end.id.map(log_id), members(&end)?))
     }
 
@@ -180,7 +180,7 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for MachineAdapter<M> {
         }) = chunk(&mut ready).await?
         {
             while !entries.is_empty() {
-                self.apply_group(one_leadership(&mut entries)).await?;
+                self.apply_group(split_off_term(&mut entries)).await?;
             }
             for responder in responders {
                 responder.send(());
@@ -195,7 +195,7 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for MachineAdapter<M> {
     async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<Builder<M>> {
         let durable = self.shared.state.machine.durable();
         if durable.id.map(|id| id.index.0)
-            >= Some(self.shared.state.handed_over.load(Ordering::SeqCst))
+            >= Some(self.shared.state.delivered.load(Ordering::SeqCst))
         {
             return None;
         }
@@ -213,12 +213,16 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for MachineAdapter<M> {
         built.unwrap_or_else(|| Builder(Some(Err(nothing()))))
     }
 
-    async fn install_snapshot(&mut self, _: &SnapshotMeta, snapshot: Carrier<M>) -> io::Result<()> {
-        let Carrier::Sink(sink) = snapshot else {
+    async fn install_snapshot(
+        &mut self,
+        _: &SnapshotMeta,
+        snapshot: SnapshotPayload<M>,
+    ) -> io::Result<()> {
+        let SnapshotPayload::Sink(sink) = snapshot else {
             let what = "internal error: the applied state is older than the durable position";
             return Err(io::Error::other(what));
         };
-        self.shared.state.epochs.bar().await;
+        self.shared.state.epochs.block().await;
         let end = sink.end().id;
         let installed = self
             .shared
@@ -229,7 +233,7 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for MachineAdapter<M> {
             tracing::error!(%error, "failed to install a received snapshot");
             io::Error::other(error)
         })?;
-        self.shared.state.hand_over(end);
+        self.shared.state.record_delivered(end);
         Ok(())
     }
 
@@ -246,7 +250,7 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for MachineAdapter<M> {
 pub(crate) struct Builder<M: StateMachine>(Option<io::Result<Snapshot<M>>>);
 
 impl<M: StateMachine> RaftSnapshotBuilder<TypeConfig> for Builder<M> {
-    type SnapshotData = Carrier<M>;
+    type SnapshotData = SnapshotPayload<M>;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot<M>> {
         let used = || Err(io::Error::other("a snapshot builder can only be used once"));

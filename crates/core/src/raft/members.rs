@@ -30,7 +30,7 @@ pub(crate) enum Change {
 
 /// Outcome of a change.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Changed {
+pub(crate) enum ChangeOutcome {
     Made(EntryId),
     /// An earlier change isn't committed yet.
     Busy,
@@ -84,18 +84,18 @@ impl<M: StateMachine> Raft<M> {
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
         let voters: Vec<u64> = members.voter_ids().collect();
-        let place = |(id, peer): (&u64, &Peer)| {
-            let place = ClusterMember {
+        let member = |(id, peer): (&u64, &Peer)| {
+            let member = ClusterMember {
                 peer: peer.clone(),
                 voter: voters.contains(id),
             };
-            (node_id(*id), place)
+            (node_id(*id), member)
         };
         let metadata = self.state().metadata.borrow();
         Cluster {
             id: metadata.cluster_of(self.node()),
             settings: metadata.settings.clone(),
-            members: members.nodes().map(place).collect(),
+            members: members.nodes().map(member).collect(),
         }
     }
 
@@ -104,12 +104,12 @@ impl<M: StateMachine> Raft<M> {
         let (mut changes, mut metadata) = (self.changes(), self.state().metadata.subscribe());
         loop {
             self.publish_cluster_now();
-            let goes_on = tokio::select! {
+            let is_running = tokio::select! {
                 biased;
                 changed = metadata.changed() => changed.is_ok(),
-                goes_on = changes.next() => goes_on,
+                is_running = changes.next() => is_running,
             };
-            if !goes_on {
+            if !is_running {
                 return;
             }
         }
@@ -148,51 +148,51 @@ impl<M: StateMachine> Raft<M> {
             .replication
             .as_ref()
             .and_then(|all| all.get(&node.get()));
-        let heard = metrics
+        let acknowledged = metrics
             .heartbeat
             .as_ref()
             .and_then(|all| all.get(&node.get()));
         Follower {
             matched: matched.and_then(Option::as_ref).map(entry_id),
-            acknowledged: heard.and_then(Option::as_ref).map(|at| at.elapsed()),
+            acknowledged: acknowledged.and_then(Option::as_ref).map(|at| at.elapsed()),
         }
     }
 
     /// Returns the voters that have recently acknowledged this leader, including this node.
-    pub(crate) fn voters_heard(&self) -> BTreeSet<NodeId> {
-        let lately = self.election_timeout_max();
-        let is_heard = |voter: &NodeId| {
+    pub(crate) fn responsive_voters(&self) -> BTreeSet<NodeId> {
+        let age_max = self.election_timeout_max();
+        let is_responsive = |voter: &NodeId| {
             let age = self.follower(*voter).acknowledged;
-            *voter == self.node() || age.is_some_and(|age| age <= lately)
+            *voter == self.node() || age.is_some_and(|age| age <= age_max)
         };
         let members = self.stored();
         let voters = members.membership().voter_ids().map(node_id);
-        voters.filter(is_heard).collect()
+        voters.filter(is_responsive).collect()
     }
 
     /// Chooses the next leader: the most up-to-date of the other responsive voters that satisfy
     /// `wanted`.
     pub(crate) fn successor(&self, wanted: impl Fn(NodeId) -> bool) -> Option<NodeId> {
-        let others = self.voters_heard().into_iter();
+        let others = self.responsive_voters().into_iter();
         let others = others.filter(|voter| *voter != self.node() && wanted(*voter));
         others.max_by_key(|voter| (self.follower(*voter).matched, Reverse(*voter)))
     }
 
     /// Returns `false` if the newest membership in the log has a different data directory under
     /// this node's id.
-    pub(crate) fn is_itself(&self) -> bool {
+    pub(crate) fn matches_own_directory(&self) -> bool {
         let metrics = self.openraft.server_metrics();
         let metrics = metrics.borrow_watched();
         let members = &metrics.membership_config;
-        let estranged = self.shared.estranged.load(Ordering::Acquire);
+        let foreign_membership = self.shared.foreign_membership.load(Ordering::Acquire);
         let newest = members.log_id().as_ref().map_or(0, |id| id.index);
         let known = members.membership().get_node(&self.node().get());
         let directory = self.state().directory;
-        estranged <= newest && known.is_none_or(|known| known.directory == directory)
+        foreign_membership <= newest && known.is_none_or(|known| known.directory == directory)
     }
 
     /// Executes one step of a membership change.
-    pub(crate) async fn change_members(&self, change: Change) -> Changed {
+    pub(crate) async fn change_members(&self, change: Change) -> ChangeOutcome {
         let (change, retain) = change.into_raft();
         let changed = self.openraft.change_membership(change, retain);
         outcome(Box::pin(changed).await)
@@ -200,7 +200,7 @@ impl<M: StateMachine> Raft<M> {
 
     /// Waits until Raft's metrics show the membership of the entry `change`. Returns `false` if
     /// Raft has stopped.
-    pub(crate) async fn shows(&self, change: EntryId) -> bool {
+    pub(crate) async fn wait_for_membership(&self, change: EntryId) -> bool {
         let mut progress = self.progress();
         while self.stored().log_id().as_ref().map(entry_id) < Some(change) {
             if !progress.next().await {
@@ -216,22 +216,22 @@ fn outcome(
         ClientWriteResponse<TypeConfig>,
         RaftError<TypeConfig, ClientWriteError<TypeConfig>>,
     >,
-) -> Changed {
+) -> ChangeOutcome {
     let error = match changed {
-        Ok(made) => return Changed::Made(entry_id(&made.log_id)),
+        Ok(made) => return ChangeOutcome::Made(entry_id(&made.log_id)),
         Err(RaftError::APIError(error)) => error,
-        Err(RaftError::Fatal(_)) => return Changed::NotLeader(None),
+        Err(RaftError::Fatal(_)) => return ChangeOutcome::NotLeader(None),
     };
     match error {
         ClientWriteError::ForwardToLeader(to) | ClientWriteError::LogEntryDiscarded(to) => {
-            Changed::NotLeader(to.leader_id.map(node_id))
+            ChangeOutcome::NotLeader(to.leader_id.map(node_id))
         }
         ClientWriteError::ChangeMembershipError(
             ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
-        ) => Changed::Busy,
+        ) => ChangeOutcome::Busy,
         ClientWriteError::ChangeMembershipError(error) => {
-            Changed::Refused(format!("invalid membership change: {error}"))
+            ChangeOutcome::Refused(format!("invalid membership change: {error}"))
         }
-        ClientWriteError::PreconditionFailed(_) => Changed::NotLeader(None),
+        ClientWriteError::PreconditionFailed(_) => ChangeOutcome::NotLeader(None),
     }
 }

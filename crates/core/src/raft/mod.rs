@@ -56,11 +56,11 @@ pub(crate) use addresses::Addresses;
 pub(crate) use describe::{describe, entry as describe_entry};
 pub(crate) use handle::Raft;
 pub(crate) use log::LogAdapter;
-pub(crate) use members::{Change, Changed};
-pub(crate) use propose::{Proposal, Unproposed};
+pub(crate) use members::{Change, ChangeOutcome};
+pub(crate) use propose::{Proposal, ProposalError};
 pub(crate) use shared::RaftShared;
 pub(crate) use snapshot::send_repair;
-pub(crate) use step_down::{MakeWay, WayRequests, make_way};
+pub(crate) use step_down::{StepDown, StepDownRequests, step_down_channel};
 pub(crate) use tasks::Tasks;
 pub use view::Role;
 

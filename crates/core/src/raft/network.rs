@@ -1,10 +1,10 @@
 //! Implements openraft's `RaftNetworkV2` on top of [`Transport`](crate::Transport), sending each
 //! kind of request on its own lane.
 
-use super::client::{Client, Rpc, Use, failed};
-use super::snapshot::{self, Carrier};
+use super::client::{Client, Purpose, Rpc, failed};
+use super::snapshot::{self, SnapshotPayload};
 use super::stream::stream;
-use super::wire::{Answer, Append, Ask, Ballot, ballot_in, transfer_in};
+use super::wire::{AppendRequest, Ballot, ControlRequest, ControlResponse, ballot_in, transfer_in};
 use super::{RaftShared, RaftVote, TypeConfig};
 use crate::codec::CodecError;
 use crate::{Peer, StateMachine};
@@ -34,45 +34,45 @@ impl<M: StateMachine> RaftNetworkFactory<TypeConfig> for Network<M> {
     type Network = Client<M>;
 
     async fn new_client(&mut self, node: u64, peer: &Peer) -> Client<M> {
-        Client::new(self.shared.clone(), node, peer, Use::All)
+        Client::new(self.shared.clone(), node, peer, Purpose::All)
     }
 
     async fn new_heartbeat_client(&mut self, node: u64, peer: &Peer) -> Client<M> {
-        Client::new(self.shared.clone(), node, peer, Use::Heartbeats)
+        Client::new(self.shared.clone(), node, peer, Purpose::Heartbeats)
     }
 }
 
-fn mismatch<T>(asked: &str) -> Rpc<T> {
-    Err(failed(format!("unexpected response to {asked}")))
+fn mismatch<T>(request_kind: &str) -> Rpc<T> {
+    Err(failed(format!("unexpected response to {request_kind}")))
 }
 
-fn meant<T>(result: Result<T, CodecError>) -> Rpc<T> {
+fn convert<T>(result: Result<T, CodecError>) -> Rpc<T> {
     result.map_err(|error| failed(error.to_string()))
 }
 
 /// Converts the response to a vote or pre-vote request.
-fn vote(answer: Answer) -> Rpc<VoteResponse<TypeConfig>> {
-    match answer {
-        Answer::Vote {
+fn vote(response: ControlResponse) -> Rpc<VoteResponse<TypeConfig>> {
+    match response {
+        ControlResponse::Vote {
             vote,
             granted,
             last,
-        } => meant(ballot_in(vote, granted, last)),
+        } => convert(ballot_in(vote, granted, last)),
         _ => mismatch("a vote request"),
     }
 }
 
 impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
-    type SnapshotData = Carrier<M>;
+    type SnapshotData = SnapshotPayload<M>;
 
     async fn append_entries(
         &mut self,
-        ask: AppendEntriesRequest<TypeConfig>,
+        request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
-        let ask = Ask::Heartbeat(Append::out(ask, &self.shared().lease));
-        match self.heartbeat(ask, option.soft_ttl()).await? {
-            Answer::Heartbeat(beat) => meant(beat.into_raft()),
+        let request = ControlRequest::Heartbeat(AppendRequest::out(request, &self.shared().lease));
+        match self.heartbeat(request, option.soft_ttl()).await? {
+            ControlResponse::Heartbeat(beat) => convert(beat.into_raft()),
             _ => mismatch("a heartbeat"),
         }
     }
@@ -85,34 +85,34 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        match self.use_for() {
-            Use::Heartbeats => stream_append_sequential(self, input, option),
-            Use::All => Box::pin(async move { stream(self, input).await }),
+        match self.purpose() {
+            Purpose::Heartbeats => stream_append_sequential(self, input, option),
+            Purpose::All => Box::pin(async move { stream(self, input).await }),
         }
     }
 
     async fn vote(
         &mut self,
-        ask: VoteRequest<TypeConfig>,
+        request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        let ask = Ask::Vote(Ballot::out(&ask));
-        vote(self.call(ask, option.soft_ttl()).await?)
+        let request = ControlRequest::Vote(Ballot::out(&request));
+        vote(self.call(request, option.soft_ttl()).await?)
     }
 
     async fn pre_vote(
         &mut self,
-        ask: VoteRequest<TypeConfig>,
+        request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        let ask = Ask::PreVote(Ballot::out(&ask));
-        vote(self.call(ask, option.soft_ttl()).await?)
+        let request = ControlRequest::PreVote(Ballot::out(&request));
+        vote(self.call(request, option.soft_ttl()).await?)
     }
 
     async fn full_snapshot(
         &mut self,
         vote: RaftVote,
-        snapshot: openraft::alias::SnapshotOf<TypeConfig, Carrier<M>>,
+        snapshot: openraft::alias::SnapshotOf<TypeConfig, SnapshotPayload<M>>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
@@ -121,12 +121,12 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
 
     async fn transfer_leader(
         &mut self,
-        ask: TransferLeaderRequest<TypeConfig>,
+        request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
-        let ask = Ask::transfer(&ask, &self.shared().lease);
-        match self.call(ask, option.soft_ttl()).await? {
-            Answer::Transfer(answer) => meant(transfer_in(answer)),
+        let request = ControlRequest::transfer(&request, &self.shared().lease);
+        match self.call(request, option.soft_ttl()).await? {
+            ControlResponse::Transfer(response) => convert(transfer_in(response)),
             _ => mismatch("a leader transfer"),
         }
     }

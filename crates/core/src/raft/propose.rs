@@ -16,7 +16,7 @@ pub(crate) struct Proposal(OneshotReceiverOf<TypeConfig, ClientWriteResult<TypeC
 
 /// The reason why a command was not committed in its term.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Unproposed {
+pub(crate) enum ProposalError {
     /// The command was never appended, because this node is not the leader or is transferring
     /// leadership.
     NotLeader(Option<NodeId>),
@@ -30,20 +30,20 @@ pub(crate) enum Unproposed {
 
 impl Proposal {
     /// Waits until the command is applied on this node. This method is cancel safe.
-    pub(crate) async fn applied(&mut self) -> Result<EntryId, Unproposed> {
+    pub(crate) async fn applied(&mut self) -> Result<EntryId, ProposalError> {
         outcome((&mut self.0).await)
     }
 }
 
-fn outcome<E>(verdict: Result<ClientWriteResult<TypeConfig>, E>) -> Result<EntryId, Unproposed> {
-    match verdict {
+fn outcome<E>(result: Result<ClientWriteResult<TypeConfig>, E>) -> Result<EntryId, ProposalError> {
+    match result {
         Ok(Ok(written)) => Ok(entry_id(&written.log_id)),
         Ok(Err(ClientWriteError::ForwardToLeader(to))) => {
-            Err(Unproposed::NotLeader(to.leader_id.map(node_id)))
+            Err(ProposalError::NotLeader(to.leader_id.map(node_id)))
         }
-        Ok(Err(ClientWriteError::LogEntryDiscarded(_))) => Err(Unproposed::Discarded),
-        Ok(Err(error)) => Err(Unproposed::Failed(error.to_string())),
-        Err(_dropped) => Err(Unproposed::Stopped),
+        Ok(Err(ClientWriteError::LogEntryDiscarded(_))) => Err(ProposalError::Discarded),
+        Ok(Err(error)) => Err(ProposalError::Failed(error.to_string())),
+        Err(_dropped) => Err(ProposalError::Stopped),
     }
 }
 
@@ -51,12 +51,12 @@ impl<M: StateMachine> Raft<M> {
     /// Submits a command, which is appended in `term` or not at all (safety rule 23: pipeline
     /// holes). Returns `None` if Raft has stopped.
     pub(crate) async fn propose(&self, term: Term, command: Bytes) -> Option<Proposal> {
-        let (responder, verdict) = ProgressResponder::complete_only();
+        let (responder, result) = ProgressResponder::complete_only();
         let write = self.openraft.write(Command(command));
         let write = write.with_leader(CommittedLeaderId::new(term.0));
         self.shared.proposed.fetch_add(1, Ordering::Relaxed);
         let taken = write.responder(responder).await;
-        taken.ok().map(|()| Proposal(verdict))
+        taken.ok().map(|()| Proposal(result))
     }
 
     /// Like `propose`, for an internal command that no client is waiting for.
@@ -93,19 +93,19 @@ mod tests {
     /// still be in another node's log.
     #[test]
     fn raft_errors_map_to_proposal_errors() {
-        type Verdict = Result<ClientWriteResult<TypeConfig>, oneshot::error::RecvError>;
-        let of = |verdict: Verdict| outcome(verdict).unwrap_err();
+        type RaftResult = Result<ClientWriteResult<TypeConfig>, oneshot::error::RecvError>;
+        let of = |result: RaftResult| outcome(result).unwrap_err();
         let refused = |to| of(Ok(Err(ClientWriteError::ForwardToLeader(to))));
         assert_eq!(
             refused(forward(Some(2))),
-            Unproposed::NotLeader(NodeId::new(2))
+            ProposalError::NotLeader(NodeId::new(2))
         );
-        assert_eq!(refused(forward(None)), Unproposed::NotLeader(None));
+        assert_eq!(refused(forward(None)), ProposalError::NotLeader(None));
         let discarded = Ok(Err(ClientWriteError::LogEntryDiscarded(forward(Some(2)))));
-        assert_eq!(of(discarded), Unproposed::Discarded);
+        assert_eq!(of(discarded), ProposalError::Discarded);
         let (sender, dropped) = oneshot::channel();
         drop(sender);
-        let dropped: Verdict = dropped.blocking_recv();
-        assert_eq!(of(dropped), Unproposed::Stopped);
+        let dropped: RaftResult = dropped.blocking_recv();
+        assert_eq!(of(dropped), ProposalError::Stopped);
     }
 }

@@ -20,11 +20,11 @@ impl<M: StateMachine> Raft<M> {
     /// but this node's own, longer lease has not, confirms leadership with a majority. If both have
     /// expired, fails immediately.
     pub(crate) async fn leased_read_index(&self) -> Result<EntryId, ReadError> {
-        let promised = Some(self.state().settings.promised());
-        let known = LinearizerOption::new(promised, false).with_wait_timeout(Duration::ZERO);
+        let lease = Some(self.state().settings.lease_duration());
+        let known = LinearizerOption::new(lease, false).with_wait_timeout(Duration::ZERO);
         let leased = self.linearizer(known).await;
-        let is_heard = || async { self.linearizer(ReadPolicy::LeaseRead).await.is_ok() };
-        if matches!(leased, Err(ReadError::NotLeader { leader: None })) && is_heard().await {
+        let has_own_lease = || async { self.linearizer(ReadPolicy::LeaseRead).await.is_ok() };
+        if matches!(leased, Err(ReadError::NotLeader { leader: None })) && has_own_lease().await {
             return self.read_index().await;
         }
         leased

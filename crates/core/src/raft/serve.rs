@@ -1,7 +1,10 @@
 //! Handling of incoming Raft requests.
 
 use super::snapshot;
-use super::wire::{Answer, Append, Appended, Ask, Beat, ballot_out, transfer_out};
+use super::wire::{
+    AppendRequest, AppendResponse, ControlRequest, ControlResponse, HeartbeatResponse, ballot_out,
+    transfer_out,
+};
 use super::{OpenRaft, Raft, RaftEntry, RaftShared, TypeConfig, entry_id, vote_in, vote_out};
 use crate::codec::{self, CodecError};
 use crate::log_store::ENTRY_FRAME_BYTES;
@@ -35,8 +38,8 @@ impl<M: StateMachine> Raft<M> {
     pub(crate) async fn serve(&self, from: NodeId, lane: Lane, link: Link) {
         let (raft, shared) = (&self.openraft, &self.shared);
         let served = match lane {
-            Lane::Append => appends(link, raft, shared).await,
-            Lane::Control => control(link, raft, shared).await,
+            Lane::Append => serve_appends(link, raft, shared).await,
+            Lane::Control => serve_control(link, raft, shared).await,
             Lane::Snapshot => {
                 snapshot::receive(link, raft, shared).await;
                 Ok(())
@@ -51,7 +54,7 @@ impl<M: StateMachine> Raft<M> {
 
 /// Handles pipelined append requests: openraft processes the next request while the log syncs the
 /// previous one.
-async fn appends<M: StateMachine>(
+async fn serve_appends<M: StateMachine>(
     link: Link,
     raft: &OpenRaft<M>,
     shared: &Arc<RaftShared<M>>,
@@ -63,19 +66,21 @@ async fn appends<M: StateMachine>(
     // One past the highest commit index reported on this link, or 0 if there is none yet.
     let commit_end = Arc::new(AtomicU64::new(0));
     let reported = commit_end.clone();
-    let requests = requests(receiver, raft.clone(), shared.clone()).inspect(move |request| {
+    let requests = request_stream(receiver, raft.clone(), shared.clone()).inspect(move |request| {
         let end = current_commit(request).map_or(0, |index| index.next().0);
         reported.fetch_max(end, Ordering::Relaxed);
     });
-    let answers = raft.stream_append(requests).fuse();
-    let mut answers = std::pin::pin!(answers);
-    while let Some(answer) = answers.next().await {
-        let answer = answer.map_err(stopped)?;
-        if answer.is_ok() {
+    let responses = raft.stream_append(requests).fuse();
+    let mut responses = std::pin::pin!(responses);
+    while let Some(response) = responses.next().await {
+        let response = response.map_err(stopped)?;
+        if response.is_ok() {
             let committed = commit_end.load(Ordering::Relaxed).checked_sub(1);
             shared.state.contact.record_append(committed.map(LogIndex));
         }
-        sender.send(codec::encode(&Appended::out(&answer))).await?;
+        sender
+            .send(codec::encode(&AppendResponse::out(&response)))
+            .await?;
     }
     Ok(())
 }
@@ -83,7 +88,7 @@ async fn appends<M: StateMachine>(
 /// Returns the stream of requests on a link. It ends when the link closes, at the first invalid
 /// request, or at the first request for which the log has no space, because openraft treats a
 /// failed append as fatal.
-fn requests<M: StateMachine>(
+fn request_stream<M: StateMachine>(
     receiver: Box<dyn FrameReceiver>,
     raft: OpenRaft<M>,
     shared: Arc<RaftShared<M>>,
@@ -91,9 +96,9 @@ fn requests<M: StateMachine>(
     stream::unfold(
         (receiver, raft, shared),
         |(mut receiver, raft, shared)| async move {
-            match request(&mut *receiver, &*shared.state.log).await {
+            match receive_request(&mut *receiver, &*shared.state.log).await {
                 Ok(request) => request.map(|request| {
-                    estrange(&request, &raft, &shared);
+                    disable_elections_if_foreign(&request, &raft, &shared);
                     (request, (receiver, raft, shared))
                 }),
                 Err(error) => {
@@ -107,7 +112,7 @@ fn requests<M: StateMachine>(
 
 /// Disables elections if `request` contains a membership that has a different data directory under
 /// this node's id. This must happen before Raft sees the entry (see `divergence::quarantine`).
-fn estrange<M: StateMachine>(
+fn disable_elections_if_foreign<M: StateMachine>(
     request: &AppendEntriesRequest<TypeConfig>,
     raft: &OpenRaft<M>,
     shared: &RaftShared<M>,
@@ -120,25 +125,28 @@ fn estrange<M: StateMachine>(
     };
     if let Some(entry) = request.entries.iter().rfind(other) {
         shared
-            .estranged
+            .foreign_membership
             .fetch_max(entry.log_id.index, Ordering::Release);
         raft.runtime_config().elect(false);
     }
 }
 
-async fn request(
+async fn receive_request(
     receiver: &mut dyn FrameReceiver,
     log: &dyn LogStore,
 ) -> Result<Option<AppendEntriesRequest<TypeConfig>>, ServeError> {
     let Some(frame) = receiver.receive().await? else {
         return Ok(None);
     };
-    let request = codec::decode::<Append>(&frame)?.into_raft()?;
-    fits(&request, log)?;
+    let request = codec::decode::<AppendRequest>(&frame)?.into_raft()?;
+    check_space(&request, log)?;
     Ok(Some(request))
 }
 
-fn fits(request: &AppendEntriesRequest<TypeConfig>, log: &dyn LogStore) -> Result<(), ServeError> {
+fn check_space(
+    request: &AppendEntriesRequest<TypeConfig>,
+    log: &dyn LogStore,
+) -> Result<(), ServeError> {
     let bytes = |entry: &RaftEntry| match &entry.payload {
         EntryPayload::Normal(command) => command.0.len() as u64 + ENTRY_FRAME_BYTES,
         EntryPayload::Blank | EntryPayload::Membership(_) => ENTRY_FRAME_BYTES,
@@ -151,7 +159,7 @@ fn fits(request: &AppendEntriesRequest<TypeConfig>, log: &dyn LogStore) -> Resul
 }
 
 /// Handles control requests one at a time.
-async fn control<M: StateMachine>(
+async fn serve_control<M: StateMachine>(
     mut link: Link,
     raft: &OpenRaft<M>,
     shared: &RaftShared<M>,
@@ -159,43 +167,49 @@ async fn control<M: StateMachine>(
     // The peer sends a request only after the handshake, or after the previous response.
     let mut not_before = Instant::now();
     while let Some(frame) = link.receiver.receive().await? {
-        let answer = answer(codec::decode(&frame)?, not_before, raft, shared).await?;
+        let response = handle_request(codec::decode(&frame)?, not_before, raft, shared).await?;
         not_before = Instant::now();
-        link.sender.send(codec::encode(&answer)).await?;
+        link.sender.send(codec::encode(&response)).await?;
     }
     Ok(())
 }
 
-async fn answer<M: StateMachine>(
-    ask: Ask,
+async fn handle_request<M: StateMachine>(
+    request: ControlRequest,
     not_before: Instant,
     raft: &OpenRaft<M>,
     shared: &RaftShared<M>,
-) -> Result<Answer, ServeError> {
-    Ok(match ask {
-        Ask::Heartbeat(append) => {
+) -> Result<ControlResponse, ServeError> {
+    Ok(match request {
+        ControlRequest::Heartbeat(append) => {
             let request = append.into_raft()?;
-            fits(&request, &*shared.state.log)?;
+            check_space(&request, &*shared.state.log)?;
             let committed = current_commit(&request);
-            let answer = raft.append_entries(request).await;
-            let answer = answer.map_err(stopped)?;
-            if answer.is_success() {
+            let response = raft.append_entries(request).await;
+            let response = response.map_err(stopped)?;
+            if response.is_success() {
                 shared.state.contact.record_heartbeat(not_before, committed);
-                shared.timers.heard_heartbeat();
+                shared.timers.record_heartbeat();
             }
-            Answer::Heartbeat(Beat::out(&answer))
+            ControlResponse::Heartbeat(HeartbeatResponse::out(&response))
         }
-        Ask::Vote(ballot) => {
-            let answer = raft.vote(ballot.into_raft()?).await.map_err(stopped)?;
-            ballot_out(&answer, &shared.lease)
+        ControlRequest::Vote(ballot) => {
+            let response = raft.vote(ballot.into_raft()?).await.map_err(stopped)?;
+            ballot_out(&response, &shared.lease)
         }
-        Ask::PreVote(ballot) => {
-            let answer = raft.pre_vote(ballot.into_raft()?).await.map_err(stopped)?;
-            ballot_out(&answer, &shared.lease)
+        ControlRequest::PreVote(ballot) => {
+            let response = raft.pre_vote(ballot.into_raft()?).await.map_err(stopped)?;
+            ballot_out(&response, &shared.lease)
         }
-        Ask::Transfer { from, to, last } => {
-            let ask = TransferLeaderRequest::new(vote_in(from)?, to.get(), last.map(super::log_id));
-            transfer_out(&raft.handle_transfer_leader(ask).await.map_err(stopped)?)
+        ControlRequest::Transfer { from, to, last } => {
+            let request =
+                TransferLeaderRequest::new(vote_in(from)?, to.get(), last.map(super::log_id));
+            transfer_out(
+                &raft
+                    .handle_transfer_leader(request)
+                    .await
+                    .map_err(stopped)?,
+            )
         }
     })
 }

@@ -1,7 +1,7 @@
 //! State shared by the Raft tasks of this node.
 
 use crate::raft::addresses::Addresses;
-use crate::raft::commit_notify::News;
+use crate::raft::commit_notify::CommitNotifier;
 use crate::raft::lease::Lease;
 use crate::raft::snapshot::Inbox;
 use crate::raft::standby::Standby;
@@ -21,7 +21,7 @@ pub(crate) struct RaftShared<M: StateMachine> {
     /// Tracks lease revocations and the commit position that a lease read must include.
     pub lease: Arc<Lease>,
     /// Decides when followers are notified of commits.
-    pub news: Arc<News>,
+    pub commit_notifier: Arc<CommitNotifier>,
     pub timers: Timers,
     /// The followers that commits currently do not need.
     pub append_standby: Arc<Standby>,
@@ -36,7 +36,7 @@ pub(crate) struct RaftShared<M: StateMachine> {
     pub snapshots: Snapshots<M::Sink>,
     /// The index of the newest received membership entry that has a different data directory under
     /// this node's id.
-    pub estranged: AtomicU64,
+    pub foreign_membership: AtomicU64,
     /// Whether Raft has started, which changes the snapshot that is reported to it (safety rule 15:
     /// snapshot position).
     pub running: AtomicBool,
@@ -83,7 +83,7 @@ impl<M: StateMachine> RaftShared<M> {
             worker,
             transport,
             lease: Arc::default(),
-            news: Arc::default(),
+            commit_notifier: Arc::default(),
             timers: Timers::default(),
             append_standby: Arc::new(Standby::new(members.clone())),
             heartbeat_standby: Standby::new(members),
@@ -91,7 +91,7 @@ impl<M: StateMachine> RaftShared<M> {
             cluster,
             addresses: Addresses::default(),
             snapshots: Snapshots::default(),
-            estranged: AtomicU64::new(0),
+            foreign_membership: AtomicU64::new(0),
             running: AtomicBool::new(false),
             proposed: AtomicU64::new(0),
         })

@@ -35,7 +35,7 @@ const PAUSES_MAX: u32 = 32;
 
 /// Number of requests sent without delay after `PAUSES_MAX` pauses. The first few only let the
 /// voter catch up.
-const RACED: u32 = 4;
+const UNDELAYED: u32 = 4;
 
 /// Counts how many consecutive times a follower was late. A pause itself makes the follower late,
 /// so the count wraps around.
@@ -44,9 +44,9 @@ pub(super) struct Streak(u32);
 
 impl Streak {
     /// Counts a request and returns whether to pause.
-    pub(super) fn pauses(&mut self, was_late: bool) -> bool {
+    pub(super) fn should_pause(&mut self, was_late: bool) -> bool {
         self.0 = if was_late {
-            self.0 % (PAUSES_MAX + RACED) + 1
+            self.0 % (PAUSES_MAX + UNDELAYED) + 1
         } else {
             0
         };
@@ -61,9 +61,9 @@ pub(crate) struct Standby {
 }
 
 /// One voter's standby slot, released on drop.
-struct Place<'a>(&'a Standby);
+struct StandbySlot<'a>(&'a Standby);
 
-impl Drop for Place<'_> {
+impl Drop for StandbySlot<'_> {
     fn drop(&mut self) {
         self.0.voters.fetch_sub(1, Ordering::Relaxed);
     }
@@ -78,12 +78,12 @@ impl Standby {
     /// Delays the next request to a follower that was late. Returns immediately if the follower
     /// cannot go on standby.
     pub(super) async fn pause(&self, node: NodeId) {
-        if let Some(_place) = self.place(node) {
+        if let Some(_slot) = self.slot(node) {
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    fn place(&self, node: NodeId) -> Option<Place<'_>> {
+    fn slot(&self, node: NodeId) -> Option<StandbySlot<'_>> {
         let members = &self.cluster.borrow().members;
         members.get(&node).filter(|member| member.voter)?;
         let voters = members.values().filter(|member| member.voter).count();
@@ -91,7 +91,7 @@ impl Standby {
         let taken = self
             .voters
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more);
-        taken.ok().map(|_| Place(self))
+        taken.ok().map(|_| StandbySlot(self))
     }
 }
 
@@ -99,16 +99,16 @@ impl Standby {
 mod tests {
     use super::*;
     use crate::ClusterMember;
-    use crate::memory::Switchboard;
+    use crate::memory::MemoryNetwork;
 
     #[test]
     fn late_follower_periodically_gets_requests_without_delay() {
         let mut streak = Streak::default();
         for _again in 0..3 {
-            assert!((0..PAUSES_MAX).all(|_| streak.pauses(true)));
-            assert!((0..RACED).all(|_| !streak.pauses(true)));
+            assert!((0..PAUSES_MAX).all(|_| streak.should_pause(true)));
+            assert!((0..UNDELAYED).all(|_| !streak.should_pause(true)));
         }
-        assert!(streak.pauses(true) && !streak.pauses(false));
+        assert!(streak.should_pause(true) && !streak.should_pause(false));
     }
 
     #[test]
@@ -116,7 +116,7 @@ mod tests {
         let node = |id| NodeId::new(id).unwrap();
         for (voters, spare) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2)] {
             let member = |id| {
-                let (peer, voter) = (Switchboard::peer(node(id)), id <= voters);
+                let (peer, voter) = (MemoryNetwork::peer(node(id)), id <= voters);
                 (node(id), ClusterMember { peer, voter })
             };
             let cluster = Cluster {
@@ -124,10 +124,10 @@ mod tests {
                 ..Cluster::default()
             };
             let standby = Standby::new(watch::channel(Arc::new(cluster)).1);
-            assert!(standby.place(node(7)).is_none() && standby.place(node(8)).is_none());
+            assert!(standby.slot(node(7)).is_none() && standby.slot(node(8)).is_none());
             for _again in 0..2 {
-                let places = Vec::from_iter((2..=7).filter_map(|id| standby.place(node(id))));
-                assert_eq!(places.len(), spare, "with {voters} voters");
+                let slots = Vec::from_iter((2..=7).filter_map(|id| standby.slot(node(id))));
+                assert_eq!(slots.len(), spare, "with {voters} voters");
             }
         }
     }

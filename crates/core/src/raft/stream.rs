@@ -19,9 +19,9 @@
 
 use super::TypeConfig;
 use super::client::{Client, Rpc, unreachable};
-use super::wire::{Append, Appended};
+use super::wire::{AppendRequest, AppendResponse};
 use crate::codec::{self, CodecError};
-use crate::raft::commit_notify::News;
+use crate::raft::commit_notify::CommitNotifier;
 use crate::raft::lease::Lease;
 use crate::raft::standby::{Standby, Streak};
 use crate::{
@@ -58,7 +58,7 @@ struct Window {
     requests: usize,
     slots: Semaphore,
     /// Number of requests in flight.
-    unanswered: AtomicUsize,
+    in_flight: AtomicUsize,
     /// One past the last entry that the follower has acknowledged on this stream, or zero if there
     /// is none yet.
     matched_end: AtomicU64,
@@ -71,7 +71,7 @@ impl Window {
         Self {
             requests,
             slots: Semaphore::new(requests),
-            unanswered: AtomicUsize::new(0),
+            in_flight: AtomicUsize::new(0),
             matched_end: AtomicU64::new(0),
             complete: watch::channel(false).0,
         }
@@ -84,27 +84,30 @@ impl Window {
 
     /// Returns the request's commit index if it was reached without this follower. Returns `None`
     /// while the follower is catching up.
-    fn passed_by(&self, request: &AppendEntriesRequest<TypeConfig>) -> Option<LogIndex> {
+    fn committed_without_follower(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Option<LogIndex> {
         let committed = LogIndex(request.leader_commit?.index());
         let last = LogIndex(request.entries.last()?.log_id.index());
         (self.matched()? < committed && committed <= last).then_some(committed)
     }
 
-    fn all_answered(&self) -> bool {
-        self.unanswered.load(Ordering::Acquire) == 0
+    fn is_drained(&self) -> bool {
+        self.in_flight.load(Ordering::Acquire) == 0
     }
 
     /// Returns whether all requests have been sent and have a response.
-    fn is_over(&self) -> bool {
-        *self.complete.borrow() && self.all_answered()
+    fn is_finished(&self) -> bool {
+        *self.complete.borrow() && self.is_drained()
     }
 
     /// Returns once all requests have been sent and have a response. Call it again after each
     /// response.
-    async fn over(&self) {
+    async fn finished(&self) {
         let mut complete = self.complete.subscribe();
         let known = complete.wait_for(|complete| *complete).await.is_ok();
-        if !known || !self.all_answered() {
+        if !known || !self.is_drained() {
             std::future::pending::<()>().await;
         }
     }
@@ -124,11 +127,11 @@ struct Requests {
     to: NodeId,
     window: Arc<Window>,
     lease: Arc<Lease>,
-    news: Arc<News>,
+    commit_notifier: Arc<CommitNotifier>,
     standby: Arc<Standby>,
 }
 
-struct Answers {
+struct Responses {
     receiver: Box<dyn FrameReceiver>,
     _writer: Writer,
     window: Arc<Window>,
@@ -167,11 +170,11 @@ where
         to: client.node(),
         window: window.clone(),
         lease: shared.lease.clone(),
-        news: shared.news.clone(),
+        commit_notifier: shared.commit_notifier.clone(),
         standby: shared.append_standby.clone(),
     };
     let writing = requests.write_all(sender, input);
-    let answers = Answers {
+    let responses = Responses {
         receiver,
         _writer: Writer(TypeConfig::spawn(writing)),
         window,
@@ -179,7 +182,7 @@ where
         cut_offs: client.shared().state.retention.cut_offs(),
         done: false,
     };
-    Ok(Box::pin(stream::unfold(answers, Answers::next)))
+    Ok(Box::pin(stream::unfold(responses, Responses::next)))
 }
 
 impl Requests {
@@ -194,7 +197,7 @@ impl Requests {
                 return;
             };
             slot.forget();
-            let Some(request) = self.news.next(&mut input).await else {
+            let Some(request) = self.commit_notifier.next(&mut input).await else {
                 window.complete.send_replace(true);
                 drop(input);
                 // Invariant 2: dropping `sender` would half-close the connection, and many proxies
@@ -202,18 +205,18 @@ impl Requests {
                 // ends.
                 return std::future::pending().await;
             };
-            let before = window.unanswered.fetch_add(1, Ordering::AcqRel);
+            let before = window.in_flight.fetch_add(1, Ordering::AcqRel);
             debug_assert!(
                 before < window.requests,
                 "requests in flight exceed the window"
             );
-            let passed = window.passed_by(&request);
-            let frame = codec::encode(&Append::out(request, &self.lease));
+            let passed = window.committed_without_follower(&request);
+            let frame = codec::encode(&AppendRequest::out(request, &self.lease));
             if sender.send(frame).await.is_err() {
                 // The receiving half sees the same broken link and reports it.
                 return;
             }
-            if streak.pauses(passed.is_some())
+            if streak.should_pause(passed.is_some())
                 && let Some(committed) = passed
             {
                 self.stand_by(committed).await;
@@ -222,30 +225,30 @@ impl Requests {
     }
 
     /// Pauses for standby, unless a member's pending request needs the entries urgently.
-    async fn stand_by(&self, told: LogIndex) {
+    async fn stand_by(&self, announced: LogIndex) {
         tokio::select! {
             biased;
-            () = self.news.urgent_behind(told) => {}
+            () = self.commit_notifier.wait_until_urgent(announced) => {}
             () = self.standby.pause(self.to) => {}
         }
     }
 }
 
-impl Answers {
+impl Responses {
     async fn next(mut self) -> Option<(Rpc<StreamAppendResult<TypeConfig>>, Self)> {
         if self.done {
             return None;
         }
-        match self.answer().await {
-            Ok(Some(answer)) => {
-                self.window.unanswered.fetch_sub(1, Ordering::AcqRel);
+        match self.response().await {
+            Ok(Some(response)) => {
+                self.window.in_flight.fetch_sub(1, Ordering::AcqRel);
                 self.window.slots.add_permits(1);
-                if let Ok(Some(id)) = &answer {
+                if let Ok(Some(id)) = &response {
                     let end = id.index().saturating_add(1);
                     self.window.matched_end.fetch_max(end, Ordering::Relaxed);
                 }
-                self.done = answer.is_err();
-                Some((Ok(answer), self))
+                self.done = response.is_err();
+                Some((Ok(response), self))
             }
             Ok(None) => None,
             Err(error) => {
@@ -258,28 +261,30 @@ impl Answers {
     /// Returns the next response, or `None` once all requests have a response and no more will be
     /// sent. It does not wait for the follower to close the link, which would never happen if the
     /// connection has been lost.
-    async fn answer(&mut self) -> Result<Option<StreamAppendResult<TypeConfig>>, StreamError> {
+    async fn response(&mut self) -> Result<Option<StreamAppendResult<TypeConfig>>, StreamError> {
         let frame = {
             let waited = silence(&self.window, self.silence_max);
             tokio::select! {
                 biased;
                 frame = self.receiver.receive() => frame?,
                 () = waited => return Err(StreamError::Silent(self.silence_max)),
-                at = cut_off(self.window.matched(), &mut self.cut_offs) => return Err(StreamError::CutOff(at)),
-                () = self.window.over() => return Ok(None),
+                at = cut_off(self.window.matched(), &mut self.cut_offs) => {
+                    return Err(StreamError::CutOff(at));
+                }
+                () = self.window.finished() => return Ok(None),
             }
         };
         let Some(frame) = frame else {
-            return match self.window.is_over() {
+            return match self.window.is_finished() {
                 true => Ok(None),
                 false => Err(StreamError::Ended),
             };
         };
-        if self.window.all_answered() {
+        if self.window.is_drained() {
             let what = "received a response without a request".to_owned();
             return Err(CodecError::Meaning(what).into());
         }
-        Ok(Some(codec::decode::<Appended>(&frame)?.into_raft()?))
+        Ok(Some(codec::decode::<AppendResponse>(&frame)?.into_raft()?))
     }
 }
 
@@ -305,7 +310,7 @@ async fn cut_off(
 async fn silence(window: &Window, limit: Duration) {
     let mut before = false;
     loop {
-        let now = window.unanswered.load(Ordering::Acquire) > 0;
+        let now = window.in_flight.load(Ordering::Acquire) > 0;
         if before && now {
             return;
         }
@@ -318,7 +323,7 @@ async fn silence(window: &Window, limit: Duration) {
 mod tests {
     use super::*;
     use crate::Transport;
-    use crate::memory::{MemoryLog, Switchboard};
+    use crate::memory::{MemoryLog, MemoryNetwork};
     use crate::state::Retention;
 
     /// Rule 17: a follower that needs entries that must be purged is cut off. A follower that is
@@ -346,30 +351,30 @@ mod tests {
 
     /// Returns both ends of a link on the append lane.
     async fn link() -> (Link, Link) {
-        let (board, node) = (Switchboard::default(), |id| NodeId::new(id).unwrap());
-        let (near, far) = (board.plug(node(1)), board.plug(node(2)));
-        let peer = Switchboard::peer(node(2));
+        let (network, node) = (MemoryNetwork::default(), |id| NodeId::new(id).unwrap());
+        let (near, far) = (network.plug(node(1)), network.plug(node(2)));
+        let peer = MemoryNetwork::peer(node(2));
         let link = near.connect(Some(node(2)), &peer, Lane::Append).await;
         let (_, _, other) = far.accept().await.unwrap();
         (link.unwrap(), other)
     }
 
     /// Returns the receiving half of a stream on `link` that has no more requests to send.
-    async fn answers(link: Link, unanswered: usize) -> Answers {
+    async fn responses(link: Link, in_flight: usize) -> Responses {
         let Link { sender, receiver } = link;
         let window = Arc::new(Window::new(4));
-        window.unanswered.fetch_add(unanswered, Ordering::AcqRel);
+        window.in_flight.fetch_add(in_flight, Ordering::AcqRel);
         let requests = Requests {
             to: NodeId::new(2).unwrap(),
             window: window.clone(),
             lease: Arc::default(),
-            news: Arc::default(),
+            commit_notifier: Arc::default(),
             standby: Arc::new(Standby::new(watch::channel(Arc::default()).1)),
         };
         let writing = requests.write_all(sender, stream::empty());
         let retention = Retention::new(Arc::new(MemoryLog::default()));
         let writer = async { Writer(TypeConfig::spawn(writing)) };
-        Answers {
+        Responses {
             receiver,
             _writer: super::super::scoped(1, writer).await,
             window,
@@ -383,8 +388,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn finished_stream_does_not_wait_for_the_follower_to_close() {
         let (near, _silent) = link().await;
-        let mut answers = answers(near, 0).await;
-        let ended = tokio::time::timeout(Duration::from_secs(60), answers.answer()).await;
+        let mut responses = responses(near, 0).await;
+        let ended = tokio::time::timeout(Duration::from_secs(60), responses.response()).await;
         assert!(matches!(ended, Ok(Ok(None))));
     }
 
@@ -393,13 +398,13 @@ mod tests {
     /// the end of the follower's log.
     #[tokio::test(start_paused = true)]
     async fn close_is_an_error_only_with_requests_in_flight() {
-        for unanswered in [0, 1] {
+        for in_flight in [0, 1] {
             let (near, far) = link().await;
             drop(far);
-            let mut answers = answers(near, unanswered).await;
+            let mut responses = responses(near, in_flight).await;
             tokio::time::sleep(Duration::from_millis(1)).await;
-            let regular = matches!(answers.answer().await, Ok(None));
-            assert_eq!(regular, unanswered == 0);
+            let regular = matches!(responses.response().await, Ok(None));
+            assert_eq!(regular, in_flight == 0);
         }
     }
 }

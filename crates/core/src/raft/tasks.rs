@@ -33,7 +33,7 @@ impl Tasks {
     }
 
     /// Aborts every task at its next await point.
-    pub(crate) fn end(&self) {
+    pub(crate) fn abort_all(&self) {
         let running = self
             .running
             .lock()

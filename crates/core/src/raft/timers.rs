@@ -29,25 +29,25 @@ pub(crate) struct Timers {
 impl Timers {
     /// Records a received heartbeat. The thread is already awake, so this is a cheap moment to
     /// reset the timer. Append requests are too frequent to do the same.
-    pub(super) fn heard_heartbeat(&self) {
+    pub(super) fn record_heartbeat(&self) {
         self.heartbeat.notify_one();
     }
 }
 
 impl<M: StateMachine> Raft<M> {
     /// Sets whether this node sends heartbeats while it is the leader.
-    pub(crate) fn beat(&self, beats: bool) {
-        self.shared.timers.silent.store(!beats, Ordering::Relaxed);
+    pub(crate) fn enable_heartbeats(&self, enabled: bool) {
+        self.shared.timers.silent.store(!enabled, Ordering::Relaxed);
     }
 
     /// Runs the timers until Raft stops.
-    pub(crate) async fn keep_time(self) {
+    pub(crate) async fn run_timers(self) {
         let mut changes = self.changes();
         loop {
-            let leads = self.leads().is_some();
+            let leads = self.leader_term().is_some();
             tokio::select! {
                 biased;
-                goes_on = changes.next() => if !goes_on { return },
+                is_running = changes.next() => if !is_running { return },
                 () = self.lead(), if leads => {}
                 () = self.follow(), if !leads => {}
             }
@@ -59,12 +59,12 @@ impl<M: StateMachine> Raft<M> {
         let state = self.state();
         let timeout = Duration::from_millis(state.settings.election_timeout_min_ms);
         loop {
-            let heard = state.contact.age().filter(|age| *age < timeout);
-            self.openraft.runtime_config().tick(heard.is_none());
+            let contact_age = state.contact.age().filter(|age| *age < timeout);
+            self.openraft.runtime_config().tick(contact_age.is_none());
             tokio::select! {
                 biased;
                 () = self.shared.timers.heartbeat.notified() => {}
-                () = tokio::time::sleep(timeout - heard.unwrap_or_default()) => {}
+                () = tokio::time::sleep(timeout - contact_age.unwrap_or_default()) => {}
             }
         }
     }
@@ -79,7 +79,7 @@ impl<M: StateMachine> Raft<M> {
                 // An error means that Raft has stopped.
                 self.openraft.trigger().heartbeat().await.ok();
             }
-            state.rhythm.next(period).await;
+            state.ticker.next(period).await;
         }
     }
 }

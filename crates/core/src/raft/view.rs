@@ -87,14 +87,14 @@ impl<M: StateMachine> Raft<M> {
     }
 
     /// Returns the current term if this node is the leader.
-    pub(crate) fn leads(&self) -> Option<Term> {
+    pub(crate) fn leader_term(&self) -> Option<Term> {
         let view = self.view();
         let leads = view.role == Role::Leader && view.leader == Some(self.node());
         leads.then_some(view.term)
     }
 
     /// Returns the leader if it is another node.
-    pub(crate) fn leader_elsewhere(&self) -> Option<NodeId> {
+    pub(crate) fn remote_leader(&self) -> Option<NodeId> {
         let leader = self.view().leader;
         leader.filter(|leader| *leader != self.node())
     }
@@ -115,10 +115,10 @@ impl<M: StateMachine> Raft<M> {
     }
 
     /// Waits until this node is the leader and returns its term, or `None` if Raft has stopped.
-    pub(crate) async fn elected(&self) -> Option<Term> {
+    pub(crate) async fn wait_until_leader(&self) -> Option<Term> {
         let mut changes = self.changes();
         loop {
-            if let Some(term) = self.leads() {
+            if let Some(term) = self.leader_term() {
                 return Some(term);
             }
             if !changes.next().await {
@@ -129,21 +129,21 @@ impl<M: StateMachine> Raft<M> {
 
     /// Waits until this node is not the leader in `term`. Returns immediately if that is already
     /// the case.
-    pub(crate) async fn lost(&self, term: Term) {
+    pub(crate) async fn wait_for_leadership_loss(&self, term: Term) {
         let mut changes = self.changes();
-        while self.leads() == Some(term) && changes.next().await {}
+        while self.leader_term() == Some(term) && changes.next().await {}
     }
 
     /// Waits until `leader` is no longer this node's leader.
-    pub(crate) async fn unfollowed(&self, leader: NodeId) {
+    pub(crate) async fn wait_for_leader_change(&self, leader: NodeId) {
         let mut changes = self.changes();
         while self.view().leader == Some(leader) && changes.next().await {}
     }
 
     /// Waits until another node is known to be the leader, or Raft has stopped.
-    pub(crate) async fn succeeded(&self) {
+    pub(crate) async fn wait_for_successor_elected(&self) {
         let mut changes = self.changes();
-        while self.leader_elsewhere().is_none() && changes.next().await {}
+        while self.remote_leader().is_none() && changes.next().await {}
     }
 
     /// Waits briefly for a leadership change. Returns `false` once the deadline has passed.
@@ -152,8 +152,8 @@ impl<M: StateMachine> Raft<M> {
         let (least, most) = POLL_INTERVAL;
         tokio::time::sleep(least).await;
         // The caller checks again whether the wait saw a change, a timeout or a closed channel.
-        let news = tokio::time::timeout(most - least, changes.next()).await;
-        drop(news);
+        let commit_notifier = tokio::time::timeout(most - least, changes.next()).await;
+        drop(commit_notifier);
         Instant::now() < deadline
     }
 
@@ -165,22 +165,22 @@ impl<M: StateMachine> Raft<M> {
     /// Returns the leader if there has been recent contact with it. Raft itself keeps reporting a
     /// failed leader until another is elected, the previous leader after a restart, and this node
     /// even after it has lost its quorum.
-    pub(crate) fn leader_heard(&self) -> Option<NodeId> {
+    pub(crate) fn recent_leader(&self) -> Option<NodeId> {
         let leader = self.view().leader?;
         let is_recent = |age: Duration| age < 2 * self.election_timeout_max();
-        let heard = match self.quorum_age() {
+        let is_current = match self.quorum_age() {
             // This node was just elected, and no request has been acknowledged yet.
             Some(Duration::MAX) => true,
             Some(age) => is_recent(age),
             None => self.state().contact.age().is_some_and(is_recent),
         };
-        heard.then_some(leader)
+        is_current.then_some(leader)
     }
 
     /// Returns the time since a quorum acknowledged this leader, or `None` if this node is not the
     /// leader. Openraft's leader does not step down when it is partitioned.
     pub(crate) fn quorum_age(&self) -> Option<Duration> {
-        self.leads()?;
+        self.leader_term()?;
         let metrics = self.openraft.metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
@@ -194,10 +194,10 @@ impl<M: StateMachine> Raft<M> {
     /// Returns the term in which this node currently holds a valid leader lease, or `None` if no
     /// such lease is known.
     pub(crate) fn leased(&self) -> Option<Term> {
-        let figures = self.openraft.metrics();
-        let figures = figures.borrow_watched();
-        let length = self.state().settings.promised();
-        self.shared.lease.stands(&figures, self.node(), length)
+        let metrics = self.openraft.metrics();
+        let metrics = metrics.borrow_watched();
+        let length = self.state().settings.lease_duration();
+        self.shared.lease.valid_term(&metrics, self.node(), length)
     }
 
     /// Returns the position that a weak read must wait for, if the read arrived before this call:
@@ -205,9 +205,9 @@ impl<M: StateMachine> Raft<M> {
     /// `None` if the caller must query Raft's task.
     pub(crate) fn lease_index(&self) -> Option<EntryId> {
         let term = self.leased()?;
-        let handed_over = self.state().handed_over.load(Ordering::SeqCst);
-        let behind = self.shared.lease.told().max(handed_over);
-        let index = LogIndex(behind.saturating_sub(1));
+        let delivered = self.state().delivered.load(Ordering::SeqCst);
+        let end = self.shared.lease.announced_end().max(delivered);
+        let index = LogIndex(end.saturating_sub(1));
         Some(EntryId { term, index })
     }
 }

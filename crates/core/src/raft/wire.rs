@@ -84,22 +84,22 @@ pub(super) fn entry_in(entry: Entry) -> Result<RaftEntry, CodecError> {
 
 /// AppendEntries (Raft, figure 2). Without entries, it is a heartbeat or a commit notification.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Append {
+pub(super) struct AppendRequest {
     pub vote: Vote,
     pub previous: Option<EntryId>,
     pub entries: Vec<Entry>,
     pub committed: Option<EntryId>,
 }
 
-impl Append {
+impl AppendRequest {
     /// Converts a request for sending, and records its commit position in `lease`.
-    pub(super) fn out(ask: AppendEntriesRequest<TypeConfig>, lease: &Lease) -> Self {
-        let committed = ask.leader_commit.as_ref().map(entry_id);
-        lease.tell(committed);
+    pub(super) fn out(request: AppendEntriesRequest<TypeConfig>, lease: &Lease) -> Self {
+        let committed = request.leader_commit.as_ref().map(entry_id);
+        lease.record_commit(committed);
         Self {
-            vote: vote_out(&ask.vote),
-            previous: ask.prev_log_id.as_ref().map(entry_id),
-            entries: ask.entries.into_iter().map(entry_out).collect(),
+            vote: vote_out(&request.vote),
+            previous: request.prev_log_id.as_ref().map(entry_id),
+            entries: request.entries.into_iter().map(entry_out).collect(),
             committed,
         }
     }
@@ -137,7 +137,7 @@ impl Append {
 
 /// The response to an [`AppendRequest`] on the append lane.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Appended {
+pub(super) enum AppendResponse {
     /// The follower's log is durable and matches the leader's up to this entry.
     Matching(Option<EntryId>),
     /// The follower does not have this entry, so the leader must retry from an earlier one.
@@ -146,7 +146,7 @@ pub(super) enum Appended {
     HigherVote(Vote),
 }
 
-impl Appended {
+impl AppendResponse {
     pub(super) fn out(result: &StreamAppendResult<TypeConfig>) -> Self {
         match result {
             Ok(id) => Self::Matching(id.as_ref().map(entry_id)),
@@ -173,25 +173,25 @@ pub(super) struct Ballot {
 }
 
 impl Ballot {
-    pub(super) fn out(ask: &VoteRequest<TypeConfig>) -> Self {
+    pub(super) fn out(request: &VoteRequest<TypeConfig>) -> Self {
         Self {
-            vote: vote_out(&ask.vote),
-            last: ask.last_log_id.as_ref().map(entry_id),
-            transfer: ask.leadership_transfer,
+            vote: vote_out(&request.vote),
+            last: request.last_log_id.as_ref().map(entry_id),
+            transfer: request.leadership_transfer,
         }
     }
 
     pub(super) fn into_raft(self) -> Result<VoteRequest<TypeConfig>, CodecError> {
-        let mut ask = VoteRequest::new(vote_in(self.vote)?, self.last.map(log_id));
-        ask.leadership_transfer = self.transfer;
-        Ok(ask)
+        let mut request = VoteRequest::new(vote_in(self.vote)?, self.last.map(log_id));
+        request.leadership_transfer = self.transfer;
+        Ok(request)
     }
 }
 
 /// A request on the control lane.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Ask {
-    Heartbeat(Append),
+pub(super) enum ControlRequest {
+    Heartbeat(AppendRequest),
     Vote(Ballot),
     PreVote(Ballot),
     Transfer {
@@ -201,44 +201,44 @@ pub(super) enum Ask {
     },
 }
 
-impl Ask {
+impl ControlRequest {
     /// Converts a transfer request for sending. The lease is revoked first, so that it cannot
     /// outlive the transfer.
-    pub(super) fn transfer(ask: &TransferLeaderRequest<TypeConfig>, lease: &Lease) -> Self {
-        let from = vote_out(ask.from_leader());
-        lease.hand_over(from.term);
+    pub(super) fn transfer(request: &TransferLeaderRequest<TypeConfig>, lease: &Lease) -> Self {
+        let from = vote_out(request.from_leader());
+        lease.record_transfer(from.term);
         Self::Transfer {
             from,
-            to: node_id(*ask.to_node_id()),
-            last: ask.last_log_id().map(entry_id),
+            to: node_id(*request.to_node_id()),
+            last: request.last_log_id().map(entry_id),
         }
     }
 }
 
 /// A response on the control lane.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Answer {
-    Heartbeat(Beat),
+pub(super) enum ControlResponse {
+    Heartbeat(HeartbeatResponse),
     Vote {
         vote: Vote,
         granted: bool,
         last: Option<EntryId>,
     },
-    Transfer(Result<(), NotTaken>),
+    Transfer(Result<(), TransferRejection>),
 }
 
 /// The response to an append request on the control lane.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Beat {
+pub(super) enum HeartbeatResponse {
     Success,
     Partial(Option<EntryId>),
     Conflict,
     HigherVote(Vote),
 }
 
-impl Beat {
-    pub(super) fn out(answer: &AppendEntriesResponse<TypeConfig>) -> Self {
-        match answer {
+impl HeartbeatResponse {
+    pub(super) fn out(response: &AppendEntriesResponse<TypeConfig>) -> Self {
+        match response {
             AppendEntriesResponse::Success => Self::Success,
             AppendEntriesResponse::PartialSuccess(id) => Self::Partial(id.as_ref().map(entry_id)),
             AppendEntriesResponse::Conflict => Self::Conflict,
@@ -258,7 +258,7 @@ impl Beat {
 
 /// The reason why the target of a leadership transfer rejected it.
 #[derive(Serialize, Deserialize)]
-pub(super) enum NotTaken {
+pub(super) enum TransferRejection {
     VoteChanged {
         expected: Vote,
         actual: Vote,
@@ -269,45 +269,53 @@ pub(super) enum NotTaken {
     },
 }
 
-pub(super) fn transfer_out(answer: &TransferLeaderResponse<TypeConfig>) -> Answer {
-    Answer::Transfer(match answer {
+pub(super) fn transfer_out(response: &TransferLeaderResponse<TypeConfig>) -> ControlResponse {
+    ControlResponse::Transfer(match response {
         Ok(()) => Ok(()),
-        Err(TransferLeaderError::VoteChanged { expected, actual }) => Err(NotTaken::VoteChanged {
-            expected: vote_out(expected),
-            actual: vote_out(actual),
-        }),
-        Err(TransferLeaderError::LogNotFlushed { expected, actual }) => Err(NotTaken::NotFlushed {
-            expected: expected.as_ref().map(entry_id),
-            actual: actual.as_ref().map(entry_id),
-        }),
+        Err(TransferLeaderError::VoteChanged { expected, actual }) => {
+            Err(TransferRejection::VoteChanged {
+                expected: vote_out(expected),
+                actual: vote_out(actual),
+            })
+        }
+        Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
+            Err(TransferRejection::NotFlushed {
+                expected: expected.as_ref().map(entry_id),
+                actual: actual.as_ref().map(entry_id),
+            })
+        }
     })
 }
 
 pub(super) fn transfer_in(
-    answer: Result<(), NotTaken>,
+    response: Result<(), TransferRejection>,
 ) -> Result<TransferLeaderResponse<TypeConfig>, CodecError> {
-    Ok(match answer {
+    Ok(match response {
         Ok(()) => Ok(()),
-        Err(NotTaken::VoteChanged { expected, actual }) => Err(TransferLeaderError::VoteChanged {
-            expected: vote_in(expected)?,
-            actual: vote_in(actual)?,
-        }),
-        Err(NotTaken::NotFlushed { expected, actual }) => Err(TransferLeaderError::LogNotFlushed {
-            expected: expected.map(log_id),
-            actual: actual.map(log_id),
-        }),
+        Err(TransferRejection::VoteChanged { expected, actual }) => {
+            Err(TransferLeaderError::VoteChanged {
+                expected: vote_in(expected)?,
+                actual: vote_in(actual)?,
+            })
+        }
+        Err(TransferRejection::NotFlushed { expected, actual }) => {
+            Err(TransferLeaderError::LogNotFlushed {
+                expected: expected.map(log_id),
+                actual: actual.map(log_id),
+            })
+        }
     })
 }
 
 /// Converts a vote response for sending, and revokes the leases of earlier terms. The vote counts
 /// as cast regardless of `granted`.
-pub(super) fn ballot_out(answer: &VoteResponse<TypeConfig>, lease: &Lease) -> Answer {
-    let vote = vote_out(&answer.vote);
-    lease.vote(vote.term);
-    Answer::Vote {
+pub(super) fn ballot_out(response: &VoteResponse<TypeConfig>, lease: &Lease) -> ControlResponse {
+    let vote = vote_out(&response.vote);
+    lease.record_vote(vote.term);
+    ControlResponse::Vote {
         vote,
-        granted: answer.vote_granted,
-        last: answer.last_log_id.as_ref().map(entry_id),
+        granted: response.vote_granted,
+        last: response.last_log_id.as_ref().map(entry_id),
     }
 }
 
@@ -326,9 +334,9 @@ pub(crate) struct SnapshotName(pub u64);
 
 /// A frame of a snapshot transfer, sent to the follower.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Piece {
+pub(super) enum SnapshotFrame {
     /// The sender's vote and the position of the snapshot.
-    Head {
+    Header {
         vote: Vote,
         name: SnapshotName,
         id: EntryId,
@@ -348,7 +356,7 @@ pub(super) enum Piece {
 
 /// A response from the receiver of a snapshot.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Progress {
+pub(super) enum SnapshotProgress {
     /// Number of bytes received so far. It is repeated as a keepalive during verification and
     /// installation.
     Bytes(u64),
@@ -403,8 +411,8 @@ mod tests {
         }
     }
 
-    fn append(entries: Vec<Entry>) -> Append {
-        Append {
+    fn append(entries: Vec<Entry>) -> AppendRequest {
+        AppendRequest {
             vote: vote(),
             previous: Some(id(2, 4)),
             entries,
@@ -432,15 +440,15 @@ mod tests {
             entries: Vec::new(),
             leader_commit: Some(log_id(id(2, 4))),
         };
-        let before = lease.told();
-        Append::out(append, &lease);
-        assert_eq!((before, lease.told()), (0, 5));
+        let before = lease.announced_end();
+        AppendRequest::out(append, &lease);
+        assert_eq!((before, lease.announced_end()), (0, 5));
         let (before, term) = (Term(vote().term.0 - 1), vote().term);
-        let ended = || (lease.has_ended(before), lease.has_ended(term));
+        let ended = || (lease.is_revoked(before), lease.is_revoked(term));
         assert_eq!(ended(), (false, false));
         ballot_out(&VoteResponse::new(raft(vote()), None, false), &lease);
         assert_eq!(ended(), (true, false));
-        Ask::transfer(&TransferLeaderRequest::new(raft(vote()), 9, None), &lease);
+        ControlRequest::transfer(&TransferLeaderRequest::new(raft(vote()), 9, None), &lease);
         assert_eq!(ended(), (true, true));
     }
 
@@ -462,7 +470,7 @@ mod tests {
         );
         let named = NodeId::named("db 0").unwrap();
         is(
-            &members(named, peer.of(named)),
+            &members(named, peer.with_node_name(named)),
             &[b"\x01\x02\x01\x02\x01\xfc\xde\x30\x0b\x02\x03a:1\x0bdb%200@b:22\xfb\x2c\x01"],
         );
     }
@@ -482,9 +490,12 @@ mod tests {
         let entries: Vec<Entry> = (5..).zip(payloads).map(entry).collect();
         let bytes = b"\x01\x02\x04\x03\x03\x05\x00\x03\x06\x01\x02ab\x03\x07\x02\x01m\x00";
         is(&append(entries), &[VOTE, bytes]);
-        is(&Appended::Matching(Some(id(3, 7))), &[b"\x00\x01\x03\x07"]);
-        is(&Appended::Conflict(id(2, 4)), &[b"\x01\x02\x04"]);
-        is(&Appended::HigherVote(vote()), &[b"\x02", VOTE]);
+        is(
+            &AppendResponse::Matching(Some(id(3, 7))),
+            &[b"\x00\x01\x03\x07"],
+        );
+        is(&AppendResponse::Conflict(id(2, 4)), &[b"\x01\x02\x04"]);
+        is(&AppendResponse::HigherVote(vote()), &[b"\x02", VOTE]);
     }
 
     /// Checks the encoding specified in `docs/formats.md`, "Control lane".
@@ -497,50 +508,59 @@ mod tests {
         };
         let last = Some(id(2, 4));
         is(
-            &Ask::Heartbeat(append(Vec::new())),
+            &ControlRequest::Heartbeat(append(Vec::new())),
             &[b"\x00", VOTE, b"\x01\x02\x04\x00\x00"],
         );
-        is(&Ask::Vote(ballot()), &[b"\x01", VOTE, b"\x01\x02\x04\x01"]);
         is(
-            &Ask::PreVote(ballot()),
+            &ControlRequest::Vote(ballot()),
+            &[b"\x01", VOTE, b"\x01\x02\x04\x01"],
+        );
+        is(
+            &ControlRequest::PreVote(ballot()),
             &[b"\x02", VOTE, b"\x01\x02\x04\x01"],
         );
         let (from, to) = (vote(), node_id(9));
         is(
-            &Ask::Transfer { from, to, last },
+            &ControlRequest::Transfer { from, to, last },
             &[b"\x03", VOTE, b"\x09\x01\x02\x04"],
         );
-        is(&Answer::Heartbeat(Beat::Success), &[b"\x00\x00"]);
         is(
-            &Answer::Heartbeat(Beat::Partial(last)),
+            &ControlResponse::Heartbeat(HeartbeatResponse::Success),
+            &[b"\x00\x00"],
+        );
+        is(
+            &ControlResponse::Heartbeat(HeartbeatResponse::Partial(last)),
             &[b"\x00\x01\x01\x02\x04"],
         );
-        is(&Answer::Heartbeat(Beat::Conflict), &[b"\x00\x02"]);
         is(
-            &Answer::Heartbeat(Beat::HigherVote(vote())),
+            &ControlResponse::Heartbeat(HeartbeatResponse::Conflict),
+            &[b"\x00\x02"],
+        );
+        is(
+            &ControlResponse::Heartbeat(HeartbeatResponse::HigherVote(vote())),
             &[b"\x00\x03", VOTE],
         );
-        let granted = Answer::Vote {
+        let granted = ControlResponse::Vote {
             vote: vote(),
             granted: true,
             last,
         };
         is(&granted, &[b"\x01", VOTE, b"\x01\x01\x02\x04"]);
-        is(&Answer::Transfer(Ok(())), &[b"\x02\x00"]);
-        let changed = NotTaken::VoteChanged {
+        is(&ControlResponse::Transfer(Ok(())), &[b"\x02\x00"]);
+        let changed = TransferRejection::VoteChanged {
             expected: vote(),
             actual: vote(),
         };
         is(
-            &Answer::Transfer(Err(changed)),
+            &ControlResponse::Transfer(Err(changed)),
             &[b"\x02\x01\x00", VOTE, VOTE],
         );
-        let behind = NotTaken::NotFlushed {
+        let end = TransferRejection::NotFlushed {
             expected: last,
             actual: None,
         };
         is(
-            &Answer::Transfer(Err(behind)),
+            &ControlResponse::Transfer(Err(end)),
             &[b"\x02\x01\x01\x01\x02\x04\x00"],
         );
     }
@@ -548,27 +568,33 @@ mod tests {
     /// Checks the encoding specified in `docs/formats.md`, "Snapshot lane".
     #[test]
     fn snapshot_lane_encoding_is_stable() {
-        let head = Piece::Head {
+        let header = SnapshotFrame::Header {
             vote: vote(),
             name: SnapshotName(7),
             id: id(2, 4),
             side: Bytes::from_static(b"side"),
         };
-        is(&head, &[b"\x00", VOTE, b"\x07\x02\x04\x04side"]);
-        is(&Piece::Chunk(Bytes::from_static(b"abc")), &[b"\x01\x03abc"]);
-        is(&Piece::End, &[b"\x02"]);
-        let repair = Piece::Repair {
+        is(&header, &[b"\x00", VOTE, b"\x07\x02\x04\x04side"]);
+        is(
+            &SnapshotFrame::Chunk(Bytes::from_static(b"abc")),
+            &[b"\x01\x03abc"],
+        );
+        is(&SnapshotFrame::End, &[b"\x02"]);
+        let repair = SnapshotFrame::Repair {
             name: SnapshotName(7),
             id: id(2, 4),
             side: Bytes::from_static(b"side"),
         };
         is(&repair, &[b"\x03\x07\x02\x04\x04side"]);
-        is(&Progress::Bytes(70_000), &[b"\x00\xfc\x70\x11\x01\x00"]);
-        is(&Progress::Done(vote()), &[b"\x01", VOTE]);
-        is(&Progress::Failed("no".to_owned()), &[b"\x02\x02no"]);
-        is(&Progress::Repaired, &[b"\x03"]);
-        is(&Progress::From(9), &[b"\x04\x09"]);
-        let offer = Progress::Offer(Bytes::from_static(b"some"));
+        is(
+            &SnapshotProgress::Bytes(70_000),
+            &[b"\x00\xfc\x70\x11\x01\x00"],
+        );
+        is(&SnapshotProgress::Done(vote()), &[b"\x01", VOTE]);
+        is(&SnapshotProgress::Failed("no".to_owned()), &[b"\x02\x02no"]);
+        is(&SnapshotProgress::Repaired, &[b"\x03"]);
+        is(&SnapshotProgress::From(9), &[b"\x04\x09"]);
+        let offer = SnapshotProgress::Offer(Bytes::from_static(b"some"));
         is(&offer, &[b"\x05\x04some"]);
     }
 }

@@ -6,8 +6,8 @@
 //!   on another node ─── a round that requests the index from the leader
 //! ```
 
-use crate::peers::{Answer, Ask, AskError, Peers};
-use crate::raft::{MakeWay, Raft, Tasks, Unproposed};
+use crate::peers::{PeerError, PeerRequest, PeerResponse, Peers};
+use crate::raft::{ProposalError, Raft, StepDown, Tasks};
 use crate::read::rounds::{Rounds, rounds};
 use crate::state::Content;
 use crate::{EntryId, ReadError, StateMachine};
@@ -21,7 +21,7 @@ const ROUND_MAX: Duration = Duration::from_secs(2);
 
 /// The kind of index that a read needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wanted {
+pub(super) enum IndexKind {
     ReadIndex,
     Barrier,
 }
@@ -35,34 +35,34 @@ pub(super) struct Index {
 }
 
 /// Executes rounds for one kind of index.
-struct Asker<M: StateMachine> {
+struct RoundExecutor<M: StateMachine> {
     raft: Raft<M>,
     peers: Arc<Peers<M>>,
-    make_way: MakeWay,
-    wanted: Wanted,
+    step_down: StepDown,
+    kind: IndexKind,
 }
 
 impl Index {
     /// Spawns the tasks that run the rounds.
     pub(super) fn start<M: StateMachine>(
-        wanted: Wanted,
+        kind: IndexKind,
         raft: &Raft<M>,
         peers: &Arc<Peers<M>>,
-        make_way: &MakeWay,
+        step_down: &StepDown,
         tasks: &Tasks,
     ) -> Self {
         let waiting_max = raft.state().settings.reads_waiting_max;
-        let asker = Arc::new(Asker {
+        let executor = Arc::new(RoundExecutor {
             raft: raft.clone(),
             peers: peers.clone(),
-            make_way: make_way.clone(),
-            wanted,
+            step_down: step_down.clone(),
+            kind,
         });
         let (local, run_local) = rounds(waiting_max);
         let (remote, run_remote) = rounds(waiting_max);
-        let leads = asker.clone();
+        let leads = executor.clone();
         tasks.spawn(run_local.run(move || leads.clone().lead()));
-        tasks.spawn(run_remote.run(move || asker.clone().ask_leader()));
+        tasks.spawn(run_remote.run(move || executor.clone().request_from_leader()));
         Self { local, remote }
     }
 
@@ -71,44 +71,46 @@ impl Index {
     }
 }
 
-impl<M: StateMachine> Asker<M> {
+impl<M: StateMachine> RoundExecutor<M> {
     /// Runs one round as the leader.
     async fn lead(self: Arc<Self>) -> Result<EntryId, ReadError> {
-        match self.wanted {
-            Wanted::ReadIndex => self.raft.read_index().await,
-            Wanted::Barrier => Box::pin(self.barrier()).await,
+        match self.kind {
+            IndexKind::ReadIndex => self.raft.read_index().await,
+            IndexKind::Barrier => Box::pin(self.barrier()).await,
         }
     }
 
     /// Runs one round that requests the index from the leader. Reads that arrive later wait for the
     /// next round (safety rule 43: shared read indexes).
-    async fn ask_leader(self: Arc<Self>) -> Result<EntryId, ReadError> {
+    async fn request_from_leader(self: Arc<Self>) -> Result<EntryId, ReadError> {
         let leader = self.raft.view().leader;
         let Some(node) = leader.filter(|leader| *leader != self.raft.node()) else {
             return Err(ReadError::NotLeader { leader });
         };
-        let ask = match self.wanted {
-            Wanted::ReadIndex => Ask::ReadIndex,
-            Wanted::Barrier => Ask::Barrier,
+        let request = match self.kind {
+            IndexKind::ReadIndex => PeerRequest::ReadIndex,
+            IndexKind::Barrier => PeerRequest::Barrier,
         };
         let deadline = Instant::now() + ROUND_MAX;
         tokio::select! {
             biased;
-            answer = self.peers.call(node, ask, deadline) => match answer {
-                Ok(Answer::Index(index)) => index,
-                Err(AskError::Overloaded { .. }) => Err(ReadError::Overloaded),
-                Err(AskError::Stopped) => Err(ReadError::Stopped),
+            response = self.peers.call(node, request, deadline) => match response {
+                Ok(PeerResponse::Index(index)) => index,
+                Err(PeerError::Overloaded { .. }) => Err(ReadError::Overloaded),
+                Err(PeerError::Stopped) => Err(ReadError::Stopped),
                 // A read has no effects, so it can be retried whatever happened to the request.
                 Ok(_) | Err(_) => Err(ReadError::NotLeader { leader }),
             },
-            () = self.raft.unfollowed(node) => Err(ReadError::NotLeader { leader: None }),
+            () = self.raft.wait_for_leader_change(node) => {
+                Err(ReadError::NotLeader { leader: None })
+            }
         }
     }
 
     /// Proposes a barrier entry and waits until it is applied on this node.
     async fn barrier(&self) -> Result<EntryId, ReadError> {
         let (raft, state) = (&self.raft, self.raft.state());
-        let Some(term) = raft.leads() else {
+        let Some(term) = raft.leader_term() else {
             let leader = raft.view().leader;
             return Err(ReadError::NotLeader { leader });
         };
@@ -116,24 +118,26 @@ impl<M: StateMachine> Asker<M> {
             return Err(ReadError::NotLeader { leader: None });
         }
         if state.log.is_full() {
-            return Err(match self.make_way.ask().await {
+            return Err(match self.step_down.request().await {
                 true => ReadError::NotLeader { leader: None },
-                false => full("a strong read needs a log entry; use a linearizable read instead"),
+                false => disk_full_error(
+                    "a strong read needs a log entry; use a linearizable read instead",
+                ),
             });
         }
         let proposal = raft.propose_own(term, Content::Barrier, &[]).await;
         let mut proposal = proposal.ok_or(ReadError::Stopped)?;
         proposal.applied().await.map_err(|error| match error {
-            Unproposed::NotLeader(_) | Unproposed::Discarded => {
+            ProposalError::NotLeader(_) | ProposalError::Discarded => {
                 ReadError::NotLeader { leader: None }
             }
-            Unproposed::Stopped | Unproposed::Failed(_) => ReadError::Stopped,
+            ProposalError::Stopped | ProposalError::Failed(_) => ReadError::Stopped,
         })
     }
 }
 
 /// Returns the error for a read that fails because the disk is full.
-pub(super) fn full(why: &str) -> ReadError {
+pub(super) fn disk_full_error(why: &str) -> ReadError {
     let what = format!("the disk is full: {why}");
     ReadError::Failed { what }
 }

@@ -2,8 +2,8 @@
 
 use crate::deadline::after;
 use crate::peers::Peers;
-use crate::raft::{MakeWay, Raft, Tasks};
-use crate::read::index::{Index, Wanted, full};
+use crate::raft::{Raft, StepDown, Tasks};
+use crate::read::index::{Index, IndexKind, disk_full_error};
 use crate::read::rounds::{Rounds, rounds};
 use crate::state::LocalState;
 use crate::{ClusterId, EntryId, LogIndex, ReadBound, ReadError, ReadLevel, Role, StateMachine};
@@ -43,10 +43,10 @@ impl<M: StateMachine> Reads<M> {
     pub(crate) fn start(
         raft: &Raft<M>,
         peers: &Arc<Peers<M>>,
-        make_way: &MakeWay,
+        step_down: &StepDown,
         tasks: &Tasks,
     ) -> Self {
-        let index = |wanted| Index::start(wanted, raft, peers, make_way, tasks);
+        let index = |kind| Index::start(kind, raft, peers, step_down, tasks);
         let (leases, run) = rounds(raft.state().settings.reads_waiting_max);
         let leader = raft.clone();
         tasks.spawn(run.run(move || {
@@ -54,8 +54,8 @@ impl<M: StateMachine> Reads<M> {
             async move { leader.leased_read_index().await }
         }));
         Self {
-            read_index: index(Wanted::ReadIndex),
-            barriers: index(Wanted::Barrier),
+            read_index: index(IndexKind::ReadIndex),
+            barriers: index(IndexKind::Barrier),
             leases,
             state: raft.state().clone(),
             raft: raft.clone(),
@@ -85,12 +85,12 @@ impl<M: StateMachine> Reads<M> {
     ) -> Result<ReadPermit, ReadError> {
         let level = self.effective(level);
         let until = after(Instant::now(), bound.wait_max.unwrap_or(WAIT_MAX));
-        if let Some(at) = self.at_once(level, bound) {
+        if let Some(at) = self.try_fast_path(level, bound) {
             let at = Some(at);
             return Ok(ReadPermit { at, level, until });
         }
-        let ready = self.ready(level, bound);
-        let at = self.in_time(level, until, ready).await?;
+        let ready = self.wait_until_ready(level, bound);
+        let at = self.with_deadline(level, until, ready).await?;
         Ok(ReadPermit { at, level, until })
     }
 
@@ -99,8 +99,8 @@ impl<M: StateMachine> Reads<M> {
         &self,
         permit: &ReadPermit,
     ) -> Result<Option<ReadPermit>, ReadError> {
-        let answers = self.state.trust.borrow().answers();
-        if answers && (permit.level != ReadLevel::Weak || self.is_leased(permit)) {
+        let may_respond = self.state.trust.borrow().may_respond();
+        if may_respond && (permit.level != ReadLevel::Weak || self.is_leased(permit)) {
             return Ok(None);
         }
         let level = ReadLevel::Linearizable;
@@ -112,19 +112,19 @@ impl<M: StateMachine> Reads<M> {
             if self.leases.join().await.as_ref().is_ok_and(led) {
                 return Ok(None);
             }
-            let index = self.strict(&self.read_index).await?;
+            let index = self.confirmed_index(&self.read_index).await?;
             if Some(index) <= permit.at {
                 return Ok(None);
             }
             self.applied(Some(index)).await.map(Some)
         };
-        let again = self.in_time(level, permit.until, checked).await?;
+        let again = self.with_deadline(level, permit.until, checked).await?;
         let until = permit.until;
         Ok(again.map(|at| ReadPermit { at, level, until }))
     }
 
     /// Waits for `ready`. Fails if the deadline passes or this node goes out of service first.
-    async fn in_time<T>(
+    async fn with_deadline<T>(
         &self,
         level: ReadLevel,
         until: Instant,
@@ -137,7 +137,7 @@ impl<M: StateMachine> Reads<M> {
                 () = self.state.out_of_service() => Err(ReadError::Quarantined),
                 ready = async {
                     let ready = ready.await?;
-                    self.state.may_answer().await;
+                    self.state.wait_until_confirmed().await;
                     Ok(ready)
                 } => ready,
             }
@@ -148,7 +148,7 @@ impl<M: StateMachine> Reads<M> {
 
     /// Returns the error for a read that timed out.
     fn timed_out(&self, level: ReadLevel, since: Instant) -> ReadError {
-        let leader = self.raft.leader_heard();
+        let leader = self.raft.recent_leader();
         if level != ReadLevel::None && leader.is_none() {
             return ReadError::NotLeader { leader };
         }
@@ -165,9 +165,10 @@ impl<M: StateMachine> Reads<M> {
         }
     }
 
-    /// The fast path of `ready`: returns the applied position if the read does not have to wait.
-    fn at_once(&self, level: ReadLevel, bound: ReadBound) -> Option<EntryId> {
-        if bound.at_least.is_some() || !self.state.trust.borrow().answers() {
+    /// The fast path of `wait_until_ready`: returns the applied position if the read does not have
+    /// to wait.
+    fn try_fast_path(&self, level: ReadLevel, bound: ReadBound) -> Option<EntryId> {
+        if bound.at_least.is_some() || !self.state.trust.borrow().may_respond() {
             return None;
         }
         let index = match level {
@@ -185,29 +186,29 @@ impl<M: StateMachine> Reads<M> {
         seen.is_some() && self.raft.leased() == seen
     }
 
-    async fn ready(
+    async fn wait_until_ready(
         &self,
         level: ReadLevel,
         bound: ReadBound,
     ) -> Result<Option<EntryId>, ReadError> {
         let index = match level {
             ReadLevel::None => {
-                self.fresh(bound)?;
+                self.check_freshness(bound)?;
                 *self.state.applied.borrow()
             }
-            ReadLevel::Weak | ReadLevel::Auto => Some(self.weak().await?),
-            ReadLevel::Linearizable => Some(self.strict(&self.read_index).await?),
-            ReadLevel::Strong => Some(self.strict(&self.barriers).await?),
+            ReadLevel::Weak | ReadLevel::Auto => Some(self.lease_index().await?),
+            ReadLevel::Linearizable => Some(self.confirmed_index(&self.read_index).await?),
+            ReadLevel::Strong => Some(self.confirmed_index(&self.barriers).await?),
         };
         if let Some((cluster, index)) = bound.at_least {
-            self.reached(cluster, index).await?;
+            self.wait_for_index(cluster, index).await?;
         }
         self.applied(index).await
     }
 
     /// Returns the index for a lease read, querying Raft's task if the lease cannot be checked
     /// locally.
-    async fn weak(&self) -> Result<EntryId, ReadError> {
+    async fn lease_index(&self) -> Result<EntryId, ReadError> {
         match self.raft.lease_index() {
             Some(index) => Ok(index),
             None => self.leases.join().await,
@@ -216,9 +217,9 @@ impl<M: StateMachine> Reads<M> {
 
     /// Returns an index that the leader confirmed after this call. Waits for a leader if there is
     /// none.
-    async fn strict(&self, index: &Index) -> Result<EntryId, ReadError> {
+    async fn confirmed_index(&self, index: &Index) -> Result<EntryId, ReadError> {
         loop {
-            let found = match self.raft.leads() {
+            let found = match self.raft.leader_term() {
                 Some(_) => index.local.join().await,
                 None => index.remote.join().await,
             };
@@ -233,7 +234,7 @@ impl<M: StateMachine> Reads<M> {
     }
 
     /// Checks the freshness bound of a read that does not contact the leader.
-    fn fresh(&self, bound: ReadBound) -> Result<(), ReadError> {
+    fn check_freshness(&self, bound: ReadBound) -> Result<(), ReadError> {
         let Some(limit) = bound.freshness else {
             return Ok(());
         };
@@ -250,7 +251,7 @@ impl<M: StateMachine> Reads<M> {
     /// committed.
     fn has_applied_own_term(&self) -> bool {
         let applied = self.state.applied.borrow().map(|id| id.term);
-        applied.is_some() && applied == self.raft.leads()
+        applied.is_some() && applied == self.raft.leader_term()
     }
 
     /// See [`Status::caught_up`](crate::Status::caught_up).
@@ -272,9 +273,9 @@ impl<M: StateMachine> Reads<M> {
     }
 
     /// Checks that `theirs` is this cluster, and waits until `index` is applied on this node.
-    async fn reached(&self, theirs: ClusterId, index: LogIndex) -> Result<(), ReadError> {
+    async fn wait_for_index(&self, theirs: ClusterId, index: LogIndex) -> Result<(), ReadError> {
         // A node that has just started may not know its cluster id yet.
-        self.state.named().await;
+        self.state.wait_for_cluster_id().await;
         let ours = self.state.metadata.borrow().cluster;
         if ours != theirs {
             return Err(ReadError::OtherCluster { ours, theirs });
@@ -294,12 +295,14 @@ impl<M: StateMachine> Reads<M> {
             reached = applied.wait_for(|now| *now >= at) => {
                 reached.map(|at| *at).map_err(|_| ReadError::Stopped)
             }
-            () = self.lacks_space(at) => Err(full("this node cannot store newer entries; try another node")),
+            () = self.wait_until_full(at) => {
+                Err(disk_full_error("this node cannot store newer entries; try another node"))
+            }
         }
     }
 
     /// Returns when the log does not contain the entry `at` and has no space for it.
-    async fn lacks_space(&self, at: Option<EntryId>) {
+    async fn wait_until_full(&self, at: Option<EntryId>) {
         let log = &self.state.log;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -12,7 +12,7 @@
 //! A round may be delayed briefly to include the next reads of clients that just got a response
 //! (see `CommitDelay`).
 
-use crate::state::Crowd;
+use crate::state::CommitDelay;
 use crate::{EntryId, ReadError};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,42 +26,42 @@ type Waiter = oneshot::Sender<Result<EntryId, ReadError>>;
 pub(crate) struct Rounds {
     waiting: mpsc::Sender<Waiter>,
     begun: Arc<AtomicU64>,
-    crowd: Arc<Crowd>,
+    commit_delay: Arc<CommitDelay>,
 }
 
 /// Runs the rounds. When it is dropped, waiting reads fail with `Stopped`.
-pub(crate) struct Rounder {
+pub(crate) struct RoundRunner {
     waiting: mpsc::Receiver<Waiter>,
     begun: Arc<AtomicU64>,
-    crowd: Arc<Crowd>,
+    commit_delay: Arc<CommitDelay>,
 }
 
 /// Creates a queue for at most `waiting_max` waiting reads.
-pub(crate) fn rounds(waiting_max: usize) -> (Rounds, Rounder) {
+pub(crate) fn rounds(waiting_max: usize) -> (Rounds, RoundRunner) {
     let (sender, receiver) = mpsc::channel(waiting_max);
-    let (begun, crowd) = (Arc::new(AtomicU64::new(0)), Arc::<Crowd>::default());
+    let (begun, commit_delay) = (Arc::new(AtomicU64::new(0)), Arc::<CommitDelay>::default());
     let rounds = Rounds {
         waiting: sender,
         begun: begun.clone(),
-        crowd: crowd.clone(),
+        commit_delay: commit_delay.clone(),
     };
-    let rounder = Rounder {
+    let runner = RoundRunner {
         waiting: receiver,
         begun,
-        crowd,
+        commit_delay,
     };
-    (rounds, rounder)
+    (rounds, runner)
 }
 
 impl Rounds {
     /// Joins the next round, which starts after this call. The future resolves to the read index.
     pub(crate) fn join(&self) -> impl Future<Output = Result<EntryId, ReadError>> + use<> {
-        let (waiter, answer) = oneshot::channel();
+        let (waiter, response) = oneshot::channel();
         let joined = self.waiting.try_send(waiter);
-        self.crowd.came();
+        self.commit_delay.record_request();
         async move {
             match joined {
-                Ok(()) => answer.await.unwrap_or(Err(ReadError::Stopped)),
+                Ok(()) => response.await.unwrap_or(Err(ReadError::Stopped)),
                 Err(mpsc::error::TrySendError::Full(_)) => Err(ReadError::Overloaded),
                 Err(mpsc::error::TrySendError::Closed(_)) => Err(ReadError::Stopped),
             }
@@ -74,7 +74,7 @@ impl Rounds {
     }
 }
 
-impl Rounder {
+impl RoundRunner {
     /// Runs rounds back to back. Each round serves all reads that are waiting when it starts.
     pub(crate) async fn run<F>(mut self, round: impl Fn() -> F)
     where
@@ -82,7 +82,7 @@ impl Rounder {
     {
         let mut waiters = Vec::new();
         while self.waiting.recv_many(&mut waiters, usize::MAX).await > 0 {
-            self.crowd.returned().await;
+            self.commit_delay.wait_for_clients().await;
             while let Ok(waiter) = self.waiting.try_recv() {
                 waiters.push(waiter);
             }
@@ -92,11 +92,11 @@ impl Rounder {
             }
             self.begun.fetch_add(1, Ordering::Relaxed);
             let began = Instant::now();
-            let answer = round().await;
-            self.crowd.applied_within(began.elapsed());
-            self.crowd.answered(waiters.len());
+            let response = round().await;
+            self.commit_delay.record_latency(began.elapsed());
+            self.commit_delay.record_responses(waiters.len());
             for waiter in waiters.drain(..) {
-                waiter.send(answer.clone()).ok();
+                waiter.send(response.clone()).ok();
             }
         }
     }
@@ -111,9 +111,9 @@ mod tests {
     /// Rule 43: a read that arrives during a round waits for the next round.
     #[tokio::test(start_paused = true)]
     async fn waiting_reads_share_a_round_that_began_after_them() {
-        let (rounds, rounder) = rounds(16);
+        let (rounds, runner) = rounds(16);
         let counter = rounds.clone();
-        tokio::spawn(rounder.run(move || {
+        tokio::spawn(runner.run(move || {
             let index = LogIndex(counter.begun());
             async move {
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -121,7 +121,7 @@ mod tests {
                 Ok(EntryId { term, index })
             }
         }));
-        let index = |answer: Result<EntryId, ReadError>| answer.unwrap().index.0;
+        let index = |response: Result<EntryId, ReadError>| response.unwrap().index.0;
         let first = tokio::spawn(rounds.join());
         tokio::time::sleep(Duration::from_millis(5)).await;
         let (second, third) = (rounds.join(), rounds.join());
@@ -132,10 +132,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn full_queue_rejects_reads_immediately() {
-        let (rounds, rounder) = rounds(1);
+        let (rounds, runner) = rounds(1);
         let _waits = rounds.join();
         assert_eq!(rounds.join().await, Err(ReadError::Overloaded));
-        drop(rounder);
+        drop(runner);
         assert_eq!(rounds.join().await, Err(ReadError::Stopped));
     }
 }

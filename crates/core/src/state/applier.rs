@@ -7,17 +7,17 @@
 //! 16: repair below Raft).
 
 use crate::codec::{self, CodecError};
-use crate::state::in_flight::Settled;
-use crate::state::keys::{Plan, Verdict};
-use crate::state::replay::{Over, Progress, Replay};
+use crate::state::in_flight::CommandOutcome;
+use crate::state::keys::{KeyOutcome, Plan};
+use crate::state::replay::{Progress, Replay, Summary};
 use crate::state::{
     Content, Done, Envelope, Item, Keys, LoadEnd, LoadStep, LocalState, Members, Metadata, Origin,
     Staged, Start, TrustEvent,
 };
 use crate::worker::Worker;
 use crate::{
-    Applied, Committed, Entry, EntryEnd, EntryId, KeyTable, MachineError, Mismatch, Payload, Retry,
-    SnapshotSink, StateMachine, Which, WriteError,
+    Applied, AppliedState, Committed, Entry, EntryId, KeyTable, MachineError, Mismatch, Payload,
+    Retry, SnapshotKind, SnapshotSink, StateMachine, WriteError,
 };
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -52,7 +52,7 @@ pub(crate) struct Applier<M: StateMachine> {
 }
 
 /// The entries that remain after applying has stopped. The first of them caused the stop.
-pub(crate) struct Stuck {
+pub(crate) struct Unapplied {
     pub rest: VecDeque<Entry>,
     pub halt: Halt,
 }
@@ -61,23 +61,23 @@ pub(crate) struct Stuck {
 pub(crate) enum Halt {
     Failed(MachineError),
     /// Earlier entries are missing, and a repair is still replaying them.
-    Behind,
+    Gap,
     /// The entry replaces the state, which requires a call to `make_replaceable` first.
     Replaces,
 }
 
 /// The outcome of a command, with the information needed to find its waiting clients.
-struct Back<R> {
+struct CommandResult<R> {
     origin: Origin,
     sequence: u64,
-    settled: Settled<R>,
+    settled: CommandOutcome<R>,
 }
 
 /// The effects of an entry other than its changes to the database.
 struct Prepared<R> {
     metadata: Option<Metadata>,
     keys: Option<Keys>,
-    back: Option<Back<R>>,
+    result: Option<CommandResult<R>>,
     load: Option<LoadStep>,
 }
 
@@ -86,7 +86,7 @@ impl<R> Default for Prepared<R> {
         Self {
             metadata: None,
             keys: None,
-            back: None,
+            result: None,
             load: None,
         }
     }
@@ -119,31 +119,31 @@ impl<M: StateMachine> Applier<M> {
 
     /// Pins and returns the newest state, or `None` if no entry has been applied.
     pub(crate) fn newest(&mut self) -> Result<Option<M::Source>, MachineError> {
-        self.state.machine.snapshot(Which::Newest)
+        self.state.machine.snapshot(SnapshotKind::Newest)
     }
 
     /// Applies `entries` in order.
-    pub(crate) fn apply(&mut self, mut entries: VecDeque<Entry>) -> Result<(), Stuck> {
+    pub(crate) fn apply(&mut self, mut entries: VecDeque<Entry>) -> Result<(), Unapplied> {
         while let Some(entry) = entries.pop_front() {
-            let applied = match self.is_behind(entry.id) {
-                true => Err(Halt::Behind),
-                false => self.one(&entry),
+            let applied = match self.has_gap_before(entry.id) {
+                true => Err(Halt::Gap),
+                false => self.apply_entry(&entry),
             };
             if let Err(halt) = applied {
                 entries.push_front(entry);
                 let rest = entries;
-                return Err(Stuck { rest, halt });
+                return Err(Unapplied { rest, halt });
             }
         }
         Ok(())
     }
 
     /// Returns whether entries are missing between the applied position and `id` (see `replace`).
-    fn is_behind(&self, id: EntryId) -> bool {
+    fn has_gap_before(&self, id: EntryId) -> bool {
         id.index.0 > self.state.next_index()
     }
 
-    fn one(&mut self, entry: &Entry) -> Result<(), Halt> {
+    fn apply_entry(&mut self, entry: &Entry) -> Result<(), Halt> {
         if Some(entry.id) <= *self.state.applied.borrow() {
             return Ok(());
         }
@@ -151,7 +151,7 @@ impl<M: StateMachine> Applier<M> {
         let Prepared {
             metadata,
             keys,
-            back,
+            result,
             load,
         } = self.prepare(entry).map_err(Halt::Failed)?;
         if matches!(load, Some(LoadStep::Replace { .. })) && self.replaceable < Some(entry.id) {
@@ -170,7 +170,7 @@ impl<M: StateMachine> Applier<M> {
         }
         let encoded = metadata.as_ref().map(codec::encode);
         let table = keys.as_ref().map(Keys::shared);
-        let end = EntryEnd {
+        let end = AppliedState {
             id: Some(entry.id),
             side: encoded.clone().unwrap_or_else(|| self.encoded.clone()),
             keys: table.clone().unwrap_or_else(|| self.table.clone()),
@@ -188,10 +188,10 @@ impl<M: StateMachine> Applier<M> {
         );
         self.publish(entry.id);
         self.log_replayed(entry.id);
-        if let Some(back) = back {
-            self.spoil_load();
+        if let Some(result) = result {
+            self.invalidate_load();
             let in_flight = &self.state.in_flight;
-            in_flight.settle(back.origin, back.sequence, entry.id, back.settled);
+            in_flight.settle(result.origin, result.sequence, entry.id, result.settled);
         }
         if let Some(Mismatch {
             index,
@@ -210,20 +210,32 @@ impl<M: StateMachine> Applier<M> {
 
     fn log_replay(&mut self, entry: EntryId) {
         let now = || self.state.env.clock.now();
-        if let Some(Progress { upto, entries }) = self.replay.begins(entry, now) {
-            tracing::info!(node = %self.state.node, entry = %entry.index, %upto, applied = entries, "replaying the log");
+        if let Some(Progress { upto, entries }) = self.replay.before_entry(entry, now) {
+            tracing::info!(
+                node = %self.state.node,
+                entry = %entry.index,
+                %upto,
+                applied = entries,
+                "replaying the log"
+            );
         }
     }
 
     fn log_replayed(&mut self, entry: EntryId) {
         let now = || self.state.env.clock.now();
-        if let Some(Over {
+        if let Some(Summary {
             from,
             entries,
             took,
-        }) = self.replay.ended(entry, now)
+        }) = self.replay.after_entry(entry, now)
         {
-            tracing::info!(node = %self.state.node, from = %from.index, applied = entries, ?took, "log replayed");
+            tracing::info!(
+                node = %self.state.node,
+                from = %from.index,
+                applied = entries,
+                ?took,
+                "log replayed"
+            );
         }
     }
 
@@ -237,7 +249,9 @@ impl<M: StateMachine> Applier<M> {
             Payload::Command(bytes) => {
                 let (envelope, body) = Envelope::open(bytes).map_err(malformed)?;
                 match envelope.content {
-                    Content::Genesis { .. } => prepared.metadata = self.named(&envelope.content),
+                    Content::Genesis { .. } => {
+                        prepared.metadata = self.apply_genesis(&envelope.content)
+                    }
                     Content::Renamed { cluster } => {
                         prepared.metadata = Some(Metadata {
                             cluster,
@@ -252,11 +266,15 @@ impl<M: StateMachine> Applier<M> {
                         });
                     }
                     Content::Barrier => {}
-                    Content::Load { load, part, alone } => {
+                    Content::Load {
+                        load,
+                        part,
+                        exclusive,
+                    } => {
                         prepared.load = Some(LoadStep::Part {
                             load,
                             part,
-                            alone,
+                            exclusive,
                             chunks: body,
                         });
                     }
@@ -265,9 +283,10 @@ impl<M: StateMachine> Applier<M> {
                     }
                     Content::Requests { items } => {
                         let (origin, sequence) = (envelope.origin, envelope.sequence);
-                        let (keys, settled) = self.requests(entry.id, origin, &items, &body)?;
+                        let (keys, settled) =
+                            self.apply_requests(entry.id, origin, &items, &body)?;
                         prepared.keys = keys;
-                        prepared.back = Some(Back {
+                        prepared.result = Some(CommandResult {
                             origin,
                             sequence,
                             settled,
@@ -281,13 +300,13 @@ impl<M: StateMachine> Applier<M> {
 
     /// Executes the requests of an entry that are not duplicates. Returns the updated key tables,
     /// if the entry has keys, and the outcome for its clients.
-    fn requests(
+    fn apply_requests(
         &self,
         id: EntryId,
         origin: Origin,
         items: &[Item],
         body: &Bytes,
-    ) -> Result<(Option<Keys>, Settled<M::Reply>), MachineError> {
+    ) -> Result<(Option<Keys>, CommandOutcome<M::Reply>), MachineError> {
         let (machine, limits) = (&self.state.machine, self.state.key_limits);
         let plan = Plan::of(&self.keys, limits, id, items);
         let skip = plan.skip();
@@ -297,17 +316,17 @@ impl<M: StateMachine> Applier<M> {
             skip: &skip,
         })?;
         let is_keyed = items.iter().any(|item| item.key.is_some());
-        let keys = is_keyed.then(|| self.recorded(&plan, items, &applied));
+        let keys = is_keyed.then(|| self.record_keys(&plan, items, &applied));
         let recorded = keys.as_ref().unwrap_or(&self.keys);
         let settled = match applied {
             // Only the proposing process has clients waiting for these replies.
-            Applied::Replies(_) if origin != self.state.in_flight.origin() => Settled::Part,
+            Applied::Replies(_) if origin != self.state.in_flight.origin() => CommandOutcome::Part,
             Applied::Replies(replies) => {
-                Settled::Replies(self.outcomes(plan, recorded, items, id, replies))
+                CommandOutcome::Replies(self.outcomes(plan, recorded, items, id, replies))
             }
-            Applied::Accepted => Settled::Accepted,
-            Applied::Refused => Settled::Refused,
-            Applied::Part => Settled::Part,
+            Applied::Accepted => CommandOutcome::Accepted,
+            Applied::Refused => CommandOutcome::Refused,
+            Applied::Part => CommandOutcome::Part,
         };
         let expired = |mut keys: Keys| {
             keys.expire(id.index, limits);
@@ -317,12 +336,12 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// Returns the key tables with this entry's keys added, before expiry.
-    fn recorded(&self, plan: &Plan, items: &[Item], applied: &Applied<M::Reply>) -> Keys {
+    fn record_keys(&self, plan: &Plan, items: &[Item], applied: &Applied<M::Reply>) -> Keys {
         let (machine, mut keys) = (&self.state.machine, self.keys.clone());
         match applied {
-            Applied::Replies(replies) => plan.record(&mut keys, items, |place, _| {
+            Applied::Replies(replies) => plan.record(&mut keys, items, |position, _| {
                 replies
-                    .get(place)
+                    .get(position)
                     .and_then(|reply| machine.key_reply(reply))
             }),
             Applied::Accepted => plan.record_executed(&mut keys, items),
@@ -339,13 +358,17 @@ impl<M: StateMachine> Applier<M> {
         id: EntryId,
         replies: Vec<M::Reply>,
     ) -> Vec<Result<Done<M::Reply>, WriteError>> {
-        let verdicts = plan.verdicts(keys, items);
-        let outcome = |(reply, verdict)| match verdict {
-            Verdict::Executed => Ok(Done::now(reply, id)),
-            Verdict::Replayed { at, reply } => self.state.replayed(at, reply.as_ref()),
-            Verdict::Refused(error) => Err(error),
+        let outcomes_by_key = plan.outcomes(keys, items);
+        let outcome = |(reply, key_outcome)| match key_outcome {
+            KeyOutcome::Executed => Ok(Done::now(reply, id)),
+            KeyOutcome::Replayed { at, reply } => self.state.replayed(at, reply.as_ref()),
+            KeyOutcome::Refused(error) => Err(error),
         };
-        replies.into_iter().zip(verdicts).map(outcome).collect()
+        replies
+            .into_iter()
+            .zip(outcomes_by_key)
+            .map(outcome)
+            .collect()
     }
 
     fn with_members(&self, at: EntryId, bytes: &[u8]) -> Result<Metadata, MachineError> {
@@ -359,7 +382,7 @@ impl<M: StateMachine> Applier<M> {
 
     /// Applies a genesis entry. Only the first one takes effect: a later leader may have proposed
     /// another without knowing of it.
-    fn named(&self, content: &Content) -> Option<Metadata> {
+    fn apply_genesis(&self, content: &Content) -> Option<Metadata> {
         match content {
             Content::Genesis { cluster, settings } if self.metadata.cluster.0 == 0 => {
                 Some(Metadata {
@@ -402,7 +425,7 @@ impl<M: StateMachine> Applier<M> {
         let end = sink.end().id;
         self.install(sink)?;
         self.state.retention.installed(end.map(|id| id.index));
-        self.state.note(TrustEvent::Snapshot);
+        self.state.update_trust(TrustEvent::Snapshot);
         Ok(())
     }
 
@@ -439,7 +462,7 @@ impl<M: StateMachine> Applier<M> {
 }
 
 /// Removes and returns the leading entries that have the same term.
-pub(crate) fn one_leadership(entries: &mut VecDeque<Entry>) -> VecDeque<Entry> {
+pub(crate) fn split_off_term(entries: &mut VecDeque<Entry>) -> VecDeque<Entry> {
     let term = entries.front().map(|entry| entry.id.term);
     let other = entries.iter().position(|entry| Some(entry.id.term) != term);
     let rest = entries.split_off(other.unwrap_or(entries.len()));

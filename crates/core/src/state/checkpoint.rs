@@ -14,7 +14,7 @@
 use crate::state::LocalState;
 use crate::worker::Worker;
 use crate::{
-    CheckpointStep, EntryEnd, EntryId, LogIndex, MachineError, MemberError, Retry, StateMachine,
+    AppliedState, CheckpointStep, EntryId, LogIndex, MachineError, MemberError, Retry, StateMachine,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +42,7 @@ impl<M: StateMachine> Checkpointer<M> {
         hurry: impl Fn() -> bool,
     ) -> Result<Option<EntryId>, MemberError> {
         let state = &self.state;
-        self.trusted()?;
+        self.ensure_trusted()?;
         let durable = match state.log.durable() {
             Some(log_durable) => self.steps(log_durable, now, hurry).await?.id,
             None => None,
@@ -52,15 +52,15 @@ impl<M: StateMachine> Checkpointer<M> {
     }
 
     /// Fails if the state is not trusted (invariant 2).
-    fn trusted(&self) -> Result<(), MemberError> {
+    fn ensure_trusted(&self) -> Result<(), MemberError> {
         let trust = self.state.trust.borrow();
         let refused = |what| Err(MemberError::Refused { what });
-        match trust.flaw() {
-            Some(flaw) => refused(format!(
+        match trust.fault() {
+            Some(fault) => refused(format!(
                 "cannot checkpoint an untrusted state: {}",
-                flaw.why
+                fault.why
             )),
-            None if !trust.answers() => refused(
+            None if !trust.may_respond() => refused(
                 "cannot checkpoint until this node's state has been compared with the other nodes"
                     .to_owned(),
             ),
@@ -73,24 +73,24 @@ impl<M: StateMachine> Checkpointer<M> {
         log_durable: EntryId,
         now: bool,
         hurry: impl Fn() -> bool,
-    ) -> Result<EntryEnd, MemberError> {
+    ) -> Result<AppliedState, MemberError> {
         loop {
             match self.step(log_durable, now).await? {
                 CheckpointStep::Done(end) => return Ok(end),
                 CheckpointStep::More { patience } if !now && !patience.is_zero() => {
-                    let quiet = self.quiet(&hurry);
+                    let quiet = self.wait_for_idle_log(&hurry);
                     // Continue with the next step whether the log became idle or the wait timed
                     // out.
                     tokio::time::timeout(patience, quiet).await.ok();
                 }
                 CheckpointStep::More { .. } => {}
             }
-            self.trusted()?;
+            self.ensure_trusted()?;
         }
     }
 
     /// Returns once the log is not syncing, or a caller is waiting for a checkpoint.
-    async fn quiet(&self, hurry: impl Fn() -> bool) {
+    async fn wait_for_idle_log(&self, hurry: impl Fn() -> bool) {
         while self.state.log.is_syncing() && !hurry() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -4,8 +4,8 @@
 //! contact counts from the estimated time at which the leader sent the message, not from its
 //! arrival. The leader sends a heartbeat only after it has received the response to the previous
 //! one on the same connection, or after it has opened a new connection. That local event, plus one
-//! heartbeat interval, bounds the estimate. Append requests are pipelined, so the newest heartbeat
-//! bounds theirs.
+//! heartbeat interval, bounds the estimate. Append requests are pipelined, so their send
+//! time is estimated from the newest heartbeat.
 //!
 //! An *outage* is a period in which this node may have missed commits: everything before its start,
 //! a gap between two contacts, or whatever made a snapshot necessary. The outage is over once the

@@ -48,7 +48,7 @@ pub(crate) enum Content {
         load: u64,
         part: u32,
         /// Whether a write between the parts invalidates the load.
-        alone: bool,
+        exclusive: bool,
     },
     /// Replaces the state with a load of `parts` parts. If the number of parts does not match, the
     /// load is discarded. No body.
@@ -178,8 +178,12 @@ mod tests {
         );
         assert_eq!(seal(genesis)[..], *b"\x01\x01\x4d\x05\x01\x09\x02{}body");
         assert_eq!(seal(Content::Barrier)[..], *b"\x01\x01\x4d\x05\x02body");
-        let (load, part, parts, alone) = (7, 8, 8, true);
-        let loaded = seal(Content::Load { load, part, alone });
+        let (load, part, parts, exclusive) = (7, 8, 8, true);
+        let loaded = seal(Content::Load {
+            load,
+            part,
+            exclusive,
+        });
         assert_eq!(loaded[..], *b"\x01\x01\x4d\x05\x03\x07\x08\x01body");
         let replaced = seal(Content::Replace { load, parts });
         assert_eq!(replaced[..], *b"\x01\x01\x4d\x05\x04\x07\x08body");
@@ -189,7 +193,7 @@ mod tests {
         let cluster = ClusterId(9);
         let renamed = seal(Content::Renamed { cluster });
         assert_eq!(renamed[..], *b"\x01\x01\x4d\x05\x06\x09body");
-        let side = Metadata {
+        let metadata = Metadata {
             members_at: Some(EntryId::default()),
             members: Members {
                 voters: vec![[NodeId::new(1).unwrap()].into()],
@@ -200,14 +204,14 @@ mod tests {
         };
         let expected =
             b"\x01\x01\x00\x00\x01\x01\x01\x00\xfd\xff\xff\xff\xff\xff\xff\xff\xff\x02{}";
-        assert_eq!(codec::encode(&side)[..], *expected);
+        assert_eq!(codec::encode(&metadata)[..], *expected);
     }
 
     #[test]
     fn empty_metadata_has_no_members_and_no_cluster() {
-        let side = Metadata::open(b"").unwrap();
-        assert_eq!(side, Metadata::default());
-        assert_eq!(Metadata::open(&codec::encode(&side)).unwrap(), side);
+        let metadata = Metadata::open(b"").unwrap();
+        assert_eq!(metadata, Metadata::default());
+        assert_eq!(Metadata::open(&codec::encode(&metadata)).unwrap(), metadata);
         assert!(Metadata::open(&[0, 1, 2]).is_err());
     }
 }

@@ -26,9 +26,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{oneshot, watch};
 
 /// The state owned by the writer worker.
-type Writer<M> = Option<Living<<M as StateMachine>::Epoch>>;
+type Writer<M> = Option<ActiveEpoch<<M as StateMachine>::Epoch>>;
 
-struct Living<E> {
+struct ActiveEpoch<E> {
     id: EpochId,
     epoch: E,
     /// Number of parts of the last sealed set that have not been taken.
@@ -65,20 +65,20 @@ pub(crate) struct Epochs<M: StateMachine> {
 }
 
 /// A batch that is queued or running on the writer.
-pub(crate) struct Running<T, R, C>(oneshot::Receiver<Gave<T, R, C>>);
+pub(crate) struct Running<T, R, C>(oneshot::Receiver<RunResult<T, R, C>>);
 
 /// The result of a batch, and the context that was collected with it.
-type Gave<T, R, C> = Option<(Ran<T, R>, Option<C>)>;
+type RunResult<T, R, C> = Option<(BatchResult<T, R>, Option<C>)>;
 
 impl<T, R, C> Running<T, R, C> {
     /// Waits for the result. This method is cancel safe.
-    pub(crate) async fn gave(&mut self) -> Gave<T, R, C> {
+    pub(crate) async fn result(&mut self) -> RunResult<T, R, C> {
         (&mut self.0).await.ok().flatten()
     }
 }
 
 /// Results of a batch.
-pub(crate) struct Ran<T, R> {
+pub(crate) struct BatchResult<T, R> {
     /// One per request, in order.
     pub steps: Vec<(T, crate::Step<R>)>,
     /// The sealed command or its first part, or the reason why the epoch ended.
@@ -131,12 +131,12 @@ impl<M: StateMachine> Epochs<M> {
                 alive.send_replace(Some(id));
                 let (epoch, interrupt) = machine.lead(id);
                 let parts_left = 0;
-                *writer = Some(Living {
+                *writer = Some(ActiveEpoch {
                     id,
                     epoch,
                     parts_left,
                 });
-                led(&gate, interrupt);
+                store_interrupt(&gate, interrupt);
             }
             begun
         };
@@ -153,19 +153,19 @@ impl<M: StateMachine> Epochs<M> {
     pub(crate) fn run<T: Send + 'static, C: Send + 'static>(
         &self,
         id: EpochId,
-        gather: impl FnOnce() -> Option<(Vec<(T, M::Request)>, C)> + Send + 'static,
+        collect: impl FnOnce() -> Option<(Vec<(T, M::Request)>, C)> + Send + 'static,
         keyed: fn(&T) -> bool,
     ) -> Running<T, M::Reply, C> {
         let run = move |writer: &mut Writer<M>| {
-            let living = living(writer, id).filter(|living| living.parts_left == 0)?;
-            living.run(gather, keyed)
+            let active = active(writer, id).filter(|active| active.parts_left == 0)?;
+            active.run(collect, keyed)
         };
-        Running(self.writer.ask(run))
+        Running(self.writer.submit(run))
     }
 
     /// Returns the next part of the last sealed set, or the reason why the epoch ended.
     pub(crate) async fn next_part(&self, id: EpochId) -> Result<Sealed, EpochEnd> {
-        let next = move |writer: &mut Writer<M>| living(writer, id).map(Living::next_part);
+        let next = move |writer: &mut Writer<M>| active(writer, id).map(ActiveEpoch::next_part);
         let given = self.writer.call(next).await.ok().flatten();
         given.unwrap_or(Err(EpochEnd::Interrupted))
     }
@@ -176,12 +176,12 @@ impl<M: StateMachine> Epochs<M> {
         id: EpochId,
         job: impl FnOnce(&mut M::Epoch) -> T + Send + 'static,
     ) -> Option<T> {
-        let within = move |writer: &mut Writer<M>| Some(job(&mut living(writer, id)?.epoch));
+        let within = move |writer: &mut Writer<M>| Some(job(&mut active(writer, id)?.epoch));
         self.writer.call(within).await.ok().flatten()
     }
 
     /// Waits until the epoch `id` has been dropped.
-    pub(crate) async fn gone(&self, id: EpochId) {
+    pub(crate) async fn wait_until_dropped(&self, id: EpochId) {
         let mut alive = self.alive.subscribe();
         // This cannot fail, because `self` owns the sender.
         alive.wait_for(|now| *now != Some(id)).await.ok();
@@ -193,7 +193,7 @@ impl<M: StateMachine> Epochs<M> {
     }
 
     /// Ends the live epoch and blocks new epochs until entries are applied again.
-    pub(crate) async fn bar(&self) {
+    pub(crate) async fn block(&self) {
         lock(&self.gate).applying = None;
         self.end_if(|_| true).await;
     }
@@ -286,7 +286,7 @@ fn open(gate: &Mutex<Gate>, id: EpochId) -> bool {
 
 /// Stores the epoch's interrupt handle, or uses it immediately if the epoch was ended while `lead`
 /// was running.
-fn led(gate: &Mutex<Gate>, interrupt: Box<dyn Interrupt>) {
+fn store_interrupt(gate: &Mutex<Gate>, interrupt: Box<dyn Interrupt>) {
     let late = {
         let mut gate = lock(gate);
         let live = gate
@@ -328,22 +328,22 @@ fn mark(gate: &Mutex<Gate>, wanted: &impl Fn(EpochId) -> bool) -> Marked {
 }
 
 /// Returns the epoch `id` if it is live.
-fn living<E>(writer: &mut Option<Living<E>>, id: EpochId) -> Option<&mut Living<E>> {
-    writer.as_mut().filter(|living| living.id == id)
+fn active<E>(writer: &mut Option<ActiveEpoch<E>>, id: EpochId) -> Option<&mut ActiveEpoch<E>> {
+    writer.as_mut().filter(|active| active.id == id)
 }
 
-impl<E: Epoch> Living<E> {
+impl<E: Epoch> ActiveEpoch<E> {
     fn run<T, C>(
         &mut self,
-        gather: impl FnOnce() -> Option<(Vec<(T, E::Request)>, C)>,
+        collect: impl FnOnce() -> Option<(Vec<(T, E::Request)>, C)>,
         keyed: fn(&T) -> bool,
-    ) -> Gave<T, E::Reply, C> {
+    ) -> RunResult<T, E::Reply, C> {
         let epoch = &mut self.epoch;
         if let Some(end) = epoch.ended() {
             let (steps, sealed) = (Vec::new(), Err(end));
-            return Some((Ran { steps, sealed }, None));
+            return Some((BatchResult { steps, sealed }, None));
         }
-        let (batch, with) = gather()?;
+        let (batch, with) = collect()?;
         let (clients, requests): (Vec<T>, _) = batch.into_iter().unzip();
         let steps = epoch.run_all(requests, &Vec::from_iter(clients.iter().map(keyed)));
         assert_eq!(
@@ -351,11 +351,11 @@ impl<E: Epoch> Living<E> {
             clients.len(),
             "run_all must return one step per request"
         );
-        let ran = sealed(epoch, clients.into_iter().zip(steps).collect());
-        if let Ok(Some(sealed)) = &ran.sealed {
+        let batch_result = seal_batch(epoch, clients.into_iter().zip(steps).collect());
+        if let Ok(Some(sealed)) = &batch_result.sealed {
             self.parts_left = sealed.parts_left;
         }
-        Some((ran, Some(with)))
+        Some((batch_result, Some(with)))
     }
 
     fn next_part(&mut self) -> Result<Sealed, EpochEnd> {
@@ -370,10 +370,10 @@ impl<E: Epoch> Living<E> {
 }
 
 /// Seals the requests that produced `steps`.
-pub(crate) fn sealed<E: Epoch, T>(
+pub(crate) fn seal_batch<E: Epoch, T>(
     epoch: &mut E,
     steps: Vec<(T, crate::Step<E::Reply>)>,
-) -> Ran<T, E::Reply> {
+) -> BatchResult<T, E::Reply> {
     let sealed = match epoch.ended() {
         Some(end) => Err(end),
         None => {
@@ -381,5 +381,5 @@ pub(crate) fn sealed<E: Epoch, T>(
             epoch.ended().map_or(Ok(sealed), Err)
         }
     };
-    Ran { steps, sealed }
+    BatchResult { steps, sealed }
 }

@@ -11,7 +11,7 @@
 //! the table is empty (safety rule 24: epochs).
 
 use crate::state::keys::KeyKind;
-use crate::state::{Crowd, Key, Origin};
+use crate::state::{CommitDelay, Key, Origin};
 use crate::{EntryId, WriteError};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,7 +39,7 @@ impl<R> Done<R> {
 
 /// The apply worker's outcome for a command.
 #[derive(Debug)]
-pub(crate) enum Settled<R> {
+pub(crate) enum CommandOutcome<R> {
     /// The command was executed while being applied, with one result per request.
     Replies(Vec<Result<Done<R>, WriteError>>),
     /// The command was applied, and the held replies can be sent.
@@ -51,14 +51,14 @@ pub(crate) enum Settled<R> {
 }
 
 /// The proposer's response to a queued request.
-pub(crate) enum Answer<Q, R> {
+pub(crate) enum QueueResponse<Q, R> {
     Outcome(Result<Done<R>, WriteError>),
     /// The request is returned unprocessed, for example because this node is not the leader.
     Back(Q, WriteError),
 }
 
 /// The channel on which a client receives its response.
-pub(crate) type Client<Q, R> = oneshot::Sender<Answer<Q, R>>;
+pub(crate) type Client<Q, R> = oneshot::Sender<QueueResponse<Q, R>>;
 
 /// A request in a command: its reply, if the leader has already computed it, and its client.
 pub(crate) type Pending<Q, R> = (Option<R>, Client<Q, R>);
@@ -115,7 +115,7 @@ pub(crate) struct Batch<Q, R> {
     pub slot: OwnedSemaphorePermit,
 }
 
-struct Held<Q, R> {
+struct InFlightCommand<Q, R> {
     batch: Batch<Q, R>,
     /// Notified of whether the command was applied. Replies that were computed on top of the
     /// command wait for this (safety rule 25: confirmed replies).
@@ -128,15 +128,15 @@ pub(crate) enum Base {
     /// All of the commands have been applied.
     Done,
     /// A command of this epoch failed, which invalidates everything computed after it.
-    Undone,
+    Failed,
     /// The newest command is in flight. The channel reports whether it was applied.
     Open(oneshot::Receiver<bool>),
 }
 
 struct Table<Q, R> {
-    batches: BTreeMap<u64, Held<Q, R>>,
+    batches: BTreeMap<u64, InFlightCommand<Q, R>>,
     /// Whether a command of this epoch has failed.
-    undone: bool,
+    failed: bool,
 }
 
 /// The table of commands in flight.
@@ -147,7 +147,7 @@ pub(crate) struct InFlight<Q, R> {
     /// Number of commands in flight.
     count: watch::Sender<usize>,
     /// The group-commit delay, which tracks responses and new requests.
-    pub crowd: Crowd,
+    pub commit_delay: CommitDelay,
 }
 
 impl<Q, R> InFlight<Q, R> {
@@ -157,10 +157,10 @@ impl<Q, R> InFlight<Q, R> {
             claimed: Claimed::default(),
             table: Mutex::new(Table {
                 batches: BTreeMap::new(),
-                undone: false,
+                failed: false,
             }),
             count: watch::channel(0).0,
-            crowd: Crowd::default(),
+            commit_delay: CommitDelay::default(),
         }
     }
 
@@ -180,7 +180,7 @@ impl<Q, R> InFlight<Q, R> {
             table.batches.is_empty(),
             "an epoch must begin with no commands in flight"
         );
-        table.undone = false;
+        table.failed = false;
     }
 
     /// Returns a channel for watching the number of commands in flight.
@@ -190,13 +190,13 @@ impl<Q, R> InFlight<Q, R> {
 
     /// Registers the clients of a command before it is submitted to Raft.
     pub(crate) fn insert(&self, sequence: u64, batch: Batch<Q, R>) {
-        let held = Held {
+        let command = InFlightCommand {
             batch,
             dependents: Vec::new(),
         };
         let count = {
             let mut table = self.table();
-            let former = table.batches.insert(sequence, held);
+            let former = table.batches.insert(sequence, command);
             assert!(former.is_none(), "sequence {sequence} is used twice");
             table.batches.len()
         };
@@ -214,8 +214,8 @@ impl<Q, R> InFlight<Q, R> {
     /// Returns the status of the commands that a reply computed now depends on.
     pub(crate) fn after_newest(&self) -> Base {
         let mut table = self.table();
-        if table.undone {
-            return Base::Undone;
+        if table.failed {
+            return Base::Failed;
         }
         let Some(newest) = table.batches.values_mut().next_back() else {
             return Base::Done;
@@ -225,11 +225,11 @@ impl<Q, R> InFlight<Q, R> {
         Base::Open(receiver)
     }
 
-    fn take(&self, sequence: u64, done: bool) -> Option<Held<Q, R>> {
+    fn take(&self, sequence: u64, done: bool) -> Option<InFlightCommand<Q, R>> {
         let (taken, count) = {
             let mut table = self.table();
             let taken = table.batches.remove(&sequence);
-            table.undone |= taken.is_some() && !done;
+            table.failed |= taken.is_some() && !done;
             (taken, table.batches.len())
         };
         self.count.send_replace(count);
@@ -237,29 +237,36 @@ impl<Q, R> InFlight<Q, R> {
     }
 
     /// Delivers the apply worker's outcome for a command of `origin`.
-    pub(crate) fn settle(&self, origin: Origin, sequence: u64, id: EntryId, settled: Settled<R>) {
-        if matches!(settled, Settled::Part) || origin != self.origin {
+    pub(crate) fn settle(
+        &self,
+        origin: Origin,
+        sequence: u64,
+        id: EntryId,
+        settled: CommandOutcome<R>,
+    ) {
+        if matches!(settled, CommandOutcome::Part) || origin != self.origin {
             return;
         }
-        let done = !matches!(settled, Settled::Refused);
-        let Some(held) = self.take(sequence, done) else {
+        let done = !matches!(settled, CommandOutcome::Refused);
+        let Some(command) = self.take(sequence, done) else {
             return;
         };
         // Count the clients before responding, so that their next requests cannot arrive first.
-        self.crowd.answered(held.batch.clients.len());
+        self.commit_delay
+            .record_responses(command.batch.clients.len());
         match settled {
-            Settled::Replies(outcomes) => held.applied(outcomes, id),
-            Settled::Accepted => held.accepted(id),
-            Settled::Refused => held.fail(&WriteError::NotDone),
-            Settled::Part => unreachable!("handled above"),
+            CommandOutcome::Replies(outcomes) => command.applied(outcomes, id),
+            CommandOutcome::Accepted => command.accepted(id),
+            CommandOutcome::Refused => command.fail(&WriteError::NotDone),
+            CommandOutcome::Part => unreachable!("handled above"),
         }
     }
 
     /// Fails a command with an error from Raft, unless the apply worker has already delivered its
     /// outcome.
     pub(crate) fn fail(&self, sequence: u64, error: &WriteError) {
-        if let Some(held) = self.take(sequence, false) {
-            held.fail(error);
+        if let Some(command) = self.take(sequence, false) {
+            command.fail(error);
         }
     }
 
@@ -267,22 +274,22 @@ impl<Q, R> InFlight<Q, R> {
     pub(crate) fn fail_all(&self, error: &WriteError) {
         let all = {
             let mut table = self.table();
-            table.undone = true;
+            table.failed = true;
             std::mem::take(&mut table.batches)
         };
-        for held in all.into_values() {
-            held.fail(error);
+        for command in all.into_values() {
+            command.fail(error);
         }
         self.count.send_replace(0);
     }
 }
 
-impl<Q, R> Held<Q, R> {
+impl<Q, R> InFlightCommand<Q, R> {
     /// Delivers the results that were computed while applying (statement mode).
     fn applied(self, outcomes: Vec<Result<Done<R>, WriteError>>, id: EntryId) {
-        let (answered, waiting) = (outcomes.len(), self.batch.clients.len());
+        let (results, waiting) = (outcomes.len(), self.batch.clients.len());
         assert_eq!(
-            answered, waiting,
+            results, waiting,
             "entry {id} must have one result per request"
         );
         drop(self.batch.keys);
@@ -317,7 +324,7 @@ impl<Q, R> Held<Q, R> {
 /// Sends an outcome to a client. If the client has stopped waiting, the outcome is dropped but
 /// remains in effect.
 pub(crate) fn reply_to<Q, R>(client: Client<Q, R>, outcome: Result<Done<R>, WriteError>) {
-    client.send(Answer::Outcome(outcome)).ok();
+    client.send(QueueResponse::Outcome(outcome)).ok();
 }
 
 fn release(dependents: Vec<oneshot::Sender<bool>>, done: bool) {
@@ -346,19 +353,19 @@ mod tests {
         }
     }
 
-    type Waits = oneshot::Receiver<Answer<(), u32>>;
+    type Waits = oneshot::Receiver<QueueResponse<(), u32>>;
 
     fn outcome(waits: &mut Waits) -> Option<Result<Done<u32>, WriteError>> {
         match waits.try_recv().ok()? {
-            Answer::Outcome(outcome) => Some(outcome),
-            Answer::Back((), error) => panic!("the request was returned: {error}"),
+            QueueResponse::Outcome(outcome) => Some(outcome),
+            QueueResponse::Back((), error) => panic!("the request was returned: {error}"),
         }
     }
 
-    fn batch(slots: &Arc<Semaphore>, held: Option<u32>) -> (Batch<(), u32>, Waits) {
+    fn batch(slots: &Arc<Semaphore>, reply: Option<u32>) -> (Batch<(), u32>, Waits) {
         let (client, waits) = oneshot::channel();
         let slot = slots.clone().try_acquire_owned().unwrap();
-        let clients = vec![(held, client)];
+        let clients = vec![(reply, client)];
         let keys = InFlight::<(), u32>::new(origin(1)).claims();
         let batch = Batch {
             clients,
@@ -375,14 +382,14 @@ mod tests {
         let (first, mut waits) = batch(&slots, Some(7));
         table.insert(1, first);
         assert_eq!((slots.available_permits(), *table.count().borrow()), (1, 1));
-        table.settle(origin(2), 1, id(), Settled::Accepted);
-        table.settle(origin(1), 1, id(), Settled::Part);
+        table.settle(origin(2), 1, id(), CommandOutcome::Accepted);
+        table.settle(origin(1), 1, id(), CommandOutcome::Part);
         assert_eq!(
             outcome(&mut waits),
             None,
             "another process's command and a non-final part are ignored"
         );
-        table.settle(origin(1), 1, id(), Settled::Accepted);
+        table.settle(origin(1), 1, id(), CommandOutcome::Accepted);
         assert_eq!(outcome(&mut waits), Some(Ok(Done::now(7, id()))));
         assert_eq!((slots.available_permits(), *table.count().borrow()), (2, 0));
     }
@@ -397,7 +404,7 @@ mod tests {
         let Base::Open(mut dependent) = table.after_newest() else {
             panic!("the command should be in flight");
         };
-        table.settle(origin(1), 1, id(), Settled::Refused);
+        table.settle(origin(1), 1, id(), CommandOutcome::Refused);
         assert_eq!(outcome(&mut waits), Some(Err(WriteError::NotDone)));
         assert_eq!(dependent.try_recv(), Ok(false));
     }
@@ -410,11 +417,11 @@ mod tests {
         let (first, _waits) = batch(&slots, Some(7));
         table.insert(1, first);
         table.fail(1, &WriteError::NotDone);
-        assert!(matches!(table.after_newest(), Base::Undone));
+        assert!(matches!(table.after_newest(), Base::Failed));
         let (second, _waits) = batch(&slots, Some(8));
         table.insert(2, second);
-        table.settle(origin(1), 2, id(), Settled::Accepted);
-        assert!(matches!(table.after_newest(), Base::Undone));
+        table.settle(origin(1), 2, id(), CommandOutcome::Accepted);
+        assert!(matches!(table.after_newest(), Base::Failed));
         table.begin_epoch();
         assert!(matches!(table.after_newest(), Base::Done));
     }
@@ -432,10 +439,10 @@ mod tests {
             known: LogIndex(0),
             reply: None,
         };
-        let (mut running, mut behind) = (table.claims(), table.claims());
+        let (mut running, mut queued) = (table.claims(), table.claims());
         assert!(running.claim(&key));
-        assert!(!behind.claim(&key) && !running.claim(&key));
-        drop(behind);
+        assert!(!queued.claim(&key) && !running.claim(&key));
+        drop(queued);
         let (mut command, _waits) = batch(&slots, Some(7));
         command.keys = running;
         table.insert(1, command);
@@ -443,7 +450,7 @@ mod tests {
             !table.claims().claim(&key),
             "the command is still in flight"
         );
-        table.settle(origin(1), 1, id(), Settled::Accepted);
+        table.settle(origin(1), 1, id(), CommandOutcome::Accepted);
         assert!(table.claims().claim(&key));
         assert!(
             table.claims().claim(&key),
@@ -460,7 +467,7 @@ mod tests {
             origin(1),
             1,
             id(),
-            Settled::Replies(vec![Ok(Done::now(3, id()))]),
+            CommandOutcome::Replies(vec![Ok(Done::now(3, id()))]),
         );
         table.fail(1, &WriteError::NotDone);
         table.fail_all(&WriteError::Stopped);

@@ -20,9 +20,10 @@
 
 use crate::codec;
 use crate::state::{Applier, ApplyWorker, Envelope, LocalState};
-use crate::worker::called;
+use crate::worker::await_callback;
 use crate::{
-    Entry, EntryEnd, EntryId, LogIndex, MachineError, Payload, Retry, SnapshotSink, StateMachine,
+    AppliedState, Entry, EntryId, LogIndex, MachineError, Payload, Retry, SnapshotSink,
+    StateMachine,
 };
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -39,8 +40,8 @@ pub(crate) struct Staged<S> {
     /// The log entries of the parts that were accepted, in order.
     entries: Vec<EntryId>,
     /// Whether a write between the parts invalidates the load.
-    alone: bool,
-    spoiled: bool,
+    exclusive: bool,
+    invalidated: bool,
     /// The staged data, or the error that this node hit while writing it.
     sink: Result<S, MachineError>,
 }
@@ -51,7 +52,7 @@ pub(crate) struct Loads {
     /// The id of the load in progress, and the number of its next expected part.
     pub staged: Option<(u64, u32)>,
     /// The id and result of the last finished load.
-    pub over: Option<(u64, LoadEnd)>,
+    pub finished: Option<(u64, LoadEnd)>,
 }
 
 /// The result of a load.
@@ -62,7 +63,7 @@ pub(crate) enum LoadEnd {
     /// The state is unchanged, because parts were missing or the load was abandoned.
     Dropped,
     /// The state was not replaced, because it was written to during the load.
-    Spoiled,
+    Invalidated,
 }
 
 /// A load operation from the log.
@@ -71,7 +72,7 @@ pub(crate) enum LoadStep {
     Part {
         load: u64,
         part: u32,
-        alone: bool,
+        exclusive: bool,
         chunks: Bytes,
     },
     Replace {
@@ -88,11 +89,11 @@ impl<M: StateMachine> Applier<M> {
             LoadStep::Part {
                 load,
                 part,
-                alone,
+                exclusive,
                 chunks,
             } => {
                 if part == 1 {
-                    self.begin_load(load, alone, at);
+                    self.begin_load(load, exclusive, at);
                 }
                 self.take_part(at, load, part, &chunks);
                 Ok(false)
@@ -101,7 +102,7 @@ impl<M: StateMachine> Applier<M> {
         }
     }
 
-    fn begin_load(&mut self, load: u64, alone: bool, at: EntryId) {
+    fn begin_load(&mut self, load: u64, exclusive: bool, at: EntryId) {
         if self
             .staged
             .as_ref()
@@ -115,8 +116,8 @@ impl<M: StateMachine> Applier<M> {
             load,
             next: 1,
             entries: Vec::new(),
-            alone,
-            spoiled: false,
+            exclusive,
+            invalidated: false,
             sink: self.state.open_sink(at),
         });
     }
@@ -133,7 +134,11 @@ impl<M: StateMachine> Applier<M> {
         if let Ok(sink) = &mut staged.sink
             && let Err(error) = write(sink, chunks)
         {
-            tracing::warn!(node = %self.state.node, %error, "failed to write a part of the database being loaded");
+            tracing::warn!(
+                node = %self.state.node,
+                %error,
+                "failed to write a part of the database being loaded"
+            );
             staged.sink = Err(error);
         }
         let now = Some((load, staged.next));
@@ -141,24 +146,24 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// Invalidates an exclusive load, because client requests were applied.
-    pub(super) fn spoil_load(&mut self) {
+    pub(super) fn invalidate_load(&mut self) {
         if let Some(staged) = &mut self.staged {
-            staged.spoiled |= staged.alone;
+            staged.invalidated |= staged.exclusive;
         }
     }
 
     /// Discards the load in progress.
     pub(super) fn drop_load(&mut self, end: LoadEnd) {
         if let Some(staged) = self.staged.take() {
-            self.over(staged.load, end);
+            self.finish_load(staged.load, end);
         }
     }
 
-    fn over(&self, load: u64, end: LoadEnd) {
+    fn finish_load(&self, load: u64, end: LoadEnd) {
         self.state.machine.stage(false);
         self.state.loads.send_replace(Loads {
             staged: None,
-            over: Some((load, end)),
+            finished: Some((load, end)),
         });
     }
 
@@ -166,15 +171,15 @@ impl<M: StateMachine> Applier<M> {
         let Some(staged) = self.staged.take_if(|staged| staged.load == load) else {
             return Ok(false);
         };
-        if staged.next != parts.saturating_add(1) || staged.spoiled {
-            let end = match staged.spoiled {
-                true => LoadEnd::Spoiled,
+        if staged.next != parts.saturating_add(1) || staged.invalidated {
+            let end = match staged.invalidated {
+                true => LoadEnd::Invalidated,
                 false => LoadEnd::Dropped,
             };
-            self.over(load, end);
+            self.finish_load(load, end);
             return Ok(false);
         }
-        let end = EntryEnd {
+        let end = AppliedState {
             id: Some(at),
             side: self.encoded.clone(),
             keys: self.table.clone(),
@@ -192,8 +197,12 @@ impl<M: StateMachine> Applier<M> {
             self.replaceable = None;
             return Err(error);
         }
-        self.over(load, LoadEnd::Replaced(at));
-        tracing::info!(node = %self.state.node, entry = %at.index, "replaced the database with the loaded one");
+        self.finish_load(load, LoadEnd::Replaced(at));
+        tracing::info!(
+            node = %self.state.node,
+            entry = %at.index,
+            "replaced the database with the loaded one"
+        );
         Ok(true)
     }
 
@@ -252,7 +261,7 @@ impl<M: StateMachine> LocalState<M> {
         let Some(at) = entries.front().map(|first| first.id) else {
             return;
         };
-        self.epochs.bar().await;
+        self.epochs.block().await;
         while self.log.durable() < Some(at) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -265,9 +274,9 @@ impl<M: StateMachine> LocalState<M> {
     }
 
     fn open_sink(&self, first_part: EntryId) -> Result<M::Sink, MachineError> {
-        self.machine.receive(EntryEnd {
+        self.machine.receive(AppliedState {
             id: Some(first_part),
-            ..EntryEnd::default()
+            ..AppliedState::default()
         })
     }
 
@@ -284,7 +293,8 @@ impl<M: StateMachine> LocalState<M> {
     }
 
     async fn read_part(&self, index: LogIndex) -> Result<Bytes, MachineError> {
-        let read = called(|done| self.log.read(index..LogIndex(index.0 + 1), 1, done)).await;
+        let read =
+            await_callback(|done| self.log.read(index..LogIndex(index.0 + 1), 1, done)).await;
         let read = read.map_err(|error| MachineError::new(error, Retry::Useless))?;
         let entries = read.map_err(|error| {
             let retry = error.retry();

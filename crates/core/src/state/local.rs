@@ -2,11 +2,11 @@
 
 use crate::codec::CodecError;
 use crate::state::{
-    Contact, Done, Epochs, Flaw, InFlight, KeyLimits, Keyed, Keys, Loads, LogSize, Metadata,
-    Origin, Retention, Rhythm, Trust, TrustEvent,
+    Contact, Done, Epochs, Fault, InFlight, KeyLimits, Keyed, Keys, Loads, LogSize, Metadata,
+    Origin, Retention, Ticker, Trust, TrustEvent,
 };
 use crate::{
-    DirectoryId, EntryEnd, EntryId, LogIndex, LogStore, MachineError, MemberError, NodeId,
+    AppliedState, DirectoryId, EntryId, LogIndex, LogStore, MachineError, MemberError, NodeId,
     Settings, StateMachine, WriteError,
 };
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 
 /// The inputs for creating a [`LocalState`].
-pub(crate) struct Ground<M: StateMachine> {
+pub(crate) struct StateInputs<M: StateMachine> {
     pub node: NodeId,
     pub directory: DirectoryId,
     pub machine: Arc<M>,
@@ -34,7 +34,7 @@ pub(crate) struct Start {
 }
 
 impl Start {
-    pub(crate) fn at(end: &EntryEnd) -> Result<Self, CodecError> {
+    pub(crate) fn at(end: &AppliedState) -> Result<Self, CodecError> {
         Ok(Self {
             id: end.id,
             metadata: Metadata::open(&end.side)?,
@@ -66,19 +66,19 @@ pub(crate) struct LocalState<M: StateMachine> {
     /// Whether the state is trusted.
     pub trust: watch::Sender<Trust>,
     /// One past the last entry that Raft has delivered, whether or not it was applied.
-    pub handed_over: AtomicU64,
+    pub delivered: AtomicU64,
     /// The fatal error that requires the process to stop, if any.
     pub ended: watch::Sender<Option<MemberError>>,
     pub contact: Contact,
-    pub rhythm: Rhythm,
+    pub ticker: Ticker,
     pub retention: Arc<Retention>,
     pub log_size: Arc<LogSize>,
 }
 
 impl<M: StateMachine> LocalState<M> {
     /// Creates the state at the state machine's current position.
-    pub(crate) fn open(ground: Ground<M>, start: &Start) -> Arc<Self> {
-        let Ground {
+    pub(crate) fn open(inputs: StateInputs<M>, start: &Start) -> Arc<Self> {
+        let StateInputs {
             node,
             directory,
             machine,
@@ -86,13 +86,13 @@ impl<M: StateMachine> LocalState<M> {
             env,
             settings,
             key_limits,
-        } = ground;
-        let (boot, rhythm) = (env.entropy.next(), Rhythm::begin(env.clock.clone()));
+        } = inputs;
+        let (boot, ticker) = (env.entropy.next(), Ticker::begin(env.clock.clone()));
         let retention = Arc::new(Retention::new(log.clone()));
         retention.durable(machine.durable().id.map(|id| id.index));
         let contact = Contact::new(&settings, start.id.map(|id| id.index));
         let trust = machine.distrusted().map_or(Trust::Trusted, |why| {
-            Trust::Quarantined(Flaw {
+            Trust::Quarantined(Fault {
                 why,
                 diverged: true,
                 recorded: true,
@@ -113,17 +113,17 @@ impl<M: StateMachine> LocalState<M> {
             key_limits,
             loads: watch::channel(Loads::default()).0,
             trust: watch::channel(trust).0,
-            handed_over: AtomicU64::new(0),
+            delivered: AtomicU64::new(0),
             ended: watch::channel(None).0,
             contact,
-            rhythm,
+            ticker,
             retention,
             log_size: Arc::default(),
         })
     }
 
     /// Applies a trust event, and blocks epochs while the node is out of service.
-    pub(crate) fn note(&self, event: TrustEvent) {
+    pub(crate) fn update_trust(&self, event: TrustEvent) {
         let (mut served, mut serves) = (true, true);
         self.trust.send_if_modified(|trust| {
             served = trust.serves();
@@ -143,8 +143,12 @@ impl<M: StateMachine> LocalState<M> {
     /// Takes this node out of service because it cannot read or write its data. The node continues
     /// to acknowledge entries and vote (safety rule 16: repair below Raft).
     pub(crate) fn quarantine(&self, error: &MachineError) {
-        tracing::error!(node = %self.node, %error, "this node's state is unusable; out of service until it is repaired");
-        self.note(TrustEvent::Unreadable(error.to_string()));
+        tracing::error!(
+            node = %self.node,
+            %error,
+            "this node's state is unusable; out of service until it is repaired"
+        );
+        self.update_trust(TrustEvent::Unreadable(error.to_string()));
         if error.is_final {
             self.ended.send_replace(Some(error.clone().into()));
         }
@@ -152,26 +156,39 @@ impl<M: StateMachine> LocalState<M> {
 
     /// Takes this node out of service because its state is wrong. This persists across restarts.
     pub(crate) fn diverged(&self, why: String) {
-        tracing::error!(node = %self.node, %why, "this node's state has diverged; out of service until it is repaired");
-        self.note(TrustEvent::Diverged(why));
+        tracing::error!(
+            node = %self.node,
+            %why,
+            "this node's state has diverged; out of service until it is repaired"
+        );
+        self.update_trust(TrustEvent::Diverged(why));
     }
 
     /// Marks the state as suspect, which starts a comparison with the other nodes (safety rule 31:
     /// divergence).
     pub(crate) fn suspect(&self, why: String) {
         if *self.trust.borrow() == Trust::Trusted {
-            tracing::error!(node = %self.node, %why, "this node's state may have diverged; comparing it with the other nodes");
+            tracing::error!(
+                node = %self.node,
+                %why,
+                "this node's state may have diverged; comparing it with the other nodes"
+            );
         }
-        self.note(TrustEvent::Suspect(why));
+        self.update_trust(TrustEvent::Suspect(why));
     }
 
     /// Withholds all results from `entry` onward, because applying it hit an internal error, until
     /// the state has been compared with the other nodes.
     pub(crate) fn withhold(&self, entry: EntryId, what: &str) {
-        tracing::error!(node = %self.node, entry = %entry.index, what, "internal error while applying an entry; withholding results until this node's state \
-             has been compared with the other nodes");
+        tracing::error!(
+            node = %self.node,
+            entry = %entry.index,
+            what,
+            "internal error while applying an entry; withholding results until this node's state \
+             has been compared with the other nodes"
+        );
         let why = format!("internal error in entry {}: {what}", entry.index);
-        self.note(TrustEvent::Withhold(entry, why));
+        self.update_trust(TrustEvent::Withhold(entry, why));
     }
 
     /// Reports a fatal error. The process must exit, and the next one recovers from the durable
@@ -188,9 +205,9 @@ impl<M: StateMachine> LocalState<M> {
 
     /// Waits until this node may return results from its state. Returns `false` if it is out of
     /// service.
-    pub(crate) async fn may_answer(&self) -> bool {
+    pub(crate) async fn wait_until_confirmed(&self) -> bool {
         let mut trust = self.trust.subscribe();
-        let decided = trust.wait_for(|trust| trust.answers() || !trust.serves());
+        let decided = trust.wait_for(|trust| trust.may_respond() || !trust.serves());
         // This cannot fail, because `self` owns the sender.
         decided.await.is_ok_and(|trust| trust.serves())
     }
@@ -212,7 +229,7 @@ impl<M: StateMachine> LocalState<M> {
     }
 
     /// Waits until the cluster id is known.
-    pub(crate) async fn named(&self) {
+    pub(crate) async fn wait_for_cluster_id(&self) {
         let mut metadata = self.metadata.subscribe();
         let named = metadata.wait_for(|metadata| metadata.cluster.0 != 0);
         // This cannot fail, because `self` owns the sender.
@@ -233,9 +250,9 @@ impl<M: StateMachine> LocalState<M> {
     }
 
     /// Records that Raft has delivered all entries up to `last`.
-    pub(crate) fn hand_over(&self, last: Option<EntryId>) {
+    pub(crate) fn record_delivered(&self, last: Option<EntryId>) {
         let next = last.map_or(0, |last| last.index.next().0);
-        self.handed_over.fetch_max(next, Ordering::SeqCst);
+        self.delivered.fetch_max(next, Ordering::SeqCst);
     }
 
     /// Returns the stored reply of a request that was already executed at `at`.

@@ -18,9 +18,9 @@
 //!
 //! The module `divergence` decides whether a state is wrong and requests the repair.
 
-use crate::state::{ApplyWorker, Halt, LocalState, Stuck, TrustEvent, one_leadership};
-use crate::worker::{Ended, called};
-use crate::{Entry, EntryEnd, LogIndex, MachineError, Retry, StateMachine, StorageError};
+use crate::state::{ApplyWorker, Halt, LocalState, TrustEvent, Unapplied, split_off_term};
+use crate::worker::{WorkerStopped, await_callback};
+use crate::{AppliedState, Entry, LogIndex, MachineError, Retry, StateMachine, StorageError};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,7 +41,7 @@ fn refused(what: String) -> MachineError {
     MachineError::new(std::io::Error::other(what), Retry::Safe)
 }
 
-fn ended(error: Ended) -> MachineError {
+fn ended(error: WorkerStopped) -> MachineError {
     MachineError::new(error, Retry::Safe)
 }
 
@@ -65,7 +65,7 @@ impl<M: StateMachine> Replacer<M> {
     /// # Errors
     ///
     /// Fails if this node needs no repair, or if `end` is older than the durable position.
-    pub(crate) fn admit(&self, end: &EntryEnd) -> Result<(), MachineError> {
+    pub(crate) fn admit(&self, end: &AppliedState) -> Result<(), MachineError> {
         if !self.state.trust.borrow().needs_replacement() {
             let node = self.state.node;
             return Err(refused(format!("node {node} does not need a repair")));
@@ -85,8 +85,8 @@ impl<M: StateMachine> Replacer<M> {
     /// Errors are local to this node and leave it out of service.
     pub(crate) async fn replace(&self, sink: M::Sink) -> Result<(), MachineError> {
         let state = &self.state;
-        state.note(TrustEvent::Installing);
-        state.epochs.bar().await;
+        state.update_trust(TrustEvent::Installing);
+        state.epochs.block().await;
         let installed = self.worker.call(|applier| applier.install_repair(sink));
         let installed = installed.await.unwrap_or_else(|error| Err(ended(error)));
         let event = match installed {
@@ -95,7 +95,7 @@ impl<M: StateMachine> Replacer<M> {
             Err(error) => return Err(self.failed(error)),
         };
         let is_overtaken = event == TrustEvent::Overtaken;
-        state.note(event);
+        state.update_trust(event);
         // If the repair was overtaken and the old state is still quarantined, nothing is applied to
         // it.
         if state.trust.borrow().applies() {
@@ -105,9 +105,13 @@ impl<M: StateMachine> Replacer<M> {
             return Err(refused(OVERTAKEN.to_owned()));
         }
         self.replaced.fetch_add(1, Ordering::Relaxed);
-        state.note(TrustEvent::Replaced);
+        state.update_trust(TrustEvent::Replaced);
         let in_service = state.serves();
-        tracing::warn!(node = %state.node, in_service, "replaced this node's state with the leader's");
+        tracing::warn!(
+            node = %state.node,
+            in_service,
+            "replaced this node's state with the leader's"
+        );
         Ok(())
     }
 
@@ -120,13 +124,13 @@ impl<M: StateMachine> Replacer<M> {
     async fn catch_up(&self) -> Result<(), MachineError> {
         loop {
             let next = self.state.next_index();
-            let handed_over = self.state.handed_over.load(Ordering::SeqCst);
-            if next >= handed_over {
+            let delivered = self.state.delivered.load(Ordering::SeqCst);
+            if next >= delivered {
                 return Ok(());
             }
-            let mut entries = self.read(next, handed_over).await?;
+            let mut entries = self.read(next, delivered).await?;
             while !entries.is_empty() {
-                self.apply(one_leadership(&mut entries)).await?;
+                self.apply(split_off_term(&mut entries)).await?;
             }
         }
     }
@@ -138,7 +142,7 @@ impl<M: StateMachine> Replacer<M> {
         self.state.epochs.keep_only(term).await;
         loop {
             let applied = self.worker.call(move |applier| applier.apply(entries));
-            let Err(Stuck { rest, halt }) = applied.await.map_err(ended)? else {
+            let Err(Unapplied { rest, halt }) = applied.await.map_err(ended)? else {
                 // If these entries replaced the state, new epochs are allowed again.
                 self.state.epochs.keep_only(term).await;
                 return Ok(());
@@ -146,7 +150,7 @@ impl<M: StateMachine> Replacer<M> {
             match halt {
                 Halt::Failed(error) => return Err(error),
                 Halt::Replaces => self.state.make_replaceable(&self.worker, &rest).await,
-                Halt::Behind => unreachable!("entries read from the log are consecutive"),
+                Halt::Gap => unreachable!("entries read from the log are consecutive"),
             }
             entries = rest;
         }
@@ -154,7 +158,7 @@ impl<M: StateMachine> Replacer<M> {
 
     async fn read(&self, next: u64, end: u64) -> Result<VecDeque<Entry>, MachineError> {
         let range = LogIndex(next)..LogIndex(end);
-        let read = called(|done| self.state.log.read(range, READ_BYTES_MAX, done));
+        let read = await_callback(|done| self.state.log.read(range, READ_BYTES_MAX, done));
         let failed = |error: StorageError| {
             let retry = error.retry();
             MachineError::new(error, retry)

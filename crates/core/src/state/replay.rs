@@ -10,7 +10,7 @@ use sqlrep_env::Moment;
 use std::time::Duration;
 
 /// Interval between progress messages. The first entry is always logged.
-const TELL_EVERY: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Tracks the progress of the replay.
 pub(crate) struct Replay {
@@ -18,7 +18,7 @@ pub(crate) struct Replay {
     upto: Option<LogIndex>,
     /// The first replayed entry and the time at which it started.
     began: Option<(EntryId, Moment)>,
-    told: Moment,
+    logged: Moment,
     /// Number of entries replayed so far.
     entries: u64,
 }
@@ -32,7 +32,7 @@ pub(crate) struct Progress {
 
 /// The summary to log after the last entry.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Over {
+pub(crate) struct Summary {
     pub from: EntryId,
     pub entries: u64,
     pub took: Duration,
@@ -45,13 +45,13 @@ impl Replay {
         Self {
             upto,
             began: None,
-            told: Moment::default(),
+            logged: Moment::default(),
             entries: 0,
         }
     }
 
     /// Called before `entry` is applied. Returns the progress if it is time to log it.
-    pub(crate) fn begins(
+    pub(crate) fn before_entry(
         &mut self,
         entry: EntryId,
         now: impl FnOnce() -> Moment,
@@ -60,17 +60,21 @@ impl Replay {
         let now = now();
         let first = self.began.is_none();
         self.began = self.began.or(Some((entry, now)));
-        if !first && now.since(self.told) < TELL_EVERY {
+        if !first && now.since(self.logged) < LOG_INTERVAL {
             return None;
         }
-        self.told = now;
+        self.logged = now;
         let entries = self.entries;
         Some(Progress { upto, entries })
     }
 
     /// Called after `entry` is applied. Returns the summary if the replay is complete. A snapshot
     /// may have skipped past the last entry.
-    pub(crate) fn ended(&mut self, entry: EntryId, now: impl FnOnce() -> Moment) -> Option<Over> {
+    pub(crate) fn after_entry(
+        &mut self,
+        entry: EntryId,
+        now: impl FnOnce() -> Moment,
+    ) -> Option<Summary> {
         let upto = self.upto?;
         self.entries += u64::from(entry.index <= upto);
         if entry.index < upto {
@@ -78,7 +82,7 @@ impl Replay {
         }
         self.upto = None;
         let (from, began) = self.began?;
-        Some(Over {
+        Some(Summary {
             from,
             entries: self.entries,
             took: now().since(began),
@@ -105,42 +109,42 @@ mod tests {
     #[test]
     fn progress_is_reported_at_the_start_each_second_and_at_the_end() {
         let mut replay = Replay::new(Some(id(5)), Some(id(1)));
-        let told = |entries| {
+        let logged = |entries| {
             let upto = LogIndex(5);
             Some(Progress { upto, entries })
         };
-        assert_eq!(replay.begins(id(2), at(100)), told(0));
-        assert_eq!(replay.ended(id(2), at(200)), None);
-        assert_eq!(replay.begins(id(3), at(900)), None);
-        assert_eq!(replay.ended(id(3), at(1000)), None);
-        assert_eq!(replay.begins(id(4), at(1100)), told(2));
-        assert_eq!(replay.ended(id(4), at(1200)), None);
-        assert_eq!(replay.begins(id(5), at(1300)), None);
-        let over = Over {
+        assert_eq!(replay.before_entry(id(2), at(100)), logged(0));
+        assert_eq!(replay.after_entry(id(2), at(200)), None);
+        assert_eq!(replay.before_entry(id(3), at(900)), None);
+        assert_eq!(replay.after_entry(id(3), at(1000)), None);
+        assert_eq!(replay.before_entry(id(4), at(1100)), logged(2));
+        assert_eq!(replay.after_entry(id(4), at(1200)), None);
+        assert_eq!(replay.before_entry(id(5), at(1300)), None);
+        let over = Summary {
             from: id(2),
             entries: 4,
             took: Duration::from_millis(1300),
         };
-        assert_eq!(replay.ended(id(5), at(1400)), Some(over));
-        assert_eq!(replay.begins(id(6), at(9000)), None);
-        assert_eq!(replay.ended(id(6), at(9000)), None);
+        assert_eq!(replay.after_entry(id(5), at(1400)), Some(over));
+        assert_eq!(replay.before_entry(id(6), at(9000)), None);
+        assert_eq!(replay.after_entry(id(6), at(9000)), None);
     }
 
     #[test]
     fn nothing_is_reported_without_a_replay() {
         for (last, applied) in [(None, None), (Some(id(3)), Some(id(3)))] {
             let mut replay = Replay::new(last, applied);
-            assert_eq!(replay.begins(id(4), at(1)), None);
-            assert_eq!(replay.ended(id(4), at(1)), None);
+            assert_eq!(replay.before_entry(id(4), at(1)), None);
+            assert_eq!(replay.after_entry(id(4), at(1)), None);
         }
     }
 
     #[test]
     fn snapshot_may_skip_past_the_end_of_the_replay() {
         let mut replay = Replay::new(Some(id(5)), None);
-        replay.begins(id(0), at(0)).unwrap();
-        replay.ended(id(0), at(0));
-        assert_eq!(replay.begins(id(9), at(1)), None);
-        assert_eq!(replay.ended(id(9), at(1)).unwrap().entries, 1);
+        replay.before_entry(id(0), at(0)).unwrap();
+        replay.after_entry(id(0), at(0));
+        assert_eq!(replay.before_entry(id(9), at(1)), None);
+        assert_eq!(replay.after_entry(id(9), at(1)).unwrap().entries, 1);
     }
 }

@@ -104,9 +104,9 @@ impl Retention {
             state.held.retain(|_, (held, _)| *held > index);
             self.log.set_floor(state.floor());
         }
-        self.cut_off.send_if_modified(|told| {
-            let later = Some(index) > *told;
-            *told = (*told).max(Some(index));
+        self.cut_off.send_if_modified(|current| {
+            let later = Some(index) > *current;
+            *current = (*current).max(Some(index));
             later
         });
     }

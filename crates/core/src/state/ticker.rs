@@ -15,12 +15,12 @@ use tokio::time::Instant;
 const SOON: Duration = Duration::from_millis(10);
 
 /// Produces ticks that are aligned to the node's start time.
-pub(crate) struct Rhythm {
+pub(crate) struct Ticker {
     origin: Instant,
     clock: Arc<dyn Clock>,
 }
 
-impl Rhythm {
+impl Ticker {
     pub(crate) fn begin(clock: Arc<dyn Clock>) -> Self {
         Self {
             origin: Instant::now(),
@@ -55,7 +55,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn ticks_stay_aligned_regardless_of_task_duration() {
-        let rhythm = Rhythm::begin(Env::inline(1).clock);
+        let ticker = Ticker::begin(Env::inline(1).clock);
         for (took, period, next) in [
             (0, 100, 100),
             (7, 100, 200),
@@ -63,15 +63,15 @@ mod tests {
             (1250, 500, 2000),
         ] {
             tokio::time::advance(took * MS).await;
-            rhythm.next(period * MS).await;
-            assert_eq!(rhythm.origin.elapsed(), next * MS);
+            ticker.next(period * MS).await;
+            assert_eq!(ticker.origin.elapsed(), next * MS);
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn zero_and_maximum_periods_are_supported() {
-        let rhythm = Rhythm::begin(Env::inline(1).clock);
-        let ends = |period| tokio::time::timeout(MS, rhythm.next(period));
+        let ticker = Ticker::begin(Env::inline(1).clock);
+        let ends = |period| tokio::time::timeout(MS, ticker.next(period));
         assert!(ends(Duration::ZERO).await.is_ok());
         assert!(ends(Duration::MAX).await.is_err());
     }
@@ -95,9 +95,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn clock_alarm_is_used_for_the_remaining_time() {
-        let rhythm = Rhythm::begin(Arc::new(Late));
+        let ticker = Ticker::begin(Arc::new(Late));
         tokio::time::advance(70 * MS).await;
-        rhythm.next(100 * MS).await;
-        assert_eq!(rhythm.origin.elapsed(), 130 * MS);
+        ticker.next(100 * MS).await;
+        assert_eq!(ticker.origin.elapsed(), 130 * MS);
     }
 }

@@ -28,7 +28,7 @@ pub(crate) struct Suspicion {
 
 /// The reason why a state is quarantined.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Flaw {
+pub(crate) struct Fault {
     pub why: String,
     /// Whether the state has diverged or is corrupt, so that it must not be served after a restart
     /// either. Otherwise it was only unreadable, and a restart may help.
@@ -49,12 +49,12 @@ pub(crate) enum Trust {
     /// versions). The node stays in service until it has received the leader's pages.
     Foreign { withheld: Option<EntryId> },
     /// The node is out of service, and acknowledges entries without applying them.
-    Quarantined(Flaw),
+    Quarantined(Fault),
     /// The state is being replaced.
     Replacing {
         /// The fault of the old state, or `None` if the node stays in service during the
         /// replacement.
-        flaw: Option<Flaw>,
+        fault: Option<Fault>,
         /// Whether the new state is installed and entries are being applied to it.
         applies: bool,
         /// Any suspicion of the currently installed state.
@@ -104,12 +104,12 @@ impl Trust {
         use TrustEvent as On;
         match (event, self) {
             (On::Suspect(why), Self::Trusted) => Self::Suspected(Suspicion::new(why)),
-            (On::Suspect(why), state) => state.suspected_in_place(why, None),
+            (On::Suspect(why), state) => state.add_suspicion(why, None),
             (On::Withhold(entry, why), Self::Trusted) => {
                 let withheld = Some(entry);
                 Self::Suspected(Suspicion { why, withheld })
             }
-            (On::Withhold(entry, why), state) => state.suspected_in_place(why, Some(entry)),
+            (On::Withhold(entry, why), state) => state.add_suspicion(why, Some(entry)),
             (On::Equal(at), Self::Suspected(suspicion)) if suspicion.withheld <= Some(at) => {
                 Self::Trusted
             }
@@ -117,19 +117,19 @@ impl Trust {
                 Self::Foreign { withheld }
             }
             (On::Unreadable(why), state) => Self::Quarantined(state.unreadable(why)),
-            (On::Diverged(why), _) => Self::Quarantined(Flaw {
+            (On::Diverged(why), _) => Self::Quarantined(Fault {
                 why,
                 diverged: true,
                 recorded: false,
             }),
-            (On::Recorded, Self::Quarantined(flaw)) => Self::Quarantined(Flaw {
+            (On::Recorded, Self::Quarantined(fault)) => Self::Quarantined(Fault {
                 recorded: true,
-                ..flaw
+                ..fault
             }),
             (On::Installing, state) => state.installing(),
-            (On::Installed, Self::Replacing { flaw, .. }) => Self::catching_up(flaw),
+            (On::Installed, Self::Replacing { fault, .. }) => Self::catching_up(fault),
             // The old state was quarantined while it was being replaced.
-            (On::Installed, Self::Quarantined(flaw)) => Self::catching_up(Some(flaw)),
+            (On::Installed, Self::Quarantined(fault)) => Self::catching_up(Some(fault)),
             (On::Overtaken, state) => state.kept(),
             (On::Replaced, Self::Replacing { suspicion, .. }) => {
                 suspicion.map_or(Self::Trusted, Self::Suspected)
@@ -140,7 +140,7 @@ impl Trust {
     }
 
     /// Adds a suspicion to a state that is already suspect or is being replaced.
-    fn suspected_in_place(mut self, why: String, entry: Option<EntryId>) -> Self {
+    fn add_suspicion(mut self, why: String, entry: Option<EntryId>) -> Self {
         match &mut self {
             Self::Suspected(known) => known.withheld = known.withheld.max(entry),
             Self::Foreign { withheld } => *withheld = (*withheld).max(entry),
@@ -159,26 +159,26 @@ impl Trust {
 
     /// Returns the fault for an unreadable state. An earlier divergence is preserved, unless that
     /// state has since been replaced.
-    fn unreadable(self, why: String) -> Flaw {
+    fn unreadable(self, why: String) -> Fault {
         let former = match self {
-            Self::Quarantined(flaw) => Some(flaw),
+            Self::Quarantined(fault) => Some(fault),
             Self::Replacing {
-                flaw,
+                fault,
                 applies: false,
                 ..
-            } => flaw,
+            } => fault,
             _ => None,
         };
-        Flaw {
+        Fault {
             why,
-            diverged: former.as_ref().is_some_and(|flaw| flaw.diverged),
-            recorded: former.is_some_and(|flaw| flaw.recorded),
+            diverged: former.as_ref().is_some_and(|fault| fault.diverged),
+            recorded: former.is_some_and(|fault| fault.recorded),
         }
     }
 
     fn installing(self) -> Self {
-        let (flaw, suspicion) = match self {
-            Self::Quarantined(flaw) => (Some(flaw), None),
+        let (fault, suspicion) = match self {
+            Self::Quarantined(fault) => (Some(fault), None),
             Self::Suspected(suspicion) => (None, Some(suspicion)),
             Self::Foreign { withheld } => {
                 let why = "the state was produced by another build of SQLite".to_owned();
@@ -187,15 +187,15 @@ impl Trust {
             Self::Trusted | Self::Replacing { .. } => return self,
         };
         Self::Replacing {
-            flaw,
+            fault,
             applies: false,
             suspicion,
         }
     }
 
-    fn catching_up(flaw: Option<Flaw>) -> Self {
+    fn catching_up(fault: Option<Fault>) -> Self {
         Self::Replacing {
-            flaw,
+            fault,
             applies: true,
             suspicion: None,
         }
@@ -204,8 +204,8 @@ impl Trust {
     fn kept(self) -> Self {
         match self {
             Self::Replacing {
-                flaw: Some(flaw), ..
-            } => Self::Quarantined(flaw),
+                fault: Some(fault), ..
+            } => Self::Quarantined(fault),
             Self::Replacing { suspicion, .. } => Self::Foreign {
                 withheld: suspicion.and_then(|known| known.withheld),
             },
@@ -215,14 +215,14 @@ impl Trust {
 
     /// Returns whether the node is in service.
     pub(crate) fn serves(&self) -> bool {
-        self.flaw().is_none()
+        self.fault().is_none()
     }
 
     /// Returns the reason why the node is out of service.
-    pub(crate) fn flaw(&self) -> Option<&Flaw> {
+    pub(crate) fn fault(&self) -> Option<&Fault> {
         match self {
-            Self::Quarantined(flaw) => Some(flaw),
-            Self::Replacing { flaw, .. } => flaw.as_ref(),
+            Self::Quarantined(fault) => Some(fault),
+            Self::Replacing { fault, .. } => fault.as_ref(),
             Self::Trusted | Self::Suspected(_) | Self::Foreign { .. } => None,
         }
     }
@@ -256,7 +256,7 @@ impl Trust {
     }
 
     /// Returns whether results may be sent to clients now.
-    pub(crate) fn answers(&self) -> bool {
+    pub(crate) fn may_respond(&self) -> bool {
         self.serves() && self.withheld().is_none()
     }
 
@@ -267,9 +267,9 @@ impl Trust {
 
     /// Returns the fault if the state has diverged and that has not been recorded in the data
     /// directory yet.
-    pub(crate) fn unrecorded(&self) -> Option<&Flaw> {
+    pub(crate) fn unrecorded(&self) -> Option<&Fault> {
         match self {
-            Self::Quarantined(flaw) if flaw.diverged && !flaw.recorded => Some(flaw),
+            Self::Quarantined(fault) if fault.diverged && !fault.recorded => Some(fault),
             _ => None,
         }
     }
@@ -304,8 +304,8 @@ mod tests {
         Trust::Foreign { withheld }
     }
 
-    fn flaw(diverged: bool, recorded: bool) -> Flaw {
-        Flaw {
+    fn fault(diverged: bool, recorded: bool) -> Fault {
+        Fault {
             why: why(),
             diverged,
             recorded,
@@ -313,16 +313,16 @@ mod tests {
     }
 
     fn unreadable() -> Trust {
-        Trust::Quarantined(flaw(false, false))
+        Trust::Quarantined(fault(false, false))
     }
 
     fn diverged(recorded: bool) -> Trust {
-        Trust::Quarantined(flaw(true, recorded))
+        Trust::Quarantined(fault(true, recorded))
     }
 
-    fn replacing(flaw: Option<Flaw>, applies: bool) -> Trust {
+    fn replacing(fault: Option<Fault>, applies: bool) -> Trust {
         Trust::Replacing {
-            flaw,
+            fault,
             applies,
             suspicion: None,
         }
@@ -332,7 +332,7 @@ mod tests {
     #[test]
     fn each_event_has_its_transition() {
         let trusted = || Trust::Trusted;
-        let wrong = || Some(flaw(true, true));
+        let wrong = || Some(fault(true, true));
         let table = [
             (trusted(), Suspect(why()), suspected(None)),
             (trusted(), Withhold(entry(5), why()), suspected(Some(5))),
@@ -392,7 +392,7 @@ mod tests {
     /// Installing a Raft snapshot leads to `Trusted` from every state.
     #[test]
     fn snapshot_clears_suspicion_and_quarantine() {
-        let wrong = Some(flaw(true, true));
+        let wrong = Some(fault(true, true));
         for before in [
             suspected(Some(5)),
             foreign(Some(5)),
@@ -409,13 +409,13 @@ mod tests {
     #[test]
     fn results_are_withheld_until_the_state_is_compared_or_replaced() {
         let state = foreign(Some(5)).next(Installing);
-        assert!(state.serves() && !state.applies() && !state.answers());
+        assert!(state.serves() && !state.applies() && !state.may_respond());
         let overtaken = state.clone().next(Overtaken);
         assert_eq!(overtaken, foreign(Some(5)));
         let installed = state.next(Installed);
-        assert!(installed.answers());
+        assert!(installed.may_respond());
         let failed = installed.next(Withhold(entry(8), why()));
-        assert!(!failed.answers());
+        assert!(!failed.may_respond());
         assert_eq!(failed.next(Replaced), suspected(Some(8)));
     }
 
@@ -427,7 +427,7 @@ mod tests {
             (foreign(None), true, true, true),
             (unreadable(), false, false, true),
             (diverged(true), false, false, true),
-            (replacing(Some(flaw(true, true)), true), false, true, true),
+            (replacing(Some(fault(true, true)), true), false, true, true),
             (replacing(None, false), true, false, true),
         ] {
             let found = (state.serves(), state.applies(), state.needs_replacement());

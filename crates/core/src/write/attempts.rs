@@ -110,8 +110,8 @@ impl<M: StateMachine> Attempts<M> {
         if is_unknown {
             self.unknown = Some(error.clone());
         }
-        let is_at_hand = self.request.is_some() || self.encoded.is_some();
-        is_at_hand && (is_not_proposed(error) || (is_unknown && self.key.is_some()))
+        let is_available = self.request.is_some() || self.encoded.is_some();
+        is_available && (is_not_proposed(error) || (is_unknown && self.key.is_some()))
     }
 
     /// Returns the error to report after the last attempt has failed with `error`.

@@ -6,9 +6,9 @@
 
 use crate::state::LocalState;
 use crate::state::in_flight::{Claims, reply_to};
-use crate::state::keys::Verdict;
+use crate::state::keys::KeyOutcome;
 use crate::write::counters::Counters;
-use crate::write::queue::give_back;
+use crate::write::queue::return_request;
 use crate::write::requests::{BatchOf, ClientOf, KeyedOf, Requests};
 use crate::{StateMachine, WriteError};
 use std::sync::Arc;
@@ -61,7 +61,7 @@ impl<M: StateMachine> Batcher<M> {
             // The rest of a batch must not overtake a request that may be retried.
             rejected &= keyed.follows;
             if rejected {
-                give_back(client, keyed, &WriteError::NotDone);
+                return_request(client, keyed, &WriteError::NotDone);
                 continue;
             }
             let key = &keyed.key;
@@ -70,20 +70,20 @@ impl<M: StateMachine> Batcher<M> {
             let is_free = key.as_ref().is_none_or(|key| claims.claim(key));
             let known = key.as_ref().and_then(|key| {
                 let keys = self.state.keys.borrow();
-                keys.verdict(self.state.key_limits, newest, key)
+                keys.check(self.state.key_limits, newest, key)
             });
             match known {
-                Some(Verdict::Replayed { at, reply }) => {
+                Some(KeyOutcome::Replayed { at, reply }) => {
                     reply_to(client, self.state.replayed(at, reply.as_ref()));
                 }
-                Some(Verdict::Refused(error)) => {
+                Some(KeyOutcome::Refused(error)) => {
                     rejected = true;
                     reply_to(client, Err(error));
                 }
                 _ if is_free => batch.push(((client, keyed.key), keyed.request)),
                 _ => {
                     rejected = true;
-                    give_back(client, keyed, &WriteError::NotDone);
+                    return_request(client, keyed, &WriteError::NotDone);
                 }
             }
         }

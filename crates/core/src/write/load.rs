@@ -8,7 +8,7 @@
 use crate::log_store::ENTRY_FRAME_BYTES;
 use crate::state::{Content, LoadEnd};
 use crate::write::Writes;
-use crate::write::proposer::refusal;
+use crate::write::proposer::proposal_error_to_write_error;
 use crate::{EntryId, StateMachine, WriteError, codec};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 const IDLE_MAX: Duration = Duration::from_secs(20);
 
 /// Returns the error for a load that cannot continue.
-pub(crate) fn over() -> WriteError {
+pub(crate) fn load_aborted() -> WriteError {
     WriteError::Failed {
         what: "another load has begun, or a part of this one is missing".to_owned(),
     }
@@ -38,24 +38,29 @@ impl<M: StateMachine> Writes<M> {
         if part == 1 && staged.is_some_and(|(staged, _)| staged != load) {
             return Err(WriteError::Overloaded);
         }
-        let alone = base.is_some();
-        let content = Content::Load { load, part, alone };
-        let _hold = match base.filter(|_| part == 1) {
+        let exclusive = base.is_some();
+        let content = Content::Load {
+            load,
+            part,
+            exclusive,
+        };
+        let _pause = match base.filter(|_| part == 1) {
             Some(base) => {
-                let hold = self.queue.hold();
+                let pause = self.queue.pause();
                 self.drained().await;
                 let now = self.state.machine.checksum_at(self.state.applied_index());
                 if now != Some(base) {
                     return Err(WriteError::Conflict);
                 }
-                Some(hold)
+                Some(pause)
             }
             None => None,
         };
-        self.propose_alone(content, &codec::encode(&chunks)).await?;
+        self.propose_internal(content, &codec::encode(&chunks))
+            .await?;
         let staged = self.state.loads.borrow().staged;
-        let came = staged.is_some_and(|(staged, next)| staged == load && next > part);
-        came.then_some(()).ok_or_else(over)
+        let is_staged = staged.is_some_and(|(staged, next)| staged == load && next > part);
+        is_staged.then_some(()).ok_or_else(load_aborted)
     }
 
     /// See [`Member::load_end`](crate::Member::load_end).
@@ -74,8 +79,8 @@ impl<M: StateMachine> Writes<M> {
     }
 
     async fn replace(&self, load: u64, parts: u32) -> Result<EntryId, WriteError> {
-        if let Some((over, LoadEnd::Replaced(at))) = self.state.loads.borrow().over
-            && over == load
+        if let Some((finished, LoadEnd::Replaced(at))) = self.state.loads.borrow().finished
+            && finished == load
         {
             return Ok(at); // An earlier attempt succeeded, but its response was lost.
         }
@@ -86,28 +91,28 @@ impl<M: StateMachine> Writes<M> {
             .call(move |applier| applier.check_load(load));
         let checked = checked.await.map_err(|_| WriteError::Stopped)?;
         checked
-            .ok_or_else(over)?
+            .ok_or_else(load_aborted)?
             .map_err(|error| WriteError::Failed {
                 what: error.to_string(),
             })?;
-        let _hold = self.queue.hold();
+        let _pause = self.queue.pause();
         self.drained().await;
-        self.propose_alone(Content::Replace { load, parts }, &[])
+        self.propose_internal(Content::Replace { load, parts }, &[])
             .await?;
-        match self.state.loads.borrow().over {
-            Some((over, LoadEnd::Replaced(at))) if over == load => Ok(at),
-            Some((over, LoadEnd::Spoiled)) if over == load => Err(WriteError::Conflict),
-            _ => Err(over()),
+        match self.state.loads.borrow().finished {
+            Some((finished, LoadEnd::Replaced(at))) if finished == load => Ok(at),
+            Some((finished, LoadEnd::Invalidated)) if finished == load => Err(WriteError::Conflict),
+            _ => Err(load_aborted()),
         }
     }
 
     /// Proposes an entry outside of any epoch and waits for its outcome.
-    pub(crate) async fn propose_alone(
+    pub(crate) async fn propose_internal(
         &self,
         content: Content,
         body: &[u8],
     ) -> Result<EntryId, WriteError> {
-        let term = self.raft.leads().filter(|_| self.state.serves());
+        let term = self.raft.leader_term().filter(|_| self.state.serves());
         let term = term.ok_or_else(|| self.not_leader())?;
         if !self
             .state
@@ -119,11 +124,11 @@ impl<M: StateMachine> Writes<M> {
         let proposal = self.raft.propose_own(term, content, body).await;
         let mut proposal = proposal.ok_or(WriteError::Stopped)?;
         let applied = proposal.applied().await;
-        applied.map_err(|error| refusal(self.state.node, error))
+        applied.map_err(|error| proposal_error_to_write_error(self.state.node, error))
     }
 
     /// Abandons loads that make no progress, while this node is the leader.
-    pub(crate) async fn keep_loads(self: Arc<Self>) {
+    pub(crate) async fn run_load_watchdog(self: Arc<Self>) {
         let mut loads = self.state.loads.subscribe();
         loop {
             // This cannot fail, because `state` owns the sender.
@@ -132,11 +137,16 @@ impl<M: StateMachine> Writes<M> {
                 return;
             };
             let moves = loads.wait_for(|loads| loads.staged != Some((load, next)));
-            if tokio::time::timeout(IDLE_MAX, moves).await.is_err() && self.raft.leads().is_some() {
-                tracing::warn!(node = %self.state.node, "abandoning a database load: timed out waiting for its next part");
+            if tokio::time::timeout(IDLE_MAX, moves).await.is_err()
+                && self.raft.leader_term().is_some()
+            {
+                tracing::warn!(
+                    node = %self.state.node,
+                    "abandoning a database load: timed out waiting for its next part"
+                );
                 let dropped = Content::Replace { load, parts: 0 };
                 // If this fails, the next iteration retries.
-                self.propose_alone(dropped, &[]).await.ok();
+                self.propose_internal(dropped, &[]).await.ok();
             }
         }
     }

@@ -24,6 +24,6 @@ mod writes;
 pub use attempts::Written;
 pub(crate) use counters::Counters;
 pub(crate) use proposer::Proposer;
-pub use reserve::{Committing, Reserved};
+pub use reserve::{CommitOutcome, Reserved};
 pub use writes::Route;
 pub(crate) use writes::Writes;

@@ -5,9 +5,9 @@
 //! that allows a retry. Every write has a key, so the caller can repeat the batch after any error.
 
 use crate::deadline::after;
-use crate::peers::{Answer as PeerAnswer, Ask, AskError};
-use crate::state::{Answer, Done, Key, Keyed};
-use crate::write::writes::{leader_wait_ms, unanswered};
+use crate::peers::{PeerError, PeerRequest, PeerResponse};
+use crate::state::{Done, Key, Keyed, QueueResponse};
+use crate::write::writes::{call_error_to_write_error, leader_wait_ms};
 use crate::write::{Writes, Written};
 use crate::{IdempotencyKey, NodeId, StateMachine, WriteError};
 use bytes::Bytes;
@@ -28,7 +28,7 @@ impl<M: StateMachine> Writes<M> {
         if writes.is_empty() {
             return Vec::new();
         }
-        let Some(_pass) = self.under_way.enter() else {
+        let Some(_pending) = self.pending.enter() else {
             return vec![Err(WriteError::Stopped)];
         };
         let since = Instant::now();
@@ -38,7 +38,7 @@ impl<M: StateMachine> Writes<M> {
             let key = key.of_request(&encoded, self.state.applied_index());
             (encoded, key)
         };
-        let Some(leader) = self.raft.leader_elsewhere() else {
+        let Some(leader) = self.raft.remote_leader() else {
             let keys: Vec<Key> = writes.iter().map(|write| encode(write).1).collect();
             let requests = writes.into_iter().map(|(request, _)| request).zip(keys);
             let results = self.write_batch_here(requests.collect(), since, deadline);
@@ -64,14 +64,14 @@ impl<M: StateMachine> Writes<M> {
             return vec![self.forward(leader, request, key, deadline).await];
         }
         let wait_ms = leader_wait_ms(deadline);
-        let ask = Ask::WriteBatch { writes, wait_ms };
-        let error = match self.peers.call(leader, ask, deadline).await {
-            Ok(PeerAnswer::BatchWritten(results)) if (1..=count).contains(&results.len()) => {
+        let request = PeerRequest::WriteBatch { writes, wait_ms };
+        let error = match self.peers.call(leader, request, deadline).await {
+            Ok(PeerResponse::BatchWritten(results)) if (1..=count).contains(&results.len()) => {
                 let decode = |result| self.decode_result(leader, result);
                 return results.into_iter().map(decode).collect();
             }
-            Ok(_) => unanswered(&AskError::Mismatch { node: leader }),
-            Err(error) => unanswered(&error),
+            Ok(_) => call_error_to_write_error(&PeerError::Mismatch { node: leader }),
+            Err(error) => call_error_to_write_error(&error),
         };
         (0..count).map(|_| Err(error.clone())).collect()
     }
@@ -102,7 +102,7 @@ impl<M: StateMachine> Writes<M> {
                 Err(_) if follows => break,
                 Err(error) => return vec![Err(error)],
             }
-            self.state.in_flight.crowd.came();
+            self.state.in_flight.commit_delay.record_request();
         }
         let tickets = match self.queue.push_all(requests) {
             Ok(tickets) => tickets,
@@ -110,9 +110,11 @@ impl<M: StateMachine> Writes<M> {
         };
         let mut results = Vec::with_capacity(tickets.len());
         for ticket in tickets {
-            results.push(match ticket.answer(since, deadline).await {
-                Answer::Outcome(Ok(done)) => self.compared(done, deadline).await,
-                Answer::Outcome(Err(error)) | Answer::Back(_, error) => Err(error),
+            results.push(match ticket.response(since, deadline).await {
+                QueueResponse::Outcome(Ok(done)) => {
+                    self.withhold_until_confirmed(done, deadline).await
+                }
+                QueueResponse::Outcome(Err(error)) | QueueResponse::Back(_, error) => Err(error),
             });
         }
         results.reverse();

@@ -3,7 +3,7 @@
 
 use tokio::sync::watch;
 
-pub(crate) struct UnderWay(watch::Sender<Count>);
+pub(crate) struct PendingWrites(watch::Sender<Count>);
 
 #[derive(Clone, Copy, Default)]
 struct Count {
@@ -12,22 +12,22 @@ struct Count {
 }
 
 /// A guard for one pending write.
-pub(crate) struct Pass<'a>(&'a UnderWay);
+pub(crate) struct PendingWrite<'a>(&'a PendingWrites);
 
-impl UnderWay {
+impl PendingWrites {
     pub(crate) fn new() -> Self {
         Self(watch::channel(Count::default()).0)
     }
 
     /// Registers a write. Returns `None` once the node is shutting down.
-    pub(crate) fn enter(&self) -> Option<Pass<'_>> {
+    pub(crate) fn enter(&self) -> Option<PendingWrite<'_>> {
         let mut entered = false;
         self.0.send_if_modified(|count| {
             entered = !count.closed;
             count.writes += usize::from(entered);
             entered
         });
-        entered.then(|| Pass(self))
+        entered.then(|| PendingWrite(self))
     }
 
     /// Rejects all further writes.
@@ -36,14 +36,14 @@ impl UnderWay {
     }
 
     /// Waits until no write is pending.
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn wait_until_empty(&self) {
         let mut count = self.0.subscribe();
         // This cannot fail, because `self` owns the sender.
         count.wait_for(|count| count.writes == 0).await.ok();
     }
 }
 
-impl Drop for Pass<'_> {
+impl Drop for PendingWrite<'_> {
     fn drop(&mut self) {
         self.0.0.send_modify(|count| count.writes -= 1);
     }

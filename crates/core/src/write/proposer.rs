@@ -2,9 +2,9 @@
 //! epoch, and are proposed as one command.
 //!
 //! ```text
-//!   queue ─► slot ─► epoch (begin if there is none) ─► batch ─► run, seal ─► in-flight table ─► Raft
-//!                        ▲                                                        │
-//!                        └─────────── any rejection ends the epoch ◄──────────────┘
+//!   queue ─► slot ─► epoch ─► batch ─► run, seal ─► in-flight table ─► Raft
+//!                      ▲                                                │
+//!                      └──────── any rejection ends the epoch ◄─────────┘
 //! ```
 //!
 //! If the mode executes requests before they are committed, a second batch is queued on the writer
@@ -32,11 +32,11 @@
 //! | stopped after submission | `Unknown` |
 
 use crate::log_store::ENTRY_FRAME_BYTES;
-use crate::raft::{MakeWay, Proposal, Raft, Tasks, Unproposed};
+use crate::raft::{Proposal, ProposalError, Raft, StepDown, Tasks};
 use crate::read::Rounds;
 use crate::state::epochs::Running;
 use crate::state::in_flight::{Base, Batch, Claims, reply_to};
-use crate::state::{Content, Done, Envelope, Item, Key, LocalState, Ran};
+use crate::state::{BatchResult, Content, Done, Envelope, Item, Key, LocalState};
 use crate::write::Writes;
 use crate::write::batcher::Batcher;
 use crate::write::counters::Counters;
@@ -74,7 +74,7 @@ pub(crate) struct Proposer<M: StateMachine> {
     pub(super) queue: Arc<Requests<M>>,
     /// The rounds that confirm this node's leadership.
     confirmations: Rounds,
-    make_way: MakeWay,
+    step_down: StepDown,
     batcher: Arc<Batcher<M>>,
     /// Whether a second batch may be queued while one is running.
     queues_ahead: bool,
@@ -90,14 +90,14 @@ impl<M: StateMachine> Proposer<M> {
         writes: &Writes<M>,
         counters: Arc<Counters>,
         confirmations: Rounds,
-        make_way: MakeWay,
+        step_down: StepDown,
         tasks: Tasks,
     ) -> Self {
         let (state, queue) = (writes.state.clone(), writes.queue.clone());
         Self {
             raft: writes.raft.clone(),
             confirmations,
-            make_way,
+            step_down,
             batcher: Arc::new(Batcher::new(state.clone(), queue.clone(), counters)),
             queues_ahead: state.machine.executes_ahead(),
             state,
@@ -114,33 +114,33 @@ impl<M: StateMachine> Proposer<M> {
         let mut round = None;
         loop {
             round = match round {
-                None => self.first(&slots).await,
-                Some(round) => self.behind(round, &slots).await,
+                None => self.start_first(&slots).await,
+                Some(round) => self.finish_and_start_next(round, &slots).await,
             };
         }
     }
 
     /// Starts the oldest queued work while the writer is idle: either a batch or an interactive
     /// transaction.
-    async fn first(&mut self, slots: &Arc<Semaphore>) -> Option<Round<M>> {
+    async fn start_first(&mut self, slots: &Arc<Semaphore>) -> Option<Round<M>> {
         self.queue.filled().await;
-        self.gathered().await;
+        self.wait_for_batch().await;
         let ready = self.slot_and_epoch(slots).await;
         if ready.is_ok() && self.state.log.is_full() {
             drop(ready);
             // If leadership was transferred, the next iteration returns the queued requests for
             // forwarding.
-            if !self.make_way.ask().await {
+            if !self.step_down.request().await {
                 self.queue.return_all(&WriteError::DiskFull);
             }
             return None;
         }
         match ready {
             Ok((slot, epoch)) => match self.queue.next_exclusive() {
-                None => return Some(self.begun(slot, epoch)),
+                None => return Some(self.start_round(slot, epoch)),
                 Some(exclusive) => {
-                    self.lend(slot, epoch, exclusive).await;
-                    self.queue.hand_over();
+                    self.run_reservation(slot, epoch, exclusive).await;
+                    self.queue.mark_submitted();
                 }
             },
             Err(leader) => {
@@ -153,43 +153,51 @@ impl<M: StateMachine> Proposer<M> {
 
     /// Waits for `round` and proposes its result. In the meantime, queues the next batch if there
     /// are requests and a free slot.
-    async fn behind(&mut self, mut round: Round<M>, slots: &Arc<Semaphore>) -> Option<Round<M>> {
-        let (gave, next) = tokio::select! {
+    async fn finish_and_start_next(
+        &mut self,
+        mut round: Round<M>,
+        slots: &Arc<Semaphore>,
+    ) -> Option<Round<M>> {
+        let (result, next) = tokio::select! {
             biased;
-            gave = round.running.gave() => (gave, None),
-            slot = self.slot_behind(slots) => {
-                let next = self.begun(slot, round.epoch);
-                (round.running.gave().await, Some(next))
+            result = round.running.result() => (result, None),
+            slot = self.next_slot(slots) => {
+                let next = self.start_round(slot, round.epoch);
+                (round.running.result().await, Some(next))
             }
         };
-        if let Some((ran, keys)) = gave {
-            let was_gathered = keys.is_some();
+        if let Some((batch_result, keys)) = result {
+            let was_collected = keys.is_some();
             let keys = keys.unwrap_or_else(|| self.state.in_flight.claims());
-            self.propose(round.slot, round.epoch, ran, keys).await;
-            if was_gathered {
-                self.queue.hand_over();
+            self.propose(round.slot, round.epoch, batch_result, keys)
+                .await;
+            if was_collected {
+                self.queue.mark_submitted();
             }
         }
         next
     }
 
     /// Waits for the group-commit delay.
-    async fn gathered(&self) {
+    async fn wait_for_batch(&self) {
         let in_flight = &self.state.in_flight;
-        in_flight.crowd.gathered(in_flight.count()).await;
+        in_flight
+            .commit_delay
+            .wait_for_batch(in_flight.count())
+            .await;
     }
 
-    async fn slot_behind(&self, slots: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+    async fn next_slot(&self, slots: &Arc<Semaphore>) -> OwnedSemaphorePermit {
         if !self.queues_ahead || self.state.log.is_full() {
             return std::future::pending().await;
         }
         self.queue.filled_with_requests().await;
-        self.gathered().await;
+        self.wait_for_batch().await;
         let slot = slots.clone().acquire_owned().await;
         slot.expect("the semaphore is never closed")
     }
 
-    fn begun(&self, slot: OwnedSemaphorePermit, epoch: EpochId) -> Round<M> {
+    fn start_round(&self, slot: OwnedSemaphorePermit, epoch: EpochId) -> Round<M> {
         let batcher = self.batcher.clone();
         let keyed = |(_, key): &Waiting<M>| key.is_some();
         let running = self.state.epochs.run(epoch, move || batcher.next(), keyed);
@@ -211,11 +219,11 @@ impl<M: StateMachine> Proposer<M> {
             if !self.state.serves() {
                 return Err(None);
             }
-            let term = raft.leads().ok_or_else(|| raft.view().leader)?;
+            let term = raft.leader_term().ok_or_else(|| raft.view().leader)?;
             let free = slots.clone().acquire_owned();
             tokio::select! {
                 biased;
-                () = raft.lost(term) => {}
+                () = raft.wait_for_leadership_loss(term) => {}
                 slot = free => {
                     let slot = slot.expect("the semaphore is never closed");
                     if let Some(epoch) = self.epoch(EpochId { term, node, epoch: 0 }).await {
@@ -236,7 +244,7 @@ impl<M: StateMachine> Proposer<M> {
         let raft = self.raft.clone();
         tokio::select! {
             biased;
-            () = raft.lost(wanted.term) => return None,
+            () = raft.wait_for_leadership_loss(wanted.term) => return None,
             () = self.may_begin(wanted) => {}
         }
         self.epochs += 1;
@@ -260,7 +268,7 @@ impl<M: StateMachine> Proposer<M> {
         applied.wait_for(own).await.ok();
         let mut in_flight = self.state.in_flight.count();
         in_flight.wait_for(|count| *count == 0).await.ok();
-        self.state.named().await;
+        self.state.wait_for_cluster_id().await;
     }
 
     async fn end_epoch(&self) {
@@ -273,18 +281,18 @@ impl<M: StateMachine> Proposer<M> {
         &mut self,
         slot: OwnedSemaphorePermit,
         epoch: EpochId,
-        ran: Ran<Waiting<M>, M::Reply>,
+        batch_result: BatchResult<Waiting<M>, M::Reply>,
         keys: Claims,
     ) {
         let is_over = self.state.epochs.current() != Some(epoch);
-        let sealed = match ran.sealed {
+        let sealed = match batch_result.sealed {
             // Invariant 2: the batch was computed on top of a rejected command.
-            _ if is_over => return not_proposed::<M>(ran.steps),
+            _ if is_over => return not_proposed::<M>(batch_result.steps),
             Ok(sealed) => sealed,
-            Err(end) => return self.give_up(epoch, end, ran.steps).await,
+            Err(end) => return self.give_up(epoch, end, batch_result.steps).await,
         };
-        let (mut clients, mut items, mut answered) = (Vec::new(), Vec::new(), Vec::new());
-        for ((client, key), step) in ran.steps {
+        let (mut clients, mut items, mut entryless) = (Vec::new(), Vec::new(), Vec::new());
+        for ((client, key), step) in batch_result.steps {
             match step {
                 Step::Encoded => {
                     clients.push((None, client));
@@ -296,7 +304,7 @@ impl<M: StateMachine> Proposer<M> {
                     let key = key.map(|key| Key { reply, ..key });
                     items.push(Item { key });
                 }
-                Step::Answered(reply) => answered.push((reply, client)),
+                Step::Answered(reply) => entryless.push((reply, client)),
                 Step::Refused(error) => reply_to(client, Err(error)),
             }
         }
@@ -319,9 +327,9 @@ impl<M: StateMachine> Proposer<M> {
             self.state.in_flight.insert(self.sequence, batch);
             proposal = Some((first, sealed));
         }
-        self.hold(epoch, answered, spare);
+        self.hold_replies(epoch, entryless, spare);
         if let Some((first, sealed)) = proposal {
-            self.hand_over(epoch, first, items, sealed).await;
+            self.submit_parts(epoch, first, items, sealed).await;
         }
     }
 
@@ -332,18 +340,22 @@ impl<M: StateMachine> Proposer<M> {
         end: EpochEnd,
         steps: Vec<(Waiting<M>, Step<M::Reply>)>,
     ) {
-        self.ended(epoch, end).await;
+        self.handle_epoch_end(epoch, end).await;
         not_proposed::<M>(steps);
     }
 
-    async fn ended(&self, epoch: EpochId, end: EpochEnd) {
+    async fn handle_epoch_end(&self, epoch: EpochId, end: EpochEnd) {
         match end {
             EpochEnd::Interrupted => {}
             // The error is transient and affected only speculative state, so a new epoch can start
             // cleanly. Committed entries are not involved.
             EpochEnd::Failed(error) if error.retry == Retry::Safe && !error.is_final => {
                 let node = self.state.node;
-                tracing::warn!(%node, %error, "failed to execute a request; rolling back its batch");
+                tracing::warn!(
+                    %node,
+                    %error,
+                    "failed to execute a request; rolling back its batch"
+                );
             }
             EpochEnd::Failed(error) => self.state.quarantine(&error),
         }
@@ -357,23 +369,23 @@ impl<M: StateMachine> Proposer<M> {
     ///
     /// If the batch produced no command, the replies keep its slot, which limits how many of them
     /// can wait.
-    fn hold(
+    fn hold_replies(
         &self,
         epoch: EpochId,
-        answered: Vec<(M::Reply, ClientOf<M>)>,
+        entryless: Vec<(M::Reply, ClientOf<M>)>,
         slot: Option<OwnedSemaphorePermit>,
     ) {
-        if answered.is_empty() {
+        if entryless.is_empty() {
             return;
         }
-        let stands = self.stands(epoch);
+        let confirmation = self.confirmation(epoch);
         let state = self.state.clone();
         self.tasks.spawn(async move {
-            let stands = stands.await;
+            let confirmation = confirmation.await;
             let at = *state.applied.borrow();
-            for (reply, client) in answered {
+            for (reply, client) in entryless {
                 let outcome = match at {
-                    Some(at) if stands => Ok(Done::now(reply, at)),
+                    Some(at) if confirmation => Ok(Done::now(reply, at)),
                     _ => Err(WriteError::NotDone),
                 };
                 reply_to(client, outcome);
@@ -384,7 +396,10 @@ impl<M: StateMachine> Proposer<M> {
 
     /// Returns a future that reports whether the results computed so far may be sent to clients.
     /// The confirmation round starts with this call.
-    pub(crate) fn stands(&self, epoch: EpochId) -> impl Future<Output = bool> + Send + use<M> {
+    pub(crate) fn confirmation(
+        &self,
+        epoch: EpochId,
+    ) -> impl Future<Output = bool> + Send + use<M> {
         let base = self.state.in_flight.after_newest();
         let confirmed = self.confirmations.join();
         let state = self.state.clone();
@@ -392,7 +407,7 @@ impl<M: StateMachine> Proposer<M> {
             let done = match base {
                 Base::Open(base) => base.await.unwrap_or(false),
                 Base::Done => true,
-                Base::Undone => false,
+                Base::Failed => false,
             };
             let confirmed = confirmed.await.is_ok_and(|index| index.term == epoch.term);
             done && confirmed && state.serves()
@@ -402,7 +417,7 @@ impl<M: StateMachine> Proposer<M> {
     /// Submits the parts of one set to Raft, with a few parts in flight at a time, and spawns a
     /// task that waits for the last ones. No other set of the epoch can be interleaved (safety rule
     /// 26: split page sets), because this task submits nothing else in the meantime.
-    async fn hand_over(&self, epoch: EpochId, first: u64, mut items: Vec<Item>, sealed: Sealed) {
+    async fn submit_parts(&self, epoch: EpochId, first: u64, mut items: Vec<Item>, sealed: Sealed) {
         let last = first + u64::from(sealed.parts_left);
         let mut proposals = VecDeque::new();
         let mut next = Some(sealed.body);
@@ -413,11 +428,11 @@ impl<M: StateMachine> Proposer<M> {
             let Some(body) = next else { break };
             // Parts in flight may not be in the log yet, so check for space for them too. Raft
             // treats a failed append as fatal.
-            let under_way = proposals.len() as u64 + 1;
+            let pending = proposals.len() as u64 + 1;
             if !self
                 .state
                 .log
-                .has_room(under_way * (body.len() as u64 + ENTRY_FRAME_BYTES))
+                .has_room(pending * (body.len() as u64 + ENTRY_FRAME_BYTES))
             {
                 self.state.epochs.end(epoch).await;
                 (next, refused) = (None, WriteError::DiskFull);
@@ -428,7 +443,7 @@ impl<M: StateMachine> Proposer<M> {
             } else {
                 Vec::new()
             };
-            let Some(proposal) = self.proposed(epoch, sequence, items, &body).await else {
+            let Some(proposal) = self.submit(epoch, sequence, items, &body).await else {
                 self.state.in_flight.fail(last, &WriteError::Stopped);
                 return;
             };
@@ -440,11 +455,11 @@ impl<M: StateMachine> Proposer<M> {
         }
         let (state, cut) = (self.state.clone(), next.is_none().then_some(refused));
         self.tasks
-            .spawn(async move { watch(&state, epoch, last, proposals, cut).await });
+            .spawn(async move { watch_proposals(&state, epoch, last, proposals, cut).await });
     }
 
     /// Submits one command to Raft. Returns `None` if Raft has stopped.
-    async fn proposed(
+    async fn submit(
         &self,
         epoch: EpochId,
         sequence: u64,
@@ -473,7 +488,7 @@ impl<M: StateMachine> Proposer<M> {
                 .expect("the queue of proposals is not empty");
             let refused = tokio::select! {
                 biased;
-                () = raft.lost(epoch.term) => true,
+                () = raft.wait_for_leadership_loss(epoch.term) => true,
                 applied = oldest.applied() => {
                     proposals.pop_front();
                     applied.is_err()
@@ -487,7 +502,7 @@ impl<M: StateMachine> Proposer<M> {
         match self.state.epochs.next_part(epoch).await {
             Ok(part) => Some(part.body),
             Err(end) => {
-                self.ended(epoch, end).await;
+                self.handle_epoch_end(epoch, end).await;
                 None
             }
         }
@@ -506,7 +521,7 @@ fn not_proposed<M: StateMachine>(steps: Vec<(Waiting<M>, Step<M::Reply>)>) {
 
 /// Waits for the proposals of one set, and fails its clients unless the apply worker has responded
 /// to them. `cut` is the reason why the last part was never submitted, if it wasn't.
-async fn watch<M: StateMachine>(
+async fn watch_proposals<M: StateMachine>(
     state: &LocalState<M>,
     epoch: EpochId,
     last: u64,
@@ -518,13 +533,13 @@ async fn watch<M: StateMachine>(
         let applied = proposal.applied().await;
         outcome = applied
             .map(|_at| ())
-            .map_err(|error| refusal(state.node, error));
+            .map_err(|error| proposal_error_to_write_error(state.node, error));
         if outcome.is_err() {
             state.epochs.end(epoch).await;
         }
     }
     if outcome.is_ok() {
-        state.in_flight.crowd.applied_within(begun.elapsed());
+        state.in_flight.commit_delay.record_latency(begun.elapsed());
     }
     if let Some(refused) = cut {
         outcome = Err(refused);
@@ -539,20 +554,20 @@ async fn watch<M: StateMachine>(
 }
 
 /// Converts a proposal error to a client error, following the table in the module documentation.
-pub(super) fn refusal(node: NodeId, error: Unproposed) -> WriteError {
+pub(super) fn proposal_error_to_write_error(node: NodeId, error: ProposalError) -> WriteError {
     let unknown = |cause: &str| WriteError::Unknown {
         cause: cause.to_owned(),
     };
     match error {
-        Unproposed::NotLeader(leader) => match leader.filter(|leader| *leader != node) {
+        ProposalError::NotLeader(leader) => match leader.filter(|leader| *leader != node) {
             None => WriteError::NotDone,
             leader => WriteError::NotLeader { leader },
         },
-        Unproposed::Discarded => {
+        ProposalError::Discarded => {
             unknown("another leader took over before the request was committed")
         }
-        Unproposed::Failed(cause) => unknown(&cause),
-        Unproposed::Stopped => unknown("the node stopped before the request was committed"),
+        ProposalError::Failed(cause) => unknown(&cause),
+        ProposalError::Stopped => unknown("the node stopped before the request was committed"),
     }
 }
 
@@ -565,19 +580,25 @@ mod tests {
     #[test]
     fn rejected_proposal_is_definite_and_a_lost_one_is_unknown() {
         let node = |id| NodeId::new(id).unwrap();
-        let refusal = |error| refusal(node(1), error);
+        let proposal_error_to_write_error = |error| proposal_error_to_write_error(node(1), error);
         let leader = Some(node(2));
-        let elsewhere = refusal(Unproposed::NotLeader(leader));
+        let elsewhere = proposal_error_to_write_error(ProposalError::NotLeader(leader));
         assert_eq!(elsewhere, WriteError::NotLeader { leader });
-        for nobody in [None, Some(node(1))] {
-            assert_eq!(refusal(Unproposed::NotLeader(nobody)), WriteError::NotDone);
+        for leader in [None, Some(node(1))] {
+            assert_eq!(
+                proposal_error_to_write_error(ProposalError::NotLeader(leader)),
+                WriteError::NotDone
+            );
         }
         for lost in [
-            Unproposed::Discarded,
-            Unproposed::Stopped,
-            Unproposed::Failed("full".to_owned()),
+            ProposalError::Discarded,
+            ProposalError::Stopped,
+            ProposalError::Failed("full".to_owned()),
         ] {
-            assert_eq!(refusal(lost).retry(), Retry::Ambiguous);
+            assert_eq!(
+                proposal_error_to_write_error(lost).retry(),
+                Retry::Ambiguous
+            );
         }
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! Invariant: items leave the queue in FIFO order (safety rule 41: sessions).
 
-use crate::state::{Answer, Client};
+use crate::state::{Client, QueueResponse};
 use crate::{Settings, WriteError};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -42,11 +42,11 @@ impl<Q, R, G> Waiting<Q, R, G> {
         }
     }
 
-    fn give_back(self, error: &WriteError) {
+    fn return_request(self, error: &WriteError) {
         match self {
             Self::Request {
                 request, client, ..
-            } => give_back(client, request, error),
+            } => return_request(client, request, error),
             // Sending fails only if the caller has stopped waiting.
             Self::Exclusive(exclusive) => drop(exclusive.to.send(Err(error.clone()))),
         }
@@ -61,7 +61,7 @@ struct State<Q, R, G> {
     /// The error for new requests once the queue is closed.
     closed: Option<WriteError>,
     /// Number of active pauses. Nothing is taken out while it is nonzero.
-    holds: usize,
+    pauses: usize,
 }
 
 /// The write queue. `G` is the value that grants exclusive use of the writer.
@@ -78,17 +78,17 @@ pub(crate) struct Queue<Q, R, G> {
 
 /// A handle to a queued request. Dropping it withdraws the request if it is still queued.
 pub(crate) struct Ticket<'a, Q, R, G> {
-    place: Place<'a, Q, R, G>,
-    answer: oneshot::Receiver<Answer<Q, R>>,
+    position: Position<'a, Q, R, G>,
+    response: oneshot::Receiver<QueueResponse<Q, R>>,
 }
 
 /// A handle to a queued request for exclusive use of the writer.
 pub(crate) struct ExclusiveTicket<'a, Q, R, G> {
-    place: Place<'a, Q, R, G>,
-    answer: oneshot::Receiver<Result<G, WriteError>>,
+    position: Position<'a, Q, R, G>,
+    response: oneshot::Receiver<Result<G, WriteError>>,
 }
 
-struct Place<'a, Q, R, G> {
+struct Position<'a, Q, R, G> {
     queue: &'a Queue<Q, R, G>,
     number: u64,
 }
@@ -100,7 +100,7 @@ impl<Q, R, G> Queue<Q, R, G> {
             next: 0,
             bytes: 0,
             closed: None,
-            holds: 0,
+            pauses: 0,
         };
         Self {
             state: Mutex::new(state),
@@ -120,14 +120,14 @@ impl<Q, R, G> Queue<Q, R, G> {
     /// Queues a request of about `bytes` bytes.
     pub(crate) fn push(&self, request: Q, bytes: usize) -> Result<Ticket<'_, Q, R, G>, WriteError> {
         self.check_size(bytes)?;
-        let (client, answer) = oneshot::channel();
-        let place = self.enter(Waiting::Request {
+        let (client, response) = oneshot::channel();
+        let position = self.enter(Waiting::Request {
             request,
             bytes,
             client,
             follows: false,
         })?;
-        Ok(Ticket { place, answer })
+        Ok(Ticket { position, response })
     }
 
     /// Rejects a request that is larger than the limit.
@@ -141,7 +141,8 @@ impl<Q, R, G> Queue<Q, R, G> {
         Ok(())
     }
 
-    /// Queues all requests or none; they are taken out together. The caller has checked their sizes.
+    /// Queues all requests or none; they are taken out together. The caller has checked their
+    /// sizes.
     ///
     /// Returns the tickets in reverse order. Awaiting or dropping them in that order withdraws a
     /// request only after the requests that follow it.
@@ -153,18 +154,18 @@ impl<Q, R, G> Queue<Q, R, G> {
         let mut state = self.state();
         self.check_capacity(&state, requests.iter().map(|(_, bytes)| bytes).sum())?;
         for (request, bytes) in requests {
-            let (client, answer) = oneshot::channel();
-            let number = state.take_in(Waiting::Request {
+            let (client, response) = oneshot::channel();
+            let number = state.insert(Waiting::Request {
                 request,
                 bytes,
                 client,
                 follows: !tickets.is_empty(),
             });
-            let place = Place {
+            let position = Position {
                 queue: self,
                 number,
             };
-            tickets.push(Ticket { place, answer });
+            tickets.push(Ticket { position, response });
         }
         drop(state);
         self.filled.notify_one();
@@ -188,19 +189,19 @@ impl<Q, R, G> Queue<Q, R, G> {
         &self,
         base: Option<u64>,
     ) -> Result<ExclusiveTicket<'_, Q, R, G>, WriteError> {
-        let (to, answer) = oneshot::channel();
-        let place = self.enter(Waiting::Exclusive(Exclusive { base, to }))?;
-        Ok(ExclusiveTicket { place, answer })
+        let (to, response) = oneshot::channel();
+        let position = self.enter(Waiting::Exclusive(Exclusive { base, to }))?;
+        Ok(ExclusiveTicket { position, response })
     }
 
-    fn enter(&self, waiting: Waiting<Q, R, G>) -> Result<Place<'_, Q, R, G>, WriteError> {
+    fn enter(&self, waiting: Waiting<Q, R, G>) -> Result<Position<'_, Q, R, G>, WriteError> {
         let number = {
             let mut state = self.state();
             self.check_capacity(&state, waiting.bytes().unwrap_or(0))?;
-            state.take_in(waiting)
+            state.insert(waiting)
         };
         self.filled.notify_one();
-        Ok(Place {
+        Ok(Position {
             queue: self,
             number,
         })
@@ -214,15 +215,15 @@ impl<Q, R, G> Queue<Q, R, G> {
     }
 
     /// Pauses the queue until the returned guard is dropped. New requests are still accepted.
-    pub(crate) fn hold(&self) -> QueueHold<'_, Q, R, G> {
-        self.state().holds += 1;
+    pub(crate) fn pause(&self) -> QueuePause<'_, Q, R, G> {
+        self.state().pauses += 1;
         self.filled.notify_one();
-        QueueHold(self)
+        QueuePause(self)
     }
 
     /// Waits until the queue is paused. Only the proposer may call this.
-    pub(crate) async fn held(&self) {
-        while self.state().holds == 0 {
+    pub(crate) async fn wait_until_paused(&self) {
+        while self.state().pauses == 0 {
             self.filled.notified().await;
         }
     }
@@ -236,14 +237,14 @@ impl<Q, R, G> Queue<Q, R, G> {
     }
 
     /// Waits until everything that was taken out is in flight or completed.
-    pub(crate) async fn handed_over(&self) {
+    pub(crate) async fn wait_until_submitted(&self) {
         // This cannot fail, because `self` owns the sender.
         self.out.subscribe().wait_for(|out| *out == 0).await.ok();
     }
 
     /// Records that a batch that was taken out is now in flight or completed. Called by the
     /// proposer.
-    pub(crate) fn hand_over(&self) {
+    pub(crate) fn mark_submitted(&self) {
         self.out.send_modify(|out| *out -= 1);
     }
 
@@ -254,7 +255,7 @@ impl<Q, R, G> Queue<Q, R, G> {
     /// Takes the oldest item if it is a request for exclusive use.
     pub(crate) fn next_exclusive(&self) -> Option<Exclusive<G>> {
         let mut state = self.state();
-        if state.holds > 0 {
+        if state.pauses > 0 {
             return None;
         }
         match state.waiting.pop_first()? {
@@ -280,7 +281,7 @@ impl<Q, R, G> Queue<Q, R, G> {
     ) -> Vec<(Client<Q, R>, Q)> {
         let mut state = self.state();
         let (mut taken, mut bytes) = (Vec::new(), 0);
-        while state.holds == 0 {
+        while state.pauses == 0 {
             let Some((number, size)) = state.first_request() else {
                 break;
             };
@@ -309,7 +310,7 @@ impl<Q, R, G> Queue<Q, R, G> {
             std::mem::take(&mut state.waiting)
         };
         for waiting in waiting.into_values() {
-            waiting.give_back(error);
+            waiting.return_request(error);
         }
     }
 
@@ -325,30 +326,32 @@ impl<Q, R, G> Queue<Q, R, G> {
 }
 
 /// Returns an unprocessed request to its caller, unless the caller has stopped waiting.
-pub(crate) fn give_back<Q, R>(client: Client<Q, R>, request: Q, error: &WriteError) {
-    client.send(Answer::Back(request, error.clone())).ok();
+pub(crate) fn return_request<Q, R>(client: Client<Q, R>, request: Q, error: &WriteError) {
+    client
+        .send(QueueResponse::Back(request, error.clone()))
+        .ok();
 }
 
 /// Keeps a [`Queue`] paused until it is dropped.
-pub(crate) struct QueueHold<'a, Q, R, G>(&'a Queue<Q, R, G>);
+pub(crate) struct QueuePause<'a, Q, R, G>(&'a Queue<Q, R, G>);
 
-impl<Q, R, G> Drop for QueueHold<'_, Q, R, G> {
+impl<Q, R, G> Drop for QueuePause<'_, Q, R, G> {
     fn drop(&mut self) {
-        self.0.state().holds -= 1;
+        self.0.state().pauses -= 1;
         self.0.filled.notify_one();
     }
 }
 
 impl<Q, R, G> State<Q, R, G> {
     fn may_take(&self) -> bool {
-        self.holds == 0 && !self.waiting.is_empty()
+        self.pauses == 0 && !self.waiting.is_empty()
     }
 
     fn may_take_requests(&self) -> bool {
-        self.holds == 0 && self.first_request().is_some()
+        self.pauses == 0 && self.first_request().is_some()
     }
 
-    fn take_in(&mut self, waiting: Waiting<Q, R, G>) -> u64 {
+    fn insert(&mut self, waiting: Waiting<Q, R, G>) -> u64 {
         self.next += 1;
         self.bytes += waiting.bytes().unwrap_or(0);
         self.waiting.insert(self.next, waiting);
@@ -385,15 +388,21 @@ impl<Q, R, G> State<Q, R, G> {
 impl<Q, R, G> Ticket<'_, Q, R, G> {
     /// Waits for the response. A request that is still queued at the deadline is withdrawn, so it
     /// is definitely not executed.
-    pub(crate) async fn answer(mut self, since: Instant, deadline: Instant) -> Answer<Q, R> {
-        match tokio::time::timeout_at(deadline, &mut self.answer).await {
-            Ok(Ok(answer)) => answer,
+    pub(crate) async fn response(
+        mut self,
+        since: Instant,
+        deadline: Instant,
+    ) -> QueueResponse<Q, R> {
+        match tokio::time::timeout_at(deadline, &mut self.response).await {
+            Ok(Ok(response)) => response,
             Ok(Err(_)) => unknown("the node stopped before the request completed"),
-            Err(_) if self.place.withdraw() => Answer::Outcome(Err(WriteError::Expired {
-                waited: since.elapsed(),
-            })),
-            Err(_) => match self.answer.try_recv() {
-                Ok(answer) => answer,
+            Err(_) if self.position.withdraw() => {
+                QueueResponse::Outcome(Err(WriteError::Expired {
+                    waited: since.elapsed(),
+                }))
+            }
+            Err(_) => match self.response.try_recv() {
+                Ok(response) => response,
                 Err(_) => unknown("timed out after the request was proposed"),
             },
         }
@@ -408,32 +417,32 @@ impl<Q, R, G> ExclusiveTicket<'_, Q, R, G> {
         since: Instant,
         deadline: Instant,
     ) -> Result<G, WriteError> {
-        match tokio::time::timeout_at(deadline, &mut self.answer).await {
-            Ok(answer) => answer.unwrap_or(Err(WriteError::Stopped)),
+        match tokio::time::timeout_at(deadline, &mut self.response).await {
+            Ok(response) => response.unwrap_or(Err(WriteError::Stopped)),
             Err(_) => {
-                self.place.withdraw();
+                self.position.withdraw();
                 let waited = since.elapsed();
                 let late = |_| Err(WriteError::Expired { waited });
-                self.answer.try_recv().unwrap_or_else(late)
+                self.response.try_recv().unwrap_or_else(late)
             }
         }
     }
 }
 
-impl<Q, R, G> Place<'_, Q, R, G> {
+impl<Q, R, G> Position<'_, Q, R, G> {
     fn withdraw(&self) -> bool {
         self.queue.state().remove(self.number).is_some()
     }
 }
 
-impl<Q, R, G> Drop for Place<'_, Q, R, G> {
+impl<Q, R, G> Drop for Position<'_, Q, R, G> {
     fn drop(&mut self) {
         self.withdraw();
     }
 }
 
-fn unknown<Q, R>(cause: &str) -> Answer<Q, R> {
-    Answer::Outcome(Err(WriteError::Unknown {
+fn unknown<Q, R>(cause: &str) -> QueueResponse<Q, R> {
+    QueueResponse::Outcome(Err(WriteError::Unknown {
         cause: cause.to_owned(),
     }))
 }
@@ -507,18 +516,18 @@ mod tests {
         let queue = queue(10, 1000);
         let since = Instant::now();
         let deadline = since + Duration::from_secs(3);
-        let waits = queue.push(1, 1).unwrap().answer(since, deadline).await;
+        let waits = queue.push(1, 1).unwrap().response(since, deadline).await;
         let expired = WriteError::Expired {
             waited: Duration::from_secs(3),
         };
-        assert!(matches!(waits, Answer::Outcome(Err(error)) if error == expired));
+        assert!(matches!(waits, QueueResponse::Outcome(Err(error)) if error == expired));
         assert_eq!(queue.len(), 0);
         let ticket = queue.push(2, 1).unwrap();
         let taken = queue.take_batch(1, 1);
-        let waits = ticket.answer(since, deadline).await;
+        let waits = ticket.response(since, deadline).await;
         assert!(matches!(
             waits,
-            Answer::Outcome(Err(WriteError::Unknown { .. }))
+            QueueResponse::Outcome(Err(WriteError::Unknown { .. }))
         ));
         drop(taken);
     }
@@ -531,19 +540,19 @@ mod tests {
         assert_eq!(queue.take_batch(1, 10).len(), 1);
         let _in_line = queue.push(1, 1);
         assert_eq!(queue.take_batch(1, 10).len(), 1);
-        let hold = queue.hold();
+        let pause = queue.pause();
         for left in [2, 1] {
-            let over = tokio::time::timeout(Duration::from_secs(1), queue.handed_over());
+            let over = tokio::time::timeout(Duration::from_secs(1), queue.wait_until_submitted());
             assert!(
                 over.await.is_err(),
                 "{left} batches are still being submitted"
             );
-            queue.hand_over();
+            queue.mark_submitted();
         }
-        queue.handed_over().await;
+        queue.wait_until_submitted().await;
         let _second = queue.push(2, 1).unwrap();
         assert!(queue.take_batch(10, 100).is_empty());
-        drop(hold);
+        drop(pause);
         queue.filled().await;
         assert_eq!(requests(queue.take_batch(10, 100)), [2]);
     }
@@ -554,8 +563,8 @@ mod tests {
     async fn exclusive_request_is_served_in_arrival_order() {
         let queue = queue(10, 1000);
         let _first = queue.push(1, 1);
-        let wish = queue.push_exclusive(Some(7)).unwrap();
-        let given_up = queue.push_exclusive(None).unwrap();
+        let exclusive = queue.push_exclusive(Some(7)).unwrap();
+        let withdrawn = queue.push_exclusive(None).unwrap();
         let _second = queue.push(2, 1);
         assert!(
             queue.next_exclusive().is_none(),
@@ -570,12 +579,12 @@ mod tests {
         assert_eq!(taken.base, Some(7));
         taken.to.send(Ok("granted")).unwrap();
         let now = Instant::now();
-        assert_eq!(wish.granted(now, now).await, Ok("granted"));
+        assert_eq!(exclusive.granted(now, now).await, Ok("granted"));
         let expired = WriteError::Expired {
             waited: Duration::from_secs(3),
         };
         let deadline = now + Duration::from_secs(3);
-        assert_eq!(given_up.granted(now, deadline).await, Err(expired));
+        assert_eq!(withdrawn.granted(now, deadline).await, Err(expired));
         assert_eq!(requests(queue.take_batch(10, 100)), [2]);
     }
 
@@ -585,8 +594,8 @@ mod tests {
         let ticket = queue.push(1, 1).unwrap();
         queue.close(&WriteError::Stopped);
         let now = Instant::now();
-        let back = ticket.answer(now, now).await;
-        assert!(matches!(back, Answer::Back(1, WriteError::Stopped)));
+        let back = ticket.response(now, now).await;
+        assert!(matches!(back, QueueResponse::Back(1, WriteError::Stopped)));
         assert!(matches!(queue.push(1, 1), Err(WriteError::Stopped)));
         assert!(matches!(
             queue.push_exclusive(None),

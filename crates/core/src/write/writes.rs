@@ -12,12 +12,12 @@
 //! original outcome or executes the request.
 
 use crate::deadline::after;
-use crate::peers::{Answer as PeerAnswer, Ask, AskError, Peers};
+use crate::peers::{PeerError, PeerRequest, PeerResponse, Peers};
 use crate::raft::{Raft, Tasks};
-use crate::state::{Answer, Done, Key, Keyed, LocalState};
+use crate::state::{Done, Key, Keyed, LocalState, QueueResponse};
 use crate::write::attempts::{Attempts, Written};
-use crate::write::pending::UnderWay;
-use crate::write::requests::{AnswerOf, Requests};
+use crate::write::pending::PendingWrites;
+use crate::write::requests::{Requests, ResponseOf};
 use crate::{EntryId, IdempotencyKey, NodeId, StateMachine, WriteError};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub(crate) struct Writes<M: StateMachine> {
     pub(super) state: Arc<LocalState<M>>,
     pub(super) peers: Arc<Peers<M>>,
     pub(crate) queue: Arc<Requests<M>>,
-    pub(crate) under_way: UnderWay,
+    pub(crate) pending: PendingWrites,
     /// Number of gateway keys that this node has generated for forwarded writes.
     gateway_keys: AtomicU64,
     pub(super) tasks: Tasks,
@@ -60,7 +60,7 @@ impl<M: StateMachine> Writes<M> {
             raft,
             state,
             peers,
-            under_way: UnderWay::new(),
+            pending: PendingWrites::new(),
             gateway_keys: AtomicU64::new(0),
             tasks,
         }
@@ -68,7 +68,7 @@ impl<M: StateMachine> Writes<M> {
 
     /// Waits until no proposal of this node is in flight. The caller must have paused the queue.
     pub(crate) async fn drained(&self) {
-        self.queue.handed_over().await;
+        self.queue.wait_until_submitted().await;
         let mut in_flight = self.state.in_flight.count();
         // This cannot fail, because `state` owns the sender.
         in_flight.wait_for(|count| *count == 0).await.ok();
@@ -82,14 +82,14 @@ impl<M: StateMachine> Writes<M> {
         route: Route,
         wait_max: Duration,
     ) -> Result<Written<M::Reply>, WriteError> {
-        let _pass = self.under_way.enter().ok_or(WriteError::Stopped)?;
+        let _pending = self.pending.enter().ok_or(WriteError::Stopped)?;
         let since = Instant::now();
         let deadline = after(since, wait_max);
         let attempts = Attempts::new(&self.state, request, key);
-        Box::pin(self.until_written(attempts, route, since, deadline)).await
+        Box::pin(self.write_with_retries(attempts, route, since, deadline)).await
     }
 
-    async fn until_written(
+    async fn write_with_retries(
         &self,
         mut attempts: Attempts<M>,
         route: Route,
@@ -115,7 +115,7 @@ impl<M: StateMachine> Writes<M> {
         since: Instant,
         deadline: Instant,
     ) -> Result<Written<M::Reply>, WriteError> {
-        let elsewhere = self.raft.leader_elsewhere();
+        let elsewhere = self.raft.remote_leader();
         if let Some(leader) = elsewhere.filter(|_| route == Route::Forward) {
             let (request, key) =
                 attempts.forwarded(&self.state, |encoded| self.gateway_key(encoded));
@@ -123,8 +123,8 @@ impl<M: StateMachine> Writes<M> {
         }
         let request = attempts.proposed(&self.state)?;
         match self.propose(request, since, deadline).await {
-            Answer::Outcome(outcome) => outcome.map(|done| self.own(done)),
-            Answer::Back(back, error) => {
+            QueueResponse::Outcome(outcome) => outcome.map(|done| self.own(done)),
+            QueueResponse::Back(back, error) => {
                 attempts.request = Some(back.request);
                 Err(error)
             }
@@ -145,7 +145,7 @@ impl<M: StateMachine> Writes<M> {
     /// is the real cause.
     pub(super) fn unproposed(&self, error: WriteError) -> WriteError {
         match error {
-            WriteError::Expired { .. } if self.raft.leader_heard().is_none() => {
+            WriteError::Expired { .. } if self.raft.recent_leader().is_none() => {
                 WriteError::NotLeader { leader: None }
             }
             other => other,
@@ -153,7 +153,7 @@ impl<M: StateMachine> Writes<M> {
     }
 
     pub(crate) fn not_leader(&self) -> WriteError {
-        let leader = self.raft.leader_elsewhere();
+        let leader = self.raft.remote_leader();
         WriteError::NotLeader { leader }
     }
 
@@ -171,32 +171,35 @@ impl<M: StateMachine> Writes<M> {
         request: Keyed<M::Request>,
         since: Instant,
         deadline: Instant,
-    ) -> AnswerOf<M> {
+    ) -> ResponseOf<M> {
         if !self.state.serves() {
-            return Answer::Back(request, self.not_leader());
+            return QueueResponse::Back(request, self.not_leader());
         }
         let bytes = self.state.machine.request_bytes(&request.request);
-        self.state.in_flight.crowd.came();
+        self.state.in_flight.commit_delay.record_request();
         match self.queue.push(request, bytes) {
-            Ok(ticket) => match ticket.answer(since, deadline).await {
-                Answer::Outcome(Ok(done)) => Answer::Outcome(self.compared(done, deadline).await),
-                answer => answer,
+            Ok(ticket) => match ticket.response(since, deadline).await {
+                QueueResponse::Outcome(Ok(done)) => {
+                    QueueResponse::Outcome(self.withhold_until_confirmed(done, deadline).await)
+                }
+                response => response,
             },
-            Err(error) => Answer::Outcome(Err(error)),
+            Err(error) => QueueResponse::Outcome(Err(error)),
         }
     }
 
     /// Withholds a reply until this node's state is known to match the other nodes (safety rule 36:
     /// replies and failures).
-    pub(super) async fn compared(
+    pub(super) async fn withhold_until_confirmed(
         &self,
         done: Done<M::Reply>,
         deadline: Instant,
     ) -> Result<Done<M::Reply>, WriteError> {
-        if self.state.trust.borrow().answers() {
+        if self.state.trust.borrow().may_respond() {
             return Ok(done);
         }
-        let cause = match tokio::time::timeout_at(deadline, self.state.may_answer()).await {
+        let cause = match tokio::time::timeout_at(deadline, self.state.wait_until_confirmed()).await
+        {
             Ok(true) => return Ok(done),
             Ok(false) => "the request was committed, but this node's state is no longer trusted",
             Err(_late) => {
@@ -217,8 +220,8 @@ impl<M: StateMachine> Writes<M> {
         deadline: Instant,
     ) -> Result<Done<M::Reply>, WriteError> {
         match self.propose(request, since, deadline).await {
-            Answer::Outcome(outcome) => outcome,
-            Answer::Back(_request, error) => Err(error),
+            QueueResponse::Outcome(outcome) => outcome,
+            QueueResponse::Back(_request, error) => Err(error),
         }
     }
 
@@ -230,15 +233,17 @@ impl<M: StateMachine> Writes<M> {
         deadline: Instant,
     ) -> Result<Written<M::Reply>, WriteError> {
         let wait_ms = leader_wait_ms(deadline);
-        let ask = Ask::Write {
+        let request = PeerRequest::Write {
             request,
             key,
             wait_ms,
         };
-        let answer = self.peers.call(leader, ask, deadline).await;
-        match answer.map_err(|error| unanswered(&error))? {
-            PeerAnswer::Written(result) => self.decode_result(leader, result),
-            _ => Err(unanswered(&AskError::Mismatch { node: leader })),
+        let response = self.peers.call(leader, request, deadline).await;
+        match response.map_err(|error| call_error_to_write_error(&error))? {
+            PeerResponse::Written(result) => self.decode_result(leader, result),
+            _ => Err(call_error_to_write_error(&PeerError::Mismatch {
+                node: leader,
+            })),
         }
     }
 
@@ -277,16 +282,16 @@ pub(super) fn leader_wait_ms(deadline: Instant) -> u64 {
 }
 
 /// Converts a failed call to the outcome of the write that it carried.
-pub(super) fn unanswered(error: &AskError) -> WriteError {
+pub(super) fn call_error_to_write_error(error: &PeerError) -> WriteError {
     match *error {
-        AskError::Unreachable { .. } => WriteError::NotLeader { leader: None },
-        AskError::Overloaded { .. } => WriteError::Overloaded,
-        AskError::Stopped => WriteError::Stopped,
-        AskError::TooLarge { bytes, limit_bytes } => WriteError::TooLarge { bytes, limit_bytes },
-        AskError::Lost { .. }
-        | AskError::Timeout { .. }
-        | AskError::AnswerTooLarge { .. }
-        | AskError::Mismatch { .. } => WriteError::Unknown {
+        PeerError::Unreachable { .. } => WriteError::NotLeader { leader: None },
+        PeerError::Overloaded { .. } => WriteError::Overloaded,
+        PeerError::Stopped => WriteError::Stopped,
+        PeerError::TooLarge { bytes, limit_bytes } => WriteError::TooLarge { bytes, limit_bytes },
+        PeerError::Lost { .. }
+        | PeerError::Timeout { .. }
+        | PeerError::AnswerTooLarge { .. }
+        | PeerError::Mismatch { .. } => WriteError::Unknown {
             cause: error.to_string(),
         },
     }
@@ -303,22 +308,22 @@ mod tests {
     fn only_an_undelivered_write_is_definitely_not_proposed() {
         let node = NodeId::new(2).unwrap();
         let cause = String::new;
-        let unreachable = AskError::Unreachable {
+        let unreachable = PeerError::Unreachable {
             node,
             cause: cause(),
         };
-        assert!(is_not_proposed(&unanswered(&unreachable)));
+        assert!(is_not_proposed(&call_error_to_write_error(&unreachable)));
         let waited = Duration::ZERO;
         for error in [
-            AskError::Lost {
+            PeerError::Lost {
                 node,
                 cause: cause(),
             },
-            AskError::Timeout { node, waited },
-            AskError::AnswerTooLarge { node, bytes: 1 },
-            AskError::Mismatch { node },
+            PeerError::Timeout { node, waited },
+            PeerError::AnswerTooLarge { node, bytes: 1 },
+            PeerError::Mismatch { node },
         ] {
-            let outcome = unanswered(&error);
+            let outcome = call_error_to_write_error(&error);
             assert_eq!(outcome.retry(), Retry::Ambiguous, "{error}");
             assert!(!is_not_proposed(&outcome));
         }

@@ -2,7 +2,7 @@
 
 use super::*;
 use bootstrap::plan;
-use sqlrep_core::Entered;
+use sqlrep_core::JoinOutcome;
 use std::sync::Mutex;
 
 const WAIT: Duration = Duration::from_secs(10);
@@ -36,9 +36,9 @@ impl PeerService for Guard {
         self.admits(voucher, true).await
     }
 
-    async fn call_from_non_voter(&self, from: NodeId, voucher: Bytes, ask: Bytes) -> Bytes {
+    async fn call_from_non_voter(&self, from: NodeId, voucher: Bytes, request: Bytes) -> Bytes {
         match self.authorize(from, voucher).await {
-            Ok(()) => self.call(from, ask).await,
+            Ok(()) => self.call(from, request).await,
             Err(why) => why.into(),
         }
     }
@@ -46,7 +46,7 @@ impl PeerService for Guard {
 
 async fn start(cluster: &mut Cluster, id: u64) -> Arc<Guard> {
     let guard = Arc::new(Guard(Mutex::new("")));
-    let (machine, log) = (Arc::new(List::new(Style::Late)), MemoryLog::default());
+    let (machine, log) = (Arc::new(List::new(Style::Statement)), MemoryLog::default());
     let mut parts = cluster.parts(id, machine, log.clone());
     parts.service = guard.clone();
     parts.genesis.as_mut().unwrap().settings = Bytes::from_static(b"same");
@@ -56,7 +56,7 @@ async fn start(cluster: &mut Cluster, id: u64) -> Arc<Guard> {
 
 /// Returns three voters plus node 4 as a read replica, and node 4's guard.
 async fn guarded() -> (Cluster, Arc<Guard>) {
-    let mut cluster = Cluster::of_nobody();
+    let mut cluster = Cluster::empty();
     for id in 1..=3 {
         start(&mut cluster, id).await;
     }
@@ -65,7 +65,12 @@ async fn guarded() -> (Cluster, Arc<Guard>) {
     let guard = start(&mut cluster, 4).await;
     let mut replica = plan(4, &[1], None);
     replica.voter = false;
-    cluster.node(4).member.enter(replica).await.unwrap();
+    cluster
+        .node(4)
+        .member
+        .join_or_bootstrap(replica)
+        .await
+        .unwrap();
     (cluster, guard)
 }
 
@@ -98,7 +103,7 @@ async fn read_replica_cannot_change_anything_under_any_leader() {
             assert!(outcome.unwrap_err().to_string().contains(DENIED));
         }
         assert_eq!(
-            member.ask(leader, Bytes::new(), WAIT).await.unwrap(),
+            member.call_peer(leader, Bytes::new(), WAIT).await.unwrap(),
             DENIED
         );
         member.catch_up(WAIT).await.unwrap();
@@ -122,8 +127,12 @@ async fn read_replica_that_restarts_as_a_voter_needs_voter_credentials() {
     let (cluster, guard) = guarded().await;
     for (secret, is_promoted) in [("", false), ("voter", true)] {
         *guard.0.lock().unwrap() = secret;
-        let entered = cluster.node(4).member.enter(plan(4, &[1], None)).await;
-        assert_eq!(entered.unwrap(), Entered::Belonged);
+        let outcome = cluster
+            .node(4)
+            .member
+            .join_or_bootstrap(plan(4, &[1], None))
+            .await;
+        assert_eq!(outcome.unwrap(), JoinOutcome::Belonged);
         tokio::time::sleep(SECOND).await;
         assert_eq!(votes(&cluster), is_promoted);
     }
@@ -135,7 +144,7 @@ async fn read_replica_cannot_replace_a_voter() {
     cluster.take(3).member.stop().await;
     let mut other = Cluster::peer(3);
     other.directory = DirectoryId(33);
-    let (leader, id) = (cluster.leader().await, node(3).of_directory(7));
+    let (leader, id) = (cluster.leader().await, node(3).for_directory(7));
     let joined = leader.member.join(id, other, false, WAIT).await;
     assert!(joined.unwrap_err().to_string().contains(DENIED));
 }

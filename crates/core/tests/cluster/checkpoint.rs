@@ -29,7 +29,7 @@ async fn purged(node: &Node, index: u64) {
 /// position, and a tail is kept.
 #[tokio::test(start_paused = true)]
 async fn log_is_purged_up_to_a_checkpoint_and_never_beyond() {
-    let cluster = Cluster::form_with(3, Style::Late, short_log(), 1).await;
+    let cluster = Cluster::form_with(3, Style::Statement, short_log(), 1).await;
     let leader = cluster.leader().await;
     leader.machine.checkpoints.store(false, Ordering::Release);
     for n in 0..20 {
@@ -59,28 +59,28 @@ async fn log_is_purged_up_to_a_checkpoint_and_never_beyond() {
 /// durable state.
 #[tokio::test(start_paused = true)]
 async fn a_member_far_behind_gets_a_snapshot() {
-    for style in [Style::Late, Style::Ahead] {
+    for style in [Style::Statement, Style::Page] {
         let cluster = Cluster::form_with(3, style, short_log(), 1).await;
         let leader = cluster.leader().await;
         cluster.agreed(0).await;
-        let behind = cluster
+        let lagging = cluster
             .nodes
             .iter()
             .find(|node| node.id != leader.id)
             .unwrap();
-        cluster.board.isolate(behind.id);
+        cluster.network.isolate(lagging.id);
         for n in 0..30 {
             leader.push(&n.to_string()).await.unwrap();
         }
         let durable = leader.member.checkpoint(true).await.unwrap().unwrap();
         purged(leader, durable.index.0 - 2).await;
-        cluster.board.heal();
+        cluster.network.heal();
         cluster.agreed(30).await;
-        assert_eq!(behind.machine.installs.load(Ordering::Relaxed), 1);
+        assert_eq!(lagging.machine.installs.load(Ordering::Relaxed), 1);
         leader.push("on").await.unwrap();
         cluster.agreed(31).await;
         assert_eq!(
-            behind.member.status().cluster,
+            lagging.member.status().cluster,
             leader.member.status().cluster
         );
     }
@@ -88,7 +88,7 @@ async fn a_member_far_behind_gets_a_snapshot() {
 
 #[tokio::test(start_paused = true)]
 async fn checkpoint_is_retried_on_a_full_disk_and_quarantines_on_a_permanent_error() {
-    let cluster = Cluster::form(1, Style::Late).await;
+    let cluster = Cluster::form(1, Style::Statement).await;
     let node = cluster.leader().await;
     node.send("a").await.unwrap();
     *node.machine.checkpoint_fails.lock().unwrap() = Some(Retry::Safe);

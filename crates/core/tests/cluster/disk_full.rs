@@ -3,11 +3,11 @@
 use super::*;
 
 /// Returns a cluster of three members with logs that can be made full.
-pub(crate) async fn three(style: Style) -> (Cluster, Vec<WatchedLog>) {
+pub(crate) async fn three(style: Style) -> (Cluster, Vec<FaultyLog>) {
     let mut cluster = Cluster::unformed(0, style, Settings::default(), 1).await;
-    let logs: Vec<WatchedLog> = (0..3).map(|_| WatchedLog::default()).collect();
+    let logs: Vec<FaultyLog> = (0..3).map(|_| FaultyLog::default()).collect();
     for (id, log) in (1..).zip(&logs) {
-        cluster.start_watched(id, log).await;
+        cluster.start_with_log(id, log).await;
     }
     cluster.bootstrap(3).await;
     until("all members know the cluster id", || {
@@ -31,7 +31,7 @@ async fn read(node: &Node, level: ReadLevel) -> Result<(), ReadError> {
 }
 
 #[track_caller]
-fn names_the_disk(read: Result<(), ReadError>) {
+fn assert_disk_full(read: Result<(), ReadError>) {
     let error = read.unwrap_err();
     assert!(error.to_string().contains("disk is full"), "{error}");
 }
@@ -40,7 +40,7 @@ fn names_the_disk(read: Result<(), ReadError>) {
 /// on any node.
 #[tokio::test(start_paused = true)]
 async fn full_leader_transfers_leadership() {
-    let (cluster, logs) = three(Style::Late).await;
+    let (cluster, logs) = three(Style::Statement).await;
     let full = at(&cluster, cluster.leader().await.id);
     logs[full].fill();
     for (line, node) in (0..20).zip(cluster.nodes.iter().cycle()) {
@@ -48,7 +48,7 @@ async fn full_leader_transfers_leadership() {
     }
     let old = &cluster.nodes[full];
     assert_ne!(cluster.leader().await.id, old.id);
-    names_the_disk(read(old, ReadLevel::Linearizable).await);
+    assert_disk_full(read(old, ReadLevel::Linearizable).await);
     logs[full].empty();
     assert_eq!(cluster.agreed(20).await.len(), 20);
     read(old, ReadLevel::Linearizable).await.unwrap();
@@ -58,13 +58,13 @@ async fn full_leader_transfers_leadership() {
 /// leader does not change.
 #[tokio::test(start_paused = true)]
 async fn full_cluster_rejects_writes_and_keeps_its_leader() {
-    let (cluster, logs) = three(Style::Late).await;
-    logs.iter().for_each(WatchedLog::fill);
+    let (cluster, logs) = three(Style::Statement).await;
+    logs.iter().for_each(FaultyLog::fill);
     let leader = cluster.leader().await;
     for _ in 0..30 {
         for node in &cluster.nodes {
             assert_eq!(node.send("a").await.unwrap_err(), WriteError::DiskFull);
-            names_the_disk(read(node, ReadLevel::Strong).await);
+            assert_disk_full(read(node, ReadLevel::Strong).await);
             read(node, ReadLevel::Linearizable).await.unwrap();
         }
         tokio::time::sleep(SECOND).await;
@@ -72,7 +72,7 @@ async fn full_cluster_rejects_writes_and_keeps_its_leader() {
     let status = leader.member.status();
     assert_eq!((status.leader, status.failed), (Some(leader.id), None));
     assert_eq!(status.term, sqlrep_core::Term(1));
-    logs.iter().for_each(WatchedLog::empty);
+    logs.iter().for_each(FaultyLog::empty);
     leader.push("b").await.unwrap();
     read(leader, ReadLevel::Strong).await.unwrap();
     assert_eq!(cluster.agreed(1).await, ["b"]);
@@ -82,7 +82,7 @@ async fn full_cluster_rejects_writes_and_keeps_its_leader() {
 /// continues.
 #[tokio::test(start_paused = true)]
 async fn set_that_runs_out_of_space_is_not_executed() {
-    let (cluster, logs) = three(Style::Ahead).await;
+    let (cluster, logs) = three(Style::Page).await;
     let leader = writes::split_leader(&cluster).await;
     let parts = leader.machine.parts.clone();
     let sets = writes::many(leader, 200);
@@ -90,7 +90,7 @@ async fn set_that_runs_out_of_space_is_not_executed() {
         parts.applied.load(std::sync::atomic::Ordering::Acquire) > 50
     })
     .await;
-    logs.iter().for_each(WatchedLog::fill);
+    logs.iter().for_each(FaultyLog::fill);
     let mut done = 0;
     for write in sets {
         match write.await.unwrap().map_err(|error| error.retry()) {
@@ -100,7 +100,7 @@ async fn set_that_runs_out_of_space_is_not_executed() {
     }
     assert!(done < 10, "{done} writes were executed");
     assert_eq!(leader.member.status().failed, None);
-    logs.iter().for_each(WatchedLog::empty);
+    logs.iter().for_each(FaultyLog::empty);
     while leader.send("new").await.is_err() {}
     assert_eq!(cluster.agreed(done + 1).await.len(), done + 1);
 }

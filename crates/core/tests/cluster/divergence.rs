@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch;
 
 /// Makes the node report a checksum mismatch when it applies its next entry.
-pub(crate) fn doubts(node: &Node) {
+pub(crate) fn report_mismatch(node: &Node) {
     let index = node.member.status().applied.unwrap().index;
     let (ours, recorded) = (1, 2);
     *node.machine.mismatch.lock().unwrap() = Some(Mismatch {
@@ -18,7 +18,7 @@ pub(crate) fn doubts(node: &Node) {
 }
 
 async fn three() -> (Cluster, NodeId) {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let leader = cluster.leader().await;
     leader.push("a").await.unwrap();
     cluster.agreed(1).await;
@@ -43,17 +43,17 @@ pub(crate) async fn repaired(node: &Node) {
 #[tokio::test(start_paused = true)]
 async fn follower_in_the_minority_is_repaired() {
     let (cluster, leader) = three().await;
-    let sick = others(&cluster, leader)[0];
-    sick.machine.corrupt();
-    doubts(sick);
+    let faulty = others(&cluster, leader)[0];
+    faulty.machine.corrupt();
+    report_mismatch(faulty);
     cluster.leader().await.push("b").await.unwrap();
-    repaired(sick).await;
+    repaired(faulty).await;
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
-    let read = sick
+    let read = faulty
         .member
         .permit(ReadLevel::Linearizable, ReadBound::default());
     read.await.unwrap();
-    let healthy = others(&cluster, sick.id);
+    let healthy = others(&cluster, faulty.id);
     assert!(
         healthy
             .iter()
@@ -66,11 +66,11 @@ async fn follower_in_the_minority_is_repaired() {
 #[tokio::test(start_paused = true)]
 async fn leader_in_the_minority_is_repaired() {
     let (cluster, leader) = three().await;
-    let sick = cluster.leader().await;
-    sick.machine.corrupt();
-    doubts(others(&cluster, leader)[0]);
-    sick.push("b").await.unwrap();
-    repaired(sick).await;
+    let faulty = cluster.leader().await;
+    faulty.machine.corrupt();
+    report_mismatch(others(&cluster, leader)[0]);
+    faulty.push("b").await.unwrap();
+    repaired(faulty).await;
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
     assert_ne!(cluster.leader().await.id, leader);
     let asker = others(&cluster, leader)[0].member.status();
@@ -83,14 +83,14 @@ async fn leader_in_the_minority_is_repaired() {
 async fn member_with_corrupt_pages_is_repaired_without_a_comparison() {
     let (cluster, leader) = three().await;
     let nodes = others(&cluster, leader);
-    cluster.board.isolate(nodes[1].id);
-    let sick = nodes[0];
-    sick.machine.damaged.store(true, Ordering::Release);
-    doubts(sick);
+    cluster.network.isolate(nodes[1].id);
+    let faulty = nodes[0];
+    faulty.machine.damaged.store(true, Ordering::Release);
+    report_mismatch(faulty);
     cluster.leader().await.push("b").await.unwrap();
-    repaired(sick).await;
-    assert!(!sick.machine.damaged.load(Ordering::Acquire));
-    cluster.board.heal();
+    repaired(faulty).await;
+    assert!(!faulty.machine.damaged.load(Ordering::Acquire));
+    cluster.network.heal();
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
 }
 
@@ -99,20 +99,20 @@ async fn member_with_corrupt_pages_is_repaired_without_a_comparison() {
 #[tokio::test(start_paused = true)]
 async fn decision_waits_for_the_third_voter() {
     let (cluster, leader) = three().await;
-    let (sick, third) = (others(&cluster, leader)[0], others(&cluster, leader)[1]);
-    cluster.board.isolate(third.id);
-    sick.machine.corrupt();
-    doubts(sick);
+    let (faulty, third) = (others(&cluster, leader)[0], others(&cluster, leader)[1]);
+    cluster.network.isolate(third.id);
+    faulty.machine.corrupt();
+    report_mismatch(faulty);
     cluster.leader().await.push("b").await.unwrap();
     until("the node is suspected", || {
-        sick.member.status().in_doubt.is_some()
+        faulty.member.status().in_doubt.is_some()
     })
     .await;
     tokio::time::sleep(30 * SECOND).await;
-    assert_eq!(sick.member.status().out_of_service, None);
-    assert!(sick.member.status().in_doubt.is_some());
-    cluster.board.heal();
-    repaired(sick).await;
+    assert_eq!(faulty.member.status().out_of_service, None);
+    assert!(faulty.member.status().in_doubt.is_some());
+    cluster.network.heal();
+    repaired(faulty).await;
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
     let all = cluster.nodes.iter();
     assert!(
@@ -125,26 +125,26 @@ async fn decision_waits_for_the_third_voter() {
 #[tokio::test(start_paused = true)]
 async fn suspected_leader_sends_no_repair() {
     let (cluster, leader) = three().await;
-    let (sick, third) = (others(&cluster, leader)[0], others(&cluster, leader)[1]);
-    cluster.board.isolate(third.id);
+    let (faulty, third) = (others(&cluster, leader)[0], others(&cluster, leader)[1]);
+    cluster.network.isolate(third.id);
     let leader = cluster.leader().await;
-    sick.machine.corrupt();
-    doubts(leader);
+    faulty.machine.corrupt();
+    report_mismatch(leader);
     leader.push("b").await.unwrap();
     until("the leader is suspected", || {
         leader.member.status().in_doubt.is_some()
     })
     .await;
-    sick.member.distrust(&sqlrep_core::MachineError::new(
+    faulty.member.distrust(&sqlrep_core::MachineError::new(
         std::io::Error::other("a page is damaged"),
         Retry::Useless,
     ));
     tokio::time::sleep(30 * SECOND).await;
     assert!(leader.member.status().in_doubt.is_some());
-    assert!(sick.member.status().out_of_service.is_some());
-    assert_eq!(sick.member.status().counts.repairs, 0);
-    cluster.board.heal();
-    repaired(sick).await;
+    assert!(faulty.member.status().out_of_service.is_some());
+    assert_eq!(faulty.member.status().counts.repairs, 0);
+    cluster.network.heal();
+    repaired(faulty).await;
     assert_eq!(leader.member.status().counts.repairs, 0);
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
 }
@@ -152,15 +152,15 @@ async fn suspected_leader_sends_no_repair() {
 /// Rule 31: without a majority, the leader's state wins.
 #[tokio::test(start_paused = true)]
 async fn leader_wins_in_a_two_member_cluster() {
-    let cluster = Cluster::form(2, Style::Late).await;
+    let cluster = Cluster::form(2, Style::Statement).await;
     let leader = cluster.leader().await;
     leader.push("a").await.unwrap();
     cluster.agreed(1).await;
-    let sick = others(&cluster, leader.id)[0];
-    sick.machine.corrupt();
-    doubts(sick);
+    let faulty = others(&cluster, leader.id)[0];
+    faulty.machine.corrupt();
+    report_mismatch(faulty);
     leader.push("b").await.unwrap();
-    repaired(sick).await;
+    repaired(faulty).await;
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
     assert_eq!(leader.member.status().counts.repairs, 0);
 }
@@ -170,16 +170,16 @@ async fn leader_wins_in_a_two_member_cluster() {
 #[tokio::test(start_paused = true)]
 async fn node_with_another_engine_adopts_the_leaders_state_and_stays_in_service() {
     let (cluster, leader) = three().await;
-    let sick = others(&cluster, leader)[0];
-    sick.machine.engine.store(7, Ordering::Release);
-    sick.machine.corrupt();
-    doubts(sick);
+    let faulty = others(&cluster, leader)[0];
+    faulty.machine.engine.store(7, Ordering::Release);
+    faulty.machine.corrupt();
+    report_mismatch(faulty);
     cluster.leader().await.push("b").await.unwrap();
     let mut service = 0;
     until("the state is replaced", || {
-        let status = sick.member.status();
+        let status = faulty.member.status();
         assert_eq!(status.out_of_service, None);
-        assert_eq!(sick.machine.distrusted(), None);
+        assert_eq!(faulty.machine.distrusted(), None);
         service += 1;
         status.counts.repairs == 1
     })
@@ -189,22 +189,22 @@ async fn node_with_another_engine_adopts_the_leaders_state_and_stays_in_service(
         "the status must be checked before the repair too"
     );
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
-    assert_eq!(sick.machine.installs.load(Ordering::Relaxed), 1);
+    assert_eq!(faulty.machine.installs.load(Ordering::Relaxed), 1);
 }
 
 /// A quarantine persists across a restart, so the node is repaired before it serves requests.
 #[tokio::test(start_paused = true)]
 async fn quarantined_state_is_not_served_after_a_restart() {
-    let mut cluster = Cluster::form(3, Style::Late).await;
+    let mut cluster = Cluster::form(3, Style::Statement).await;
     let leader = cluster.leader().await;
     leader.push("a").await.unwrap();
     cluster.agreed(1).await;
     let leader = leader.id;
-    let sick = others(&cluster, leader)[0].id;
+    let faulty = others(&cluster, leader)[0].id;
     let at = cluster
         .nodes
         .iter()
-        .position(|node| node.id == sick)
+        .position(|node| node.id == faulty)
         .unwrap();
     let Node {
         machine,
@@ -215,8 +215,8 @@ async fn quarantined_state_is_not_served_after_a_restart() {
     member.stop().await;
     drop(member);
     machine.corrupt();
-    let machine = List::on(Style::Late, machine.durable_state()).distrusting("found wrong");
-    let node = cluster.start_on(sick.get(), Arc::new(machine), log).await;
+    let machine = List::on(Style::Statement, machine.durable_state()).distrusting("found wrong");
+    let node = cluster.start_on(faulty.get(), Arc::new(machine), log).await;
     let status = node.member.status();
     assert_eq!(status.out_of_service.as_deref(), Some("found wrong"));
     let read = node
@@ -232,16 +232,16 @@ async fn quarantined_state_is_not_served_after_a_restart() {
 #[tokio::test(start_paused = true)]
 async fn no_entry_is_lost_between_a_repair_and_the_log() {
     for seed in 1..=12 {
-        let cluster = Cluster::form_with(3, Style::Late, Settings::default(), seed).await;
+        let cluster = Cluster::form_with(3, Style::Statement, Settings::default(), seed).await;
         let leader = cluster.leader().await;
         leader.push("0").await.unwrap();
         cluster.agreed(1).await;
-        let sick = others(&cluster, leader.id)[0];
+        let faulty = others(&cluster, leader.id)[0];
         let mut repairs = 0;
         for line in 1..=150 {
-            if sick.member.status().counts.repairs == repairs && line % 10 == 0 {
-                sick.machine.corrupt();
-                sick.member.distrust(&sqlrep_core::MachineError::new(
+            if faulty.member.status().counts.repairs == repairs && line % 10 == 0 {
+                faulty.machine.corrupt();
+                faulty.member.distrust(&sqlrep_core::MachineError::new(
                     std::io::Error::other("a page is damaged"),
                     Retry::Useless,
                 ));
@@ -250,7 +250,10 @@ async fn no_entry_is_lost_between_a_repair_and_the_log() {
             leader.push(&line.to_string()).await.unwrap();
             tokio::time::sleep(Duration::from_millis(7 * seed)).await;
         }
-        until("repaired", || sick.member.status().out_of_service.is_none()).await;
+        until("repaired", || {
+            faulty.member.status().out_of_service.is_none()
+        })
+        .await;
         let lines: Vec<String> = (0..=150).map(|line| line.to_string()).collect();
         assert_eq!(cluster.agreed(lines.len()).await, lines, "seed {seed}");
         assert!(repairs > 0, "seed {seed}");
@@ -270,14 +273,14 @@ async fn comparison_reports_equal_or_inconclusive() {
         asking.member.status().applied.map(|id| id.index)
     );
     let away = others(&cluster, leader)[1].id;
-    cluster.board.isolate(away);
+    cluster.network.isolate(away);
     let found = asking.member.compare(30 * SECOND).await;
     assert_eq!(found.equal(), None);
     let missing = found.members.iter().find(|one| one.node == away).unwrap();
     assert_eq!((missing.checksum, missing.in_service), (None, None));
     let later = async {
         tokio::time::sleep(2 * SECOND).await;
-        cluster.board.heal();
+        cluster.network.heal();
     };
     let (found, ()) = tokio::join!(asking.member.compare(60 * SECOND), later);
     assert_eq!(
@@ -292,12 +295,12 @@ async fn comparison_reports_equal_or_inconclusive() {
 #[tokio::test(start_paused = true)]
 async fn comparison_triggers_the_repair_of_a_diverged_member() {
     let (cluster, leader) = three().await;
-    let sick = others(&cluster, leader)[0];
-    sick.machine.corrupt();
+    let faulty = others(&cluster, leader)[0];
+    faulty.machine.corrupt();
     let found = cluster.leader().await.member.compare(30 * SECOND).await;
     assert_eq!(found.equal(), Some(false));
-    repaired(sick).await;
-    let found = sick.member.compare(30 * SECOND).await;
+    repaired(faulty).await;
+    let found = faulty.member.compare(30 * SECOND).await;
     assert_eq!(found.equal(), Some(true), "{found:?}");
 }
 
@@ -316,14 +319,14 @@ struct Gated {
 
 struct HeldSender {
     sender: Box<dyn FrameSender>,
-    head_is_sent: bool,
+    header_is_sent: bool,
     held: watch::Receiver<bool>,
 }
 
 #[async_trait]
 impl FrameSender for HeldSender {
     async fn send(&mut self, frame: Bytes) -> Result<(), TransportError> {
-        if std::mem::replace(&mut self.head_is_sent, true) {
+        if std::mem::replace(&mut self.header_is_sent, true) {
             self.held.wait_for(|held| !held).await.unwrap();
         }
         self.sender.send(frame).await
@@ -347,7 +350,7 @@ impl Transport for Gated {
             link.sender = Box::new(HeldSender {
                 sender,
                 held,
-                head_is_sent: false,
+                header_is_sent: false,
             });
         }
         Ok(link)
@@ -363,7 +366,7 @@ impl Transport for Gated {
 /// Returns a cluster with a quarantined member that lacks "b" and receives no entries, but is being
 /// repaired.
 async fn repaired_without_entries(settings: Settings, held: bool) -> (Cluster, Gate, NodeId) {
-    let mut cluster = Cluster::unformed(0, Style::Late, settings, 1).await;
+    let mut cluster = Cluster::unformed(0, Style::Statement, settings, 1).await;
     let gate = Gate {
         appends_refused: Arc::default(),
         held: watch::channel(held).0,
@@ -372,22 +375,22 @@ async fn repaired_without_entries(settings: Settings, held: bool) -> (Cluster, G
     for id in 1..=3 {
         let gate = gate.clone();
         let gated = |transport| Gated { transport, gate };
-        cluster.start_behind(id, gated).await;
+        cluster.start_with_transport(id, gated).await;
     }
     cluster.bootstrap(3).await;
     let leader = cluster.leader().await;
     leader.push("a").await.unwrap();
     cluster.agreed(1).await;
-    let sick = others(&cluster, leader.id)[0];
-    cluster.board.cut(leader.id, sick.id);
+    let faulty = others(&cluster, leader.id)[0];
+    cluster.network.cut(leader.id, faulty.id);
     gate.appends_refused.store(true, Ordering::Release);
     leader.push("b").await.unwrap();
-    sick.member.distrust(&sqlrep_core::MachineError::new(
+    faulty.member.distrust(&sqlrep_core::MachineError::new(
         std::io::Error::other("a page is damaged"),
         Retry::Useless,
     ));
-    cluster.board.heal();
-    let id = sick.id;
+    cluster.network.heal();
+    let id = faulty.id;
     (cluster, gate, id)
 }
 
@@ -395,15 +398,15 @@ async fn repaired_without_entries(settings: Settings, held: bool) -> (Cluster, G
 /// Raft as a snapshot until Raft has caught up, because that fails one of Raft's debug assertions.
 #[tokio::test(start_paused = true)]
 async fn a_repaired_state_may_be_ahead_of_raft() {
-    let (cluster, gate, sick) = repaired_without_entries(Settings::default(), false).await;
-    let sick = cluster.nodes.iter().find(|one| one.id == sick).unwrap();
-    repaired(sick).await;
-    assert_eq!(sick.machine.lines(), ["a", "b"]);
-    sick.member.checkpoint(true).await.unwrap();
+    let (cluster, gate, faulty) = repaired_without_entries(Settings::default(), false).await;
+    let faulty = cluster.nodes.iter().find(|one| one.id == faulty).unwrap();
+    repaired(faulty).await;
+    assert_eq!(faulty.machine.lines(), ["a", "b"]);
+    faulty.member.checkpoint(true).await.unwrap();
     gate.appends_refused.store(false, Ordering::Release);
     cluster.leader().await.push("c").await.unwrap();
     assert_eq!(cluster.agreed(3).await, ["a", "b", "c"]);
-    sick.member.checkpoint(true).await.unwrap();
+    faulty.member.checkpoint(true).await.unwrap();
 }
 
 /// Rule 16: Raft may install a snapshot during a repair. The older repair must be dropped, because
@@ -412,8 +415,8 @@ async fn a_repaired_state_may_be_ahead_of_raft() {
 async fn repair_overtaken_by_a_snapshot_is_dropped() {
     let mut settings = Settings::default();
     settings.log_retention_entries = 1;
-    let (cluster, gate, sick) = repaired_without_entries(settings, true).await;
-    let sick = cluster.nodes.iter().find(|one| one.id == sick).unwrap();
+    let (cluster, gate, faulty) = repaired_without_entries(settings, true).await;
+    let faulty = cluster.nodes.iter().find(|one| one.id == faulty).unwrap();
     until("a repair begins", || !gate.first.load(Ordering::Acquire)).await;
     let leader = cluster.leader().await;
     for line in ["c", "d", "e"] {
@@ -423,17 +426,17 @@ async fn repair_overtaken_by_a_snapshot_is_dropped() {
     until("purged", || leader.member.status().purged.is_some()).await;
     gate.appends_refused.store(false, Ordering::Release);
     until("installed", || {
-        sick.member.status().out_of_service.is_none()
+        faulty.member.status().out_of_service.is_none()
     })
     .await;
-    assert_eq!(sick.member.status().counts.repairs, 0);
+    assert_eq!(faulty.member.status().counts.repairs, 0);
     gate.held.send_replace(false);
     leader.push("f").await.unwrap();
     assert_eq!(cluster.agreed(6).await, ["a", "b", "c", "d", "e", "f"]);
     tokio::time::sleep(SECOND).await;
     leader.push("g").await.unwrap();
     assert_eq!(cluster.agreed(7).await.last().unwrap(), "g");
-    assert_eq!(sick.member.status().counts.repairs, 0);
+    assert_eq!(faulty.member.status().counts.repairs, 0);
 }
 
 fn unread() -> sqlrep_core::MachineError {
@@ -466,9 +469,9 @@ async fn members_that_no_node_can_repair_exit() {
 #[tokio::test(start_paused = true)]
 async fn diverged_or_repairable_members_do_not_exit() {
     let (cluster, leader) = three().await;
-    let sick = others(&cluster, leader)[0];
-    sick.member.suspend(&unread());
-    repaired(sick).await;
+    let faulty = others(&cluster, leader)[0];
+    faulty.member.suspend(&unread());
+    repaired(faulty).await;
     for node in &cluster.nodes {
         node.member.distrust(&unread());
     }
@@ -484,7 +487,7 @@ async fn diverged_or_repairable_members_do_not_exit() {
 async fn members_continue_after_an_identical_internal_error() {
     let (cluster, _) = three().await;
     for node in &cluster.nodes {
-        node.machine.fails_inside.store(true, Ordering::Release);
+        node.machine.internal_error.store(true, Ordering::Release);
     }
     let leader = cluster.leader().await;
     assert_eq!(leader.push("b").await.unwrap().reply, "1");
@@ -502,16 +505,16 @@ async fn members_continue_after_an_identical_internal_error() {
 #[tokio::test(start_paused = true)]
 async fn leader_with_a_local_internal_error_withholds_results_and_is_repaired() {
     let (cluster, _) = three().await;
-    let sick = cluster.leader().await;
-    sick.machine.fails_inside.store(true, Ordering::Release);
-    let pushed = sick.push("b").await;
+    let faulty = cluster.leader().await;
+    faulty.machine.internal_error.store(true, Ordering::Release);
+    let pushed = faulty.push("b").await;
     assert!(
         matches!(pushed, Err(WriteError::Unknown { .. })),
         "{pushed:?}"
     );
     let bound = ReadBound::default();
-    let read = sick.member.permit(ReadLevel::None, bound).await;
+    let read = faulty.member.permit(ReadLevel::None, bound).await;
     assert!(matches!(read, Err(ReadError::Quarantined)), "{read:?}");
-    repaired(sick).await;
+    repaired(faulty).await;
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
 }

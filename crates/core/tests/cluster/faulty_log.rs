@@ -11,23 +11,23 @@ use tokio::time::Instant;
 
 /// A log with fault injection. Clones share the log.
 #[derive(Clone, Default)]
-pub(crate) struct WatchedLog {
+pub(crate) struct FaultyLog {
     log: MemoryLog,
     /// Whether appends and votes fail permanently.
     pub(crate) broken: Arc<AtomicBool>,
     /// Number of upcoming `is_syncing` calls that return `true`.
-    pub(crate) looks: Arc<AtomicU64>,
+    pub(crate) syncing_checks: Arc<AtomicU64>,
     /// While the log is full, the number of appends that still succeed.
     left: Arc<Mutex<Option<u8>>>,
     /// The end of a stall. Appends complete only after this time.
-    still_until: Arc<Mutex<Option<Instant>>>,
+    stalled_until: Arc<Mutex<Option<Instant>>>,
 }
 
 /// Number of appends that a full log still accepts, for a new leader's first entries and for
 /// entries in flight.
 const LEFT: u8 = 12;
 
-impl WatchedLog {
+impl FaultyLog {
     /// Makes the log report a full disk.
     pub(crate) fn fill(&self) {
         *self.left.lock().unwrap() = Some(LEFT);
@@ -39,11 +39,11 @@ impl WatchedLog {
 
     /// Stalls the disk for `time`.
     pub(crate) fn stall(&self, time: Duration) {
-        *self.still_until.lock().unwrap() = Some(Instant::now() + time);
+        *self.stalled_until.lock().unwrap() = Some(Instant::now() + time);
     }
 
     /// Rejects an append without changing anything if there is no space, as a log on disk does.
-    fn room(&self) -> Result<(), StorageError> {
+    fn check_space(&self) -> Result<(), StorageError> {
         match &mut *self.left.lock().unwrap() {
             None => Ok(()),
             Some(0) => Err(StorageError::Full {
@@ -58,7 +58,7 @@ impl WatchedLog {
 
     /// Delays `done` until the stall has ended.
     fn later(&self, done: Done<()>) -> Done<()> {
-        let until = *self.still_until.lock().unwrap();
+        let until = *self.stalled_until.lock().unwrap();
         match until.filter(|until| Instant::now() < *until) {
             None => done,
             Some(until) => Box::new(move |result| {
@@ -79,7 +79,7 @@ impl WatchedLog {
     }
 }
 
-impl LogStore for WatchedLog {
+impl LogStore for FaultyLog {
     fn state(&self) -> LogState {
         self.log.state()
     }
@@ -87,7 +87,7 @@ impl LogStore for WatchedLog {
         self.log.read(range, bytes_max, done);
     }
     fn append(&self, entries: Vec<Entry>, done: Done<()>) {
-        match self.result().and_then(|()| self.room()) {
+        match self.result().and_then(|()| self.check_space()) {
             Ok(()) => self.log.append(entries, self.later(done)),
             Err(error) => done(Err(error)),
         }
@@ -117,10 +117,10 @@ impl LogStore for WatchedLog {
         self.left.lock().unwrap().is_some()
     }
     fn is_syncing(&self) -> bool {
-        let fewer = |looks: u64| looks.checked_sub(1);
-        let looked = self
-            .looks
+        let fewer = |syncing_checks: u64| syncing_checks.checked_sub(1);
+        let previous = self
+            .syncing_checks
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, fewer);
-        looked.is_ok()
+        previous.is_ok()
     }
 }

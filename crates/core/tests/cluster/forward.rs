@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn every_node_accepts_writes_and_reports_the_leader() {
-    for style in [Style::Late, Style::Ahead] {
+    for style in [Style::Statement, Style::Page] {
         let cluster = Cluster::form(3, style).await;
         // The first write arrives before there is a leader, and waits.
         for (n, node) in cluster.nodes.iter().enumerate() {
@@ -18,7 +18,7 @@ async fn every_node_accepts_writes_and_reports_the_leader() {
 
 #[tokio::test(start_paused = true)]
 async fn unforwarded_write_on_a_follower_fails_with_the_leader_id() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let leader = cluster.leader().await.id;
     cluster.agreed(0).await;
     let follower = cluster.nodes.iter().find(|node| node.id != leader).unwrap();
@@ -29,7 +29,7 @@ async fn unforwarded_write_on_a_follower_fails_with_the_leader_id() {
 
 #[tokio::test(start_paused = true)]
 async fn rejection_by_the_leader_is_returned_unchanged() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     cluster.leader().await;
     for node in &cluster.nodes {
         let refused = node.send("two\nlines").await.unwrap_err();
@@ -44,16 +44,16 @@ async fn rejection_by_the_leader_is_returned_unchanged() {
 /// key. The client gets its reply, and the write is applied once.
 #[tokio::test(start_paused = true)]
 async fn forwarded_write_is_applied_once_across_a_failover() {
-    for style in [Style::Late, Style::Ahead] {
+    for style in [Style::Statement, Style::Page] {
         for (seed, cut_after_ms) in [(1, 1), (2, 3), (3, 5), (4, 8), (5, 12)] {
             let cluster = Cluster::form_with(3, style, Settings::default(), seed).await;
             let old = cluster.leader().await;
             cluster.agreed(0).await;
-            cluster.board.set_latency(Duration::from_millis(2));
+            cluster.network.set_latency(Duration::from_millis(2));
             let via = cluster.nodes.iter().find(|node| node.id != old.id).unwrap();
             let (outcome, ()) = tokio::join!(via.send("once"), async {
                 tokio::time::sleep(Duration::from_millis(cut_after_ms)).await;
-                cluster.board.isolate(old.id);
+                cluster.network.isolate(old.id);
             });
             let outcome = outcome.unwrap();
             assert!(!outcome.replayed, "the client supplied no key");
@@ -65,7 +65,7 @@ async fn forwarded_write_is_applied_once_across_a_failover() {
                 }
             };
             assert_ne!(after.by, old.id);
-            cluster.board.heal();
+            cluster.network.heal();
             let lines = cluster.agreed(1).await;
             let times = lines.iter().filter(|line| *line == "once").count();
             assert_eq!(times, 1, "{lines:?}");
@@ -76,10 +76,10 @@ async fn forwarded_write_is_applied_once_across_a_failover() {
 /// A write that could not be delivered to the leader is sent to the next leader.
 #[tokio::test(start_paused = true)]
 async fn a_write_waits_for_the_next_leader() {
-    let cluster = Cluster::form(3, Style::Ahead).await;
+    let cluster = Cluster::form(3, Style::Page).await;
     let old = cluster.leader().await;
     cluster.agreed(0).await;
-    cluster.board.isolate(old.id);
+    cluster.network.isolate(old.id);
     let via = cluster.nodes.iter().find(|node| node.id != old.id).unwrap();
     while via.member.status().leader == Some(old.id) {
         tokio::time::sleep(Duration::from_millis(10)).await;

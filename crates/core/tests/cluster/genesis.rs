@@ -10,7 +10,7 @@ fn name(node: &Node) -> (ClusterId, Bytes) {
 
 #[tokio::test(start_paused = true)]
 async fn all_members_use_the_cluster_id_of_the_first_leader() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     cluster.nodes[0].send("a").await.unwrap();
     let leader = cluster.leader().await;
     cluster.agreed(1).await;
@@ -18,9 +18,9 @@ async fn all_members_use_the_cluster_id_of_the_first_leader() {
     for node in &cluster.nodes {
         let expected = (ClusterId(1000 + id), Bytes::from(format!("of {id}")));
         assert_eq!(name(node), expected);
-        let told: Arc<Members> = node.member.membership().borrow().clone();
-        assert_eq!((told.id, told.settings.clone()), name(node));
-        let members: Vec<_> = told
+        let result: Arc<Members> = node.member.membership().borrow().clone();
+        assert_eq!((result.id, result.settings.clone()), name(node));
+        let members: Vec<_> = result
             .members
             .iter()
             .map(|(id, m)| (id.get(), m.voter))
@@ -33,16 +33,16 @@ async fn all_members_use_the_cluster_id_of_the_first_leader() {
 /// and no client request precedes it.
 #[tokio::test(start_paused = true)]
 async fn next_leader_assigns_the_id_after_a_crash_before_genesis() {
-    for style in [Style::Late, Style::Ahead] {
+    for style in [Style::Statement, Style::Page] {
         let mut cluster = Cluster::unformed(3, style, Settings::default(), 1).await;
-        cluster.board.set_latency(Duration::from_millis(20));
+        cluster.network.set_latency(Duration::from_millis(20));
         cluster.bootstrap(3).await;
         // Node 1 is elected, but fails before its genesis entry is replicated.
         let first = cluster.nodes[0].member.clone();
         while first.status().leader != Some(node(1)) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        cluster.board.isolate(node(1));
+        cluster.network.isolate(node(1));
         assert_eq!(first.status().cluster, ClusterId(0));
         cluster.nodes.remove(0).member.stop().await;
         let written = cluster.nodes[0].send("a").await.unwrap();
@@ -57,7 +57,7 @@ async fn next_leader_assigns_the_id_after_a_crash_before_genesis() {
 #[tokio::test(start_paused = true)]
 async fn cluster_id_survives_a_restart() {
     for checkpointed in [false, true] {
-        let mut cluster = Cluster::form(1, Style::Ahead).await;
+        let mut cluster = Cluster::form(1, Style::Page).await;
         cluster.nodes[0].send("a").await.unwrap();
         let before = name(&cluster.nodes[0]);
         if checkpointed {
@@ -70,7 +70,7 @@ async fn cluster_id_survives_a_restart() {
         }
         let old = cluster.nodes.remove(0);
         old.member.stop().await;
-        let machine = Arc::new(List::on(Style::Ahead, old.machine.durable_state()));
+        let machine = Arc::new(List::on(Style::Page, old.machine.durable_state()));
         cluster.start_on(1, machine, old.log).await;
         assert_eq!(cluster.nodes[0].send("b").await.unwrap().reply, "2");
         assert_eq!(name(&cluster.nodes[0]), before);
@@ -79,8 +79,8 @@ async fn cluster_id_survives_a_restart() {
 
 #[tokio::test(start_paused = true)]
 async fn node_without_a_valid_genesis_cannot_bootstrap() {
-    let cluster = Cluster::unformed(1, Style::Late, Settings::default(), 1).await;
-    let nameless = cluster.start_nameless(2).await;
+    let cluster = Cluster::unformed(1, Style::Statement, Settings::default(), 1).await;
+    let nameless = cluster.start_without_genesis(2).await;
     let members = BTreeMap::from([(node(2), Cluster::peer(2))]);
     let refused = nameless.bootstrap(members).await.unwrap_err();
     assert!(

@@ -10,7 +10,7 @@ fn wake_ups() -> u64 {
 
 #[tokio::test(start_paused = true)]
 async fn idle_members_wake_up_mainly_for_heartbeats() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     cluster.leader().await.push("a").await.unwrap();
     tokio::time::sleep(5 * SECOND).await;
     let before = wake_ups();
@@ -23,7 +23,7 @@ async fn idle_members_wake_up_mainly_for_heartbeats() {
 
 #[tokio::test(start_paused = true)]
 async fn followers_receive_every_heartbeat_and_detect_a_lost_leader_in_time() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let (leader, settings) = (cluster.leader().await, &cluster.settings);
     let followers = || cluster.nodes.iter().filter(|node| node.id != leader.id);
     let fresh = ReadBound {
@@ -37,7 +37,7 @@ async fn followers_receive_every_heartbeat_and_detect_a_lost_leader_in_time() {
         }
     }
     let term = leader.member.status().term;
-    cluster.board.isolate(leader.id);
+    cluster.network.isolate(leader.id);
     // Allow for the leader's lease, the longest election timeout, and the tick that detects it.
     let longest_ms = 2 * settings.election_timeout_max_ms + settings.heartbeat_ms;
     tokio::time::sleep(Duration::from_millis(longest_ms)).await;

@@ -3,7 +3,7 @@
 use super::*;
 use sqlrep_core::EntryId;
 
-const BOTH: [Style; 2] = [Style::Late, Style::Ahead];
+const BOTH: [Style; 2] = [Style::Statement, Style::Page];
 
 async fn keyed(node: &Node, key: &str, line: &str) -> Result<Written<String>, WriteError> {
     known(node, key, None, line).await
@@ -20,10 +20,10 @@ async fn known(
         Some(index) => key.known_at(LogIndex(index)),
         None => key,
     };
-    let ask = Ask::Push(line.to_owned());
+    let request = ListRequest::Push(line.to_owned());
     let member = &node.member;
     member
-        .write_keyed(ask, Some(key), Route::Forward, 5 * SECOND)
+        .write_keyed(request, Some(key), Route::Forward, 5 * SECOND)
         .await
 }
 
@@ -31,7 +31,7 @@ fn again(first: &Written<String>) -> (String, EntryId, bool) {
     (first.reply.clone(), first.at, true)
 }
 
-fn told(written: Written<String>) -> (String, EntryId, bool) {
+fn summary(written: Written<String>) -> (String, EntryId, bool) {
     (written.reply, written.at, written.replayed)
 }
 
@@ -41,7 +41,7 @@ fn told(written: Written<String>) -> (String, EntryId, bool) {
 async fn duplicate_of_a_key_in_flight_waits_for_its_outcome() {
     for style in BOTH {
         let cluster = Cluster::form(3, style).await;
-        cluster.board.set_latency(Duration::from_millis(2));
+        cluster.network.set_latency(Duration::from_millis(2));
         cluster.leader().await;
         cluster.agreed(0).await;
         let mut waiting = Vec::new();
@@ -49,14 +49,14 @@ async fn duplicate_of_a_key_in_flight_waits_for_its_outcome() {
             let member = cluster.nodes[n % 3].member.clone();
             let key = Some(IdempotencyKey::new("k").unwrap());
             waiting.push(tokio::spawn(async move {
-                let ask = Ask::Push("once".to_owned());
+                let request = ListRequest::Push("once".to_owned());
                 let route = Route::Forward;
-                member.write_keyed(ask, key, route, 5 * SECOND).await
+                member.write_keyed(request, key, route, 5 * SECOND).await
             }));
         }
         let mut replies = Vec::new();
         for wait in waiting {
-            replies.push(told(wait.await.unwrap().unwrap()));
+            replies.push(summary(wait.await.unwrap().unwrap()));
         }
         let (reply, at, _) = replies[0].clone();
         assert!(replies.iter().all(|one| one.0 == reply && one.1 == at));
@@ -79,8 +79,10 @@ async fn key_of_a_running_batch_is_not_executed_again() {
         let member = leader.member.clone();
         let key = Some(IdempotencyKey::new("k").unwrap());
         tokio::spawn(async move {
-            let ask = Ask::Push("once".to_owned());
-            member.write_keyed(ask, key, Route::Here, 5 * SECOND).await
+            let request = ListRequest::Push("once".to_owned());
+            member
+                .write_keyed(request, key, Route::Here, 5 * SECOND)
+                .await
         })
     };
     let waiting: Vec<_> = (0..12).map(write).collect();
@@ -106,7 +108,7 @@ async fn retry_gets_the_original_reply_and_a_different_request_is_rejected() {
         cluster.nodes[1].send("b").await.unwrap();
         for node in &cluster.nodes {
             let retry = keyed(node, "k", "a").await.unwrap();
-            assert_eq!(told(retry), again(&first));
+            assert_eq!(summary(retry), again(&first));
             let other = keyed(node, "k", "other").await;
             assert_eq!(other.unwrap_err(), WriteError::KeyReused);
         }
@@ -127,7 +129,7 @@ async fn keys_survive_a_restart() {
         let machine = Arc::new(List::on(style, old.machine.durable_state()));
         cluster.start_on(1, machine, old.log).await;
         let retry = keyed(cluster.leader().await, "k", "a").await.unwrap();
-        assert_eq!(told(retry), again(&first));
+        assert_eq!(summary(retry), again(&first));
     }
 }
 
@@ -151,7 +153,11 @@ async fn an_expired_key_is_never_executed() {
             keyed(leader, &name, &name).await.unwrap();
         }
         let kept = known(leader, "first", Some(index), "first").await;
-        assert_eq!(told(kept.unwrap()), again(&first), "within its retention");
+        assert_eq!(
+            summary(kept.unwrap()),
+            again(&first),
+            "within its retention"
+        );
         for n in 2..6 {
             let name = n.to_string();
             keyed(leader, &name, &name).await.unwrap();
@@ -174,11 +180,11 @@ async fn retry_after_failover_is_executed_once() {
             let cluster = Cluster::form_with(3, style, Settings::default(), seed).await;
             let old = cluster.leader().await;
             cluster.agreed(0).await;
-            cluster.board.set_latency(Duration::from_millis(2));
+            cluster.network.set_latency(Duration::from_millis(2));
             // The old leader accepts the request directly and is then partitioned.
             let (lost, ()) = tokio::join!(keyed(old, "k", "once"), async {
                 tokio::time::sleep(Duration::from_millis(cut_after_ms)).await;
-                cluster.board.isolate(old.id);
+                cluster.network.isolate(old.id);
             });
             let via = cluster.nodes.iter().find(|node| node.id != old.id).unwrap();
             let retry = loop {
@@ -187,10 +193,10 @@ async fn retry_after_failover_is_executed_once() {
                     Err(error) => assert_ne!(error.retry(), Retry::Useless, "{error}"),
                 }
             };
-            cluster.board.heal();
+            cluster.network.heal();
             assert_eq!(cluster.agreed(1).await, ["once"]);
             if let Ok(first) = lost {
-                assert_eq!(told(retry), again(&first));
+                assert_eq!(summary(retry), again(&first));
             }
         }
     }
@@ -203,7 +209,7 @@ async fn batch(
 ) -> Vec<Result<Written<String>, WriteError>> {
     let write = |line: &&str| {
         (
-            Ask::Push((*line).to_owned()),
+            ListRequest::Push((*line).to_owned()),
             IdempotencyKey::new(line).unwrap(),
         )
     };

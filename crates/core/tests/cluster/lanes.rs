@@ -111,7 +111,7 @@ pub(crate) async fn three(
     lane: Lane,
     settings: Settings,
 ) -> (Cluster, Arc<Traffic>, u64, [u64; 2]) {
-    let mut cluster = Cluster::unformed(0, Style::Late, settings, 1).await;
+    let mut cluster = Cluster::unformed(0, Style::Statement, settings, 1).await;
     let traffic = Arc::new(Traffic {
         lane,
         sent: Mutex::default(),
@@ -121,7 +121,7 @@ pub(crate) async fn three(
     for id in 1..=3 {
         let traffic = traffic.clone();
         let watched = |transport| Watched { transport, traffic };
-        cluster.start_behind(id, watched).await;
+        cluster.start_with_transport(id, watched).await;
     }
     cluster.bootstrap(3).await;
     cluster.leader().await.push("a").await.unwrap();
@@ -159,11 +159,11 @@ async fn stalled_entries_cause_no_election() {
 async fn votes_do_not_wait_for_entries() {
     let (cluster, entries, leader, others) = three(Lane::Append, Settings::default()).await;
     entries.hold(&[1, 2, 3]);
-    cluster.board.isolate(node(leader));
+    cluster.network.isolate(node(leader));
     let leads = |id: &u64| cluster.node(*id).member.status().role == Role::Leader;
     until("elected", || others.iter().any(leads)).await;
     entries.hold(&[]);
-    cluster.board.heal();
+    cluster.network.heal();
     cluster.node(others[0]).send("b").await.unwrap();
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
 }
@@ -178,14 +178,14 @@ async fn replication_window_is_respected() {
         settings.in_flight_entries_max = 100;
         settings.gather_requests_max = 1;
         let (cluster, entries, leader, _) = three(Lane::Append, settings).await;
-        cluster.board.set_latency(Duration::from_millis(50));
+        cluster.network.set_latency(Duration::from_millis(50));
         let pushes = (0..100).map(|n| {
             let member = cluster.node(leader).member.clone();
             tokio::spawn(async move {
                 // Stagger the writes, so that they are not sent in one request.
                 tokio::time::sleep(Duration::from_millis(n)).await;
-                let ask = Ask::Push(n.to_string());
-                member.write(ask, Route::Here, 30 * SECOND).await
+                let request = ListRequest::Push(n.to_string());
+                member.write(request, Route::Here, 30 * SECOND).await
             })
         });
         for push in pushes.collect::<Vec<_>>() {
@@ -200,18 +200,18 @@ async fn replication_window_is_respected() {
 /// applied everything that the leader had committed.
 #[tokio::test(start_paused = true)]
 async fn lagging_follower_with_leader_contact_is_not_strictly_fresh() {
-    let (cluster, entries, leader, [behind, _]) = three(Lane::Append, Settings::default()).await;
+    let (cluster, entries, leader, [lagging, _]) = three(Lane::Append, Settings::default()).await;
     let fresh = async |freshness_strict| {
         let bound = ReadBound {
             freshness: Some(SECOND),
             freshness_strict,
             ..ReadBound::default()
         };
-        let member = &cluster.node(behind).member;
+        let member = &cluster.node(lagging).member;
         member.permit(ReadLevel::None, bound).await.map(drop)
     };
     assert_eq!((fresh(false).await, fresh(true).await), (Ok(()), Ok(())));
-    entries.hold(&[behind]);
+    entries.hold(&[lagging]);
     cluster.node(leader).push("b").await.unwrap();
     tokio::time::sleep(3 * SECOND).await;
     assert_eq!(

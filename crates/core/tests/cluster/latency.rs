@@ -4,13 +4,13 @@
 use super::*;
 use sqlrep_core::{Lane, Link, TransportError};
 
-struct Far {
+struct DelayedTransport {
     transport: ChannelTransport,
     round_trip: Duration,
 }
 
 #[async_trait]
-impl Transport for Far {
+impl Transport for DelayedTransport {
     async fn connect(
         &self,
         node: Option<NodeId>,
@@ -30,15 +30,15 @@ impl Transport for Far {
     }
 }
 
-async fn far_apart(round_trip: Duration, settings: Settings) -> Cluster {
-    let mut cluster = Cluster::unformed(0, Style::Late, settings, 1).await;
-    cluster.board.set_latency(round_trip / 2);
+async fn cluster_with_latency(round_trip: Duration, settings: Settings) -> Cluster {
+    let mut cluster = Cluster::unformed(0, Style::Statement, settings, 1).await;
+    cluster.network.set_latency(round_trip / 2);
     for id in 1..=3 {
-        let far = |transport| Far {
+        let far = |transport| DelayedTransport {
             transport,
             round_trip,
         };
-        cluster.start_behind(id, far).await;
+        cluster.start_with_transport(id, far).await;
     }
     cluster.bootstrap(3).await;
     cluster
@@ -60,8 +60,8 @@ async fn serves(cluster: &Cluster, limit: Duration) {
 
 /// Checks that an idle cluster, in which only heartbeats confirm the leader, serves linearizable
 /// and weak reads and keeps its leader.
-async fn idles_well(round_trip: Duration, settings: Settings) {
-    let cluster = far_apart(round_trip, settings).await;
+async fn assert_idle_cluster_serves(round_trip: Duration, settings: Settings) {
+    let cluster = cluster_with_latency(round_trip, settings).await;
     serves(&cluster, 10 * SECOND).await;
     let leader = cluster.leader().await;
     let term = leader.member.status().term;
@@ -83,10 +83,10 @@ const MS: Duration = Duration::from_millis(1);
 #[tokio::test(start_paused = true)]
 async fn default_profile_works_with_a_50_ms_round_trip() {
     for round_trip in [10, 20, 30, 40, 50] {
-        idles_well(round_trip * MS, Settings::default()).await;
+        assert_idle_cluster_serves(round_trip * MS, Settings::default()).await;
     }
     for round_trip in [10, 20] {
-        idles_well(round_trip * MS, Settings::fast()).await;
+        assert_idle_cluster_serves(round_trip * MS, Settings::fast()).await;
     }
 }
 
@@ -94,21 +94,21 @@ async fn default_profile_works_with_a_50_ms_round_trip() {
 #[tokio::test(start_paused = true)]
 async fn wide_profile_works_with_a_150_ms_round_trip() {
     for round_trip in [1, 50, 75, 100, 125, 150] {
-        idles_well(round_trip * MS, Settings::wide()).await;
+        assert_idle_cluster_serves(round_trip * MS, Settings::wide()).await;
     }
 }
 
 /// Failover also works with high latency, and writes resume.
 #[tokio::test(start_paused = true)]
 async fn failover_works_on_a_high_latency_network() {
-    let cluster = far_apart(100 * MS, Settings::wide()).await;
+    let cluster = cluster_with_latency(100 * MS, Settings::wide()).await;
     serves(&cluster, 10 * SECOND).await;
     let lost = cluster.leader().await.id;
-    cluster.board.isolate(lost);
+    cluster.network.isolate(lost);
     let other = cluster.nodes.iter().find(|node| node.id != lost).unwrap();
     let since = tokio::time::Instant::now();
     while other.send("on").await.is_err() {}
     assert!(since.elapsed() < 6 * SECOND, "{:?}", since.elapsed());
-    cluster.board.heal();
+    cluster.network.heal();
     cluster.agreed(1).await;
 }

@@ -2,12 +2,12 @@
 //! apply, and speculative execution on the leader with fencing by predecessor. It asserts that its
 //! caller follows the trait contracts.
 
-use crate::list_snapshot::{Flaws, Sink, Source};
+use crate::list_snapshot::{Faults, Sink, Source};
 use bytes::Bytes;
 use sqlrep_core::{
-    Applied, CheckpointStep, Closing, Committed, EntryEnd, EntryId, Epoch, EpochEnd, EpochId,
-    Interactive, Interrupt, LogIndex, MachineError, Mismatch, Retry, Sealed, StateMachine, Step,
-    Stepped, Which, WriteError,
+    Applied, AppliedState, CheckpointStep, CommitStep, Committed, EntryId, Epoch, EpochEnd,
+    EpochId, Interactive, Interrupt, LogIndex, MachineError, Mismatch, Retry, Sealed, SnapshotKind,
+    StateMachine, Step, StepOutcome, WriteError,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -20,10 +20,10 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Style {
     /// The log carries requests, which every node executes (as in statement mode).
-    Late,
+    Statement,
     /// The leader executes requests, and the log carries results with their predecessor (as in page
     /// mode).
-    Ahead,
+    Page,
 }
 
 /// Identifies an accepted set: term, epoch, sequence number.
@@ -33,7 +33,7 @@ pub(crate) type Tail = (u64, u64, u64);
 pub(crate) struct State {
     pub(crate) lines: Vec<String>,
     pub(crate) tail: Tail,
-    pub(crate) end: EntryEnd,
+    pub(crate) end: AppliedState,
 }
 
 #[derive(Default)]
@@ -78,13 +78,13 @@ pub(crate) struct List {
     /// Number of snapshots installed.
     pub(crate) installs: AtomicU64,
     /// Makes the next command fail as a whole with an internal error.
-    pub(crate) fails_inside: AtomicBool,
+    pub(crate) internal_error: AtomicBool,
     /// The mismatch to report after the next applied entry.
     pub(crate) mismatch: Mutex<Option<Mismatch>>,
     /// Whether verification finds corruption.
     pub(crate) damaged: AtomicBool,
     /// Faults to inject into incoming snapshots.
-    pub(crate) flaws: Arc<Flaws>,
+    pub(crate) faults: Arc<Faults>,
     pub(crate) engine: AtomicU64,
     /// Maximum number of lines in one command. A larger set is split.
     pub(crate) part_lines_max: AtomicU64,
@@ -125,10 +125,10 @@ impl List {
             steps: AtomicU64::new(0),
             checkpoint_fails: Mutex::new(None),
             installs: AtomicU64::new(0),
-            fails_inside: AtomicBool::new(false),
+            internal_error: AtomicBool::new(false),
             mismatch: Mutex::new(None),
             damaged: AtomicBool::new(false),
-            flaws: Arc::default(),
+            faults: Arc::default(),
             engine: AtomicU64::new(0),
             part_lines_max: AtomicU64::new(u64::MAX),
             parts: Arc::default(),
@@ -174,7 +174,7 @@ pub(crate) fn error(what: &str, retry: Retry) -> MachineError {
 
 /// A client request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Ask {
+pub(crate) enum ListRequest {
     /// Appends a line. The reply is the number of lines.
     Push(String),
     /// Returns the lines as the leader's writer sees them.
@@ -219,37 +219,41 @@ impl ListEpoch {
 const PARTS_AHEAD_MAX: u64 = 3;
 
 impl Epoch for ListEpoch {
-    type Request = Ask;
+    type Request = ListRequest;
     type Reply = String;
 
-    fn run(&mut self, request: Ask) -> Step<String> {
+    fn run(&mut self, request: ListRequest) -> Step<String> {
         assert_eq!(self.own, None, "no request may run during a transaction");
         if self.stopped.load(Ordering::Acquire) {
             return Step::Refused(WriteError::NotDone);
         }
         match request {
-            Ask::Push(line) if line.contains('\n') => Step::Refused(WriteError::Unsupported {
-                what: "a line must not contain a line break".to_owned(),
-            }),
-            Ask::Push(line) => {
+            ListRequest::Push(line) if line.contains('\n') => {
+                Step::Refused(WriteError::Unsupported {
+                    what: "a line must not contain a line break".to_owned(),
+                })
+            }
+            ListRequest::Push(line) => {
                 self.waiting.push(line.clone());
                 self.ahead.push(line);
                 match self.style {
-                    Style::Late => Step::Encoded,
-                    Style::Ahead => Step::Executed {
+                    Style::Statement => Step::Encoded,
+                    Style::Page => Step::Executed {
                         reply: self.ahead.len().to_string(),
                         key_reply: Some(self.ahead.len().to_string().into()),
                     },
                 }
             }
-            Ask::Show => Step::Answered(self.ahead.join(",")),
+            ListRequest::Show => Step::Answered(self.ahead.join(",")),
         }
     }
 
-    fn interactive(&mut self) -> Option<&mut dyn Interactive<Request = Ask, Reply = String>> {
+    fn interactive(
+        &mut self,
+    ) -> Option<&mut dyn Interactive<Request = ListRequest, Reply = String>> {
         match self.style {
-            Style::Late => None,
-            Style::Ahead => Some(self),
+            Style::Statement => None,
+            Style::Page => Some(self),
         }
     }
 
@@ -262,7 +266,7 @@ impl Epoch for ListEpoch {
         let own = (self.id.term.0, self.id.epoch, self.sealed);
         let (before, lines) = (self.tail, std::mem::take(&mut self.waiting));
         self.tail = own;
-        let head = format!(
+        let header = format!(
             "{} {} {} {} {} {}",
             before.0, before.1, before.2, own.0, own.1, own.2
         );
@@ -270,7 +274,7 @@ impl Epoch for ListEpoch {
             self.left.is_empty(),
             "no set may be sealed between the parts of another"
         );
-        let part = |lines: &[String]| format!("{head}\n{}", lines.join("\n"));
+        let part = |lines: &[String]| format!("{header}\n{}", lines.join("\n"));
         self.left = lines.chunks(self.part_lines_max).map(part).collect();
         self.made_before = self.parts.made.load(Ordering::Acquire);
         self.part()
@@ -289,7 +293,7 @@ impl Epoch for ListEpoch {
 /// A reply is the number of lines, or the lines themselves. The version of a state is its number of
 /// lines. An empty line cannot be committed, and the line `end` aborts the transaction.
 impl Interactive for ListEpoch {
-    type Request = Ask;
+    type Request = ListRequest;
     type Reply = String;
 
     fn begin(&mut self, base: Option<u64>) -> Result<Arc<dyn Interrupt>, WriteError> {
@@ -304,36 +308,36 @@ impl Interactive for ListEpoch {
         Ok(Arc::new(Stop(Arc::default())))
     }
 
-    fn step(&mut self, request: Ask) -> Result<Stepped<String>, WriteError> {
+    fn step(&mut self, request: ListRequest) -> Result<StepOutcome<String>, WriteError> {
         let own = self.own.as_mut().ok_or(WriteError::NotDone)?;
         let reply = match request {
-            Ask::Push(line) => {
+            ListRequest::Push(line) => {
                 own.push(line);
                 (self.ahead.len() + own.len()).to_string()
             }
-            Ask::Show => [&self.ahead[..], &own[..]].concat().join(","),
+            ListRequest::Show => [&self.ahead[..], &own[..]].concat().join(","),
         };
         let open = own.last().is_none_or(|line| line != "end");
         if !open {
             self.own = None;
         }
-        Ok(Stepped { reply, open })
+        Ok(StepOutcome { reply, open })
     }
 
-    fn commit(&mut self) -> Closing<String> {
+    fn commit(&mut self) -> CommitStep<String> {
         let Some(own) = self.own.take() else {
-            return Closing::Over(Step::Refused(WriteError::NotDone));
+            return CommitStep::Over(Step::Refused(WriteError::NotDone));
         };
         if own.iter().any(String::is_empty) {
             self.own = Some(own);
-            return Closing::Open("an empty line".to_owned());
+            return CommitStep::Open("an empty line".to_owned());
         }
         let nothing = own.is_empty();
         self.ahead.extend(own.clone());
         self.waiting.extend(own);
         let reply = self.ahead.len().to_string();
         let key_reply = None;
-        Closing::Over(match nothing {
+        CommitStep::Over(match nothing {
             true => Step::Answered(reply),
             false => Step::Executed { reply, key_reply },
         })
@@ -361,10 +365,13 @@ impl Interrupt for Stop {
 
 fn parse(body: &[u8]) -> (u64, Tail, Tail, Vec<String>) {
     let text = std::str::from_utf8(body).unwrap();
-    let (head, lines) = text.split_once('\n').unwrap();
-    let numbers: Vec<u64> = head.split(' ').map(|word| word.parse().unwrap()).collect();
+    let (header, lines) = text.split_once('\n').unwrap();
+    let numbers: Vec<u64> = header
+        .split(' ')
+        .map(|word| word.parse().unwrap())
+        .collect();
     let &[parts_left, a, b, c, d, e, f] = &numbers[..] else {
-        panic!("{head}")
+        panic!("{header}")
     };
     let lines = lines.split('\n').map(str::to_owned).collect();
     (parts_left, (a, b, c), (d, e, f), lines)
@@ -387,24 +394,24 @@ impl List {
 }
 
 impl StateMachine for List {
-    type Request = Ask;
+    type Request = ListRequest;
     type Reply = String;
     type Epoch = ListEpoch;
     type Source = Source;
     type Sink = Sink;
 
-    fn encode_request(&self, request: &Ask) -> Bytes {
+    fn encode_request(&self, request: &ListRequest) -> Bytes {
         match request {
-            Ask::Push(line) => format!("+{line}").into(),
-            Ask::Show => Bytes::from_static(b"?"),
+            ListRequest::Push(line) => format!("+{line}").into(),
+            ListRequest::Show => Bytes::from_static(b"?"),
         }
     }
 
-    fn decode_request(&self, bytes: &[u8]) -> Result<Ask, MachineError> {
+    fn decode_request(&self, bytes: &[u8]) -> Result<ListRequest, MachineError> {
         let text = std::str::from_utf8(bytes).map_err(|e| MachineError::new(e, Retry::Useless))?;
         match text.strip_prefix('+') {
-            Some(line) => Ok(Ask::Push(line.to_owned())),
-            None if text == "?" => Ok(Ask::Show),
+            Some(line) => Ok(ListRequest::Push(line.to_owned())),
+            None if text == "?" => Ok(ListRequest::Show),
             None => Err(error("invalid request", Retry::Useless)),
         }
     }
@@ -456,11 +463,11 @@ impl StateMachine for List {
         let (parts_left, before, own, new) = parse(command.body);
         let mut lines = inner.applied.lines.clone();
         match self.style {
-            Style::Late => {
+            Style::Statement => {
                 let mut replies = Vec::new();
-                let refused = self.fails_inside.load(Ordering::Acquire);
-                for (place, line) in new.into_iter().enumerate() {
-                    let skipped = refused || command.skip.get(place).is_some_and(|skip| *skip);
+                let refused = self.internal_error.load(Ordering::Acquire);
+                for (position, line) in new.into_iter().enumerate() {
+                    let skipped = refused || command.skip.get(position).is_some_and(|skip| *skip);
                     if !skipped {
                         lines.push(line);
                     }
@@ -470,7 +477,7 @@ impl StateMachine for List {
                 Ok(Applied::Replies(replies))
             }
             // This decision depends only on the log (safety rule 22: page set order).
-            Style::Ahead if before == inner.applied.tail || own.2 == 1 => {
+            Style::Page if before == inner.applied.tail || own.2 == 1 => {
                 if inner.staged.0 != own {
                     inner.staged = (own, Vec::new());
                 }
@@ -483,11 +490,11 @@ impl StateMachine for List {
                 inner.next = Some((lines, own));
                 Ok(Applied::Accepted)
             }
-            Style::Ahead => Ok(Applied::Refused),
+            Style::Page => Ok(Applied::Refused),
         }
     }
 
-    fn finish(&self, end: EntryEnd) -> Result<(), MachineError> {
+    fn finish(&self, end: AppliedState) -> Result<(), MachineError> {
         let mut inner = lock(&self.inner);
         assert!(
             end.id > inner.applied.end.id,
@@ -505,11 +512,11 @@ impl StateMachine for List {
         Ok(())
     }
 
-    fn applied(&self) -> EntryEnd {
+    fn applied(&self) -> AppliedState {
         lock(&self.inner).applied.end.clone()
     }
 
-    fn durable(&self) -> EntryEnd {
+    fn durable(&self) -> AppliedState {
         lock(&self.inner).durable.end.clone()
     }
 
@@ -534,11 +541,11 @@ impl StateMachine for List {
         Ok(CheckpointStep::Done(inner.durable.end.clone()))
     }
 
-    fn snapshot(&self, which: Which) -> Result<Option<Source>, MachineError> {
+    fn snapshot(&self, kind: SnapshotKind) -> Result<Option<Source>, MachineError> {
         let inner = lock(&self.inner);
-        let state = match which {
-            Which::Durable => &inner.durable,
-            Which::Newest => inner.anchor(),
+        let state = match kind {
+            SnapshotKind::Durable => &inner.durable,
+            SnapshotKind::Newest => inner.anchor(),
         };
         if state.end.id.is_none() {
             return Ok(None);
@@ -546,9 +553,9 @@ impl StateMachine for List {
         Ok(Some(Source::of(state)))
     }
 
-    fn receive(&self, end: EntryEnd) -> Result<Sink, MachineError> {
+    fn receive(&self, end: AppliedState) -> Result<Sink, MachineError> {
         let own = self.lines();
-        Ok(Sink::new(end, own, self.flaws.clone()))
+        Ok(Sink::new(end, own, self.faults.clone()))
     }
 
     fn stage(&self, staged: bool) {
@@ -591,7 +598,7 @@ impl StateMachine for List {
     }
 
     fn unforeseen(&self) -> Option<String> {
-        let failed = self.fails_inside.swap(false, Ordering::AcqRel);
+        let failed = self.internal_error.swap(false, Ordering::AcqRel);
         failed.then(|| "a panic".to_owned())
     }
 

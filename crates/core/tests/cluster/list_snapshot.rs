@@ -3,7 +3,7 @@
 use crate::list::{State, Tail, error};
 use bytes::Bytes;
 use sqlrep_core::{
-    EntryEnd, KeyTable, MachineError, Retry, SnapshotSink, SnapshotSource, TableChunks,
+    AppliedState, KeyTable, MachineError, Retry, SnapshotSink, SnapshotSource, TableChunks,
 };
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 const OFFER_LINES: usize = 4;
 
 /// Number of chunks before the first line.
-const HEADS: usize = 2;
+const HEADER_CHUNKS: usize = 2;
 
 /// Faults to inject into incoming snapshots.
 #[derive(Default)]
-pub(crate) struct Flaws {
+pub(crate) struct Faults {
     /// Makes the next verification of received data fail.
-    pub(crate) rots: AtomicBool,
+    pub(crate) fails_verification: AtomicBool,
     /// Makes the next use of an offered line fail.
-    pub(crate) forgets: AtomicBool,
+    pub(crate) loses_offered_line: AtomicBool,
     /// Makes all offers invalid.
-    pub(crate) lies: AtomicBool,
+    pub(crate) sends_invalid_offers: AtomicBool,
 }
 
 fn hash(line: &[u8]) -> u64 {
@@ -35,7 +35,7 @@ fn hash(line: &[u8]) -> u64 {
 /// An outgoing snapshot: the keys, the tail, and then one chunk per line. The chunk is empty for a
 /// line that the receiver has.
 pub(crate) struct Source {
-    end: EntryEnd,
+    end: AppliedState,
     chunks: Vec<Bytes>,
     next: usize,
     /// The hashes that the receiver has offered, starting with the first line.
@@ -61,14 +61,14 @@ impl Source {
 }
 
 impl SnapshotSource for Source {
-    fn end(&self) -> EntryEnd {
+    fn end(&self) -> AppliedState {
         self.end.clone()
     }
 
     fn next(&mut self) -> Result<Option<Bytes>, MachineError> {
-        let (place, line) = (self.next, self.next.checked_sub(HEADS));
+        let (position, line) = (self.next, self.next.checked_sub(HEADER_CHUNKS));
         self.next += 1;
-        let chunk = self.chunks.get(place).cloned();
+        let chunk = self.chunks.get(position).cloned();
         let offered = line.and_then(|line| self.offered.get(line));
         if let (Some(chunk), Some(offered)) = (&chunk, offered)
             && *offered == hash(chunk)
@@ -104,7 +104,9 @@ impl SnapshotSource for Source {
     }
 
     fn awaits_offer(&self) -> bool {
-        self.more && self.next >= self.offered.len() + HEADS && self.next < self.chunks.len()
+        self.more
+            && self.next >= self.offered.len() + HEADER_CHUNKS
+            && self.next < self.chunks.len()
     }
 
     fn spared_pages(&self) -> u64 {
@@ -123,7 +125,7 @@ fn keys_of(bytes: Bytes) -> KeyTable {
 
 /// A snapshot being received.
 pub(crate) struct Sink {
-    end: EntryEnd,
+    end: AppliedState,
     has_keys: bool,
     tail: Option<Tail>,
     lines: Vec<String>,
@@ -132,13 +134,13 @@ pub(crate) struct Sink {
     own: Vec<String>,
     /// Number of lines offered so far, or `None` once there are no more.
     offered: Option<usize>,
-    flaws: Arc<Flaws>,
+    faults: Arc<Faults>,
     /// Whether the state was loaded through the log, in which case the live state's tail is kept.
     pub(crate) is_loaded: bool,
 }
 
 impl Sink {
-    pub(crate) fn new(end: EntryEnd, own: Vec<String>, flaws: Arc<Flaws>) -> Self {
+    pub(crate) fn new(end: AppliedState, own: Vec<String>, faults: Arc<Faults>) -> Self {
         Self {
             end,
             has_keys: false,
@@ -147,7 +149,7 @@ impl Sink {
             complete: false,
             own,
             offered: Some(0),
-            flaws,
+            faults,
             is_loaded: false,
         }
     }
@@ -166,7 +168,7 @@ impl Sink {
 
     /// Returns the next line from the local data.
     fn own_line(&self) -> Result<String, MachineError> {
-        if self.flaws.forgets.swap(false, Ordering::AcqRel) {
+        if self.faults.loses_offered_line.swap(false, Ordering::AcqRel) {
             return Err(error("an offered line is missing", Retry::Safe));
         }
         Ok(self.own[self.lines.len()].clone())
@@ -174,7 +176,7 @@ impl Sink {
 }
 
 impl SnapshotSink for Sink {
-    fn end(&self) -> EntryEnd {
+    fn end(&self) -> AppliedState {
         self.end.clone()
     }
 
@@ -197,7 +199,7 @@ impl SnapshotSink for Sink {
         Ok(())
     }
 
-    fn becomes(&mut self, end: EntryEnd) -> Result<(), MachineError> {
+    fn becomes(&mut self, end: AppliedState) -> Result<(), MachineError> {
         if self.tail.is_none() {
             return Err(error("its tail is missing", Retry::Useless));
         }
@@ -206,7 +208,7 @@ impl SnapshotSink for Sink {
     }
 
     fn offer(&mut self) -> Option<Bytes> {
-        if self.flaws.lies.load(Ordering::Acquire) {
+        if self.faults.sends_invalid_offers.load(Ordering::Acquire) {
             return Some(Bytes::from_static(b"nonsense?"));
         }
         let first = self.offered?.max(self.lines.len());
@@ -227,14 +229,14 @@ impl SnapshotSink for Sink {
     }
 
     fn inherit(&mut self, abandoned: Self) {
-        let came = abandoned.lines.len();
-        let own = self.own.drain(..).skip(came).collect();
+        let received = abandoned.lines.len();
+        let own = self.own.drain(..).skip(received).collect();
         self.own = [abandoned.lines, own].concat();
     }
 
     fn verify(&mut self) -> Result<(), MachineError> {
         self.offered = Some(0);
-        if self.flaws.rots.swap(false, Ordering::AcqRel) {
+        if self.faults.fails_verification.swap(false, Ordering::AcqRel) {
             return Err(error("the received data is damaged", Retry::Useless));
         }
         Ok(())

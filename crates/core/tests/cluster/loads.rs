@@ -25,14 +25,14 @@ impl Node {
 
 #[tokio::test(start_paused = true)]
 async fn load_replaces_the_state_of_all_members() {
-    for style in [Style::Late, Style::Ahead] {
+    for style in [Style::Statement, Style::Page] {
         let cluster = Cluster::form(3, style).await;
         let leader = cluster.leader().await;
         let key = || IdempotencyKey::new("before").unwrap();
         let keyed = || {
-            let ask = Ask::Push("a".to_owned());
+            let request = ListRequest::Push("a".to_owned());
             let member = &leader.member;
-            member.write_keyed(ask, Some(key()), Route::Here, 5 * SECOND)
+            member.write_keyed(request, Some(key()), Route::Here, 5 * SECOND)
         };
         let first = keyed().await.unwrap();
         let chunks = chunks(&["x", "y", "z"]);
@@ -58,7 +58,7 @@ async fn load_replaces_the_state_of_all_members() {
 
 #[tokio::test(start_paused = true)]
 async fn load_continues_on_a_new_leader() {
-    for style in [Style::Late, Style::Ahead] {
+    for style in [Style::Statement, Style::Page] {
         let cluster = Cluster::form(3, style).await;
         let old = cluster.leader().await;
         let chunks = chunks(&["x", "y"]);
@@ -83,7 +83,7 @@ async fn load_continues_on_a_new_leader() {
 /// A node that restarts or joins during a load still gets all parts.
 #[tokio::test(start_paused = true)]
 async fn nodes_that_restart_or_join_during_a_load_miss_no_part() {
-    for style in [Style::Late, Style::Ahead] {
+    for style in [Style::Statement, Style::Page] {
         let mut cluster = Cluster::form(3, style).await;
         cluster.leader().await.push("a").await.unwrap();
         let chunks = chunks(&["x", "y"]);
@@ -114,7 +114,7 @@ async fn nodes_that_restart_or_join_during_a_load_miss_no_part() {
 
 #[tokio::test(start_paused = true)]
 async fn incomplete_load_changes_nothing() {
-    let cluster = Cluster::form(3, Style::Ahead).await;
+    let cluster = Cluster::form(3, Style::Page).await;
     let leader = cluster.leader().await;
     leader.push("a").await.unwrap();
     let chunks = chunks(&["x", "y"]);
@@ -142,7 +142,7 @@ async fn incomplete_load_changes_nothing() {
 /// A load that was derived from a base state fails if that state has changed.
 #[tokio::test(start_paused = true)]
 async fn load_conflicts_with_a_write_after_its_base() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let leader = cluster.leader().await;
     let at = leader.push("a").await.unwrap().at;
     let base = leader.machine.checksum_at(at.index);
@@ -160,7 +160,7 @@ async fn load_conflicts_with_a_write_after_its_base() {
 /// A staged load blocks newer checkpoints until it is abandoned.
 #[tokio::test(start_paused = true)]
 async fn stalled_load_is_abandoned() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let leader = cluster.leader().await;
     leader.load_part(1, &chunks(&["x"])).await.unwrap();
     let at = leader.push("a").await.unwrap().at;
@@ -175,7 +175,7 @@ async fn stalled_load_is_abandoned() {
 /// A full disk may strike all members at once, so they must recover without each other's help.
 #[tokio::test(start_paused = true)]
 async fn members_stage_a_load_again_after_a_transient_failure() {
-    for style in [Style::Late, Style::Ahead] {
+    for style in [Style::Statement, Style::Page] {
         let cluster = Cluster::form(3, style).await;
         let leader = cluster.leader().await;
         let chunks = chunks(&["x", "y", "z"]);

@@ -6,6 +6,7 @@ mod bootstrap;
 mod checkpoint;
 mod disk_full;
 mod divergence;
+mod examples;
 mod faulty_log;
 mod forward;
 mod genesis;
@@ -37,9 +38,9 @@ mod writes;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use faulty_log::WatchedLog;
-use list::{Ask, List, Style};
-use sqlrep_core::memory::{ChannelTransport, MemoryLog, RuntimeTimer, Switchboard};
+use faulty_log::FaultyLog;
+use list::{List, ListRequest, Style};
+use sqlrep_core::memory::{ChannelTransport, MemoryLog, MemoryNetwork, RuntimeTimer};
 use sqlrep_core::{
     ClusterId, DirectoryId, Genesis, IdempotencyKey, KeyLimits, LogIndex, Member, MemberError,
     NodeId, Parts, Peer, PeerService, ReadBound, ReadError, ReadLevel, Retry, Route, Settings,
@@ -58,16 +59,16 @@ pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
 /// Echoes each request with the caller and the receiver. A request that starts with "slow" takes
 /// ten seconds.
-struct Whispers(NodeId);
+struct EchoService(NodeId);
 
 #[async_trait]
-impl PeerService for Whispers {
-    async fn call(&self, from: NodeId, ask: Bytes) -> Bytes {
-        let ask = String::from_utf8_lossy(&ask);
-        if ask.starts_with("slow") {
+impl PeerService for EchoService {
+    async fn call(&self, from: NodeId, request: Bytes) -> Bytes {
+        let request = String::from_utf8_lossy(&request);
+        if request.starts_with("slow") {
             tokio::time::sleep(10 * SECOND).await;
         }
-        format!("{from} calls {}: {ask}", self.0).into()
+        format!("{from} calls {}: {request}", self.0).into()
     }
 }
 
@@ -80,13 +81,13 @@ pub(crate) struct Node {
 }
 
 pub(crate) struct Cluster {
-    pub(crate) board: Switchboard,
+    pub(crate) network: MemoryNetwork,
     pub(crate) settings: Settings,
     pub(crate) keys: KeyLimits,
     pub(crate) style: Style,
     pub(crate) seed: u64,
     /// The duration of each writer job. With `None`, jobs run inline, as on all other workers.
-    pub(crate) writer_takes: Option<Duration>,
+    pub(crate) writer_delay: Option<Duration>,
     pub(crate) nodes: Vec<Node>,
 }
 
@@ -105,12 +106,12 @@ impl Cluster {
     /// Starts `size` members without a cluster.
     pub(crate) async fn unformed(size: u64, style: Style, settings: Settings, seed: u64) -> Self {
         let mut cluster = Self {
-            board: Switchboard::default(),
+            network: MemoryNetwork::default(),
             settings,
             keys: KeyLimits::default(),
             style,
             seed,
-            writer_takes: None,
+            writer_delay: None,
             nodes: Vec::new(),
         };
         for id in 1..=size {
@@ -129,7 +130,7 @@ impl Cluster {
     pub(crate) fn peer(id: u64) -> Peer {
         Peer {
             directory: DirectoryId(id),
-            ..Switchboard::peer(node(id))
+            ..MemoryNetwork::peer(node(id))
         }
     }
 
@@ -158,7 +159,7 @@ impl Cluster {
     }
 
     /// Starts a new, empty member whose transport is wrapped by `wrap`.
-    pub(crate) async fn start_behind<T: Transport + 'static>(
+    pub(crate) async fn start_with_transport<T: Transport + 'static>(
         &mut self,
         id: u64,
         wrap: impl FnOnce(ChannelTransport) -> T,
@@ -166,7 +167,7 @@ impl Cluster {
         let (machine, log) = (Arc::new(List::new(self.style)), MemoryLog::default());
         let mut parts = self.parts(id, machine, log.clone());
         // Attaching the node again replaces its previous endpoint.
-        parts.transport = Arc::new(wrap(self.board.plug(node(id))));
+        parts.transport = Arc::new(wrap(self.network.plug(node(id))));
         self.start_parts(parts, log).await;
     }
 
@@ -176,8 +177,8 @@ impl Cluster {
             directory: DirectoryId(id),
             machine,
             log: Arc::new(log),
-            transport: Arc::new(self.board.plug(node(id))),
-            service: Arc::new(Whispers(node(id))),
+            transport: Arc::new(self.network.plug(node(id))),
+            service: Arc::new(EchoService(node(id))),
             genesis: Some(Genesis {
                 cluster: ClusterId(1000 + id),
                 settings: format!("of {id}").into(),
@@ -189,7 +190,7 @@ impl Cluster {
     }
 
     fn env(&self, seed: u64) -> Env {
-        match self.writer_takes {
+        match self.writer_delay {
             None => Env::inline(seed),
             Some(takes) => {
                 Env::simulated(seed, RuntimeTimer::begin(), move |worker| match worker {
@@ -201,7 +202,7 @@ impl Cluster {
     }
 
     /// Starts a member on `log`. The node's own `log` field is then an unused placeholder.
-    pub(crate) async fn start_watched(&mut self, id: u64, log: &WatchedLog) {
+    pub(crate) async fn start_with_log(&mut self, id: u64, log: &FaultyLog) {
         let machine = Arc::new(List::new(self.style));
         let parts = Parts {
             log: Arc::new(log.clone()),
@@ -211,7 +212,7 @@ impl Cluster {
     }
 
     /// Starts a member without a genesis.
-    pub(crate) async fn start_nameless(&self, id: u64) -> Member<List> {
+    pub(crate) async fn start_without_genesis(&self, id: u64) -> Member<List> {
         let machine = Arc::new(List::new(self.style));
         let parts = Parts {
             genesis: None,
@@ -262,18 +263,20 @@ impl Cluster {
 
 impl Node {
     pub(crate) async fn push(&self, line: &str) -> Result<Written<String>, WriteError> {
-        let ask = Ask::Push(line.to_owned());
-        self.member.write(ask, Route::Here, 5 * SECOND).await
+        let request = ListRequest::Push(line.to_owned());
+        self.member.write(request, Route::Here, 5 * SECOND).await
     }
 
     /// Like `push`, but forwards the write to the leader.
     pub(crate) async fn send(&self, line: &str) -> Result<Written<String>, WriteError> {
-        let ask = Ask::Push(line.to_owned());
-        self.member.write(ask, Route::Forward, 5 * SECOND).await
+        let request = ListRequest::Push(line.to_owned());
+        self.member.write(request, Route::Forward, 5 * SECOND).await
     }
 
     pub(crate) async fn show(&self) -> Result<Written<String>, WriteError> {
-        self.member.write(Ask::Show, Route::Here, 5 * SECOND).await
+        self.member
+            .write(ListRequest::Show, Route::Here, 5 * SECOND)
+            .await
     }
 }
 

@@ -5,14 +5,14 @@ use sqlrep_core::{MemberError, Role};
 
 impl Cluster {
     /// Creates a cluster without members.
-    pub(crate) fn of_nobody() -> Self {
+    pub(crate) fn empty() -> Self {
         Self {
-            board: Switchboard::default(),
+            network: MemoryNetwork::default(),
             keys: KeyLimits::default(),
             settings: Settings::default(),
-            style: Style::Late,
+            style: Style::Statement,
             seed: 1,
-            writer_takes: None,
+            writer_delay: None,
             nodes: Vec::new(),
         }
     }
@@ -27,7 +27,7 @@ impl Cluster {
     ) -> &Node {
         let mut parts = self.parts(id, machine.clone(), log.clone());
         parts.directory = peer.directory;
-        parts.transport = Arc::new(self.board.plug_at(node(id), peer));
+        parts.transport = Arc::new(self.network.plug_at(node(id), peer));
         parts.env = Env::inline(self.seed * 1_000_003 + peer.directory.0);
         parts.genesis = Some(Genesis {
             cluster: ClusterId(peer.directory.0),
@@ -98,7 +98,7 @@ fn voters(node: &Node) -> Vec<u64> {
     voters.map(|(id, _)| id.get()).collect()
 }
 
-fn refused(outcome: Result<(), MemberError>, part: &str) {
+fn assert_rejected(outcome: Result<(), MemberError>, part: &str) {
     let error = outcome.unwrap_err();
     assert!(matches!(error, MemberError::Refused { .. }), "{error}");
     assert!(error.to_string().contains(part), "{error}");
@@ -107,15 +107,15 @@ fn refused(outcome: Result<(), MemberError>, part: &str) {
 #[tokio::test(start_paused = true)]
 async fn a_node_joins_through_any_member() {
     for through_leader in [true, false] {
-        let mut cluster = Cluster::form(3, Style::Late).await;
+        let mut cluster = Cluster::form(3, Style::Statement).await;
         cluster.start(4).await;
         let leader = cluster.leader().await;
         leader.push("a").await.unwrap();
-        let asked = match through_leader {
+        let receiver = match through_leader {
             true => leader,
             false => cluster.followers(leader.id)[0],
         };
-        let join = asked
+        let join = receiver
             .member
             .join(node(4), Cluster::peer(4), true, 30 * SECOND);
         join.await.unwrap();
@@ -127,7 +127,7 @@ async fn a_node_joins_through_any_member() {
 
 #[tokio::test(start_paused = true)]
 async fn a_learner_has_no_vote_until_it_is_promoted() {
-    let mut cluster = Cluster::form(1, Style::Late).await;
+    let mut cluster = Cluster::form(1, Style::Statement).await;
     cluster.start(2).await;
     let leader = cluster.leader().await;
     leader.push("a").await.unwrap();
@@ -141,7 +141,7 @@ async fn a_learner_has_no_vote_until_it_is_promoted() {
     assert_eq!((ids(leader), voters(leader)), (vec![1, 2], vec![1]));
     assert_eq!(cluster.agreed(1).await, ["a"]);
     assert_eq!(cluster.node(2).member.status().role, Role::Learner);
-    refused(
+    assert_rejected(
         leader.member.transfer(Some(node(2)), SECOND).await,
         "not a voter",
     );
@@ -152,7 +152,7 @@ async fn a_learner_has_no_vote_until_it_is_promoted() {
 
 #[tokio::test(start_paused = true)]
 async fn concurrent_changes_are_serialized() {
-    let mut cluster = Cluster::form(3, Style::Late).await;
+    let mut cluster = Cluster::form(3, Style::Statement).await;
     cluster.start(4).await;
     cluster.start(5).await;
     let leader = cluster.leader().await.id;
@@ -174,7 +174,7 @@ async fn concurrent_changes_are_serialized() {
 
 #[tokio::test(start_paused = true)]
 async fn joiner_that_never_catches_up_blocks_no_other_change() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let leader = cluster.leader().await;
     let others = cluster.followers(leader.id);
     let (joined, removed) = tokio::join!(
@@ -202,7 +202,7 @@ async fn joiner_that_never_catches_up_blocks_no_other_change() {
 
 #[tokio::test(start_paused = true)]
 async fn removed_follower_reports_its_removal_and_causes_no_election() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let leader = cluster.leader().await;
     let gone = cluster.followers(leader.id)[0];
     leader.member.remove(gone.id, 30 * SECOND).await.unwrap();
@@ -223,14 +223,14 @@ async fn removed_follower_reports_its_removal_and_causes_no_election() {
 /// Rule 20: a leader that is being removed transfers leadership first.
 #[tokio::test(start_paused = true)]
 async fn removed_leader_transfers_leadership_first() {
-    for asks_itself in [true, false] {
-        let cluster = Cluster::form(3, Style::Late).await;
+    for via_leader in [true, false] {
+        let cluster = Cluster::form(3, Style::Statement).await;
         let old = cluster.leader().await;
-        let asked = match asks_itself {
+        let receiver = match via_leader {
             true => old,
             false => cluster.followers(old.id)[0],
         };
-        asked.member.remove(old.id, 30 * SECOND).await.unwrap();
+        receiver.member.remove(old.id, 30 * SECOND).await.unwrap();
         let rest = cluster.followers(old.id);
         until("a remaining member is the leader", || {
             rest.iter()
@@ -248,21 +248,21 @@ async fn removed_leader_transfers_leadership_first() {
 
 #[tokio::test(start_paused = true)]
 async fn removal_preserves_the_last_voter_and_a_quorum() {
-    let single = Cluster::form(1, Style::Late).await;
+    let single = Cluster::form(1, Style::Statement).await;
     let leader = single.leader().await;
-    refused(
+    assert_rejected(
         leader.member.remove(node(1), 10 * SECOND).await,
         "last voter",
     );
     leader.push("a").await.unwrap();
 
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let leader = cluster.leader().await;
     let others = cluster.followers(leader.id);
     others[0].member.stop().await;
     tokio::time::sleep(2 * SECOND).await;
     let remove = |id| leader.member.remove(id, 10 * SECOND);
-    refused(remove(others[1].id).await, "1 of 2 voters");
+    assert_rejected(remove(others[1].id).await, "1 of 2 voters");
     leader.push("a").await.unwrap();
     remove(others[0].id).await.unwrap();
     remove(others[1].id).await.unwrap();
@@ -273,7 +273,7 @@ async fn removal_preserves_the_last_voter_and_a_quorum() {
 #[tokio::test(start_paused = true)]
 async fn a_member_that_moved_is_found_again() {
     for size in [2, 3] {
-        let mut cluster = Cluster::form(size, Style::Late).await;
+        let mut cluster = Cluster::form(size, Style::Statement).await;
         cluster.leader().await.push("a").await.unwrap();
         let moved = Peer {
             raft: "elsewhere".to_owned(),
@@ -294,16 +294,16 @@ async fn a_member_that_moved_is_found_again() {
 
 #[tokio::test(start_paused = true)]
 async fn different_directory_with_a_known_id_is_rejected() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let leader = cluster.leader().await;
-    let asked = cluster.followers(leader.id)[0];
+    let receiver = cluster.followers(leader.id)[0];
     let other = Peer {
         directory: DirectoryId(99),
         ..Cluster::peer(3)
     };
-    let join = |id, peer| asked.member.join(node(id), peer, true, 10 * SECOND);
-    refused(join(3, other).await, "remove node 3");
-    refused(join(4, Cluster::peer(3)).await, "belongs to node 3");
+    let join = |id, peer| receiver.member.join(node(id), peer, true, 10 * SECOND);
+    assert_rejected(join(3, other).await, "remove node 3");
+    assert_rejected(join(4, Cluster::peer(3)).await, "belongs to node 3");
     assert_eq!(ids(leader), [1, 2, 3]);
 }
 
@@ -311,22 +311,22 @@ async fn different_directory_with_a_known_id_is_rejected() {
 /// removed first.
 #[tokio::test(start_paused = true)]
 async fn node_without_its_data_replaces_its_old_member() {
-    let mut cluster = Cluster::form(3, Style::Late).await;
+    let mut cluster = Cluster::form(3, Style::Statement).await;
     cluster.leader().await.push("a").await.unwrap();
     let leader = cluster.leader().await.id.get();
     let lost = leader % 3 + 1;
-    let back = |drawn| node(lost).of_directory(drawn);
-    let place = Peer {
+    let back = |random| node(lost).for_directory(random);
+    let new_peer = Peer {
         directory: DirectoryId(99),
         ..Cluster::peer(lost)
     };
     let member = &cluster.node(leader).member;
-    let early = member.join(back(1), place.clone(), true, 10 * SECOND);
-    refused(early.await, "another node id");
+    let early = member.join(back(1), new_peer.clone(), true, 10 * SECOND);
+    assert_rejected(early.await, "another node id");
     drop(cluster.take(lost));
     let learner = Peer {
         raft: "elsewhere".to_owned(),
-        ..place.clone()
+        ..new_peer.clone()
     };
     let member = &cluster.node(leader).member;
     let joined = member.join(back(1), learner, false, 30 * SECOND).await;
@@ -341,13 +341,13 @@ async fn node_without_its_data_replaces_its_old_member() {
 /// not lost.
 #[tokio::test(start_paused = true)]
 async fn a_transfer_loses_no_request() {
-    for (style, seed) in [Style::Late, Style::Ahead]
+    for (style, seed) in [Style::Statement, Style::Page]
         .into_iter()
         .cycle()
         .zip(1..=stop::SEEDS)
     {
         let cluster = Cluster::form_with(3, style, Settings::default(), seed).await;
-        cluster.board.set_latency(Duration::from_millis(1));
+        cluster.network.set_latency(Duration::from_millis(1));
         let old = cluster.leader().await;
         let next = cluster.followers(old.id)[0];
         let other = cluster.followers(old.id)[1];
@@ -357,7 +357,11 @@ async fn a_transfer_loses_no_request() {
             waiting.push(tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_millis(n as u64)).await;
                 member
-                    .write(Ask::Push(n.to_string()), Route::Forward, 10 * SECOND)
+                    .write(
+                        ListRequest::Push(n.to_string()),
+                        Route::Forward,
+                        10 * SECOND,
+                    )
                     .await
             }));
         }
@@ -378,10 +382,10 @@ async fn a_transfer_loses_no_request() {
 /// Rule 20: after a failed transfer, the node remains the leader and accepts requests again.
 #[tokio::test(start_paused = true)]
 async fn writes_resume_after_a_failed_transfer() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let leader = cluster.leader().await;
     let away = cluster.followers(leader.id)[0];
-    cluster.board.isolate(away.id);
+    cluster.network.isolate(away.id);
     leader.push("a").await.unwrap();
     let begun = tokio::time::Instant::now();
     let (held, transfer) = tokio::join!(
@@ -401,25 +405,25 @@ async fn writes_resume_after_a_failed_transfer() {
     );
     assert_eq!(cluster.leader().await.id, leader.id);
     leader.push("c").await.unwrap();
-    cluster.board.heal();
+    cluster.network.heal();
     assert_eq!(cluster.agreed(3).await, ["a", "b", "c"]);
 }
 
 /// Rule 20: the cluster recovers if the target of a transfer becomes unreachable.
 #[tokio::test(start_paused = true)]
 async fn cluster_recovers_if_the_target_never_takes_over() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let leader = cluster.leader().await;
     let away = cluster.followers(leader.id)[0];
     leader.push("a").await.unwrap();
     cluster.agreed(1).await;
-    cluster.board.cut_one_way(leader.id, away.id);
+    cluster.network.cut_one_way(leader.id, away.id);
     cluster
-        .board
+        .network
         .cut_one_way(away.id, cluster.followers(leader.id)[1].id);
     let transfer = leader.member.transfer(Some(away.id), 5 * SECOND);
     transfer.await.ok();
-    cluster.board.heal();
+    cluster.network.heal();
     cluster.node(1).send("b").await.unwrap();
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
 }
@@ -429,7 +433,7 @@ async fn cluster_recovers_if_the_target_never_takes_over() {
 #[tokio::test(start_paused = true)]
 async fn transfer_outlasts_stalled_disks() {
     for to_anybody in [true, false] {
-        let (cluster, logs) = disk_full::three(Style::Late).await;
+        let (cluster, logs) = disk_full::three(Style::Statement).await;
         let leader = cluster.leader().await;
         leader.push("a").await.unwrap();
         cluster.agreed(1).await;
@@ -458,16 +462,16 @@ async fn transfer_outlasts_stalled_disks() {
 /// been added could otherwise be reported as removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn change_is_visible_once_the_call_returns() {
-    let cluster = Cluster::form(1, Style::Late).await;
+    let cluster = Cluster::form(1, Style::Statement).await;
     let leader = cluster.leader().await;
-    for turn in 0..300 {
+    for round in 0..300 {
         let join = leader
             .member
             .join(node(2), Cluster::peer(2), false, 30 * SECOND);
         join.await.unwrap();
-        assert_eq!(ids(leader), [1, 2], "after joining, round {turn}");
+        assert_eq!(ids(leader), [1, 2], "after joining, round {round}");
         leader.member.remove(node(2), 30 * SECOND).await.unwrap();
-        assert_eq!(ids(leader), [1], "after removal, round {turn}");
+        assert_eq!(ids(leader), [1], "after removal, round {round}");
     }
 }
 
@@ -478,7 +482,7 @@ async fn change_is_visible_once_the_call_returns() {
 async fn reused_id_does_not_elect_itself_from_an_old_membership() {
     let mut settings = Settings::default();
     (settings.replication_window, settings.replication_bytes_max) = (1, 200);
-    let mut cluster = Cluster::form_with(1, Style::Late, settings, 1).await;
+    let mut cluster = Cluster::form_with(1, Style::Statement, settings, 1).await;
     for number in 0..200 {
         cluster.nodes[0]
             .push(&format!("line {number}"))
@@ -503,12 +507,12 @@ async fn reused_id_does_not_elect_itself_from_an_old_membership() {
         .unwrap();
     cluster.take(1).member.stop().await;
 
-    cluster.board.set_latency(Duration::from_millis(20));
+    cluster.network.set_latency(Duration::from_millis(20));
     let again = Peer {
         directory: DirectoryId(11),
         ..Cluster::peer(1)
     };
-    let machine = Arc::new(List::new(Style::Late));
+    let machine = Arc::new(List::new(Style::Statement));
     cluster
         .start_at(1, &again, machine, MemoryLog::default())
         .await;
@@ -517,12 +521,12 @@ async fn reused_id_does_not_elect_itself_from_an_old_membership() {
     let cut_off = async {
         let held = || returned.member.status().last.map_or(0, |id| id.index.0);
         until("the node has some of the old entries", || held() > 20).await;
-        cluster.board.isolate(node(1));
+        cluster.network.isolate(node(1));
         tokio::time::sleep(20 * SECOND).await;
         assert!(held() < 150, "{}", held());
         assert_eq!(returned.member.status().role, Role::Follower);
         assert!(returned.push("lost").await.is_err());
-        cluster.board.heal();
+        cluster.network.heal();
     };
     let (joined, ()) = tokio::join!(join, cut_off);
     joined.unwrap();
@@ -541,7 +545,7 @@ async fn reused_id_does_not_elect_itself_from_an_old_membership() {
 /// receives its heartbeats eventually votes for another node.
 #[tokio::test(start_paused = true)]
 async fn leader_of_a_minority_allows_an_election() {
-    let cluster = Cluster::form(5, Style::Late).await;
+    let cluster = Cluster::form(5, Style::Statement).await;
     let old = cluster.leader().await;
     cluster.agreed(0).await;
     let others: Vec<&Node> = cluster
@@ -551,15 +555,15 @@ async fn leader_of_a_minority_allows_an_election() {
         .collect();
     // `others[0]` reaches every node except `others[3]`, which is down. No majority is possible
     // without `others[0]`.
-    cluster.board.isolate(others[3].id);
-    cluster.board.cut(old.id, others[1].id);
-    cluster.board.cut(old.id, others[2].id);
+    cluster.network.isolate(others[3].id);
+    cluster.network.cut(old.id, others[1].id);
+    cluster.network.cut(old.id, others[2].id);
     until("another node is the leader", || {
         let leads = |node: &&Node| node.member.role() == Role::Leader;
         others[..3].iter().any(leads)
     })
     .await;
     others[2].send("a").await.unwrap();
-    cluster.board.heal();
+    cluster.network.heal();
     cluster.agreed(1).await;
 }

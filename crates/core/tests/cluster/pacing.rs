@@ -10,14 +10,14 @@ const STEPS: u64 = 10;
 /// Returns a single member whose checkpoints take [`STEPS`] steps before the last, and the counter
 /// that makes its log report syncs.
 async fn alone(patience: Duration) -> (Cluster, Arc<AtomicU64>) {
-    let mut cluster = Cluster::unformed(0, Style::Late, quiet_rounds(), 1).await;
-    let log = WatchedLog::default();
-    cluster.start_watched(1, &log).await;
+    let mut cluster = Cluster::unformed(0, Style::Statement, quiet_rounds(), 1).await;
+    let log = FaultyLog::default();
+    cluster.start_with_log(1, &log).await;
     cluster.bootstrap(1).await;
     let node = cluster.leader().await;
     node.push("a").await.unwrap();
     *node.machine.slices.lock().unwrap() = (STEPS, patience);
-    (cluster, log.looks)
+    (cluster, log.syncing_checks)
 }
 
 /// Returns settings without periodic checkpoints.
@@ -40,14 +40,14 @@ async fn round(node: &Node, now: bool) -> Duration {
 /// always finishes. It continues as soon as the log is idle.
 #[tokio::test(start_paused = true)]
 async fn checkpoint_yields_to_log_syncs_up_to_its_patience() {
-    let (cluster, looks) = alone(PATIENCE).await;
+    let (cluster, syncing_checks) = alone(PATIENCE).await;
     let node = cluster.leader().await;
     assert_eq!(round(node, false).await, Duration::ZERO, "the log is idle");
-    looks.store(u64::MAX, Ordering::Release);
+    syncing_checks.store(u64::MAX, Ordering::Release);
     let busy = round(node, false).await;
     let yielded = PATIENCE * u32::try_from(STEPS).unwrap();
     assert!((yielded..yielded * 5 / 4).contains(&busy), "{busy:?}");
-    looks.store(5, Ordering::Release);
+    syncing_checks.store(5, Ordering::Release);
     let short = round(node, false).await;
     let ms = Duration::from_millis;
     assert!((ms(5)..ms(15)).contains(&short), "{short:?}");
@@ -57,9 +57,9 @@ async fn checkpoint_yields_to_log_syncs_up_to_its_patience() {
 /// it.
 #[tokio::test(start_paused = true)]
 async fn urgent_checkpoint_does_not_yield() {
-    let (cluster, looks) = alone(Duration::ZERO).await;
+    let (cluster, syncing_checks) = alone(Duration::ZERO).await;
     let node = cluster.leader().await;
-    looks.store(u64::MAX, Ordering::Release);
+    syncing_checks.store(u64::MAX, Ordering::Release);
     assert_eq!(round(node, false).await, Duration::ZERO, "memory is full");
     node.machine.slices.lock().unwrap().1 = PATIENCE;
     assert_eq!(
@@ -85,9 +85,9 @@ async fn urgent_checkpoint_does_not_yield() {
 /// Rule 16: no further checkpoint step runs once the state is untrusted.
 #[tokio::test(start_paused = true)]
 async fn running_checkpoint_stops_when_the_state_becomes_untrusted() {
-    let (cluster, looks) = alone(PATIENCE).await;
+    let (cluster, syncing_checks) = alone(PATIENCE).await;
     let node = cluster.leader().await;
-    looks.store(u64::MAX, Ordering::Release);
+    syncing_checks.store(u64::MAX, Ordering::Release);
     *node.machine.failing.lock().unwrap() = Some((u64::MAX, Retry::Useless));
     let failing = async {
         tokio::time::sleep(2 * PATIENCE).await;

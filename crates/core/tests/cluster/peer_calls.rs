@@ -1,25 +1,27 @@
 //! Calls between members.
 
 use super::*;
-use sqlrep_core::{AskError, Lane};
+use sqlrep_core::{Lane, PeerError};
 
-fn ask(text: &'static str) -> Bytes {
+fn request(text: &'static str) -> Bytes {
     Bytes::from_static(text.as_bytes())
 }
 
 #[tokio::test(start_paused = true)]
 async fn every_member_can_call_every_member() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     cluster.leader().await;
     cluster.agreed(0).await;
     for from in &cluster.nodes {
         for to in &cluster.nodes {
-            let answer = from.member.ask(to.id, ask("hello"), SECOND).await;
+            let response = from.member.call_peer(to.id, request("hello"), SECOND).await;
             let expected = format!("{} calls {}: hello", from.id, to.id);
-            assert_eq!(answer.unwrap(), expected);
+            assert_eq!(response.unwrap(), expected);
         }
     }
-    let stranger = cluster.nodes[0].member.ask(node(9), ask("hello"), SECOND);
+    let stranger = cluster.nodes[0]
+        .member
+        .call_peer(node(9), request("hello"), SECOND);
     assert_eq!(stranger.await.unwrap_err().retry(), Retry::Safe);
 }
 
@@ -27,29 +29,41 @@ async fn every_member_can_call_every_member() {
 /// was sent.
 #[tokio::test(start_paused = true)]
 async fn call_into_a_partition_is_ambiguous_and_the_next_is_not_sent() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     cluster.leader().await;
     let (from, to) = (&cluster.nodes[0], cluster.nodes[1].id);
-    from.member.ask(to, ask("before"), SECOND).await.unwrap();
-    cluster.board.cut(from.id, to);
-    let lost = from.member.ask(to, ask("lost"), 60 * SECOND).await;
+    from.member
+        .call_peer(to, request("before"), SECOND)
+        .await
+        .unwrap();
+    cluster.network.cut(from.id, to);
+    let lost = from
+        .member
+        .call_peer(to, request("lost"), 60 * SECOND)
+        .await;
     assert_eq!(lost.unwrap_err().retry(), Retry::Ambiguous);
-    let unsent = from.member.ask(to, ask("unsent"), 60 * SECOND).await;
+    let unsent = from
+        .member
+        .call_peer(to, request("unsent"), 60 * SECOND)
+        .await;
     assert_eq!(unsent.unwrap_err().retry(), Retry::Safe);
-    cluster.board.heal();
-    from.member.ask(to, ask("after"), SECOND).await.unwrap();
+    cluster.network.heal();
+    from.member
+        .call_peer(to, request("after"), SECOND)
+        .await
+        .unwrap();
 }
 
 /// A slow response does not delay other calls, and is not mistaken for a dead link.
 #[tokio::test(start_paused = true)]
 async fn slow_response_neither_blocks_other_calls_nor_closes_the_link() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     cluster.leader().await;
     let (from, to) = (cluster.nodes[0].member.clone(), cluster.nodes[1].id);
     let begun = tokio::time::Instant::now();
-    let (slow, fast) = tokio::join!(from.ask(to, ask("slow"), 60 * SECOND), async {
-        let answer = from.ask(to, ask("fast"), 60 * SECOND).await;
-        answer.map(|_| begun.elapsed())
+    let (slow, fast) = tokio::join!(from.call_peer(to, request("slow"), 60 * SECOND), async {
+        let response = from.call_peer(to, request("fast"), 60 * SECOND).await;
+        response.map(|_| begun.elapsed())
     });
     assert!(fast.unwrap() < SECOND);
     slow.unwrap();
@@ -60,28 +74,28 @@ async fn slow_response_neither_blocks_other_calls_nor_closes_the_link() {
 async fn calls_above_the_limit_are_rejected_immediately() {
     let mut settings = Settings::default();
     settings.client_calls_max = 3;
-    let cluster = Cluster::form_with(3, Style::Late, settings, 1).await;
+    let cluster = Cluster::form_with(3, Style::Statement, settings, 1).await;
     cluster.leader().await;
     let (from, to) = (cluster.nodes[0].member.clone(), cluster.nodes[1].id);
     let calls = (0..20).map(|_| {
         let from = from.clone();
-        tokio::spawn(async move { from.ask(to, ask("slow"), 60 * SECOND).await })
+        tokio::spawn(async move { from.call_peer(to, request("slow"), 60 * SECOND).await })
     });
-    let (mut answered, mut refused) = (0, 0);
+    let (mut completed, mut refused) = (0, 0);
     for call in calls.collect::<Vec<_>>() {
         match call.await.unwrap() {
-            Ok(_) => answered += 1,
-            Err(AskError::Overloaded { .. }) => refused += 1,
+            Ok(_) => completed += 1,
+            Err(PeerError::Overloaded { .. }) => refused += 1,
             Err(error) => panic!("{error}"),
         }
     }
     assert!(
-        (3..=7).contains(&answered),
-        "{answered} completed, {refused} rejected"
+        (3..=7).contains(&completed),
+        "{completed} completed, {refused} rejected"
     );
-    assert_eq!(answered + refused, 20);
+    assert_eq!(completed + refused, 20);
     let large = Bytes::from(vec![0; Lane::Client.frame_bytes_max()]);
-    let refused = from.ask(to, large, SECOND).await.unwrap_err();
+    let refused = from.call_peer(to, large, SECOND).await.unwrap_err();
     assert_eq!(refused.retry(), Retry::Useless, "{refused}");
 }
 
@@ -116,14 +130,14 @@ impl Stuck {
         settings.in_flight_entries_max = 1;
         settings.election_timeout_min_ms = 60_000;
         settings.election_timeout_max_ms = 61_000;
-        let cluster = Cluster::form_with(5, Style::Late, settings, 9).await;
+        let cluster = Cluster::form_with(5, Style::Statement, settings, 9).await;
         let leader = cluster.leader().await;
         leader.push("before").await.unwrap();
         let others: Vec<_> = (0..5)
             .filter(|at| cluster.nodes[*at].id != leader.id)
             .collect();
         for far in &others[1..] {
-            cluster.board.cut(leader.id, cluster.nodes[*far].id);
+            cluster.network.cut(leader.id, cluster.nodes[*far].id);
         }
         let via = &cluster.nodes[others[0]];
         let first = write(via, "first", 50 * SECOND);
@@ -150,8 +164,8 @@ impl Stuck {
 }
 
 fn write(via: &Node, line: &str, wait_max: Duration) -> Writing {
-    let (member, ask) = (via.member.clone(), Ask::Push(line.to_owned()));
-    tokio::spawn(async move { member.write(ask, Route::Forward, wait_max).await })
+    let (member, request) = (via.member.clone(), ListRequest::Push(line.to_owned()));
+    tokio::spawn(async move { member.write(request, Route::Forward, wait_max).await })
 }
 
 /// When a client cancels a forwarded write, the write is withdrawn from the leader's queue and
@@ -164,7 +178,7 @@ async fn cancelled_write_is_withdrawn_from_the_leader() {
     waiting(stuck.leader(), 2).await;
     gone.abort();
     waiting(stuck.leader(), 1).await;
-    stuck.cluster.board.heal();
+    stuck.cluster.network.heal();
     for write in [stuck.first, stays] {
         write.await.unwrap().unwrap();
     }
@@ -188,7 +202,7 @@ async fn leader_honors_the_deadline_of_a_forwarded_write() {
     assert_eq!(stuck.leader().member.status().waiting, 1);
     tokio::time::sleep_until(began + 40 * SECOND).await;
     assert_eq!(stuck.leader().member.status().waiting, 1);
-    stuck.cluster.board.heal();
+    stuck.cluster.network.heal();
     for write in [stuck.first, long] {
         write.await.unwrap().unwrap();
     }

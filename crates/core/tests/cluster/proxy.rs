@@ -67,10 +67,10 @@ impl Transport for Proxied {
 }
 
 async fn proxied_cluster() -> Cluster {
-    let mut cluster = Cluster::unformed(0, Style::Late, snapshots::short_log(), 1).await;
-    cluster.board.set_latency(Duration::from_millis(2));
+    let mut cluster = Cluster::unformed(0, Style::Statement, snapshots::short_log(), 1).await;
+    cluster.network.set_latency(Duration::from_millis(2));
     for id in 1..=3 {
-        cluster.start_behind(id, Proxied).await;
+        cluster.start_with_transport(id, Proxied).await;
     }
     cluster.bootstrap(3).await;
     cluster
@@ -83,21 +83,24 @@ async fn a_cluster_forms_forwards_and_fails_over_without_half_close() {
     let follower = cluster.followers(leader)[0];
     follower.send("a").await.unwrap();
     follower.member.catch_up(5 * SECOND).await.unwrap();
-    let asked = follower.member.ask(leader, "hello".into(), SECOND).await;
-    assert!(asked.unwrap().ends_with(b"hello"));
-    cluster.board.isolate(leader);
+    let result = follower
+        .member
+        .call_peer(leader, "hello".into(), SECOND)
+        .await;
+    assert!(result.unwrap().ends_with(b"hello"));
+    cluster.network.isolate(leader);
     tokio::time::sleep(3 * SECOND).await;
     follower.send("b").await.unwrap();
-    cluster.board.heal();
+    cluster.network.heal();
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn snapshots_and_repairs_arrive_without_half_close() {
-    let (cluster, _, behind) = snapshots::falls_behind(proxied_cluster().await, 100).await;
-    cluster.board.heal();
+    let (cluster, _, lagging) = snapshots::falls_behind(proxied_cluster().await, 100).await;
+    cluster.network.heal();
     cluster.agreed(104).await;
-    let member = &cluster.nodes[behind].member;
+    let member = &cluster.nodes[lagging].member;
     member.distrust(&list::error("a damaged page", Retry::Useless));
     until("repaired", || member.status().counts.repairs == 1).await;
 }

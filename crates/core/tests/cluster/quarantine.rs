@@ -15,21 +15,21 @@ fn settings() -> Settings {
 /// it.
 #[tokio::test(start_paused = true)]
 async fn quarantined_leader_transfers_leadership_and_keeps_acknowledging() {
-    for style in [Style::Late, Style::Ahead] {
+    for style in [Style::Statement, Style::Page] {
         let cluster = Cluster::form_with(3, style, settings(), 1).await;
-        let sick = cluster.leader().await;
-        sick.push("a").await.unwrap();
+        let faulty = cluster.leader().await;
+        faulty.push("a").await.unwrap();
         cluster.agreed(1).await;
-        *sick.machine.failing.lock().unwrap() = Some((u64::MAX, Retry::Useless));
-        let unknown = sick.push("b").await.unwrap_err();
+        *faulty.machine.failing.lock().unwrap() = Some((u64::MAX, Retry::Useless));
+        let unknown = faulty.push("b").await.unwrap_err();
         assert_eq!(unknown.retry(), Retry::Ambiguous, "{unknown}");
         until("another node is the leader", || {
-            let leader = sick.member.status().leader;
-            leader.is_some_and(|leader| leader != sick.id)
+            let leader = faulty.member.status().leader;
+            leader.is_some_and(|leader| leader != faulty.id)
         })
         .await;
         for level in [ReadLevel::None, ReadLevel::Weak, ReadLevel::Linearizable] {
-            let read = sick.member.permit(level, ReadBound::default()).await;
+            let read = faulty.member.permit(level, ReadBound::default()).await;
             assert_eq!(read.unwrap_err(), ReadError::Quarantined);
         }
         // Partition one healthy node, so that the quorum needs the quarantined node.
@@ -37,18 +37,18 @@ async fn quarantined_leader_transfers_leadership_and_keeps_acknowledging() {
         let third = cluster
             .nodes
             .iter()
-            .find(|n| n.id != sick.id && n.id != leader.id);
+            .find(|n| n.id != faulty.id && n.id != leader.id);
         let third = third.unwrap();
-        cluster.board.isolate(third.id);
+        cluster.network.isolate(third.id);
         leader.push("c").await.unwrap();
         assert_eq!(leader.machine.lines(), ["a", "b", "c"]);
-        assert_eq!(sick.machine.lines(), ["a"]);
+        assert_eq!(faulty.machine.lines(), ["a"]);
         assert!(
-            sick.send("d").await.is_ok(),
+            faulty.send("d").await.is_ok(),
             "a quarantined node still forwards writes"
         );
-        cluster.board.heal();
-        back_in_service(&cluster, sick).await;
+        cluster.network.heal();
+        back_in_service(&cluster, faulty).await;
     }
 }
 
@@ -56,28 +56,32 @@ async fn quarantined_leader_transfers_leadership_and_keeps_acknowledging() {
 #[tokio::test(start_paused = true)]
 async fn quarantined_member_is_never_elected() {
     for seed in 1..=6 {
-        let cluster = Cluster::form_with(3, Style::Late, settings(), seed).await;
+        let cluster = Cluster::form_with(3, Style::Statement, settings(), seed).await;
         let leader = cluster.leader().await;
         cluster.agreed(0).await;
         let mut others = cluster.nodes.iter().filter(|node| node.id != leader.id);
-        let (sick, healthy) = (others.next().unwrap(), others.next().unwrap());
-        *sick.machine.failing.lock().unwrap() = Some((u64::MAX, Retry::Useless));
+        let (faulty, healthy) = (others.next().unwrap(), others.next().unwrap());
+        *faulty.machine.failing.lock().unwrap() = Some((u64::MAX, Retry::Useless));
         leader.push("a").await.unwrap();
         until("the node is out of service", || {
-            sick.member.status().out_of_service.is_some()
+            faulty.member.status().out_of_service.is_some()
         })
         .await;
         let before = leader.member.status().term;
-        cluster.board.isolate(leader.id);
+        cluster.network.isolate(leader.id);
         until("the old leader is gone", || {
-            sick.member.status().leader != Some(leader.id)
+            faulty.member.status().leader != Some(leader.id)
         })
         .await;
         until("there is a new leader", || {
-            sick.member.status().leader.is_some()
+            faulty.member.status().leader.is_some()
         })
         .await;
-        assert_eq!(sick.member.status().leader, Some(healthy.id), "seed {seed}");
+        assert_eq!(
+            faulty.member.status().leader,
+            Some(healthy.id),
+            "seed {seed}"
+        );
         // If the quarantined node had been elected and had transferred leadership, the term would
         // have increased by two.
         assert_eq!(
@@ -91,9 +95,9 @@ async fn quarantined_member_is_never_elected() {
 
 /// Makes the node miss purged entries, so that the leader sends it a snapshot, and checks that it
 /// can then be elected.
-async fn back_in_service(cluster: &Cluster, sick: &Node) {
-    let healthy = || cluster.nodes.iter().filter(|node| node.id != sick.id);
-    cluster.board.isolate(sick.id);
+async fn back_in_service(cluster: &Cluster, faulty: &Node) {
+    let healthy = || cluster.nodes.iter().filter(|node| node.id != faulty.id);
+    cluster.network.isolate(faulty.id);
     let leader = cluster.leader().await;
     for n in 0..10 {
         leader.push(&n.to_string()).await.unwrap();
@@ -104,10 +108,10 @@ async fn back_in_service(cluster: &Cluster, sick: &Node) {
         purged.is_some_and(|id| id.index.0 + 2 >= durable.index.0)
     })
     .await;
-    *sick.machine.failing.lock().unwrap() = None;
-    cluster.board.heal();
+    *faulty.machine.failing.lock().unwrap() = None;
+    cluster.network.heal();
     until("the node is in service", || {
-        sick.member.status().out_of_service.is_none()
+        faulty.member.status().out_of_service.is_none()
     })
     .await;
     cluster.agreed(14).await;
@@ -122,22 +126,26 @@ async fn back_in_service(cluster: &Cluster, sick: &Node) {
     .await;
     // The node can be elected only if it has all committed entries.
     until("the node has caught up", || {
-        sick.machine
+        faulty
+            .machine
             .lines()
             .last()
             .is_some_and(|line| line == "last")
     })
     .await;
-    cluster.board.isolate(leader.id);
-    until("leading", || sick.member.status().leader == Some(sick.id)).await;
-    sick.push("led").await.unwrap();
+    cluster.network.isolate(leader.id);
+    until("leading", || {
+        faulty.member.status().leader == Some(faulty.id)
+    })
+    .await;
+    faulty.push("led").await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn permanent_log_failure_is_reported_as_fatal() {
-    let mut cluster = Cluster::unformed(0, Style::Late, Settings::default(), 1).await;
-    let log = WatchedLog::default();
-    cluster.start_watched(1, &log).await;
+    let mut cluster = Cluster::unformed(0, Style::Statement, Settings::default(), 1).await;
+    let log = FaultyLog::default();
+    cluster.start_with_log(1, &log).await;
     cluster.bootstrap(1).await;
     let member = cluster.leader().await.member.clone();
     let waiting = tokio::time::timeout(60 * SECOND, member.failed()).await;
@@ -150,7 +158,7 @@ async fn permanent_log_failure_is_reported_as_fatal() {
 
 #[tokio::test(start_paused = true)]
 async fn a_member_that_was_stopped_has_not_failed() {
-    let cluster = Cluster::form(1, Style::Late).await;
+    let cluster = Cluster::form(1, Style::Statement).await;
     let member = cluster.leader().await.member.clone();
     member.stop().await;
     let waiting = tokio::time::timeout(60 * SECOND, member.failed()).await;
@@ -161,7 +169,7 @@ async fn a_member_that_was_stopped_has_not_failed() {
 /// cannot be applied, and drains afterwards.
 #[tokio::test(start_paused = true)]
 async fn status_reports_the_backlog_of_a_stuck_state_machine() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let leader = cluster.leader().await;
     leader.push("0").await.unwrap();
     cluster.agreed(1).await;

@@ -32,7 +32,7 @@ async fn catches_up(node: &Node, lines: usize) {
 #[tokio::test(start_paused = true)]
 async fn a_joining_node_is_not_ready_before_it_has_the_data() {
     for voter in [false, true] {
-        let mut cluster = Cluster::form(1, Style::Late).await;
+        let mut cluster = Cluster::form(1, Style::Statement).await;
         for line in ["a", "b", "c"] {
             cluster.leader().await.push(line).await.unwrap();
         }
@@ -53,30 +53,30 @@ async fn a_joining_node_is_not_ready_before_it_has_the_data() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_needs_a_snapshot_is_not_ready_before_it_is_installed() {
-    let cluster = Cluster::form_with(3, Style::Late, snapshots::short_log(), 1).await;
-    let (cluster, _, behind) = snapshots::falls_behind(cluster, 400).await;
+    let cluster = Cluster::form_with(3, Style::Statement, snapshots::short_log(), 1).await;
+    let (cluster, _, lagging) = snapshots::falls_behind(cluster, 400).await;
     tokio::time::sleep(3 * SECOND).await;
-    cluster.board.set_latency(Duration::from_millis(20));
-    cluster.board.heal();
-    catches_up(&cluster.nodes[behind], 404).await;
+    cluster.network.set_latency(Duration::from_millis(20));
+    cluster.network.heal();
+    catches_up(&cluster.nodes[lagging], 404).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn no_node_is_ready_after_a_restart_of_all_before_it_has_replayed_its_log() {
-    let mut cluster = Cluster::form(3, Style::Late).await;
+    let mut cluster = Cluster::form(3, Style::Statement).await;
     for node in &cluster.nodes {
         node.machine.checkpoints.store(false, Ordering::Release);
     }
     cluster.leader().await.push("a").await.unwrap();
     cluster.agreed(1).await;
-    cluster.board.set_latency(Duration::from_millis(20));
+    cluster.network.set_latency(Duration::from_millis(20));
     for old in &cluster.nodes {
         old.member.stop().await;
     }
     for old in std::mem::take(&mut cluster.nodes) {
         // The commit index is only a hint, and a crash may lose it.
         sqlrep_core::LogStore::save_committed(&old.log, None);
-        let machine = Arc::new(List::on(Style::Late, old.machine.durable_state()));
+        let machine = Arc::new(List::on(Style::Statement, old.machine.durable_state()));
         cluster.start_on(old.id.get(), machine, old.log).await;
     }
     let caught_up = |id| catches_up(cluster.node(id), 1);
@@ -85,10 +85,10 @@ async fn no_node_is_ready_after_a_restart_of_all_before_it_has_replayed_its_log(
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_gets_only_heartbeats_becomes_unready() {
-    let (cluster, entries, leader, [behind, _]) =
+    let (cluster, entries, leader, [lagging, _]) =
         lanes::three(Lane::Append, Settings::default()).await;
-    let caught_up = || cluster.node(behind).member.status().caught_up;
-    entries.hold(&[behind]);
+    let caught_up = || cluster.node(lagging).member.status().caught_up;
+    entries.hold(&[lagging]);
     tokio::time::sleep(5 * SECOND).await;
     assert!(caught_up(), "nothing was written");
     cluster.node(leader).push("b").await.unwrap();

@@ -66,10 +66,10 @@ async fn read_for(node: &Node, level: ReadLevel, floor: &Floor, time: Duration) 
 }
 
 async fn strict_reads_show_what_was_acknowledged(level: ReadLevel, seed: u64) {
-    let cluster = Cluster::form_with(3, Style::Ahead, Settings::default(), seed).await;
+    let cluster = Cluster::form_with(3, Style::Page, Settings::default(), seed).await;
     let old = cluster.leader().await;
     cluster.agreed(0).await;
-    cluster.board.set_latency(Duration::from_millis(2));
+    cluster.network.set_latency(Duration::from_millis(2));
     let via = cluster.nodes.iter().find(|node| node.id != old.id).unwrap();
     let (floor, time) = (Floor::default(), 6 * SECOND);
     let [a, b, c] = &cluster.nodes[..] else {
@@ -82,9 +82,9 @@ async fn strict_reads_show_what_was_acknowledged(level: ReadLevel, seed: u64) {
         write_for(via, &floor, time),
         async {
             tokio::time::sleep(SECOND).await;
-            cluster.board.isolate(old.id);
+            cluster.network.isolate(old.id);
             tokio::time::sleep(3 * SECOND).await;
-            cluster.board.heal();
+            cluster.network.heal();
         },
     );
     for served in [served_a, served_b, served_c] {
@@ -116,10 +116,10 @@ async fn strong_reads_are_never_stale() {
 #[tokio::test(start_paused = true)]
 async fn weak_reads_are_never_stale() {
     for seed in 1..3 {
-        let cluster = Cluster::form_with(3, Style::Late, Settings::default(), seed).await;
+        let cluster = Cluster::form_with(3, Style::Statement, Settings::default(), seed).await;
         let old = cluster.leader().await;
         cluster.agreed(0).await;
-        cluster.board.set_latency(Duration::from_millis(2));
+        cluster.network.set_latency(Duration::from_millis(2));
         let (floor, time) = (Floor::default(), 6 * SECOND);
         let [a, b, c] = &cluster.nodes[..] else {
             panic!("three")
@@ -133,9 +133,9 @@ async fn weak_reads_are_never_stale() {
             read_for(c, ReadLevel::Weak, &floor, time),
             async {
                 tokio::time::sleep(SECOND).await;
-                cluster.board.isolate(old.id);
+                cluster.network.isolate(old.id);
                 tokio::time::sleep(2 * SECOND).await;
-                cluster.board.heal();
+                cluster.network.heal();
                 for _ in 0..4 {
                     tokio::time::sleep(SECOND / 2).await;
                     a.member.transfer(None, SECOND).await.ok();
@@ -154,10 +154,10 @@ async fn weak_reads_are_never_stale() {
 /// leader's rounds.
 #[tokio::test(start_paused = true)]
 async fn waiting_reads_share_a_round() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let leader = cluster.leader().await;
     cluster.agreed(0).await;
-    cluster.board.set_latency(Duration::from_millis(5));
+    cluster.network.set_latency(Duration::from_millis(5));
     let follower = cluster
         .nodes
         .iter()
@@ -194,17 +194,17 @@ async fn waiting_reads_share_a_round() {
 #[tokio::test(start_paused = true)]
 async fn weak_reads_need_no_round_while_the_lease_is_known() {
     for size in [1, 3] {
-        let cluster = Cluster::form(size, Style::Late).await;
+        let cluster = Cluster::form(size, Style::Statement).await;
         let leader = cluster.leader().await;
         leader.push("a").await.unwrap();
-        let asked = || leader.member.status().counts.lease_rounds;
-        let before = asked();
+        let lease_rounds = || leader.member.status().counts.lease_rounds;
+        let before = lease_rounds();
         for _ in 0..500 {
             let permit = weak(leader).await;
             assert_eq!(leader.member.recheck(&permit).await, Ok(None));
             tokio::time::sleep(Duration::from_millis(7)).await;
         }
-        assert_eq!(asked(), before);
+        assert_eq!(lease_rounds(), before);
     }
 }
 
@@ -213,33 +213,33 @@ async fn weak_reads_need_no_round_while_the_lease_is_known() {
 /// it gets no acknowledgements.
 #[tokio::test(start_paused = true)]
 async fn waiting_weak_reads_share_a_lease_query() {
-    let mut cluster = Cluster::form(1, Style::Late).await;
+    let mut cluster = Cluster::form(1, Style::Statement).await;
     cluster.start(2).await;
     let (first, learner) = (cluster.leader().await, Cluster::peer(2));
     let joined = first.member.join(node(2), learner, false, 30 * SECOND);
     joined.await.unwrap();
-    cluster.board.isolate(node(2));
+    cluster.network.isolate(node(2));
     tokio::time::sleep(3 * SECOND).await;
     let leader = cluster.leader().await;
     leader.push("a").await.unwrap();
-    let asked = || leader.member.status().counts.lease_rounds;
-    let before = asked();
+    let lease_rounds = || leader.member.status().counts.lease_rounds;
+    let before = lease_rounds();
     let waiting = (0..500).map(|_| weak(leader));
     let permits = futures_util::future::join_all(waiting).await;
-    let begun = asked();
+    let begun = lease_rounds();
     assert!((1..=3).contains(&(begun - before)), "{begun} - {before}");
     let waiting = permits.iter().map(|permit| leader.member.recheck(permit));
     let rechecked = futures_util::future::join_all(waiting).await;
     assert!(rechecked.iter().all(|again| *again == Ok(None)));
     assert!(
-        (1..=3).contains(&(asked() - begun)),
+        (1..=3).contains(&(lease_rounds() - begun)),
         "the lease is queried again after the reads"
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn weak_reads_are_served_only_by_the_leader() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let leader = cluster.leader().await.id;
     cluster.agreed(0).await;
     for node in &cluster.nodes {
@@ -262,18 +262,18 @@ async fn weak(node: &Node) -> ReadPermit {
 /// nothing newer has been committed.
 #[tokio::test(start_paused = true)]
 async fn weak_read_whose_lease_expired_is_retried_as_linearizable() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let old = cluster.leader().await;
     old.push("a").await.unwrap();
     let permit = weak(old).await;
     assert_eq!(old.member.recheck(&permit).await, Ok(None));
     let via = cluster.nodes.iter().find(|node| node.id != old.id).unwrap();
-    cluster.board.isolate(old.id);
+    cluster.network.isolate(old.id);
     tokio::time::sleep(3 * SECOND).await;
     while via.send("b").await.is_err() {}
     let (again, ()) = tokio::join!(old.member.recheck(&permit), async {
         tokio::time::sleep(SECOND).await;
-        cluster.board.heal();
+        cluster.network.heal();
     });
     let again = again.unwrap().expect("a newer entry is committed");
     assert_eq!(again.level, ReadLevel::Linearizable);
@@ -285,7 +285,7 @@ async fn weak_read_whose_lease_expired_is_retried_as_linearizable() {
 /// change. The leader's lease is never longer than any follower's.
 #[tokio::test(start_paused = true)]
 async fn lease_is_not_longer_than_that_of_any_profile() {
-    let mut cluster = Cluster::unformed(1, Style::Late, Settings::wide(), 1).await;
+    let mut cluster = Cluster::unformed(1, Style::Statement, Settings::wide(), 1).await;
     cluster.settings = Settings::fast();
     for id in [2, 3] {
         cluster.start(id).await;
@@ -300,7 +300,7 @@ async fn lease_is_not_longer_than_that_of_any_profile() {
     }
     old.push("a").await.unwrap();
     cluster.agreed(1).await;
-    cluster.board.isolate(old.id);
+    cluster.network.isolate(old.id);
     let since = tokio::time::Instant::now();
     while via.send("b").await.is_err() {}
     let lease = Duration::from_millis(Settings::wide().election_timeout_max_ms);
@@ -317,11 +317,11 @@ async fn lease_is_not_longer_than_that_of_any_profile() {
 /// round confirms leadership.
 #[tokio::test(start_paused = true)]
 async fn a_weak_read_between_two_leases_waits_for_a_round() {
-    let cluster = Cluster::form_with(3, Style::Late, Settings::wide(), 1).await;
+    let cluster = Cluster::form_with(3, Style::Statement, Settings::wide(), 1).await;
     let leader = cluster.leader().await;
     leader.push("a").await.unwrap();
     let way = 40 * MS;
-    cluster.board.set_latency(way);
+    cluster.network.set_latency(way);
     tokio::time::sleep(SECOND).await;
     let mut waited = Vec::new();
     for _ in 0..100 {
@@ -339,12 +339,12 @@ async fn a_weak_read_between_two_leases_waits_for_a_round() {
 /// expire.
 #[tokio::test(start_paused = true)]
 async fn lease_does_not_outlive_a_leadership_transfer() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let old = cluster.leader().await;
     old.push("a").await.unwrap();
     cluster.agreed(1).await;
     let way = Duration::from_millis(20);
-    cluster.board.set_latency(way);
+    cluster.network.set_latency(way);
     let next = cluster.nodes.iter().find(|node| node.id != old.id).unwrap();
     tokio::time::sleep(SECOND).await;
     let permit = weak(old).await;
@@ -354,7 +354,7 @@ async fn lease_does_not_outlive_a_leadership_transfer() {
         // The transfer message is in flight, but no vote request is, so no message tells the old
         // leader that it was replaced.
         tokio::time::sleep(way / 2).await;
-        cluster.board.isolate(old.id);
+        cluster.network.isolate(old.id);
         while next.push("b").await.is_err() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -372,7 +372,7 @@ async fn lease_does_not_outlive_a_leadership_transfer() {
 /// that arrives then must see it too.
 #[tokio::test(start_paused = true)]
 async fn weak_read_waits_for_entries_visible_on_followers() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let leader = cluster.leader().await;
     cluster.agreed(0).await;
     leader.machine.lines_max.store(0, Ordering::Release);
@@ -416,14 +416,14 @@ async fn weak_read_waits_for_entries_visible_on_followers() {
 /// return them.
 #[tokio::test(start_paused = true)]
 async fn a_weak_read_that_cannot_be_confirmed_fails() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let old = cluster.leader().await;
     let permit = old
         .member
         .permit(ReadLevel::Weak, within(5 * SECOND))
         .await
         .unwrap();
-    cluster.board.isolate(old.id);
+    cluster.network.isolate(old.id);
     tokio::time::sleep(SECOND).await;
     let error = old.member.recheck(&permit).await.unwrap_err();
     assert_eq!(error.retry(), Retry::Safe);
@@ -440,17 +440,17 @@ async fn a_weak_read_that_cannot_be_confirmed_fails() {
 /// a deposed leader returns no stale data.
 #[tokio::test(start_paused = true)]
 async fn deposed_leader_returns_no_unconfirmed_reply() {
-    for style in [Style::Late, Style::Ahead] {
+    for style in [Style::Statement, Style::Page] {
         let cluster = Cluster::form(3, style).await;
         let old = cluster.leader().await;
         old.push("a").await.unwrap();
         assert_eq!(old.show().await.unwrap().reply, "a");
-        cluster.board.isolate(old.id);
+        cluster.network.isolate(old.id);
         let via = cluster.nodes.iter().find(|node| node.id != old.id).unwrap();
         while via.send("b").await.is_err() {}
         let refused = old.show().await.unwrap_err();
         assert_eq!(refused.retry(), Retry::Safe, "{refused}");
-        cluster.board.heal();
+        cluster.network.heal();
         cluster.agreed(2).await;
         let new = cluster.leader().await;
         assert!(new.show().await.unwrap().reply.starts_with("a,b"));
@@ -461,7 +461,7 @@ async fn deposed_leader_returns_no_unconfirmed_reply() {
 /// leadership is confirmed earlier.
 #[tokio::test(start_paused = true)]
 async fn reply_waits_for_the_entry_in_flight_that_it_depends_on() {
-    let cluster = Cluster::form(3, Style::Ahead).await;
+    let cluster = Cluster::form(3, Style::Page).await;
     let leader = cluster.leader().await;
     cluster.agreed(0).await;
     leader.machine.lines_max.store(0, Ordering::Release);
@@ -488,7 +488,7 @@ async fn reply_waits_for_the_entry_in_flight_that_it_depends_on() {
 /// freshness check.
 #[tokio::test(start_paused = true)]
 async fn freshness_applies_to_a_leader_too() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let leader = cluster.leader().await;
     leader.push("one").await.unwrap();
     let bound = ReadBound {
@@ -497,11 +497,11 @@ async fn freshness_applies_to_a_leader_too() {
     };
     let fresh = leader.member.permit(ReadLevel::None, bound).await;
     assert!(fresh.is_ok(), "{fresh:?}");
-    cluster.board.isolate(leader.id);
+    cluster.network.isolate(leader.id);
     tokio::time::sleep(3 * SECOND).await;
     let stale = leader.member.permit(ReadLevel::None, bound).await;
     assert_eq!(stale.unwrap_err(), ReadError::Stale);
-    let alone = Cluster::form(1, Style::Late).await;
+    let alone = Cluster::form(1, Style::Statement).await;
     let only = alone.leader().await;
     only.push("one").await.unwrap();
     tokio::time::sleep(3 * SECOND).await;
@@ -512,7 +512,7 @@ async fn freshness_applies_to_a_leader_too() {
 /// A read replica serves its local state even without a leader, while a voter requires the leader.
 #[tokio::test(start_paused = true)]
 async fn auto_is_none_on_a_learner_and_weak_on_a_voter() {
-    let mut cluster = Cluster::form(1, Style::Late).await;
+    let mut cluster = Cluster::form(1, Style::Statement).await;
     cluster.start(2).await;
     let leader = cluster.leader().await;
     leader.push("a").await.unwrap();
@@ -527,10 +527,10 @@ async fn auto_is_none_on_a_learner_and_weak_on_a_voter() {
     };
     assert_eq!(auto(1).await.unwrap().level, ReadLevel::Weak);
     assert_eq!(auto(2).await.unwrap().level, ReadLevel::None);
-    cluster.board.isolate(node(2));
+    cluster.network.isolate(node(2));
     tokio::time::sleep(10 * SECOND).await;
     assert_eq!(auto(2).await.unwrap().level, ReadLevel::None);
-    cluster.board.heal();
+    cluster.network.heal();
     let join = leader
         .member
         .join(node(2), Cluster::peer(2), true, 30 * SECOND);
@@ -542,7 +542,7 @@ async fn auto_is_none_on_a_learner_and_weak_on_a_voter() {
 /// Rule 43: an index from another cluster is rejected at every level and on every node.
 #[tokio::test(start_paused = true)]
 async fn index_of_another_cluster_is_rejected() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let at = cluster.leader().await.push("a").await.unwrap().at;
     cluster.agreed(1).await;
     let (ours, theirs) = (cluster.nodes[0].member.status().cluster, ClusterId(77));
@@ -563,10 +563,10 @@ async fn index_of_another_cluster_is_rejected() {
 /// deadline is.
 #[tokio::test(start_paused = true)]
 async fn missing_leader_is_reported_instead_of_a_timeout() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let old = cluster.leader().await.id;
     for id in 1..=3 {
-        cluster.board.isolate(node(id));
+        cluster.network.isolate(node(id));
     }
     tokio::time::sleep(5 * SECOND).await;
     for node in &cluster.nodes {
@@ -575,15 +575,15 @@ async fn missing_leader_is_reported_instead_of_a_timeout() {
         assert!(named.is_err(), "{named:?}");
         for wait in [Duration::ZERO, Duration::from_micros(75), 2 * SECOND] {
             for level in [ReadLevel::Weak, ReadLevel::Linearizable, ReadLevel::Strong] {
-                let told = node.member.permit(level, within(wait)).await;
-                let told = told.unwrap_err().to_string();
-                assert_eq!(told, "leader not found", "{level:?} on node {}", node.id);
+                let result = node.member.permit(level, within(wait)).await;
+                let result = result.unwrap_err().to_string();
+                assert_eq!(result, "leader not found", "{level:?} on node {}", node.id);
             }
             // Skip the old leader, where a write is proposed and has an unknown outcome.
             if node.id != old {
-                let ask = Ask::Push("x".to_owned());
-                let told = node.member.write(ask, Route::Forward, wait).await;
-                assert_eq!(told.unwrap_err().to_string(), "leader not found");
+                let request = ListRequest::Push("x".to_owned());
+                let result = node.member.write(request, Route::Forward, wait).await;
+                assert_eq!(result.unwrap_err().to_string(), "leader not found");
             }
         }
     }

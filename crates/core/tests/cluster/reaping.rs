@@ -5,9 +5,9 @@ use super::*;
 async fn reaping_cluster() -> Cluster {
     let mut settings = Settings::default();
     settings.reap_voter_ms = 3000;
-    let cluster = Cluster::form_with(3, Style::Late, settings, 1).await;
+    let cluster = Cluster::form_with(3, Style::Statement, settings, 1).await;
     cluster.leader().await.push("a").await.unwrap();
-    cluster.board.set_latency(Duration::from_millis(2));
+    cluster.network.set_latency(Duration::from_millis(2));
     tokio::time::sleep(5 * SECOND).await;
     cluster
 }
@@ -26,7 +26,7 @@ async fn pause_of_all_nodes_removes_no_member_but_a_lost_voter_is_removed() {
         assert_eq!(members(&cluster).await, 3);
     }
     let leader = cluster.leader().await.id;
-    cluster.board.isolate(cluster.followers(leader)[0].id);
+    cluster.network.isolate(cluster.followers(leader)[0].id);
     assert_eq!(members(&cluster).await, 2);
 }
 
@@ -34,11 +34,11 @@ async fn pause_of_all_nodes_removes_no_member_but_a_lost_voter_is_removed() {
 async fn leader_without_a_majority_removes_no_member() {
     let cluster = reaping_cluster().await;
     for node in &cluster.nodes {
-        cluster.board.isolate(node.id);
+        cluster.network.isolate(node.id);
     }
     // This is longer than the removal timeout, but too short for the leader to pause its
     // heartbeats.
     tokio::time::sleep(Duration::from_millis(3600)).await;
-    cluster.board.heal();
+    cluster.network.heal();
     assert_eq!(members(&cluster).await, 3);
 }

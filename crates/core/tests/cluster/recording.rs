@@ -21,27 +21,27 @@ pub(crate) struct Messages {
 }
 
 impl Messages {
-    fn add(&mut self, way: Way, said: String) {
-        let is_heartbeat = said.starts_with("heartbeat") || said == "Echo";
-        if is_heartbeat || self.last.get(&way) == Some(&said) {
+    fn add(&mut self, way: Way, message: String) {
+        let is_heartbeat = message.starts_with("heartbeat") || message == "Echo";
+        if is_heartbeat || self.last.get(&way) == Some(&message) {
             return;
         }
-        self.last.insert(way, said.clone());
-        self.lines.push((Instant::now(), way, said));
+        self.last.insert(way, message.clone());
+        self.lines.push((Instant::now(), way, message));
     }
 
     /// Returns the messages in time order. Simultaneous messages are sorted by node, so that the
     /// result does not depend on task scheduling.
     pub(crate) fn take(&mut self) -> String {
-        self.last.retain(|_, said| said.starts_with("stored"));
+        self.last.retain(|_, message| message.starts_with("stored"));
         let mut lines = std::mem::take(&mut self.lines);
         lines.sort_by_key(|(at, way, _)| (*at, *way));
-        let line = |(_, (from, to), said)| format!("{from} → {to}: {said}\n");
+        let line = |(_, (from, to), message)| format!("{from} → {to}: {message}\n");
         lines.into_iter().map(line).collect()
     }
 }
 
-pub(crate) struct Recorded {
+pub(crate) struct RecordingTransport {
     pub(crate) transport: ChannelTransport,
     pub(crate) from: NodeId,
     pub(crate) messages: Arc<Mutex<Messages>>,
@@ -58,8 +58,8 @@ struct Direction<T> {
 #[async_trait]
 impl FrameSender for Direction<Box<dyn FrameSender>> {
     async fn send(&mut self, frame: Bytes) -> Result<(), TransportError> {
-        let said = describe_frame(self.lane, true, &frame);
-        self.messages.lock().unwrap().add(self.way, said);
+        let message = describe_frame(self.lane, true, &frame);
+        self.messages.lock().unwrap().add(self.way, message);
         self.frames.send(frame).await
     }
 }
@@ -69,15 +69,15 @@ impl FrameReceiver for Direction<Box<dyn FrameReceiver>> {
     async fn receive(&mut self) -> Result<Option<Bytes>, TransportError> {
         let frame = self.frames.receive().await?;
         if let Some(frame) = &frame {
-            let said = describe_frame(self.lane, false, frame);
-            self.messages.lock().unwrap().add(self.way, said);
+            let message = describe_frame(self.lane, false, frame);
+            self.messages.lock().unwrap().add(self.way, message);
         }
         Ok(frame)
     }
 }
 
 #[async_trait]
-impl Transport for Recorded {
+impl Transport for RecordingTransport {
     async fn connect(
         &self,
         node: Option<NodeId>,

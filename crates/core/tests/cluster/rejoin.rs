@@ -2,7 +2,7 @@
 
 use super::*;
 use bootstrap::{peer, plan};
-use sqlrep_core::{BootstrapPlan, Entered, Lane, Link, MemberCall, TransportError};
+use sqlrep_core::{BootstrapPlan, JoinOutcome, Lane, Link, MemberCall, TransportError};
 
 const WAIT: Duration = Duration::from_millis(1500);
 
@@ -39,18 +39,18 @@ async fn start_empty(
     cluster: &mut Cluster,
     name: u64,
     called: Option<u64>,
-) -> Result<Entered, MemberError> {
-    let (id, at) = (node(name).of_directory(7), peer(1, 77));
+) -> Result<JoinOutcome, MemberError> {
+    let (id, at) = (node(name).for_directory(7), peer(1, 77));
     let call = |expected| MemberCall {
         caller: node(2),
         cluster: ClusterId(1),
         expected: node(expected),
     };
     let calls = called.map(call).into_iter().collect();
-    let (machine, log) = (Arc::new(List::new(Style::Late)), MemoryLog::default());
+    let (machine, log) = (Arc::new(List::new(Style::Statement)), MemoryLog::default());
     let mut parts = cluster.parts(99, machine, log.clone());
     (parts.node, parts.directory) = (id, at.directory);
-    parts.transport = Arc::new(Called(cluster.board.plug_at(id, &at), calls));
+    parts.transport = Arc::new(Called(cluster.network.plug_at(id, &at), calls));
     parts.genesis.as_mut().unwrap().settings = Bytes::from_static(b"same");
     parts.settings.rejoin_wait_ms = 1500;
     let alone = BootstrapPlan {
@@ -58,13 +58,13 @@ async fn start_empty(
         ..plan(1, &[], None)
     };
     let started = cluster.start_parts(parts, log).await;
-    started.member.enter(alone).await
+    started.member.join_or_bootstrap(alone).await
 }
 
 /// Returns a cluster that nodes 2 and 3 have joined, and whose first node has been down for
 /// `gone_for`.
 async fn without_first_node(voter: bool, gone_for: Duration) -> Cluster {
-    let mut cluster = Cluster::of_nobody();
+    let mut cluster = Cluster::empty();
     for (id, join) in [(1, &[][..]), (2, &[1]), (3, &[1])] {
         let mut plan = plan(id, join, None);
         plan.voter = voter || id == 1;
@@ -81,8 +81,8 @@ async fn without_first_node(voter: bool, gone_for: Duration) -> Cluster {
 async fn a_first_node_that_lost_its_data_rejoins() {
     for gone_for in [Duration::ZERO, 60 * SECOND] {
         let mut cluster = without_first_node(true, gone_for).await;
-        let entered = start_empty(&mut cluster, 1, Some(1)).await;
-        assert_eq!(entered.unwrap(), Entered::Joined);
+        let outcome = start_empty(&mut cluster, 1, Some(1)).await;
+        assert_eq!(outcome.unwrap(), JoinOutcome::Joined);
         cluster.nodes[2].send("after").await.unwrap();
         assert_eq!(cluster.agreed(2).await, ["before", "after"]);
     }
@@ -99,7 +99,7 @@ async fn no_second_cluster_is_formed_while_the_first_has_no_leader() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_called_but_learns_no_address_refuses_to_start() {
-    let error = start_empty(&mut Cluster::of_nobody(), 1, Some(1)).await;
+    let error = start_empty(&mut Cluster::empty(), 1, Some(1)).await;
     let error = error.unwrap_err().to_string();
     assert!(error.contains("second cluster") && error.contains("--join"));
 }
@@ -115,10 +115,10 @@ async fn a_node_with_a_random_id_refuses_to_start_at_the_address_of_a_member() {
 #[tokio::test(start_paused = true)]
 async fn a_new_node_forms_its_cluster_after_the_wait() {
     let other = without_first_node(true, 5 * SECOND).await;
-    for (mut cluster, called) in [(Cluster::of_nobody(), None), (other, Some(1))] {
+    for (mut cluster, called) in [(Cluster::empty(), None), (other, Some(1))] {
         let since = tokio::time::Instant::now();
-        let entered = start_empty(&mut cluster, 8, called).await;
-        assert_eq!(entered.unwrap(), Entered::Formed);
+        let outcome = start_empty(&mut cluster, 8, called).await;
+        assert_eq!(outcome.unwrap(), JoinOutcome::Formed);
         assert!((WAIT..2 * SECOND).contains(&since.elapsed()));
     }
 }

@@ -1,28 +1,31 @@
 //! Interactive transactions with exclusive use of the writer.
 
 use super::*;
-use sqlrep_core::{Committing, Reserved, Stepped};
+use sqlrep_core::{CommitOutcome, Reserved, StepOutcome};
 use tokio::task::JoinHandle;
 
 async fn reserve(node: &Node) -> Reserved<List> {
     node.member.reserve(None, 5 * SECOND).await.unwrap()
 }
 
-async fn push(reserved: &mut Reserved<List>, line: &str) -> Result<Stepped<String>, WriteError> {
-    reserved.run(Ask::Push(line.to_owned())).await
+async fn push(
+    reserved: &mut Reserved<List>,
+    line: &str,
+) -> Result<StepOutcome<String>, WriteError> {
+    reserved.run(ListRequest::Push(line.to_owned())).await
 }
 
 async fn commit(reserved: &mut Reserved<List>) -> Result<String, WriteError> {
     match reserved.commit(5 * SECOND).await? {
-        Committing::Done(written) => Ok(written.reply),
-        Committing::Open(reply) => Ok(format!("open: {reply}")),
+        CommitOutcome::Done(written) => Ok(written.reply),
+        CommitOutcome::Open(reply) => Ok(format!("open: {reply}")),
     }
 }
 
 /// Starts a write, which is queued by the time this function returns.
-async fn behind(node: &Node, line: &str) -> JoinHandle<Result<Written<String>, WriteError>> {
-    let (member, ask) = (node.member.clone(), Ask::Push(line.to_owned()));
-    let sent = tokio::spawn(async move { member.write(ask, Route::Here, 5 * SECOND).await });
+async fn queued_write(node: &Node, line: &str) -> JoinHandle<Result<Written<String>, WriteError>> {
+    let (member, request) = (node.member.clone(), ListRequest::Push(line.to_owned()));
+    let sent = tokio::spawn(async move { member.write(request, Route::Here, 5 * SECOND).await });
     tokio::time::sleep(Duration::from_millis(1)).await;
     sent
 }
@@ -32,16 +35,16 @@ async fn behind(node: &Node, line: &str) -> JoinHandle<Result<Written<String>, W
 #[tokio::test(start_paused = true)]
 async fn requests_and_transactions_share_one_queue() {
     for size in [1, 3] {
-        let cluster = Cluster::form(size, Style::Ahead).await;
+        let cluster = Cluster::form(size, Style::Page).await;
         let leader = cluster.leader().await;
         let mut one = reserve(leader).await;
         assert_eq!(push(&mut one, "a").await.unwrap().reply, "1");
-        let first = behind(leader, "b").await;
+        let first = queued_write(leader, "b").await;
         let member = leader.member.clone();
         let two = tokio::spawn(async move { member.reserve(None, 5 * SECOND).await });
         tokio::time::sleep(Duration::from_millis(1)).await;
-        let last = behind(leader, "d").await;
-        let shown = one.run(Ask::Show).await.unwrap();
+        let last = queued_write(leader, "d").await;
+        let shown = one.run(ListRequest::Show).await.unwrap();
         assert_eq!(shown.reply, "a");
         assert!(!first.is_finished() && !two.is_finished());
         assert_eq!(commit(&mut one).await.unwrap(), "1");
@@ -57,7 +60,7 @@ async fn requests_and_transactions_share_one_queue() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_commit_stays_open_and_an_ended_transaction_rejects_calls() {
-    let cluster = Cluster::form(3, Style::Ahead).await;
+    let cluster = Cluster::form(3, Style::Page).await;
     let leader = cluster.leader().await;
     let mut open = reserve(leader).await;
     push(&mut open, "").await.unwrap();
@@ -80,13 +83,13 @@ async fn failed_commit_stays_open_and_an_ended_transaction_rejects_calls() {
 /// executed.
 #[tokio::test(start_paused = true)]
 async fn waiting_times_out_and_does_not_block_the_queue() {
-    let cluster = Cluster::form(3, Style::Ahead).await;
+    let cluster = Cluster::form(3, Style::Page).await;
     let leader = cluster.leader().await;
     let held = reserve(leader).await;
     let waits = leader.member.reserve(None, 2 * SECOND).await.err();
     let waited = 2 * SECOND;
     assert_eq!(waits, Some(WriteError::Expired { waited }));
-    let write = behind(leader, "a").await.await.unwrap().unwrap_err();
+    let write = queued_write(leader, "a").await.await.unwrap().unwrap_err();
     assert!(matches!(write, WriteError::Expired { .. }), "{write}");
     drop(held);
     leader.push("b").await.unwrap();
@@ -97,12 +100,13 @@ async fn waiting_times_out_and_does_not_block_the_queue() {
 /// writes go to the new leader.
 #[tokio::test(start_paused = true)]
 async fn a_transfer_ends_a_transaction() {
-    let cluster = Cluster::form(3, Style::Ahead).await;
+    let cluster = Cluster::form(3, Style::Page).await;
     let leader = cluster.leader().await;
     let mut held = reserve(leader).await;
     push(&mut held, "a").await.unwrap();
-    let (member, ask) = (leader.member.clone(), Ask::Push("b".to_owned()));
-    let waits = tokio::spawn(async move { member.write(ask, Route::Forward, 5 * SECOND).await });
+    let (member, request) = (leader.member.clone(), ListRequest::Push("b".to_owned()));
+    let waits =
+        tokio::spawn(async move { member.write(request, Route::Forward, 5 * SECOND).await });
     tokio::time::sleep(Duration::from_millis(1)).await;
     let (moved, why) = tokio::join!(leader.member.transfer(None, 5 * SECOND), held.lost());
     moved.unwrap();
@@ -119,16 +123,16 @@ async fn a_transfer_ends_a_transaction() {
 /// majority, no transaction begins and a commit has an unknown outcome.
 #[tokio::test(start_paused = true)]
 async fn partitioned_leader_grants_no_reservation() {
-    let cluster = Cluster::form(3, Style::Ahead).await;
+    let cluster = Cluster::form(3, Style::Page).await;
     let leader = cluster.leader().await;
     let mut held = reserve(leader).await;
     push(&mut held, "a").await.unwrap();
-    cluster.board.isolate(leader.id);
+    cluster.network.isolate(leader.id);
     let lost = commit(&mut held).await.unwrap_err();
     assert!(matches!(lost, WriteError::Unknown { .. }), "{lost}");
     let begun = leader.member.reserve(None, 2 * SECOND).await.err();
     assert!(begun.is_some());
-    cluster.board.heal();
+    cluster.network.heal();
     until("all nodes have a leader", || {
         cluster
             .nodes
@@ -144,7 +148,7 @@ async fn partitioned_leader_grants_no_reservation() {
 /// A mode that does not use the writer for transactions rejects reservations.
 #[tokio::test(start_paused = true)]
 async fn reservation_is_unsupported_without_speculative_execution() {
-    let cluster = Cluster::form(1, Style::Late).await;
+    let cluster = Cluster::form(1, Style::Statement).await;
     let leader = cluster.leader().await;
     let refused = leader.member.reserve(None, SECOND).await.err();
     assert!(matches!(refused, Some(WriteError::Unsupported { .. })));
@@ -154,23 +158,23 @@ async fn reservation_is_unsupported_without_speculative_execution() {
 /// Resolving a commit's outcome through its key gives a final result.
 #[tokio::test(start_paused = true)]
 async fn key_determines_whether_a_commit_took_effect() {
-    let cluster = Cluster::form(3, Style::Ahead).await;
+    let cluster = Cluster::form(3, Style::Page).await;
     let leader = cluster.leader().await;
     let key = |name: &str| IdempotencyKey::new(name).unwrap();
-    let ask = async |name: &str| {
-        let line = Ask::Push("asked".to_owned());
-        let asked = leader
+    let request = async |name: &str| {
+        let line = ListRequest::Push("asked".to_owned());
+        let result = leader
             .member
             .write_keyed(line, Some(key(name)), Route::Here, 5 * SECOND);
-        asked.await.err()
+        result.await.err()
     };
     let mut done = reserve(leader).await;
     push(&mut done, "a").await.unwrap();
     let committed = done.commit_keyed(Some(&key("done")), 5 * SECOND).await;
-    assert!(matches!(committed, Ok(Committing::Done(_))));
-    assert_eq!(ask("done").await, Some(WriteError::KeyReused));
+    assert!(matches!(committed, Ok(CommitOutcome::Done(_))));
+    assert_eq!(request("done").await, Some(WriteError::KeyReused));
 
-    assert_eq!(ask("late").await, None);
+    assert_eq!(request("late").await, None);
     let mut late = reserve(leader).await;
     push(&mut late, "b").await.unwrap();
     let refused = late.commit_keyed(Some(&key("late")), 5 * SECOND).await;

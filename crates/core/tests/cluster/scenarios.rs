@@ -5,7 +5,7 @@
 //! Heartbeats and repeated messages are omitted. Time is simulated and advances only while a
 //! command runs.
 
-use super::recording::{Messages, Recorded};
+use super::recording::{Messages, RecordingTransport};
 use super::*;
 use goldenscript::{Context, Runner};
 use sqlrep_core::{LogStore, Role, describe_entry};
@@ -150,13 +150,13 @@ impl Scenario {
 }
 
 /// A scenario's cluster and its recorded messages.
-struct Scene<'a> {
+struct ScenarioContext<'a> {
     cluster: &'a mut Cluster,
     messages: Arc<Mutex<Messages>>,
     left: &'a mut Vec<Left>,
 }
 
-impl Scene<'_> {
+impl ScenarioContext<'_> {
     fn member(&self, id: u64) -> &Node {
         let is_it = |one: &&Node| one.id == node(id);
         self.cluster
@@ -173,8 +173,8 @@ impl Scene<'_> {
     async fn start_on_disk(&mut self, id: u64, disk: u64, machine: List, log: MemoryLog) {
         let mut parts = self.cluster.parts(id, Arc::new(machine), log.clone());
         parts.directory = DirectoryId(disk);
-        parts.transport = Arc::new(Recorded {
-            transport: self.cluster.board.plug(node(id)),
+        parts.transport = Arc::new(RecordingTransport {
+            transport: self.cluster.network.plug(node(id)),
             from: node(id),
             messages: self.messages.clone(),
         });
@@ -205,9 +205,10 @@ impl Scene<'_> {
                 String::new()
             }
             Command::Write { node, line, key } => {
-                let (ask, member) = (Ask::Push(line.clone()), &self.member(*node).member);
+                let (request, member) =
+                    (ListRequest::Push(line.clone()), &self.member(*node).member);
                 let key = key.as_ref().map(|key| IdempotencyKey::new(key).unwrap());
-                let written = member.write_keyed(ask, key, Route::Forward, 2 * SECOND);
+                let written = member.write_keyed(request, key, Route::Forward, 2 * SECOND);
                 match written.await {
                     Ok(written) => format!(
                         "reply {}: entry {} of node {}{}",
@@ -235,15 +236,15 @@ impl Scene<'_> {
                 String::new()
             }
             Command::Cut { a, b } => {
-                self.cluster.board.cut(node(*a), node(*b));
+                self.cluster.network.cut(node(*a), node(*b));
                 String::new()
             }
             Command::Isolate { node: one } => {
-                self.cluster.board.isolate(node(*one));
+                self.cluster.network.isolate(node(*one));
                 String::new()
             }
             Command::Heal => {
-                self.cluster.board.heal();
+                self.cluster.network.heal();
                 String::new()
             }
             Command::Kill { node } => {
@@ -362,17 +363,17 @@ impl Runner for Scenario {
             page, retention, ..
         } = command
         {
-            let style = if *page { Style::Ahead } else { Style::Late };
+            let style = if *page { Style::Page } else { Style::Statement };
             let mut settings = Settings::default();
             if let Some(entries) = retention {
                 settings.log_retention_entries = *entries;
             }
             let cluster = Cluster::unformed(0, style, settings, 1);
             let cluster = self.runtime.block_on(cluster);
-            cluster.board.set_latency(LATENCY);
+            cluster.network.set_latency(LATENCY);
             self.cluster = Some(cluster);
         }
-        let mut scene = Scene {
+        let mut context = ScenarioContext {
             cluster: self
                 .cluster
                 .as_mut()
@@ -381,12 +382,12 @@ impl Runner for Scenario {
             left: &mut self.left,
         };
         let outcome = self.runtime.block_on(async {
-            let outcome = scene.run(command).await;
+            let outcome = context.run(command).await;
             tokio::time::sleep(SETTLE).await;
             outcome
         });
-        let said = self.messages.lock().unwrap().take();
-        Ok(format!("{said}{}", outcome?))
+        let message = self.messages.lock().unwrap().take();
+        Ok(format!("{message}{}", outcome?))
     }
 }
 

@@ -1,7 +1,9 @@
 //! Snapshot transfers that are slow, stalled, interrupted or superseded.
 
 use super::*;
-use sqlrep_core::{FrameSender, Lane, Link, SnapshotSource, StateMachine, TransportError, Which};
+use sqlrep_core::{
+    FrameSender, Lane, Link, SnapshotKind, SnapshotSource, StateMachine, TransportError,
+};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,8 +12,8 @@ const LINES: usize = 1600;
 
 /// Returns a cluster in which one member needs a snapshot of [`LINES`] chunks, which takes about
 /// two seconds on a slow network.
-async fn one_behind(settings: Settings) -> (Cluster, usize, usize) {
-    let cluster = Cluster::form_with(3, Style::Late, settings, 1).await;
+async fn one_lagging(settings: Settings) -> (Cluster, usize, usize) {
+    let cluster = Cluster::form_with(3, Style::Statement, settings, 1).await;
     falls_behind(cluster, LINES).await
 }
 
@@ -20,15 +22,15 @@ async fn one_behind(settings: Settings) -> (Cluster, usize, usize) {
 pub(crate) async fn falls_behind(cluster: Cluster, lines: usize) -> (Cluster, usize, usize) {
     let leader = cluster.leader().await;
     cluster.agreed(0).await;
-    let behind = cluster
+    let lagging = cluster
         .nodes
         .iter()
         .find(|node| node.id != leader.id)
         .unwrap();
-    cluster.board.isolate(behind.id);
+    cluster.network.isolate(lagging.id);
     let pushes = (0..lines).map(|n| {
         let member = leader.member.clone();
-        let push = Ask::Push(n.to_string());
+        let push = ListRequest::Push(n.to_string());
         tokio::spawn(async move { member.write(push, Route::Here, 5 * SECOND).await })
     });
     for push in pushes.collect::<Vec<_>>() {
@@ -42,8 +44,8 @@ pub(crate) async fn falls_behind(cluster: Cluster, lines: usize) -> (Cluster, us
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let at = |id| cluster.nodes.iter().position(|node| node.id == id).unwrap();
-    let (leader, behind) = (at(leader.id), at(behind.id));
-    (cluster, leader, behind)
+    let (leader, lagging) = (at(leader.id), at(lagging.id));
+    (cluster, leader, lagging)
 }
 
 pub(crate) fn short_log() -> Settings {
@@ -53,7 +55,7 @@ pub(crate) fn short_log() -> Settings {
 }
 
 /// Writes a line and forces a checkpoint, `rounds` times.
-pub(crate) async fn go_on(leader: &Node, rounds: usize, line: &str) {
+pub(crate) async fn write_and_checkpoint(leader: &Node, rounds: usize, line: &str) {
     for _ in 0..rounds {
         leader.push(line).await.unwrap();
         leader.member.checkpoint(true).await.unwrap();
@@ -69,15 +71,15 @@ fn floor(node: &Node) -> Option<LogIndex> {
 /// the snapshot are retained in the meantime, so one snapshot is enough.
 #[tokio::test(start_paused = true)]
 async fn long_transfer_completes_and_the_log_after_it_is_retained() {
-    let (cluster, leader, behind) = one_behind(short_log()).await;
-    let (leader, behind) = (&cluster.nodes[leader], &cluster.nodes[behind]);
-    cluster.board.set_latency(Duration::from_millis(20));
+    let (cluster, leader, lagging) = one_lagging(short_log()).await;
+    let (leader, lagging) = (&cluster.nodes[leader], &cluster.nodes[lagging]);
+    cluster.network.set_latency(Duration::from_millis(20));
     let held = leader.member.status().applied.unwrap().index;
-    cluster.board.heal();
+    cluster.network.heal();
     tokio::time::sleep(SECOND).await;
-    go_on(leader, 5, "on").await;
+    write_and_checkpoint(leader, 5, "on").await;
     assert_eq!(
-        behind.machine.installs.load(Ordering::Relaxed),
+        lagging.machine.installs.load(Ordering::Relaxed),
         0,
         "the transfer is still in progress"
     );
@@ -87,7 +89,7 @@ async fn long_transfer_completes_and_the_log_after_it_is_retained() {
         held
     );
     cluster.agreed(LINES + 9).await;
-    assert_eq!(behind.machine.installs.load(Ordering::Relaxed), 1);
+    assert_eq!(lagging.machine.installs.load(Ordering::Relaxed), 1);
 }
 
 /// Rules 11 and 18: once acknowledgements stop and the resume period has passed, the transfer ends
@@ -96,21 +98,21 @@ async fn long_transfer_completes_and_the_log_after_it_is_retained() {
 async fn a_stalled_transfer_ends() {
     let mut settings = short_log();
     settings.snapshot_resume_ms = 15_000;
-    let (cluster, leader, behind) = one_behind(settings).await;
-    let (leader, behind) = (&cluster.nodes[leader], &cluster.nodes[behind]);
-    cluster.board.set_latency(Duration::from_millis(20));
+    let (cluster, leader, lagging) = one_lagging(settings).await;
+    let (leader, lagging) = (&cluster.nodes[leader], &cluster.nodes[lagging]);
+    cluster.network.set_latency(Duration::from_millis(20));
     let held = leader.member.status().applied.unwrap().index;
-    cluster.board.heal();
+    cluster.network.heal();
     tokio::time::sleep(SECOND).await;
-    cluster.board.cut_one_way(behind.id, leader.id);
-    go_on(leader, 10, "on").await;
+    cluster.network.cut_one_way(lagging.id, leader.id);
+    write_and_checkpoint(leader, 10, "on").await;
     tokio::time::sleep(11 * SECOND).await;
-    go_on(leader, 5, "on").await;
+    write_and_checkpoint(leader, 5, "on").await;
     assert!(floor(leader) <= Some(held), "the transfer may still resume");
     tokio::time::sleep(5 * SECOND).await;
-    go_on(leader, 5, "on").await;
+    write_and_checkpoint(leader, 5, "on").await;
     assert!(floor(leader) > Some(held), "{:?}", leader.member.status());
-    cluster.board.heal();
+    cluster.network.heal();
     cluster.agreed(LINES + 24).await;
 }
 
@@ -120,24 +122,24 @@ async fn a_stalled_transfer_ends() {
 async fn transfer_that_retains_too_much_log_is_abandoned() {
     let mut settings = short_log();
     settings.log_retention_max_bytes = 1 << 20;
-    let (cluster, leader, behind) = one_behind(settings).await;
-    let (leader, behind) = (&cluster.nodes[leader], &cluster.nodes[behind]);
-    cluster.board.set_latency(Duration::from_millis(20));
+    let (cluster, leader, lagging) = one_lagging(settings).await;
+    let (leader, lagging) = (&cluster.nodes[leader], &cluster.nodes[lagging]);
+    cluster.network.set_latency(Duration::from_millis(20));
     let held = leader.member.status().applied.unwrap().index;
-    cluster.board.heal();
+    cluster.network.heal();
     tokio::time::sleep(Duration::from_millis(500)).await;
     let large = "x".repeat(600 << 10);
-    go_on(leader, 5, &large).await;
+    write_and_checkpoint(leader, 5, &large).await;
     assert_eq!(
-        behind.machine.installs.load(Ordering::Relaxed),
+        lagging.machine.installs.load(Ordering::Relaxed),
         0,
         "the transfer is still in progress"
     );
     assert!(floor(leader) > Some(held), "{:?}", leader.member.status());
     // Lower the latency, because the second snapshot waits for an offer every few lines.
-    cluster.board.set_latency(Duration::from_millis(5));
+    cluster.network.set_latency(Duration::from_millis(5));
     cluster.agreed(LINES + 9).await;
-    assert!(behind.machine.installs.load(Ordering::Relaxed) >= 2);
+    assert!(lagging.machine.installs.load(Ordering::Relaxed) >= 2);
 }
 
 /// Rule 17: when a former leader installs a snapshot, the holds of its own transfers are cancelled,
@@ -147,15 +149,15 @@ async fn installing_a_snapshot_cancels_a_former_leaders_holds() {
     let mut settings = short_log();
     // A hold outlives its transfer by two rounds.
     settings.checkpoint_every_ms = 15_000;
-    let (cluster, former, _) = one_behind(settings).await;
+    let (cluster, former, _) = one_lagging(settings).await;
     let former = &cluster.nodes[former];
-    cluster.board.set_latency(Duration::from_millis(20));
-    cluster.board.heal();
+    cluster.network.set_latency(Duration::from_millis(20));
+    cluster.network.heal();
     tokio::time::sleep(SECOND).await;
     let held = former.member.status().floor;
     assert!(former.member.status().counts.snapshot_sent_bytes > 0);
-    cluster.board.isolate(former.id);
-    cluster.board.set_latency(Duration::from_millis(1));
+    cluster.network.isolate(former.id);
+    cluster.network.set_latency(Duration::from_millis(1));
     let others = || cluster.nodes.iter().filter(|node| node.id != former.id);
     let leads = |node: &&Node| node.member.role() == sqlrep_core::Role::Leader;
     until("another node is the leader", || {
@@ -164,9 +166,9 @@ async fn installing_a_snapshot_cancels_a_former_leaders_holds() {
     .await;
     let next = others().find(leads).unwrap();
     next.send("first").await.unwrap();
-    go_on(next, 5, "on").await;
+    write_and_checkpoint(next, 5, "on").await;
     assert!(floor(next) > held);
-    cluster.board.heal();
+    cluster.network.heal();
     until("the former leader has a snapshot", || {
         former.machine.installs.load(Ordering::Relaxed) > 0
     })
@@ -181,32 +183,32 @@ async fn installing_a_snapshot_cancels_a_former_leaders_holds() {
 /// Rules 5 and 29: a node that has installed a snapshot responds to a retry like the other nodes.
 #[tokio::test(start_paused = true)]
 async fn snapshot_includes_idempotency_keys() {
-    let (cluster, leader, behind) = one_behind(short_log()).await;
-    let (leader, behind) = (&cluster.nodes[leader], &cluster.nodes[behind]);
+    let (cluster, leader, lagging) = one_lagging(short_log()).await;
+    let (leader, lagging) = (&cluster.nodes[leader], &cluster.nodes[lagging]);
     let write = |node: &Node| {
-        let (member, ask) = (node.member.clone(), Ask::Push("keyed".to_owned()));
+        let (member, request) = (node.member.clone(), ListRequest::Push("keyed".to_owned()));
         let key = Some(IdempotencyKey::new("k").unwrap());
         async move {
             let route = Route::Forward;
-            member.write_keyed(ask, key, route, 20 * SECOND).await
+            member.write_keyed(request, key, route, 20 * SECOND).await
         }
     };
     let first = write(leader).await.unwrap();
-    go_on(leader, 3, "on").await;
-    cluster.board.heal();
+    write_and_checkpoint(leader, 3, "on").await;
+    cluster.network.heal();
     cluster.agreed(LINES + 8).await;
-    assert_eq!(behind.machine.installs.load(Ordering::Relaxed), 1);
+    assert_eq!(lagging.machine.installs.load(Ordering::Relaxed), 1);
     leader
         .member
-        .transfer(Some(behind.id), 5 * SECOND)
+        .transfer(Some(lagging.id), 5 * SECOND)
         .await
         .unwrap();
-    while behind.member.status().leader != Some(behind.id) {
+    while lagging.member.status().leader != Some(lagging.id) {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let retry = write(behind).await.unwrap();
+    let retry = write(lagging).await.unwrap();
     assert_eq!((retry.reply, retry.at), (first.reply, first.at));
-    assert!(retry.replayed && retry.by == behind.id);
+    assert!(retry.replayed && retry.by == lagging.id);
 }
 
 /// Breaks the snapshot links of all members after a given number of frames, and counts the frames.
@@ -298,31 +300,31 @@ impl Transport for Breaking {
 
 /// Returns a cluster with one member that needs a snapshot, over links that break after the given
 /// numbers of frames.
-pub(crate) async fn behind_breaks(frames: &[usize]) -> (Cluster, usize, usize, Arc<Breaks>) {
-    let mut cluster = Cluster::unformed(0, Style::Late, short_log(), 1).await;
+pub(crate) async fn lagging_with_breaks(frames: &[usize]) -> (Cluster, usize, usize, Arc<Breaks>) {
+    let mut cluster = Cluster::unformed(0, Style::Statement, short_log(), 1).await;
     let breaks = Arc::new(Breaks::default());
     *breaks.frames.lock().unwrap() = frames.to_vec();
     for id in 1..=3 {
         let breaks = breaks.clone();
         let breaking = |transport| Breaking { transport, breaks };
-        cluster.start_behind(id, breaking).await;
+        cluster.start_with_transport(id, breaking).await;
     }
     cluster.bootstrap(3).await;
-    let (cluster, leader, behind) = falls_behind(cluster, 8).await;
-    (cluster, leader, behind, breaks)
+    let (cluster, leader, lagging) = falls_behind(cluster, 8).await;
+    (cluster, leader, lagging, breaks)
 }
 
 /// Returns a cluster whose first transfer broke after `frames` frames and whose leadership was then
 /// transferred, with the positions of the new leader and of the lagging member, which is still
 /// partitioned.
-pub(crate) async fn broken_and_handed_on(frames: usize) -> (Cluster, usize, usize, Arc<Breaks>) {
-    let (cluster, leader, behind, breaks) = behind_breaks(&[frames, usize::MAX]).await;
+pub(crate) async fn broken_then_transferred(frames: usize) -> (Cluster, usize, usize, Arc<Breaks>) {
+    let (cluster, leader, lagging, breaks) = lagging_with_breaks(&[frames, usize::MAX]).await;
     // The third of the positions 0, 1 and 2.
-    let next = 3 - leader - behind;
-    let [leader, next_one, behind_one] = [leader, next, behind].map(|at| &cluster.nodes[at]);
-    cluster.board.heal();
+    let next = 3 - leader - lagging;
+    let [leader, next_one, lagging_node] = [leader, next, lagging].map(|at| &cluster.nodes[at]);
+    cluster.network.heal();
     until("the first link breaks", || taken(&breaks) == [frames]).await;
-    cluster.board.isolate(behind_one.id);
+    cluster.network.isolate(lagging_node.id);
     next_one.member.checkpoint(true).await.unwrap();
     until("purged", || next_one.member.status().purged.is_some()).await;
     let handed = leader.member.transfer(Some(next_one.id), 5 * SECOND).await;
@@ -333,12 +335,16 @@ pub(crate) async fn broken_and_handed_on(frames: usize) -> (Cluster, usize, usiz
     .await;
     next_one.push("next").await.unwrap();
     next_one.member.checkpoint(true).await.unwrap();
-    (cluster, next, behind, breaks)
+    (cluster, next, lagging, breaks)
 }
 
 /// Returns the number of chunks and bytes in the leader's newest snapshot.
-pub(crate) fn whole(leader: &Node) -> (usize, u64) {
-    let mut source = leader.machine.snapshot(Which::Newest).unwrap().unwrap();
+pub(crate) fn snapshot_size(leader: &Node) -> (usize, u64) {
+    let mut source = leader
+        .machine
+        .snapshot(SnapshotKind::Newest)
+        .unwrap()
+        .unwrap();
     let (mut chunks, mut bytes) = (0, 0);
     while let Some(chunk) = source.next().unwrap() {
         chunks += 1;
@@ -355,16 +361,17 @@ pub(crate) fn taken(breaks: &Breaks) -> Vec<usize> {
 /// the remainder.
 #[tokio::test(start_paused = true)]
 async fn transfer_resumes_after_the_last_received_chunk() {
-    for place in 1.. {
-        let (cluster, leader, behind, breaks) = behind_breaks(&[1 + place, usize::MAX]).await;
-        let (leader, behind) = (&cluster.nodes[leader], &cluster.nodes[behind]);
-        let (chunks, bytes) = whole(leader);
+    for break_after in 1.. {
+        let (cluster, leader, lagging, breaks) =
+            lagging_with_breaks(&[1 + break_after, usize::MAX]).await;
+        let (leader, lagging) = (&cluster.nodes[leader], &cluster.nodes[lagging]);
+        let (chunks, bytes) = snapshot_size(leader);
         assert_eq!(chunks, 8 + 4 + 2);
-        cluster.board.heal();
+        cluster.network.heal();
         cluster.agreed(12).await;
         let counts = leader.member.status().counts;
-        assert_eq!(behind.machine.installs.load(Ordering::Relaxed), 1);
-        if place > chunks {
+        assert_eq!(lagging.machine.installs.load(Ordering::Relaxed), 1);
+        if break_after > chunks {
             assert_eq!(
                 taken(&breaks),
                 [1 + chunks + 1],
@@ -373,12 +380,12 @@ async fn transfer_resumes_after_the_last_received_chunk() {
             assert_eq!(counts.snapshot_resumes, 0);
             break;
         }
-        let rest = chunks - place;
-        assert_eq!(taken(&breaks), [1 + place, 1 + rest + 1]);
-        assert_eq!(counts.snapshot_resumes, 1, "after chunk {place}");
+        let rest = chunks - break_after;
+        assert_eq!(taken(&breaks), [1 + break_after, 1 + rest + 1]);
+        assert_eq!(counts.snapshot_resumes, 1, "after chunk {break_after}");
         // The link broke before the next frame was sent, so no chunk was sent twice.
         let lost = counts.snapshot_sent_bytes - bytes;
-        assert_eq!(lost, 0, "after chunk {place}");
+        assert_eq!(lost, 0, "after chunk {break_after}");
     }
 }
 
@@ -387,14 +394,14 @@ async fn transfer_resumes_after_the_last_received_chunk() {
 #[tokio::test(start_paused = true)]
 async fn transfer_resumes_as_often_as_necessary() {
     for silent in [false, true] {
-        let (cluster, leader, behind, breaks) = behind_breaks(&[2]).await;
+        let (cluster, leader, lagging, breaks) = lagging_with_breaks(&[2]).await;
         breaks.are_silent.store(silent, Ordering::Release);
-        let (leader, behind) = (&cluster.nodes[leader], &cluster.nodes[behind]);
-        let (chunks, bytes) = whole(leader);
-        cluster.board.heal();
+        let (leader, lagging) = (&cluster.nodes[leader], &cluster.nodes[lagging]);
+        let (chunks, bytes) = snapshot_size(leader);
+        cluster.network.heal();
         tokio::time::sleep(30 * SECOND).await;
         cluster.agreed(12).await;
-        assert_eq!(behind.machine.installs.load(Ordering::Relaxed), 1);
+        assert_eq!(lagging.machine.installs.load(Ordering::Relaxed), 1);
         assert_eq!(taken(&breaks), vec![2; chunks + 1]);
         assert_eq!(leader.member.status().counts.snapshot_sent_bytes, bytes);
     }
@@ -403,50 +410,54 @@ async fn transfer_resumes_as_often_as_necessary() {
 /// Rules 3 and 11: if the partial data is corrupt, the transfer restarts from the beginning.
 #[tokio::test(start_paused = true)]
 async fn transfer_restarts_if_the_partial_data_is_damaged() {
-    let (cluster, leader, behind, breaks) = behind_breaks(&[6, usize::MAX]).await;
-    let (leader, behind) = (&cluster.nodes[leader], &cluster.nodes[behind]);
-    let (chunks, _) = whole(leader);
-    behind.machine.flaws.rots.store(true, Ordering::Release);
-    cluster.board.heal();
+    let (cluster, leader, lagging, breaks) = lagging_with_breaks(&[6, usize::MAX]).await;
+    let (leader, lagging) = (&cluster.nodes[leader], &cluster.nodes[lagging]);
+    let (chunks, _) = snapshot_size(leader);
+    lagging
+        .machine
+        .faults
+        .fails_verification
+        .store(true, Ordering::Release);
+    cluster.network.heal();
     cluster.agreed(12).await;
     assert_eq!(taken(&breaks), [6, 1 + chunks + 1]);
     assert_eq!(leader.member.status().counts.snapshot_resumes, 0);
-    assert_eq!(behind.machine.installs.load(Ordering::Relaxed), 1);
+    assert_eq!(lagging.machine.installs.load(Ordering::Relaxed), 1);
 }
 
 /// Rule 11: neither side keeps a transfer forever. After the resume period, a new state is sent
 /// from the beginning.
 #[tokio::test(start_paused = true)]
 async fn transfer_restarts_after_the_resume_period() {
-    let (cluster, leader, behind, breaks) = behind_breaks(&[6, usize::MAX]).await;
-    let (leader, behind) = (&cluster.nodes[leader], &cluster.nodes[behind]);
+    let (cluster, leader, lagging, breaks) = lagging_with_breaks(&[6, usize::MAX]).await;
+    let (leader, lagging) = (&cluster.nodes[leader], &cluster.nodes[lagging]);
     let held = leader.member.status().applied.unwrap().index;
-    cluster.board.heal();
+    cluster.network.heal();
     until("the first link breaks", || taken(&breaks) == [6]).await;
-    cluster.board.isolate(behind.id);
-    go_on(leader, 5, "on").await;
+    cluster.network.isolate(lagging.id);
+    write_and_checkpoint(leader, 5, "on").await;
     assert!(floor(leader) <= Some(held), "the transfer may still resume");
     let resume = Duration::from_millis(cluster.settings.snapshot_resume_ms);
     tokio::time::sleep(resume + 5 * SECOND).await;
-    go_on(leader, 5, "on").await;
+    write_and_checkpoint(leader, 5, "on").await;
     assert!(floor(leader) > Some(held), "{:?}", leader.member.status());
-    let (chunks, _) = whole(leader);
-    cluster.board.heal();
+    let (chunks, _) = snapshot_size(leader);
+    cluster.network.heal();
     cluster.agreed(22).await;
     assert_eq!(taken(&breaks), [6, 1 + chunks + 1]);
     assert_eq!(leader.member.status().counts.snapshot_resumes, 0);
-    assert_eq!(behind.machine.installs.load(Ordering::Relaxed), 1);
+    assert_eq!(lagging.machine.installs.load(Ordering::Relaxed), 1);
 }
 
 /// Rule 11: partial data from one leader is not treated as the start of another leader's snapshot.
 #[tokio::test(start_paused = true)]
 async fn transfer_from_another_leader_starts_from_the_beginning() {
-    let (cluster, next, behind, breaks) = broken_and_handed_on(6).await;
-    let (next, behind) = (&cluster.nodes[next], &cluster.nodes[behind]);
-    cluster.board.heal();
+    let (cluster, next, lagging, breaks) = broken_then_transferred(6).await;
+    let (next, lagging) = (&cluster.nodes[next], &cluster.nodes[lagging]);
+    cluster.network.heal();
     cluster.agreed(13).await;
-    let (chunks, _) = whole(next);
+    let (chunks, _) = snapshot_size(next);
     assert_eq!(taken(&breaks), [6, 1 + chunks + 1]);
     assert_eq!(next.member.status().counts.snapshot_resumes, 0);
-    assert_eq!(behind.machine.installs.load(Ordering::Relaxed), 1);
+    assert_eq!(lagging.machine.installs.load(Ordering::Relaxed), 1);
 }

@@ -12,7 +12,7 @@ const MS: Duration = Duration::from_millis(1);
 const LANES: [Lane; 2] = [Lane::Append, Lane::Control];
 
 /// Runs `requests` requests sequentially and returns their total latency.
-async fn ask(at: &Node, lane: Lane, requests: usize) -> Duration {
+async fn run_requests(at: &Node, lane: Lane, requests: usize) -> Duration {
     let mut waited = Duration::ZERO;
     for _ in 0..requests {
         // Openraft sleeps between two syncs that finish within a microsecond.
@@ -36,9 +36,9 @@ async fn one_stands_by(lane: Lane) -> (Cluster, Arc<Traffic>, u64, [u64; 2]) {
     let (cluster, traffic, leader, others) = three(lane, Settings::default()).await;
     tokio::time::sleep(SECOND).await;
     traffic.hold(&others[1..]);
-    ask(cluster.node(leader), lane, 3).await;
+    run_requests(cluster.node(leader), lane, 3).await;
     traffic.hold(&[]);
-    ask(cluster.node(leader), lane, 3).await;
+    run_requests(cluster.node(leader), lane, 3).await;
     (cluster, traffic, leader, others)
 }
 
@@ -47,7 +47,10 @@ async fn standby_follower_gets_batched_requests_without_delaying_clients() {
     for lane in LANES {
         let (cluster, traffic, leader, [needed, late]) = one_stands_by(lane).await;
         let before = [needed, late].map(|id| traffic.sent_to(id));
-        assert_eq!(ask(cluster.node(leader), lane, 50).await, Duration::ZERO);
+        assert_eq!(
+            run_requests(cluster.node(leader), lane, 50).await,
+            Duration::ZERO
+        );
         tokio::time::sleep(3 * MS).await;
         assert!(traffic.sent_to(needed) - before[0] >= 50);
         let sent = traffic.sent_to(late) - before[1];
@@ -62,7 +65,7 @@ async fn standby_follower_replaces_a_stalled_follower() {
     for lane in LANES {
         let (cluster, traffic, leader, [needed, _]) = one_stands_by(lane).await;
         traffic.hold(&[needed]);
-        let took = ask(cluster.node(leader), lane, 50).await;
+        let took = run_requests(cluster.node(leader), lane, 50).await;
         assert!((MS..=4 * MS).contains(&took), "{lane:?}: {took:?}");
     }
 }
@@ -71,7 +74,10 @@ async fn standby_follower_replaces_a_stalled_follower() {
 async fn clients_of_a_standby_follower_are_not_delayed() {
     for lane in LANES {
         let (cluster, _, _, [_, late]) = one_stands_by(Lane::Append).await;
-        assert_eq!(ask(cluster.node(late), lane, 5).await, Duration::ZERO);
+        assert_eq!(
+            run_requests(cluster.node(late), lane, 5).await,
+            Duration::ZERO
+        );
     }
 }
 
@@ -80,7 +86,7 @@ async fn standby_does_not_count_as_an_acknowledgement() {
     for lane in LANES {
         let (cluster, traffic, leader, others) = one_stands_by(lane).await;
         traffic.hold(&others);
-        let asked = tokio::time::timeout(50 * MS, ask(cluster.node(leader), lane, 1));
-        assert!(asked.await.is_err(), "{lane:?}");
+        let result = tokio::time::timeout(50 * MS, run_requests(cluster.node(leader), lane, 1));
+        assert!(result.await.is_err(), "{lane:?}");
     }
 }

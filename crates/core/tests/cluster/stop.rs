@@ -12,13 +12,13 @@ pub(crate) const SEEDS: u64 = 6;
 /// lost, and writes resume much faster than after an election.
 #[tokio::test(start_paused = true)]
 async fn stopping_leader_transfers_leadership_under_load() {
-    for (style, seed) in [Style::Late, Style::Ahead]
+    for (style, seed) in [Style::Statement, Style::Page]
         .into_iter()
         .cycle()
         .zip(1..=SEEDS)
     {
         let cluster = Cluster::form_with(3, style, Settings::default(), seed).await;
-        cluster.board.set_latency(Duration::from_millis(1));
+        cluster.network.set_latency(Duration::from_millis(1));
         let leader = cluster.leader().await;
         let acknowledged: Arc<Mutex<Vec<(Instant, String)>>> = Arc::default();
         let mut clients = Vec::new();
@@ -27,7 +27,7 @@ async fn stopping_leader_transfers_leadership_under_load() {
             clients.push(tokio::spawn(async move {
                 for n in 0..200 {
                     let line = format!("{client}-{n}");
-                    let push = Ask::Push(line.clone());
+                    let push = ListRequest::Push(line.clone());
                     match member.write(push, Route::Forward, 10 * SECOND).await {
                         Ok(_) => acknowledged.lock().unwrap().push((Instant::now(), line)),
                         Err(WriteError::Stopped) => return,
@@ -64,12 +64,12 @@ async fn stopping_leader_transfers_leadership_under_load() {
 /// Rule 20: a single node completes the writes that it has accepted before it stops.
 #[tokio::test(start_paused = true)]
 async fn single_node_completes_accepted_writes_before_stopping() {
-    let cluster = Cluster::form(1, Style::Late).await;
+    let cluster = Cluster::form(1, Style::Statement).await;
     let leader = cluster.leader().await;
     let mut waiting = Vec::new();
     for n in 0..100 {
         let member = leader.member.clone();
-        let push = Ask::Push(n.to_string());
+        let push = ListRequest::Push(n.to_string());
         waiting.push(tokio::spawn(async move {
             member.write(push, Route::Forward, 10 * SECOND).await
         }));
@@ -95,11 +95,11 @@ async fn single_node_completes_accepted_writes_before_stopping() {
 /// Rule 20: every step of the shutdown has a timeout.
 #[tokio::test(start_paused = true)]
 async fn partitioned_leader_stops_in_time() {
-    let cluster = Cluster::form(3, Style::Late).await;
+    let cluster = Cluster::form(3, Style::Statement).await;
     let leader = cluster.leader().await;
-    cluster.board.isolate(leader.id);
+    cluster.network.isolate(leader.id);
     let member = leader.member.clone();
-    let push = Ask::Push("lost?".to_owned());
+    let push = ListRequest::Push("lost?".to_owned());
     let waits = tokio::spawn(async move { member.write(push, Route::Here, 60 * SECOND).await });
     tokio::task::yield_now().await;
     let begun = Instant::now();

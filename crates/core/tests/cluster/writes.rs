@@ -20,28 +20,28 @@ async fn three_writes(style: Style, size: u64) {
 
 #[tokio::test(start_paused = true)]
 async fn one_voter_elects_itself_and_writes() {
-    three_writes(Style::Late, 1).await;
-    three_writes(Style::Ahead, 1).await;
+    three_writes(Style::Statement, 1).await;
+    three_writes(Style::Page, 1).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn three_voters_agree() {
-    three_writes(Style::Late, 3).await;
-    three_writes(Style::Ahead, 3).await;
+    three_writes(Style::Statement, 3).await;
+    three_writes(Style::Page, 3).await;
 }
 
 /// Rule 21: requests are batched while entries are in flight, so a thousand concurrent requests
 /// need only a few entries.
 #[tokio::test(start_paused = true)]
 async fn requests_are_batched_into_few_entries() {
-    for style in [Style::Late, Style::Ahead] {
+    for style in [Style::Statement, Style::Page] {
         let cluster = Cluster::form(3, style).await;
-        cluster.board.set_latency(Duration::from_millis(2));
+        cluster.network.set_latency(Duration::from_millis(2));
         let leader = cluster.leader().await;
         let mut waiting = Vec::new();
         for n in 0..1000 {
             let member = leader.member.clone();
-            let push = Ask::Push(n.to_string());
+            let push = ListRequest::Push(n.to_string());
             waiting.push(tokio::spawn(async move {
                 member.write(push, Route::Here, 5 * SECOND).await
             }));
@@ -60,11 +60,11 @@ async fn requests_are_batched_into_few_entries() {
 /// unproposed write is definitely not executed. Its epoch does not survive.
 #[tokio::test(start_paused = true)]
 async fn partitioned_leader_distinguishes_unknown_from_not_executed() {
-    for style in [Style::Late, Style::Ahead] {
+    for style in [Style::Statement, Style::Page] {
         let cluster = Cluster::form(3, style).await;
         let old = cluster.leader().await;
         old.push("kept").await.unwrap();
-        cluster.board.isolate(old.id);
+        cluster.network.isolate(old.id);
         let proposed = old.push("lost?");
         let (outcome, ()) = tokio::join!(proposed, async {
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -85,7 +85,7 @@ async fn partitioned_leader_distinguishes_unknown_from_not_executed() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         };
         new.push("new").await.unwrap();
-        cluster.board.heal();
+        cluster.network.heal();
         let lines = cluster.agreed(2).await;
         assert_eq!(lines, ["kept", "new"]);
         assert_eq!(old.push("again").await.unwrap_err().retry(), Retry::Safe);
@@ -97,11 +97,11 @@ async fn partitioned_leader_distinguishes_unknown_from_not_executed() {
 /// at a time, and only in the term being applied.
 #[tokio::test(start_paused = true)]
 async fn leadership_lost_and_regained_at_once_mixes_no_epochs() {
-    for style in [Style::Late, Style::Ahead] {
+    for style in [Style::Statement, Style::Page] {
         let cluster = Cluster::form_with(3, style, Settings::default(), 5).await;
         let old = cluster.leader().await;
         cluster.agreed(0).await;
-        cluster.board.set_latency(Duration::from_millis(1));
+        cluster.network.set_latency(Duration::from_millis(1));
         let other = cluster.nodes.iter().find(|node| node.id != old.id).unwrap();
         let (epochs, term) = (&old.machine.epochs, old.member.status().term);
         let before = epochs.load(Ordering::Relaxed);
@@ -109,8 +109,8 @@ async fn leadership_lost_and_regained_at_once_mixes_no_epochs() {
             let member = old.member.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_millis(n)).await;
-                let ask = Ask::Push(n.to_string());
-                (n, member.write(ask, Route::Here, 10 * SECOND).await)
+                let request = ListRequest::Push(n.to_string());
+                (n, member.write(request, Route::Here, 10 * SECOND).await)
             })
         });
         let writes: Vec<_> = writes.collect();
@@ -149,7 +149,7 @@ async fn leadership_lost_and_regained_at_once_mixes_no_epochs() {
 /// entry twice.
 #[tokio::test(start_paused = true)]
 async fn restarted_member_replays_its_log() {
-    for style in [Style::Late, Style::Ahead] {
+    for style in [Style::Statement, Style::Page] {
         let mut cluster = Cluster::form(1, style).await;
         let node = cluster.leader().await;
         for line in ["a", "b", "c"] {
@@ -171,7 +171,7 @@ async fn restarted_member_replays_its_log() {
 pub(crate) async fn split_leader(cluster: &Cluster) -> &Node {
     let leader = cluster.leader().await;
     leader.machine.part_lines_max.store(1, Ordering::Release);
-    cluster.board.set_latency(Duration::from_millis(5));
+    cluster.network.set_latency(Duration::from_millis(5));
     leader
 }
 
@@ -183,8 +183,8 @@ pub(crate) fn many(
     let push = |n: u64| {
         let member = node.member.clone();
         tokio::spawn(async move {
-            let ask = Ask::Push(n.to_string());
-            let done = member.write(ask, Route::Here, 60 * SECOND).await;
+            let request = ListRequest::Push(n.to_string());
+            let done = member.write(request, Route::Here, 60 * SECOND).await;
             done.map(drop)
         })
     };
@@ -195,7 +195,7 @@ pub(crate) fn many(
 /// visible before the last.
 #[tokio::test(start_paused = true)]
 async fn parts_are_produced_as_they_are_applied() {
-    let cluster = Cluster::form(3, Style::Ahead).await;
+    let cluster = Cluster::form(3, Style::Page).await;
     let leader = split_leader(&cluster).await;
     let parts = leader.machine.parts.clone();
     let writes = many(leader, 200);
@@ -217,7 +217,7 @@ async fn parts_are_produced_as_they_are_applied() {
 /// Rules 23 and 26: a set whose leader is partitioned halfway through is never applied on any node.
 #[tokio::test(start_paused = true)]
 async fn set_without_its_last_part_is_not_executed() {
-    let cluster = Cluster::form(3, Style::Ahead).await;
+    let cluster = Cluster::form(3, Style::Page).await;
     let old = split_leader(&cluster).await;
     let parts = old.machine.parts.clone();
     let writes = many(old, 200);
@@ -225,7 +225,7 @@ async fn set_without_its_last_part_is_not_executed() {
         parts.applied.load(Ordering::Acquire) > 50
     })
     .await;
-    cluster.board.isolate(old.id);
+    cluster.network.isolate(old.id);
     let others = cluster.nodes.iter().filter(|node| node.id != old.id);
     let term = old.member.status().term;
     until("another node is the leader", || {
@@ -235,7 +235,7 @@ async fn set_without_its_last_part_is_not_executed() {
         })
     })
     .await;
-    cluster.board.heal();
+    cluster.network.heal();
     // The first few writes were proposed as small sets of their own.
     let mut done = 0;
     for write in writes {
@@ -255,8 +255,8 @@ async fn set_without_its_last_part_is_not_executed() {
 pub(crate) async fn in_small_batches(requests_max: usize) -> Cluster {
     let mut settings = Settings::default();
     settings.gather_requests_max = requests_max;
-    let mut cluster = Cluster::unformed(0, Style::Ahead, settings, 1).await;
-    cluster.writer_takes = Some(Duration::from_millis(1));
+    let mut cluster = Cluster::unformed(0, Style::Page, settings, 1).await;
+    cluster.writer_delay = Some(Duration::from_millis(1));
     for id in 1..=3 {
         cluster.start(id).await;
     }
@@ -287,12 +287,12 @@ async fn queued_batch_runs_after_all_parts() {
 async fn transfer_waits_for_queued_batches() {
     let cluster = in_small_batches(1).await;
     let leader = cluster.leader().await;
-    cluster.board.set_latency(Duration::from_millis(2));
+    cluster.network.set_latency(Duration::from_millis(2));
     let write = |n: u64| {
         let member = leader.member.clone();
         tokio::spawn(async move {
-            let ask = Ask::Push(n.to_string());
-            member.write(ask, Route::Forward, 60 * SECOND).await
+            let request = ListRequest::Push(n.to_string());
+            member.write(request, Route::Forward, 60 * SECOND).await
         })
     };
     let writes: Vec<_> = (0..60).map(write).collect();

@@ -4,12 +4,12 @@
 //! Invariant 1: only one link receives at a time. A newer link supersedes the older one and takes
 //! over its data.
 //!
-//! Invariant 2: partial data is kept only while a [`Receiver`] exists. It is deleted when the last
-//! one is dropped, including at shutdown.
+//! Invariant 2: partial data is kept only while an [`InboxLease`] exists. It is deleted when the
+//! last one is dropped, including at shutdown.
 
 use crate::raft::wire::SnapshotName;
 use crate::worker::Worker;
-use crate::{EntryEnd, Vote};
+use crate::{AppliedState, Vote};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -18,7 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 pub(super) struct Staged<S> {
     pub name: SnapshotName,
     /// The applied state named in the header.
-    pub end: EntryEnd,
+    pub end: AppliedState,
     /// The sink, or `None` once it has been completed.
     pub sink: Worker<Option<S>>,
     pub chunks: u64,
@@ -28,7 +28,7 @@ pub(super) struct Staged<S> {
 }
 
 /// Data left over from earlier links.
-pub(super) enum Kept<S> {
+pub(super) enum Leftover<S> {
     Nothing,
     /// Part of the snapshot that is being received now.
     Same(Staged<S>),
@@ -40,15 +40,15 @@ struct State<S> {
     staged: Option<Staged<S>>,
     /// The last installed snapshot, and the vote that was returned to its sender.
     installed: Option<(SnapshotName, Vote)>,
-    turns: usize,
+    leases: usize,
     /// Whether the last snapshot could not be assembled.
     failed: bool,
 }
 
 /// Coordinates incoming transfers of one kind: Raft snapshots or repairs.
 pub(crate) struct Inbox<S> {
-    room: Arc<Semaphore>,
-    /// The sequence number of the newest receiver.
+    semaphore: Arc<Semaphore>,
+    /// The sequence number of the newest lease.
     newest: watch::Sender<u64>,
     state: Mutex<State<S>>,
 }
@@ -56,12 +56,12 @@ pub(crate) struct Inbox<S> {
 impl<S> Default for Inbox<S> {
     fn default() -> Self {
         Self {
-            room: Arc::new(Semaphore::new(1)),
+            semaphore: Arc::new(Semaphore::new(1)),
             newest: watch::channel(0).0,
             state: Mutex::new(State {
                 staged: None,
                 installed: None,
-                turns: 0,
+                leases: 0,
                 failed: false,
             }),
         }
@@ -76,18 +76,18 @@ impl<S> Inbox<S> {
 
     /// Returns whether a transfer is in progress.
     pub(crate) fn is_busy(&self) -> bool {
-        self.room.available_permits() == 0
+        self.semaphore.available_permits() == 0
     }
 
     /// Registers a new link, which supersedes all earlier links.
-    pub(super) fn turn(self: &Arc<Self>) -> Turn<S> {
+    pub(super) fn lease(self: &Arc<Self>) -> InboxLease<S> {
         let mut number = 0;
         self.newest.send_modify(|newest| {
             *newest += 1;
             number = *newest;
         });
-        self.state().turns += 1;
-        Turn {
+        self.state().leases += 1;
+        InboxLease {
             inbox: self.clone(),
             number,
             permit: None,
@@ -95,25 +95,25 @@ impl<S> Inbox<S> {
     }
 }
 
-pub(super) struct Turn<S> {
+pub(super) struct InboxLease<S> {
     inbox: Arc<Inbox<S>>,
     number: u64,
     permit: Option<OwnedSemaphorePermit>,
 }
 
-impl<S> Turn<S> {
+impl<S> InboxLease<S> {
     /// Waits until the earlier links have released the inbox.
     pub(super) async fn begin(&mut self) {
-        let permit = self.inbox.room.clone().acquire_owned().await;
+        let permit = self.inbox.semaphore.clone().acquire_owned().await;
         self.permit = Some(permit.expect("the semaphore is never closed"));
     }
 
     /// Takes the data left over from earlier links.
-    pub(super) fn take(&self, name: SnapshotName, end: &EntryEnd) -> Kept<S> {
+    pub(super) fn take(&self, name: SnapshotName, end: &AppliedState) -> Leftover<S> {
         match self.inbox.state().staged.take() {
-            None => Kept::Nothing,
-            Some(staged) if staged.name == name && staged.end == *end => Kept::Same(staged),
-            Some(staged) => Kept::Other(staged),
+            None => Leftover::Nothing,
+            Some(staged) if staged.name == name && staged.end == *end => Leftover::Same(staged),
+            Some(staged) => Leftover::Other(staged),
         }
     }
 
@@ -124,7 +124,7 @@ impl<S> Turn<S> {
     }
 
     /// Records that a snapshot could not be assembled.
-    pub(super) fn note_failed(&self) {
+    pub(super) fn record_failure(&self) {
         self.inbox.state().failed = true;
     }
 
@@ -134,7 +134,7 @@ impl<S> Turn<S> {
         installed.and_then(|(known, vote)| (known == name).then_some(vote))
     }
 
-    pub(super) fn note_installed(&self, name: SnapshotName, vote: Vote) {
+    pub(super) fn record_installed(&self, name: SnapshotName, vote: Vote) {
         self.inbox.state().installed = Some((name, vote));
     }
 
@@ -153,11 +153,11 @@ impl<S> Turn<S> {
     }
 }
 
-impl<S> Drop for Turn<S> {
+impl<S> Drop for InboxLease<S> {
     fn drop(&mut self) {
         let mut state = self.inbox.state();
-        state.turns -= 1;
-        let unwanted = if state.turns == 0 {
+        state.leases -= 1;
+        let unwanted = if state.leases == 0 {
             state.staged.take()
         } else {
             None

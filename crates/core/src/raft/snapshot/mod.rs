@@ -45,7 +45,7 @@ use std::time::Duration;
 const WINDOW: usize = 32;
 
 /// The snapshot data type passed through openraft.
-pub(crate) enum Carrier<M: StateMachine> {
+pub(crate) enum SnapshotPayload<M: StateMachine> {
     /// Only a position, with no data to send.
     Position,
     /// A snapshot to send.
@@ -54,7 +54,7 @@ pub(crate) enum Carrier<M: StateMachine> {
     Sink(M::Sink),
 }
 
-type Snapshot<M> = openraft::alias::SnapshotOf<TypeConfig, Carrier<M>>;
+type Snapshot<M> = openraft::alias::SnapshotOf<TypeConfig, SnapshotPayload<M>>;
 
 /// The reason why a transfer failed.
 #[derive(Debug, thiserror::Error)]
@@ -78,12 +78,12 @@ pub(crate) enum TransferError {
     #[error("{0}")]
     Refused(String),
     #[error(transparent)]
-    Ended(#[from] crate::worker::Ended),
+    Ended(#[from] crate::worker::WorkerStopped),
 }
 
 impl TransferError {
     /// Returns whether only the link failed, so that the same snapshot can resume on another link.
-    fn is_of_the_link(&self) -> bool {
+    fn is_link_failure(&self) -> bool {
         match self {
             Self::Transport(error) => error.retry() == Retry::Safe,
             Self::Broken | Self::Stalled(_) | Self::Silent(_) | Self::Superseded => true,

@@ -3,7 +3,7 @@
 //! Invariant: frames and link errors are delivered in the order in which they arrived.
 
 use super::{TransferError, WINDOW};
-use crate::raft::wire::Piece;
+use crate::raft::wire::SnapshotFrame;
 use crate::{FrameReceiver, TransportError, codec};
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -15,16 +15,16 @@ use std::time::Duration;
 const RUN_CHUNKS_MAX: usize = WINDOW / 4;
 
 /// The receiving half of a snapshot link, with a read-ahead buffer.
-pub(super) struct Ahead<'a> {
+pub(super) struct ReadAhead<'a> {
     /// A stream keeps a pending `receive` call alive. A transport may lose a frame if that call is
     /// cancelled.
     frames: BoxStream<'a, Result<Bytes, TransportError>>,
     silence_max: Duration,
     /// The buffered frames, at most one window. All but the last are chunks.
-    came: VecDeque<Result<Piece, TransferError>>,
+    buffered: VecDeque<Result<SnapshotFrame, TransferError>>,
 }
 
-impl<'a> Ahead<'a> {
+impl<'a> ReadAhead<'a> {
     pub(super) fn new(receiver: &'a mut dyn FrameReceiver, silence_max: Duration) -> Self {
         let frames = stream::unfold(receiver, |receiver| async {
             Some((receiver.receive().await.transpose()?, receiver))
@@ -32,26 +32,26 @@ impl<'a> Ahead<'a> {
         Self {
             frames: frames.fuse().boxed(),
             silence_max,
-            came: VecDeque::new(),
+            buffered: VecDeque::new(),
         }
     }
 
-    pub(super) async fn next(&mut self) -> Result<Piece, TransferError> {
-        if let Some(piece) = self.came.pop_front() {
-            return piece;
+    pub(super) async fn next(&mut self) -> Result<SnapshotFrame, TransferError> {
+        if let Some(frame) = self.buffered.pop_front() {
+            return frame;
         }
-        let piece = tokio::time::timeout(self.silence_max, self.receive()).await;
-        piece.map_err(|_| TransferError::Silent(self.silence_max))?
+        let frame = tokio::time::timeout(self.silence_max, self.receive()).await;
+        frame.map_err(|_| TransferError::Silent(self.silence_max))?
     }
 
     /// Returns `first` and the following chunks that are already buffered.
-    pub(super) fn run_from(&mut self, first: Bytes) -> Vec<Bytes> {
+    pub(super) fn take_chunks(&mut self, first: Bytes) -> Vec<Bytes> {
         let mut run = vec![first];
         while run.len() < RUN_CHUNKS_MAX
-            && let Some(Ok(Piece::Chunk(chunk))) = self.came.front()
+            && let Some(Ok(SnapshotFrame::Chunk(chunk))) = self.buffered.front()
         {
             run.push(chunk.clone());
-            self.came.pop_front();
+            self.buffered.pop_front();
         }
         run
     }
@@ -61,17 +61,20 @@ impl<'a> Ahead<'a> {
     pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
         tokio::pin!(work);
         loop {
-            let goes_on = matches!(self.came.back(), None | Some(Ok(Piece::Chunk(_))));
-            let has_room = self.came.len() < WINDOW;
+            let is_open = matches!(
+                self.buffered.back(),
+                None | Some(Ok(SnapshotFrame::Chunk(_)))
+            );
+            let has_space = self.buffered.len() < WINDOW;
             tokio::select! {
                 biased;
                 done = &mut work => return done,
-                piece = self.receive(), if goes_on && has_room => self.came.push_back(piece),
+                frame = self.receive(), if is_open && has_space => self.buffered.push_back(frame),
             }
         }
     }
 
-    async fn receive(&mut self) -> Result<Piece, TransferError> {
+    async fn receive(&mut self) -> Result<SnapshotFrame, TransferError> {
         let frame = self.frames.next().await.transpose()?;
         Ok(codec::decode(&frame.ok_or(TransferError::Broken)?)?)
     }
@@ -89,7 +92,7 @@ mod tests {
     #[async_trait::async_trait]
     impl FrameReceiver for Numbered {
         async fn receive(&mut self) -> Result<Option<Bytes>, TransportError> {
-            let frame = |number| codec::encode(&Piece::Chunk(vec![number].into()));
+            let frame = |number| codec::encode(&SnapshotFrame::Chunk(vec![number].into()));
             let next = self.0.next().map(frame);
             tokio::time::sleep(SECOND / 7).await;
             Ok(next)
@@ -99,13 +102,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn reads_one_window_ahead_and_reports_a_broken_link_after_its_chunks() {
         let mut link = Numbered(0..101);
-        let mut ahead = Ahead::new(&mut link, SECOND);
+        let mut read_ahead = ReadAhead::new(&mut link, SECOND);
         let (mut taken, mut most) = (Vec::new(), 0);
         let end = loop {
-            ahead.during(tokio::time::sleep(2 * SECOND)).await;
-            most = most.max(ahead.came.len());
-            match ahead.next().await {
-                Ok(Piece::Chunk(chunk)) => taken.extend(ahead.run_from(chunk).concat()),
+            read_ahead.during(tokio::time::sleep(2 * SECOND)).await;
+            most = most.max(read_ahead.buffered.len());
+            match read_ahead.next().await {
+                Ok(SnapshotFrame::Chunk(chunk)) => {
+                    taken.extend(read_ahead.take_chunks(chunk).concat())
+                }
                 other => break other,
             }
         };

@@ -7,16 +7,16 @@
 //! A new transfer offers existing data, including the remains of another snapshot. After a failed
 //! transfer, the next one offers nothing.
 
-use super::inbox::{Inbox, Kept, Staged, Turn};
-use super::read_ahead::Ahead;
-use super::{Carrier, Snapshot, TransferError};
+use super::inbox::{Inbox, InboxLease, Leftover, Staged};
+use super::read_ahead::ReadAhead;
+use super::{Snapshot, SnapshotPayload, TransferError};
 use crate::codec;
-use crate::raft::wire::{Piece, Progress, SnapshotName, snapshot_fits, stored};
+use crate::raft::wire::{SnapshotFrame, SnapshotName, SnapshotProgress, snapshot_fits, stored};
 use crate::raft::{OpenRaft, RaftShared, SnapshotMeta, log_id, vote_in, vote_out};
 use crate::state::Metadata;
 use crate::worker::Worker;
 use crate::{
-    EntryEnd, EntryId, FrameReceiver, FrameSender, KeyTable, Link, MachineError, SnapshotSink,
+    AppliedState, EntryId, FrameReceiver, FrameSender, KeyTable, Link, MachineError, SnapshotSink,
     StateMachine, Vote,
 };
 use bytes::Bytes;
@@ -25,13 +25,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval between keepalives while the follower verifies and installs a snapshot.
-const STILL_HERE: Duration = Duration::from_secs(1);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of receiving on one link.
-enum Ending<S> {
-    Outcome(Progress),
+enum ReceiveOutcome<S> {
+    Outcome(SnapshotProgress),
     /// The link failed, and the transfer may resume on another link.
-    Broken(Turn<S>, Staged<S>, TransferError),
+    Broken(InboxLease<S>, Staged<S>, TransferError),
 }
 
 /// Receives a snapshot on one link.
@@ -41,22 +41,26 @@ pub(in crate::raft) async fn receive<M: StateMachine>(
     shared: &Arc<RaftShared<M>>,
 ) {
     let keep = Duration::from_millis(shared.state.settings.snapshot_resume_ms);
-    match take_in(&mut link, raft, shared).await {
-        Ok(Ending::Outcome(outcome)) => tell(link, &outcome).await,
-        Ok(Ending::Broken(turn, staged, error)) => {
+    match receive_snapshot(&mut link, raft, shared).await {
+        Ok(ReceiveOutcome::Outcome(outcome)) => send_result(link, &outcome).await,
+        Ok(ReceiveOutcome::Broken(lease, staged, error)) => {
             drop(link);
             let bytes = staged.bytes;
-            tracing::info!(%error, bytes, "snapshot connection lost; keeping the data received so far");
-            turn.keep(staged, keep).await;
+            tracing::info!(
+                %error,
+                bytes,
+                "snapshot connection lost; keeping the data received so far"
+            );
+            lease.keep(staged, keep).await;
         }
         Err(error) => {
             tracing::warn!(%error, "failed to receive a snapshot");
-            tell(link, &Progress::Failed(error.to_string())).await;
+            send_result(link, &SnapshotProgress::Failed(error.to_string())).await;
         }
     }
 }
 
-async fn tell(link: Link, outcome: &Progress) {
+async fn send_result(link: Link, outcome: &SnapshotProgress) {
     let Link {
         mut sender,
         mut receiver,
@@ -64,25 +68,25 @@ async fn tell(link: Link, outcome: &Progress) {
     // Ignore errors: the leader detects a link that closes without a result.
     sender.send(codec::encode(outcome)).await.ok();
     // Wait for the leader to close the link. Dropping it first could discard the unread result.
-    let closing = tokio::time::timeout(STILL_HERE, receiver.receive());
+    let closing = tokio::time::timeout(KEEPALIVE_INTERVAL, receiver.receive());
     closing.await.ok();
 }
 
 /// The contents of a snapshot header.
 struct Header {
     name: SnapshotName,
-    end: EntryEnd,
+    end: AppliedState,
     /// The sender's vote, or `None` for a repair, which bypasses Raft.
     vote: Option<Vote>,
 }
 
-async fn take_in<M: StateMachine>(
+async fn receive_snapshot<M: StateMachine>(
     link: &mut Link,
     raft: &OpenRaft<M>,
     shared: &Arc<RaftShared<M>>,
-) -> Result<Ending<M::Sink>, TransferError> {
-    let header = opened(
-        pieces(&mut *link.receiver, shared).next().await?,
+) -> Result<ReceiveOutcome<M::Sink>, TransferError> {
+    let header = parse_header(
+        frames(&mut *link.receiver, shared).next().await?,
         raft,
         shared,
     )?;
@@ -90,60 +94,60 @@ async fn take_in<M: StateMachine>(
         Some(_) => &shared.snapshots.inbox,
         None => &shared.snapshots.repairs,
     };
-    let mut turn = inbox.turn();
-    attended(&mut *link.sender, 0, turn.begin()).await;
+    let mut lease = inbox.lease();
+    with_keepalives(&mut *link.sender, 0, lease.begin()).await;
     if header.vote.is_none() {
         // Check again, because an earlier transfer may have repaired this node during the wait.
         shared.replacer.admit(&header.end)?;
     }
-    if let Some(vote) = turn.installed(header.name) {
-        return Ok(Ending::Outcome(Progress::Done(vote)));
+    if let Some(vote) = lease.installed(header.name) {
+        return Ok(ReceiveOutcome::Outcome(SnapshotProgress::Done(vote)));
     }
     if header.vote.is_some() && *shared.state.applied.borrow() < header.end.id {
         shared.state.contact.record_snapshot();
     }
-    let mut staged = staged(link, shared, &turn, &header).await?;
-    match collect(link, shared, &turn, &mut staged).await {
-        Err(error) if error.is_of_the_link() => Ok(Ending::Broken(turn, staged, error)),
+    let mut staged = resume_or_begin(link, shared, &lease, &header).await?;
+    match collect(link, shared, &lease, &mut staged).await {
+        Err(error) if error.is_link_failure() => Ok(ReceiveOutcome::Broken(lease, staged, error)),
         Err(error) => {
-            turn.note_failed();
+            lease.record_failure();
             Err(error)
         }
         Ok(()) => {
             let (sink, bytes) = (staged.sink, staged.bytes);
-            let finish = finish::<M>(&sink, &header, &turn, (raft, shared));
-            let outcome = attended(&mut *link.sender, bytes, finish).await?;
-            Ok(Ending::Outcome(outcome))
+            let finish = finish::<M>(&sink, &header, &lease, (raft, shared));
+            let outcome = with_keepalives(&mut *link.sender, bytes, finish).await?;
+            Ok(ReceiveOutcome::Outcome(outcome))
         }
     }
 }
 
-fn opened<M: StateMachine>(
-    piece: Piece,
+fn parse_header<M: StateMachine>(
+    frame: SnapshotFrame,
     raft: &OpenRaft<M>,
     shared: &Arc<RaftShared<M>>,
 ) -> Result<Header, TransferError> {
-    let (vote, name, id, side) = match piece {
-        Piece::Head {
+    let (vote, name, id, side) = match frame {
+        SnapshotFrame::Header {
             vote,
             name,
             id,
             side,
         } => (Some(vote), name, id, side),
-        Piece::Repair { name, id, side } => (None, name, id, side),
-        Piece::Chunk(_) | Piece::End => {
+        SnapshotFrame::Repair { name, id, side } => (None, name, id, side),
+        SnapshotFrame::Chunk(_) | SnapshotFrame::End => {
             let what = "the snapshot does not start with a header".to_owned();
             return Err(TransferError::Refused(what));
         }
     };
     let (id_shown, keys) = (Some(id), KeyTable::default());
-    let end = EntryEnd {
+    let end = AppliedState {
         id: id_shown,
         side,
         keys,
     };
     match &vote {
-        Some(vote) => fits(vote, id, raft)?,
+        Some(vote) => check_header(vote, id, raft)?,
         None => shared.replacer.admit(&end)?,
     }
     Ok(Header { name, end, vote })
@@ -151,7 +155,7 @@ fn opened<M: StateMachine>(
 
 /// Checks that the header is consistent with this node's commit position. Openraft treats a
 /// contradiction as cluster corruption and panics.
-fn fits<M: StateMachine>(
+fn check_header<M: StateMachine>(
     vote: &Vote,
     id: EntryId,
     raft: &OpenRaft<M>,
@@ -170,33 +174,36 @@ fn fits<M: StateMachine>(
 
 /// Returns the partial data of this snapshot if it passes verification. Otherwise starts a new
 /// sink.
-async fn staged<M: StateMachine>(
+async fn resume_or_begin<M: StateMachine>(
     link: &mut Link,
     shared: &Arc<RaftShared<M>>,
-    turn: &Turn<M::Sink>,
+    lease: &InboxLease<M::Sink>,
     header: &Header,
 ) -> Result<Staged<M::Sink>, TransferError> {
-    let abandoned = match turn.take(header.name, &header.end) {
-        Kept::Nothing => None,
-        Kept::Other(kept) => Some(kept),
-        Kept::Same(kept) => {
-            let verified = kept.sink.call(|sink| begun(sink).verify());
-            match attended(&mut *link.sender, kept.bytes, verified).await? {
+    let abandoned = match lease.take(header.name, &header.end) {
+        Leftover::Nothing => None,
+        Leftover::Other(kept) => Some(kept),
+        Leftover::Same(kept) => {
+            let verified = kept.sink.call(|sink| sink_mut(sink).verify());
+            match with_keepalives(&mut *link.sender, kept.bytes, verified).await? {
                 Ok(()) => return Ok(kept),
                 Err(error) => {
-                    tracing::warn!(%error, "the partially received snapshot is damaged; restarting the transfer")
+                    tracing::warn!(
+                        %error,
+                        "the partially received snapshot is damaged; restarting the transfer"
+                    )
                 }
             }
             Some(kept)
         }
     };
-    begin(shared, turn, header, abandoned).await
+    begin(shared, lease, header, abandoned).await
 }
 
 /// Starts a new sink, which may reuse the data of an `abandoned` transfer.
 async fn begin<M: StateMachine>(
     shared: &Arc<RaftShared<M>>,
-    turn: &Turn<M::Sink>,
+    lease: &InboxLease<M::Sink>,
     header: &Header,
     abandoned: Option<Staged<M::Sink>>,
 ) -> Result<Staged<M::Sink>, TransferError> {
@@ -208,11 +215,11 @@ async fn begin<M: StateMachine>(
         Ok::<_, MachineError>(())
     })
     .await??;
-    let offers = turn.may_offer();
+    let offers = lease.may_offer();
     if let Some(abandoned) = abandoned.filter(|_| offers) {
         let half = abandoned.sink.call(Option::take).await?;
         let half = half.expect("an abandoned snapshot still has its sink");
-        sink.call(move |sink| begun(sink).inherit(half)).await?;
+        sink.call(move |sink| sink_mut(sink).inherit(half)).await?;
     }
     Ok(Staged {
         name: header.name,
@@ -229,31 +236,35 @@ async fn begin<M: StateMachine>(
 async fn collect<M: StateMachine>(
     link: &mut Link,
     shared: &Arc<RaftShared<M>>,
-    turn: &Turn<M::Sink>,
+    lease: &InboxLease<M::Sink>,
     staged: &mut Staged<M::Sink>,
 ) -> Result<(), TransferError> {
-    let begin = Progress::From(staged.chunks);
-    while_wanted(turn, say(&mut *link.sender, begin)).await?;
-    let offer = attended(&mut *link.sender, staged.bytes, staged.offer()).await?;
-    let offer = Progress::Offer(offer.unwrap_or_default());
-    while_wanted(turn, say(&mut *link.sender, offer)).await?;
-    let mut pieces = pieces(&mut *link.receiver, shared);
+    let begin = SnapshotProgress::From(staged.chunks);
+    unless_superseded(lease, send_progress(&mut *link.sender, begin)).await?;
+    let offer = with_keepalives(&mut *link.sender, staged.bytes, staged.offer()).await?;
+    let offer = SnapshotProgress::Offer(offer.unwrap_or_default());
+    unless_superseded(lease, send_progress(&mut *link.sender, offer)).await?;
+    let mut frames = frames(&mut *link.receiver, shared);
     loop {
-        match while_wanted(turn, pieces.next()).await? {
-            Piece::Chunk(chunk) => {
-                let (run, mut bytes) = (pieces.run_from(chunk), staged.bytes);
-                let offer = pieces.during(staged.take(run.clone())).await?;
+        match unless_superseded(lease, frames.next()).await? {
+            SnapshotFrame::Chunk(chunk) => {
+                let (run, mut bytes) = (frames.take_chunks(chunk), staged.bytes);
+                let offer = frames.during(staged.take(run.clone())).await?;
                 for chunk in run {
                     bytes += chunk.len() as u64;
-                    while_wanted(turn, say(&mut *link.sender, Progress::Bytes(bytes))).await?;
+                    unless_superseded(
+                        lease,
+                        send_progress(&mut *link.sender, SnapshotProgress::Bytes(bytes)),
+                    )
+                    .await?;
                 }
                 if let Some(offer) = offer {
-                    let offer = Progress::Offer(offer);
-                    while_wanted(turn, say(&mut *link.sender, offer)).await?;
+                    let offer = SnapshotProgress::Offer(offer);
+                    unless_superseded(lease, send_progress(&mut *link.sender, offer)).await?;
                 }
             }
-            Piece::End => return Ok(()),
-            Piece::Head { .. } | Piece::Repair { .. } => {
+            SnapshotFrame::End => return Ok(()),
+            SnapshotFrame::Header { .. } | SnapshotFrame::Repair { .. } => {
                 return Err(TransferError::Refused(
                     "unexpected second snapshot header".to_owned(),
                 ));
@@ -268,7 +279,7 @@ impl<S: SnapshotSink> Staged<S> {
         let (chunks, offers) = (run.len() as u64, self.offers);
         let bytes: u64 = run.iter().map(|chunk| chunk.len() as u64).sum();
         let written = self.sink.call(move |sink| {
-            let sink = begun(sink);
+            let sink = sink_mut(sink);
             let written = run.iter().try_for_each(|chunk| sink.write(chunk));
             written.map(|()| offers.then(|| sink.offer()).flatten())
         });
@@ -283,18 +294,18 @@ impl<S: SnapshotSink> Staged<S> {
         if !self.offers {
             return Ok(None);
         }
-        Ok(self.sink.call(|sink| begun(sink).offer()).await?)
+        Ok(self.sink.call(|sink| sink_mut(sink).offer()).await?)
     }
 }
 
 /// Runs `step`, and fails if a newer link supersedes this one first.
-async fn while_wanted<S, T>(
-    turn: &Turn<S>,
+async fn unless_superseded<S, T>(
+    lease: &InboxLease<S>,
     step: impl Future<Output = Result<T, TransferError>>,
 ) -> Result<T, TransferError> {
     tokio::select! {
         biased;
-        () = turn.superseded() => Err(TransferError::Superseded),
+        () = lease.superseded() => Err(TransferError::Superseded),
         done = step => done,
     }
 }
@@ -302,27 +313,27 @@ async fn while_wanted<S, T>(
 async fn finish<M: StateMachine>(
     sink: &Worker<Option<M::Sink>>,
     header: &Header,
-    turn: &Turn<M::Sink>,
+    lease: &InboxLease<M::Sink>,
     (raft, shared): (&OpenRaft<M>, &RaftShared<M>),
-) -> Result<Progress, TransferError> {
-    let completed = sink.call(completed).await?;
-    let sink = completed.inspect_err(|_| turn.note_failed())?;
+) -> Result<SnapshotProgress, TransferError> {
+    let completed = sink.call(complete_sink).await?;
+    let sink = completed.inspect_err(|_| lease.record_failure())?;
     let Some(vote) = header.vote else {
         shared.replacer.replace(sink).await?;
-        return Ok(Progress::Repaired);
+        return Ok(SnapshotProgress::Repaired);
     };
     let snapshot = Snapshot::<M> {
-        meta: described(&header.end)?,
-        snapshot: Carrier::Sink(sink),
+        meta: snapshot_meta(&header.end)?,
+        snapshot: SnapshotPayload::Sink(sink),
     };
     let installed = raft.install_full_snapshot(vote_in(vote)?, snapshot).await;
     let installed = installed.map_err(|fatal| TransferError::Refused(fatal.to_string()))?;
     let vote = vote_out(&installed.vote);
-    turn.note_installed(header.name, vote);
-    Ok(Progress::Done(vote))
+    lease.record_installed(header.name, vote);
+    Ok(SnapshotProgress::Done(vote))
 }
 
-fn described(end: &EntryEnd) -> Result<SnapshotMeta, TransferError> {
+fn snapshot_meta(end: &AppliedState) -> Result<SnapshotMeta, TransferError> {
     let metadata = Metadata::open(&end.side)?;
     Ok(SnapshotMeta {
         last_log_id: end.id.map(log_id),
@@ -330,12 +341,12 @@ fn described(end: &EntryEnd) -> Result<SnapshotMeta, TransferError> {
     })
 }
 
-fn begun<S>(sink: &mut Option<S>) -> &mut S {
-    let begun = sink.as_mut();
-    begun.expect("the sink exists until the snapshot is complete")
+fn sink_mut<S>(sink: &mut Option<S>) -> &mut S {
+    let sink_mut = sink.as_mut();
+    sink_mut.expect("the sink exists until the snapshot is complete")
 }
 
-fn completed<S: SnapshotSink>(sink: &mut Option<S>) -> Result<S, MachineError> {
+fn complete_sink<S: SnapshotSink>(sink: &mut Option<S>) -> Result<S, MachineError> {
     let mut sink = sink.take().expect("a snapshot is completed only once");
     sink.complete()?;
     Ok(sink)
@@ -343,32 +354,39 @@ fn completed<S: SnapshotSink>(sink: &mut Option<S>) -> Result<S, MachineError> {
 
 /// Runs `work` to completion, sending a keepalive to the leader every second for as long as the
 /// link is up.
-async fn attended<T>(sender: &mut dyn FrameSender, bytes: u64, work: impl Future<Output = T>) -> T {
+async fn with_keepalives<T>(
+    sender: &mut dyn FrameSender,
+    bytes: u64,
+    work: impl Future<Output = T>,
+) -> T {
     tokio::pin!(work);
     loop {
-        let tell = async {
-            tokio::time::sleep(STILL_HERE).await;
-            say(sender, Progress::Bytes(bytes)).await
+        let keepalive = async {
+            tokio::time::sleep(KEEPALIVE_INTERVAL).await;
+            send_progress(sender, SnapshotProgress::Bytes(bytes)).await
         };
-        let told = tokio::select! {
+        let sent = tokio::select! {
             biased;
             done = &mut work => return done,
-            told = tell => told,
+            sent = keepalive => sent,
         };
-        if told.is_err() {
+        if sent.is_err() {
             return work.await;
         }
     }
 }
 
-async fn say(sender: &mut dyn FrameSender, progress: Progress) -> Result<(), TransferError> {
+async fn send_progress(
+    sender: &mut dyn FrameSender,
+    progress: SnapshotProgress,
+) -> Result<(), TransferError> {
     Ok(sender.send(codec::encode(&progress)).await?)
 }
 
-fn pieces<'a, M: StateMachine>(
+fn frames<'a, M: StateMachine>(
     receiver: &'a mut dyn FrameReceiver,
     shared: &RaftShared<M>,
-) -> Ahead<'a> {
+) -> ReadAhead<'a> {
     let stall = Duration::from_millis(shared.state.settings.snapshot_stall_ms);
-    Ahead::new(receiver, stall)
+    ReadAhead::new(receiver, stall)
 }

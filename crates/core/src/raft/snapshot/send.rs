@@ -4,16 +4,16 @@
 //! attempts. Openraft obtains a state before each call to [`send`] and assumes that exactly this
 //! state was delivered, so resumption has to happen within the call.
 
-use super::{Carrier, Snapshot, TransferError, WINDOW};
+use super::{Snapshot, SnapshotPayload, TransferError, WINDOW};
 use crate::codec;
 use crate::raft::client::{Client, unreachable};
-use crate::raft::wire::{Piece, Progress, SnapshotName, leader_vote};
+use crate::raft::wire::{SnapshotFrame, SnapshotName, SnapshotProgress, leader_vote};
 use crate::raft::{RaftShared, RaftVote, TypeConfig, vote_in};
 use crate::state::Hold;
 use crate::worker::Worker;
 use crate::{
-    EntryEnd, EntryId, FrameReceiver, FrameSender, Lane, Link, MachineError, NodeId, Peer, Retry,
-    SnapshotSource, StateMachine, TransportError, Vote,
+    AppliedState, EntryId, FrameReceiver, FrameSender, Lane, Link, MachineError, NodeId, Peer,
+    Retry, SnapshotSource, StateMachine, TransportError, Vote,
 };
 use bytes::Bytes;
 use openraft::error::{ReplicationClosed, StreamingError};
@@ -24,7 +24,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Delay before reconnecting after a link has failed.
-const NEXT_LINK: Duration = Duration::from_millis(500);
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 
 pub(in crate::raft) async fn send<M: StateMachine>(
     client: &Client<M>,
@@ -36,7 +36,7 @@ pub(in crate::raft) async fn send<M: StateMachine>(
         let what = TransferError::Refused("this node's own state is not trusted".to_owned());
         return Err(unreachable(&what).into());
     }
-    let Carrier::Source(source) = snapshot.snapshot else {
+    let SnapshotPayload::Source(source) = snapshot.snapshot else {
         let what = TransferError::Refused("cannot send a snapshot that has no data".to_owned());
         return Err(unreachable(&what).into());
     };
@@ -59,14 +59,14 @@ async fn transfer<M: StateMachine>(
     source: M::Source,
 ) -> Result<SnapshotResponse<TypeConfig>, TransferError> {
     let vote = leader_vote(&vote);
-    let head = |name, id, side| Piece::Head {
+    let header = |name, id, side| SnapshotFrame::Header {
         vote,
         name,
         id,
         side,
     };
     let connect = || client.connect(Lane::Snapshot);
-    match sent(client.shared(), connect, head, source).await? {
+    match send_with_retries(client.shared(), connect, header, source).await? {
         Outcome::Done(vote) => Ok(SnapshotResponse::new(vote_in(vote)?)),
         Outcome::Repaired => Err(TransferError::Refused(
             "unexpected repair response to a snapshot".to_owned(),
@@ -81,8 +81,8 @@ pub(crate) async fn send_repair<M: StateMachine>(
     source: M::Source,
 ) -> Result<(), TransferError> {
     let connect = || shared.transport.connect(Some(to), peer, Lane::Snapshot);
-    let head = |name, id, side| Piece::Repair { name, id, side };
-    match sent(shared, connect, head, source).await? {
+    let header = |name, id, side| SnapshotFrame::Repair { name, id, side };
+    match send_with_retries(shared, connect, header, source).await? {
         Outcome::Repaired => Ok(()),
         Outcome::Done(_) => Err(TransferError::Refused(
             "unexpected snapshot response to a repair".to_owned(),
@@ -96,33 +96,38 @@ enum Outcome {
     Repaired,
 }
 
-async fn sent<M, C>(
+async fn send_with_retries<M, C>(
     shared: &Arc<RaftShared<M>>,
     connect: impl Fn() -> C,
-    head: impl FnOnce(SnapshotName, EntryId, Bytes) -> Piece,
+    header: impl FnOnce(SnapshotName, EntryId, Bytes) -> SnapshotFrame,
     source: M::Source,
 ) -> Result<Outcome, TransferError>
 where
     M: StateMachine,
     C: Future<Output = Result<Link, TransportError>>,
 {
-    let EntryEnd { id, side, .. } = source.end();
+    let AppliedState { id, side, .. } = source.end();
     let id =
         id.ok_or_else(|| TransferError::Refused("cannot send an empty snapshot".to_owned()))?;
     let name = SnapshotName(shared.state.env.entropy.next());
-    let head = codec::encode(&head(name, id, side));
+    let header = codec::encode(&header(name, id, side));
     let mut transfer = Transfer::new(shared, id, source);
     loop {
-        let error = match transfer.attempt(connect(), &head).await {
+        let error = match transfer.attempt(connect(), &header).await {
             Ok(outcome) => return Ok(outcome),
             Err(error) => error,
         };
-        if !transfer.may_go_on(&error) {
+        if !transfer.can_resume(&error) {
             return Err(error);
         }
         let bytes = transfer.acknowledged_bytes;
-        tracing::info!(%error, %id, bytes, "snapshot connection lost; resuming on a new connection");
-        tokio::time::sleep(NEXT_LINK).await;
+        tracing::info!(
+            %error,
+            %id,
+            bytes,
+            "snapshot connection lost; resuming on a new connection"
+        );
+        tokio::time::sleep(RECONNECT_DELAY).await;
     }
 }
 
@@ -159,9 +164,9 @@ impl<'a, M: StateMachine> Transfer<'a, M> {
 
     /// Returns whether to resume with the same state. That is pointless if the log entries after
     /// the state are gone, because another snapshot would have to follow.
-    fn may_go_on(&self, error: &TransferError) -> bool {
+    fn can_resume(&self, error: &TransferError) -> bool {
         let keep = Duration::from_millis(self.shared.state.settings.snapshot_resume_ms);
-        error.is_of_the_link()
+        error.is_link_failure()
             && self.sent_chunks > 0
             && self.progressed_at.elapsed() < keep
             && self.hold.is_kept()
@@ -172,19 +177,19 @@ impl<'a, M: StateMachine> Transfer<'a, M> {
     async fn attempt(
         &mut self,
         connect: impl Future<Output = Result<Link, TransportError>>,
-        head: &Bytes,
+        header: &Bytes,
     ) -> Result<Outcome, TransferError> {
         let Link {
             mut sender,
             mut receiver,
-        } = self.in_time(async { Ok(connect.await?) }).await?;
-        self.shared.lease.tell(Some(self.id));
-        let offered = sender.send(head.clone());
-        self.in_time(async { Ok(offered.await?) }).await?;
+        } = self.with_timeout(async { Ok(connect.await?) }).await?;
+        self.shared.lease.record_commit(Some(self.id));
+        let offered = sender.send(header.clone());
+        self.with_timeout(async { Ok(offered.await?) }).await?;
         self.stream(&mut *sender, &mut *receiver).await
     }
 
-    async fn in_time<T>(
+    async fn with_timeout<T>(
         &self,
         step: impl Future<Output = Result<T, TransferError>>,
     ) -> Result<T, TransferError> {
@@ -208,10 +213,10 @@ impl<'a, M: StateMachine> Transfer<'a, M> {
                 && unacknowledged < WINDOW
                 && !awaits
             {
-                match self.put_next(sender).await? {
-                    Put::Chunk => next = Some(chunk + 1),
-                    Put::End => (next, ended) = (None, true),
-                    Put::Nothing => {
+                match self.send_next(sender).await? {
+                    SendStep::Chunk => next = Some(chunk + 1),
+                    SendStep::End => (next, ended) = (None, true),
+                    SendStep::Nothing => {
                         awaits = true;
                         continue;
                     }
@@ -220,45 +225,45 @@ impl<'a, M: StateMachine> Transfer<'a, M> {
                 unacknowledged += 1;
                 continue;
             }
-            let progress = self.in_time(heard(receiver)).await?;
+            let progress = self.with_timeout(receive_progress(receiver)).await?;
             match progress {
-                Progress::From(chunks) => next = Some(self.begin_at(chunks).await?),
-                Progress::Offer(offer) => {
+                SnapshotProgress::From(chunks) => next = Some(self.begin_at(chunks).await?),
+                SnapshotProgress::Offer(offer) => {
                     self.take_offer(offer).await?;
                     awaits = false;
                 }
-                Progress::Bytes(bytes) => {
+                SnapshotProgress::Bytes(bytes) => {
                     unacknowledged = unacknowledged.saturating_sub(1);
                     if ended || bytes > self.acknowledged_bytes {
                         self.progressed_at = Instant::now();
                     }
                     self.acknowledged_bytes = self.acknowledged_bytes.max(bytes);
                 }
-                Progress::Done(vote) => return Ok(Outcome::Done(vote)),
-                Progress::Repaired => return Ok(Outcome::Repaired),
-                Progress::Failed(what) => return Err(TransferError::Failed(what)),
+                SnapshotProgress::Done(vote) => return Ok(Outcome::Done(vote)),
+                SnapshotProgress::Repaired => return Ok(Outcome::Repaired),
+                SnapshotProgress::Failed(what) => return Err(TransferError::Failed(what)),
             }
         }
     }
 
     /// Sends the next chunk or the end marker, unless the source is waiting for an offer.
-    async fn put_next(&self, sender: &mut dyn FrameSender) -> Result<Put, TransferError> {
-        let Some((chunk, spared)) = self.source.call(next_chunk).await?? else {
-            return Ok(Put::Nothing);
+    async fn send_next(&self, sender: &mut dyn FrameSender) -> Result<SendStep, TransferError> {
+        let Some((chunk, skipped)) = self.source.call(next_chunk).await?? else {
+            return Ok(SendStep::Nothing);
         };
         let bytes = chunk.as_ref().map(|chunk| chunk.len() as u64);
-        let piece = codec::encode(&chunk.map_or(Piece::End, Piece::Chunk));
-        self.in_time(async { Ok(sender.send(piece).await?) })
+        let frame = codec::encode(&chunk.map_or(SnapshotFrame::End, SnapshotFrame::Chunk));
+        self.with_timeout(async { Ok(sender.send(frame).await?) })
             .await?;
         let counted = &self.shared.snapshots;
         counted
             .sent_bytes
             .fetch_add(bytes.unwrap_or(0), Ordering::Relaxed);
-        counted.skipped_pages.fetch_add(spared, Ordering::Relaxed);
+        counted.skipped_pages.fetch_add(skipped, Ordering::Relaxed);
         Ok(if bytes.is_some() {
-            Put::Chunk
+            SendStep::Chunk
         } else {
-            Put::End
+            SendStep::End
         })
     }
 
@@ -290,7 +295,7 @@ impl<'a, M: StateMachine> Transfer<'a, M> {
 }
 
 /// The result of an attempt to send the next frame.
-enum Put {
+enum SendStep {
     Chunk,
     End,
     /// Nothing was sent, because the source is waiting for an offer.
@@ -310,7 +315,9 @@ fn next_chunk<S: SnapshotSource>(
     Ok(Some((chunk, source.spared_pages() - before)))
 }
 
-async fn heard(receiver: &mut dyn FrameReceiver) -> Result<Progress, TransferError> {
+async fn receive_progress(
+    receiver: &mut dyn FrameReceiver,
+) -> Result<SnapshotProgress, TransferError> {
     let frame = receiver.receive().await?.ok_or(TransferError::Broken)?;
     Ok(codec::decode(&frame)?)
 }

@@ -11,11 +11,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 /// Approximate size of a chunk.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// The horizons and record counts of both tables, with the client table first.
 #[derive(Serialize, Deserialize)]
-struct Head {
+struct Header {
     horizons: [LogIndex; 2],
     records: [u64; 2],
 }
@@ -28,7 +28,7 @@ struct Row {
     reply: Option<Bytes>,
 }
 
-struct Pieces {
+struct Chunks {
     keys: Keys,
     /// Whether the header has been emitted.
     begun: bool,
@@ -47,8 +47,8 @@ impl Keys {
         self.tables().into_iter().all(untouched)
     }
 
-    pub(crate) fn pieces(&self) -> impl Iterator<Item = Bytes> + Send + 'static {
-        Pieces {
+    pub(crate) fn chunks(&self) -> impl Iterator<Item = Bytes> + Send + 'static {
+        Chunks {
             keys: self.clone(),
             begun: false,
             next: (0, 0),
@@ -60,9 +60,9 @@ impl Keys {
         if bytes.is_empty() {
             return Ok(Self::default());
         }
-        let (head, mut at) = codec::decode_prefix::<Head>(bytes)?;
-        let mut tables = head.horizons.map(Table::beyond);
-        for (table, records) in tables.iter_mut().zip(head.records) {
+        let (header, mut at) = codec::decode_prefix::<Header>(bytes)?;
+        let mut tables = header.horizons.map(Table::beyond);
+        for (table, records) in tables.iter_mut().zip(header.records) {
             for _ in 0..records {
                 at += read_row(table, &bytes[at..])?;
             }
@@ -91,37 +91,37 @@ fn read_row(table: &mut Table, bytes: &[u8]) -> Result<usize, CodecError> {
     Ok(read)
 }
 
-impl Iterator for Pieces {
+impl Iterator for Chunks {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        let mut piece = Vec::with_capacity(PIECE_BYTES + (2 << 10));
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES + (2 << 10));
         let tables = self.keys.tables();
         if !std::mem::replace(&mut self.begun, true) {
-            piece.push(FORMAT);
-            let head = Head {
+            chunk.push(FORMAT);
+            let header = Header {
                 horizons: tables.map(Table::horizon),
                 records: tables.map(|table| table.len() as u64),
             };
-            codec::append(&mut piece, &head);
+            codec::append(&mut chunk, &header);
         }
-        while piece.len() < PIECE_BYTES
+        while chunk.len() < CHUNK_BYTES
             && let Some(table) = tables.get(self.next.0)
         {
             match table.oldest_from(self.next.1) {
                 None => self.next = (self.next.0 + 1, 0),
-                Some((behind, name, record)) => {
-                    self.next.1 = behind;
+                Some((next_age, name, record)) => {
+                    self.next.1 = next_age;
                     let row = Row {
                         name: name.clone(),
                         digest: record.digest,
                         at: record.at,
                         reply: record.reply.clone(),
                     };
-                    codec::append(&mut piece, &row);
+                    codec::append(&mut chunk, &row);
                 }
             }
         }
-        (!piece.is_empty()).then(|| piece.into())
+        (!chunk.is_empty()).then(|| chunk.into())
     }
 }

@@ -32,10 +32,10 @@ mod table;
 mod tests;
 
 pub(crate) use name::{Key, KeyKind};
-pub(crate) use plan::{Plan, Verdict};
+pub(crate) use plan::{KeyOutcome, Plan};
 use table::{Record, Table};
 
-pub use name::{IdempotencyKey, NoKey};
+pub use name::{IdempotencyKey, InvalidKey};
 
 use crate::{EntryId, KeyTable, LogIndex};
 use bytes::Bytes;
@@ -117,7 +117,7 @@ impl Keys {
             return KeyTable::default();
         }
         let keys = self.clone();
-        KeyTable::new(Some(Arc::new(move || Box::new(keys.pieces()))))
+        KeyTable::new(Some(Arc::new(move || Box::new(keys.chunks()))))
     }
 
     /// Records that the request with `key` was executed at `at`.

@@ -20,7 +20,7 @@ pub struct IdempotencyKey {
 /// An invalid idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("an idempotency key must have 1 to 64 printable ASCII characters")]
-pub struct NoKey;
+pub struct InvalidKey;
 
 impl IdempotencyKey {
     /// Creates a key from 1 to 64 printable ASCII characters. Different requests must use different
@@ -29,10 +29,10 @@ impl IdempotencyKey {
     /// # Errors
     ///
     /// Returns [`InvalidKey`] for any other text.
-    pub fn new(name: &str) -> Result<Self, NoKey> {
+    pub fn new(name: &str) -> Result<Self, InvalidKey> {
         let printable = |byte: u8| (0x20..0x7f).contains(&byte);
         if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.bytes().all(printable) {
-            return Err(NoKey);
+            return Err(InvalidKey);
         }
         let name = Bytes::copy_from_slice(name.as_bytes());
         Ok(Self {
@@ -122,7 +122,7 @@ impl Key {
     }
 
     /// Returns whether a key received from another member is well formed.
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         (1..=NAME_BYTES_MAX).contains(&self.name.len()) && self.reply.is_none()
     }
 }
@@ -137,7 +137,7 @@ mod tests {
             assert!(IdempotencyKey::new(good).is_ok(), "{good}");
         }
         for bad in ["", "tab\t", "newline\n", "ä", "\u{7f}", &"x".repeat(65)] {
-            assert_eq!(IdempotencyKey::new(bad), Err(NoKey), "{bad:?}");
+            assert_eq!(IdempotencyKey::new(bad), Err(InvalidKey), "{bad:?}");
         }
     }
 
@@ -161,6 +161,6 @@ mod tests {
         assert!(one.digest != two.digest && one.known == LogIndex(9));
         let known = key.known_at(LogIndex(3)).of_request(b"1", LogIndex(9));
         assert_eq!((known.known, known.digest), (LogIndex(3), one.digest));
-        assert!(known.is_sound() && Key::of_gateway((1, 2, 3), b"", LogIndex(1)).is_sound());
+        assert!(known.is_valid() && Key::of_gateway((1, 2, 3), b"", LogIndex(1)).is_valid());
     }
 }

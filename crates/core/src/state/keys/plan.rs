@@ -28,7 +28,7 @@ pub(crate) struct Plan {
 
 /// The outcome to report to the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum KeyOutcome {
     /// The request was executed now, so its own reply is returned.
     Executed,
     /// The request was executed earlier, so the stored reply is returned if there is one.
@@ -42,7 +42,7 @@ impl Plan {
     pub(crate) fn of(keys: &Keys, limits: KeyLimits, at: EntryId, items: &[Item]) -> Self {
         let mut firsts: BTreeMap<(KeyKind, &Bytes), (usize, u64)> = BTreeMap::new();
         let mut decisions = Vec::with_capacity(items.len());
-        for (place, item) in items.iter().enumerate() {
+        for (position, item) in items.iter().enumerate() {
             let Some(key) = &item.key else {
                 decisions.push(Decision::Execute);
                 continue;
@@ -54,7 +54,7 @@ impl Plan {
                 None => decide(keys, limits, at, key),
             };
             if decision == Decision::Execute {
-                firsts.insert((key.kind, &key.name), (place, key.digest));
+                firsts.insert((key.kind, &key.name), (position, key.digest));
             }
             decisions.push(decision);
         }
@@ -90,53 +90,55 @@ impl Plan {
         items: &[Item],
         kept: impl Fn(usize, &Key) -> Option<Bytes>,
     ) {
-        for (place, (item, decision)) in items.iter().zip(&self.decisions).enumerate() {
+        for (position, (item, decision)) in items.iter().zip(&self.decisions).enumerate() {
             if let (Some(key), Decision::Execute) = (&item.key, decision) {
-                keys.record(key, self.at, kept(place, key));
+                keys.record(key, self.at, kept(position, key));
             }
         }
     }
 
     /// Returns the outcome for each request, given the tables after this entry.
-    pub(crate) fn verdicts(self, keys: &Keys, items: &[Item]) -> Vec<Verdict> {
-        let replayed = |record: &Record| Verdict::Replayed {
+    pub(crate) fn outcomes(self, keys: &Keys, items: &[Item]) -> Vec<KeyOutcome> {
+        let replayed = |record: &Record| KeyOutcome::Replayed {
             at: record.at,
             reply: record.reply.clone(),
         };
-        let same = |place: usize| {
-            let key = items[place]
+        let same = |position: usize| {
+            let key = items[position]
                 .key
                 .as_ref()
                 .expect("a duplicated request has a key");
             let record = keys.table(key.kind).get(&key.name);
             replayed(record.expect("the key was recorded by this entry"))
         };
-        let verdict = |decision| match decision {
-            Decision::Execute => Verdict::Executed,
+        let outcome = |decision| match decision {
+            Decision::Execute => KeyOutcome::Executed,
             Decision::Known(record) => replayed(&record),
-            Decision::SameAs(place) => same(place),
-            Decision::Refuse(error) => Verdict::Refused(error),
+            Decision::SameAs(position) => same(position),
+            Decision::Refuse(error) => KeyOutcome::Refused(error),
         };
-        self.decisions.into_iter().map(verdict).collect()
+        self.decisions.into_iter().map(outcome).collect()
     }
 }
 
 impl Keys {
     /// Checks a key on the leader, whose log ends at `newest`, before its request is executed.
     /// Returns `None` if the applied state gives no reason to skip the request.
-    pub(crate) fn verdict(
+    pub(crate) fn check(
         &self,
         limits: KeyLimits,
         newest: Option<LogIndex>,
         key: &Key,
-    ) -> Option<Verdict> {
-        match look(self, limits, key) {
-            Decision::Execute if Some(key.known) > newest => Some(Verdict::Refused(foreign(key))),
-            Decision::Known(record) => Some(Verdict::Replayed {
+    ) -> Option<KeyOutcome> {
+        match look_up(self, limits, key) {
+            Decision::Execute if Some(key.known) > newest => {
+                Some(KeyOutcome::Refused(foreign(key)))
+            }
+            Decision::Known(record) => Some(KeyOutcome::Replayed {
                 at: record.at,
                 reply: record.reply,
             }),
-            Decision::Refuse(error) => Some(Verdict::Refused(error)),
+            Decision::Refuse(error) => Some(KeyOutcome::Refused(error)),
             Decision::Execute | Decision::SameAs(_) => None,
         }
     }
@@ -148,7 +150,7 @@ fn refused(error: WriteError) -> Decision {
 
 fn decide(keys: &Keys, limits: KeyLimits, at: EntryId, key: &Key) -> Decision {
     // A key with a future index, possibly from another cluster, might never expire.
-    match look(keys, limits, key) {
+    match look_up(keys, limits, key) {
         Decision::Execute if key.known >= at.index => refused(foreign(key)),
         decision => decision,
     }
@@ -163,7 +165,7 @@ fn foreign(key: &Key) -> WriteError {
     }
 }
 
-fn look(keys: &Keys, limits: KeyLimits, key: &Key) -> Decision {
+fn look_up(keys: &Keys, limits: KeyLimits, key: &Key) -> Decision {
     let (table, limits) = match key.kind {
         KeyKind::Client => (&keys.clients, limits),
         KeyKind::Gateway => (&keys.gateways, KeyLimits::GATEWAY),

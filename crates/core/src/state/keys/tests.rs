@@ -12,8 +12,8 @@ const LIMITS: KeyLimits = KeyLimits {
 };
 
 /// Returns a long reply, so that a few records fill the table.
-fn reply(place: usize, index: u64) -> Option<Bytes> {
-    let text = format!("reply {place} of {index}, {}", "x".repeat(60));
+fn reply(position: usize, index: u64) -> Option<Bytes> {
+    let text = format!("reply {position} of {index}, {}", "x".repeat(60));
     (!index.is_multiple_of(5)).then(|| text.into())
 }
 
@@ -26,72 +26,73 @@ fn id(index: u64) -> EntryId {
 
 /// A request, identified by the number of its key. Every retry carries the same index.
 #[derive(Clone, Copy, Debug)]
-struct Ask {
+struct Request {
     number: u64,
     known: u64,
     digest: u64,
 }
 
-fn item(ask: Ask) -> Item {
-    let name = format!("key {}", ask.number);
+fn item(request: Request) -> Item {
+    let name = format!("key {}", request.number);
     let key = Key {
         kind: KeyKind::Client,
         name: name.into(),
-        digest: ask.digest,
-        known: LogIndex(ask.known),
+        digest: request.digest,
+        known: LogIndex(request.known),
         reply: None,
     };
     Item { key: Some(key) }
 }
 
 /// Applies an entry and returns the outcome for each request.
-fn apply(keys: &mut Keys, index: u64, items: &[Item]) -> Vec<Verdict> {
+fn apply(keys: &mut Keys, index: u64, items: &[Item]) -> Vec<KeyOutcome> {
     let plan = Plan::of(keys, LIMITS, id(index), items);
-    plan.record(keys, items, |place, _| reply(place, index));
-    let verdicts = plan.verdicts(keys, items);
+    plan.record(keys, items, |position, _| reply(position, index));
+    let outcomes = plan.outcomes(keys, items);
     keys.expire(LogIndex(index), LIMITS);
-    verdicts
+    outcomes
 }
 
 fn bytes(keys: &Keys) -> Vec<u8> {
-    keys.pieces().flat_map(Vec::from).collect()
+    keys.chunks().flat_map(Vec::from).collect()
 }
 
 /// A list-based model of a table that follows rule 28 literally.
 #[derive(Default)]
-struct Plain {
+struct Model {
     /// The key number, digest, position and log index of each executed request.
     done: Vec<(u64, u64, usize, u64)>,
     horizon: u64,
 }
 
-impl Plain {
+impl Model {
     fn bytes(&self) -> u64 {
-        let one = |(number, _, place, index): &(u64, u64, usize, u64)| {
+        let one = |(number, _, position, index): &(u64, u64, usize, u64)| {
             let name = format!("key {number}").len();
-            64 + (name + reply(*place, *index).map_or(0, |reply| reply.len())) as u64
+            64 + (name + reply(*position, *index).map_or(0, |reply| reply.len())) as u64
         };
         self.done.iter().map(one).sum()
     }
 
-    fn apply(&mut self, index: u64, asks: &[Ask]) -> Vec<Verdict> {
+    fn apply(&mut self, index: u64, requests: &[Request]) -> Vec<KeyOutcome> {
         let was_full = self.bytes() >= 4 * LIMITS.table_bytes;
-        let mut told = Vec::new();
-        for (place, ask) in asks.iter().enumerate() {
-            let known = self.done.iter().find(|done| done.0 == ask.number);
-            told.push(match known {
-                Some((_, digest, ..)) if *digest != ask.digest => {
-                    Verdict::Refused(WriteError::KeyReused)
+        let mut results = Vec::new();
+        for (position, request) in requests.iter().enumerate() {
+            let known = self.done.iter().find(|done| done.0 == request.number);
+            results.push(match known {
+                Some((_, digest, ..)) if *digest != request.digest => {
+                    KeyOutcome::Refused(WriteError::KeyReused)
                 }
-                Some((_, _, place, at)) => Verdict::Replayed {
+                Some((_, _, position, at)) => KeyOutcome::Replayed {
                     at: id(*at),
-                    reply: reply(*place, *at),
+                    reply: reply(*position, *at),
                 },
-                None if ask.known < self.horizon => Verdict::Refused(WriteError::KeyExpired),
-                None if was_full => Verdict::Refused(WriteError::Overloaded),
+                None if request.known < self.horizon => KeyOutcome::Refused(WriteError::KeyExpired),
+                None if was_full => KeyOutcome::Refused(WriteError::Overloaded),
                 None => {
-                    self.done.push((ask.number, ask.digest, place, index));
-                    Verdict::Executed
+                    self.done
+                        .push((request.number, request.digest, position, index));
+                    KeyOutcome::Executed
                 }
             });
         }
@@ -101,7 +102,7 @@ impl Plain {
             let (.., at) = self.done.remove(0);
             self.horizon = at + 1;
         }
-        told
+        results
     }
 }
 
@@ -115,8 +116,8 @@ enum Event {
 }
 
 fn events() -> impl Strategy<Value = Vec<Event>> {
-    let ask = (0usize..25, 0u64..12, prop::bool::weighted(0.1));
-    let entry = proptest::collection::vec(ask, 0..6).prop_map(Event::Entry);
+    let request = (0usize..25, 0u64..12, prop::bool::weighted(0.1));
+    let entry = proptest::collection::vec(request, 0..6).prop_map(Event::Entry);
     proptest::collection::vec(prop_oneof![8 => entry, 1 => Just(Event::Restart)], 1..60)
 }
 
@@ -127,46 +128,50 @@ proptest! {
     /// early. Every decision matches the model.
     #[test]
     fn key_is_executed_once_in_any_history(events in events()) {
-        let (mut keys, mut plain) = (Keys::default(), Plain::default());
-        let mut made: Vec<Ask> = Vec::new();
+        let (mut keys, mut model) = (Keys::default(), Model::default());
+        let mut made: Vec<Request> = Vec::new();
         let mut executed: BTreeMap<u64, u64> = BTreeMap::new();
         let mut index = 20;
         for event in events {
-            let Event::Entry(asks) = event else {
+            let Event::Entry(requests) = event else {
                 keys = Keys::decode(&bytes(&keys)).unwrap();
                 continue;
             };
             index += 1;
-            let asks: Vec<Ask> = asks.into_iter().map(|(back, age, other)| {
+            let requests: Vec<Request> = requests.into_iter().map(|(back, age, other)| {
                 let old = made.len().checked_sub(back.max(1)).filter(|_| back > 0);
-                let ask = old.map_or_else(|| Ask {
+                let request = old.map_or_else(|| Request {
                     number: made.len() as u64, known: index - 1 - age, digest: 0,
                 }, |at| made[at]);
                 if old.is_none() {
-                    made.push(ask);
+                    made.push(request);
                 }
-                Ask { digest: u64::from(other), ..ask }
+                Request { digest: u64::from(other), ..request }
             }).collect();
-            let items: Vec<Item> = asks.iter().copied().map(item).collect();
-            let told = apply(&mut keys, index, &items);
-            prop_assert_eq!(&told, &plain.apply(index, &asks));
-            for (ask, verdict) in asks.iter().zip(told) {
-                let before = executed.get(&ask.number).copied();
-                match verdict {
-                    Verdict::Executed => prop_assert_eq!(executed.insert(ask.number, index), None),
-                    Verdict::Replayed { at, .. } => prop_assert_eq!(before, Some(at.index.0)),
-                    Verdict::Refused(WriteError::KeyExpired) => {
+            let items: Vec<Item> = requests.iter().copied().map(item).collect();
+            let results = apply(&mut keys, index, &items);
+            prop_assert_eq!(&results, &model.apply(index, &requests));
+            for (request, outcome) in requests.iter().zip(results) {
+                let before = executed.get(&request.number).copied();
+                match outcome {
+                    KeyOutcome::Executed => {
+                        prop_assert_eq!(executed.insert(request.number, index), None);
+                    }
+                    KeyOutcome::Replayed { at, .. } => prop_assert_eq!(before, Some(at.index.0)),
+                    KeyOutcome::Refused(WriteError::KeyExpired) => {
                         let kept = before.is_some_and(|at| at + LIMITS.retention_entries > index);
                         prop_assert!(!kept, "the key was evicted too early");
                     }
-                    Verdict::Refused(_) => {}
+                    KeyOutcome::Refused(_) => {}
                 }
             }
         }
     }
 
     #[test]
-    fn decoding_arbitrary_bytes_does_not_panic(rest in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn decoding_arbitrary_bytes_does_not_panic(
+            rest in proptest::collection::vec(any::<u8>(), 0..200),
+        ) {
         let bytes = [&[1][..], &rest].concat();
         if let Ok(keys) = Keys::decode(&bytes) {
             prop_assert_eq!(Keys::decode(&self::bytes(&keys)).unwrap(), keys);
@@ -174,8 +179,8 @@ proptest! {
     }
 }
 
-fn ask(number: u64) -> Ask {
-    Ask {
+fn request(number: u64) -> Request {
+    Request {
         number,
         known: 1,
         digest: 0,
@@ -187,21 +192,26 @@ fn ask(number: u64) -> Ask {
 #[test]
 fn key_repeated_in_one_entry_is_executed_once() {
     let mut keys = Keys::default();
-    let other = Ask {
+    let other = Request {
         digest: 1,
-        ..ask(7)
+        ..request(7)
     };
-    let items = [item(ask(7)), item(ask(7)), Item::default(), item(other)];
+    let items = [
+        item(request(7)),
+        item(request(7)),
+        Item::default(),
+        item(other),
+    ];
     let plan = Plan::of(&keys, LIMITS, id(9), &items);
     assert_eq!(plan.skip(), [false, true, false, true]);
-    let told = apply(&mut keys, 9, &items);
-    let first = Verdict::Replayed {
+    let results = apply(&mut keys, 9, &items);
+    let first = KeyOutcome::Replayed {
         at: id(9),
         reply: reply(0, 9),
     };
-    let reused = Verdict::Refused(WriteError::KeyReused);
-    let executed = Verdict::Executed;
-    assert_eq!(told, [executed.clone(), first.clone(), executed, reused]);
+    let reused = KeyOutcome::Refused(WriteError::KeyReused);
+    let executed = KeyOutcome::Executed;
+    assert_eq!(results, [executed.clone(), first.clone(), executed, reused]);
     assert_eq!(apply(&mut keys, 10, &items[..1]), [first]);
 }
 
@@ -211,7 +221,7 @@ fn entries_without_keys_skip_nothing() {
         &Keys::default(),
         LIMITS,
         id(9),
-        &[Item::default(), item(ask(1))],
+        &[Item::default(), item(request(1))],
     );
     assert!(plan.skip().is_empty());
 }
@@ -221,40 +231,43 @@ fn entries_without_keys_skip_nothing() {
 #[test]
 fn long_reply_is_not_stored_but_its_key_is() {
     let mut keys = Keys::default();
-    let items = [item(ask(1)), item(ask(2))];
+    let items = [item(request(1)), item(request(2))];
     let plan = Plan::of(&keys, LIMITS, id(9), &items);
-    plan.record(&mut keys, &items, |place, _| {
-        Some(vec![0; REPLY_BYTES_MAX + place].into())
+    plan.record(&mut keys, &items, |position, _| {
+        Some(vec![0; REPLY_BYTES_MAX + position].into())
     });
-    let told = apply(&mut keys, 10, &items);
-    let replayed = |reply| Verdict::Replayed { at: id(9), reply };
-    assert_eq!(told[0], replayed(Some(vec![0; REPLY_BYTES_MAX].into())));
-    assert_eq!(told[1], replayed(None));
+    let results = apply(&mut keys, 10, &items);
+    let replayed = |reply| KeyOutcome::Replayed { at: id(9), reply };
+    assert_eq!(results[0], replayed(Some(vec![0; REPLY_BYTES_MAX].into())));
+    assert_eq!(results[1], replayed(None));
 }
 
 /// Rule 28: an index that this log hasn't reached would never expire.
 #[test]
 fn key_with_a_future_index_is_rejected() {
-    let future = Ask { known: 9, ..ask(1) };
-    let told = apply(&mut Keys::default(), 9, &[item(future)]);
+    let future = Request {
+        known: 9,
+        ..request(1)
+    };
+    let results = apply(&mut Keys::default(), 9, &[item(future)]);
     let refused = |error: &WriteError| error.to_string().contains("index 9");
     assert!(
-        matches!(&told[0], Verdict::Refused(error) if refused(error)),
-        "{told:?}"
+        matches!(&results[0], KeyOutcome::Refused(error) if refused(error)),
+        "{results:?}"
     );
 }
 
 /// Rule 30: gateway keys have their own table, with a short retention.
 #[test]
 fn gateway_keys_are_bounded_and_do_not_evict_client_keys() {
-    let (mut keys, request) = (Keys::default(), b"request");
+    let (mut keys, body) = (Keys::default(), b"request");
     let node = NodeId::new(1).unwrap().get();
-    let client = item(ask(1));
+    let client = item(request(1));
     apply(&mut keys, 20, std::slice::from_ref(&client));
     let gateway = |counter| Item {
         key: Some(Key::of_gateway(
             (node, 5, counter),
-            request,
+            body,
             LogIndex(20 + counter),
         )),
     };
@@ -262,21 +275,27 @@ fn gateway_keys_are_bounded_and_do_not_evict_client_keys() {
         apply(&mut keys, 21 + counter, &[gateway(counter)]);
     }
     let last = 21 + GATEWAY_BYTES_MAX / 150;
-    let told = apply(&mut keys, last, &[client, gateway(last - 22), gateway(0)]);
-    assert!(matches!(told[0], Verdict::Replayed { .. }), "{told:?}");
-    assert!(matches!(told[1], Verdict::Replayed { .. }), "{told:?}");
-    assert_eq!(told[2], Verdict::Refused(WriteError::KeyExpired));
+    let results = apply(&mut keys, last, &[client, gateway(last - 22), gateway(0)]);
+    assert!(
+        matches!(results[0], KeyOutcome::Replayed { .. }),
+        "{results:?}"
+    );
+    assert!(
+        matches!(results[1], KeyOutcome::Replayed { .. }),
+        "{results:?}"
+    );
+    assert_eq!(results[2], KeyOutcome::Refused(WriteError::KeyExpired));
 }
 
 /// Rule 5: a clone is an independent version that later changes do not affect.
 #[test]
 fn clone_is_not_affected_by_later_changes() {
     let mut keys = Keys::default();
-    apply(&mut keys, 20, &[item(ask(1))]);
+    apply(&mut keys, 20, &[item(request(1))]);
     let before = keys.clone();
     let encoded = bytes(&before);
     for index in 21..60 {
-        apply(&mut keys, index, &[item(ask(index))]);
+        apply(&mut keys, index, &[item(request(index))]);
     }
     assert_ne!(keys, before);
     assert_eq!(bytes(&before), encoded);

@@ -19,10 +19,10 @@
 mod serve;
 
 use crate::deadline::after;
-use crate::state::Answer;
-use crate::write::requests::{Call, Grant, Proposed};
+use crate::state::QueueResponse;
+use crate::write::requests::{Grant, Proposed, TransactionCall};
 use crate::write::{Writes, Written};
-use crate::{IdempotencyKey, Interrupt, StateMachine, Stepped, WriteError};
+use crate::{IdempotencyKey, Interrupt, StateMachine, StepOutcome, WriteError};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -40,7 +40,7 @@ pub struct Reserved<M: StateMachine> {
 
 /// Outcome of a COMMIT.
 #[derive(Debug)]
-pub enum Committing<R> {
+pub enum CommitOutcome<R> {
     /// The transaction was committed.
     Done(Written<R>),
     /// The transaction cannot commit in its current state and remains open. The reply gives the
@@ -49,14 +49,14 @@ pub enum Committing<R> {
 }
 
 /// Interrupts the running request if the caller's future is dropped.
-struct Watching {
+struct InterruptOnDrop {
     interrupt: Arc<dyn Interrupt>,
-    answered: bool,
+    completed: bool,
 }
 
-impl Drop for Watching {
+impl Drop for InterruptOnDrop {
     fn drop(&mut self) {
-        if !self.answered {
+        if !self.completed {
             self.interrupt.interrupt();
         }
     }
@@ -73,7 +73,7 @@ impl<M: StateMachine> Writes<M> {
             return Err(self.not_leader());
         }
         let since = Instant::now();
-        self.state.in_flight.crowd.came();
+        self.state.in_flight.commit_delay.record_request();
         let waits = self.queue.push_exclusive(base)?;
         let granted = waits.granted(since, after(since, wait_max)).await;
         let grant = granted.map_err(|error| self.unproposed(error))?;
@@ -88,15 +88,15 @@ impl<M: StateMachine> Reserved<M> {
     /// # Errors
     ///
     /// Any error means that the transaction has ended and none of its changes will be applied.
-    pub async fn run(&mut self, request: M::Request) -> Result<Stepped<M::Reply>, WriteError> {
-        let mut watching = Watching {
+    pub async fn run(&mut self, request: M::Request) -> Result<StepOutcome<M::Reply>, WriteError> {
+        let mut guard = InterruptOnDrop {
             interrupt: self.grant.interrupt.clone(),
-            answered: false,
+            completed: false,
         };
-        let (to, answer) = oneshot::channel();
-        let ran = self.ask(Call::Run(request, to), answer).await;
-        watching.answered = true;
-        ran
+        let (to, response) = oneshot::channel();
+        let batch_result = self.call(TransactionCall::Run(request, to), response).await;
+        guard.completed = true;
+        batch_result
     }
 
     /// Commits the transaction.
@@ -105,7 +105,10 @@ impl<M: StateMachine> Reserved<M> {
     ///
     /// Can return any [`WriteError`], which ends the transaction. If the commit does not complete
     /// within `wait_max`, its outcome is unknown.
-    pub async fn commit(&mut self, wait_max: Duration) -> Result<Committing<M::Reply>, WriteError> {
+    pub async fn commit(
+        &mut self,
+        wait_max: Duration,
+    ) -> Result<CommitOutcome<M::Reply>, WriteError> {
         self.commit_keyed(None, wait_max).await
     }
 
@@ -120,23 +123,26 @@ impl<M: StateMachine> Reserved<M> {
         &mut self,
         key: Option<&IdempotencyKey>,
         wait_max: Duration,
-    ) -> Result<Committing<M::Reply>, WriteError> {
+    ) -> Result<CommitOutcome<M::Reply>, WriteError> {
         let writes = self.writes.clone();
         let key = key.map(|key| key.of_request(COMMIT, writes.state.applied_index()));
-        let _pass = writes.under_way.enter().ok_or(WriteError::Stopped)?;
+        let _pending = writes.pending.enter().ok_or(WriteError::Stopped)?;
         let deadline = after(Instant::now(), wait_max);
-        let (to, answer) = oneshot::channel();
-        let outcome = match self.ask(Call::Commit(key, to), answer).await? {
-            Proposed::Open(reply) => return Ok(Committing::Open(reply)),
-            Proposed::Under(outcome) => outcome,
+        let (to, response) = oneshot::channel();
+        let outcome = match self
+            .call(TransactionCall::Commit(key, to), response)
+            .await?
+        {
+            Proposed::Open(reply) => return Ok(CommitOutcome::Open(reply)),
+            Proposed::InFlight(outcome) => outcome,
         };
         let unknown = |cause: &str| {
             let cause = cause.to_owned();
             Err(WriteError::Unknown { cause })
         };
         match tokio::time::timeout_at(deadline, outcome).await {
-            Ok(Ok(Answer::Outcome(done))) => Ok(Committing::Done(writes.own(done?))),
-            Ok(Ok(Answer::Back(_, error))) => Err(error),
+            Ok(Ok(QueueResponse::Outcome(done))) => Ok(CommitOutcome::Done(writes.own(done?))),
+            Ok(Ok(QueueResponse::Back(_, error))) => Err(error),
             Ok(Err(_)) => unknown("the node stopped before the request completed"),
             Err(_) => unknown("timed out after the request was proposed"),
         }
@@ -150,16 +156,16 @@ impl<M: StateMachine> Reserved<M> {
         why.unwrap_or(WriteError::Stopped)
     }
 
-    async fn ask<T>(
+    async fn call<T>(
         &mut self,
-        call: Call<M::Request, M::Reply>,
-        answer: oneshot::Receiver<Result<T, WriteError>>,
+        call: TransactionCall<M::Request, M::Reply>,
+        response: oneshot::Receiver<Result<T, WriteError>>,
     ) -> Result<T, WriteError> {
         // If the proposer no longer accepts calls, report why the reservation ended.
-        if self.grant.line.send(call).await.is_ok()
-            && let Ok(told) = answer.await
+        if self.grant.calls_sender.send(call).await.is_ok()
+            && let Ok(result) = response.await
         {
-            return told;
+            return result;
         }
         Err(self.lost().await)
     }

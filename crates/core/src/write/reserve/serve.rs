@@ -2,30 +2,30 @@
 //! transaction ends.
 
 use crate::state::in_flight::Claims;
-use crate::state::keys::Verdict;
-use crate::state::{Key, Ran, epochs};
+use crate::state::keys::KeyOutcome;
+use crate::state::{BatchResult, Key, epochs};
 use crate::write::proposer::Proposer;
 use crate::write::queue::Exclusive;
-use crate::write::requests::{AnswerOf, Call, Grant, GrantOf, Proposed, Waiting};
+use crate::write::requests::{Grant, GrantOf, Proposed, ResponseOf, TransactionCall, Waiting};
 use crate::{
-    Closing, Epoch, EpochEnd, EpochId, Interactive, Interrupt, StateMachine, Step, Stepped,
+    CommitStep, Epoch, EpochEnd, EpochId, Interactive, Interrupt, StateMachine, Step, StepOutcome,
     WriteError,
 };
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 
-type CallOf<M> = Call<<M as StateMachine>::Request, <M as StateMachine>::Reply>;
-type RanOf<M> = Ran<Waiting<M>, <M as StateMachine>::Reply>;
+type CallOf<M> = TransactionCall<<M as StateMachine>::Request, <M as StateMachine>::Reply>;
+type RanOf<M> = BatchResult<Waiting<M>, <M as StateMachine>::Reply>;
 /// The result of a commit, the claim on its key, and the channel for its outcome.
 type ClosedOf<M> = (
     Closed<<M as StateMachine>::Reply, RanOf<M>>,
     Claims,
-    oneshot::Receiver<AnswerOf<M>>,
+    oneshot::Receiver<ResponseOf<M>>,
 );
 type Begun = Result<Arc<dyn Interrupt>, WriteError>;
 
 /// The result of a step, and the reason why the epoch ended, if it did.
-type Did<T> = (T, Option<EpochEnd>);
+type StepResult<T> = (T, Option<EpochEnd>);
 
 /// The result of a commit within the epoch.
 enum Closed<R, Run> {
@@ -36,7 +36,7 @@ enum Closed<R, Run> {
 impl<M: StateMachine> Proposer<M> {
     /// Grants one client exclusive use of the epoch until its transaction ends, and then rolls back
     /// any uncommitted changes.
-    pub(crate) async fn lend(
+    pub(crate) async fn run_reservation(
         &mut self,
         slot: OwnedSemaphorePermit,
         epoch: EpochId,
@@ -62,12 +62,12 @@ impl<M: StateMachine> Proposer<M> {
         to: oneshot::Sender<Result<GrantOf<M>, WriteError>>,
         interrupt: Arc<dyn Interrupt>,
     ) {
-        let (line, calls) = mpsc::channel(1);
-        let (over, heard) = watch::channel(None);
+        let (calls_sender, calls) = mpsc::channel(1);
+        let (over, over_receiver) = watch::channel(None);
         let grant = Grant {
-            line,
+            calls_sender,
             interrupt: interrupt.clone(),
-            over: heard,
+            over: over_receiver,
         };
         // If the client has stopped waiting, the grant is dropped and `serve` returns immediately.
         drop(to.send(Ok(grant)));
@@ -81,7 +81,7 @@ impl<M: StateMachine> Proposer<M> {
             true => WriteError::Unsupported {
                 what: "this mode does not support exclusive use of the writer".to_owned(),
             },
-            false => self.why(),
+            false => self.not_leader_error(),
         };
         begun.unwrap_or_else(|| Err(none()))
     }
@@ -89,11 +89,11 @@ impl<M: StateMachine> Proposer<M> {
     /// Waits until the base state is committed and leadership is confirmed (invariant 2 of
     /// `reserve`).
     async fn confirmed(&self, epoch: EpochId) -> Result<(), WriteError> {
-        let stands = self.stands(epoch);
+        let confirmation = self.confirmation(epoch);
         tokio::select! {
             biased;
-            error = self.cut(epoch) => Err(error),
-            stands = stands => stands.then_some(()).ok_or(WriteError::NotDone),
+            error = self.wait_for_abort(epoch) => Err(error),
+            confirmation = confirmation => confirmation.then_some(()).ok_or(WriteError::NotDone),
         }
     }
 
@@ -108,35 +108,35 @@ impl<M: StateMachine> Proposer<M> {
         loop {
             let call = tokio::select! {
                 biased;
-                error = self.cut(epoch) => return error,
+                error = self.wait_for_abort(epoch) => return error,
                 call = calls.recv() => call,
             };
             match call {
                 // The client has dropped its handle, so it never sees this error.
                 None => return WriteError::NotDone,
-                Some(Call::Run(request, to)) => {
-                    let ran = self.run_in(epoch, request, &*interrupt).await;
-                    let end = match &ran {
-                        Ok(stepped) if stepped.open => None,
+                Some(TransactionCall::Run(request, to)) => {
+                    let result = self.run_in(epoch, request, &*interrupt).await;
+                    let end = match &result {
+                        Ok(outcome) if outcome.open => None,
                         Ok(_) => Some(WriteError::NotDone),
                         Err(error) => Some(error.clone()),
                     };
                     // If the client is gone, the next iteration detects that.
-                    to.send(ran).ok();
+                    to.send(result).ok();
                     if let Some(end) = end {
                         return end;
                     }
                 }
-                Some(Call::Commit(key, to)) => match self.close(epoch, key).await {
+                Some(TransactionCall::Commit(key, to)) => match self.close(epoch, key).await {
                     Err(error) => {
                         to.send(Err(error.clone())).ok();
                         return error;
                     }
                     Ok((Closed::Open(reply), ..)) => drop(to.send(Ok(Proposed::Open(reply)))),
-                    Ok((Closed::Over(ran), claims, outcome)) => {
+                    Ok((Closed::Over(result), claims, outcome)) => {
                         // The commit is proposed even if the client has stopped waiting.
-                        to.send(Ok(Proposed::Under(outcome))).ok();
-                        self.propose(slot, epoch, ran, claims).await;
+                        to.send(Ok(Proposed::InFlight(outcome))).ok();
+                        self.propose(slot, epoch, result, claims).await;
                         return WriteError::NotDone;
                     }
                 },
@@ -149,13 +149,13 @@ impl<M: StateMachine> Proposer<M> {
         epoch: EpochId,
         request: M::Request,
         interrupt: &dyn Interrupt,
-    ) -> Result<Stepped<M::Reply>, WriteError> {
+    ) -> Result<StepOutcome<M::Reply>, WriteError> {
         let running = self.step_in(epoch, move |it| it.step(request));
         tokio::pin!(running);
         tokio::select! {
             biased;
-            ran = &mut running => ran.unwrap_or_else(|| Err(self.why())),
-            error = self.cut(epoch) => {
+            result = &mut running => result.unwrap_or_else(|| Err(self.not_leader_error())),
+            error = self.wait_for_abort(epoch) => {
                 interrupt.interrupt();
                 // Wait for the step to stop, and discard its result.
                 drop(running.await);
@@ -168,19 +168,22 @@ impl<M: StateMachine> Proposer<M> {
         if self.state.log.is_full() {
             return Err(WriteError::DiskFull);
         }
-        let claims = self.claimed(key.as_ref())?;
+        let claims = self.claim_key(key.as_ref())?;
         let (client, outcome) = oneshot::channel();
         let closed = self
             .state
             .epochs
-            .within(epoch, |it| closed::<M>(it, (client, key)));
-        let closed = closed.await.flatten().ok_or_else(|| self.why())?;
+            .within(epoch, |it| commit_and_seal::<M>(it, (client, key)));
+        let closed = closed
+            .await
+            .flatten()
+            .ok_or_else(|| self.not_leader_error())?;
         Ok((closed, claims, outcome))
     }
 
     /// Claims a commit's key. If the key is already in use, a caller has used it to resolve this
     /// commit's outcome and was told that the commit will not happen.
-    fn claimed(&self, key: Option<&Key>) -> Result<Claims, WriteError> {
+    fn claim_key(&self, key: Option<&Key>) -> Result<Claims, WriteError> {
         let mut claims = self.state.in_flight.claims();
         let Some(key) = key else {
             return Ok(claims);
@@ -188,9 +191,9 @@ impl<M: StateMachine> Proposer<M> {
         let is_free = claims.claim(key);
         let newest = self.state.log.state().last.map(|id| id.index);
         let keys = self.state.keys.borrow();
-        match keys.verdict(self.state.key_limits, newest, key) {
+        match keys.check(self.state.key_limits, newest, key) {
             None if is_free => Ok(claims),
-            Some(Verdict::Refused(error)) => Err(error),
+            Some(KeyOutcome::Refused(error)) => Err(error),
             _ => Err(WriteError::KeyReused),
         }
     }
@@ -209,45 +212,45 @@ impl<M: StateMachine> Proposer<M> {
         + Send
         + 'static,
     ) -> Option<T> {
-        let job = move |it: &mut M::Epoch| -> Option<Did<T>> {
-            let did = step(it.interactive()?);
-            Some((did, it.ended()))
+        let job = move |it: &mut M::Epoch| -> Option<StepResult<T>> {
+            let result = step(it.interactive()?);
+            Some((result, it.ended()))
         };
-        let (did, end) = self.state.epochs.within(epoch, job).await.flatten()?;
+        let (result, end) = self.state.epochs.within(epoch, job).await.flatten()?;
         if let Some(end) = end {
             self.give_up(epoch, end, Vec::new()).await;
         }
-        Some(did)
+        Some(result)
     }
 
     /// Waits until the transaction must be aborted, because leadership is lost or being transferred
     /// or the epoch has ended. Returns the error for the client.
-    async fn cut(&self, epoch: EpochId) -> WriteError {
+    async fn wait_for_abort(&self, epoch: EpochId) -> WriteError {
         tokio::select! {
             biased;
-            () = self.raft.lost(epoch.term) => {}
-            () = self.queue.held() => {}
-            () = self.state.epochs.gone(epoch) => {}
+            () = self.raft.wait_for_leadership_loss(epoch.term) => {}
+            () = self.queue.wait_until_paused() => {}
+            () = self.state.epochs.wait_until_dropped(epoch) => {}
         }
-        self.why()
+        self.not_leader_error()
     }
 
-    fn why(&self) -> WriteError {
-        let leader = self.raft.leader_elsewhere();
+    fn not_leader_error(&self) -> WriteError {
+        let leader = self.raft.remote_leader();
         WriteError::NotLeader { leader }
     }
 }
 
 /// Commits the transaction and seals its command.
-fn closed<M: StateMachine>(
+fn commit_and_seal<M: StateMachine>(
     epoch: &mut M::Epoch,
     client: Waiting<M>,
 ) -> Option<Closed<M::Reply, RanOf<M>>> {
     Some(match epoch.interactive()?.commit() {
-        Closing::Open(reply) => Closed::Open(reply),
-        Closing::Over(step) => {
+        CommitStep::Open(reply) => Closed::Open(reply),
+        CommitStep::Over(step) => {
             let steps: Vec<(Waiting<M>, Step<M::Reply>)> = vec![(client, step)];
-            Closed::Over(epochs::sealed(epoch, steps))
+            Closed::Over(epochs::seal_batch(epoch, steps))
         }
     })
 }

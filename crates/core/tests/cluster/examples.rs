@@ -1,7 +1,7 @@
 //! Runs the examples and checks their results.
 
 #[allow(dead_code, reason = "the example's main function is not called here")]
-#[path = "../examples/counter.rs"]
+#[path = "../../examples/counter.rs"]
 mod counter;
 
 #[tokio::test(start_paused = true)]
