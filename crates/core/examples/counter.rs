@@ -122,7 +122,7 @@ impl StateMachine for Counter {
 
 /// Increments the counter once through each of three members, and reads the value from the last
 /// member.
-pub(crate) async fn count() -> Result<u64, Box<dyn Error>> {
+async fn count() -> Result<u64, Box<dyn Error>> {
     let network = MemoryNetwork::default();
     let (mut members, mut peers) = (Vec::new(), BTreeMap::<NodeId, Peer>::new());
     for node in [1u64, 2, 3] {
@@ -151,4 +151,13 @@ pub(crate) async fn count() -> Result<u64, Box<dyn Error>> {
 async fn main() -> Result<(), Box<dyn Error>> {
     println!("three members counted to {}", Box::pin(count()).await?);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[tokio::test(start_paused = true)]
+    async fn three_members_count_to_three() {
+        let counted = Box::pin(super::count()).await;
+        assert!(matches!(counted, Ok(3)), "{counted:?}");
+    }
 }

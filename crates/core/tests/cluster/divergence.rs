@@ -231,7 +231,7 @@ async fn quarantined_state_is_not_served_after_a_restart() {
 /// Rule 16: when a state is repeatedly replaced during writes, no entry is missed or applied twice.
 #[tokio::test(start_paused = true)]
 async fn no_entry_is_lost_between_a_repair_and_the_log() {
-    for seed in 1..=12 {
+    for seed in seeds(12) {
         let cluster = Cluster::form_with(3, Style::Statement, Settings::default(), seed).await;
         let leader = cluster.leader().await;
         leader.push("0").await.unwrap();

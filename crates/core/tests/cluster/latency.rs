@@ -82,10 +82,10 @@ const MS: Duration = Duration::from_millis(1);
 /// trip of 25 ms. The connection attempt must therefore outlive the heartbeat.
 #[tokio::test(start_paused = true)]
 async fn default_profile_works_with_a_50_ms_round_trip() {
-    for round_trip in [10, 20, 30, 40, 50] {
+    for round_trip in sizes([10, 20, 30, 40, 50]) {
         assert_idle_cluster_serves(round_trip * MS, Settings::default()).await;
     }
-    for round_trip in [10, 20] {
+    for round_trip in sizes([10, 20]) {
         assert_idle_cluster_serves(round_trip * MS, Settings::fast()).await;
     }
 }
@@ -93,7 +93,7 @@ async fn default_profile_works_with_a_50_ms_round_trip() {
 /// The wide profile is intended for these latencies.
 #[tokio::test(start_paused = true)]
 async fn wide_profile_works_with_a_150_ms_round_trip() {
-    for round_trip in [1, 50, 75, 100, 125, 150] {
+    for round_trip in sizes([1, 50, 75, 100, 125, 150]) {
         assert_idle_cluster_serves(round_trip * MS, Settings::wide()).await;
     }
 }

@@ -6,7 +6,6 @@ mod bootstrap;
 mod checkpoint;
 mod disk_full;
 mod divergence;
-mod examples;
 mod faulty_log;
 mod forward;
 mod genesis;
@@ -56,6 +55,26 @@ pub(crate) fn node(id: u64) -> NodeId {
 }
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
+
+/// Returns whether to run every case of a test that loops over seeds or sizes, instead of a third.
+fn runs_all_cases() -> bool {
+    std::env::var_os("SQLREP_TEST_FULL").is_some()
+}
+
+/// Returns the seeds from 1 to `count` if `SQLREP_TEST_FULL` is set, and otherwise the first third.
+pub(crate) fn seeds(count: u64) -> std::ops::RangeInclusive<u64> {
+    match runs_all_cases() {
+        true => 1..=count,
+        false => 1..=count.div_ceil(3),
+    }
+}
+
+/// Returns all `sizes` if `SQLREP_TEST_FULL` is set, and otherwise every third one. The last size
+/// is always included.
+pub(crate) fn sizes<T, const N: usize>(sizes: [T; N]) -> impl Iterator<Item = T> {
+    let step = if runs_all_cases() { 1 } else { 3 };
+    sizes.into_iter().rev().step_by(step)
+}
 
 /// Echoes each request with the caller and the receiver. A request that starts with "slow" takes
 /// ten seconds.

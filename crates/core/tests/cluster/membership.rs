@@ -344,7 +344,7 @@ async fn a_transfer_loses_no_request() {
     for (style, seed) in [Style::Statement, Style::Page]
         .into_iter()
         .cycle()
-        .zip(1..=stop::SEEDS)
+        .zip(seeds(stop::SEEDS))
     {
         let cluster = Cluster::form_with(3, style, Settings::default(), seed).await;
         cluster.network.set_latency(Duration::from_millis(1));

@@ -55,7 +55,7 @@ async fn quarantined_leader_transfers_leadership_and_keeps_acknowledging() {
 /// Rule 16: a quarantined member starts no election, even if the leader fails.
 #[tokio::test(start_paused = true)]
 async fn quarantined_member_is_never_elected() {
-    for seed in 1..=6 {
+    for seed in seeds(6) {
         let cluster = Cluster::form_with(3, Style::Statement, settings(), seed).await;
         let leader = cluster.leader().await;
         cluster.agreed(0).await;

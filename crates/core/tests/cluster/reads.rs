@@ -100,7 +100,7 @@ async fn strict_reads_show_what_was_acknowledged(level: ReadLevel, seed: u64) {
 /// know it yet.
 #[tokio::test(start_paused = true)]
 async fn linearizable_reads_are_never_stale() {
-    for seed in 1..3 {
+    for seed in seeds(2) {
         let reads = strict_reads_show_what_was_acknowledged(ReadLevel::Linearizable, seed);
         Box::pin(reads).await;
     }
@@ -115,7 +115,7 @@ async fn strong_reads_are_never_stale() {
 /// Rule 42: weak reads are current on the leader, across a partition and leadership transfers.
 #[tokio::test(start_paused = true)]
 async fn weak_reads_are_never_stale() {
-    for seed in 1..3 {
+    for seed in seeds(2) {
         let cluster = Cluster::form_with(3, Style::Statement, Settings::default(), seed).await;
         let old = cluster.leader().await;
         cluster.agreed(0).await;

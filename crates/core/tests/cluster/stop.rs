@@ -15,7 +15,7 @@ async fn stopping_leader_transfers_leadership_under_load() {
     for (style, seed) in [Style::Statement, Style::Page]
         .into_iter()
         .cycle()
-        .zip(1..=SEEDS)
+        .zip(seeds(SEEDS))
     {
         let cluster = Cluster::form_with(3, style, Settings::default(), seed).await;
         cluster.network.set_latency(Duration::from_millis(1));
