@@ -1,15 +1,18 @@
-//! cargo, called from a program that cargo runs.
+//! Runs cargo from a program that cargo itself started.
 //!
-//! cargo tells such a program which package it belongs to, in variables that build scripts read too. ring's says that it depends on them, so all that
-//! uses ring would be built anew by each call from here, and once more by the next from a shell.
+//! Cargo passes package information to such a program in environment variables. Some build scripts,
+//! such as ring's, declare a dependency on those variables. If they were inherited, every nested
+//! cargo call would rebuild all users of ring, and the next call from a shell would rebuild them
+//! again.
 
 use std::path::Path;
 use std::process::Command;
 
-/// How the names of those variables begin. All others are the user's, and stay.
+/// Prefixes of the variables that cargo sets. All other variables belong to the user and are kept.
 const TOLD: [&str; 2] = ["CARGO_MANIFEST_", "CARGO_PKG_"];
 
-/// The cargo that runs this, in `folder`, as if a shell called it.
+/// Returns a cargo command that runs in `directory`, with the environment that it would have in a
+/// shell.
 pub(crate) fn cargo(folder: &Path) -> Command {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.current_dir(folder);
@@ -27,8 +30,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_tells_which_package_calls() {
-        // cargo tells it to tests as well.
+    fn package_variables_are_removed() {
+        // Cargo sets these variables for tests too.
         assert!(std::env::var_os("CARGO_MANIFEST_DIR").is_some());
         let cargo = cargo(Path::new("."));
         let removed: Vec<_> = cargo

@@ -1,6 +1,8 @@
-//! `cargo xtask console`: the console's scripts are type-checked, and its story is run in a headless Chromium against a cluster of three.
+//! `cargo xtask console`: type-checks the scripts of the web console, and runs its end-to-end test
+//! in headless Chromium against a three-node cluster.
 //!
-//! It takes npm and a `chromium` on the PATH (Debian: apt-get install npm chromium). With a file's name it also takes a screenshot.
+//! Requires npm and `chromium` on the PATH (Debian: `apt-get install npm chromium`). If a file name
+//! is given, a screenshot is saved there.
 
 use crate::cluster::{Cluster, Outcome, build, done, ended};
 use crate::tree::Tree;
@@ -14,14 +16,14 @@ pub(crate) fn run(tree: &Tree, picture: Option<&str>) -> ExitCode {
 }
 
 fn story(root: &Path, picture: Option<&str>) -> Outcome<()> {
-    let folder = tempfile::tempdir().map_err(|error| format!("a temporary folder: {error}"))?;
+    let folder = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
     let mut npm = Command::new("npm");
     npm.args(["install", "--silent", "--no-audit", "--no-fund", "--prefix"]);
     done("npm install", npm.arg(folder.path()).args(PACKAGES))?;
     let modules = folder.path().join("node_modules");
     typed(root, &modules)?;
     let chromium = found("chromium")
-        .ok_or("there is no chromium on the PATH (Debian: apt-get install chromium)".to_owned())?;
+        .ok_or("chromium was not found on the PATH (Debian: apt-get install chromium)".to_owned())?;
     let cluster = Cluster::start(&mut Command::new(build(root)?), folder.path())?;
     let mut node = Command::new("node");
     node.arg(root.join("tests/console/story.mjs"))
@@ -33,7 +35,7 @@ fn story(root: &Path, picture: Option<&str>) -> Outcome<()> {
     cluster.stop()
 }
 
-/// Checks the scripts' types. The packages are found through a link, which goes again.
+/// Type-checks the scripts. The compiler finds the packages through a temporary symlink.
 fn typed(root: &Path, modules: &Path) -> Outcome<()> {
     let link = root.join("node_modules");
     std::os::unix::fs::symlink(modules, &link)

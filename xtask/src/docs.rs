@@ -1,11 +1,12 @@
-//! Documents name what exists: a path in backticks that begins like one of ours is a file or folder.
+//! Checks that the documentation refers only to files that exist. Every project path in backticks
+//! must be a file or directory.
 
 use crate::tree::Tree;
 
-/// How a path of the project begins.
+/// Prefixes that identify a path in the project.
 const STARTS: [&str; 5] = ["crates/", "docs/", "tests/", "xtask/", ".ci/"];
 
-/// What every checkout has.
+/// Documents that must exist.
 const PAPERS: [&str; 5] = [
     "README.md",
     "ARCHITECTURE.md",
@@ -24,14 +25,14 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
     for file in tree.files.iter().filter(|file| file.path.ends_with(".md")) {
         for path in paths(&file.text) {
             if !tree.root.join(path).exists() {
-                problems.push(format!("{} names {path}, which doesn't exist", file.path));
+                problems.push(format!("{} refers to {path}, which does not exist", file.path));
             }
         }
     }
     problems
 }
 
-/// Paths of the project in backticks; those with a pattern (`<`, `*`, `N`) are shapes, not paths.
+/// Returns the project paths in backticks, except for patterns such as `docs/<name>.md`.
 fn paths(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2).filter(|code| {
         STARTS.iter().any(|start| code.starts_with(start))
@@ -44,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_paths_in_backticks_count() {
+    fn only_paths_in_backticks_are_checked() {
         let text = "see `crates/env/src/lib.rs` and crates/none, `docs/<name>.md`, `cargo test`";
         assert!(paths(text).eq(["crates/env/src/lib.rs"]));
     }

@@ -1,13 +1,16 @@
-//! `cargo xtask dqlite`: what others wrote for dqlite, run at clusters: the tests that its Python packages carry, from the packages as PyPI has
-//! them, SQLAlchemy's compliance suite through them, and a story of its Go driver.
+//! `cargo xtask dqlite`: runs third-party dqlite test suites against sqlrep clusters. These are the
+//! tests shipped with dqlite's Python packages on PyPI, SQLAlchemy's compliance suite, and an
+//! end-to-end test of the Go driver.
 //!
 //! ```text
-//!   build sqlrep ─► install the packages aside, unpack their tests
-//!     └─► in each mode: three nodes ─► SQLAlchemy's suite, Go's story, the packages' tests
+//!   build sqlrep ─► install the packages in a temporary directory, unpack their tests
+//!     └─► in each mode: three nodes ─► SQLAlchemy's suite, the Go test, the packages' tests
 //! ```
 //!
-//! It takes CPython 3.13 or newer, or micromamba, which brings it; and go. In statement mode two that write don't wait for each other, which
-//! most of the packages' tests count on: one suite of them runs there. A test that fails and isn't in [`DIFFERENT`] fails this.
+//! Requires Go, and either CPython 3.13 or newer or micromamba to install it. Most of the packages'
+//! tests assume that concurrent writers wait for each other. In statement mode they do not, so only
+//! one of those suites runs in that mode. The task fails if a test fails that is not listed in
+//! [`DIFFERENT`].
 
 use crate::clients::nodes::Nodes;
 use crate::clients::packages::Building;
@@ -23,7 +26,7 @@ const PACKAGES: [&str; 4] = [
     "sqlalchemy-dqlite==0.8.0",
 ];
 
-/// What their tests need. The dialect isn't made for SQLAlchemy 2.1.
+/// The dependencies of the test suites. The SQLAlchemy dialect does not support SQLAlchemy 2.1.
 const TOOLS: [&str; 5] = [
     "SQLAlchemy==2.0.59",
     "greenlet==3.5.6",
@@ -39,15 +42,15 @@ go 1.22
 require github.com/canonical/go-dqlite/v3 v3.0.0
 ";
 
-/// Tests that a package carries.
+/// A test suite that is shipped with a package.
 struct Suite {
     name: &'static str,
-    /// The folder of its package, and the one with the tests.
+    /// The directory of the unpacked package. `tests` is relative to it.
     package: &'static str,
     tests: &'static str,
 }
 
-/// SQLAlchemy's own for all dialects. It looks at all tables that there are, so it comes first.
+/// SQLAlchemy's suite for all dialects. It inspects every table in the database, so it runs first.
 const COMPLIANCE: Suite = Suite {
     name: "SQLAlchemy's compliance suite",
     package: "sqlalchemy_dqlite-0.8.0",
@@ -72,17 +75,17 @@ const SUITES: [Suite; 3] = [
     },
 ];
 
-/// It speaks to no server, so once is enough.
+/// This suite needs no server, so it runs only once.
 const WIRE: Suite = Suite {
     name: "dqlite-wire",
     package: "dqlite_wire-0.8.0",
     tests: "tests",
 };
 
-/// Some tests know the nodes' addresses by heart.
+/// The dqlite addresses of the nodes. Some tests hard-code them.
 const ADDRESSES: [&str; 3] = ["localhost:9001", "localhost:9002", "localhost:9003"];
 
-/// Tests that don't pass here, by a part of their name, and why.
+/// The expected failures: a part of the test name, and the reason.
 const DIFFERENT: [(&str, &str); 11] = [
     (
         "test_add_remove_round_trip_against_running_node",
@@ -97,7 +100,7 @@ const DIFFERENT: [(&str, &str); 11] = [
     ("pool_pre_ping_recovers_after_leader_flip", NO_FIXTURE),
     (
         "test_add_remove_config_only_round_trip",
-        "a node adds itself, by --join",
+        "in sqlrep, a node adds itself to the cluster with --join",
     ),
     (
         "test_sync_close_rolls_back_uncommitted_transaction",
@@ -109,7 +112,7 @@ const DIFFERENT: [(&str, &str); 11] = [
     ),
     (
         "test_pool_two_concurrent_writers_no_lost_rows",
-        "in statement mode the second one's COMMIT fails with 517, not 5",
+        "in statement mode, the second writer's COMMIT fails with code 517 instead of 5",
     ),
     (
         "test_check_constraint_parenthesized_expressions[True-",
@@ -118,11 +121,12 @@ const DIFFERENT: [(&str, &str); 11] = [
     ("get_table_options", ALIKE),
 ];
 
-const ALIKE: &str = "it fails on dqlite 1.11.1 too";
-const NO_FIXTURE: &str = "it needs a library that isn't published";
-const ONE_DATABASE: &str = "it makes the same table in several databases, and there is one";
+const ALIKE: &str = "the test fails on dqlite 1.11.1 too";
+const NO_FIXTURE: &str = "the test needs an unpublished library";
+const ONE_DATABASE: &str = "the test creates the same table in several databases, but a cluster has only one database";
 
-/// Most tests connect to the leader, and some hand it over.
+/// A script that prints the leader's address. Most tests connect to the leader, and some transfer
+/// leadership, so the leader is looked up before each suite.
 const LEADER: &str = "
 import asyncio, sys
 from dqliteclient.cluster import ClusterClient
@@ -130,7 +134,7 @@ from dqliteclient.node_store import MemoryNodeStore
 print(asyncio.run(ClusterClient(MemoryNodeStore(sys.argv[1:]), timeout=5.0).find_leader()), end='')
 ";
 
-/// Runs all and prints what has passed.
+/// Runs all suites and prints their results.
 pub(crate) fn run(tree: &Tree) -> ExitCode {
     let ran = suites(&tree.root);
     ended("dqlite", ran.inspect(|()| println!("dqlite: ok")))
@@ -138,7 +142,7 @@ pub(crate) fn run(tree: &Tree) -> ExitCode {
 
 fn suites(root: &Path) -> Outcome<()> {
     let program = build(root)?;
-    let folder = tempfile::tempdir().map_err(|error| format!("a temporary folder: {error}"))?;
+    let folder = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
     let folder = folder.path();
     let story = ("go-dqlite", "go_dqlite_story.go");
     let go = Building::start(
@@ -169,7 +173,8 @@ fn suites(root: &Path) -> Outcome<()> {
     Ok(())
 }
 
-/// The packages in an environment of their own, and beside it their sources with the tests; the Python of that environment.
+/// Installs the packages in a virtual environment and unpacks their sources, which contain the
+/// tests. Returns the path of the environment's Python interpreter.
 fn install(folder: &Path) -> Outcome<PathBuf> {
     let base = python(folder)?;
     let environment = folder.join("venv");
@@ -201,7 +206,7 @@ fn install(folder: &Path) -> Outcome<PathBuf> {
     Ok(python)
 }
 
-/// A Python that the packages run in.
+/// Finds or installs a Python interpreter that is new enough for the packages.
 fn python(folder: &Path) -> Outcome<PathBuf> {
     const NEW_ENOUGH: &str = "import sys; sys.exit(sys.version_info < (3, 13))";
     for name in ["python3", "python3.14", "python3.13"] {
@@ -221,12 +226,12 @@ fn python(folder: &Path) -> Outcome<PathBuf> {
         "python=3.13",
     ]);
     done("micromamba", micromamba.arg("--prefix").arg(&own)).map_err(|problem| {
-        format!("there is no CPython 3.13 or newer, and {problem}; install one of both")
+        format!("CPython 3.13 or newer was not found, and {problem}; install one of the two")
     })?;
     Ok(own.join("bin/python"))
 }
 
-/// Runs a suite and prints its counts.
+/// Runs a suite and prints its summary line.
 fn passes(python: &Path, folder: &Path, suite: &Suite, addresses: &[&str]) -> Outcome<()> {
     let mut pytest = Command::new(python);
     pytest
@@ -270,11 +275,11 @@ fn passes(python: &Path, folder: &Path, suite: &Suite, addresses: &[&str]) -> Ou
 fn leader(python: &Path, addresses: &[&str]) -> Outcome<String> {
     let mut asked = Command::new(python);
     let asked = asked.args(["-c", LEADER]).args(addresses).output();
-    let told = asked.map_err(|error| format!("python: {error}"))?;
+    let told = asked.map_err(|error| format!("failed to run python: {error}"))?;
     match told.status.success() {
         true => Ok(String::from_utf8_lossy(&told.stdout).into_owned()),
         false => Err(format!(
-            "nobody leads: {}",
+            "failed to find the leader: {}",
             String::from_utf8_lossy(&told.stderr)
         )),
     }
@@ -284,7 +289,7 @@ fn is_different(name: &str) -> bool {
     DIFFERENT.iter().any(|(known, _)| name.contains(known))
 }
 
-/// The tests that have failed, by name.
+/// Returns the names of the failed tests in pytest's output.
 fn failed(printed: &str) -> impl Iterator<Item = &str> {
     printed.lines().filter_map(|line| {
         let rest = line
@@ -299,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failed_tests_are_found_in_what_pytest_prints() {
+    fn failed_tests_are_parsed_from_pytest_output() {
         let printed = "..F\nFAILED tests/a.py::b[x] - assert 1 == 2\nERROR tests/a.py::c\n1 passed, 1 failed, 1 error in 1s";
         let found: Vec<&str> = failed(printed).collect();
         assert_eq!(found, ["tests/a.py::b[x]", "tests/a.py::c"]);

@@ -49,7 +49,7 @@ const JAVASCRIPT_STORIES: [Story; 5] = [
 
 const GO_STORY: Story = ("libsql-client-go", "libsql_client_go_story.go");
 
-/// It has no releases: this is its main branch of May 2026.
+/// The Go driver has no releases. This version is its main branch as of May 2026.
 const GO: &str = "module story
 
 go 1.21
@@ -74,13 +74,14 @@ debug = false
 [workspace]
 "#;
 
-/// Those that speak over WebSockets too, by another path through their own code.
+/// The drivers that also support WebSockets, which use a different code path.
 const BOTH: [&str; 2] = ["@libsql/client", "libsql-client (Python)"];
 
-/// Here those speak TLS too: a certificate is the same at every node, and the balancer has none.
+/// The endpoint at which the WebSocket drivers are also tested with TLS. One node is enough,
+/// because all nodes share a certificate, and the load balancer does not support TLS.
 const FOLLOWER: &str = "a follower";
 
-/// Runs all stories and prints which have passed.
+/// Runs all driver tests and prints their results.
 pub(crate) fn run(tree: &Tree) -> ExitCode {
     let stories = stories(&tree.root);
     ended("drivers", stories.inspect(|()| println!("drivers: ok")))
@@ -104,7 +105,7 @@ fn install(stories: &Path, folder: &Path, target: &Path) -> Outcome<Vec<Client>>
 
 fn stories(root: &Path) -> Outcome<()> {
     let program = build(root)?;
-    let folder = tempfile::tempdir().map_err(|error| format!("a temporary folder: {error}"))?;
+    let folder = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
     let stories = root.join("tests/drivers");
     let drivers = install(&stories, folder.path(), &target(root)?)?;
     let access = Access::new(folder.path())?;
@@ -115,7 +116,7 @@ fn stories(root: &Path) -> Outcome<()> {
         for (place, address) in [
             ("the leader", &places.leader),
             (FOLLOWER, &places.follower),
-            ("all nodes in turn", &balancer.address),
+            ("a round-robin load balancer", &balancer.address),
         ] {
             for driver in &drivers {
                 let schemes: &[&str] = match (BOTH.contains(&driver.name), place) {
@@ -141,7 +142,7 @@ fn stories(root: &Path) -> Outcome<()> {
     Ok(())
 }
 
-/// Sends each request to the next node. It ends with this.
+/// A round-robin load balancer over the nodes. It is killed on drop.
 struct Balancer {
     running: Child,
     address: String,
@@ -149,7 +150,7 @@ struct Balancer {
 
 impl Balancer {
     fn start(stories: &Path, nodes: &[String]) -> Outcome<Self> {
-        let failed = |error: std::io::Error| format!("round_robin.cjs: {error}");
+        let failed = |error: std::io::Error| format!("failed to start round_robin.cjs: {error}");
         let mut node = Command::new("node");
         node.arg(stories.join("round_robin.cjs")).args(nodes);
         let started = node.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();

@@ -1,13 +1,15 @@
-//! Within a crate, a folder of modules uses only folders on lower levels. The table stands in ARCHITECTURE.md too.
+//! Checks the layering within a crate: a module directory may use only directories on lower levels.
+//! ARCHITECTURE.md has the same table.
 //!
-//! Read from the sources, by `syn`: every path that begins with `crate`, in imports and in code, outside of tests.
+//! The check parses the sources with `syn` and inspects every path that starts with `crate`, in
+//! imports and in code. Tests are exempt.
 
 use crate::tree::{SourceFile, Tree};
 use std::collections::BTreeSet;
 use syn::visit::{self, Visit};
 use syn::{ItemMod, ItemUse, Path, UseTree};
 
-/// The crates whose folders have levels; what stands in no folder is below all of them.
+/// The crates whose directories have levels. Files outside any directory are below all levels.
 const CRATES: [(&str, &[(&str, u32)]); 1] = [(
     "core",
     &[
@@ -51,12 +53,12 @@ fn check_file(file: &SourceFile, inside: &str, levels: &[(&str, u32)], problems:
     for used in uses.0.iter().filter(|used| *used != own) {
         if level(used).is_some_and(|used| used >= level(own).unwrap_or(0)) {
             let path = &file.path;
-            problems.push(format!("{path} uses {used}, which isn't on a lower level"));
+            problems.push(format!("{path} uses {used}, which is not on a lower level"));
         }
     }
 }
 
-/// The first names of all paths within the crate.
+/// The first segments of all `crate::` paths in a file.
 #[derive(Default)]
 struct Uses(BTreeSet<String>);
 
@@ -116,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn only_lower_folders_may_be_used() {
+    fn only_lower_levels_may_be_used() {
         assert_eq!(found("raft/log.rs", "use crate::state::LogSize;"), 0);
         assert_eq!(found("raft/log.rs", "use crate::raft::wire::Append;"), 0);
         assert_eq!(found("state/a.rs", "use crate::{Peer, raft::Raft};"), 1);
@@ -126,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn tests_may_use_what_they_need() {
+    fn tests_are_exempt() {
         let text = "#[cfg(test)] mod tests { use crate::member::Member; }";
         assert_eq!(found("state/a.rs", text), 0);
     }

@@ -1,8 +1,10 @@
-//! A crate uses only crates on lower levels, siblings don't know each other. The table stands in ARCHITECTURE.md too.
+//! Checks the layering of crates: a crate may depend only on crates on lower levels.
+//! ARCHITECTURE.md has the same table.
 
 use crate::tree::Tree;
 
-/// Level of each crate. `vfs` uses `store`, `store` uses `disk`, `disk` uses `env`: level 0 is a chain of its own.
+/// The level of each crate. The lowest layer is itself a chain: `vfs` uses `store`, `store` uses
+/// `disk`, and `disk` uses `env`.
 const LEVELS: [(&str, u32); 29] = [
     ("env", 0),
     ("lexer", 0),
@@ -35,7 +37,7 @@ const LEVELS: [(&str, u32); 29] = [
     ("xtask", 80),
 ];
 
-/// Crates that may name a package of the outside world, where not all may.
+/// External packages that only the listed crates may depend on.
 const ONLY: [(&str, &[&str]); 4] = [
     ("openraft", &["core"]),
     ("hyper", &["http-api", "backup", "server", "bench", "cli"]),
@@ -58,13 +60,14 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
             .unwrap_or_default();
         check_manifest(name, level, manifest, &mut problems);
     }
-    let level = level("xtask").expect("it is in the table");
+    let level = level("xtask").expect("xtask is listed in LEVELS");
     let manifest = tree.text("xtask/Cargo.toml").unwrap_or_default();
     check_manifest("xtask", level, manifest, &mut problems);
     problems
 }
 
-/// Names in every table of dependencies, those for tests, build scripts and single targets included.
+/// Returns the names in all dependency tables, including dev, build and target-specific
+/// dependencies.
 fn used(manifest: &toml::Table) -> Vec<&str> {
     let targets = manifest.get("target").and_then(toml::Value::as_table);
     let targets = targets.into_iter().flat_map(toml::Table::values);
@@ -92,13 +95,13 @@ fn check_manifest(name: &str, level_of_crate: u32, manifest: &str, problems: &mu
     for used in used(&parsed) {
         let ours = used.strip_prefix("sqlrep-");
         if ours.is_some_and(|ours| level(ours).is_none_or(|other| other >= level_of_crate)) {
-            problems.push(format!("{name} uses {used}, which isn't on a lower level"));
+            problems.push(format!("{name} depends on {used}, which is not on a lower level"));
         }
         let outside = used.trim_end_matches("-rt-tokio").trim_end_matches("-rt");
         for (package, users) in ONLY {
             if outside == package && !users.contains(&name) {
                 problems.push(format!(
-                    "{name} names {used}; only {} may",
+                    "{name} depends on {used}, which is allowed only in {}",
                     users.join(", ")
                 ));
             }
@@ -118,14 +121,14 @@ mod tests {
     }
 
     #[test]
-    fn upward_and_sideways_uses_are_found() {
+    fn dependencies_on_higher_or_equal_levels_are_reported() {
         assert!(problems("store", "sqlrep-disk").is_empty());
         assert_eq!(problems("store", "sqlrep-vfs").len(), 1);
         assert_eq!(problems("wal-sm", "sqlrep-statement-sm").len(), 1);
     }
 
     #[test]
-    fn every_table_of_dependencies_is_looked_at() {
+    fn every_dependency_table_is_checked() {
         for table in [
             "dev-dependencies",
             "build-dependencies",
@@ -139,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn only_core_names_openraft() {
+    fn only_core_may_depend_on_openraft() {
         assert!(problems("core", "openraft-rt-tokio").is_empty());
         assert_eq!(problems("replica", "openraft-rt-tokio").len(), 1);
         assert_eq!(problems("node", "openraft").len(), 1);

@@ -1,4 +1,5 @@
-//! Every package we build has a licence from the list in deny.toml, and `/licenses` names it.
+//! Checks that every dependency has a license that deny.toml allows, and that the list served at
+//! `/licenses` is up to date.
 
 use crate::cargo::cargo;
 use crate::cluster::ended;
@@ -19,25 +20,25 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
         .map(Vec::as_slice)
         .unwrap_or_default();
     if packages.is_empty() {
-        return vec!["cargo metadata names no packages".to_owned()];
+        return vec!["cargo metadata reported no packages".to_owned()];
     }
     let mut problems = Vec::new();
     let shown = std::fs::read_to_string(tree.root.join(LIST));
     if shown.ok() != Some(listed(&metadata)) {
-        problems.push(format!("{LIST} isn't today's; run `cargo xtask licences`"));
+        problems.push(format!("{LIST} is out of date; run `cargo xtask licences`"));
     }
     let wrong = packages.iter().filter_map(|package| {
         let licence = package["license"].as_str().unwrap_or("none");
-        (!permitted(licence, &allowed)).then(|| format!("{} is under {licence}", package["name"]))
+        (!permitted(licence, &allowed)).then(|| format!("{} has the license {licence}, which deny.toml does not allow", package["name"]))
     });
     problems.extend(wrong);
     problems
 }
 
-/// What a node shows at `/licenses`.
+/// The file that a node serves at `/licenses`.
 const LIST: &str = "crates/http-api/licenses.txt";
 
-/// Writes the list anew.
+/// Regenerates the list.
 pub(crate) fn write(tree: &Tree) -> ExitCode {
     ended("licences", written(tree))
 }
@@ -47,7 +48,7 @@ fn written(tree: &Tree) -> Result<(), String> {
     std::fs::write(tree.root.join(LIST), text).map_err(|error| format!("{LIST}: {error}"))
 }
 
-/// The packages of others, by name.
+/// Returns the list of third-party packages, sorted by name.
 fn listed(metadata: &serde_json::Value) -> String {
     let list = |field: &str| metadata[field].as_array().cloned().unwrap_or_default();
     let (packages, ours) = (list("packages"), list("workspace_members"));
@@ -89,11 +90,11 @@ fn metadata(tree: &Tree) -> Result<serde_json::Value, String> {
     let output = cargo(&tree.root)
         .args(["metadata", "--format-version", "1", "--locked"])
         .output()
-        .map_err(|error| format!("cargo metadata: {error}"))?;
-    serde_json::from_slice(&output.stdout).map_err(|error| format!("cargo metadata: {error}"))
+        .map_err(|error| format!("failed to run cargo metadata: {error}"))?;
+    serde_json::from_slice(&output.stdout).map_err(|error| format!("invalid output of cargo metadata: {error}"))
 }
 
-/// Evaluates an SPDX expression of AND, OR and parentheses; the old `/` means OR.
+/// Evaluates an SPDX expression with AND, OR and parentheses. The legacy `/` means OR.
 fn permitted(expression: &str, allowed: &[String]) -> bool {
     let spaced = expression
         .replace('/', " OR ")
@@ -145,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expressions_are_understood() {
+    fn spdx_expressions_are_evaluated() {
         let allowed = ["MIT", "Apache-2.0", "Apache-2.0 WITH LLVM-exception"].map(str::to_owned);
         for good in [
             "MIT",

@@ -19,7 +19,7 @@ use std::time::Duration;
 const TARGET: &str = "x86_64-unknown-linux-musl";
 const PODS: usize = 3;
 
-/// Looks for a condition, and how long they are apart: a minute and a half in all.
+/// Maximum number of polls for a condition. With [`PAUSE`], the timeout is 90 seconds.
 const LOOKS: usize = 300;
 const PAUSE: Duration = Duration::from_millis(300);
 
@@ -45,7 +45,7 @@ fn story(root: &Path) -> Outcome<()> {
     pods.run("CREATE TABLE t (x)")?;
     pods.run("INSERT INTO t VALUES (1)")?;
     pods.delete();
-    // Each has the address of another one now, and one a new one.
+    // Two pods get the previous address of another pod, and one pod gets a new address.
     pods.start([3, 1, 4])?;
     pods.run("INSERT INTO t VALUES (2)")?;
     pods.delete();
@@ -59,22 +59,22 @@ fn story(root: &Path) -> Outcome<()> {
     pods.delete();
     match rows.contains("[[6]]") {
         true => Ok(()),
-        false => Err(format!("not all rows are there: {rows}")),
+        false => Err(format!("rows were lost: {rows}")),
     }
 }
 
-/// The static program.
+/// Builds the statically linked binary and returns its path.
 fn built(root: &Path) -> Outcome<PathBuf> {
     let mut cargo = cargo(root);
     cargo
         .args(["build", "--quiet", "--locked", "--package", "sqlrep-cli"])
         .args(["--target", TARGET])
         .env("CC_x86_64_unknown_linux_musl", "musl-gcc");
-    done("cargo build of a static program", &mut cargo)?;
+    done("cargo build of the static binary", &mut cargo)?;
     Ok(target(root)?.join(TARGET).join("debug/sqlrep"))
 }
 
-/// What the container is started with.
+/// Extracts the container's arguments from the manifest.
 fn arguments(manifest: &str) -> Vec<String> {
     let lines = manifest.lines().skip_while(|line| line.trim() != "args:");
     let words = lines
@@ -91,7 +91,7 @@ fn ip(arguments: &str) -> Outcome<()> {
     done(&format!("ip {arguments}"), ip.args(arguments.split(' ')))
 }
 
-/// A switch and a cable to each pod, in namespaces of their own.
+/// A bridge with a veth link to each pod, each in its own network namespace.
 struct Network;
 
 impl Network {
@@ -113,7 +113,7 @@ impl Network {
         Ok(network)
     }
 
-    /// Gives a pod its address.
+    /// Assigns an IP address to a pod.
     fn plug(&self, pod: usize, address: usize) -> Outcome<()> {
         ip(&format!("-n sqlrep-pod-{pod} addr flush dev eth0"))?;
         ip(&format!(
@@ -147,7 +147,7 @@ impl Pods {
         self.folder.join(format!("volume-{pod}"))
     }
 
-    /// Starts all at these addresses, and waits until they are ready.
+    /// Starts all pods at these addresses and waits until they are ready.
     fn start(&mut self, addresses: [usize; PODS]) -> Outcome<()> {
         let names = addresses.iter().enumerate().map(|(pod, address)| {
             format!("10.77.0.{address} sqlrep-{pod}.sqlrep-nodes\n10.77.0.{address} sqlrep-nodes\n")
@@ -165,14 +165,15 @@ impl Pods {
         Ok(())
     }
 
-    /// Its root directory has the program, the names and the volume, and nothing else.
+    /// Starts a pod. Its root directory contains only the binary, `/etc/hosts` and the volume.
     fn pod(&self, pod: usize, hosts: &str) -> std::io::Result<Child> {
         let (root, volume) = (self.folder.join(format!("root-{pod}")), self.volume(pod));
         fs::create_dir_all(root.join("etc"))?;
         fs::create_dir_all(&volume)?;
         fs::copy(&self.program, root.join("sqlrep"))?;
         fs::write(root.join("etc/hosts"), hosts)?;
-        // A link out of the root leads nowhere inside it: the volume is moved in, and out again when the pod is gone.
+        // A symlink cannot point out of a chroot, so the volume is moved in, and moved out again
+        // when the pod is deleted.
         if !root.join("data").exists() {
             fs::rename(&volume, root.join("data"))?;
         }
@@ -190,11 +191,11 @@ impl Pods {
             .spawn()
     }
 
-    /// kill -9 of all at once; their volumes stay.
+    /// Kills all pods with SIGKILL. Their volumes are kept.
     fn delete(&mut self) {
         for pod in &mut self.running {
             if let Err(error) = pod.kill().and_then(|()| pod.wait()) {
-                println!("  a pod can't be deleted: {error}");
+                println!("  failed to kill a pod: {error}");
             }
         }
         self.running.clear();
@@ -218,7 +219,7 @@ impl Pods {
             curl.args(["-d", body]);
         }
         let answer = curl.arg(format!("http://127.0.0.1:4001{path}")).output();
-        let answer = answer.map_err(|error| format!("curl: {error}"))?;
+        let answer = answer.map_err(|error| format!("failed to run curl: {error}"))?;
         Ok(String::from_utf8_lossy(&answer.stdout).into_owned())
     }
 
@@ -231,7 +232,7 @@ impl Pods {
             }
             std::thread::park_timeout(PAUSE);
         }
-        Err(format!("{sql}: nobody does it"))
+        Err(format!("timed out executing {sql}"))
     }
 
     fn until(&self, pod: usize, path: &str, is_it: impl Fn(&str) -> bool) -> Outcome<()> {
@@ -244,7 +245,7 @@ impl Pods {
             std::thread::park_timeout(PAUSE);
         }
         let log = fs::read_to_string(self.folder.join(format!("log-{pod}"))).unwrap_or_default();
-        Err(format!("pod {pod} isn't ready: {last}\n{log}"))
+        Err(format!("pod {pod} did not become ready: {last}\n{log}"))
     }
 }
 
@@ -259,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_containers_arguments_are_found() {
+    fn container_arguments_are_extracted_from_the_manifest() {
         let found = arguments(include_str!("../../deploy/kubernetes.yaml"));
         assert_eq!(found.first().map(String::as_str), Some("node"));
         assert!(found.contains(&"--join=sqlrep-nodes:4002".to_owned()));

@@ -1,11 +1,13 @@
-//! Every safety rule has a test that names it: a comment that begins with `Rule N` (or `Rules N, M`) in a file with tests. And whoever
-//! cites a rule does so with its name.
+//! Checks that every safety rule has a test, and that every citation of a rule includes its name.
+//!
+//! A test claims a rule with a comment that starts with `Rule N` or `Rules N, M`, in a file that
+//! contains tests.
 
 use crate::tree::{SourceFile, Tree};
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-/// Rules of docs/safety-rules.md.
+/// The numbers of the rules in docs/safety-rules.md.
 const RULES: std::ops::RangeInclusive<u32> = 1..=45;
 
 const PAGE: &str = "docs/safety-rules.md";
@@ -14,13 +16,13 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
     let (tested, names) = (named(tree), names(tree.text(PAGE).unwrap_or_default()));
     let untested = RULES.filter(|rule| !tested.contains_key(rule));
     let mut problems: Vec<String> = untested
-        .map(|rule| format!("no test names safety rule {rule}"))
+        .map(|rule| format!("safety rule {rule} has no test"))
         .collect();
     let citing = |file: &&SourceFile| file.path != PAGE && file.path != "xtask/src/rules.rs";
     for file in tree.files.iter().filter(citing) {
         let wrong = miscited(&file.text, &names).into_iter();
         problems.extend(wrong.map(|rule| {
-            let name = names.get(&rule).map_or("there is none", String::as_str);
+            let name = names.get(&rule).map_or("no such rule", String::as_str);
             format!(
                 "{} cites safety rule {rule} without its name: {name}",
                 file.path
@@ -30,7 +32,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// Names by number, in small letters: `**16. Repair below Raft.** …`.
+/// Returns the lowercase name of each rule, parsed from headings like `**16. Repair below Raft.**`.
 fn names(page: &str) -> BTreeMap<u32, String> {
     let heads = page
         .lines()
@@ -41,7 +43,9 @@ fn names(page: &str) -> BTreeMap<u32, String> {
         .collect()
 }
 
-/// The rules that a text cites otherwise than as `safety rule 16 (repair below Raft)` or, in parentheses, `safety rule 16: repair below Raft`.
+/// Returns the rules that `text` cites incorrectly. The accepted forms are
+/// `safety rule 16 (repair below Raft)` and, inside parentheses,
+/// `safety rule 16: repair below Raft`.
 fn miscited(text: &str, names: &BTreeMap<u32, String>) -> Vec<u32> {
     let words = text.split_whitespace();
     let words: Vec<&str> = words
@@ -52,7 +56,7 @@ fn miscited(text: &str, names: &BTreeMap<u32, String>) -> Vec<u32> {
     for cited in text.split("safety rule").skip(1) {
         let mut rest = cited.trim_start_matches('s').trim_start();
         while let Some((rule, behind)) = number(rest) {
-            // No text holds this one.
+            // An unknown rule gets a name that no text contains.
             let name = names.get(&rule).map_or("\0", String::as_str);
             if behind.starts_with(&format!(": {name}")) {
                 break;
@@ -68,7 +72,7 @@ fn miscited(text: &str, names: &BTreeMap<u32, String>) -> Vec<u32> {
     wrong
 }
 
-/// The number that a text begins with, and what follows it.
+/// Splits a leading number from the rest of `text`.
 fn number(text: &str) -> Option<(u32, &str)> {
     let digits = text
         .find(|c: char| !c.is_ascii_digit())
@@ -76,7 +80,7 @@ fn number(text: &str) -> Option<(u32, &str)> {
     Some((text[..digits].parse().ok()?, &text[digits..]))
 }
 
-/// Prints where each rule is tested.
+/// Prints the files that test each rule.
 pub(crate) fn print(tree: &Tree) -> ExitCode {
     let names = names(tree.text(PAGE).unwrap_or_default());
     for (rule, places) in named(tree) {
@@ -87,7 +91,7 @@ pub(crate) fn print(tree: &Tree) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Files that name each rule in a comment before or in a test.
+/// Returns, for each rule, the test files that claim it in a comment.
 fn named(tree: &Tree) -> BTreeMap<u32, BTreeSet<String>> {
     let mut named: BTreeMap<u32, BTreeSet<String>> = BTreeMap::new();
     for file in tree
@@ -103,7 +107,8 @@ fn named(tree: &Tree) -> BTreeMap<u32, BTreeSet<String>> {
     named
 }
 
-/// The rules that a comment line begins with: `/// Rule 13: …`, `// Rules 3, 15 and 18: …`.
+/// Returns the rules at the start of a comment line, such as `/// Rule 13: …` or
+/// `// Rules 3, 15 and 18: …`.
 fn rules_in(line: &str) -> Vec<u32> {
     let comment = line.trim_start();
     let Some(text) = comment
@@ -133,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_are_read_from_the_head_of_a_comment() {
+    fn rules_are_parsed_from_the_start_of_a_comment() {
         assert_eq!(rules_in("    /// Rule 13: a torn tail"), [13]);
         assert_eq!(rules_in("// Rules 3, 15 and 18: install"), [3, 15, 18]);
         assert!(rules_in("// see rule 13").is_empty());
@@ -141,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_is_cited_with_its_name() {
+    fn citation_must_include_the_rule_name() {
         let names =
             names("**7. Page hashes.** What holds.\n\n**16. Repair below Raft.** What holds.");
         for text in [

@@ -1,12 +1,15 @@
-//! What every source file keeps to: a story at its head, unsafe code in one crate, the machine behind traits.
+//! Checks the conventions for source files: each starts with a module comment and has a limited
+//! length, only one crate has unsafe code, and the operating system is accessed through traits.
 
 use crate::tree::{SourceFile, Tree};
 
-/// Lines of a file above which it must be split.
+/// Maximum number of lines in a file.
 const LINES_MAX: usize = 700;
 
-/// Calls that only some folders may make, with the reason. Paths are prefixes; tests are exempt. What clippy can
-/// tell by its type stands in clippy.toml (`Instant::now` is banned there, but tokio's follows a paused clock).
+/// Restricted calls: the call, the path prefixes that may use it, and the reason. Tests are exempt.
+///
+/// Calls that clippy must resolve by type are restricted in clippy.toml instead. For example, std's
+/// `Instant::now` is banned, but tokio's is allowed because it follows a paused clock.
 const BANNED: [(&str, &[&str], &str); 5] = [
     (
         "std::fs::",
@@ -21,17 +24,17 @@ const BANNED: [(&str, &[&str], &str); 5] = [
             "crates/vfs/examples/",
             "xtask/",
         ],
-        "files of a data directory go through sqlrep_disk",
+        "files in a data directory must be accessed through sqlrep_disk",
     ),
     (
         "SystemTime::now(",
         &["crates/env/src/real.rs"],
-        "time comes from sqlrep_env::Clock",
+        "time must come from sqlrep_env::Clock",
     ),
     (
         "thread::sleep(",
         &["crates/launcher/"],
-        "nothing waits by sleeping a thread",
+        "threads must not wait by sleeping",
     ),
     (
         "tokio::net::",
@@ -45,9 +48,9 @@ const BANNED: [(&str, &[&str], &str); 5] = [
             "crates/bench/",
             "crates/otlp/",
         ],
-        "sockets stay in the crates that own them",
+        "only the networking crates may use sockets",
     ),
-    ("unimplemented!(", &[], "nothing half-made is merged"),
+    ("unimplemented!(", &[], "unfinished code must not be merged"),
 ];
 
 pub(crate) fn check(tree: &Tree) -> Vec<String> {
@@ -68,7 +71,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
         let path = format!("crates/{name}/src/lib.rs");
         let text = tree.text(&path).unwrap_or_default();
         if name != "vfs" && !text.contains("#![forbid(unsafe_code)]") {
-            problems.push(format!("{path} doesn't forbid unsafe code"));
+            problems.push(format!("{path} lacks #![forbid(unsafe_code)]"));
         }
     }
     problems
@@ -80,12 +83,12 @@ fn check_head(file: &SourceFile, problems: &mut Vec<String>) {
         .lines()
         .find(|line| !line.trim().is_empty() && !line.starts_with("#!["));
     if !first.is_some_and(|line| line.starts_with("//!")) {
-        problems.push(format!("{} doesn't open with its story (`//!`)", file.path));
+        problems.push(format!("{} does not start with a module comment (`//!`)", file.path));
     }
 }
 
-/// The code of a file without its `mod tests {` and without comments. A `mod tests;` stands in another file, and product
-/// code may follow it.
+/// Returns the lines of a file, without comments and without its inline `mod tests {`. A
+/// `mod tests;` declaration refers to another file, so production code may follow it.
 fn product_lines(text: &str) -> impl Iterator<Item = &str> {
     let lines = text.lines().zip(text.lines().skip(1).chain([""]));
     lines
@@ -101,7 +104,7 @@ fn check_unsafe(file: &SourceFile, problems: &mut Vec<String>) {
     let words = |line: &str| line.contains("unsafe {") || line.contains("unsafe fn");
     if file.text.lines().any(words) {
         problems.push(format!(
-            "{} has unsafe code; only crates/vfs may",
+            "{} contains unsafe code, which is allowed only in crates/vfs",
             file.path
         ));
     }
@@ -140,13 +143,13 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_story_is_found() {
-        assert!(found("crates/a/src/x.rs", "//! Story.\nfn a() {}\n").is_empty());
+    fn missing_module_comment_is_reported() {
+        assert!(found("crates/a/src/x.rs", "//! Header.\nfn a() {}\n").is_empty());
         assert_eq!(found("crates/a/src/x.rs", "fn a() {}\n").len(), 1);
     }
 
     #[test]
-    fn unsafe_code_outside_vfs_is_found() {
+    fn unsafe_code_outside_vfs_is_reported() {
         assert_eq!(
             found("crates/a/src/x.rs", "//! S.\nunsafe fn a() {}\n").len(),
             1
@@ -155,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn the_machine_is_asked_only_where_it_may_be() {
+    fn restricted_calls_are_allowed_only_in_listed_paths() {
         let text = "//! S.\nfn a() { SystemTime::now(); }\n";
         assert_eq!(found("crates/core/src/x.rs", text).len(), 1);
         assert!(found("crates/env/src/real.rs", text).is_empty());

@@ -1,21 +1,22 @@
-//! The project's files, read once.
+//! The project's text files, loaded once for all checks.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// One text file.
 pub(crate) struct SourceFile {
-    /// Relative to the project, with `/`.
+    /// The path relative to the project root, with `/` as the separator.
     pub(crate) path: String,
-    /// Its text.
+    /// The contents.
     pub(crate) text: String,
 }
 
 /// The project's sources, manifests and documents.
 pub(crate) struct Tree {
-    /// The project's folder.
+    /// The project's root directory.
     pub(crate) root: PathBuf,
-    /// Every `.rs`, `.toml` and `.md` file outside `target*` and hidden folders, by path.
+    /// Every `.rs`, `.toml` and `.md` file outside `target*` and hidden directories, sorted by
+    /// path.
     pub(crate) files: Vec<SourceFile>,
 }
 
@@ -24,23 +25,23 @@ impl Tree {
     pub(crate) fn read() -> Self {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"))
             .parent()
-            .expect("xtask is a folder of the project");
+            .expect("xtask is a subdirectory of the project");
         let mut files = Vec::new();
         read_folder(root, root, &mut files);
         files.sort_by(|a, b| a.path.cmp(&b.path));
-        assert!(!files.is_empty(), "there is a project around xtask");
+        assert!(!files.is_empty(), "no source files were found in the project");
         Self {
             root: root.to_path_buf(),
             files,
         }
     }
 
-    /// Rust sources.
+    /// Returns the Rust source files.
     pub(crate) fn rust(&self) -> impl Iterator<Item = &SourceFile> {
         self.files.iter().filter(|file| file.path.ends_with(".rs"))
     }
 
-    /// The text of one file.
+    /// Returns the contents of one file.
     pub(crate) fn text(&self, path: &str) -> Option<&str> {
         self.files
             .iter()
@@ -48,7 +49,7 @@ impl Tree {
             .map(|file| file.text.as_str())
     }
 
-    /// Names of the folders in `crates/`.
+    /// Returns the names of the directories in `crates/`.
     pub(crate) fn crates(&self) -> Vec<&str> {
         let name = |file: &'_ SourceFile| -> Option<usize> {
             file.path
@@ -64,9 +65,9 @@ impl Tree {
 }
 
 fn read_folder(root: &Path, folder: &Path, files: &mut Vec<SourceFile>) {
-    let entries = fs::read_dir(folder).expect("the project's folders are readable");
+    let entries = fs::read_dir(folder).expect("failed to list a project directory");
     for entry in entries {
-        let path = entry.expect("the project's folders are readable").path();
+        let path = entry.expect("failed to read a directory entry").path();
         let name = path
             .file_name()
             .unwrap_or_default()
@@ -81,8 +82,8 @@ fn read_folder(root: &Path, folder: &Path, files: &mut Vec<SourceFile>) {
             .iter()
             .any(|end| name.ends_with(end))
         {
-            let text = fs::read_to_string(&path).expect("sources are UTF-8");
-            let relative = path.strip_prefix(root).expect("found below the root");
+            let text = fs::read_to_string(&path).expect("failed to read a source file as UTF-8");
+            let relative = path.strip_prefix(root).expect("the path is inside the project root");
             let path = relative.to_string_lossy().replace('\\', "/");
             files.push(SourceFile { path, text });
         }

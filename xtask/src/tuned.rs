@@ -1,11 +1,12 @@
-//! `cargo xtask tuned`: the program of the profile `dist`, compiled for what nodes do most (profile-guided optimization).
+//! `cargo xtask tuned`: builds the `dist` profile with profile-guided optimization.
 //!
 //! ```text
-//!   a build that counts its branches ─► its own benchmarks, in both modes ─► a build laid out by the counts ─► target/tuned/sqlrep
+//!   instrumented build ─► run its benchmarks in both modes ─► optimized build ─► target/tuned/sqlrep
 //! ```
 //!
-//! SQLite and the allocator are counted too, so clang compiles them. It has to be of rustc's LLVM, or the two can't share counts. The
-//! result runs on every processor that `dist` runs on. Linux only.
+//! SQLite and the allocator are instrumented too, so they are compiled with clang. Clang must use
+//! the same LLVM version as rustc, or the two cannot share a profile. The resulting binary runs on
+//! every processor that a `dist` build runs on. Linux only.
 
 use crate::cargo::cargo;
 use crate::cluster::{Outcome, done, ended, target};
@@ -13,14 +14,16 @@ use crate::tree::Tree;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
-/// Benchmarks kill their nodes. With `%c` counts are in a mapped file all along, which takes [`RELOCATED`].
+/// The file name pattern for profiles. Benchmarks kill their nodes, so `%c` keeps the counters in a
+/// memory-mapped file, which requires [`RELOCATED`].
 const COUNTS_FILE: &str = "%p%c.profraw";
 const RELOCATED: &str = "-runtime-counter-relocation";
 
-/// Counts of values are written at a process's regular end only.
+/// Disables value profiling, whose data is written only when a process exits normally.
 const NO_VALUES: &str = "-disable-vp";
 
-/// Hot is what makes up 99.9 % of all counts. At LLVM's 99 % loops over bytes crowd out what runs once for an entry.
+/// Treats the code that accounts for 99.9% of all counts as hot. With LLVM's default of 99%,
+/// per-byte loops displace the code that runs once per log entry.
 const HOT: &str = "-profile-summary-cutoff-hot=999000";
 
 pub(crate) fn run(tree: &Tree) -> ExitCode {
@@ -28,18 +31,19 @@ pub(crate) fn run(tree: &Tree) -> ExitCode {
     ended("tuned", build(&tree.root).map(told))
 }
 
-/// The tuned program, built; its path.
+/// Builds the optimized binary and returns its path.
 fn build(root: &Path) -> Outcome<PathBuf> {
     let tools = Tools::find()?;
     let folder = target(root)?.join("tuned");
     let counting = tools.compile(root, &folder, "profile-generate", &[RELOCATED, NO_VALUES])?;
-    // Another name each time: nothing is left that was compiled by older counts.
-    let scratch = tempfile::tempdir().map_err(|error| format!("a temporary folder: {error}"))?;
+    // The profile gets a new path each time, so cargo rebuilds everything that used an older
+    // profile.
+    let scratch = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
     let (counts, merged) = (scratch.path().join("counts"), scratch.path().join("merged"));
     train(&counting, &counts, scratch.path())?;
     let mut merge = Command::new(tools.profdata());
     done(
-        "merging the counts",
+        "merging the profiles",
         merge.args(["merge", "-o"]).args([&merged, &counts]),
     )?;
     let by_counts = format!("profile-use={}", merged.display());
@@ -49,7 +53,8 @@ fn build(root: &Path) -> Outcome<PathBuf> {
     Ok(program)
 }
 
-/// What never runs here is compiled for size, so TLS, drivers, backups and snapshots have their turn.
+/// Runs the training workloads. Code that they never run is optimized for size, so they include
+/// TLS, drivers, backups and snapshots.
 fn train(program: &Path, counts: &Path, scratch: &Path) -> Outcome<()> {
     let beside = format!("--beside={}", program.display());
     let parts = "--only=releases,secured,drivers,bulk,backup";
@@ -60,7 +65,7 @@ fn train(program: &Path, counts: &Path, scratch: &Path) -> Outcome<()> {
     for mode in ["--mode=page", "--mode=statement"] {
         for words in benches {
             let what = format!("sqlrep bench {} {mode}", words[0]);
-            eprintln!("counting: {what}");
+            eprintln!("profiling: {what}");
             let mut bench = Command::new(program);
             bench
                 .arg("bench")
@@ -74,7 +79,7 @@ fn train(program: &Path, counts: &Path, scratch: &Path) -> Outcome<()> {
     Ok(())
 }
 
-/// What rustc builds for, and with.
+/// The host target and the LLVM version of rustc.
 #[derive(Debug, PartialEq, Eq)]
 struct Tools {
     host: String,
@@ -84,9 +89,9 @@ struct Tools {
 impl Tools {
     fn find() -> Outcome<Self> {
         let told = Command::new("rustc").arg("-vV").output();
-        let told = told.map_err(|error| format!("rustc -vV: {error}"))?;
+        let told = told.map_err(|error| format!("failed to run rustc -vV: {error}"))?;
         let tools = Self::read(&String::from_utf8_lossy(&told.stdout));
-        let tools = tools.ok_or("rustc -vV names no host, or no version of LLVM")?;
+        let tools = tools.ok_or("rustc -vV reported no host or no LLVM version")?;
         tools.check()?;
         Ok(tools)
     }
@@ -107,7 +112,7 @@ impl Tools {
         format!("llvm-profdata-{}", self.llvm_major)
     }
 
-    /// Tells of a missing one before minutes of building.
+    /// Reports a missing tool before the long build starts.
     fn check(&self) -> Outcome<()> {
         let major = self.llvm_major;
         let packages = format!("clang-{major} llvm-{major} libclang-rt-{major}-dev");
@@ -120,7 +125,8 @@ impl Tools {
         })
     }
 
-    /// Builds with an option that both compilers know by one name. With a target named, build scripts and macros count nothing.
+    /// Builds with a profiling option that rustc and clang spell the same way. The explicit target
+    /// keeps build scripts and procedural macros from being instrumented.
     fn compile(&self, root: &Path, folder: &Path, option: &str, llvm: &[&str]) -> Outcome<PathBuf> {
         let (mut rust, mut c) = (vec![format!("-C{option}")], vec![format!("-f{option}")]);
         rust.extend(llvm.iter().map(|flag| format!("-Cllvm-args={flag}")));
@@ -143,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tools_are_those_of_rustcs_llvm() {
+    fn tool_names_match_the_llvm_version_of_rustc() {
         let version = "rustc 1.95.0\nhost: x86_64-unknown-linux-gnu\nLLVM version: 22.1.2\n";
         let tools = Tools::read(version).unwrap();
         assert_eq!(tools.host, "x86_64-unknown-linux-gnu");
@@ -155,10 +161,10 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_tool_is_named_with_its_package() {
+    fn error_for_a_missing_tool_names_its_package() {
         let tools = Tools::read("host: any\nLLVM version: 9999.0\n").unwrap();
         let problem = tools.check().unwrap_err();
-        assert!(problem.starts_with("clang-9999: "), "{problem}");
+        assert!(problem.starts_with("failed to run clang-9999: "), "{problem}");
         assert!(
             problem.contains("install clang-9999 llvm-9999"),
             "{problem}"

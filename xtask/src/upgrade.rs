@@ -1,7 +1,8 @@
-//! `cargo xtask upgrade`: clusters of an earlier release, upgraded node by node to what is built here; and the programs written for it
-//! that take long.
+//! `cargo xtask upgrade`: tests rolling upgrades from earlier releases to the current build, and
+//! runs the slow example programs that were written for those releases.
 //!
-//! The earlier program is built from this repository's history, once, in the target folder; or named by whoever has it.
+//! The caller may pass the binaries of the earlier releases. Otherwise they are built from the
+//! repository's history and cached in the target directory.
 
 use crate::cargo::cargo;
 use crate::cluster::{Outcome, done, ended, target};
@@ -10,10 +11,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-/// The earlier releases, by their commits.
+/// The commits of the earlier releases.
 const RELEASES: [&str; 2] = ["4d6e96b", "a834171"];
 
-/// `programs` are the binaries of the first releases, in their order; the rest are built.
+/// Runs the tests. `programs` holds the binaries of the first releases in [`RELEASES`], in the same
+/// order; the remaining releases are built.
 pub(crate) fn run(tree: &Tree, programs: &[&str]) -> ExitCode {
     ended("upgrade", test_upgrades(&tree.root, programs))
 }
@@ -32,12 +34,12 @@ fn test_upgrades(root: &Path, programs: &[&str]) -> Outcome<()> {
         let name = format!("SQLREP_TEST_RELEASED_{}", release.to_uppercase());
         tests.env(name, program);
     }
-    done("the tests of upgrades", &mut tests)?;
+    done("the upgrade tests", &mut tests)?;
     let mut programs = cargo(root);
     programs
         .args(["test", "--locked", "-p", "sqlrep-released"])
         .args(["--", "--ignored"]);
-    done("the slow programs written for it", &mut programs)
+    done("the slow examples of earlier releases", &mut programs)
 }
 
 /// Builds the binary of `release`, unless it exists already.

@@ -1,4 +1,4 @@
-//! What the nodes and the clients of one run are given: an authority, a certificate that it has signed, and a user.
+//! The security setup for one test run: a certificate authority, a server certificate and a user.
 
 use crate::cluster::Outcome;
 use rcgen::{
@@ -11,10 +11,11 @@ use std::path::{Path, PathBuf};
 
 pub(crate) const USER: &str = "app";
 
-/// It has what ends a name, a host or a path where somebody forgets to quote it.
+/// The password contains URL delimiters, to detect clients that fail to escape it.
 pub(crate) const PASSWORD: &str = "not:a/simple@one";
 
-/// What rqlite's documentation and gorqlite's ask for a client that reads, writes, backs up and loads.
+/// The permissions that rqlite's and gorqlite's documentation require for a client that reads,
+/// writes, backs up and loads.
 const PERMISSIONS: [&str; 5] = ["query", "execute", "status", "backup", "load"];
 
 pub(crate) struct Access {
@@ -25,10 +26,10 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    /// Writes the files into `folder`.
+    /// Writes the certificate, key and user files into `directory`.
     pub(crate) fn new(folder: &Path) -> Outcome<Self> {
         let [authority, certificate, key] =
-            signed().map_err(|error| format!("certificates: {error}"))?;
+            signed().map_err(|error| format!("failed to generate certificates: {error}"))?;
         let users = json!([{"username": USER, "password": PASSWORD, "perms": PERMISSIONS}]);
         let write = |name: &str, text: String| {
             let path = folder.join(name);
@@ -43,7 +44,8 @@ impl Access {
         })
     }
 
-    /// What makes a node ask for it. Those without TLS are served too, since rqdb can't speak it.
+    /// Returns the node flags that enable TLS and authentication. Plaintext connections are
+    /// accepted too, because rqdb does not support TLS.
     pub(crate) fn flags(&self) -> Vec<String> {
         let flag = |name: &str, path: &Path| format!("--{name}={}", path.display());
         vec![
@@ -54,7 +56,8 @@ impl Access {
         ]
     }
 
-    /// What a story is started with: whom to trust, under the names that Python and Go, requests, and Node.js have for it; and who it is.
+    /// Returns the environment of a client test: the credentials, and the trusted authority under
+    /// the variable names used by Python and Go, by requests, and by Node.js.
     pub(crate) fn environment(&self) -> [(&'static str, OsString); 5] {
         let authority = || self.authority.clone().into_os_string();
         [
@@ -67,12 +70,13 @@ impl Access {
     }
 }
 
-/// An authority's certificate, and a server's with its key; all that strict clients look for is in them.
+/// Generates the authority's certificate, the server certificate and the server key, with all
+/// extensions that strict clients require.
 fn signed() -> Result<[String; 3], rcgen::Error> {
     let mut authority = CertificateParams::default();
     authority
         .distinguished_name
-        .push(DnType::CommonName, "the authority of a test");
+        .push(DnType::CommonName, "sqlrep test authority");
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     authority.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate()?)?;

@@ -19,7 +19,7 @@ use nodes::Nodes;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
-/// Runs all stories and prints which have passed.
+/// Runs all client tests and prints their results.
 pub(crate) fn run(tree: &Tree) -> ExitCode {
     let stories = stories(&tree.root);
     ended("clients", stories.inspect(|()| println!("clients: ok")))
@@ -27,7 +27,7 @@ pub(crate) fn run(tree: &Tree) -> ExitCode {
 
 fn stories(root: &Path) -> Outcome<()> {
     let program = build(root)?;
-    let folder = tempfile::tempdir().map_err(|error| format!("a temporary folder: {error}"))?;
+    let folder = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
     let stories = root.join("tests/clients");
     let clients = packages::install(&stories, folder.path(), &target(root)?)?;
     let access = Access::new(folder.path())?;
@@ -51,7 +51,7 @@ fn stories(root: &Path) -> Outcome<()> {
     children(root, &program, folder.path())
 }
 
-/// The examples of programs that start a node of their own.
+/// Runs the examples that start a node as a child process.
 fn children(root: &Path, program: &Path, folder: &Path) -> Outcome<()> {
     for (interpreter, example) in [("python3", "child.py"), ("node", "child.mjs")] {
         let mut command = Command::new(interpreter);

@@ -1,4 +1,4 @@
-//! Three nodes on this machine that speak TLS to clients and ask who they are. They end with their [`Nodes`].
+//! A local three-node cluster for client tests. The nodes are killed when [`Nodes`] is dropped.
 
 use super::access::{Access, PASSWORD, USER};
 use crate::cluster::Outcome;
@@ -12,18 +12,19 @@ const NODES: usize = 3;
 
 pub(crate) struct Nodes {
     running: Vec<Child>,
-    /// Where clients reach them.
+    /// The HTTP addresses of the nodes.
     pub(crate) addresses: Vec<String>,
 }
 
-/// Where clients reach two nodes.
+/// The HTTP addresses of the leader and of one follower.
 pub(crate) struct Places {
     pub(crate) leader: String,
     pub(crate) follower: String,
 }
 
 impl Nodes {
-    /// Starts them, their data in `folder`, and waits until all serve.
+    /// Starts nodes with TLS and authentication, with their data in `directory`, and waits until
+    /// all are ready.
     pub(crate) fn start(
         program: &Path,
         mode: &str,
@@ -33,7 +34,8 @@ impl Nodes {
         Self::start_with(program, mode, folder, &|_| access.flags())
     }
 
-    /// The same for nodes that each have flags of their own, by their place.
+    /// Starts nodes with the flags that `flags` returns for each node's index, and waits until all
+    /// are ready.
     pub(crate) fn start_with(
         program: &Path,
         mode: &str,
@@ -80,7 +82,7 @@ impl Nodes {
         Ok(nodes)
     }
 
-    /// Who leads, and one who doesn't.
+    /// Looks up the current leader and a follower.
     pub(crate) fn places(&self, access: &Access) -> Outcome<Places> {
         let mut curl = Command::new("curl");
         let curl = curl
@@ -91,19 +93,19 @@ impl Nodes {
         let answer = curl
             .stderr(Stdio::inherit())
             .output()
-            .map_err(|error| format!("curl: {error} (Debian: apt-get install curl)"))?;
+            .map_err(|error| format!("failed to run curl: {error} (Debian: apt-get install curl)"))?;
         places(&answer.stdout).ok_or_else(|| {
             let answer = String::from_utf8_lossy(&answer.stdout);
-            format!("/nodes names no leader and follower: {answer}")
+            format!("/nodes did not list a leader and a follower: {answer}")
         })
     }
 
-    /// Their processes.
+    /// Returns the process IDs of the nodes.
     pub(crate) fn ids(&self) -> impl Iterator<Item = u32> {
         self.running.iter().map(Child::id)
     }
 
-    /// Lets them stop in order.
+    /// Shuts the nodes down gracefully.
     pub(crate) fn stop(mut self) -> Outcome<()> {
         for node in &mut self.running {
             drop(node.stdin.take());
@@ -157,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_and_a_follower_are_found_among_the_nodes() {
+    fn leader_and_follower_are_parsed_from_the_node_list() {
         let answer = r#"{"nodes":[{"api_addr":"https://a:1","leader":false},{"api_addr":"https://b:2","leader":true}]}"#;
         let found = places(answer.as_bytes()).unwrap();
         assert_eq!((&*found.leader, &*found.follower), ("b:2", "a:1"));

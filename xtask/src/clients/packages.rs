@@ -1,11 +1,12 @@
-//! The clients, from PyPI, npm and Go's module proxy, each installed into a folder of the run.
+//! Installs client libraries from PyPI, npm, crates.io and Go's module proxy into the temporary
+//! directory of a test run.
 
 use crate::cluster::{Outcome, done};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The newest releases, and the SQLAlchemy that its dialect runs in.
+/// The latest releases of the Python clients, and the SQLAlchemy version for the dialect.
 const PYTHON: [&str; 4] = [
     "pyrqlite==2.2.3",
     "rqdb==1.6.5",
@@ -13,7 +14,7 @@ const PYTHON: [&str; 4] = [
     "SQLAlchemy==2.1.10",
 ];
 
-/// The newest release, and what it needs to run and doesn't name among its dependencies.
+/// The latest release of the JavaScript client, and a runtime dependency that it does not declare.
 const JAVASCRIPT: [&str; 2] = ["rqlite-js@2.5.7", "@babel/runtime@7.28.4"];
 
 const PYTHON_STORIES: [Story; 3] = [
@@ -24,7 +25,7 @@ const PYTHON_STORIES: [Story; 3] = [
 
 const JAVASCRIPT_STORIES: [Story; 1] = [("rqlite-js", "rqlite_js_story.cjs")];
 
-/// gorqlite has no releases: this is its main branch of October 2026.
+/// gorqlite has no releases. This version is its main branch as of October 2026.
 const GO: &str = "module story
 
 go 1.21
@@ -32,29 +33,30 @@ go 1.21
 require github.com/rqlite/gorqlite v0.0.0-20261020015727-7224ce2bd419
 ";
 
-/// An installed client with its story.
+/// An installed client library and its test program.
 pub(crate) struct Client {
     pub(crate) name: &'static str,
     pub(crate) program: PathBuf,
     script: Option<PathBuf>,
-    /// Where the program looks for packages, by an environment variable's name.
+    /// The environment variable and the path with which the interpreter finds the packages.
     packages: Option<(&'static str, PathBuf)>,
 }
 
 impl Client {
-    /// The story; it takes the node to talk to, and the leader.
+    /// Returns the command that runs the test. The caller appends the addresses to connect to.
     pub(crate) fn story(&self) -> Command {
         let mut story = Command::new(&self.program);
-        // Python would leave compiled files beside the scripts.
+        // Keep Python from writing bytecode files next to the scripts.
         story.env("PYTHONDONTWRITEBYTECODE", "1").args(&self.script);
         story.envs(self.packages.clone());
         story
     }
 }
 
-/// Installs all of them; `stories` has their scripts, and what Go compiles lies in `target`.
+/// Installs all rqlite clients. `scripts_dir` contains their tests, and Go's build cache is in
+/// `target`.
 pub(super) fn install(stories: &Path, folder: &Path, target: &Path) -> Outcome<Vec<Client>> {
-    // The first time Go compiles its own library: the others are installed meanwhile.
+    // Go compiles its standard library on first use, so install the other clients in the meantime.
     let go = Building::start(
         stories,
         ("gorqlite", "gorqlite_story.go"),
@@ -77,10 +79,10 @@ pub(super) fn install(stories: &Path, folder: &Path, target: &Path) -> Outcome<V
     Ok(clients)
 }
 
-/// A client's name, and the file with its story.
+/// The name of a client, and the file name of its test.
 pub(crate) type Story = (&'static str, &'static str);
 
-/// Installs Python's aside, or into an environment of their own where python3 has no pip.
+/// Installs Python packages into `directory`, using a virtual environment if python3 has no pip.
 pub(crate) fn python(
     stories: &Path,
     folder: &Path,
@@ -107,8 +109,9 @@ pub(crate) fn python(
                 .and_then(|()| install(&program, &[]))
                 .map_err(|second| {
                     format!(
-                        "{} can't be installed ({first}; {second}): it takes python3 with pip or venv (Debian: apt-get install \
-                         python3-pip python3-venv) and a way to PyPI",
+                        "failed to install {} ({first}; {second}); python3 with pip or venv \
+                         (Debian: apt-get install python3-pip python3-venv) and access to PyPI \
+                         are required",
                         wanted.join(", ")
                     )
                 })?;
@@ -132,11 +135,12 @@ pub(crate) fn javascript(
 ) -> Outcome<Vec<Client>> {
     let aside = folder.join("javascript");
     let mut npm = Command::new("npm");
-    // None of them has to be compiled, and what some would compile, or load from elsewhere, isn't used.
+    // Skip install scripts: the tests do not use anything that they would compile or download.
     npm.args(["install", "--silent", "--no-audit", "--no-fund"]);
     npm.args(["--ignore-scripts", "--prefix"]);
     done("npm install", npm.arg(&aside).args(wanted)).map_err(|problem| {
-        format!("{problem}; it takes npm with node (Debian: apt-get install npm) and a way to npm's registry")
+        format!("{problem}; npm with Node.js (Debian: apt-get install npm) and access to the npm \
+             registry are required")
     })?;
     let client = |(name, script): &Story| Client {
         name,
@@ -147,17 +151,17 @@ pub(crate) fn javascript(
     Ok(scripts.iter().map(client).collect())
 }
 
-/// A compiler at work on its client's story.
+/// A running build of a client's test program.
 pub(crate) struct Building {
     name: &'static str,
-    /// What is run, and what it takes beside itself.
+    /// The build command, for error messages. `registry` is the package registry that it needs.
     command: &'static str,
     takes: &'static str,
     running: std::process::Child,
     program: PathBuf,
 }
 
-/// Puts a story and what it needs where its compiler looks for them.
+/// Writes a test program and its manifest into `directory`.
 fn laid_out(folder: &Path, files: [(&str, &[u8]); 2]) -> Outcome<()> {
     for (name, bytes) in files {
         let path = folder.join(name);
@@ -175,7 +179,8 @@ fn source(stories: &Path, script: &str) -> Outcome<Vec<u8>> {
 }
 
 impl Building {
-    /// By cargo; `needs` is the package's `Cargo.toml`, of the name `story`. What it builds is kept apart from the project's own.
+    /// Starts a cargo build. `manifest` is the `Cargo.toml` of a package named `client`. The build
+    /// has its own target directory, separate from the project's.
     pub(crate) fn cargo(
         stories: &Path,
         (name, script): Story,
@@ -199,12 +204,12 @@ impl Building {
             takes: "crates.io",
             running: cargo
                 .spawn()
-                .map_err(|error| format!("cargo build: {error}"))?,
+                .map_err(|error| format!("failed to run cargo build: {error}"))?,
             program: target.join("debug/story"),
         })
     }
 
-    /// By Go; `needs` is the module's `go.mod`.
+    /// Starts a Go build. `manifest` is the module's `go.mod`.
     pub(crate) fn start(
         stories: &Path,
         (name, script): Story,
@@ -226,7 +231,7 @@ impl Building {
             .stdin(Stdio::null());
         let running = go
             .spawn()
-            .map_err(|error| format!("go: {error} (Debian: apt-get install golang)"))?;
+            .map_err(|error| format!("failed to run go: {error} (Debian: apt-get install golang)"))?;
         Ok(Self {
             name,
             command: "go build",
@@ -246,10 +251,10 @@ impl Building {
                 packages: None,
             }),
             Ok(status) => Err(format!(
-                "{command}: {status}; it takes a way to {}",
+                "{command} failed ({status}); it needs access to {}",
                 self.takes
             )),
-            Err(error) => Err(format!("{command}: {error}")),
+            Err(error) => Err(format!("failed to wait for {command}: {error}")),
         }
     }
 }

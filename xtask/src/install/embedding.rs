@@ -1,4 +1,5 @@
-//! A program that embeds a node, as its users write it; `cargo xtask install` builds it outside of this project.
+//! A program that embeds a node, written as a user would. `cargo xtask install` builds it outside
+//! this workspace.
 
 use sqlrep_node::{Mode, Node};
 use sqlrep_service::QueryOptions;

@@ -16,7 +16,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use subjects::Subject;
 
-/// What is asked of everybody: a title, the words of a slice, and whether one client alone can do it too.
+/// The workloads: a title, the command for the load generator, and whether a single-client system
+/// can run it too.
 const WORKS: [(&str, &str, bool); 6] = [
     ("INSERT, 1 client", "insert 1", true),
     ("INSERT, 16 clients", "insert 16", false),
@@ -26,9 +27,9 @@ const WORKS: [(&str, &str, bool); 6] = [
     ("point SELECT, 16 clients", "select 16", true),
 ];
 
-/// What the command line says.
+/// The command-line options.
 struct Asked {
-    /// A built program; without it the program for good is built.
+    /// The `sqlrep` binary to measure. If `None`, the `dist` profile is built.
     program: Option<PathBuf>,
     rounds: usize,
     slice_ms: u64,
@@ -52,13 +53,13 @@ impl Asked {
                     asked.slice_ms = number.parse().map_err(|error| wrong(format!("{error}")))?;
                 }
                 _ => {
-                    let known = "--program PATH, --rounds N and --slice-ms N are known";
+                    let known = "expected --program PATH, --rounds N or --slice-ms N";
                     return Err(wrong(known.to_owned()));
                 }
             }
         }
         match asked.rounds == 0 || asked.slice_ms == 0 {
-            true => Err("--rounds and --slice-ms take a number from 1".to_owned()),
+            true => Err("--rounds and --slice-ms must be at least 1".to_owned()),
             false => Ok(asked),
         }
     }
@@ -72,7 +73,7 @@ pub(crate) fn run(tree: &Tree, words: &[&str]) -> ExitCode {
 }
 
 fn measure(tree: &Tree, asked: &Asked) -> Outcome<()> {
-    let folder = tempfile::tempdir().map_err(|error| format!("a temporary folder: {error}"))?;
+    let folder = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
     let programs = subjects::Programs::build(tree, asked.program.as_deref(), folder.path())?;
     let mut raw = programs.raw(folder.path())?;
     let mut subjects = programs.start(folder.path())?;
@@ -82,7 +83,7 @@ fn measure(tree: &Tree, asked: &Asked) -> Outcome<()> {
         for (row, (_, words, alone)) in WORKS.iter().enumerate() {
             let words = format!("{words} {}", asked.slice_ms);
             rates.raw.push(raw.ask(&words)?.per_second());
-            // Nobody always comes behind the same neighbour's work.
+            // Rotate the order, so that no system always runs after the same other system.
             for at in 0..subjects.len() {
                 let column = (at + round + row) % subjects.len();
                 let subject = &mut subjects[column];
@@ -103,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unknown_words_are_named() {
+    fn invalid_options_are_named_in_the_error() {
         let asked = Asked::read(&["--rounds", "3", "--program", "a/b"]).unwrap();
         assert_eq!((asked.rounds, asked.program), (3, Some("a/b".into())));
         for words in [&["--round", "3"][..], &["--rounds"], &["--rounds", "x"]] {

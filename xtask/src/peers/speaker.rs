@@ -1,4 +1,5 @@
-//! A process that is asked line by line, as the programs of `xtask/peers` are: it says that it is ready, and ends with its input.
+//! A helper process from `xtask/peers`. It prints `ready`, responds to each command line with one
+//! line, and exits when its standard input closes.
 
 use crate::cluster::Outcome;
 use std::io::{BufRead, BufReader, Write};
@@ -10,7 +11,7 @@ pub(super) struct Speaker {
     told: BufReader<ChildStdout>,
 }
 
-/// What a slice of load gave.
+/// The result of one slice of load.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Slice {
     pub(super) operations: u32,
@@ -35,13 +36,13 @@ impl Slice {
 }
 
 impl Speaker {
-    /// Starts it, and doesn't wait.
+    /// Starts the process without waiting for it to become ready.
     pub(super) fn start(what: &str, program: &mut Command) -> Outcome<Self> {
         let mut process = program
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .map_err(|error| format!("{what}: {error}"))?;
+            .map_err(|error| format!("failed to start {what}: {error}"))?;
         let told = BufReader::new(process.stdout.take().expect("it is piped"));
         Ok(Self {
             what: what.to_owned(),
@@ -53,32 +54,34 @@ impl Speaker {
     pub(super) fn ready(mut self) -> Outcome<Self> {
         match self.line()?.trim() {
             "ready" => Ok(self),
-            other => Err(format!("{} isn't ready, but says: {other}", self.what)),
+            other => Err(format!("expected {} to print `ready`, got: {other}", self.what)),
         }
     }
 
     fn line(&mut self) -> Outcome<String> {
         let mut line = String::new();
         match self.told.read_line(&mut line) {
-            Ok(0) => Err(format!("{} ended; it has said why", self.what)),
+            Ok(0) => Err(format!("{} exited unexpectedly; see its output above", self.what)),
             Ok(_) => Ok(line),
-            Err(error) => Err(format!("{}: {error}", self.what)),
+            Err(error) => Err(format!("failed to read from {}: {error}", self.what)),
         }
     }
 
-    /// A work, its clients and milliseconds.
+    /// Runs one slice. The command consists of a workload, a number of clients and a duration in
+    /// milliseconds.
     pub(super) fn ask(&mut self, words: &str) -> Outcome<Slice> {
-        let input = self.process.stdin.as_mut().expect("it is piped");
-        writeln!(input, "{words}").map_err(|error| format!("{}: {error}", self.what))?;
+        let input = self.process.stdin.as_mut().expect("standard input is a pipe");
+        writeln!(input, "{words}").map_err(|error| format!("failed to write to {}: {error}", self.what))?;
         let line = self.line()?;
-        Slice::read(&line).ok_or_else(|| format!("{} says: {line}", self.what))
+        Slice::read(&line).ok_or_else(|| format!("invalid response from {}: {line}", self.what))
     }
 
     pub(super) fn id(&self) -> u32 {
         self.process.id()
     }
 
-    /// Ends their input, on which they end. Some take ten seconds, so all do it at once.
+    /// Stops all processes by closing their standard input. Some take ten seconds to exit, so they
+    /// are stopped concurrently.
     pub(super) fn stop_all(mut all: Vec<Self>) -> Outcome<()> {
         for speaker in &mut all {
             drop(speaker.process.stdin.take());
@@ -90,8 +93,8 @@ impl Speaker {
         drop(self.process.stdin.take());
         match self.process.wait() {
             Ok(status) if status.success() => Ok(()),
-            Ok(status) => Err(format!("{}: {status}", self.what)),
-            Err(error) => Err(format!("{}: {error}", self.what)),
+            Ok(status) => Err(format!("{} failed ({status})", self.what)),
+            Err(error) => Err(format!("failed to wait for {}: {error}", self.what)),
         }
     }
 }
@@ -109,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_has_three_numbers() {
+    fn response_consists_of_three_numbers() {
         let slice = Slice::read("300 2 1.5\n").unwrap();
         assert_eq!((slice.per_second(), slice.refused), (200.0, 2));
         for wrong in ["", "ready", "1 2", "1 2 3 4"] {

@@ -1,4 +1,4 @@
-//! Who is measured: how each is built, started and asked.
+//! The systems under comparison, and how each is built, started and put under load.
 
 use super::speaker::{Slice, Speaker};
 use crate::cargo::cargo;
@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 const NODES: usize = 3;
 
-/// dqlite with its library for Go, and where Debian puts that.
+/// The Debian packages of dqlite and its Go library.
 const PACKAGES: [&str; 2] = ["libdqlite-dev", "golang-github-canonical-go-dqlite-dev"];
 const GO_PATH: &str = "/usr/share/gocode";
 
@@ -20,34 +20,34 @@ const HIQLITE: &str = "xtask/peers/hiqlite/Cargo.toml";
 
 pub(super) struct Programs {
     sqlrep: PathBuf,
-    /// dqlite, and the clients of all that is reached over a network.
+    /// The Go helper: dqlite's nodes, and the clients of all networked systems.
     go: PathBuf,
-    /// hiqlite, plain SQLite, the raw write.
+    /// The Rust helper: hiqlite, plain SQLite and the raw disk probe.
     rust: PathBuf,
-    /// dqlite's and hiqlite's.
+    /// The versions of dqlite and hiqlite.
     versions: [String; 2],
 }
 
-/// One column of the table.
+/// One system under comparison, which is one column of the table.
 pub(super) struct Subject {
     pub(super) name: String,
-    /// Whoever leads answers.
+    /// The load generators. If there are several, the one on the leader is used.
     loads: Vec<Speaker>,
     nodes: Running,
 }
 
-/// What is kept running behind a load.
+/// The nodes that serve a subject's load.
 enum Running {
     Sqlrep(Rc<Nodes>),
     Dqlite(Vec<Speaker>),
-    /// The clients are in the nodes' processes.
+    /// The clients run inside the node processes.
     Hiqlite,
-    /// No cluster.
+    /// There is no cluster.
     Alone,
 }
 
 impl Programs {
-    /// Builds all but a program that is given.
+    /// Builds the helpers and, unless `program` is given, the `sqlrep` binary.
     pub(super) fn build(tree: &Tree, program: Option<&Path>, folder: &Path) -> Outcome<Self> {
         let target = target(&tree.root)?;
         let sqlrep = match program {
@@ -75,19 +75,19 @@ impl Programs {
         })
     }
 
-    /// Writes and syncs of the disk alone.
+    /// Starts the raw disk probe.
     pub(super) fn raw(&self, folder: &Path) -> Outcome<Speaker> {
         let mut raw = Command::new(&self.rust);
-        Speaker::start("the raw write", raw.arg("raw").arg(folder))?.ready()
+        Speaker::start("the raw disk probe", raw.arg("raw").arg(folder))?.ready()
     }
 
-    /// Starts everybody and fills their tables.
+    /// Starts all systems and fills their tables.
     pub(super) fn start(&self, folder: &Path) -> Outcome<Vec<Subject>> {
         let mut subjects = Vec::new();
         for mode in ["page", "statement"] {
             subjects.extend(self.sqlrep(mode, folder)?);
         }
-        // By way of entry, so that those of one kind stand together.
+        // Group the sqlrep columns by protocol instead of by mode.
         subjects.swap(1, 2);
         subjects.push(self.dqlite(folder)?);
         subjects.push(self.hiqlite(folder)?);
@@ -95,7 +95,7 @@ impl Programs {
         Ok(subjects)
     }
 
-    /// One cluster, loaded over HTTP and by dqlite's protocol.
+    /// Starts one cluster that receives load both over HTTP and over dqlite's protocol.
     fn sqlrep(&self, mode: &str, folder: &Path) -> Outcome<[Subject; 2]> {
         let addresses = free(NODES).map_err(|error| format!("free ports: {error}"))?;
         let flags = |at: usize| vec![format!("--dqlite-addr={}", addresses[at])];
@@ -126,7 +126,7 @@ impl Programs {
             let own = made(folder, &format!("dqlite-{at}"))?;
             let mut node = Command::new(&self.go);
             node.arg("node").arg(own).arg(address);
-            // The first one founds the cluster, the others join it.
+            // The first node bootstraps the cluster, and the others join it.
             node.args(&addresses[..at.min(1)]);
             nodes.push(Speaker::start(&name, &mut node)?.ready()?);
         }
@@ -173,7 +173,7 @@ impl Programs {
 }
 
 impl Subject {
-    /// It has no more than one client.
+    /// Returns whether the system supports only one client.
     pub(super) fn is_alone(&self) -> bool {
         matches!(self.nodes, Running::Alone)
     }
@@ -187,10 +187,10 @@ impl Subject {
                 return node.ask(words);
             }
         }
-        Err(format!("{}: nobody leads", self.name))
+        Err(format!("{} has no leader", self.name))
     }
 
-    /// Whose disks may fail without a loss of what was acknowledged.
+    /// Describes the machines that may lose power without losing an acknowledged write.
     pub(super) fn survives(&self) -> &'static str {
         match self.nodes {
             Running::Alone => "its machine",
@@ -198,7 +198,7 @@ impl Subject {
         }
     }
 
-    /// What its nodes' processes have in memory, least and most.
+    /// Returns the range of the nodes' resident memory, in MiB.
     pub(super) fn memory(&self) -> Outcome<String> {
         let processes: Vec<u32> = match &self.nodes {
             Running::Sqlrep(nodes) => nodes.ids().collect(),
@@ -221,7 +221,7 @@ impl Subject {
     pub(super) fn stop(self) -> Outcome<()> {
         Speaker::stop_all(self.loads)?;
         match self.nodes {
-            // Two columns share them: the last one stops them.
+            // Two columns share these nodes, and the last one stops them.
             Running::Sqlrep(nodes) => Rc::into_inner(nodes).map_or(Ok(()), Nodes::stop),
             Running::Dqlite(nodes) => Speaker::stop_all(nodes),
             Running::Hiqlite | Running::Alone => Ok(()),
@@ -243,21 +243,21 @@ fn mebibytes(status: &str) -> Option<u64> {
     Some(kibibytes / 1024)
 }
 
-/// The version of a Debian package, which is installed if it is missing.
+/// Returns the version of an installed Debian package.
 fn installed(package: &str) -> Outcome<String> {
     let mut asked = Command::new("dpkg-query");
     let asked = asked.args(["--show", "--showformat=${Version}", package]);
     let told = asked.stderr(Stdio::null()).output();
-    let told = told.map_err(|error| format!("dpkg-query: {error}; dqlite is taken from Debian"))?;
+    let told = told.map_err(|error| format!("failed to run dpkg-query: {error}; dqlite is installed from Debian's packages"))?;
     let version = String::from_utf8_lossy(&told.stdout);
     let version = version.split('-').next().unwrap_or_default();
     match told.status.success() && !version.is_empty() {
         true => Ok(version.to_owned()),
-        false => Err(format!("{package} isn't installed")),
+        false => Err(format!("{package} is not installed")),
     }
 }
 
-/// Builds `xtask/peers/dqlite`, with dqlite and its library from Debian.
+/// Builds `xtask/peers/dqlite`, installing dqlite and its Go library from Debian if necessary.
 fn go(root: &Path, folder: &Path, target: &Path) -> Outcome<PathBuf> {
     if PACKAGES.iter().any(|package| installed(package).is_err()) {
         done(
@@ -279,14 +279,14 @@ fn go(root: &Path, folder: &Path, target: &Path) -> Outcome<PathBuf> {
     let program = own.join("peers");
     let mut go = Command::new("go");
     go.args(["build", "-o"]).arg(&program).arg("peers");
-    // Debian's packages are no modules.
+    // Debian's Go packages are not modules.
     go.env("GO111MODULE", "off")
         .env("GOPATH", format!("{}:{GO_PATH}", own.display()))
         .env("GOCACHE", target.join("go"))
         .env("CGO_LDFLAGS_ALLOW", "-Wl,-z,now")
         .current_dir(folder);
     done("go build", &mut go)
-        .map_err(|problem| format!("{problem}; it takes Go 1.22 and a C compiler"))?;
+        .map_err(|problem| format!("{problem}; Go 1.22 and a C compiler are required"))?;
     Ok(program)
 }
 
@@ -295,7 +295,7 @@ fn hiqlite(tree: &Tree) -> Outcome<String> {
     let version = manifest
         .as_ref()
         .and_then(|manifest| manifest["dependencies"]["hiqlite"]["version"].as_str());
-    let version = version.ok_or_else(|| format!("{HIQLITE} names no version of hiqlite"))?;
+    let version = version.ok_or_else(|| format!("{HIQLITE} does not specify a hiqlite version"))?;
     Ok(version.trim_start_matches('=').to_owned())
 }
 
@@ -304,14 +304,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_what_is_resident() {
+    fn resident_memory_is_parsed_from_proc_status() {
         let status = "VmHWM:\t  999999 kB\nVmRSS:\t   20480 kB\n";
         assert_eq!(mebibytes(status), Some(20));
         assert_eq!(mebibytes(""), None);
     }
 
     #[test]
-    fn the_table_names_the_hiqlite_that_is_built() {
+    fn hiqlite_version_is_read_from_the_manifest() {
         let version = hiqlite(&Tree::read()).unwrap();
         assert!(
             version.starts_with(|first: char| first.is_ascii_digit()),

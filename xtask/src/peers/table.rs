@@ -1,4 +1,4 @@
-//! Medians and ranges of all rounds, as a table in Markdown.
+//! The Markdown table with the medians and ranges of all rounds.
 
 use super::speaker::Slice;
 use super::subjects::Subject;
@@ -6,9 +6,9 @@ use crate::cluster::Outcome;
 use std::fmt::Write;
 
 pub(super) struct Rates {
-    /// By row, column and round.
+    /// The rates, indexed by row, column and round.
     cells: Vec<Vec<Vec<f64>>>,
-    /// By column.
+    /// Number of rejected operations in each column.
     refused: Vec<u32>,
     pub(super) raw: Vec<f64>,
 }
@@ -29,7 +29,7 @@ impl Rates {
 
     pub(super) fn markdown(&self, titles: &[&str], subjects: &[Subject]) -> Outcome<String> {
         let names: Vec<&str> = subjects.iter().map(|subject| &*subject.name).collect();
-        let mut out = row("a second", names.iter().map(|name| (*name).to_owned()));
+        let mut out = row("per second", names.iter().map(|name| (*name).to_owned()));
         out += &row("---", names.iter().map(|_| "---:".to_owned()));
         for (title, cells) in titles.iter().zip(&self.cells) {
             out += &row(title, cells.iter().map(|rates| told(rates)));
@@ -45,7 +45,7 @@ impl Rates {
         );
         let _infallible = writeln!(
             out,
-            "\nA raw write and sync of 200 bytes: {} a second.",
+            "\nRaw write and sync of 200 bytes: {} per second.",
             told(&self.raw)
         );
         for (name, refused) in names
@@ -55,7 +55,7 @@ impl Rates {
         {
             let _infallible = writeln!(
                 out,
-                "\n{name} refused {refused} operations, which aren't counted."
+                "\n{name} rejected {refused} operations, which are not counted."
             );
         }
         Ok(out)
@@ -67,7 +67,7 @@ fn row(title: &str, cells: impl Iterator<Item = String>) -> String {
     format!("| {title} | {} |\n", cells.join(" | "))
 }
 
-/// The median, and the range behind it.
+/// Formats the median, followed by the range.
 fn told(values: &[f64]) -> String {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -82,7 +82,7 @@ fn told(values: &[f64]) -> String {
     }
 }
 
-/// Three digits that count, thousands apart.
+/// Formats a number with three significant digits and thousands separators.
 fn number(value: f64) -> String {
     let unit = 10_f64.powf((value.max(1.0).log10().floor() - 2.0).max(0.0));
     let digits = format!("{:.0}", (value / unit).round() * unit);
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_medians_with_their_range() {
+    fn figures_are_formatted_as_median_and_range() {
         assert_eq!(told(&[300.0, 100.0, 25_449.0]), "300 (100 to 25,400)");
         assert_eq!(told(&[100.0, 200.0]), "150 (100 to 200)");
         assert_eq!(told(&[1_234_567.0]), "1,230,000");

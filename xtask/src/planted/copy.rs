@@ -1,14 +1,15 @@
-//! A copy of the project that bugs may be planted in. What is equal isn't written again, so that cargo builds only what changed.
+//! A copy of the project in which bugs are planted. Unchanged files are not rewritten, so that
+//! cargo rebuilds only what changed.
 
 use super::patch::Patch;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Hidden folders that a build needs.
+/// Hidden directories that a build needs.
 const HIDDEN: [&str; 1] = [".cargo"];
 
-/// The copy.
+/// A copy of the project, and the location of the original.
 pub(super) struct Copy {
     from: PathBuf,
     to: PathBuf,
@@ -66,7 +67,7 @@ impl Copy {
         fs::write(&to, bytes).map_err(|error| told(&to, &error))
     }
 
-    /// Plants a bug.
+    /// Applies a patch to the copy.
     pub(super) fn patch(&self, patch: &Patch) -> Result<(), String> {
         let text = |path: &str| fs::read_to_string(self.to.join(path)).ok();
         for (path, text) in patch.changed(text)? {
@@ -75,7 +76,7 @@ impl Copy {
         Ok(())
     }
 
-    /// Takes it back, and what its test may have left.
+    /// Reverts a patch, and removes any files that its test left behind.
     pub(super) fn restore(&self, patch: &Patch) -> Result<(), String> {
         patch
             .paths()
@@ -84,7 +85,7 @@ impl Copy {
     }
 }
 
-/// Build output and version control aren't the project.
+/// Returns whether an entry is copied. Build output and version control data are not.
 fn is_copied(name: &str) -> bool {
     !name.starts_with("target") && (!name.starts_with('.') || HIDDEN.contains(&name))
 }
@@ -109,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_takes_what_changed_and_loses_what_is_gone() {
+    fn copy_is_patched_restored_and_cleaned() {
         let folder = tempfile::tempdir().unwrap();
         let (from, to) = (folder.path().join("from"), folder.path().join("to"));
         let put = |path: &Path, text: &str| {

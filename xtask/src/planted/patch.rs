@@ -1,9 +1,9 @@
-//! Patches as `diff -u` and `git diff` write them, applied to texts: by what they take away and leave, not by line numbers,
-//! and only where that is in a file exactly once.
+//! Parses and applies unified diffs. A hunk is located by its context and removed lines instead of
+//! by line numbers, and must match exactly once in its file.
 
 use std::collections::BTreeMap;
 
-/// Lines of one file that become others.
+/// A replacement of consecutive lines in one file.
 #[derive(Debug, PartialEq, Eq)]
 struct Hunk {
     path: String,
@@ -11,12 +11,12 @@ struct Hunk {
     after: String,
 }
 
-/// A patch.
+/// A parsed patch.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Patch(Vec<Hunk>);
 
 impl Patch {
-    /// Reads one; what stands before the first file is for readers.
+    /// Parses a patch. Text before the first file header is a description and is ignored.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let (mut hunks, mut path): (Vec<Hunk>, Option<&str>) = (Vec::new(), None);
         for line in text.lines() {
@@ -35,12 +35,12 @@ impl Patch {
             }
         }
         if hunks.is_empty() {
-            return Err("it changes nothing".to_owned());
+            return Err("the patch contains no hunks".to_owned());
         }
         Ok(Self(hunks))
     }
 
-    /// The files that it changes, as they are behind it.
+    /// Returns the new contents of each file that the patch changes. `text` reads a file.
     pub(super) fn changed(
         &self,
         text: impl Fn(&str) -> Option<String>,
@@ -54,11 +54,11 @@ impl Patch {
         {
             let known = changed.remove(path.as_str());
             let now = known.or_else(|| text(path));
-            let now: String = now.ok_or_else(|| format!("there is no {path}"))?;
+            let now: String = now.ok_or_else(|| format!("{path} does not exist"))?;
             let count = now.matches(before.as_str()).count();
             if count != 1 {
                 return Err(format!(
-                    "what it changes is in {path} {count} times:\n{before}"
+                    "a hunk matches {path} {count} times instead of once:\n{before}"
                 ));
             }
             changed.insert(path.as_str(), now.replacen(before.as_str(), after, 1));
@@ -66,7 +66,7 @@ impl Patch {
         Ok(changed)
     }
 
-    /// The files that it changes.
+    /// Returns the paths of the changed files.
     pub(super) fn paths(&self) -> impl Iterator<Item = &str> {
         self.0.iter().map(|hunk| hunk.path.as_str())
     }
@@ -85,7 +85,7 @@ impl Hunk {
         }
         match kind {
             " " | "-" | "+" => Ok(()),
-            _ => Err(format!("a line that is in no patch: {line}")),
+            _ => Err(format!("invalid line in a hunk: {line}")),
         }
     }
 }
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn hunks_are_found_by_their_lines() {
+    fn hunks_are_located_by_their_content() {
         let patch = Patch::parse(PATCH).unwrap();
         let changed = patch.changed(file).unwrap();
         assert_eq!(changed["x.rs"], "zero\none\nzwei\nthree\n");
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_once_is_refused() {
+    fn hunk_must_match_exactly_once() {
         let patch = Patch::parse(PATCH).unwrap();
         let twice = |path: &str| file(path).map(|text| text.repeat(2));
         assert!(patch.changed(twice).unwrap_err().contains("2 times"));

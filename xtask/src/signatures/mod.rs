@@ -1,10 +1,13 @@
-//! No public signature names a library that stays inside: openraft and bincode are pinned exactly and may be replaced.
+//! Checks that no public signature exposes a private dependency. openraft and bincode are
+//! implementation details that may be replaced.
 //!
-//! Read from the sources, by `syn`: every `pub` item outside of tests, its fields, variants, methods, bounds and derives,
-//! and what traits are implemented for public types. Names are followed through `use`, `type` and re-exports of the same
-//! crate ([`names`]). `pub` means public to the world here: the lint `unreachable_pub` keeps it so.
+//! The check parses the sources with `syn`. It covers every `pub` item outside tests, with its
+//! fields, variants, methods, bounds and derives, and the trait implementations of public types.
+//! Names are resolved through `use`, `type` and re-exports within the crate ([`names`]). The
+//! `unreachable_pub` lint guarantees that `pub` items really are exported.
 //!
-//! It doesn't see what a macro of the crate's own makes; a macro of such a library that makes something public is found.
+//! The output of the crate's own macros is not inspected. A macro of a private dependency that
+//! generates a public item is detected.
 
 mod names;
 
@@ -33,7 +36,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// A source file, understood.
+/// A parsed source file.
 struct Parsed<'a> {
     path: &'a str,
     items: Vec<Item>,
@@ -73,10 +76,11 @@ fn check_crate(files: &[Parsed<'_>], problems: &mut Vec<String>) {
     }
 }
 
-/// A look at one file's public items.
+/// A checker for the public items of one file.
 struct Look<'a> {
     names: &'a Names,
-    /// Types that the crate keeps to itself, by name; they may be implemented in other files than the one that defines them.
+    /// Names of the crate's private types. Their `impl` blocks may be in other files than their
+    /// definitions.
     hidden: &'a BTreeSet<String>,
     found: BTreeSet<String>,
 }
@@ -140,7 +144,8 @@ impl Look<'_> {
         }
     }
 
-    /// A trait's items are as public as the trait; bodies of default methods aren't seen by anyone.
+    /// Checks a trait. Its items are as public as the trait, but the bodies of default methods are
+    /// not part of the API.
     fn contract(&mut self, contract: &ItemTrait) {
         let mut bare = contract.clone();
         for item in &mut bare.items {
@@ -160,7 +165,7 @@ impl Look<'_> {
         }
     }
 
-    /// What is implemented for a public type can be called by whoever has one.
+    /// Checks an `impl` block. The implementations for a public type are part of the API.
     fn block(&mut self, block: &ItemImpl) {
         let Some(of) = last_of(&block.self_ty) else {
             return;
@@ -238,7 +243,8 @@ impl Look<'_> {
         }
     }
 
-    /// A macro of such a library that makes a public item, or a public macro that names one.
+    /// Checks for a macro of a private dependency that generates a public item, and for an exported
+    /// macro that refers to a private dependency.
     fn macro_call(&mut self, call: &ItemMacro) {
         let words = words(call.mac.tokens.clone());
         let exported = call
@@ -248,14 +254,14 @@ impl Look<'_> {
         let made = words.windows(2).any(|two| two[0] == "pub" && two[1] != "(");
         let path = self.mentions(|look| look.visit_path(&call.mac.path));
         if made {
-            self.tell_all("a macro makes something public", path);
+            self.tell_all("a macro that generates a public item", path);
         }
         for word in words.iter().filter(|word| exported && is_inside(word)) {
             self.tell("#[macro_export]", word);
         }
     }
 
-    /// The paths into such a library that `visit` meets.
+    /// Returns the paths into private dependencies that `visit` encounters.
     fn mentions(&self, visit: impl FnOnce(&mut Mentions<'_>)) -> BTreeSet<String> {
         let mut mentions = Mentions {
             names: self.names,
@@ -273,11 +279,11 @@ impl Look<'_> {
 
     fn tell(&mut self, place: &str, named: impl std::fmt::Display) {
         self.found
-            .insert(format!("{place} names {named}, which stays inside"));
+            .insert(format!("{place} exposes {named}, which belongs to a private dependency"));
     }
 }
 
-/// Collects paths into a library that stays inside.
+/// A visitor that collects paths into private dependencies.
 struct Mentions<'a> {
     names: &'a Names,
     found: BTreeSet<String>,
@@ -302,7 +308,8 @@ fn is_public(visibility: &Visibility) -> bool {
     matches!(visibility, Visibility::Public(_))
 }
 
-/// The name that a type ends with: `Vec` of `std::vec::Vec<T>`, that behind a reference too.
+/// Returns the last path segment of a type, looking through references: `Vec` for
+/// `std::vec::Vec<T>`.
 fn last_of(of: &Type) -> Option<String> {
     match of {
         Type::Path(path) => Some(path.path.segments.last()?.ident.to_string()),
@@ -311,7 +318,7 @@ fn last_of(of: &Type) -> Option<String> {
     }
 }
 
-/// Words of a token stream, with `(` where a parenthesis opens.
+/// Flattens a token stream into words, with `(` for each opening parenthesis.
 fn words(tokens: TokenStream) -> Vec<String> {
     tokens.into_iter().flat_map(words_of).collect()
 }

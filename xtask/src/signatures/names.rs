@@ -1,20 +1,21 @@
-//! Which names of a file lead into a library that stays inside, by `use`, by `type`, or by a re-export of the crate.
+//! Determines which names in a file refer to a private dependency, through `use`, `type` or a
+//! re-export within the crate.
 //!
-//! Careful on the safe side: a name counts for its whole file, an alias for its whole crate where a path or an import
-//! ends with it.
+//! The analysis is conservative: an imported name applies to its whole file, and an alias applies
+//! to every path or import in the crate that ends with it.
 
 use std::collections::BTreeSet;
 use syn::{Attribute, Item, ItemUse, UseTree, visit::Visit};
 
-/// Libraries that no public signature names.
+/// The dependencies that must not appear in a public signature.
 const INSIDE: [&str; 4] = ["openraft", "openraft_rt", "openraft_rt_tokio", "bincode"];
 
-/// Whether it is such a library's name.
+/// Returns whether `name` is a private dependency.
 pub(super) fn is_inside(name: &str) -> bool {
     INSIDE.contains(&name)
 }
 
-/// Whether it is compiled for tests only.
+/// Returns whether an item is compiled only for tests.
 pub(crate) fn is_test(attributes: &[Attribute]) -> bool {
     attributes.iter().any(|one| {
         one.path().is_ident("cfg")
@@ -24,19 +25,19 @@ pub(crate) fn is_test(attributes: &[Attribute]) -> bool {
     })
 }
 
-/// What a file's names mean.
+/// The names that are in scope in one file.
 #[derive(Default)]
 pub(super) struct Names {
-    /// Names that stand for something of such a library, here.
+    /// Names in this file that refer to a private dependency.
     here: BTreeSet<String>,
-    /// Names that do so anywhere in the crate.
+    /// Names that refer to a private dependency anywhere in the crate.
     aliases: BTreeSet<String>,
     /// Types that this file defines.
     defined: BTreeSet<String>,
 }
 
 impl Names {
-    /// Of a file in a crate with `aliases`.
+    /// Collects the names of a file, given the crate's `aliases`.
     pub(super) fn of(items: &[Item], aliases: &BTreeSet<String>) -> Self {
         let mut names = Self {
             aliases: aliases.clone(),
@@ -46,7 +47,7 @@ impl Names {
         names
     }
 
-    /// Whether a path leads into such a library. `*` at the end stands for all.
+    /// Returns whether a path leads into a private dependency. A final `*` denotes a glob import.
     pub(super) fn is_inside_path(&self, path: &[&str]) -> bool {
         let Some((first, rest)) = path.split_first() else {
             return false;
@@ -55,13 +56,13 @@ impl Names {
         first_is || rest.iter().any(|name| self.aliases.contains(*name))
     }
 
-    /// The types that this file defines.
+    /// Returns the types that this file defines.
     pub(super) fn defined(&self) -> &BTreeSet<String> {
         &self.defined
     }
 
     fn gather(&mut self, items: &[Item]) {
-        // An alias may stand before what it is an alias of.
+        // Two passes, because an alias may be declared before the name that it refers to.
         for _ in 0..2 {
             for item in items {
                 self.gather_item(item);
@@ -107,7 +108,8 @@ impl Names {
     }
 }
 
-/// Names that `type` or a re-export gives to something of such a library, anywhere in a crate.
+/// Returns the names that a `type` alias or re-export anywhere in the crate gives to an item of a
+/// private dependency.
 pub(super) fn aliases<'a>(files: impl Iterator<Item = &'a [Item]> + Clone) -> BTreeSet<String> {
     let mut known = BTreeSet::new();
     loop {
@@ -124,7 +126,7 @@ pub(super) fn aliases<'a>(files: impl Iterator<Item = &'a [Item]> + Clone) -> BT
 }
 
 impl Names {
-    /// Adds the names that these items give away to other files.
+    /// Adds the aliases that these items export to other files.
     fn given(&self, items: &[Item], to: &mut BTreeSet<String>) {
         for item in items {
             match item {
@@ -144,7 +146,7 @@ impl Names {
     }
 }
 
-/// Names of the public types of a file.
+/// Returns the names of the public types in a file.
 pub(super) fn public_types(items: &[Item]) -> Vec<String> {
     let public = |vis: &syn::Visibility| matches!(vis, syn::Visibility::Public(_));
     items
@@ -161,7 +163,7 @@ pub(super) fn public_types(items: &[Item]) -> Vec<String> {
         .collect()
 }
 
-/// Each path that a `use` brings in, and the name it has here.
+/// Returns each path that a `use` declaration imports, with its local name.
 fn leaves(tree: &UseTree) -> Vec<(Vec<String>, String)> {
     let one = |name: &syn::Ident, as_name: &syn::Ident| {
         vec![(vec![name.to_string()], as_name.to_string())]

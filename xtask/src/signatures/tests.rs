@@ -1,8 +1,8 @@
-//! Planted violations of each kind are found, and what stays inside isn't.
+//! Tests that every kind of violation is reported, and that private uses are not.
 
 use super::*;
 
-/// What is found in a crate of these files.
+/// Returns the problems in a crate that consists of these files.
 fn found(texts: &[&str]) -> Vec<String> {
     let file = |(number, text): (usize, &&str)| SourceFile {
         path: format!("{number}.rs"),
@@ -15,7 +15,7 @@ fn found(texts: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn every_kind_of_public_item_is_looked_at() {
+fn every_kind_of_public_item_is_checked() {
     for planted in [
         "pub fn a(entry: openraft::Entry<C>) {}",
         "pub fn a() -> Result<(), bincode::error::DecodeError> { todo() }",
@@ -46,7 +46,7 @@ fn every_kind_of_public_item_is_looked_at() {
         "openraft::declare_raft_types!(pub Config: D = u8);",
         "#[macro_export] macro_rules! a { () => { $crate::openraft::new() } }",
     ] {
-        assert!(!found(&[planted]).is_empty(), "not found: {planted}");
+        assert!(!found(&[planted]).is_empty(), "not reported: {planted}");
     }
 }
 
@@ -85,12 +85,12 @@ fn names_are_followed_through_imports_and_aliases() {
             "pub use crate::first::LogId;",
         ],
     ] {
-        assert!(!found(planted).is_empty(), "not found: {planted:?}");
+        assert!(!found(planted).is_empty(), "not reported: {planted:?}");
     }
 }
 
 #[test]
-fn what_stays_inside_is_no_problem() {
+fn private_uses_are_allowed() {
     for fine in [
         &["use openraft::LogId; fn a(id: LogId) {} pub(crate) fn b(id: LogId) {}"][..],
         &["pub fn a() { let id: openraft::LogId = b(); }"],
@@ -110,9 +110,9 @@ fn what_stays_inside_is_no_problem() {
     }
 }
 
-/// The project itself is clean, and the check looks at the crate that all of it is about.
+/// The project has no violations, and the check covers `core`, which uses openraft.
 #[test]
-fn the_project_keeps_to_it() {
+fn project_exposes_no_private_dependency() {
     let tree = Tree::read();
     assert!(tree.crates().contains(&"core"));
     assert_eq!(check(&tree), Vec::<String>::new());
