@@ -1,12 +1,14 @@
-//! `cargo xtask drivers`: libSQL's drivers, as their registries have them, against clusters with users.
+//! `cargo xtask drivers`: tests the published libSQL drivers against clusters with authentication.
 //!
 //! ```text
-//!   build sqlrep ─► install the drivers aside ─► in each mode: three nodes ─► the stories of tests/drivers, at the leader, at a follower, and
-//!                                                                            where each request comes to the next node
+//!   build sqlrep ─► install the drivers ─► in each mode: three nodes ─► run tests/drivers
 //! ```
 //!
-//! python3, npm and go have to be there; what is missing is named with what brings it. Everything lies in a temporary folder that goes at the
-//! end, but for what Go and cargo compile, which is kept in the target folder.
+//! The tests run against the leader, against a follower, and through a round-robin load balancer.
+//!
+//! Requires python3, npm and go; the error for a missing tool names the package that provides it.
+//! The drivers are installed in a temporary directory. Only the build caches of Go and cargo are
+//! kept, in the target directory.
 
 use crate::clients::access::{Access, PASSWORD, USER};
 use crate::clients::nodes::Nodes;

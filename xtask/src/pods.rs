@@ -1,12 +1,14 @@
-//! `cargo xtask pods`: the StatefulSet of `deploy/kubernetes.yaml` without Kubernetes: three network namespaces as pods, each with the static
-//! binary alone in its root directory, a volume, and the names that a headless service gives.
+//! `cargo xtask pods`: tests the StatefulSet of `deploy/kubernetes.yaml` without Kubernetes. Three
+//! network namespaces act as pods. Each has a root directory with only the static binary, a volume,
+//! and the host names that a headless service would provide.
 //!
 //! ```text
-//!   form ─► write ─► delete all pods at once, they come back at other addresses ─► delete one with its volume ─► everything is there
+//!   bootstrap ─► restart all pods at new addresses ─► restart with one volume deleted ─► check rows
 //! ```
 //!
-//! It takes root, iproute2, curl, musl-gcc (Debian: iproute2 curl musl-tools) and `rustup target add x86_64-unknown-linux-musl`. Everything
-//! that it makes is inside namespaces of its own, and goes at the end.
+//! Requires root, iproute2, curl, musl-gcc (Debian: `iproute2 curl musl-tools`) and
+//! `rustup target add x86_64-unknown-linux-musl`. All network changes are confined to the test's
+//! own namespaces, which are deleted at the end.
 
 use crate::cargo::cargo;
 use crate::cluster::{Outcome, done, ended, target};

@@ -12,25 +12,25 @@ import (
 	"github.com/canonical/go-dqlite/driver"
 )
 
-// busyMax is how long a client waits at most before it tries again what another one's write was in the way of.
+// busyMax is the longest delay before a client retries a write that conflicted with another write.
 const busyMax = time.Millisecond
 
-// dqliteCluster speaks dqlite's protocol, through database/sql as programs do.
+// dqliteCluster uses dqlite's protocol through database/sql, as applications do.
 type dqliteCluster struct {
 	db   *sql.DB
 	turn sync.Locker
-	// Transactions that write to one table are in each other's way with every server.
+	// Concurrent transactions on one table conflict on every server, so they are serialized.
 	transactions sync.Mutex
 }
 
-// noTurns is for a server that lets writers wait by itself.
+// noTurns is a no-op lock, for servers that queue concurrent writers themselves.
 type noTurns struct{}
 
 func (noTurns) Lock()   {}
 func (noTurns) Unlock() {}
 
-// openDqlite has its clients write one after the other if turn is a mutex. dqlite refuses a write beside another one, and clients that take turns
-// get more out of it than those that try again.
+// openDqlite serializes the writes of its clients if turn is a mutex. dqlite rejects concurrent
+// writes, and serialized clients achieve a higher throughput than clients that retry.
 func openDqlite(addresses []string, turn sync.Locker) *dqliteCluster {
 	var nodes []dqlite.NodeInfo
 	for at, address := range addresses {
@@ -58,7 +58,7 @@ func (cluster *dqliteCluster) client(int) (client, error) {
 	return cluster, nil
 }
 
-// write takes its turn, and tries again while others write.
+// write acquires the lock, and retries while the database is busy.
 func (cluster *dqliteCluster) write(try func() error) error {
 	cluster.turn.Lock()
 	defer cluster.turn.Unlock()

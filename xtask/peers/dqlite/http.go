@@ -13,26 +13,27 @@ import (
 	"strings"
 )
 
-// httpCluster is sqlrep behind its HTTP API. Each client keeps one connection, with as little work for a request as it takes.
+// httpCluster uses sqlrep's HTTP API. Each client keeps one connection open and does as little work
+// per request as possible.
 type httpCluster struct {
 	address string
 	opened  []client
 }
 
-// leader is the address of the node that leads, as any node tells it.
+// leader asks a node for the leader's address.
 func leader(address string) (string, error) {
-	answer, err := http.Get("http://" + address + "/nodes?ver=2")
+	response, err := http.Get("http://" + address + "/nodes?ver=2")
 	if err != nil {
 		return "", err
 	}
-	defer answer.Body.Close()
+	defer response.Body.Close()
 	var told struct {
 		Nodes []struct {
 			Address string `json:"api_addr"`
 			Leader  bool   `json:"leader"`
 		} `json:"nodes"`
 	}
-	if err := json.NewDecoder(answer.Body).Decode(&told); err != nil {
+	if err := json.NewDecoder(response.Body).Decode(&told); err != nil {
 		return "", err
 	}
 	for _, node := range told.Nodes {
@@ -69,7 +70,7 @@ func (cluster *httpCluster) client(number int) (client, error) {
 
 type connection struct {
 	socket net.Conn
-	answer *bufio.Reader
+	response *bufio.Reader
 }
 
 // post fails unless every statement has succeeded.
@@ -78,13 +79,13 @@ func (connection *connection) post(path, body string) error {
 	if _, err := fmt.Fprintf(connection.socket, request, path, len(body), body); err != nil {
 		return err
 	}
-	status, err := connection.answer.ReadString('\n')
+	status, err := connection.response.ReadString('\n')
 	if err != nil {
 		return err
 	}
 	length := 0
 	for {
-		line, err := connection.answer.ReadString('\n')
+		line, err := connection.response.ReadString('\n')
 		if err != nil {
 			return err
 		}
@@ -98,7 +99,7 @@ func (connection *connection) post(path, body string) error {
 		}
 	}
 	told := make([]byte, length)
-	if _, err := io.ReadFull(connection.answer, told); err != nil {
+	if _, err := io.ReadFull(connection.response, told); err != nil {
 		return err
 	}
 	if !strings.Contains(status, " 200 ") || bytes.Contains(told, []byte(`"error"`)) {

@@ -1,7 +1,10 @@
-// dqlite's nodes, and the clients of dqlite and sqlrep, each a process that `cargo xtask peers` asks for slices of load.
+// The helper that `cargo xtask peers` runs for dqlite's nodes and for the clients of dqlite and
+// sqlrep.
 //
-// It reads lines such as `insert 64 1000`: a work, its clients, milliseconds. It answers each by what was done, what was refused and the
-// seconds that it took, and ends with its input. xtask/peers/hiqlite does the same work.
+// The helper reads commands such as `insert 64 1000`: a workload, a number of clients and a
+// duration in milliseconds. It responds to each with the number of completed operations, the number
+// of rejected operations and the elapsed seconds. It exits when its standard input closes.
+// xtask/peers/hiqlite implements the same workloads.
 package main
 
 import (
@@ -19,8 +22,8 @@ import (
 )
 
 const (
-	rows  = 100_000 // of the table that is updated and read
-	batch = 100     // rows of one transaction
+	rows  = 100_000 // rows in the table that is updated and read
+	batch = 100     // rows per transaction
 
 	insertRow = "INSERT INTO t (b) VALUES (?)"
 	updateRow = "UPDATE u SET b = ? WHERE id = ?"
@@ -33,7 +36,7 @@ var tables = [...]string{
 	"WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n WHERE x < 100000) INSERT INTO u SELECT x, printf('%0100d', x) FROM n",
 }
 
-// client does one piece of work after the other.
+// client executes operations sequentially.
 type client interface {
 	insert(text string) error
 	update(text string, id int64) error
@@ -41,7 +44,7 @@ type client interface {
 	read(id int64) error
 }
 
-// cluster is where clients come from. What it has opened once serves later slices too.
+// cluster creates clients. Their connections are reused in later slices.
 type cluster interface {
 	prepare() error
 	client(number int) (client, error)
@@ -66,17 +69,17 @@ func main() {
 	case len(words) >= 3 && words[0] == "node":
 		node(words[1], words[2], words[3:])
 	case len(words) >= 2 && words[0] == "dqlite":
-		answer(openDqlite(words[1:], noTurns{}))
+		response(openDqlite(words[1:], noTurns{}))
 	case len(words) >= 2 && words[0] == "dqlite-in-turn":
-		answer(openDqlite(words[1:], &sync.Mutex{}))
+		response(openDqlite(words[1:], &sync.Mutex{}))
 	case len(words) >= 2 && words[0] == "http":
-		answer(&httpCluster{address: must(leader(words[1]))})
+		response(&httpCluster{address: must(leader(words[1]))})
 	default:
 		log.Fatal("usage: peers node FOLDER ADDRESS [MEMBER] | dqlite ADDRESS... | dqlite-in-turn ADDRESS... | http ADDRESS...")
 	}
 }
 
-// node runs one of dqlite until its input ends.
+// node runs a dqlite node until standard input closes.
 func node(folder, address string, members []string) {
 	options := []app.Option{app.WithAddress(address), app.WithCluster(members), app.WithRolesAdjustmentFrequency(time.Second)}
 	member := must(app.New(folder, options...))
@@ -86,7 +89,7 @@ func node(folder, address string, members []string) {
 	check(member.Close())
 }
 
-func answer(cluster cluster) {
+func response(cluster cluster) {
 	fmt.Println("ready")
 	lines := bufio.NewScanner(os.Stdin)
 	for lines.Scan() {
@@ -117,9 +120,9 @@ func load(cluster cluster, work string, clients int, lasts time.Duration) (opera
 		go func() {
 			defer all.Done()
 			done, failed := 0, 0
-			drawn := drawn(uint64(number) << 32)
+			generator := generator(uint64(number) << 32)
 			for time.Since(began) < lasts {
-				if err := one(client, work, &drawn); err == nil {
+				if err := one(client, work, &generator); err == nil {
 					done++
 				} else {
 					if failed == 0 {
@@ -138,42 +141,42 @@ func load(cluster cluster, work string, clients int, lasts time.Duration) (opera
 	return operations, refused, time.Since(began)
 }
 
-func one(client client, work string, drawn *drawn) error {
+func one(client client, work string, generator *generator) error {
 	switch work {
 	case "insert":
-		return client.insert(drawn.text())
+		return client.insert(generator.text())
 	case "update":
-		return client.update(drawn.text(), drawn.id())
+		return client.update(generator.text(), generator.id())
 	case "transaction":
 		texts := make([]string, batch)
 		for at := range texts {
-			texts[at] = drawn.text()
+			texts[at] = generator.text()
 		}
 		return client.transaction(texts)
 	case "select":
-		return client.read(drawn.id())
+		return client.read(generator.id())
 	}
-	log.Fatalf("no such work: %s", work)
+	log.Fatalf("unknown workload: %s", work)
 	return nil
 }
 
-// drawn gives numbers that look random, another series for each seed (SplitMix64).
-type drawn uint64
+// generator is a seeded pseudorandom number generator (SplitMix64).
+type generator uint64
 
-func (drawn *drawn) number() uint64 {
-	*drawn += 0x9e37_79b9_7f4a_7c15
-	mixed := uint64(*drawn)
+func (generator *generator) number() uint64 {
+	*generator += 0x9e37_79b9_7f4a_7c15
+	mixed := uint64(*generator)
 	mixed = (mixed ^ mixed>>30) * 0xbf58_476d_1ce4_e5b9
 	mixed = (mixed ^ mixed>>27) * 0x94d0_49bb_1331_11eb
 	return mixed ^ mixed>>31
 }
 
-// id is one of the rows that are updated and read.
-func (drawn *drawn) id() int64 {
-	return 1 + int64(drawn.number()%rows)
+// id returns a random ID from the table that is updated and read.
+func (generator *generator) id() int64 {
+	return 1 + int64(generator.number()%rows)
 }
 
-// text has a hundred bytes, about half of them random.
-func (drawn *drawn) text() string {
-	return fmt.Sprintf("%016x%016x%016x", drawn.number(), drawn.number(), drawn.number()) + strings.Repeat("0", 52)
+// text returns a 100-byte text of which about half is random.
+func (generator *generator) text() string {
+	return fmt.Sprintf("%016x%016x%016x", generator.number(), generator.number(), generator.number()) + strings.Repeat("0", 52)
 }

@@ -1,12 +1,15 @@
-//! `cargo xtask clients`: rqlite's clients, as their registries have them, against clusters with TLS and users; and the examples of programs
-//! that start a node of their own.
+//! `cargo xtask clients`: tests the published rqlite clients against clusters with TLS and
+//! authentication, and runs the examples that start a node as a child process.
 //!
 //! ```text
-//!   build sqlrep ─► install the clients aside ─► in each mode: three nodes ─► the stories of tests/clients, at the leader and at a follower
+//!   build sqlrep ─► install the clients ─► in each mode: three nodes ─► run tests/clients
 //! ```
 //!
-//! python3, npm, go and curl have to be there; what is missing is named with what brings it. Everything lies in a temporary folder that goes
-//! at the end, but for what Go compiles, which is kept in the target folder.
+//! The tests run against the leader and against a follower.
+//!
+//! Requires python3, npm, go and curl; the error for a missing tool names the package that provides
+//! it. The clients are installed in a temporary directory. Only Go's build cache is kept, in the
+//! target directory.
 
 pub(crate) mod access;
 pub(crate) mod nodes;

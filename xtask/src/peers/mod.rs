@@ -1,10 +1,12 @@
-//! `cargo xtask peers`: sqlrep beside dqlite, hiqlite and plain SQLite: the same work on this machine, in slices that alternate, as one table.
+//! `cargo xtask peers`: compares sqlrep with dqlite, hiqlite and plain SQLite on this machine.
 //!
 //! ```text
-//!   build all ─► three nodes of each, side by side ─► rounds: each work, for each of them a slice ─► medians and ranges in Markdown
+//!   build ─► start three nodes of each system ─► rounds ─► Markdown table of medians and ranges
 //! ```
 //!
-//! Everybody syncs what they acknowledge. dqlite comes from Debian's packages, hiqlite from crates.io; `xtask/peers` has what loads them.
+//! In each round, every workload runs for one time slice on each system in turn. All systems sync a
+//! write before they acknowledge it. dqlite comes from Debian's packages and hiqlite from
+//! crates.io. The load generators are in `xtask/peers`.
 
 mod speaker;
 mod subjects;

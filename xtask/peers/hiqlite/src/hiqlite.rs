@@ -1,20 +1,24 @@
-//! A node of hiqlite, and its clients in the same process: hiqlite is a library, and that is how its users have it.
+//! A hiqlite node with its clients. hiqlite is a library, so the clients run in the node's process,
+//! as they do for its users.
 
 use crate::Outcome;
-use crate::work::{Asked, BATCH, Done, Drawn, FILL, INSERT, SELECT, TABLES, UPDATE, Work};
+use crate::work::{
+    BATCH, FILL, INSERT, LoadSpec, Random, SELECT, SliceResult, TABLES, UPDATE, Workload,
+};
 use hiqlite::{Client, LogSync, Node, NodeConfig, Param};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// For three nodes on this machine that go after the run.
-const SECRET: &str = "only for nodes that are measured";
+/// The shared secret of a temporary cluster on this machine.
+const SECRET: &str = "only for benchmark clusters";
 
 pub struct Member(Client);
 
 impl Member {
-    /// Starts it and waits until the cluster serves. Each node has two addresses, one for the others and one for clients.
-    pub async fn start(folder: &str, id: u64, addresses: &[&str]) -> Outcome<Self> {
+    /// Starts a node and waits until the cluster is healthy. Each node has two addresses: one for
+    /// Raft and one for clients.
+    pub async fn start(directory: &str, id: u64, addresses: &[&str]) -> Outcome<Self> {
         let node = |(id, pair): (u64, &[&str])| Node {
             id,
             addr_raft: pair[0].to_owned(),
@@ -25,8 +29,9 @@ impl Member {
             nodes: (1..).zip(addresses.chunks_exact(2)).map(node).collect(),
             listen_addr_api: "127.0.0.1".into(),
             listen_addr_raft: "127.0.0.1".into(),
-            data_dir: folder.to_owned().into(),
-            // By default it syncs five times a second, and a power loss takes what was acknowledged since.
+            data_dir: directory.to_owned().into(),
+            // By default hiqlite syncs five times per second, so a power loss can lose acknowledged
+            // writes.
             wal_sync: LogSync::Immediate,
             secret_raft: SECRET.to_owned(),
             secret_api: SECRET.to_owned(),
@@ -42,84 +47,84 @@ impl Member {
         Ok(self.0.shutdown().await?)
     }
 
-    pub async fn slice(&self, asked: Asked) -> Outcome<Done> {
-        match asked.work {
-            Work::Leads => {
+    pub async fn slice(&self, spec: LoadSpec) -> Outcome<SliceResult> {
+        match spec.work {
+            Workload::Leads => {
                 let operations = u64::from(self.0.is_leader_db().await);
-                Ok(Done {
+                Ok(SliceResult {
                     operations,
-                    ..Done::default()
+                    ..SliceResult::default()
                 })
             }
-            Work::Prepare => {
+            Workload::Prepare => {
                 for sql in TABLES.into_iter().chain([FILL]) {
                     self.0.execute(sql, Vec::new()).await?;
                 }
-                Ok(Done::default())
+                Ok(SliceResult::default())
             }
-            _ => self.load(asked).await,
+            _ => self.load(spec).await,
         }
     }
 
-    async fn load(&self, asked: Asked) -> Outcome<Done> {
+    async fn load(&self, spec: LoadSpec) -> Outcome<SliceResult> {
         let began = Instant::now();
         let mut clients = JoinSet::new();
-        for number in 0..asked.clients {
+        for number in 0..spec.clients {
             let client = self.0.clone();
             clients.spawn(async move {
-                let (mut operations, mut refused) = (0, 0);
-                let mut drawn = Drawn(number << 32);
-                while began.elapsed() < asked.lasts {
-                    match one(&client, asked.work, &mut drawn).await {
+                let (mut operations, mut rejected) = (0, 0);
+                let mut random = Random(number << 32);
+                while began.elapsed() < spec.duration {
+                    match one(&client, spec.work, &mut random).await {
                         Ok(()) => operations += 1,
                         Err(problem) => {
-                            if refused == 0 {
+                            if rejected == 0 {
                                 eprintln!("hiqlite: {problem}");
                             }
-                            refused += 1;
+                            rejected += 1;
                         }
                     }
                 }
-                (operations, refused)
+                (operations, rejected)
             });
         }
-        let mut done = Done::default();
-        for (operations, refused) in clients.join_all().await {
+        let mut done = SliceResult::default();
+        for (operations, rejected) in clients.join_all().await {
             done.operations += operations;
-            done.refused += refused;
+            done.rejected += rejected;
         }
         done.seconds = began.elapsed().as_secs_f64();
         Ok(done)
     }
 }
 
-async fn one(client: &Client, work: Work, drawn: &mut Drawn) -> Outcome<()> {
+async fn one(client: &Client, work: Workload, random: &mut Random) -> Outcome<()> {
     match work {
-        Work::Insert => drop(
+        Workload::Insert => drop(
             client
-                .execute(INSERT, vec![Param::from(drawn.text())])
+                .execute(INSERT, vec![Param::from(random.text())])
                 .await?,
         ),
-        Work::Update => {
-            let values = vec![Param::from(drawn.text()), Param::from(drawn.id())];
+        Workload::Update => {
+            let values = vec![Param::from(random.text()), Param::from(random.id())];
             client.execute(UPDATE, values).await?;
         }
-        Work::Transaction => {
-            let row = |_| (INSERT, vec![Param::from(drawn.text())]);
+        Workload::Transaction => {
+            let row = |_| (INSERT, vec![Param::from(random.text())]);
             let rows: Vec<_> = (0..BATCH).map(row).collect();
             for changed in client.txn(rows).await? {
                 changed?;
             }
         }
-        Work::Select => {
+        Workload::Select => {
             let rows = client
-                .query_raw(SELECT, vec![Param::from(drawn.id())])
+                .query_raw(SELECT, vec![Param::from(random.id())])
                 .await?;
             if rows.len() != 1 {
                 return Err("a row is missing".into());
             }
         }
-        Work::Prepare | Work::Leads => return Err("it has no rate".into()),
+        Workload::Prepare | Workload::Leads => return Err("this command is not a workload".into()),
     }
     Ok(())
 }

@@ -1,12 +1,12 @@
-//! What each is asked to do. `xtask/peers/dqlite/main.go` does the same.
+//! The workloads. `xtask/peers/dqlite/main.go` implements the same workloads.
 
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Rows of the table that is updated and read.
+/// Number of rows in the table that is updated and read.
 pub const ROWS: i64 = 100_000;
 
-/// Rows of one transaction.
+/// Number of rows per transaction.
 pub const BATCH: usize = 100;
 
 pub const TABLES: [&str; 2] = [
@@ -20,64 +20,68 @@ pub const UPDATE: &str = "UPDATE u SET b = ? WHERE id = ?";
 pub const SELECT: &str = "SELECT b FROM u WHERE id = ?";
 
 #[derive(Clone, Copy)]
-pub enum Work {
-    /// Makes and fills the tables.
+pub enum Workload {
+    /// Creates and fills the tables.
     Prepare,
-    /// Tells by one operation that this node leads.
+    /// Reports one operation if this node is the leader, and none otherwise.
     Leads,
     Insert,
     Update,
-    /// A hundred rows.
+    /// Inserts a hundred rows in one transaction.
     Transaction,
     Select,
 }
 
-/// One slice of load.
+/// The parameters of one slice of load.
 #[derive(Clone, Copy)]
-pub struct Asked {
-    pub work: Work,
+pub struct LoadSpec {
+    pub work: Workload,
     pub clients: u64,
-    pub lasts: Duration,
+    pub duration: Duration,
 }
 
-impl FromStr for Asked {
+impl FromStr for LoadSpec {
     type Err = String;
 
     fn from_str(line: &str) -> Result<Self, String> {
-        let unknown = || format!("not a work, its clients and milliseconds: {line}");
+        let unknown = || {
+            format!(
+                "invalid command {line}: expected a workload, a number of clients and milliseconds"
+            )
+        };
         let words: Vec<&str> = line.split(' ').collect();
         let [work, clients, milliseconds] = words[..] else {
             return Err(unknown());
         };
         let work = match work {
-            "prepare" => Work::Prepare,
-            "leads" => Work::Leads,
-            "insert" => Work::Insert,
-            "update" => Work::Update,
-            "transaction" => Work::Transaction,
-            "select" => Work::Select,
+            "prepare" => Workload::Prepare,
+            "leads" => Workload::Leads,
+            "insert" => Workload::Insert,
+            "update" => Workload::Update,
+            "transaction" => Workload::Transaction,
+            "select" => Workload::Select,
             _ => return Err(unknown()),
         };
         Ok(Self {
             work,
             clients: clients.parse().map_err(|_| unknown())?,
-            lasts: Duration::from_millis(milliseconds.parse().map_err(|_| unknown())?),
+            duration: Duration::from_millis(milliseconds.parse().map_err(|_| unknown())?),
         })
     }
 }
 
-/// What a slice gave.
+/// The result of a slice.
 #[derive(Clone, Copy, Default)]
-pub struct Done {
+pub struct SliceResult {
     pub operations: u64,
-    pub refused: u64,
+    pub rejected: u64,
     pub seconds: f64,
 }
 
-/// Numbers that look random, another series for each seed (SplitMix64).
-pub struct Drawn(pub u64);
+/// A seeded pseudorandom number generator (SplitMix64).
+pub struct Random(pub u64);
 
-impl Drawn {
+impl Random {
     pub fn number(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -85,12 +89,12 @@ impl Drawn {
         mixed ^ (mixed >> 31)
     }
 
-    /// One of the rows that are updated and read.
+    /// Returns a random ID from the table that is updated and read.
     pub fn id(&mut self) -> i64 {
         1 + (self.number() >> 1) as i64 % ROWS
     }
 
-    /// A hundred bytes, about half of them random.
+    /// Returns a 100-byte text of which about half is random.
     pub fn text(&mut self) -> String {
         let (first, second, third) = (self.number(), self.number(), self.number());
         format!("{first:016x}{second:016x}{third:016x}{:052}", 0)
