@@ -1,9 +1,9 @@
 //! Runs `sqlrep cluster` as a user would, for end-to-end tests of the binary.
 
 use crate::cargo::cargo;
-use std::io::{BufRead, BufReader};
+use sqlrep_launcher::{Process, Signal};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 
 /// The result of a task. The error is a message for the user.
 pub(crate) type Outcome<T> = Result<T, String>;
@@ -61,9 +61,27 @@ pub(crate) fn ended(command: &str, outcome: Outcome<()>) -> ExitCode {
     }
 }
 
-/// A running `sqlrep cluster` whose nodes are ready.
+/// Waits for a process to exit, and fails unless it succeeds. `what` names it in the error.
+pub(crate) fn wait_for_success(what: &str, process: &mut Process) -> Outcome<()> {
+    match process.wait() {
+        Ok(status) if status.success() => Ok(()),
+        Ok(status) => Err(format!("{what} failed ({status})")),
+        Err(error) => Err(format!("failed to wait for {what}: {error}")),
+    }
+}
+
+/// Reads the next line that a process prints. `what` names the process in the error.
+pub(crate) fn read_line(what: &str, process: &mut Process) -> Outcome<String> {
+    match process.read_line() {
+        Ok(Some(line)) => Ok(line),
+        Ok(None) => Err(format!("{what} exited unexpectedly; see its output above")),
+        Err(error) => Err(format!("failed to read from {what}: {error}")),
+    }
+}
+
+/// A running `sqlrep cluster` whose nodes are ready. It is killed on drop, which stops its nodes.
 pub(crate) struct Cluster {
-    child: Child,
+    process: Process,
     /// The HTTP addresses of the nodes.
     pub(crate) addresses: Vec<String>,
 }
@@ -71,45 +89,30 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts the cluster with the binary of `program`, and with its data in `directory`.
     pub(crate) fn start(program: &mut Command, folder: &Path) -> Outcome<Self> {
-        let mut child = program
+        program
             .args(["cluster", "--nodes=3"])
             .env("TMPDIR", folder)
             .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .spawn()
+            .stdout(Stdio::piped());
+        let mut process = Process::spawn(program)
             .map_err(|error| format!("failed to start sqlrep cluster: {error}"))?;
-        let printed = child.stdout.take().expect("it is piped");
-        let mut cluster = Self {
-            child,
-            addresses: Vec::new(),
-        };
+        let mut addresses = Vec::new();
         // The command prints its banner when all nodes are ready, or exits within a minute.
-        for line in BufReader::new(printed).lines().map_while(Result::ok) {
-            cluster.addresses.extend(address(&line));
+        loop {
+            let line = read_line("sqlrep cluster", &mut process)?;
+            addresses.extend(address(&line));
             if line.contains("Ctrl-C") {
-                return Ok(cluster);
+                return Ok(Self { process, addresses });
             }
         }
-        Err("sqlrep cluster exited before it was ready; see its output above".to_owned())
     }
 
     /// Sends SIGINT, as Ctrl-C does, and waits for the cluster to exit.
     pub(crate) fn stop(mut self) -> Outcome<()> {
-        let pid = self.child.id().to_string();
-        done("kill -INT", Command::new("kill").args(["-INT", &pid]))?;
-        match self.child.wait() {
-            Ok(status) if status.success() => Ok(()),
-            Ok(status) => Err(format!("sqlrep cluster: {status}")),
-            Err(error) => Err(format!("sqlrep cluster: {error}")),
-        }
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        // It has ended by itself if all went well; its nodes go with it either way.
-        self.child.kill().ok();
-        self.child.wait().ok();
+        self.process
+            .signal(Signal::INT)
+            .map_err(|error| format!("failed to interrupt sqlrep cluster: {error}"))?;
+        wait_for_success("sqlrep cluster", &mut self.process)
     }
 }
 

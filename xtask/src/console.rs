@@ -16,14 +16,16 @@ pub(crate) fn run(tree: &Tree, picture: Option<&str>) -> ExitCode {
 }
 
 fn story(root: &Path, picture: Option<&str>) -> Outcome<()> {
-    let folder = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
+    let folder = tempfile::tempdir()
+        .map_err(|error| format!("failed to create a temporary directory: {error}"))?;
     let mut npm = Command::new("npm");
     npm.args(["install", "--silent", "--no-audit", "--no-fund", "--prefix"]);
     done("npm install", npm.arg(folder.path()).args(PACKAGES))?;
     let modules = folder.path().join("node_modules");
     typed(root, &modules)?;
-    let chromium = found("chromium")
-        .ok_or("chromium was not found on the PATH (Debian: apt-get install chromium)".to_owned())?;
+    let chromium = found("chromium").ok_or(
+        "chromium was not found on the PATH (Debian: apt-get install chromium)".to_owned(),
+    )?;
     let cluster = Cluster::start(&mut Command::new(build(root)?), folder.path())?;
     let mut node = Command::new("node");
     node.arg(root.join("tests/console/story.mjs"))

@@ -25,7 +25,10 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
     for file in tree.files.iter().filter(|file| file.path.ends_with(".md")) {
         for path in paths(&file.text) {
             if !tree.root.join(path).exists() {
-                problems.push(format!("{} refers to {path}, which does not exist", file.path));
+                problems.push(format!(
+                    "{} refers to {path}, which does not exist",
+                    file.path
+                ));
             }
         }
     }

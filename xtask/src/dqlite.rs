@@ -123,7 +123,8 @@ const DIFFERENT: [(&str, &str); 11] = [
 
 const ALIKE: &str = "the test fails on dqlite 1.11.1 too";
 const NO_FIXTURE: &str = "the test needs an unpublished library";
-const ONE_DATABASE: &str = "the test creates the same table in several databases, but a cluster has only one database";
+const ONE_DATABASE: &str =
+    "the test creates the same table in several databases, but a cluster has only one database";
 
 /// A script that prints the leader's address. Most tests connect to the leader, and some transfer
 /// leadership, so the leader is looked up before each suite.
@@ -142,7 +143,8 @@ pub(crate) fn run(tree: &Tree) -> ExitCode {
 
 fn suites(root: &Path) -> Outcome<()> {
     let program = build(root)?;
-    let folder = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
+    let folder = tempfile::tempdir()
+        .map_err(|error| format!("failed to create a temporary directory: {error}"))?;
     let folder = folder.path();
     let story = ("go-dqlite", "go_dqlite_story.go");
     let go = Building::start(

@@ -13,11 +13,11 @@
 use crate::clients::access::{Access, PASSWORD, USER};
 use crate::clients::nodes::Nodes;
 use crate::clients::packages::{Building, Client, Story, javascript, python};
-use crate::cluster::{Outcome, build, done, ended, target};
+use crate::cluster::{Outcome, build, done, ended, read_line, target};
 use crate::tree::Tree;
-use std::io::{BufRead, BufReader};
+use sqlrep_launcher::Process;
 use std::path::Path;
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 
 const PYTHON: [&str; 4] = [
     "libsql-client==0.3.1",
@@ -107,7 +107,8 @@ fn install(stories: &Path, folder: &Path, target: &Path) -> Outcome<Vec<Client>>
 
 fn stories(root: &Path) -> Outcome<()> {
     let program = build(root)?;
-    let folder = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
+    let folder = tempfile::tempdir()
+        .map_err(|error| format!("failed to create a temporary directory: {error}"))?;
     let stories = root.join("tests/drivers");
     let drivers = install(&stories, folder.path(), &target(root)?)?;
     let access = Access::new(folder.path())?;
@@ -146,34 +147,20 @@ fn stories(root: &Path) -> Outcome<()> {
 
 /// A round-robin load balancer over the nodes. It is killed on drop.
 struct Balancer {
-    running: Child,
+    _process: Process,
     address: String,
 }
 
 impl Balancer {
     fn start(stories: &Path, nodes: &[String]) -> Outcome<Self> {
-        let failed = |error: std::io::Error| format!("failed to start round_robin.cjs: {error}");
         let mut node = Command::new("node");
         node.arg(stories.join("round_robin.cjs")).args(nodes);
-        let started = node.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
-        let mut balancer = Self {
-            running: started.map_err(failed)?,
-            address: String::new(),
-        };
-        let printed = balancer.running.stdout.take().expect("it is piped");
-        let mut line = String::new();
-        BufReader::new(printed)
-            .read_line(&mut line)
-            .map_err(failed)?;
-        balancer.address = line.trim().to_owned();
-        Ok(balancer)
-    }
-}
-
-impl Drop for Balancer {
-    fn drop(&mut self) {
-        // It runs for ever.
-        self.running.kill().ok();
-        self.running.wait().ok();
+        let mut process = Process::spawn(node.stdin(Stdio::null()).stdout(Stdio::piped()))
+            .map_err(|error| format!("failed to start round_robin.cjs: {error}"))?;
+        let address = read_line("round_robin.cjs", &mut process)?;
+        Ok(Self {
+            _process: process,
+            address: address.trim().to_owned(),
+        })
     }
 }

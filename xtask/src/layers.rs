@@ -95,7 +95,9 @@ fn check_manifest(name: &str, level_of_crate: u32, manifest: &str, problems: &mu
     for used in used(&parsed) {
         let ours = used.strip_prefix("sqlrep-");
         if ours.is_some_and(|ours| level(ours).is_none_or(|other| other >= level_of_crate)) {
-            problems.push(format!("{name} depends on {used}, which is not on a lower level"));
+            problems.push(format!(
+                "{name} depends on {used}, which is not on a lower level"
+            ));
         }
         let outside = used.trim_end_matches("-rt-tokio").trim_end_matches("-rt");
         for (package, users) in ONLY {

@@ -29,7 +29,12 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
     }
     let wrong = packages.iter().filter_map(|package| {
         let licence = package["license"].as_str().unwrap_or("none");
-        (!permitted(licence, &allowed)).then(|| format!("{} has the license {licence}, which deny.toml does not allow", package["name"]))
+        (!permitted(licence, &allowed)).then(|| {
+            format!(
+                "{} has the license {licence}, which deny.toml does not allow",
+                package["name"]
+            )
+        })
     });
     problems.extend(wrong);
     problems
@@ -91,7 +96,8 @@ fn metadata(tree: &Tree) -> Result<serde_json::Value, String> {
         .args(["metadata", "--format-version", "1", "--locked"])
         .output()
         .map_err(|error| format!("failed to run cargo metadata: {error}"))?;
-    serde_json::from_slice(&output.stdout).map_err(|error| format!("invalid output of cargo metadata: {error}"))
+    serde_json::from_slice(&output.stdout)
+        .map_err(|error| format!("invalid output of cargo metadata: {error}"))
 }
 
 /// Evaluates an SPDX expression with AND, OR and parentheses. The legacy `/` means OR.

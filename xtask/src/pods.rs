@@ -13,9 +13,10 @@
 use crate::cargo::cargo;
 use crate::cluster::{Outcome, done, ended, target};
 use crate::tree::Tree;
+use sqlrep_launcher::Process;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 const TARGET: &str = "x86_64-unknown-linux-musl";
@@ -141,7 +142,7 @@ struct Pods {
     folder: PathBuf,
     program: PathBuf,
     arguments: Vec<String>,
-    running: Vec<Child>,
+    running: Vec<Process>,
 }
 
 impl Pods {
@@ -168,7 +169,7 @@ impl Pods {
     }
 
     /// Starts a pod. Its root directory contains only the binary, `/etc/hosts` and the volume.
-    fn pod(&self, pod: usize, hosts: &str) -> std::io::Result<Child> {
+    fn pod(&self, pod: usize, hosts: &str) -> std::io::Result<Process> {
         let (root, volume) = (self.folder.join(format!("root-{pod}")), self.volume(pod));
         fs::create_dir_all(root.join("etc"))?;
         fs::create_dir_all(&volume)?;
@@ -182,21 +183,22 @@ impl Pods {
         let name = format!("sqlrep-{pod}");
         let words = self.arguments.iter();
         let log = fs::File::create(self.folder.join(format!("log-{pod}")))?;
-        Command::new("ip")
+        let mut command = Command::new("ip");
+        command
             .args(["netns", "exec", &format!("sqlrep-pod-{pod}"), "chroot"])
             .arg(&root)
             .arg("/sqlrep")
             .args(words.map(|word| word.replace("$(POD_NAME)", &name)))
             .env("POD_NAME", &name)
             .stdin(Stdio::null())
-            .stderr(log)
-            .spawn()
+            .stderr(log);
+        Process::spawn(&mut command)
     }
 
     /// Kills all pods with SIGKILL. Their volumes are kept.
     fn delete(&mut self) {
         for pod in &mut self.running {
-            if let Err(error) = pod.kill().and_then(|()| pod.wait()) {
+            if let Err(error) = pod.kill() {
                 println!("  failed to kill a pod: {error}");
             }
         }

@@ -32,7 +32,8 @@ pub(crate) fn run(tree: &Tree, measure: bool) -> ExitCode {
 }
 
 fn story(root: &Path, measure: bool) -> Outcome<()> {
-    let folder = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
+    let folder = tempfile::tempdir()
+        .map_err(|error| format!("failed to create a temporary directory: {error}"))?;
     let (stories, aside) = (root.join("tests/replicas"), folder.path().join("python"));
     let servers = if measure {
         Vec::new()
@@ -48,8 +49,10 @@ fn story(root: &Path, measure: bool) -> Outcome<()> {
     ]);
     let program = build(root)?;
     done("pip install", pip.arg(&aside).args(PACKAGES)).map_err(|problem| {
-        format!("{problem}; python3 with pip (Debian: apt-get install python3-pip) and access to \
-             PyPI are required")
+        format!(
+            "{problem}; python3 with pip (Debian: apt-get install python3-pip) and access to \
+             PyPI are required"
+        )
     })?;
     let script = if measure { "measure.py" } else { "story.py" };
     let mut python = Command::new("python3");

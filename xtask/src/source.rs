@@ -83,7 +83,10 @@ fn check_head(file: &SourceFile, problems: &mut Vec<String>) {
         .lines()
         .find(|line| !line.trim().is_empty() && !line.starts_with("#!["));
     if !first.is_some_and(|line| line.starts_with("//!")) {
-        problems.push(format!("{} does not start with a module comment (`//!`)", file.path));
+        problems.push(format!(
+            "{} does not start with a module comment (`//!`)",
+            file.path
+        ));
     }
 }
 

@@ -29,7 +29,10 @@ impl Tree {
         let mut files = Vec::new();
         read_folder(root, root, &mut files);
         files.sort_by(|a, b| a.path.cmp(&b.path));
-        assert!(!files.is_empty(), "no source files were found in the project");
+        assert!(
+            !files.is_empty(),
+            "no source files were found in the project"
+        );
         Self {
             root: root.to_path_buf(),
             files,
@@ -83,7 +86,9 @@ fn read_folder(root: &Path, folder: &Path, files: &mut Vec<SourceFile>) {
             .any(|end| name.ends_with(end))
         {
             let text = fs::read_to_string(&path).expect("failed to read a source file as UTF-8");
-            let relative = path.strip_prefix(root).expect("the path is inside the project root");
+            let relative = path
+                .strip_prefix(root)
+                .expect("the path is inside the project root");
             let path = relative.to_string_lossy().replace('\\', "/");
             files.push(SourceFile { path, text });
         }

@@ -38,7 +38,8 @@ fn build(root: &Path) -> Outcome<PathBuf> {
     let counting = tools.compile(root, &folder, "profile-generate", &[RELOCATED, NO_VALUES])?;
     // The profile gets a new path each time, so cargo rebuilds everything that used an older
     // profile.
-    let scratch = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
+    let scratch = tempfile::tempdir()
+        .map_err(|error| format!("failed to create a temporary directory: {error}"))?;
     let (counts, merged) = (scratch.path().join("counts"), scratch.path().join("merged"));
     train(&counting, &counts, scratch.path())?;
     let mut merge = Command::new(tools.profdata());
@@ -164,7 +165,10 @@ mod tests {
     fn error_for_a_missing_tool_names_its_package() {
         let tools = Tools::read("host: any\nLLVM version: 9999.0\n").unwrap();
         let problem = tools.check().unwrap_err();
-        assert!(problem.starts_with("failed to run clang-9999: "), "{problem}");
+        assert!(
+            problem.starts_with("failed to run clang-9999: "),
+            "{problem}"
+        );
         assert!(
             problem.contains("install clang-9999 llvm-9999"),
             "{problem}"

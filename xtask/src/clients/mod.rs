@@ -30,7 +30,8 @@ pub(crate) fn run(tree: &Tree) -> ExitCode {
 
 fn stories(root: &Path) -> Outcome<()> {
     let program = build(root)?;
-    let folder = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
+    let folder = tempfile::tempdir()
+        .map_err(|error| format!("failed to create a temporary directory: {error}"))?;
     let stories = root.join("tests/clients");
     let clients = packages::install(&stories, folder.path(), &target(root)?)?;
     let access = Access::new(folder.path())?;

@@ -1,17 +1,16 @@
 //! A local three-node cluster for client tests. The nodes are killed when [`Nodes`] is dropped.
 
 use super::access::{Access, PASSWORD, USER};
-use crate::cluster::Outcome;
+use crate::cluster::{Outcome, read_line, wait_for_success};
 use serde_json::Value;
-use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
+use sqlrep_launcher::{NodeCommand, Process};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 const NODES: usize = 3;
 
 pub(crate) struct Nodes {
-    running: Vec<Child>,
+    running: Vec<Process>,
     /// The HTTP addresses of the nodes.
     pub(crate) addresses: Vec<String>,
 }
@@ -42,44 +41,28 @@ impl Nodes {
         folder: &Path,
         flags: &dyn Fn(usize) -> Vec<String>,
     ) -> Outcome<Self> {
-        let addresses = free(2 * NODES).map_err(|error| format!("free ports: {error}"))?;
-        let (http, raft) = addresses.split_at(NODES);
-        let mut nodes = Self {
-            running: Vec::new(),
-            addresses: http.to_vec(),
-        };
-        for (at, (http, own)) in http.iter().zip(raft).enumerate() {
-            let mut node = Command::new(program);
-            node.args(["node", "--ready-fd=1", "--stop-with-stdin"])
-                .args(["--log-level=error", "--bootstrap-expect-timeout=60s"])
-                // On a busy machine, too, the leader is still the leader when its story runs.
-                .arg("--profile=wide")
-                .arg(format!("--mode={mode}"))
-                .arg(format!(
-                    "--data-dir={}",
-                    folder.join(format!("{mode}-{at}")).display()
-                ))
-                .arg(format!("--http-addr={http}"))
-                .arg(format!("--raft-addr={own}"))
-                .arg(format!("--join={}", raft.join(",")))
-                .arg(format!("--bootstrap-expect={NODES}"))
-                .args(flags(at))
-                .stdin(Stdio::piped())
-                .stdout(Stdio::piped());
-            let node = node.spawn();
-            nodes
-                .running
-                .push(node.map_err(|error| format!("sqlrep node: {error}"))?);
+        let (addresses, raft) = (free_addresses(NODES)?, free_addresses(NODES)?);
+        let mut running = Vec::new();
+        for index in 0..NODES {
+            let data_dir = folder.join(format!("{mode}-{index}"));
+            let mut command = NodeCommand::new(&data_dir, &addresses[index], &raft[index])
+                .mode(mode)
+                .bootstrap(&raft)
+                .option("bootstrap-expect-timeout", "60s")
+                .option("log-level", "error")
+                // Long election timeouts keep the leader stable during a test on a busy machine.
+                .option("profile", "wide")
+                .report_ready()
+                .stop_with_stdin()
+                .args(flags(index))
+                .build(program);
+            let node = Process::spawn(&mut command);
+            running.push(node.map_err(|error| format!("failed to start sqlrep node: {error}"))?);
         }
-        for node in &mut nodes.running {
-            let printed = node.stdout.take().expect("it is piped");
-            let mut line = String::new();
-            let read = BufReader::new(printed).read_line(&mut line);
-            if read.map_err(|error| format!("sqlrep node: {error}"))? == 0 {
-                return Err("sqlrep node ended; it has said why".to_owned());
-            }
+        for node in &mut running {
+            read_line("sqlrep node", node)?;
         }
-        Ok(nodes)
+        Ok(Self { running, addresses })
     }
 
     /// Looks up the current leader and a follower.
@@ -90,10 +73,9 @@ impl Nodes {
             .args(["--user", &format!("{USER}:{PASSWORD}"), "--cacert"])
             .arg(&access.authority)
             .arg(format!("https://{}/nodes?ver=2", self.addresses[0]));
-        let answer = curl
-            .stderr(Stdio::inherit())
-            .output()
-            .map_err(|error| format!("failed to run curl: {error} (Debian: apt-get install curl)"))?;
+        let answer = curl.stderr(Stdio::inherit()).output().map_err(|error| {
+            format!("failed to run curl: {error} (Debian: apt-get install curl)")
+        })?;
         places(&answer.stdout).ok_or_else(|| {
             let answer = String::from_utf8_lossy(&answer.stdout);
             format!("/nodes did not list a leader and a follower: {answer}")
@@ -102,42 +84,21 @@ impl Nodes {
 
     /// Returns the process IDs of the nodes.
     pub(crate) fn ids(&self) -> impl Iterator<Item = u32> {
-        self.running.iter().map(Child::id)
+        self.running.iter().map(Process::id)
     }
 
     /// Shuts the nodes down gracefully.
     pub(crate) fn stop(mut self) -> Outcome<()> {
-        for node in &mut self.running {
-            drop(node.stdin.take());
-        }
-        for node in &mut self.running {
-            match node.wait() {
-                Ok(status) if status.success() => {}
-                Ok(status) => return Err(format!("sqlrep node: {status}")),
-                Err(error) => return Err(format!("sqlrep node: {error}")),
-            }
-        }
-        Ok(())
+        self.running.iter_mut().for_each(Process::close_stdin);
+        let mut nodes = self.running.iter_mut();
+        nodes.try_for_each(|node| wait_for_success("sqlrep node", node))
     }
 }
 
-impl Drop for Nodes {
-    fn drop(&mut self) {
-        // They have ended by themselves if all went well.
-        for node in &mut self.running {
-            node.kill().ok();
-            node.wait().ok();
-        }
-    }
-}
-
-/// Addresses at which nobody listens.
-pub(crate) fn free(count: usize) -> std::io::Result<Vec<String>> {
-    let listeners: Vec<TcpListener> = (0..count)
-        .map(|_| TcpListener::bind("127.0.0.1:0"))
-        .collect::<Result<_, _>>()?;
-    let address = |listener: &TcpListener| Ok(listener.local_addr()?.to_string());
-    listeners.iter().map(address).collect()
+/// Allocates `count` loopback addresses on which nothing listens.
+pub(crate) fn free_addresses(count: usize) -> Outcome<Vec<String>> {
+    sqlrep_launcher::free_addresses(count)
+        .map_err(|error| format!("failed to allocate ports: {error}"))
 }
 
 fn places(answer: &[u8]) -> Option<Places> {

@@ -139,8 +139,10 @@ pub(crate) fn javascript(
     npm.args(["install", "--silent", "--no-audit", "--no-fund"]);
     npm.args(["--ignore-scripts", "--prefix"]);
     done("npm install", npm.arg(&aside).args(wanted)).map_err(|problem| {
-        format!("{problem}; npm with Node.js (Debian: apt-get install npm) and access to the npm \
-             registry are required")
+        format!(
+            "{problem}; npm with Node.js (Debian: apt-get install npm) and access to the npm \
+             registry are required"
+        )
     })?;
     let client = |(name, script): &Story| Client {
         name,
@@ -229,9 +231,9 @@ impl Building {
             .env("GOMODCACHE", folder.join("modules"))
             .env("GOCACHE", target.join("go"))
             .stdin(Stdio::null());
-        let running = go
-            .spawn()
-            .map_err(|error| format!("failed to run go: {error} (Debian: apt-get install golang)"))?;
+        let running = go.spawn().map_err(|error| {
+            format!("failed to run go: {error} (Debian: apt-get install golang)")
+        })?;
         Ok(Self {
             name,
             command: "go build",

@@ -75,7 +75,8 @@ pub(crate) fn run(tree: &Tree, words: &[&str]) -> ExitCode {
 }
 
 fn measure(tree: &Tree, asked: &Asked) -> Outcome<()> {
-    let folder = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
+    let folder = tempfile::tempdir()
+        .map_err(|error| format!("failed to create a temporary directory: {error}"))?;
     let programs = subjects::Programs::build(tree, asked.program.as_deref(), folder.path())?;
     let mut raw = programs.raw(folder.path())?;
     let mut subjects = programs.start(folder.path())?;

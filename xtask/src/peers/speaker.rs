@@ -1,14 +1,14 @@
 //! A helper process from `xtask/peers`. It prints `ready`, responds to each command line with one
 //! line, and exits when its standard input closes.
 
-use crate::cluster::Outcome;
-use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use crate::cluster::{Outcome, read_line, wait_for_success};
+use sqlrep_launcher::Process;
+use std::io::Write;
+use std::process::{Command, Stdio};
 
 pub(super) struct Speaker {
     what: String,
-    process: Child,
-    told: BufReader<ChildStdout>,
+    process: Process,
 }
 
 /// The result of one slice of load.
@@ -38,40 +38,33 @@ impl Slice {
 impl Speaker {
     /// Starts the process without waiting for it to become ready.
     pub(super) fn start(what: &str, program: &mut Command) -> Outcome<Self> {
-        let mut process = program
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .map_err(|error| format!("failed to start {what}: {error}"))?;
-        let told = BufReader::new(process.stdout.take().expect("it is piped"));
+        let process = Process::spawn(program.stdin(Stdio::piped()).stdout(Stdio::piped()));
         Ok(Self {
             what: what.to_owned(),
-            process,
-            told,
+            process: process.map_err(|error| format!("failed to start {what}: {error}"))?,
         })
     }
 
     pub(super) fn ready(mut self) -> Outcome<Self> {
         match self.line()?.trim() {
             "ready" => Ok(self),
-            other => Err(format!("expected {} to print `ready`, got: {other}", self.what)),
+            other => Err(format!(
+                "expected {} to print `ready`, got: {other}",
+                self.what
+            )),
         }
     }
 
     fn line(&mut self) -> Outcome<String> {
-        let mut line = String::new();
-        match self.told.read_line(&mut line) {
-            Ok(0) => Err(format!("{} exited unexpectedly; see its output above", self.what)),
-            Ok(_) => Ok(line),
-            Err(error) => Err(format!("failed to read from {}: {error}", self.what)),
-        }
+        read_line(&self.what, &mut self.process)
     }
 
     /// Runs one slice. The command consists of a workload, a number of clients and a duration in
     /// milliseconds.
     pub(super) fn ask(&mut self, words: &str) -> Outcome<Slice> {
-        let input = self.process.stdin.as_mut().expect("standard input is a pipe");
-        writeln!(input, "{words}").map_err(|error| format!("failed to write to {}: {error}", self.what))?;
+        let input = self.process.stdin().expect("standard input is a pipe");
+        writeln!(input, "{words}")
+            .map_err(|error| format!("failed to write to {}: {error}", self.what))?;
         let line = self.line()?;
         Slice::read(&line).ok_or_else(|| format!("invalid response from {}: {line}", self.what))
     }
@@ -84,26 +77,14 @@ impl Speaker {
     /// are stopped concurrently.
     pub(super) fn stop_all(mut all: Vec<Self>) -> Outcome<()> {
         for speaker in &mut all {
-            drop(speaker.process.stdin.take());
+            speaker.process.close_stdin();
         }
         all.into_iter().try_for_each(Self::stop)
     }
 
     pub(super) fn stop(mut self) -> Outcome<()> {
-        drop(self.process.stdin.take());
-        match self.process.wait() {
-            Ok(status) if status.success() => Ok(()),
-            Ok(status) => Err(format!("{} failed ({status})", self.what)),
-            Err(error) => Err(format!("failed to wait for {}: {error}", self.what)),
-        }
-    }
-}
-
-impl Drop for Speaker {
-    fn drop(&mut self) {
-        // It has ended by itself if all went well.
-        self.process.kill().ok();
-        self.process.wait().ok();
+        self.process.close_stdin();
+        wait_for_success(&self.what, &mut self.process)
     }
 }
 

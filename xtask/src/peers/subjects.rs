@@ -2,7 +2,7 @@
 
 use super::speaker::{Slice, Speaker};
 use crate::cargo::cargo;
-use crate::clients::nodes::{Nodes, free};
+use crate::clients::nodes::{Nodes, free_addresses};
 use crate::cluster::{Outcome, done, target};
 use crate::tree::Tree;
 use std::fs;
@@ -97,7 +97,7 @@ impl Programs {
 
     /// Starts one cluster that receives load both over HTTP and over dqlite's protocol.
     fn sqlrep(&self, mode: &str, folder: &Path) -> Outcome<[Subject; 2]> {
-        let addresses = free(NODES).map_err(|error| format!("free ports: {error}"))?;
+        let addresses = free_addresses(NODES)?;
         let flags = |at: usize| vec![format!("--dqlite-addr={}", addresses[at])];
         let nodes = Rc::new(Nodes::start_with(&self.sqlrep, mode, folder, &flags)?);
         let subject = |name: String, protocol, addresses: &[String]| {
@@ -120,7 +120,7 @@ impl Programs {
 
     fn dqlite(&self, folder: &Path) -> Outcome<Subject> {
         let name = format!("dqlite {}", self.versions[0]);
-        let addresses = free(NODES).map_err(|error| format!("free ports: {error}"))?;
+        let addresses = free_addresses(NODES)?;
         let mut nodes = Vec::new();
         for (at, address) in addresses.iter().enumerate() {
             let own = made(folder, &format!("dqlite-{at}"))?;
@@ -141,7 +141,7 @@ impl Programs {
 
     fn hiqlite(&self, folder: &Path) -> Outcome<Subject> {
         let name = format!("hiqlite {}", self.versions[1]);
-        let addresses = free(2 * NODES).map_err(|error| format!("free ports: {error}"))?;
+        let addresses = free_addresses(2 * NODES)?;
         let mut starting = Vec::new();
         for id in 1..=NODES {
             let own = made(folder, &format!("hiqlite-{id}"))?;
@@ -248,7 +248,9 @@ fn installed(package: &str) -> Outcome<String> {
     let mut asked = Command::new("dpkg-query");
     let asked = asked.args(["--show", "--showformat=${Version}", package]);
     let told = asked.stderr(Stdio::null()).output();
-    let told = told.map_err(|error| format!("failed to run dpkg-query: {error}; dqlite is installed from Debian's packages"))?;
+    let told = told.map_err(|error| {
+        format!("failed to run dpkg-query: {error}; dqlite is installed from Debian's packages")
+    })?;
     let version = String::from_utf8_lossy(&told.stdout);
     let version = version.split('-').next().unwrap_or_default();
     match told.status.success() && !version.is_empty() {

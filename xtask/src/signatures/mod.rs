@@ -278,8 +278,9 @@ impl Look<'_> {
     }
 
     fn tell(&mut self, place: &str, named: impl std::fmt::Display) {
-        self.found
-            .insert(format!("{place} exposes {named}, which belongs to a private dependency"));
+        self.found.insert(format!(
+            "{place} exposes {named}, which belongs to a private dependency"
+        ));
     }
 }
 
