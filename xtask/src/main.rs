@@ -37,6 +37,7 @@ mod tree;
 mod tuned;
 mod upgrade;
 mod valgrind;
+mod width;
 
 use std::process::ExitCode;
 use tree::Tree;
@@ -121,11 +122,12 @@ fn run(words: &[&str]) -> ExitCode {
 /// Runs every check and prints what each found.
 fn tidy() -> ExitCode {
     let tree = Tree::read();
-    let checks: [(&str, Vec<String>); 9] = [
+    let checks: [(&str, Vec<String>); 10] = [
         ("layers", layers::check(&tree)),
         ("folders", folders::check(&tree)),
         ("signatures", signatures::check(&tree)),
         ("source", source::check(&tree)),
+        ("width", width::check(&tree)),
         ("rules", rules::check(&tree)),
         ("docs", docs::check(&tree)),
         ("settings", settings::check(&tree)),
