@@ -69,7 +69,7 @@ func (cluster *httpCluster) client(number int) (client, error) {
 }
 
 type connection struct {
-	socket net.Conn
+	socket   net.Conn
 	response *bufio.Reader
 }
 
