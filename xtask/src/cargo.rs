@@ -5,6 +5,9 @@
 //! cargo call would rebuild all users of ring, and the next call from a shell would rebuild them
 //! again.
 
+use crate::cluster::Outcome;
+use crate::tree::Tree;
+use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
 
@@ -23,6 +26,30 @@ pub(crate) fn cargo(folder: &Path) -> Command {
         }
     }
     cargo
+}
+
+/// Returns the output of `cargo metadata` for the workspace, without its dependencies.
+pub(crate) fn workspace_metadata(root: &Path) -> Outcome<Value> {
+    let output = cargo(root)
+        .args(["metadata", "--format-version=1", "--no-deps", "--locked"])
+        .output()
+        .map_err(|error| format!("failed to run cargo metadata: {error}"))?;
+    serde_json::from_slice(&output.stdout)
+        .map_err(|error| format!("invalid output of cargo metadata: {error}"))
+}
+
+/// Returns cargo options that compile the project's own crates as quickly as possible, and leave
+/// the profile of third-party packages unchanged, so that their artifacts can be reused.
+///
+/// The unusual number of codegen units gives the project's crates different artifact names than in
+/// any regular build. Cargo identifies a workspace member by its relative path, so a build of a
+/// copy of the project would otherwise overwrite the artifacts of the original.
+pub(crate) fn throwaway_build_options(tree: &Tree) -> Vec<String> {
+    let settings = ["opt-level=0", "debug=false", "codegen-units=255"];
+    let options = |name| {
+        settings.map(|setting| format!("--config=profile.dev.package.sqlrep-{name}.{setting}"))
+    };
+    tree.crates().into_iter().flat_map(options).collect()
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! Runs `sqlrep cluster` as a user would, for end-to-end tests of the binary.
 
-use crate::cargo::cargo;
+use crate::cargo::{cargo, workspace_metadata};
 use sqlrep_launcher::{Process, Signal};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
+use tempfile::TempDir;
 
 /// The result of a task. The error is a message for the user.
 pub(crate) type Outcome<T> = Result<T, String>;
@@ -18,14 +19,14 @@ pub(crate) fn done(what: &str, command: &mut Command) -> Outcome<()> {
     }
 }
 
+/// Creates a temporary directory, which is deleted on drop.
+pub(crate) fn temporary_directory() -> Outcome<TempDir> {
+    tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))
+}
+
 /// Returns cargo's target directory.
 pub(crate) fn target(root: &Path) -> Outcome<PathBuf> {
-    let metadata = cargo(root)
-        .args(["metadata", "--format-version=1", "--no-deps", "--locked"])
-        .output()
-        .map_err(|error| format!("failed to run cargo metadata: {error}"))?;
-    let metadata: serde_json::Value = serde_json::from_slice(&metadata.stdout)
-        .map_err(|error| format!("invalid output of cargo metadata: {error}"))?;
+    let metadata = workspace_metadata(root)?;
     let target = metadata["target_directory"].as_str();
     target
         .map(PathBuf::from)

@@ -4,7 +4,7 @@
 //! Requires npm and `chromium` on the PATH (Debian: `apt-get install npm chromium`). If a file name
 //! is given, a screenshot is saved there.
 
-use crate::cluster::{Cluster, Outcome, build, done, ended};
+use crate::cluster::{Cluster, Outcome, build, done, ended, temporary_directory};
 use crate::tree::Tree;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -16,8 +16,7 @@ pub(crate) fn run(tree: &Tree, picture: Option<&str>) -> ExitCode {
 }
 
 fn story(root: &Path, picture: Option<&str>) -> Outcome<()> {
-    let folder = tempfile::tempdir()
-        .map_err(|error| format!("failed to create a temporary directory: {error}"))?;
+    let folder = temporary_directory()?;
     let mut npm = Command::new("npm");
     npm.args(["install", "--silent", "--no-audit", "--no-fund", "--prefix"]);
     done("npm install", npm.arg(folder.path()).args(PACKAGES))?;

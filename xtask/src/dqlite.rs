@@ -14,7 +14,7 @@
 
 use crate::clients::nodes::Nodes;
 use crate::clients::packages::Building;
-use crate::cluster::{Outcome, build, done, ended, target};
+use crate::cluster::{Outcome, build, done, ended, target, temporary_directory};
 use crate::tree::Tree;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -143,8 +143,7 @@ pub(crate) fn run(tree: &Tree) -> ExitCode {
 
 fn suites(root: &Path) -> Outcome<()> {
     let program = build(root)?;
-    let folder = tempfile::tempdir()
-        .map_err(|error| format!("failed to create a temporary directory: {error}"))?;
+    let folder = temporary_directory()?;
     let folder = folder.path();
     let story = ("go-dqlite", "go_dqlite_story.go");
     let go = Building::start(

@@ -13,7 +13,7 @@
 use crate::clients::access::{Access, PASSWORD, USER};
 use crate::clients::nodes::Nodes;
 use crate::clients::packages::{Building, Client, Story, javascript, python};
-use crate::cluster::{Outcome, build, done, ended, read_line, target};
+use crate::cluster::{Outcome, build, done, ended, read_line, target, temporary_directory};
 use crate::tree::Tree;
 use sqlrep_launcher::Process;
 use std::path::Path;
@@ -107,8 +107,7 @@ fn install(stories: &Path, folder: &Path, target: &Path) -> Outcome<Vec<Client>>
 
 fn stories(root: &Path) -> Outcome<()> {
     let program = build(root)?;
-    let folder = tempfile::tempdir()
-        .map_err(|error| format!("failed to create a temporary directory: {error}"))?;
+    let folder = temporary_directory()?;
     let stories = root.join("tests/drivers");
     let drivers = install(&stories, folder.path(), &target(root)?)?;
     let access = Access::new(folder.path())?;

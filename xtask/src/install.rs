@@ -1,25 +1,32 @@
-//! `cargo xtask install`: the crates and the program as users get them, outside of this folder.
+//! `cargo xtask install`: packages the crates and installs the binary as a user would.
 //!
 //! ```text
-//!   cargo package ─► unpack into an empty folder ─► a program that depends on sqlrep-node ─► run it
-//!   cargo install --git ─► an empty root ─► sqlrep cluster ─► a write, a read ─► Ctrl-C
+//!   cargo package ─► unpack elsewhere ─► build and run a program that depends on sqlrep-node
+//!   cargo install --path crates/cli ─► sqlrep cluster ─► a write and a read ─► Ctrl-C
 //! ```
 //!
-//! Nothing of this checkout's `.cargo` reaches these builds. What cargo compiles for them lies in this project's target folder, where what
-//! the tests have built already is used again: cargo tells apart by itself what was built otherwise. Installed is the last commit.
+//! `cargo xtask install --git` tests only the binary, and installs the last commit from the
+//! repository's `file://` URL instead.
+//!
+//! All builds use the dev profile and the project's target directory. Cargo reuses a third-party
+//! package from `cargo test` unless dev-dependencies changed its features or those of its
+//! dependencies.
 
-use crate::cargo::cargo;
-use crate::cluster::{Cluster, Outcome, done, ended, target};
+use crate::cargo::{cargo, throwaway_build_options, workspace_metadata};
+use crate::cluster::{Cluster, Outcome, done, ended, target, temporary_directory};
 use crate::tree::Tree;
 use std::fmt::Write;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-/// Where both programs run.
+/// The time zone in which both programs run. It must not affect the results of SQL.
 const ZONE: &str = "America/New_York";
 
-/// What an embedding program says of dependencies; cargo takes versions from this project's lock file.
+/// The manifest of the embedding program. Versions come from the project's lock file.
+///
+/// The program has no build script. It enables the same feature of `cc` as the build of the tests,
+/// so that the C libraries, SQLite above all, are not compiled again.
 const MANIFEST: &str = r#"[package]
 name = "embedding"
 version = "0.0.0"
@@ -32,37 +39,74 @@ sqlrep-sql = "0.1"
 tempfile = "3"
 tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
 
+[build-dependencies]
+cc = { version = "1", features = ["parallel"] }
+
 [workspace]
 "#;
 
 const PROGRAM: &str = include_str!("install/embedding.rs");
 
-/// Does both and prints how they went.
+/// Tests the packaged crates, and the binary that `cargo install --path` installs.
 pub(crate) fn run(tree: &Tree) -> ExitCode {
-    let told = |what: &str| println!("install {what}: ok");
-    let stories = || -> Outcome<()> {
-        let folder = tempfile::tempdir().map_err(|error| format!("a temporary folder: {error}"))?;
-        let target = target(&tree.root)?;
-        embed(&tree.root, &target, folder.path())?;
-        told("crates");
-        install(&tree.root, &target, folder.path())?;
-        told("program");
+    let test = || {
+        let (folder, target) = (temporary_directory()?, target(&tree.root)?);
+        check_single_binary(&tree.root)?;
+        embed(tree, &target, folder.path())?;
+        println!("install crates: ok");
+        install(tree, &target, folder.path(), ["--path", "crates/cli"])?;
+        println!("install binary: ok");
         Ok(())
     };
-    ended("install", stories())
+    ended("install", test())
 }
 
-/// Cargo as a user calls it, in `folder`, but for where it builds.
-fn users_cargo(folder: &Path, target: &Path) -> Command {
+/// Tests the binary that `cargo install --git` installs from the last commit.
+pub(crate) fn run_git(tree: &Tree) -> ExitCode {
+    let test = || {
+        let (folder, target) = (temporary_directory()?, target(&tree.root)?);
+        forget_others(&tree.root, &target)?;
+        let url = format!("file://{}", tree.root.display());
+        install(tree, &target, folder.path(), ["--git", &url])?;
+        println!("install --git: ok");
+        Ok(())
+    };
+    ended("install", test())
+}
+
+/// Checks that `sqlrep` is the only binary. Otherwise `cargo install --git` needs a package name.
+fn check_single_binary(root: &Path) -> Outcome<()> {
+    let metadata = workspace_metadata(root)?;
+    let packages = metadata["packages"].as_array().into_iter().flatten();
+    let binaries: Vec<&str> = packages
+        .filter_map(|package| package["targets"].as_array())
+        .flatten()
+        .filter(|target| target["kind"][0] == "bin")
+        .filter_map(|target| target["name"].as_str())
+        .collect();
+    match binaries[..] {
+        ["sqlrep"] => Ok(()),
+        _ => Err(format!(
+            "sqlrep must be the only binary, but there are {binaries:?}"
+        )),
+    }
+}
+
+/// Returns a cargo command for `subcommand` that runs in `directory` as a user would run it, except
+/// that it builds quickly and in the project's target directory.
+fn users_cargo(tree: &Tree, subcommand: &str, folder: &Path, target: &Path) -> Command {
     let mut cargo = cargo(folder);
     cargo
+        .args([subcommand, "--quiet"])
+        .args(throwaway_build_options(tree))
         .env("CARGO_TARGET_DIR", target)
         .env_remove("LIBSQLITE3_FLAGS");
     cargo
 }
 
-/// Packs all crates, and builds and runs a program that embeds a node of theirs.
-fn embed(root: &Path, target: &Path, folder: &Path) -> Outcome<()> {
+/// Packages all crates, then builds and runs a program that embeds a node from those packages.
+fn embed(tree: &Tree, target: &Path, folder: &Path) -> Outcome<()> {
+    let root = &tree.root;
     let mut package = cargo(root);
     package
         .args(["package", "--workspace", "--no-verify", "--locked"])
@@ -83,22 +127,20 @@ fn embed(root: &Path, target: &Path, folder: &Path) -> Outcome<()> {
         let stem = packed.file_stem().and_then(|stem| stem.to_str());
         let (name, _) = stem
             .and_then(|stem| stem.rsplit_once('-'))
-            .ok_or_else(|| format!("{} has no version", packed.display()))?;
+            .ok_or_else(|| format!("the file name {} contains no version", packed.display()))?;
         let path = crates.join(packed.file_stem().unwrap_or_default());
-        writeln!(manifest, "{name} = {{ path = {path:?} }}").expect("a string takes any text");
+        writeln!(manifest, "{name} = {{ path = {path:?} }}")
+            .expect("writing to a String cannot fail");
     }
     write_file(&program.join("Cargo.toml"), &manifest)?;
     write_file(&program.join("src/main.rs"), PROGRAM)?;
     let lock = fs::copy(root.join("Cargo.lock"), program.join("Cargo.lock"));
     lock.map_err(|error| format!("Cargo.lock: {error}"))?;
-    let mut run = users_cargo(&program, target);
-    done(
-        "a program that embeds sqlrep-node",
-        run.args(["run", "--quiet"]).env("TZ", ZONE),
-    )
+    let mut run = users_cargo(tree, "run", &program, target);
+    done("a program that embeds sqlrep-node", run.env("TZ", ZONE))
 }
 
-/// What this project's profiles say of dependencies, so that those the tests have built are used again.
+/// Returns the project's profile tables, so that the dependencies built for the tests are reused.
 fn profiles(root: &Path) -> Outcome<String> {
     let manifest = read_file(&root.join("Cargo.toml"))?;
     let manifest: toml::Table = manifest
@@ -109,7 +151,7 @@ fn profiles(root: &Path) -> Outcome<String> {
     toml::to_string(&table).map_err(|error| format!("profiles: {error}"))
 }
 
-/// The packed crates of this release.
+/// Returns the `.crate` files of the current version.
 fn packed(root: &Path, target: &Path) -> Outcome<Vec<PathBuf>> {
     let manifest = read_file(&root.join("Cargo.toml"))?;
     let manifest: toml::Table = manifest
@@ -132,12 +174,13 @@ fn packed(root: &Path, target: &Path) -> Outcome<Vec<PathBuf>> {
     Ok(packed)
 }
 
-/// Cargo takes what it installed of an earlier commit for this one's: unless that was this one, our crates are built anew.
+/// Forces a rebuild of the project's crates if another commit was installed last. Cargo would
+/// otherwise reuse the artifacts of that commit.
 fn forget_others(root: &Path, target: &Path) -> Outcome<()> {
     let mut git = Command::new("git");
     let told = git.args(["rev-parse", "HEAD"]).current_dir(root).output();
     let commit = told
-        .map_err(|error| format!("git rev-parse: {error}"))?
+        .map_err(|error| format!("failed to run git rev-parse: {error}"))?
         .stdout;
     let note = target.join("installed-commit");
     let is_this = fs::read(&note).is_ok_and(|before| before == commit);
@@ -156,17 +199,16 @@ fn forget_others(root: &Path, target: &Path) -> Outcome<()> {
     fs::write(&note, commit).map_err(|error| format!("{}: {error}", note.display()))
 }
 
-/// Installs the last commit's program as the README says, and lets it do its main job.
-fn install(root: &Path, target: &Path, folder: &Path) -> Outcome<()> {
-    forget_others(root, target)?;
+/// Installs the binary from `source`, then starts a cluster with it and runs a write and a read.
+fn install(tree: &Tree, target: &Path, folder: &Path, source: [&str; 2]) -> Outcome<()> {
     let own = folder.join("root");
-    let url = format!("file://{}", root.display());
-    let mut install = users_cargo(folder, target);
+    let mut install = users_cargo(tree, "install", &tree.root, target);
     install
-        .args(["install", "--quiet", "--debug", "--locked", "--git", &url])
+        .args(["--debug", "--locked"])
+        .args(source)
         .arg("--root")
         .arg(&own);
-    done("cargo install --git", &mut install)?;
+    done("cargo install", &mut install)?;
     let program = own.join("bin/sqlrep");
     let cluster = Cluster::start(Command::new(&program).env("TZ", ZONE), folder)?;
     let say = |address: &String, sql: &str| -> Outcome<String> {
@@ -175,7 +217,7 @@ fn install(root: &Path, target: &Path, folder: &Path) -> Outcome<()> {
             .arg(format!("http://{address}"))
             .args(["-c", sql])
             .output()
-            .map_err(|error| format!("sqlrep shell: {error}"))?;
+            .map_err(|error| format!("failed to run sqlrep shell: {error}"))?;
         match answer.status.success() {
             true => Ok(String::from_utf8_lossy(&answer.stdout).into_owned()),
             false => Err(format!(
@@ -185,7 +227,7 @@ fn install(root: &Path, target: &Path, folder: &Path) -> Outcome<()> {
         }
     };
     let [first, .., last] = &cluster.addresses[..] else {
-        return Err("sqlrep cluster named no nodes".to_owned());
+        return Err("sqlrep cluster printed too few addresses".to_owned());
     };
     say(first, "CREATE TABLE t (root, at)")?;
     let noon = "datetime('2024-07-03 12:00', 'localtime')";
@@ -193,7 +235,7 @@ fn install(root: &Path, target: &Path, folder: &Path) -> Outcome<()> {
     let found = say(first, "SELECT * FROM t")?;
     let wanted = "root,at\n4,2024-07-03 12:00:00\n";
     if found != wanted {
-        return Err(format!("the table holds {found:?}, not {wanted:?}"));
+        return Err(format!("expected the rows {wanted:?}, got {found:?}"));
     }
     cluster.stop()
 }

@@ -1,15 +1,14 @@
-//! sqlrep's own checks, run by `cargo xtask tidy`, `clients`, `drivers`, `dqlite`, `replicas`, `install` and by CI, the start of simulations, and planted bugs.
+//! Development tasks for sqlrep, run as `cargo xtask <TASK>`. See [`USAGE`] for the list.
 //!
-//! What the compiler and clippy can't see: which crate and which folder may use which, what no public signature names, where unsafe code may stand, that every
-//! module opens with its story, that every safety rule has its test, that documents name what exists and the flags that there are, and
-//! which licences we ship. It reads files, `cargo metadata` and the program's help; it changes
-//! nothing. `settings` writes the tables of flags. `stories` runs the stories of whole programs in both modes; `clients` runs what others wrote for rqlite, `drivers` what they wrote for libSQL, `dqlite` what they wrote for dqlite; `replicas` runs Litestream beside us; `peers` measures dqlite and hiqlite beside us; `tuned` builds the fastest program; `install` uses the crates and the program as a user gets them; `upgrade` upgrades clusters of an earlier release; `planted` plants bugs into a copy and looks whether they are caught.
-//! `valgrind` checks cached statements for memory errors.
+//! `tidy` checks what the compiler and clippy cannot: the layering of crates and modules, public
+//! signatures, source conventions, line width, the tests of the safety rules, paths and flags in
+//! the documentation, planted bugs and licenses. It reads files, `cargo metadata` and the binary's
+//! help, and changes nothing.
 #![forbid(unsafe_code)]
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "this is a program for a terminal"
+    reason = "this is a command-line program"
 )]
 
 mod cargo;
@@ -19,6 +18,7 @@ mod console;
 mod docs;
 mod dqlite;
 mod drivers;
+mod e2e;
 mod folders;
 mod install;
 mod layers;
@@ -32,19 +32,21 @@ mod settings;
 mod signatures;
 mod sim;
 mod source;
-mod stories;
 mod tree;
 mod tuned;
 mod upgrade;
 mod valgrind;
 mod width;
 
+use sim::Build;
 use std::process::ExitCode;
 use tree::Tree;
 
-/// What takes too long for each change, and what `.ci/run` does in turns; before each landing all of it is run.
-const FULL: [&[&str]; 13] = [
-    &["stories"],
+/// The tasks of `cargo xtask full`: everything that is too slow for each commit, including the
+/// tasks that `.ci/run` rotates through.
+const FULL: [&[&str]; 15] = [
+    &["e2e"],
+    &["slow"],
     &["install"],
     &["clients"],
     &["drivers"],
@@ -57,17 +59,43 @@ const FULL: [&[&str]; 13] = [
     &["valgrind"],
     &["sim", "--seeds", "500"],
     &["differential", "--seeds", "10000"],
+    // Last, because it invalidates the build of the project's own crates.
+    &["install", "--git"],
 ];
 
-const USAGE: &str =
-    "usage: cargo xtask stories | clients | drivers | dqlite | replicas [--measure] | install | pods | tidy | rules | settings | licences
-       cargo xtask console [PICTURE]
-       cargo xtask full | tuned | valgrind
-       cargo xtask peers [--program PATH] [--rounds N] [--slice-ms N]
-       cargo xtask upgrade [PROGRAM...]
-       cargo xtask planted [WORD]
-       cargo xtask sim --seeds N [--first S] | --seed S [--trace | --twice]
-       cargo xtask differential --seeds N [--first S] | --seed S";
+const USAGE: &str = "usage: cargo xtask <TASK>
+
+Checks and generated files:
+  tidy                    check the project's conventions
+  rules                   list the tests of each safety rule
+  settings                regenerate the flag tables in docs/settings.md
+  licences                regenerate the list of third-party licenses
+
+Tests:
+  full                    run all of the tests below
+  e2e                     run the end-to-end tests
+  slow                    run the slow tests, which cargo test ignores
+  install [--git]         package the crates and install the binary, as a user would
+  clients                 test rqlite's client libraries
+  drivers                 test libSQL's drivers
+  dqlite                  run the test suites of dqlite's clients
+  replicas [--measure]    test interoperability with Litestream, or compare speed with it
+  console [SCREENSHOT]    test the web console in Chromium
+  pods                    test the Kubernetes manifest in network namespaces
+  upgrade [BINARY...]     test rolling upgrades from earlier releases
+  planted [WORD]          verify that the tests catch planted bugs
+  valgrind                check cached statements for memory errors
+  sim [--shared-build] --seeds N [--first S]
+  sim --seed S [--trace | --twice]
+                          run simulations; --shared-build reuses the build of cargo test,
+                          in which a seed may not replay exactly
+  differential --seeds N [--first S] | --seed S
+                          compare generated SQL with plain SQLite
+
+Performance:
+  tuned                   build a binary with profile-guided optimization
+  peers [--program PATH] [--rounds N] [--slice-ms N]
+                          compare with dqlite, hiqlite and plain SQLite";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -75,7 +103,7 @@ fn main() -> ExitCode {
     run(&words)
 }
 
-/// Stops at the first part that fails.
+/// Runs all tasks in [`FULL`], and stops at the first failure.
 fn full() -> ExitCode {
     for words in FULL {
         println!("== {}", words.join(" "));
@@ -91,7 +119,9 @@ fn run(words: &[&str]) -> ExitCode {
     match *words {
         ["full"] => full(),
         ["tidy"] => tidy(),
-        ["stories"] => stories::run(&Tree::read()),
+        // `stories` is the old name of `e2e`.
+        ["e2e" | "stories"] => e2e::run(&Tree::read()),
+        ["slow"] => e2e::run_slow(&Tree::read()),
         ["clients"] => clients::run(&Tree::read()),
         ["drivers"] => drivers::run(&Tree::read()),
         ["dqlite"] => dqlite::run(&Tree::read()),
@@ -104,14 +134,17 @@ fn run(words: &[&str]) -> ExitCode {
         ["valgrind"] => valgrind::run(&Tree::read()),
         ["pods"] => pods::run(&Tree::read()),
         ["install"] => install::run(&Tree::read()),
+        ["install", "--git"] => install::run_git(&Tree::read()),
         ["upgrade", ref programs @ ..] => upgrade::run(&Tree::read(), programs),
         ["rules"] => rules::print(&Tree::read()),
         ["licences"] => licences::write(&Tree::read()),
         ["settings"] => settings::write(&Tree::read()),
         ["planted"] => planted::run(&Tree::read(), ""),
         ["planted", word] => planted::run(&Tree::read(), word),
-        ["sim", ref words @ ..] => sim::run(words),
-        ["differential", ..] => sim::run(words),
+        ["sim", "--shared-build", ref words @ ..] => sim::run(&Tree::read(), Build::Shared, words),
+        ["sim", ref words @ ..] => sim::run(&Tree::read(), Build::Deterministic, words),
+        // The statements of a seed do not depend on the order in which tasks run.
+        ["differential", ..] => sim::run(&Tree::read(), Build::Shared, words),
         _ => {
             eprintln!("{USAGE}");
             ExitCode::from(2)
@@ -119,7 +152,7 @@ fn run(words: &[&str]) -> ExitCode {
     }
 }
 
-/// Runs every check and prints what each found.
+/// Runs every check and prints the problems that each one found.
 fn tidy() -> ExitCode {
     let tree = Tree::read();
     let checks: [(&str, Vec<String>); 10] = [

@@ -5,7 +5,7 @@
 //! pip, npm and go. SFTP also requires an OpenSSH server, or Debian's tools to download one.
 
 use crate::clients::packages::{Building, Story, javascript};
-use crate::cluster::{Outcome, build, done, ended};
+use crate::cluster::{Outcome, build, done, ended, temporary_directory};
 use crate::tree::Tree;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -32,8 +32,7 @@ pub(crate) fn run(tree: &Tree, measure: bool) -> ExitCode {
 }
 
 fn story(root: &Path, measure: bool) -> Outcome<()> {
-    let folder = tempfile::tempdir()
-        .map_err(|error| format!("failed to create a temporary directory: {error}"))?;
+    let folder = temporary_directory()?;
     let (stories, aside) = (root.join("tests/replicas"), folder.path().join("python"));
     let servers = if measure {
         Vec::new()

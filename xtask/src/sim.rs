@@ -1,33 +1,37 @@
-//! `cargo xtask sim` and `cargo xtask differential`: builds the simulation as it has to be built, and runs it.
+//! `cargo xtask sim` and `cargo xtask differential`: build and run the simulation.
 //!
-//! tokio's own random choices can be seeded only where it is built with `--cfg tokio_unstable`; the product isn't. So the
-//! simulation is built as for another machine, in a folder of its own below `target`, and one seed gives one trace there. Macros and build
-//! scripts are those of the tests.
+//! tokio's internal random choices can be seeded only if it is built with `--cfg tokio_unstable`,
+//! which the product is not. For a seed to always produce the same trace, the simulation therefore
+//! needs a separate build. An explicit `--target` keeps that build in its own directory below
+//! `target`.
 
 use crate::cargo::cargo;
-use std::path::Path;
+use crate::cluster::{done, ended};
+use crate::tree::Tree;
 use std::process::ExitCode;
 
-/// Fast enough for many seeds, with every assertion and overflow check on.
+/// Makes the simulation fast enough for many seeds, while keeping assertions and overflow checks.
 const OPTIMIZED: &str = "profile.dev.opt-level=1";
 
-/// Builds and runs `sqlrep-sim` with `words`.
-pub(crate) fn run(words: &[&str]) -> ExitCode {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .expect("xtask is a folder of the project");
-    let mut cargo = cargo(root);
-    cargo
-        .args(["run", "--quiet", "--locked", "--package", "sqlrep-sim"])
-        .args(["--example", "sqlrep-sim"])
-        .args(["--target", "host-tuple", "--config", OPTIMIZED, "--"])
-        .args(words)
-        .env("RUSTFLAGS", "--cfg tokio_unstable");
-    match cargo.status() {
-        Ok(status) => ExitCode::from(u8::from(!status.success())),
-        Err(error) => {
-            eprintln!("cargo can't be run: {error}");
-            ExitCode::FAILURE
-        }
+/// The way in which the simulation is built.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Build {
+    /// A separate build, in which a seed determines the whole trace.
+    Deterministic,
+    /// The build of `cargo test`. All checks run, but the order in which tokio polls the branches
+    /// of `select!` is random, so a seed may not reproduce a failure.
+    Shared,
+}
+
+/// Builds `sqlrep-sim` and runs it with the arguments `words`.
+pub(crate) fn run(tree: &Tree, build: Build, words: &[&str]) -> ExitCode {
+    let mut cargo = cargo(&tree.root);
+    cargo.args(["run", "--quiet", "--locked", "--example", "sqlrep-sim"]);
+    if build == Build::Deterministic {
+        cargo
+            .args(["--package", "sqlrep-sim"])
+            .args(["--target", "host-tuple", "--config", OPTIMIZED])
+            .env("RUSTFLAGS", "--cfg tokio_unstable");
     }
+    ended("sim", done("sqlrep-sim", cargo.arg("--").args(words)))
 }

@@ -18,6 +18,7 @@ const BANNED: [(&str, &[&str], &str); 5] = [
             "crates/backup/",
             "crates/disk/",
             "crates/env/src/memory.rs",
+            "crates/server/",
             "crates/cli/",
             "crates/bench/",
             "crates/mirror/",
@@ -43,7 +44,9 @@ const BANNED: [(&str, &[&str], &str); 5] = [
             "crates/transport-tcp/",
             "crates/dqlite/",
             "crates/http-api/",
+            "crates/service/",
             "crates/node/",
+            "crates/server/",
             "crates/cli/",
             "crates/bench/",
             "crates/otlp/",
@@ -62,7 +65,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
         let lines = file.text.lines().count();
         if lines > LINES_MAX {
             problems.push(format!(
-                "{} has {lines} lines: which second idea lives in it?",
+                "{} has {lines} lines, more than {LINES_MAX}; split it by topic",
                 file.path
             ));
         }

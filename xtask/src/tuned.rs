@@ -9,7 +9,7 @@
 //! every processor that a `dist` build runs on. Linux only.
 
 use crate::cargo::cargo;
-use crate::cluster::{Outcome, done, ended, target};
+use crate::cluster::{Outcome, done, ended, target, temporary_directory};
 use crate::tree::Tree;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -38,8 +38,7 @@ fn build(root: &Path) -> Outcome<PathBuf> {
     let counting = tools.compile(root, &folder, "profile-generate", &[RELOCATED, NO_VALUES])?;
     // The profile gets a new path each time, so cargo rebuilds everything that used an older
     // profile.
-    let scratch = tempfile::tempdir()
-        .map_err(|error| format!("failed to create a temporary directory: {error}"))?;
+    let scratch = temporary_directory()?;
     let (counts, merged) = (scratch.path().join("counts"), scratch.path().join("merged"));
     train(&counting, &counts, scratch.path())?;
     let mut merge = Command::new(tools.profdata());
@@ -57,25 +56,21 @@ fn build(root: &Path) -> Outcome<PathBuf> {
 /// Runs the training workloads. Code that they never run is optimized for size, so they include
 /// TLS, drivers, backups and snapshots.
 fn train(program: &Path, counts: &Path, scratch: &Path) -> Outcome<()> {
-    let beside = format!("--beside={}", program.display());
-    let parts = "--only=releases,secured,drivers,bulk,backup";
-    let benches: [&[&str]; 2] = [
-        &["http", parts, "--rounds=2", "--slice-ms=150", &beside],
-        &["sizes", "--mib=32", "--rounds=1"],
-    ];
+    let (rounds, slice) = ("--rounds=2", "--slice-ms=150");
+    let parts = "--only=writes,reads,secured,drivers,bulk,backup";
+    let workloads = "--work=insert,update,small,bulk,mixed";
+    let mut benches = vec![vec!["modes", "--place=http", workloads, rounds, slice]];
     for mode in ["--mode=page", "--mode=statement"] {
-        for words in benches {
-            let what = format!("sqlrep bench {} {mode}", words[0]);
-            eprintln!("profiling: {what}");
-            let mut bench = Command::new(program);
-            bench
-                .arg("bench")
-                .args(words)
-                .args([mode, "--dir"])
-                .arg(scratch);
-            bench.env("LLVM_PROFILE_FILE", counts.join(COUNTS_FILE));
-            done(&what, bench.stdout(Stdio::null()))?;
-        }
+        benches.push(vec!["http", mode, parts, rounds, slice]);
+        benches.push(vec!["sizes", mode, "--mib=32", "--rounds=1"]);
+    }
+    for words in benches {
+        let what = format!("sqlrep bench {}", words.join(" "));
+        eprintln!("profiling: {what}");
+        let mut bench = Command::new(program);
+        bench.arg("bench").args(words).arg("--dir").arg(scratch);
+        bench.env("LLVM_PROFILE_FILE", counts.join(COUNTS_FILE));
+        done(&what, bench.stdout(Stdio::null()))?;
     }
     Ok(())
 }

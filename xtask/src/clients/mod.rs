@@ -15,7 +15,7 @@ pub(crate) mod access;
 pub(crate) mod nodes;
 pub(crate) mod packages;
 
-use crate::cluster::{Outcome, build, done, ended, target};
+use crate::cluster::{Outcome, build, done, ended, target, temporary_directory};
 use crate::tree::Tree;
 use access::Access;
 use nodes::Nodes;
@@ -30,8 +30,7 @@ pub(crate) fn run(tree: &Tree) -> ExitCode {
 
 fn stories(root: &Path) -> Outcome<()> {
     let program = build(root)?;
-    let folder = tempfile::tempdir()
-        .map_err(|error| format!("failed to create a temporary directory: {error}"))?;
+    let folder = temporary_directory()?;
     let stories = root.join("tests/clients");
     let clients = packages::install(&stories, folder.path(), &target(root)?)?;
     let access = Access::new(folder.path())?;

@@ -12,7 +12,7 @@ mod speaker;
 mod subjects;
 mod table;
 
-use crate::cluster::{Outcome, ended};
+use crate::cluster::{Outcome, ended, temporary_directory};
 use crate::tree::Tree;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -75,8 +75,7 @@ pub(crate) fn run(tree: &Tree, words: &[&str]) -> ExitCode {
 }
 
 fn measure(tree: &Tree, asked: &Asked) -> Outcome<()> {
-    let folder = tempfile::tempdir()
-        .map_err(|error| format!("failed to create a temporary directory: {error}"))?;
+    let folder = temporary_directory()?;
     let programs = subjects::Programs::build(tree, asked.program.as_deref(), folder.path())?;
     let mut raw = programs.raw(folder.path())?;
     let mut subjects = programs.start(folder.path())?;

@@ -2,7 +2,7 @@
 //! cargo rebuilds only what changed.
 
 use super::patch::Patch;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -13,6 +13,8 @@ const HIDDEN: [&str; 1] = [".cargo"];
 pub(super) struct Copy {
     from: PathBuf,
     to: PathBuf,
+    /// Text that is appended to files of the copy, by relative path.
+    suffixes: BTreeMap<PathBuf, String>,
 }
 
 fn told(path: &Path, error: &std::io::Error) -> String {
@@ -20,11 +22,17 @@ fn told(path: &Path, error: &std::io::Error) -> String {
 }
 
 impl Copy {
-    /// Makes the folder `to` equal to the project.
-    pub(super) fn of(from: &Path, to: &Path) -> Result<Self, String> {
+    /// Synchronizes the directory `to` with the project in `from`, and appends `suffixes` to the
+    /// copies of the files that they name.
+    pub(super) fn of(
+        from: &Path,
+        to: &Path,
+        suffixes: BTreeMap<PathBuf, String>,
+    ) -> Result<Self, String> {
         let copy = Self {
             from: from.to_path_buf(),
             to: to.to_path_buf(),
+            suffixes,
         };
         copy.folder_of(Path::new(""))?;
         Ok(copy)
@@ -55,7 +63,8 @@ impl Copy {
 
     fn file(&self, path: &Path) -> Result<(), String> {
         let from = self.from.join(path);
-        let bytes = fs::read(&from).map_err(|error| told(&from, &error))?;
+        let mut bytes = fs::read(&from).map_err(|error| told(&from, &error))?;
+        bytes.extend(self.suffixes.get(path).map_or("", String::as_str).bytes());
         self.write(path, &bytes)
     }
 
@@ -120,7 +129,9 @@ mod tests {
         put(&from.join("a/b.rs"), "old\n");
         put(&from.join(".git/x"), "");
         put(&from.join("target/x"), "");
-        let copy = Copy::of(&from, &to).unwrap();
+        put(&from.join("a/Cargo.toml"), "first\n");
+        let suffixes = BTreeMap::from([("a/Cargo.toml".into(), "second\n".to_owned())]);
+        let copy = Copy::of(&from, &to, suffixes).unwrap();
         assert_eq!(names(&to).unwrap(), BTreeSet::from(["a".to_owned()]));
         let text = || fs::read_to_string(to.join("a/b.rs")).unwrap();
         let bug = Patch::parse("--- a/a/b.rs\n+++ b/a/b.rs\n@@\n-old\n+new\n").unwrap();
@@ -129,6 +140,8 @@ mod tests {
         put(&to.join("a/left.txt"), "by a test");
         copy.restore(&bug).unwrap();
         assert_eq!(text(), "old\n");
-        assert_eq!(names(&to.join("a")).unwrap().len(), 1);
+        assert_eq!(names(&to.join("a")).unwrap().len(), 2);
+        let manifest = fs::read_to_string(to.join("a/Cargo.toml")).unwrap();
+        assert_eq!(manifest, "first\nsecond\n");
     }
 }

@@ -1,32 +1,39 @@
-//! `cargo xtask planted`: bugs that the tests have to catch, planted one after the other.
+//! `cargo xtask planted`: verifies that the tests catch deliberately planted bugs.
 //!
 //! ```text
-//!   copy of the project in target/planted ─► each test passes ─► for each bug: patch ─► builds ─► its test fails ─► patch taken back
+//!   copy the project to target/planted ─► every test passes ─► for each bug:
+//!     apply the patch ─► build ─► its test fails ─► revert the patch
 //! ```
 //!
-//! A test that never failed proves little. Here are bugs of the kinds that such a design dies of, each as a patch
-//! (`xtask/planted/*.patch`) with the fastest test that has to find it. A patch that no longer fits, or no longer builds, is an
-//! error: whoever changes what it touches plants the bug anew. Nothing of it is in the product.
+//! A test that has never failed proves little. Each patch in `xtask/planted` introduces a typical
+//! bug of a replicated database, and is paired with the fastest test that must catch it. A patch
+//! that no longer applies or compiles is an error, and must be updated together with the code that
+//! it touches.
+//!
+//! The copy shares the project's target directory, so third-party dependencies that `cargo test`
+//! has built are reused.
 
 mod copy;
 mod patch;
 
-use crate::cargo::cargo;
+use crate::cargo::{cargo, throwaway_build_options, workspace_metadata};
+use crate::cluster::target;
 use crate::tree::Tree;
 use copy::Copy;
 use patch::Patch;
-use std::collections::BTreeSet;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Output};
 
-/// Where the table of them is.
+/// The document with the table of planted bugs.
 const PAPER: &str = "docs/testing.md";
 
-/// One test.
+/// The location of a test.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Test {
     package: &'static str,
-    /// The file in the package's `tests`; none: its own unit tests.
+    /// The integration test binary, or `None` for the package's unit tests.
     file: Option<&'static str>,
     name: &'static str,
 }
@@ -49,44 +56,10 @@ const fn within(package: &'static str, file: &'static str, name: &'static str) -
     }
 }
 
-/// The patches, by their names, and who catches them.
+/// The name of each patch, and the test that must catch it.
+///
+/// Crates come before their dependencies, so that reverting a patch rarely causes a rebuild.
 const BUGS: [(&str, Test); 14] = [
-    (
-        "early-reply",
-        within(
-            "sqlrep-core",
-            "cluster",
-            "writes::a_leader_cut_off_tells_unknown_from_not_done",
-        ),
-    ),
-    (
-        "early-read",
-        within(
-            "sqlrep-core",
-            "cluster",
-            "reads::what_stands_on_an_entry_in_flight_waits_for_it",
-        ),
-    ),
-    (
-        "unconfirmed-read",
-        within(
-            "sqlrep-core",
-            "cluster",
-            "reads::an_old_leader_gives_no_reply_of_its_writer",
-        ),
-    ),
-    (
-        "missing-zero-page",
-        within(
-            "sqlrep-vfs",
-            "vfs",
-            "capture::growth_without_a_write_is_captured_as_zeros",
-        ),
-    ),
-    (
-        "missing-zero-page-in-the-store",
-        within("sqlrep-store", "fuzz", "the_store_shows_what_the_map_shows"),
-    ),
     (
         "missing-zero-page-in-a-set",
         unit(
@@ -116,19 +89,35 @@ const BUGS: [(&str, Test); 14] = [
         ),
     ),
     (
-        "checkpoint-without-pin",
-        within(
-            "sqlrep-store",
-            "slices",
-            "between_any_two_slices_others_go_on_and_a_crash_leaves_a_recorded_end",
-        ),
-    ),
-    (
         "log-without-fsync",
         within(
             "sqlrep-raft-log",
             "crash",
             "a_crash_at_every_call_loses_nothing_acknowledged_and_brings_nothing_back",
+        ),
+    ),
+    (
+        "early-reply",
+        within(
+            "sqlrep-core",
+            "cluster",
+            "writes::a_leader_cut_off_tells_unknown_from_not_done",
+        ),
+    ),
+    (
+        "early-read",
+        within(
+            "sqlrep-core",
+            "cluster",
+            "reads::what_stands_on_an_entry_in_flight_waits_for_it",
+        ),
+    ),
+    (
+        "unconfirmed-read",
+        within(
+            "sqlrep-core",
+            "cluster",
+            "reads::an_old_leader_gives_no_reply_of_its_writer",
         ),
     ),
     (
@@ -155,6 +144,26 @@ const BUGS: [(&str, Test); 14] = [
             "reads::a_weak_read_whose_lease_ended_goes_on_as_a_linearizable_one",
         ),
     ),
+    (
+        "missing-zero-page",
+        within(
+            "sqlrep-vfs",
+            "vfs",
+            "capture::growth_without_a_write_is_captured_as_zeros",
+        ),
+    ),
+    (
+        "missing-zero-page-in-the-store",
+        within("sqlrep-store", "fuzz", "the_store_shows_what_the_map_shows"),
+    ),
+    (
+        "checkpoint-without-pin",
+        within(
+            "sqlrep-store",
+            "slices",
+            "between_any_two_slices_others_go_on_and_a_crash_leaves_a_recorded_end",
+        ),
+    ),
 ];
 
 fn path_of(bug: &str) -> String {
@@ -164,11 +173,12 @@ fn path_of(bug: &str) -> String {
 fn read(root: &Path, bug: &str) -> Result<Patch, String> {
     let path = root.join(path_of(bug));
     let text = std::fs::read_to_string(&path)
-        .map_err(|error| format!("{} can't be read: {error}", path.display()))?;
+        .map_err(|error| format!("failed to read {}: {error}", path.display()))?;
     Patch::parse(&text).map_err(|error| format!("{}: {error}", path_of(bug)))
 }
 
-/// Every patch fits the project, is listed here and in the paper with its test, and the test exists.
+/// Checks that every patch applies, that its test exists, and that both are listed in [`BUGS`] and
+/// in the documentation.
 pub(crate) fn check(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     let paper = tree.text(PAPER).unwrap_or_default();
@@ -182,40 +192,48 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
         let name = test.name.rsplit("::").next().unwrap_or(test.name);
         let function = format!("fn {name}(");
         if !tree.rust().any(|file| file.text.contains(&function)) {
-            problems.push(format!("no test is named {name}, which is to catch {bug}"));
+            problems.push(format!(
+                "the test {name}, which must catch {bug}, does not exist"
+            ));
         }
         for word in [bug, name] {
             if !paper.contains(&format!("`{word}`")) {
-                problems.push(format!("{PAPER} doesn't name {word}"));
+                problems.push(format!("{PAPER} does not mention {word}"));
             }
         }
     }
     problems.extend(unlisted(&tree.root));
+    problems.extend(alias_declarations(&tree.root).err());
     problems
 }
 
-/// Patches that nobody plants.
+/// Reports the patch files that are not listed in [`BUGS`].
 fn unlisted(root: &Path) -> Vec<String> {
     let folder = root.join("xtask/planted");
     let Ok(entries) = std::fs::read_dir(&folder) else {
-        return vec![format!("{} can't be read", folder.display())];
+        return vec![format!("failed to list {}", folder.display())];
     };
     let names = entries.flatten().map(|entry| entry.file_name());
     let listed: BTreeSet<String> = BUGS.iter().map(|(bug, _)| format!("{bug}.patch")).collect();
     let unlisted = names.filter(|name| !listed.contains(&*name.to_string_lossy()));
     unlisted
-        .map(|name| format!("xtask/planted/{} is in no list", name.display()))
+        .map(|name| {
+            format!(
+                "xtask/planted/{} is not listed in xtask/src/planted/mod.rs",
+                name.display()
+            )
+        })
         .collect()
 }
 
-/// Plants the bugs whose names hold `word`.
+/// Plants the bugs whose names contain `word`.
 pub(crate) fn run(tree: &Tree, word: &str) -> ExitCode {
     let chosen: Vec<_> = BUGS
         .into_iter()
         .filter(|(bug, _)| bug.contains(word))
         .collect();
-    match Garden::new(&tree.root).and_then(|garden| garden.plant(&chosen)) {
-        Ok(0) if !chosen.is_empty() => ExitCode::SUCCESS,
+    match Sandbox::new(tree).and_then(|sandbox| sandbox.plant(&chosen)) {
+        Ok(0) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
         Err(error) => {
             eprintln!("{error}");
@@ -224,46 +242,99 @@ pub(crate) fn run(tree: &Tree, word: &str) -> ExitCode {
     }
 }
 
-/// The copy, and where it is built.
-struct Garden {
+impl Test {
+    /// Returns the name under which the copy declares the test's binary.
+    ///
+    /// Selecting a test with `--package` would change the features of third-party dependencies and
+    /// rebuild them. A name that is unique in the workspace selects one binary without that option.
+    fn binary_alias(self) -> String {
+        format!("planted-{}-{}", self.package, self.file.unwrap_or("lib"))
+    }
+
+    /// Returns the manifest of the test's package and the root source file of its binary.
+    fn locate(self, metadata: &Value) -> Option<(&Path, &Path)> {
+        let mut packages = metadata["packages"].as_array()?.iter();
+        let package = packages.find(|package| package["name"] == self.package)?;
+        let mut targets = package["targets"].as_array()?.iter();
+        let target = targets.find(|target| match self.file {
+            Some(name) => target["kind"][0] == "test" && target["name"] == name,
+            None => target["kind"][0] == "lib",
+        })?;
+        let manifest = package["manifest_path"].as_str()?;
+        Some((Path::new(manifest), Path::new(target["src_path"].as_str()?)))
+    }
+}
+
+/// Returns the `[[test]]` sections that declare the binary aliases, by relative manifest path.
+fn alias_declarations(root: &Path) -> Result<BTreeMap<PathBuf, String>, String> {
+    let metadata = workspace_metadata(root)?;
+    let binaries = BTreeMap::from(BUGS.map(|(_, test)| (test.binary_alias(), test)));
+    let mut declarations = BTreeMap::<PathBuf, String>::new();
+    for (alias, test) in binaries {
+        let relative = test.locate(&metadata).and_then(|(manifest, source)| {
+            let source = source.strip_prefix(manifest.parent()?).ok()?;
+            Some((manifest.strip_prefix(root).ok()?, source))
+        });
+        let (manifest, source) = relative.ok_or_else(|| {
+            let binary = test.file.unwrap_or("lib");
+            format!("{} has no test binary named {binary}", test.package)
+        })?;
+        let section = format!("\n[[test]]\nname = {alias:?}\npath = {source:?}\n");
+        *declarations.entry(manifest.to_owned()).or_default() += &section;
+    }
+    Ok(declarations)
+}
+
+/// A copy of the project in which tests are built and run.
+struct Sandbox {
     root: PathBuf,
     copy: Copy,
     target: PathBuf,
+    build_options: Vec<String>,
 }
 
-/// What a run of a test showed.
-enum Shown {
+/// The result of running a test.
+enum TestResult {
     Passed,
-    /// The first line of why.
+    /// Holds the first line of the panic message.
     Failed(String),
 }
 
-impl Garden {
-    fn new(root: &Path) -> Result<Self, String> {
-        let target = std::env::var_os("CARGO_TARGET_DIR")
-            .map_or_else(|| root.join("target"), |own| root.join(own));
-        let copy = Copy::of(root, &target.join("planted"))?;
-        let root = root.to_path_buf();
-        Ok(Self { root, copy, target })
+impl Sandbox {
+    fn new(tree: &Tree) -> Result<Self, String> {
+        let (root, target) = (&tree.root, target(&tree.root)?);
+        Ok(Self {
+            root: root.clone(),
+            copy: Copy::of(root, &target.join("planted"), alias_declarations(root)?)?,
+            target,
+            build_options: throwaway_build_options(tree),
+        })
     }
 
-    /// Answers how many bugs weren't caught.
+    /// Plants each bug in turn, and returns the number of bugs that were not caught.
     fn plant(&self, chosen: &[(&str, Test)]) -> Result<usize, String> {
-        let tests: BTreeSet<Test> = chosen.iter().map(|(_, test)| *test).collect();
+        let tests = BTreeSet::from_iter(chosen.iter().map(|(_, test)| *test));
+        let tests = Vec::from_iter(tests);
+        if tests.is_empty() {
+            return Err("no planted bug has a matching name".to_owned());
+        }
+        // One cargo call compiles the test binaries in parallel.
+        self.build(&tests)?;
         for test in tests {
-            if let Shown::Failed(why) = self.shown(test)? {
-                return Err(format!("{} fails without any bug: {why}", test.name));
+            if let TestResult::Failed(why) = self.run(test)? {
+                return Err(format!("{} fails without a planted bug: {why}", test.name));
             }
         }
         let mut missed = 0;
-        for (bug, test) in chosen {
+        for &(bug, test) in chosen {
             let patch = read(&self.root, bug)?;
             self.copy.patch(&patch)?;
-            let shown = self.shown(*test);
+            // The build is a separate step, because a compile error does not catch a bug.
+            let result = self.build(&[test]).and_then(|()| self.run(test));
             self.copy.restore(&patch)?;
-            match shown.map_err(|error| format!("{bug}: {error}"))? {
-                Shown::Failed(why) => println!("{bug}: caught by {}: {why}", test.name),
-                Shown::Passed => {
+            match result.map_err(|error| format!("{bug}: {error}"))? {
+                TestResult::Failed(why) => println!("{bug}: caught by {}: {why}", test.name),
+                TestResult::Passed => {
                     missed += 1;
                     println!("{bug}: MISSED by {}", test.name);
                 }
@@ -272,41 +343,48 @@ impl Garden {
         Ok(missed)
     }
 
-    fn cargo(&self, test: Test, more: &[&str]) -> Result<Output, String> {
+    fn cargo_test(&self, tests: &[Test], arguments: &[&str]) -> Result<Output, String> {
+        let binary = |test: &Test| format!("--test={}", test.binary_alias());
         let mut cargo = cargo(self.copy.folder());
         cargo
-            .args(["test", "--quiet", "--locked", "--package", test.package])
-            .args(test.file.map_or(vec!["--lib"], |file| vec!["--test", file]))
-            .args(more)
+            .args(["test", "--quiet", "--locked"])
+            .args(&self.build_options)
+            .args(tests.iter().map(binary).collect::<BTreeSet<_>>())
+            .args(arguments)
             .env("CARGO_TARGET_DIR", &self.target)
+            // Each patch changes only a few lines. Third-party packages ignore this setting.
+            .env("CARGO_INCREMENTAL", "1")
             .env("RUST_BACKTRACE", "0")
-            // The first case that fails is enough.
+            // The first failing case is enough, so skip shrinking.
             .env("PROPTEST_MAX_SHRINK_ITERS", "0");
         cargo
             .output()
-            .map_err(|error| format!("cargo can't be run: {error}"))
+            .map_err(|error| format!("failed to run cargo: {error}"))
     }
 
-    /// Builds, then runs: only a test that fails has caught something.
-    fn shown(&self, test: Test) -> Result<Shown, String> {
-        let built = self.cargo(test, &["--no-run"])?;
-        if !built.status.success() {
-            let said = String::from_utf8_lossy(&built.stderr);
-            return Err(format!("{} doesn't build:\n{said}", test.name));
+    fn build(&self, tests: &[Test]) -> Result<(), String> {
+        let output = self.cargo_test(tests, &["--no-run"])?;
+        if !output.status.success() {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            return Err(format!("failed to build the tests:\n{stderr}"));
         }
-        let ran = self.cargo(test, &["--", "--exact", test.name])?;
-        let said = String::from_utf8_lossy(&ran.stdout);
-        if ran.status.success() && said.contains("test result: ok. 1 passed") {
-            return Ok(Shown::Passed);
+        Ok(())
+    }
+
+    fn run(&self, test: Test) -> Result<TestResult, String> {
+        let output = self.cargo_test(&[test], &["--", "--exact", test.name])?;
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        if output.status.success() && stdout.contains("test result: ok. 1 passed") {
+            return Ok(TestResult::Passed);
         }
-        let failed = said.contains("test result: FAILED. 0 passed; 1 failed");
-        let why = failed.then(|| reason(&said)).flatten();
-        why.map(Shown::Failed)
-            .ok_or_else(|| format!("{} ended without a verdict:\n{said}", test.name))
+        let failed = stdout.contains("test result: FAILED. 0 passed; 1 failed");
+        let why = failed.then(|| reason(&stdout)).flatten();
+        why.map(TestResult::Failed)
+            .ok_or_else(|| format!("{} neither passed nor failed:\n{stdout}", test.name))
     }
 }
 
-/// What the first panic said.
+/// Returns the first line of the first panic message.
 fn reason(said: &str) -> Option<String> {
     let (_, behind) = said.split_once(" panicked at ")?;
     let line = behind.lines().nth(1)?.trim();
@@ -318,7 +396,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reason_is_the_first_panics() {
+    fn reason_is_the_first_panic_message() {
         let said = "\nthread 'a' (1) panicked at src/a.rs:1:2:\n why \nmore\nthread 'b' panicked at b:1:1:\nother\n";
         assert_eq!(reason(said).as_deref(), Some("why"));
         assert_eq!(reason("test result: FAILED"), None);
