@@ -12,16 +12,19 @@ use std::path::Path;
 use std::process::Command;
 
 /// Prefixes of the variables that cargo sets. All other variables belong to the user and are kept.
-const TOLD: [&str; 2] = ["CARGO_MANIFEST_", "CARGO_PKG_"];
+const CARGO_PREFIXES: [&str; 2] = ["CARGO_MANIFEST_", "CARGO_PKG_"];
 
 /// Returns a cargo command that runs in `directory`, with the environment that it would have in a
 /// shell.
-pub(crate) fn cargo(folder: &Path) -> Command {
+pub(crate) fn cargo(directory: &Path) -> Command {
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.current_dir(folder);
+    cargo.current_dir(directory);
     for (name, _) in std::env::vars_os() {
         let name_text = name.to_string_lossy();
-        if TOLD.iter().any(|told| name_text.starts_with(told)) {
+        if CARGO_PREFIXES
+            .iter()
+            .any(|prefix| name_text.starts_with(prefix))
+        {
             cargo.env_remove(&name);
         }
     }

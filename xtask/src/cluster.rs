@@ -89,10 +89,10 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Starts the cluster with the binary of `program`, and with its data in `directory`.
-    pub(crate) fn start(program: &mut Command, folder: &Path) -> Outcome<Self> {
+    pub(crate) fn start(program: &mut Command, directory: &Path) -> Outcome<Self> {
         program
             .args(["cluster", "--nodes=3"])
-            .env("TMPDIR", folder)
+            .env("TMPDIR", directory)
             .stdin(Stdio::null())
             .stdout(Stdio::piped());
         let mut process = Process::spawn(program)

@@ -11,25 +11,25 @@ use std::process::{Command, ExitCode};
 
 const PACKAGES: [&str; 3] = ["playwright-core@1.64.1", "typescript@5.9", "@types/node@20"];
 
-pub(crate) fn run(tree: &Tree, picture: Option<&str>) -> ExitCode {
-    ended("console", story(&tree.root, picture))
+pub(crate) fn run(tree: &Tree, screenshot: Option<&str>) -> ExitCode {
+    ended("console", run_test(&tree.root, screenshot))
 }
 
-fn story(root: &Path, picture: Option<&str>) -> Outcome<()> {
-    let folder = temporary_directory()?;
+fn run_test(root: &Path, screenshot: Option<&str>) -> Outcome<()> {
+    let directory = temporary_directory()?;
     let mut npm = Command::new("npm");
     npm.args(["install", "--silent", "--no-audit", "--no-fund", "--prefix"]);
-    done("npm install", npm.arg(folder.path()).args(PACKAGES))?;
-    let modules = folder.path().join("node_modules");
-    typed(root, &modules)?;
-    let chromium = found("chromium").ok_or(
+    done("npm install", npm.arg(directory.path()).args(PACKAGES))?;
+    let modules = directory.path().join("node_modules");
+    check_types(root, &modules)?;
+    let chromium = find_on_path("chromium").ok_or(
         "chromium was not found on the PATH (Debian: apt-get install chromium)".to_owned(),
     )?;
-    let cluster = Cluster::start(&mut Command::new(build(root)?), folder.path())?;
+    let cluster = Cluster::start(&mut Command::new(build(root)?), directory.path())?;
     let mut node = Command::new("node");
     node.arg(root.join("tests/console/story.mjs"))
         .args(&cluster.addresses)
-        .args(picture)
+        .args(screenshot)
         .env("NODE_PATH", &modules)
         .env("CHROMIUM", chromium);
     done("tests/console/story.mjs", &mut node)?;
@@ -37,7 +37,7 @@ fn story(root: &Path, picture: Option<&str>) -> Outcome<()> {
 }
 
 /// Type-checks the scripts. The compiler finds the packages through a temporary symlink.
-fn typed(root: &Path, modules: &Path) -> Outcome<()> {
+fn check_types(root: &Path, modules: &Path) -> Outcome<()> {
     let link = root.join("node_modules");
     std::os::unix::fs::symlink(modules, &link)
         .map_err(|error| format!("{}: {error}", link.display()))?;
@@ -51,8 +51,8 @@ fn typed(root: &Path, modules: &Path) -> Outcome<()> {
     checked.and(removed.map_err(|error| format!("{}: {error}", link.display())))
 }
 
-fn found(program: &str) -> Option<PathBuf> {
+fn find_on_path(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
-    let places = std::env::split_paths(&path).map(|folder| folder.join(program));
+    let places = std::env::split_paths(&path).map(|directory| directory.join(program));
     places.into_iter().find(|place| place.is_file())
 }

@@ -4,10 +4,10 @@
 use crate::tree::Tree;
 
 /// Prefixes that identify a path in the project.
-const STARTS: [&str; 5] = ["crates/", "docs/", "tests/", "xtask/", ".ci/"];
+const PATH_PREFIXES: [&str; 5] = ["crates/", "docs/", "tests/", "xtask/", ".ci/"];
 
 /// Documents that must exist.
-const PAPERS: [&str; 5] = [
+const REQUIRED_DOCUMENTS: [&str; 5] = [
     "README.md",
     "ARCHITECTURE.md",
     "CHANGELOG.md",
@@ -17,9 +17,9 @@ const PAPERS: [&str; 5] = [
 
 pub(crate) fn check(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
-    for paper in PAPERS {
-        if tree.text(paper).is_none() {
-            problems.push(format!("{paper} is missing"));
+    for document in REQUIRED_DOCUMENTS {
+        if tree.text(document).is_none() {
+            problems.push(format!("{document} is missing"));
         }
     }
     for file in tree.files.iter().filter(|file| file.path.ends_with(".md")) {
@@ -38,7 +38,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
 /// Returns the project paths in backticks, except for patterns such as `docs/<name>.md`.
 fn paths(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2).filter(|code| {
-        STARTS.iter().any(|start| code.starts_with(start))
+        PATH_PREFIXES.iter().any(|start| code.starts_with(start))
             && !code.contains(|c: char| c.is_whitespace() || "<>*{}:".contains(c))
     })
 }

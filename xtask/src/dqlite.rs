@@ -10,10 +10,10 @@
 //! Requires Go, and either CPython 3.13 or newer or micromamba to install it. Most of the packages'
 //! tests assume that concurrent writers wait for each other. In statement mode they do not, so only
 //! one of those suites runs in that mode. The task fails if a test fails that is not listed in
-//! [`DIFFERENT`].
+//! [`EXPECTED_FAILURES`].
 
 use crate::clients::nodes::Nodes;
-use crate::clients::packages::Building;
+use crate::clients::packages::PendingBuild;
 use crate::cluster::{Outcome, build, done, ended, target, temporary_directory};
 use crate::tree::Tree;
 use std::path::{Path, PathBuf};
@@ -35,7 +35,7 @@ const TOOLS: [&str; 5] = [
     "pytest-asyncio==1.5.0",
 ];
 
-const GO: &str = "module story
+const GO: &str = "module client
 
 go 1.22
 
@@ -86,7 +86,7 @@ const WIRE: Suite = Suite {
 const ADDRESSES: [&str; 3] = ["localhost:9001", "localhost:9002", "localhost:9003"];
 
 /// The expected failures: a part of the test name, and the reason.
-const DIFFERENT: [(&str, &str); 11] = [
+const EXPECTED_FAILURES: [(&str, &str); 11] = [
     (
         "test_add_remove_round_trip_against_running_node",
         NO_FIXTURE,
@@ -116,12 +116,12 @@ const DIFFERENT: [(&str, &str); 11] = [
     ),
     (
         "test_check_constraint_parenthesized_expressions[True-",
-        ALIKE,
+        FAILS_ON_DQLITE,
     ),
-    ("get_table_options", ALIKE),
+    ("get_table_options", FAILS_ON_DQLITE),
 ];
 
-const ALIKE: &str = "the test fails on dqlite 1.11.1 too";
+const FAILS_ON_DQLITE: &str = "the test fails on dqlite 1.11.1 too";
 const NO_FIXTURE: &str = "the test needs an unpublished library";
 const ONE_DATABASE: &str =
     "the test creates the same table in several databases, but a cluster has only one database";
@@ -143,31 +143,31 @@ pub(crate) fn run(tree: &Tree) -> ExitCode {
 
 fn suites(root: &Path) -> Outcome<()> {
     let program = build(root)?;
-    let folder = temporary_directory()?;
-    let folder = folder.path();
-    let story = ("go-dqlite", "go_dqlite_story.go");
-    let go = Building::start(
+    let directory = temporary_directory()?;
+    let directory = directory.path();
+    let go_test = ("go-dqlite", "go_dqlite_story.go");
+    let go = PendingBuild::go(
         &root.join("tests/dqlite"),
-        story,
+        go_test,
         GO,
-        folder,
+        directory,
         &target(root)?,
     )?;
-    let python = install(folder);
-    let go = go.end()?;
+    let python = install(directory);
+    let go = go.wait()?;
     let python = python?;
-    passes(&python, folder, &WIRE, &[])?;
+    run_suite(&python, directory, &WIRE, &[])?;
     for mode in ["statement", "page"] {
         let flags = |at: usize| vec![format!("--dqlite-addr={}", ADDRESSES[at])];
-        let nodes = Nodes::start_with(&program, mode, folder, &flags)?;
+        let nodes = Nodes::start_with(&program, mode, directory, &flags)?;
         println!("  --mode={mode}:");
-        passes(&python, folder, &COMPLIANCE, &ADDRESSES)?;
+        run_suite(&python, directory, &COMPLIANCE, &ADDRESSES)?;
         let what = "go-dqlite";
-        done(what, go.story().args(ADDRESSES))?;
+        done(what, go.command().args(ADDRESSES))?;
         println!("  {what}: ok");
         let suites = if mode == "page" { SUITES.len() } else { 1 };
         for suite in &SUITES[..suites] {
-            passes(&python, folder, suite, &ADDRESSES)?;
+            run_suite(&python, directory, suite, &ADDRESSES)?;
         }
         nodes.stop()?;
     }
@@ -176,9 +176,9 @@ fn suites(root: &Path) -> Outcome<()> {
 
 /// Installs the packages in a virtual environment and unpacks their sources, which contain the
 /// tests. Returns the path of the environment's Python interpreter.
-fn install(folder: &Path) -> Outcome<PathBuf> {
-    let base = python(folder)?;
-    let environment = folder.join("venv");
+fn install(directory: &Path) -> Outcome<PathBuf> {
+    let base = python(directory)?;
+    let environment = directory.join("venv");
     let mut venv = Command::new(base);
     done(
         "python -m venv",
@@ -190,7 +190,7 @@ fn install(folder: &Path) -> Outcome<PathBuf> {
         pip.args(["-m", "pip", "--quiet", "--disable-pip-version-check"])
             .args(arguments)
             .args(packages)
-            .current_dir(folder);
+            .current_dir(directory);
         done("pip", &mut pip)
     };
     pip(&["install"], &[&PACKAGES[..], &TOOLS].concat())?;
@@ -201,23 +201,23 @@ fn install(folder: &Path) -> Outcome<PathBuf> {
         let unpack = unpack
             .args(["-m", "tarfile", "--filter=data", "-e"])
             .arg(format!("{}.tar.gz", suite.package))
-            .current_dir(folder);
+            .current_dir(directory);
         done("python -m tarfile", unpack)?;
     }
     Ok(python)
 }
 
 /// Finds or installs a Python interpreter that is new enough for the packages.
-fn python(folder: &Path) -> Outcome<PathBuf> {
+fn python(directory: &Path) -> Outcome<PathBuf> {
     const NEW_ENOUGH: &str = "import sys; sys.exit(sys.version_info < (3, 13))";
     for name in ["python3", "python3.14", "python3.13"] {
-        let mut asked = Command::new(name);
-        asked.args(["-c", NEW_ENOUGH]).stderr(Stdio::null());
-        if done(name, &mut asked).is_ok() {
+        let mut command = Command::new(name);
+        command.args(["-c", NEW_ENOUGH]).stderr(Stdio::null());
+        if done(name, &mut command).is_ok() {
             return Ok(name.into());
         }
     }
-    let own = folder.join("python");
+    let own = directory.join("python");
     let mut micromamba = Command::new("micromamba");
     micromamba.args([
         "create",
@@ -233,14 +233,14 @@ fn python(folder: &Path) -> Outcome<PathBuf> {
 }
 
 /// Runs a suite and prints its summary line.
-fn passes(python: &Path, folder: &Path, suite: &Suite, addresses: &[&str]) -> Outcome<()> {
+fn run_suite(python: &Path, directory: &Path, suite: &Suite, addresses: &[&str]) -> Outcome<()> {
     let mut pytest = Command::new(python);
     pytest
         .args(["-m", "pytest", "-q", "-rfE", "--tb=short", "--no-header"])
         .args(["-p", "no:cacheprovider"])
         .args(["-o", "asyncio_default_fixture_loop_scope=function"])
         .arg(suite.tests)
-        .current_dir(folder.join(suite.package))
+        .current_dir(directory.join(suite.package))
         .env("PYTHONDONTWRITEBYTECODE", "1");
     if !addresses.is_empty() {
         let leader = leader(python, addresses)?;
@@ -262,7 +262,7 @@ fn passes(python: &Path, folder: &Path, suite: &Suite, addresses: &[&str]) -> Ou
     let counts = printed.lines().last().unwrap_or_default();
     println!("  {}: {counts}", suite.name);
     let unknown: Vec<&str> = failed(&printed)
-        .filter(|name| !is_different(name))
+        .filter(|name| !is_expected_failure(name))
         .collect();
     match unknown.is_empty() && counts.contains(" passed") {
         true => Ok(()),
@@ -274,20 +274,22 @@ fn passes(python: &Path, folder: &Path, suite: &Suite, addresses: &[&str]) -> Ou
 }
 
 fn leader(python: &Path, addresses: &[&str]) -> Outcome<String> {
-    let mut asked = Command::new(python);
-    let asked = asked.args(["-c", LEADER]).args(addresses).output();
-    let told = asked.map_err(|error| format!("failed to run python: {error}"))?;
-    match told.status.success() {
-        true => Ok(String::from_utf8_lossy(&told.stdout).into_owned()),
+    let mut command = Command::new(python);
+    let command = command.args(["-c", LEADER]).args(addresses).output();
+    let output = command.map_err(|error| format!("failed to run python: {error}"))?;
+    match output.status.success() {
+        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
         false => Err(format!(
             "failed to find the leader: {}",
-            String::from_utf8_lossy(&told.stderr)
+            String::from_utf8_lossy(&output.stderr)
         )),
     }
 }
 
-fn is_different(name: &str) -> bool {
-    DIFFERENT.iter().any(|(known, _)| name.contains(known))
+fn is_expected_failure(name: &str) -> bool {
+    EXPECTED_FAILURES
+        .iter()
+        .any(|(known, _)| name.contains(known))
 }
 
 /// Returns the names of the failed tests in pytest's output.

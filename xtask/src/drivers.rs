@@ -12,7 +12,7 @@
 
 use crate::clients::access::{Access, PASSWORD, USER};
 use crate::clients::nodes::Nodes;
-use crate::clients::packages::{Building, Client, Story, javascript, python};
+use crate::clients::packages::{Client, ClientTest, PendingBuild, javascript, python};
 use crate::cluster::{Outcome, build, done, ended, read_line, target, temporary_directory};
 use crate::tree::Tree;
 use sqlrep_launcher::Process;
@@ -26,7 +26,7 @@ const PYTHON: [&str; 4] = [
     "SQLAlchemy==2.1.10",
 ];
 
-const PYTHON_STORIES: [Story; 2] = [
+const PYTHON_TESTS: [ClientTest; 2] = [
     ("libsql-client (Python)", "libsql_client_story.py"),
     ("SQLAlchemy", "sqlalchemy_libsql_story.py"),
 ];
@@ -41,7 +41,7 @@ const JAVASCRIPT: [&str; 7] = [
     "@prisma/adapter-libsql@7.10.0",
 ];
 
-const JAVASCRIPT_STORIES: [Story; 5] = [
+const JAVASCRIPT_TESTS: [ClientTest; 5] = [
     ("@libsql/client", "libsql_client_story.cjs"),
     ("Drizzle", "drizzle_story.cjs"),
     ("Kysely", "kysely_story.cjs"),
@@ -49,20 +49,20 @@ const JAVASCRIPT_STORIES: [Story; 5] = [
     ("Prisma's adapter", "prisma_story.cjs"),
 ];
 
-const GO_STORY: Story = ("libsql-client-go", "libsql_client_go_story.go");
+const GO_TEST: ClientTest = ("libsql-client-go", "libsql_client_go_story.go");
 
 /// The Go driver has no releases. This version is its main branch as of May 2026.
-const GO: &str = "module story
+const GO: &str = "module client
 
 go 1.21
 
 require github.com/tursodatabase/libsql-client-go v0.0.0-20260528064733-9d5d30a29a60
 ";
 
-const RUST_STORY: Story = ("libsql (Rust)", "libsql_story.rs");
+const RUST_TEST: ClientTest = ("libsql (Rust)", "libsql_story.rs");
 
 const RUST: &str = r#"[package]
-name = "story"
+name = "client"
 version = "0.0.0"
 edition = "2024"
 
@@ -77,7 +77,7 @@ debug = false
 "#;
 
 /// The drivers that also support WebSockets, which use a different code path.
-const BOTH: [&str; 2] = ["@libsql/client", "libsql-client (Python)"];
+const WEBSOCKET_DRIVERS: [&str; 2] = ["@libsql/client", "libsql-client (Python)"];
 
 /// The endpoint at which the WebSocket drivers are also tested with TLS. One node is enough,
 /// because all nodes share a certificate, and the load balancer does not support TLS.
@@ -85,19 +85,20 @@ const FOLLOWER: &str = "a follower";
 
 /// Runs all driver tests and prints their results.
 pub(crate) fn run(tree: &Tree) -> ExitCode {
-    let stories = stories(&tree.root);
-    ended("drivers", stories.inspect(|()| println!("drivers: ok")))
+    let result = run_tests(&tree.root);
+    ended("drivers", result.inspect(|()| println!("drivers: ok")))
 }
 
-fn install(stories: &Path, folder: &Path, target: &Path) -> Outcome<Vec<Client>> {
-    let go = Building::start(stories, GO_STORY, GO, folder, target)?;
-    let rust = Building::cargo(stories, RUST_STORY, RUST, folder, target)?;
-    let others =
-        javascript(stories, folder, &JAVASCRIPT, &JAVASCRIPT_STORIES).and_then(|mut drivers| {
-            drivers.extend(python(stories, folder, &PYTHON, &PYTHON_STORIES)?);
+fn install(scripts_dir: &Path, directory: &Path, target: &Path) -> Outcome<Vec<Client>> {
+    let go = PendingBuild::go(scripts_dir, GO_TEST, GO, directory, target)?;
+    let rust = PendingBuild::cargo(scripts_dir, RUST_TEST, RUST, directory, target)?;
+    let others = javascript(scripts_dir, directory, &JAVASCRIPT, &JAVASCRIPT_TESTS).and_then(
+        |mut drivers| {
+            drivers.extend(python(scripts_dir, directory, &PYTHON, &PYTHON_TESTS)?);
             Ok(drivers)
-        });
-    let built = [go.end(), rust.end()];
+        },
+    );
+    let built = [go.wait(), rust.wait()];
     let mut drivers = others?;
     for driver in built {
         drivers.push(driver?);
@@ -105,35 +106,38 @@ fn install(stories: &Path, folder: &Path, target: &Path) -> Outcome<Vec<Client>>
     Ok(drivers)
 }
 
-fn stories(root: &Path) -> Outcome<()> {
+fn run_tests(root: &Path) -> Outcome<()> {
     let program = build(root)?;
-    let folder = temporary_directory()?;
-    let stories = root.join("tests/drivers");
-    let drivers = install(&stories, folder.path(), &target(root)?)?;
-    let access = Access::new(folder.path())?;
+    let directory = temporary_directory()?;
+    let scripts_dir = root.join("tests/drivers");
+    let drivers = install(&scripts_dir, directory.path(), &target(root)?)?;
+    let access = Access::new(directory.path())?;
     for mode in ["statement", "page"] {
-        let nodes = Nodes::start(&program, mode, folder.path(), &access)?;
-        let balancer = Balancer::start(&stories, &nodes.addresses)?;
-        let places = nodes.places(&access)?;
-        for (place, address) in [
-            ("the leader", &places.leader),
-            (FOLLOWER, &places.follower),
+        let nodes = Nodes::start(&program, mode, directory.path(), &access)?;
+        let balancer = Balancer::start(&scripts_dir, &nodes.addresses)?;
+        let endpoints = nodes.endpoints(&access)?;
+        for (endpoint, address) in [
+            ("the leader", &endpoints.leader),
+            (FOLLOWER, &endpoints.follower),
             ("a round-robin load balancer", &balancer.address),
         ] {
             for driver in &drivers {
-                let schemes: &[&str] = match (BOTH.contains(&driver.name), place) {
+                let schemes: &[&str] = match (WEBSOCKET_DRIVERS.contains(&driver.name), endpoint) {
                     (true, FOLLOWER) => &["http", "ws", "https", "wss", "libsql"],
                     (true, _) => &["http", "ws"],
                     (false, _) => &["http"],
                 };
                 for scheme in schemes {
-                    let what = format!("{} over {scheme}, --mode={mode}, at {place}", driver.name);
-                    let mut story = driver.story();
-                    let story = story
+                    let what = format!(
+                        "{} over {scheme}, --mode={mode}, at {endpoint}",
+                        driver.name
+                    );
+                    let mut command = driver.command();
+                    let command = command
                         .arg(format!("{scheme}://{address}"))
                         .envs(access.environment())
                         .env("CLIENT_TOKEN", format!("{USER}:{PASSWORD}"));
-                    done(&what, story)?;
+                    done(&what, command)?;
                     println!("  {what}: ok");
                 }
             }
@@ -151,9 +155,9 @@ struct Balancer {
 }
 
 impl Balancer {
-    fn start(stories: &Path, nodes: &[String]) -> Outcome<Self> {
+    fn start(scripts_dir: &Path, nodes: &[String]) -> Outcome<Self> {
         let mut node = Command::new("node");
-        node.arg(stories.join("round_robin.cjs")).args(nodes);
+        node.arg(scripts_dir.join("round_robin.cjs")).args(nodes);
         let mut process = Process::spawn(node.stdin(Stdio::null()).stdout(Stdio::piped()))
             .map_err(|error| format!("failed to start round_robin.cjs: {error}"))?;
         let address = read_line("round_robin.cjs", &mut process)?;

@@ -50,11 +50,11 @@ const PROGRAM: &str = include_str!("install/embedding.rs");
 /// Tests the packaged crates, and the binary that `cargo install --path` installs.
 pub(crate) fn run(tree: &Tree) -> ExitCode {
     let test = || {
-        let (folder, target) = (temporary_directory()?, target(&tree.root)?);
+        let (directory, target) = (temporary_directory()?, target(&tree.root)?);
         check_single_binary(&tree.root)?;
-        embed(tree, &target, folder.path())?;
+        embed(tree, &target, directory.path())?;
         println!("install crates: ok");
-        install(tree, &target, folder.path(), ["--path", "crates/cli"])?;
+        install(tree, &target, directory.path(), ["--path", "crates/cli"])?;
         println!("install binary: ok");
         Ok(())
     };
@@ -64,10 +64,10 @@ pub(crate) fn run(tree: &Tree) -> ExitCode {
 /// Tests the binary that `cargo install --git` installs from the last commit.
 pub(crate) fn run_git(tree: &Tree) -> ExitCode {
     let test = || {
-        let (folder, target) = (temporary_directory()?, target(&tree.root)?);
-        forget_others(&tree.root, &target)?;
+        let (directory, target) = (temporary_directory()?, target(&tree.root)?);
+        invalidate_other_commits(&tree.root, &target)?;
         let url = format!("file://{}", tree.root.display());
-        install(tree, &target, folder.path(), ["--git", &url])?;
+        install(tree, &target, directory.path(), ["--git", &url])?;
         println!("install --git: ok");
         Ok(())
     };
@@ -94,8 +94,8 @@ fn check_single_binary(root: &Path) -> Outcome<()> {
 
 /// Returns a cargo command for `subcommand` that runs in `directory` as a user would run it, except
 /// that it builds quickly and in the project's target directory.
-fn users_cargo(tree: &Tree, subcommand: &str, folder: &Path, target: &Path) -> Command {
-    let mut cargo = cargo(folder);
+fn users_cargo(tree: &Tree, subcommand: &str, directory: &Path, target: &Path) -> Command {
+    let mut cargo = cargo(directory);
     cargo
         .args([subcommand, "--quiet"])
         .args(throwaway_build_options(tree))
@@ -105,7 +105,7 @@ fn users_cargo(tree: &Tree, subcommand: &str, folder: &Path, target: &Path) -> C
 }
 
 /// Packages all crates, then builds and runs a program that embeds a node from those packages.
-fn embed(tree: &Tree, target: &Path, folder: &Path) -> Outcome<()> {
+fn embed(tree: &Tree, target: &Path, directory: &Path) -> Outcome<()> {
     let root = &tree.root;
     let mut package = cargo(root);
     package
@@ -113,22 +113,22 @@ fn embed(tree: &Tree, target: &Path, folder: &Path) -> Outcome<()> {
         .args(["--allow-dirty", "--quiet"])
         .env("CARGO_TARGET_DIR", target);
     done("cargo package", &mut package)?;
-    let crates = folder.join("crates");
-    let program = folder.join("embedding");
-    make_folder(&crates)?;
-    make_folder(&program.join("src"))?;
+    let crates = directory.join("crates");
+    let program = directory.join("embedding");
+    create_directory(&crates)?;
+    create_directory(&program.join("src"))?;
     let mut manifest = MANIFEST.to_owned();
     manifest.push_str(&profiles(root)?);
     manifest.push_str("\n[patch.crates-io]\n");
-    for packed in packed(root, target)? {
+    for archive in package_files(root, target)? {
         let mut tar = Command::new("tar");
-        tar.arg("-xzf").arg(&packed).arg("-C").arg(&crates);
+        tar.arg("-xzf").arg(&archive).arg("-C").arg(&crates);
         done("tar", &mut tar)?;
-        let stem = packed.file_stem().and_then(|stem| stem.to_str());
+        let stem = archive.file_stem().and_then(|stem| stem.to_str());
         let (name, _) = stem
             .and_then(|stem| stem.rsplit_once('-'))
-            .ok_or_else(|| format!("the file name {} contains no version", packed.display()))?;
-        let path = crates.join(packed.file_stem().unwrap_or_default());
+            .ok_or_else(|| format!("the file name {} contains no version", archive.display()))?;
+        let path = crates.join(archive.file_stem().unwrap_or_default());
         writeln!(manifest, "{name} = {{ path = {path:?} }}")
             .expect("writing to a String cannot fail");
     }
@@ -152,34 +152,34 @@ fn profiles(root: &Path) -> Outcome<String> {
 }
 
 /// Returns the `.crate` files of the current version.
-fn packed(root: &Path, target: &Path) -> Outcome<Vec<PathBuf>> {
+fn package_files(root: &Path, target: &Path) -> Outcome<Vec<PathBuf>> {
     let manifest = read_file(&root.join("Cargo.toml"))?;
     let manifest: toml::Table = manifest
         .parse()
         .map_err(|error| format!("Cargo.toml: {error}"))?;
     let version = manifest["workspace"]["package"]["version"].as_str();
     let end = format!("-{}.crate", version.unwrap_or_default());
-    let folder = target.join("package");
+    let directory = target.join("package");
     let entries =
-        fs::read_dir(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+        fs::read_dir(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
     let ours = |path: &PathBuf| {
         let name = path.file_name().and_then(|name| name.to_str());
         name.is_some_and(|name| name.starts_with("sqlrep-") && name.ends_with(&end))
     };
-    let mut packed: Vec<PathBuf> = entries
+    let mut package_files: Vec<PathBuf> = entries
         .filter_map(|entry| Some(entry.ok()?.path()))
         .filter(ours)
         .collect();
-    packed.sort();
-    Ok(packed)
+    package_files.sort();
+    Ok(package_files)
 }
 
 /// Forces a rebuild of the project's crates if another commit was installed last. Cargo would
 /// otherwise reuse the artifacts of that commit.
-fn forget_others(root: &Path, target: &Path) -> Outcome<()> {
+fn invalidate_other_commits(root: &Path, target: &Path) -> Outcome<()> {
     let mut git = Command::new("git");
-    let told = git.args(["rev-parse", "HEAD"]).current_dir(root).output();
-    let commit = told
+    let output = git.args(["rev-parse", "HEAD"]).current_dir(root).output();
+    let commit = output
         .map_err(|error| format!("failed to run git rev-parse: {error}"))?
         .stdout;
     let note = target.join("installed-commit");
@@ -200,8 +200,8 @@ fn forget_others(root: &Path, target: &Path) -> Outcome<()> {
 }
 
 /// Installs the binary from `source`, then starts a cluster with it and runs a write and a read.
-fn install(tree: &Tree, target: &Path, folder: &Path, source: [&str; 2]) -> Outcome<()> {
-    let own = folder.join("root");
+fn install(tree: &Tree, target: &Path, directory: &Path, source: [&str; 2]) -> Outcome<()> {
+    let own = directory.join("root");
     let mut install = users_cargo(tree, "install", &tree.root, target);
     install
         .args(["--debug", "--locked"])
@@ -210,37 +210,37 @@ fn install(tree: &Tree, target: &Path, folder: &Path, source: [&str; 2]) -> Outc
         .arg(&own);
     done("cargo install", &mut install)?;
     let program = own.join("bin/sqlrep");
-    let cluster = Cluster::start(Command::new(&program).env("TZ", ZONE), folder)?;
-    let say = |address: &String, sql: &str| -> Outcome<String> {
-        let answer = Command::new(&program)
+    let cluster = Cluster::start(Command::new(&program).env("TZ", ZONE), directory)?;
+    let run_sql = |address: &String, sql: &str| -> Outcome<String> {
+        let response = Command::new(&program)
             .args(["shell", "--format=csv", "--addr"])
             .arg(format!("http://{address}"))
             .args(["-c", sql])
             .output()
             .map_err(|error| format!("failed to run sqlrep shell: {error}"))?;
-        match answer.status.success() {
-            true => Ok(String::from_utf8_lossy(&answer.stdout).into_owned()),
+        match response.status.success() {
+            true => Ok(String::from_utf8_lossy(&response.stdout).into_owned()),
             false => Err(format!(
                 "{sql}: {}",
-                String::from_utf8_lossy(&answer.stderr)
+                String::from_utf8_lossy(&response.stderr)
             )),
         }
     };
     let [first, .., last] = &cluster.addresses[..] else {
         return Err("sqlrep cluster printed too few addresses".to_owned());
     };
-    say(first, "CREATE TABLE t (root, at)")?;
+    run_sql(first, "CREATE TABLE t (root, at)")?;
     let noon = "datetime('2024-07-03 12:00', 'localtime')";
-    say(last, &format!("INSERT INTO t VALUES (sqrt(16), {noon})"))?;
-    let found = say(first, "SELECT * FROM t")?;
-    let wanted = "root,at\n4,2024-07-03 12:00:00\n";
-    if found != wanted {
-        return Err(format!("expected the rows {wanted:?}, got {found:?}"));
+    run_sql(last, &format!("INSERT INTO t VALUES (sqrt(16), {noon})"))?;
+    let found = run_sql(first, "SELECT * FROM t")?;
+    let expected = "root,at\n4,2024-07-03 12:00:00\n";
+    if found != expected {
+        return Err(format!("expected the rows {expected:?}, got {found:?}"));
     }
     cluster.stop()
 }
 
-fn make_folder(path: &Path) -> Outcome<()> {
+fn create_directory(path: &Path) -> Outcome<()> {
     fs::create_dir_all(path).map_err(|error| format!("{}: {error}", path.display()))
 }
 

@@ -38,7 +38,7 @@ const LEVELS: [(&str, u32); 29] = [
 ];
 
 /// External packages that only the listed crates may depend on.
-const ONLY: [(&str, &[&str]); 4] = [
+const RESTRICTED: [(&str, &[&str]); 4] = [
     ("openraft", &["core"]),
     ("hyper", &["http-api", "backup", "server", "bench", "cli"]),
     (
@@ -100,7 +100,7 @@ fn check_manifest(name: &str, level_of_crate: u32, manifest: &str, problems: &mu
             ));
         }
         let outside = used.trim_end_matches("-rt-tokio").trim_end_matches("-rt");
-        for (package, users) in ONLY {
+        for (package, users) in RESTRICTED {
             if outside == package && !users.contains(&name) {
                 problems.push(format!(
                     "{name} depends on {used}, which is allowed only in {}",

@@ -24,7 +24,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
     }
     let mut problems = Vec::new();
     let shown = std::fs::read_to_string(tree.root.join(LIST));
-    if shown.ok() != Some(listed(&metadata)) {
+    if shown.ok() != Some(format_list(&metadata)) {
         problems.push(format!("{LIST} is out of date; run `cargo xtask licences`"));
     }
     let wrong = packages.iter().filter_map(|package| {
@@ -45,16 +45,16 @@ const LIST: &str = "crates/http-api/licenses.txt";
 
 /// Regenerates the list.
 pub(crate) fn write(tree: &Tree) -> ExitCode {
-    ended("licences", written(tree))
+    ended("licences", write_list(tree))
 }
 
-fn written(tree: &Tree) -> Result<(), String> {
-    let text = listed(&metadata(tree)?);
+fn write_list(tree: &Tree) -> Result<(), String> {
+    let text = format_list(&metadata(tree)?);
     std::fs::write(tree.root.join(LIST), text).map_err(|error| format!("{LIST}: {error}"))
 }
 
 /// Returns the list of third-party packages, sorted by name.
-fn listed(metadata: &serde_json::Value) -> String {
+fn format_list(metadata: &serde_json::Value) -> String {
     let list = |field: &str| metadata[field].as_array().cloned().unwrap_or_default();
     let (packages, ours) = (list("packages"), list("workspace_members"));
     let text = |package: &serde_json::Value, field: &str| {

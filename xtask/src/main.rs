@@ -19,10 +19,10 @@ mod docs;
 mod dqlite;
 mod drivers;
 mod e2e;
-mod folders;
 mod install;
 mod layers;
 mod licences;
+mod modules;
 mod peers;
 mod planted;
 mod pods;
@@ -129,7 +129,7 @@ fn run(words: &[&str]) -> ExitCode {
         ["replicas", "--measure"] => replicas::run(&Tree::read(), true),
         ["peers", ref words @ ..] => peers::run(&Tree::read(), words),
         ["console"] => console::run(&Tree::read(), None),
-        ["console", picture] => console::run(&Tree::read(), Some(picture)),
+        ["console", screenshot] => console::run(&Tree::read(), Some(screenshot)),
         ["tuned"] => tuned::run(&Tree::read()),
         ["valgrind"] => valgrind::run(&Tree::read()),
         ["pods"] => pods::run(&Tree::read()),
@@ -157,7 +157,7 @@ fn tidy() -> ExitCode {
     let tree = Tree::read();
     let checks: [(&str, Vec<String>); 10] = [
         ("layers", layers::check(&tree)),
-        ("folders", folders::check(&tree)),
+        ("modules", modules::check(&tree)),
         ("signatures", signatures::check(&tree)),
         ("source", source::check(&tree)),
         ("width", width::check(&tree)),

@@ -23,23 +23,23 @@ const TARGET: &str = "x86_64-unknown-linux-musl";
 const PODS: usize = 3;
 
 /// Maximum number of polls for a condition. With [`PAUSE`], the timeout is 90 seconds.
-const LOOKS: usize = 300;
+const POLLS_MAX: usize = 300;
 const PAUSE: Duration = Duration::from_millis(300);
 
 pub(crate) fn run(tree: &Tree) -> ExitCode {
-    let told = story(&tree.root);
-    ended("pods", told.inspect(|()| println!("pods: ok")))
+    let result = run_test(&tree.root);
+    ended("pods", result.inspect(|()| println!("pods: ok")))
 }
 
-fn story(root: &Path) -> Outcome<()> {
-    let program = built(root)?;
+fn run_test(root: &Path) -> Outcome<()> {
+    let program = build_static(root)?;
     let manifest = root.join("deploy/kubernetes.yaml");
     let manifest = fs::read_to_string(manifest).map_err(|error| error.to_string())?;
-    let folder = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
     let network = Network::new()?;
     let mut pods = Pods {
         network,
-        folder: folder.path().to_owned(),
+        directory: directory.path().to_owned(),
         program,
         arguments: arguments(&manifest),
         running: Vec::new(),
@@ -55,7 +55,7 @@ fn story(root: &Path) -> Outcome<()> {
     fs::remove_dir_all(pods.volume(1)).map_err(|error| error.to_string())?;
     pods.start([3, 1, 4])?;
     pods.run("INSERT INTO t VALUES (3)")?;
-    let rows = pods.ask(
+    let rows = pods.get(
         1,
         "/db/query?level=linearizable&q=SELECT%20sum(x)%20FROM%20t",
     )?;
@@ -67,7 +67,7 @@ fn story(root: &Path) -> Outcome<()> {
 }
 
 /// Builds the statically linked binary and returns its path.
-fn built(root: &Path) -> Outcome<PathBuf> {
+fn build_static(root: &Path) -> Outcome<PathBuf> {
     let mut cargo = cargo(root);
     cargo
         .args(["build", "--quiet", "--locked", "--package", "sqlrep-cli"])
@@ -139,7 +139,7 @@ impl Drop for Network {
 
 struct Pods {
     network: Network,
-    folder: PathBuf,
+    directory: PathBuf,
     program: PathBuf,
     arguments: Vec<String>,
     running: Vec<Process>,
@@ -147,7 +147,7 @@ struct Pods {
 
 impl Pods {
     fn volume(&self, pod: usize) -> PathBuf {
-        self.folder.join(format!("volume-{pod}"))
+        self.directory.join(format!("volume-{pod}"))
     }
 
     /// Starts all pods at these addresses and waits until they are ready.
@@ -163,14 +163,14 @@ impl Pods {
                 .push(started.map_err(|error| error.to_string())?);
         }
         for pod in 0..PODS {
-            self.until(pod, "/readyz", |answer| answer.contains("[+]db ok"))?;
+            self.wait_for(pod, "/readyz", |response| response.contains("[+]db ok"))?;
         }
         Ok(())
     }
 
     /// Starts a pod. Its root directory contains only the binary, `/etc/hosts` and the volume.
     fn pod(&self, pod: usize, hosts: &str) -> std::io::Result<Process> {
-        let (root, volume) = (self.folder.join(format!("root-{pod}")), self.volume(pod));
+        let (root, volume) = (self.directory.join(format!("root-{pod}")), self.volume(pod));
         fs::create_dir_all(root.join("etc"))?;
         fs::create_dir_all(&volume)?;
         fs::copy(&self.program, root.join("sqlrep"))?;
@@ -182,7 +182,7 @@ impl Pods {
         }
         let name = format!("sqlrep-{pod}");
         let words = self.arguments.iter();
-        let log = fs::File::create(self.folder.join(format!("log-{pod}")))?;
+        let log = fs::File::create(self.directory.join(format!("log-{pod}")))?;
         let mut command = Command::new("ip");
         command
             .args(["netns", "exec", &format!("sqlrep-pod-{pod}"), "chroot"])
@@ -204,14 +204,14 @@ impl Pods {
         }
         self.running.clear();
         for pod in 0..PODS {
-            let root = self.folder.join(format!("root-{pod}"));
+            let root = self.directory.join(format!("root-{pod}"));
             if fs::rename(root.join("data"), self.volume(pod)).is_ok() {
                 fs::remove_dir_all(&root).ok();
             }
         }
     }
 
-    fn ask(&self, pod: usize, path: &str) -> Outcome<String> {
+    fn get(&self, pod: usize, path: &str) -> Outcome<String> {
         self.curl(pod, path, None)
     }
 
@@ -222,16 +222,16 @@ impl Pods {
         if let Some(body) = body {
             curl.args(["-d", body]);
         }
-        let answer = curl.arg(format!("http://127.0.0.1:4001{path}")).output();
-        let answer = answer.map_err(|error| format!("failed to run curl: {error}"))?;
-        Ok(String::from_utf8_lossy(&answer.stdout).into_owned())
+        let response = curl.arg(format!("http://127.0.0.1:4001{path}")).output();
+        let response = response.map_err(|error| format!("failed to run curl: {error}"))?;
+        Ok(String::from_utf8_lossy(&response.stdout).into_owned())
     }
 
     fn run(&self, sql: &str) -> Outcome<()> {
         let body = serde_json::json!([sql]).to_string();
-        for _ in 0..LOOKS {
-            let answer = self.curl(0, "/db/execute", Some(&body))?;
-            if answer.starts_with("{\"results\":[{") && !answer.contains("error") {
+        for _ in 0..POLLS_MAX {
+            let response = self.curl(0, "/db/execute", Some(&body))?;
+            if response.starts_with("{\"results\":[{") && !response.contains("error") {
                 return Ok(());
             }
             std::thread::park_timeout(PAUSE);
@@ -239,16 +239,16 @@ impl Pods {
         Err(format!("timed out executing {sql}"))
     }
 
-    fn until(&self, pod: usize, path: &str, is_it: impl Fn(&str) -> bool) -> Outcome<()> {
+    fn wait_for(&self, pod: usize, path: &str, is_ready: impl Fn(&str) -> bool) -> Outcome<()> {
         let mut last = String::new();
-        for _ in 0..LOOKS {
-            last = self.ask(pod, path)?;
-            if is_it(&last) {
+        for _ in 0..POLLS_MAX {
+            last = self.get(pod, path)?;
+            if is_ready(&last) {
                 return Ok(());
             }
             std::thread::park_timeout(PAUSE);
         }
-        let log = fs::read_to_string(self.folder.join(format!("log-{pod}"))).unwrap_or_default();
+        let log = fs::read_to_string(self.directory.join(format!("log-{pod}"))).unwrap_or_default();
         Err(format!("pod {pod} did not become ready: {last}\n{log}"))
     }
 }

@@ -13,14 +13,17 @@ const RULES: std::ops::RangeInclusive<u32> = 1..=45;
 const PAGE: &str = "docs/safety-rules.md";
 
 pub(crate) fn check(tree: &Tree) -> Vec<String> {
-    let (tested, names) = (named(tree), names(tree.text(PAGE).unwrap_or_default()));
+    let (tested, names) = (
+        tests_by_rule(tree),
+        names(tree.text(PAGE).unwrap_or_default()),
+    );
     let untested = RULES.filter(|rule| !tested.contains_key(rule));
     let mut problems: Vec<String> = untested
         .map(|rule| format!("safety rule {rule} has no test"))
         .collect();
     let citing = |file: &&SourceFile| file.path != PAGE && file.path != "xtask/src/rules.rs";
     for file in tree.files.iter().filter(citing) {
-        let wrong = miscited(&file.text, &names).into_iter();
+        let wrong = incorrect_citations(&file.text, &names).into_iter();
         problems.extend(wrong.map(|rule| {
             let name = names.get(&rule).map_or("no such rule", String::as_str);
             format!(
@@ -37,8 +40,8 @@ fn names(page: &str) -> BTreeMap<u32, String> {
     let heads = page
         .lines()
         .filter_map(|line| line.strip_prefix("**")?.split_once(".** "));
-    let named = heads.filter_map(|(head, _)| head.split_once(". "));
-    named
+    let tests_by_rule = heads.filter_map(|(head, _)| head.split_once(". "));
+    tests_by_rule
         .filter_map(|(number, name)| Some((number.parse().ok()?, name.to_lowercase())))
         .collect()
 }
@@ -46,7 +49,7 @@ fn names(page: &str) -> BTreeMap<u32, String> {
 /// Returns the rules that `text` cites incorrectly. The accepted forms are
 /// `safety rule 16 (repair below Raft)` and, inside parentheses,
 /// `safety rule 16: repair below Raft`.
-fn miscited(text: &str, names: &BTreeMap<u32, String>) -> Vec<u32> {
+fn incorrect_citations(text: &str, names: &BTreeMap<u32, String>) -> Vec<u32> {
     let words = text.split_whitespace();
     let words: Vec<&str> = words
         .filter(|word| !["///", "//!", "//"].contains(word))
@@ -55,17 +58,17 @@ fn miscited(text: &str, names: &BTreeMap<u32, String>) -> Vec<u32> {
     let mut wrong = Vec::new();
     for cited in text.split("safety rule").skip(1) {
         let mut rest = cited.trim_start_matches('s').trim_start();
-        while let Some((rule, behind)) = number(rest) {
+        while let Some((rule, tail)) = number(rest) {
             // An unknown rule gets a name that no text contains.
             let name = names.get(&rule).map_or("\0", String::as_str);
-            if behind.starts_with(&format!(": {name}")) {
+            if tail.starts_with(&format!(": {name}")) {
                 break;
             }
-            let Some(behind) = behind.strip_prefix(&format!(" ({name})")) else {
+            let Some(tail) = tail.strip_prefix(&format!(" ({name})")) else {
                 wrong.push(rule);
                 break;
             };
-            let next = behind.strip_prefix(", ").or(behind.strip_prefix(" and "));
+            let next = tail.strip_prefix(", ").or(tail.strip_prefix(" and "));
             rest = next.unwrap_or_default();
         }
     }
@@ -83,7 +86,7 @@ fn number(text: &str) -> Option<(u32, &str)> {
 /// Prints the files that test each rule.
 pub(crate) fn print(tree: &Tree) -> ExitCode {
     let names = names(tree.text(PAGE).unwrap_or_default());
-    for (rule, places) in named(tree) {
+    for (rule, places) in tests_by_rule(tree) {
         let places: Vec<&str> = places.iter().map(String::as_str).collect();
         let name = names.get(&rule).map_or("", String::as_str);
         println!("{rule:>2} {name}: {}", places.join(", "));
@@ -92,19 +95,22 @@ pub(crate) fn print(tree: &Tree) -> ExitCode {
 }
 
 /// Returns, for each rule, the test files that claim it in a comment.
-fn named(tree: &Tree) -> BTreeMap<u32, BTreeSet<String>> {
-    let mut named: BTreeMap<u32, BTreeSet<String>> = BTreeMap::new();
+fn tests_by_rule(tree: &Tree) -> BTreeMap<u32, BTreeSet<String>> {
+    let mut tests_by_rule: BTreeMap<u32, BTreeSet<String>> = BTreeMap::new();
     for file in tree
         .rust()
         .filter(|file| file.text.contains("#[test]") || file.text.contains("::test"))
     {
         for line in file.text.lines() {
             for rule in rules_in(line) {
-                named.entry(rule).or_default().insert(file.path.clone());
+                tests_by_rule
+                    .entry(rule)
+                    .or_default()
+                    .insert(file.path.clone());
             }
         }
     }
-    named
+    tests_by_rule
 }
 
 /// Returns the rules at the start of a comment line, such as `/// Rule 13: …` or
@@ -154,10 +160,10 @@ mod tests {
             "//! Both (safety rules 7 (page\n    //! hashes) and 16 (repair below Raft)), 3 times",
             "as safety rule 16 (repair below Raft) says; safety rules have tests",
         ] {
-            assert!(miscited(text, &names).is_empty(), "{text}");
+            assert!(incorrect_citations(text, &names).is_empty(), "{text}");
         }
         let text =
             "safety rule 7; safety rule 16: page hashes; safety rules 7 (page hashes) and 44 (x)";
-        assert_eq!(miscited(text, &names), [7, 16, 44]);
+        assert_eq!(incorrect_citations(text, &names), [7, 16, 44]);
     }
 }

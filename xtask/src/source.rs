@@ -59,7 +59,7 @@ const BANNED: [(&str, &[&str], &str); 5] = [
 pub(crate) fn check(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for file in tree.rust() {
-        check_head(file, &mut problems);
+        check_header(file, &mut problems);
         check_unsafe(file, &mut problems);
         check_calls(file, &mut problems);
         let lines = file.text.lines().count();
@@ -80,7 +80,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
     problems
 }
 
-fn check_head(file: &SourceFile, problems: &mut Vec<String>) {
+fn check_header(file: &SourceFile, problems: &mut Vec<String>) {
     let first = file
         .text
         .lines()
@@ -142,7 +142,7 @@ mod tests {
             text: text.to_owned(),
         };
         let mut problems = Vec::new();
-        check_head(&file, &mut problems);
+        check_header(&file, &mut problems);
         check_unsafe(&file, &mut problems);
         check_calls(&file, &mut problems);
         problems
@@ -175,7 +175,7 @@ mod tests {
             )
             .is_empty()
         );
-        let behind = "//! S.\n#[cfg(test)]\nmod tests;\nfn a() { SystemTime::now(); }\n";
-        assert_eq!(found("crates/core/src/x.rs", behind).len(), 1);
+        let rest = "//! S.\n#[cfg(test)]\nmod tests;\nfn a() { SystemTime::now(); }\n";
+        assert_eq!(found("crates/core/src/x.rs", rest).len(), 1);
     }
 }

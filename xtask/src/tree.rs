@@ -27,7 +27,7 @@ impl Tree {
             .parent()
             .expect("xtask is a subdirectory of the project");
         let mut files = Vec::new();
-        read_folder(root, root, &mut files);
+        read_directory(root, root, &mut files);
         files.sort_by(|a, b| a.path.cmp(&b.path));
         assert!(
             !files.is_empty(),
@@ -67,8 +67,8 @@ impl Tree {
     }
 }
 
-fn read_folder(root: &Path, folder: &Path, files: &mut Vec<SourceFile>) {
-    let entries = fs::read_dir(folder).expect("failed to list a project directory");
+fn read_directory(root: &Path, directory: &Path, files: &mut Vec<SourceFile>) {
+    let entries = fs::read_dir(directory).expect("failed to list a project directory");
     for entry in entries {
         let path = entry.expect("failed to read a directory entry").path();
         let name = path
@@ -79,7 +79,7 @@ fn read_folder(root: &Path, folder: &Path, files: &mut Vec<SourceFile>) {
         if path.is_dir() {
             let is_ours = !name.starts_with("target");
             if is_ours && !name.starts_with('.') {
-                read_folder(root, &path, files);
+                read_directory(root, &path, files);
             }
         } else if [".rs", ".toml", ".md"]
             .iter()

@@ -27,15 +27,20 @@ const NO_VALUES: &str = "-disable-vp";
 const HOT: &str = "-profile-summary-cutoff-hot=999000";
 
 pub(crate) fn run(tree: &Tree) -> ExitCode {
-    let told = |program: PathBuf| println!("{}", program.display());
-    ended("tuned", build(&tree.root).map(told))
+    let print = |program: PathBuf| println!("{}", program.display());
+    ended("tuned", build(&tree.root).map(print))
 }
 
 /// Builds the optimized binary and returns its path.
 fn build(root: &Path) -> Outcome<PathBuf> {
     let tools = Tools::find()?;
-    let folder = target(root)?.join("tuned");
-    let counting = tools.compile(root, &folder, "profile-generate", &[RELOCATED, NO_VALUES])?;
+    let directory = target(root)?.join("tuned");
+    let counting = tools.compile(
+        root,
+        &directory,
+        "profile-generate",
+        &[RELOCATED, NO_VALUES],
+    )?;
     // The profile gets a new path each time, so cargo rebuilds everything that used an older
     // profile.
     let scratch = temporary_directory()?;
@@ -47,8 +52,8 @@ fn build(root: &Path) -> Outcome<PathBuf> {
         merge.args(["merge", "-o"]).args([&merged, &counts]),
     )?;
     let by_counts = format!("profile-use={}", merged.display());
-    let built = tools.compile(root, &folder, &by_counts, &[NO_VALUES, HOT])?;
-    let program = folder.join("sqlrep");
+    let built = tools.compile(root, &directory, &by_counts, &[NO_VALUES, HOT])?;
+    let program = directory.join("sqlrep");
     std::fs::copy(built, &program).map_err(|error| format!("{}: {error}", program.display()))?;
     Ok(program)
 }
@@ -84,9 +89,9 @@ struct Tools {
 
 impl Tools {
     fn find() -> Outcome<Self> {
-        let told = Command::new("rustc").arg("-vV").output();
-        let told = told.map_err(|error| format!("failed to run rustc -vV: {error}"))?;
-        let tools = Self::read(&String::from_utf8_lossy(&told.stdout));
+        let output = Command::new("rustc").arg("-vV").output();
+        let output = output.map_err(|error| format!("failed to run rustc -vV: {error}"))?;
+        let tools = Self::read(&String::from_utf8_lossy(&output.stdout));
         let tools = tools.ok_or("rustc -vV reported no host or no LLVM version")?;
         tools.check()?;
         Ok(tools)
@@ -123,7 +128,13 @@ impl Tools {
 
     /// Builds with a profiling option that rustc and clang spell the same way. The explicit target
     /// keeps build scripts and procedural macros from being instrumented.
-    fn compile(&self, root: &Path, folder: &Path, option: &str, llvm: &[&str]) -> Outcome<PathBuf> {
+    fn compile(
+        &self,
+        root: &Path,
+        directory: &Path,
+        option: &str,
+        llvm: &[&str],
+    ) -> Outcome<PathBuf> {
         let (mut rust, mut c) = (vec![format!("-C{option}")], vec![format!("-f{option}")]);
         rust.extend(llvm.iter().map(|flag| format!("-Cllvm-args={flag}")));
         c.extend(llvm.iter().map(|flag| format!("-mllvm {flag}")));
@@ -131,12 +142,12 @@ impl Tools {
         build
             .args(["build", "--locked", "--profile=dist", "--bin=sqlrep"])
             .args(["--target", &self.host, "--target-dir"])
-            .arg(folder)
+            .arg(directory)
             .env("CC", self.clang())
             .env("CFLAGS", c.join(" "))
             .env("CARGO_ENCODED_RUSTFLAGS", rust.join("\x1f"));
         done("cargo build", &mut build)?;
-        Ok(folder.join(&self.host).join("dist/sqlrep"))
+        Ok(directory.join(&self.host).join("dist/sqlrep"))
     }
 }
 

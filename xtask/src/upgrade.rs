@@ -29,7 +29,7 @@ fn test_upgrades(root: &Path, programs: &[&str]) -> Outcome<()> {
     for (at, release) in RELEASES.into_iter().enumerate() {
         let program = match programs.get(at) {
             Some(path) => fs::canonicalize(path).map_err(|error| format!("{path}: {error}"))?,
-            None => built(root, release)?,
+            None => build_release(root, release)?,
         };
         let name = format!("SQLREP_TEST_RELEASED_{}", release.to_uppercase());
         tests.env(name, program);
@@ -43,14 +43,14 @@ fn test_upgrades(root: &Path, programs: &[&str]) -> Outcome<()> {
 }
 
 /// Builds the binary of `release`, unless it exists already.
-fn built(root: &Path, release: &str) -> Outcome<PathBuf> {
-    let folder = target(root)?.join("released").join(release);
-    let program = folder.join("target/debug/sqlrep");
+fn build_release(root: &Path, release: &str) -> Outcome<PathBuf> {
+    let directory = target(root)?.join("released").join(release);
+    let program = directory.join("target/debug/sqlrep");
     if program.exists() {
         return Ok(program);
     }
-    fs::create_dir_all(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
-    let archive = folder.join("source.tar");
+    fs::create_dir_all(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+    let archive = directory.join("source.tar");
     let mut git = Command::new("git");
     git.current_dir(root)
         .args(["archive", "--output"])
@@ -58,12 +58,12 @@ fn built(root: &Path, release: &str) -> Outcome<PathBuf> {
         .arg(release);
     done("git archive", &mut git)?;
     let mut tar = Command::new("tar");
-    tar.arg("-xf").arg(&archive).arg("-C").arg(&folder);
+    tar.arg("-xf").arg(&archive).arg("-C").arg(&directory);
     done("tar", &mut tar)?;
-    let mut cargo = cargo(&folder);
+    let mut cargo = cargo(&directory);
     cargo
         .args(["build", "--locked", "--bin", "sqlrep"])
-        .env("CARGO_TARGET_DIR", folder.join("target"));
+        .env("CARGO_TARGET_DIR", directory.join("target"));
     done("cargo build", &mut cargo)?;
     Ok(program)
 }

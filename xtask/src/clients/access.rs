@@ -27,12 +27,12 @@ pub(crate) struct Access {
 
 impl Access {
     /// Writes the certificate, key and user files into `directory`.
-    pub(crate) fn new(folder: &Path) -> Outcome<Self> {
+    pub(crate) fn new(directory: &Path) -> Outcome<Self> {
         let [authority, certificate, key] =
             signed().map_err(|error| format!("failed to generate certificates: {error}"))?;
         let users = json!([{"username": USER, "password": PASSWORD, "perms": PERMISSIONS}]);
         let write = |name: &str, text: String| {
-            let path = folder.join(name);
+            let path = directory.join(name);
             std::fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))?;
             Ok::<_, String>(path)
         };

@@ -24,44 +24,44 @@ use std::process::{Command, ExitCode};
 
 /// Runs all client tests and prints their results.
 pub(crate) fn run(tree: &Tree) -> ExitCode {
-    let stories = stories(&tree.root);
-    ended("clients", stories.inspect(|()| println!("clients: ok")))
+    let result = run_tests(&tree.root);
+    ended("clients", result.inspect(|()| println!("clients: ok")))
 }
 
-fn stories(root: &Path) -> Outcome<()> {
+fn run_tests(root: &Path) -> Outcome<()> {
     let program = build(root)?;
-    let folder = temporary_directory()?;
-    let stories = root.join("tests/clients");
-    let clients = packages::install(&stories, folder.path(), &target(root)?)?;
-    let access = Access::new(folder.path())?;
+    let directory = temporary_directory()?;
+    let scripts_dir = root.join("tests/clients");
+    let clients = packages::install(&scripts_dir, directory.path(), &target(root)?)?;
+    let access = Access::new(directory.path())?;
     for mode in ["statement", "page"] {
-        let nodes = Nodes::start(&program, mode, folder.path(), &access)?;
+        let nodes = Nodes::start(&program, mode, directory.path(), &access)?;
         for client in &clients {
-            let places = nodes.places(&access)?;
-            for (place, node) in [
-                ("the leader", &places.leader),
-                ("a follower", &places.follower),
+            let endpoints = nodes.endpoints(&access)?;
+            for (endpoint, node) in [
+                ("the leader", &endpoints.leader),
+                ("a follower", &endpoints.follower),
             ] {
-                let what = format!("{}, --mode={mode}, at {place}", client.name);
-                let mut story = client.story();
-                let story = story.args([node, &places.leader]);
-                done(&what, story.envs(access.environment()))?;
+                let what = format!("{}, --mode={mode}, at {endpoint}", client.name);
+                let mut command = client.command();
+                let command = command.args([node, &endpoints.leader]);
+                done(&what, command.envs(access.environment()))?;
                 println!("  {what}: ok");
             }
         }
         nodes.stop()?;
     }
-    children(root, &program, folder.path())
+    run_child_process_examples(root, &program, directory.path())
 }
 
 /// Runs the examples that start a node as a child process.
-fn children(root: &Path, program: &Path, folder: &Path) -> Outcome<()> {
+fn run_child_process_examples(root: &Path, program: &Path, directory: &Path) -> Outcome<()> {
     for (interpreter, example) in [("python3", "child.py"), ("node", "child.mjs")] {
         let mut command = Command::new(interpreter);
         command
             .arg(root.join("examples").join(example))
             .arg(program)
-            .arg(folder.join(example));
+            .arg(directory.join(example));
         done(example, &mut command)?;
     }
     Ok(())

@@ -16,7 +16,7 @@ pub(crate) struct Nodes {
 }
 
 /// The HTTP addresses of the leader and of one follower.
-pub(crate) struct Places {
+pub(crate) struct Endpoints {
     pub(crate) leader: String,
     pub(crate) follower: String,
 }
@@ -27,10 +27,10 @@ impl Nodes {
     pub(crate) fn start(
         program: &Path,
         mode: &str,
-        folder: &Path,
+        directory: &Path,
         access: &Access,
     ) -> Outcome<Self> {
-        Self::start_with(program, mode, folder, &|_| access.flags())
+        Self::start_with(program, mode, directory, &|_| access.flags())
     }
 
     /// Starts nodes with the flags that `flags` returns for each node's index, and waits until all
@@ -38,13 +38,13 @@ impl Nodes {
     pub(crate) fn start_with(
         program: &Path,
         mode: &str,
-        folder: &Path,
+        directory: &Path,
         flags: &dyn Fn(usize) -> Vec<String>,
     ) -> Outcome<Self> {
         let (addresses, raft) = (free_addresses(NODES)?, free_addresses(NODES)?);
         let mut running = Vec::new();
         for index in 0..NODES {
-            let data_dir = folder.join(format!("{mode}-{index}"));
+            let data_dir = directory.join(format!("{mode}-{index}"));
             let mut command = NodeCommand::new(&data_dir, &addresses[index], &raft[index])
                 .mode(mode)
                 .bootstrap(&raft)
@@ -66,19 +66,19 @@ impl Nodes {
     }
 
     /// Looks up the current leader and a follower.
-    pub(crate) fn places(&self, access: &Access) -> Outcome<Places> {
+    pub(crate) fn endpoints(&self, access: &Access) -> Outcome<Endpoints> {
         let mut curl = Command::new("curl");
         let curl = curl
             .args(["--silent", "--show-error", "--fail", "--max-time", "30"])
             .args(["--user", &format!("{USER}:{PASSWORD}"), "--cacert"])
             .arg(&access.authority)
             .arg(format!("https://{}/nodes?ver=2", self.addresses[0]));
-        let answer = curl.stderr(Stdio::inherit()).output().map_err(|error| {
+        let response = curl.stderr(Stdio::inherit()).output().map_err(|error| {
             format!("failed to run curl: {error} (Debian: apt-get install curl)")
         })?;
-        places(&answer.stdout).ok_or_else(|| {
-            let answer = String::from_utf8_lossy(&answer.stdout);
-            format!("/nodes did not list a leader and a follower: {answer}")
+        endpoints(&response.stdout).ok_or_else(|| {
+            let response = String::from_utf8_lossy(&response.stdout);
+            format!("/nodes did not list a leader and a follower: {response}")
         })
     }
 
@@ -101,15 +101,15 @@ pub(crate) fn free_addresses(count: usize) -> Outcome<Vec<String>> {
         .map_err(|error| format!("failed to allocate ports: {error}"))
 }
 
-fn places(answer: &[u8]) -> Option<Places> {
-    let answer: Value = serde_json::from_slice(answer).ok()?;
-    let nodes = answer["nodes"].as_array()?;
+fn endpoints(response: &[u8]) -> Option<Endpoints> {
+    let response: Value = serde_json::from_slice(response).ok()?;
+    let nodes = response["nodes"].as_array()?;
     let address = |leads: bool| {
         let node = nodes.iter().find(|node| node["leader"] == leads)?;
         let address = node["api_addr"].as_str()?.strip_prefix("https://")?;
         Some(address.to_owned())
     };
-    Some(Places {
+    Some(Endpoints {
         leader: address(true)?,
         follower: address(false)?,
     })
@@ -121,10 +121,10 @@ mod tests {
 
     #[test]
     fn leader_and_follower_are_parsed_from_the_node_list() {
-        let answer = r#"{"nodes":[{"api_addr":"https://a:1","leader":false},{"api_addr":"https://b:2","leader":true}]}"#;
-        let found = places(answer.as_bytes()).unwrap();
+        let response = r#"{"nodes":[{"api_addr":"https://a:1","leader":false},{"api_addr":"https://b:2","leader":true}]}"#;
+        let found = endpoints(response.as_bytes()).unwrap();
         assert_eq!((&*found.leader, &*found.follower), ("b:2", "a:1"));
-        assert!(places(br#"{"nodes":[{"api_addr":"https://a:1","leader":false}]}"#).is_none());
-        assert!(places(b"").is_none());
+        assert!(endpoints(br#"{"nodes":[{"api_addr":"https://a:1","leader":false}]}"#).is_none());
+        assert!(endpoints(b"").is_none());
     }
 }

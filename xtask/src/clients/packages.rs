@@ -17,16 +17,16 @@ const PYTHON: [&str; 4] = [
 /// The latest release of the JavaScript client, and a runtime dependency that it does not declare.
 const JAVASCRIPT: [&str; 2] = ["rqlite-js@2.5.7", "@babel/runtime@7.28.4"];
 
-const PYTHON_STORIES: [Story; 3] = [
+const PYTHON_TESTS: [ClientTest; 3] = [
     ("pyrqlite", "pyrqlite_story.py"),
     ("rqdb", "rqdb_story.py"),
     ("sqlalchemy-rqlite", "sqlalchemy_story.py"),
 ];
 
-const JAVASCRIPT_STORIES: [Story; 1] = [("rqlite-js", "rqlite_js_story.cjs")];
+const JAVASCRIPT_TESTS: [ClientTest; 1] = [("rqlite-js", "rqlite_js_story.cjs")];
 
 /// gorqlite has no releases. This version is its main branch as of October 2026.
-const GO: &str = "module story
+const GO: &str = "module client
 
 go 1.21
 
@@ -44,52 +44,54 @@ pub(crate) struct Client {
 
 impl Client {
     /// Returns the command that runs the test. The caller appends the addresses to connect to.
-    pub(crate) fn story(&self) -> Command {
-        let mut story = Command::new(&self.program);
+    pub(crate) fn command(&self) -> Command {
+        let mut command = Command::new(&self.program);
         // Keep Python from writing bytecode files next to the scripts.
-        story.env("PYTHONDONTWRITEBYTECODE", "1").args(&self.script);
-        story.envs(self.packages.clone());
-        story
+        command
+            .env("PYTHONDONTWRITEBYTECODE", "1")
+            .args(&self.script);
+        command.envs(self.packages.clone());
+        command
     }
 }
 
 /// Installs all rqlite clients. `scripts_dir` contains their tests, and Go's build cache is in
 /// `target`.
-pub(super) fn install(stories: &Path, folder: &Path, target: &Path) -> Outcome<Vec<Client>> {
+pub(super) fn install(scripts_dir: &Path, directory: &Path, target: &Path) -> Outcome<Vec<Client>> {
     // Go compiles its standard library on first use, so install the other clients in the meantime.
-    let go = Building::start(
-        stories,
+    let go = PendingBuild::go(
+        scripts_dir,
         ("gorqlite", "gorqlite_story.go"),
         GO,
-        folder,
+        directory,
         target,
     )?;
-    let others = python(stories, folder, &PYTHON, &PYTHON_STORIES).and_then(|mut clients| {
+    let others = python(scripts_dir, directory, &PYTHON, &PYTHON_TESTS).and_then(|mut clients| {
         clients.extend(javascript(
-            stories,
-            folder,
+            scripts_dir,
+            directory,
             &JAVASCRIPT,
-            &JAVASCRIPT_STORIES,
+            &JAVASCRIPT_TESTS,
         )?);
         Ok(clients)
     });
-    let gorqlite = go.end();
+    let gorqlite = go.wait();
     let mut clients = others?;
     clients.push(gorqlite?);
     Ok(clients)
 }
 
 /// The name of a client, and the file name of its test.
-pub(crate) type Story = (&'static str, &'static str);
+pub(crate) type ClientTest = (&'static str, &'static str);
 
 /// Installs Python packages into `directory`, using a virtual environment if python3 has no pip.
 pub(crate) fn python(
-    stories: &Path,
-    folder: &Path,
+    scripts_dir: &Path,
+    directory: &Path,
     wanted: &[&str],
-    scripts: &[Story],
+    scripts: &[ClientTest],
 ) -> Outcome<Vec<Client>> {
-    let (aside, own) = (folder.join("python"), folder.join("venv"));
+    let (packages_dir, own) = (directory.join("python"), directory.join("venv"));
     let install = |python: &Path, more: &[&OsStr]| {
         let mut pip = Command::new(python);
         pip.args(["-m", "pip", "install", "--quiet"])
@@ -98,9 +100,9 @@ pub(crate) fn python(
         done("pip install", pip.args(more).args(wanted))
     };
     let python = PathBuf::from("python3");
-    let target = [OsStr::new("--target"), aside.as_os_str()];
+    let target = [OsStr::new("--target"), packages_dir.as_os_str()];
     let (program, packages) = match install(&python, &target) {
-        Ok(()) => (python, Some(("PYTHONPATH", aside))),
+        Ok(()) => (python, Some(("PYTHONPATH", packages_dir))),
         Err(first) => {
             println!("  {first}; trying python3 -m venv");
             let program = own.join("bin/python");
@@ -118,56 +120,56 @@ pub(crate) fn python(
             (program, None)
         }
     };
-    let client = |(name, script): &Story| Client {
+    let client = |(name, script): &ClientTest| Client {
         name,
         program: program.clone(),
-        script: Some(stories.join(script)),
+        script: Some(scripts_dir.join(script)),
         packages: packages.clone(),
     };
     Ok(scripts.iter().map(client).collect())
 }
 
 pub(crate) fn javascript(
-    stories: &Path,
-    folder: &Path,
+    scripts_dir: &Path,
+    directory: &Path,
     wanted: &[&str],
-    scripts: &[Story],
+    scripts: &[ClientTest],
 ) -> Outcome<Vec<Client>> {
-    let aside = folder.join("javascript");
+    let packages_dir = directory.join("javascript");
     let mut npm = Command::new("npm");
     // Skip install scripts: the tests do not use anything that they would compile or download.
     npm.args(["install", "--silent", "--no-audit", "--no-fund"]);
     npm.args(["--ignore-scripts", "--prefix"]);
-    done("npm install", npm.arg(&aside).args(wanted)).map_err(|problem| {
+    done("npm install", npm.arg(&packages_dir).args(wanted)).map_err(|problem| {
         format!(
             "{problem}; npm with Node.js (Debian: apt-get install npm) and access to the npm \
              registry are required"
         )
     })?;
-    let client = |(name, script): &Story| Client {
+    let client = |(name, script): &ClientTest| Client {
         name,
         program: "node".into(),
-        script: Some(stories.join(script)),
-        packages: Some(("NODE_PATH", aside.join("node_modules"))),
+        script: Some(scripts_dir.join(script)),
+        packages: Some(("NODE_PATH", packages_dir.join("node_modules"))),
     };
     Ok(scripts.iter().map(client).collect())
 }
 
 /// A running build of a client's test program.
-pub(crate) struct Building {
+pub(crate) struct PendingBuild {
     name: &'static str,
     /// The build command, for error messages. `registry` is the package registry that it needs.
     command: &'static str,
-    takes: &'static str,
+    registry: &'static str,
     running: std::process::Child,
     program: PathBuf,
 }
 
 /// Writes a test program and its manifest into `directory`.
-fn laid_out(folder: &Path, files: [(&str, &[u8]); 2]) -> Outcome<()> {
+fn write_files(directory: &Path, files: [(&str, &[u8]); 2]) -> Outcome<()> {
     for (name, bytes) in files {
-        let path = folder.join(name);
-        let parent = path.parent().unwrap_or(folder);
+        let path = directory.join(name);
+        let parent = path.parent().unwrap_or(directory);
         std::fs::create_dir_all(parent)
             .and_then(|()| std::fs::write(&path, bytes))
             .map_err(|error| format!("{}: {error}", path.display()))?;
@@ -175,25 +177,25 @@ fn laid_out(folder: &Path, files: [(&str, &[u8]); 2]) -> Outcome<()> {
     Ok(())
 }
 
-fn source(stories: &Path, script: &str) -> Outcome<Vec<u8>> {
-    let path = stories.join(script);
+fn source(scripts_dir: &Path, script: &str) -> Outcome<Vec<u8>> {
+    let path = scripts_dir.join(script);
     std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-impl Building {
+impl PendingBuild {
     /// Starts a cargo build. `manifest` is the `Cargo.toml` of a package named `client`. The build
     /// has its own target directory, separate from the project's.
     pub(crate) fn cargo(
-        stories: &Path,
-        (name, script): Story,
-        needs: &str,
-        folder: &Path,
+        scripts_dir: &Path,
+        (name, script): ClientTest,
+        manifest: &str,
+        directory: &Path,
         target: &Path,
     ) -> Outcome<Self> {
-        let (package, target) = (folder.join("rust"), target.join("story"));
-        let story = source(stories, script)?;
-        let files = [("Cargo.toml", needs.as_bytes()), ("src/main.rs", &story)];
-        laid_out(&package, files)?;
+        let (package, target) = (directory.join("rust"), target.join("clients"));
+        let code = source(scripts_dir, script)?;
+        let files = [("Cargo.toml", manifest.as_bytes()), ("src/main.rs", &code)];
+        write_files(&package, files)?;
         let mut cargo = Command::new(env!("CARGO"));
         cargo
             .args(["build", "--quiet", "--target-dir"])
@@ -203,32 +205,35 @@ impl Building {
         Ok(Self {
             name,
             command: "cargo build",
-            takes: "crates.io",
+            registry: "crates.io",
             running: cargo
                 .spawn()
                 .map_err(|error| format!("failed to run cargo build: {error}"))?,
-            program: target.join("debug/story"),
+            program: target.join("debug/client"),
         })
     }
 
     /// Starts a Go build. `manifest` is the module's `go.mod`.
-    pub(crate) fn start(
-        stories: &Path,
-        (name, script): Story,
-        needs: &str,
-        folder: &Path,
+    pub(crate) fn go(
+        scripts_dir: &Path,
+        (name, script): ClientTest,
+        manifest: &str,
+        directory: &Path,
         target: &Path,
     ) -> Outcome<Self> {
-        let module = folder.join("go");
-        let story = source(stories, script)?;
-        laid_out(&module, [("go.mod", needs.as_bytes()), ("main.go", &story)])?;
-        let program = module.join("story");
+        let module = directory.join("go");
+        let code = source(scripts_dir, script)?;
+        write_files(
+            &module,
+            [("go.mod", manifest.as_bytes()), ("main.go", &code)],
+        )?;
+        let program = module.join("client");
         let mut go = Command::new("go");
         go.args(["build", "-mod=mod", "-modcacherw", "-o"])
             .arg(&program)
             .current_dir(&module)
             .env("CGO_ENABLED", "0")
-            .env("GOMODCACHE", folder.join("modules"))
+            .env("GOMODCACHE", directory.join("modules"))
             .env("GOCACHE", target.join("go"))
             .stdin(Stdio::null());
         let running = go.spawn().map_err(|error| {
@@ -237,13 +242,13 @@ impl Building {
         Ok(Self {
             name,
             command: "go build",
-            takes: "Go's module proxy",
+            registry: "Go's module proxy",
             running,
             program,
         })
     }
 
-    pub(crate) fn end(mut self) -> Outcome<Client> {
+    pub(crate) fn wait(mut self) -> Outcome<Client> {
         let command = self.command;
         match self.running.wait() {
             Ok(status) if status.success() => Ok(Client {
@@ -254,7 +259,7 @@ impl Building {
             }),
             Ok(status) => Err(format!(
                 "{command} failed ({status}); it needs access to {}",
-                self.takes
+                self.registry
             )),
             Err(error) => Err(format!("failed to wait for {command}: {error}")),
         }

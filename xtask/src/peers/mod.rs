@@ -8,7 +8,7 @@
 //! write before they acknowledge it. dqlite comes from Debian's packages and hiqlite from
 //! crates.io. The load generators are in `xtask/peers`.
 
-mod speaker;
+mod helper;
 mod subjects;
 mod table;
 
@@ -20,7 +20,7 @@ use subjects::Subject;
 
 /// The workloads: a title, the command for the load generator, and whether a single-client system
 /// can run it too.
-const WORKS: [(&str, &str, bool); 6] = [
+const WORKLOADS: [(&str, &str, bool); 6] = [
     ("INSERT, 1 client", "insert 1", true),
     ("INSERT, 16 clients", "insert 16", false),
     ("INSERT, 64 clients", "insert 64", false),
@@ -30,16 +30,16 @@ const WORKS: [(&str, &str, bool); 6] = [
 ];
 
 /// The command-line options.
-struct Asked {
+struct Options {
     /// The `sqlrep` binary to measure. If `None`, the `dist` profile is built.
     program: Option<PathBuf>,
     rounds: usize,
     slice_ms: u64,
 }
 
-impl Asked {
+impl Options {
     fn read(words: &[&str]) -> Outcome<Self> {
-        let mut asked = Self {
+        let mut options = Self {
             program: None,
             rounds: 5,
             slice_ms: 1000,
@@ -47,12 +47,12 @@ impl Asked {
         for pair in words.chunks(2) {
             let wrong = |problem| format!("{}: {problem}", pair.join(" "));
             match *pair {
-                ["--program", path] => asked.program = Some(PathBuf::from(path)),
+                ["--program", path] => options.program = Some(PathBuf::from(path)),
                 ["--rounds", number] => {
-                    asked.rounds = number.parse().map_err(|error| wrong(format!("{error}")))?;
+                    options.rounds = number.parse().map_err(|error| wrong(format!("{error}")))?;
                 }
                 ["--slice-ms", number] => {
-                    asked.slice_ms = number.parse().map_err(|error| wrong(format!("{error}")))?;
+                    options.slice_ms = number.parse().map_err(|error| wrong(format!("{error}")))?;
                 }
                 _ => {
                     let known = "expected --program PATH, --rounds N or --slice-ms N";
@@ -60,9 +60,9 @@ impl Asked {
                 }
             }
         }
-        match asked.rounds == 0 || asked.slice_ms == 0 {
+        match options.rounds == 0 || options.slice_ms == 0 {
             true => Err("--rounds and --slice-ms must be at least 1".to_owned()),
-            false => Ok(asked),
+            false => Ok(options),
         }
     }
 }
@@ -70,21 +70,21 @@ impl Asked {
 pub(crate) fn run(tree: &Tree, words: &[&str]) -> ExitCode {
     ended(
         "peers",
-        Asked::read(words).and_then(|asked| measure(tree, &asked)),
+        Options::read(words).and_then(|options| measure(tree, &options)),
     )
 }
 
-fn measure(tree: &Tree, asked: &Asked) -> Outcome<()> {
-    let folder = temporary_directory()?;
-    let programs = subjects::Programs::build(tree, asked.program.as_deref(), folder.path())?;
-    let mut raw = programs.raw(folder.path())?;
-    let mut subjects = programs.start(folder.path())?;
-    let mut rates = table::Rates::new(WORKS.len(), subjects.len());
-    for round in 0..asked.rounds {
-        eprintln!("round {} of {}", round + 1, asked.rounds);
-        for (row, (_, words, alone)) in WORKS.iter().enumerate() {
-            let words = format!("{words} {}", asked.slice_ms);
-            rates.raw.push(raw.ask(&words)?.per_second());
+fn measure(tree: &Tree, options: &Options) -> Outcome<()> {
+    let directory = temporary_directory()?;
+    let programs = subjects::Programs::build(tree, options.program.as_deref(), directory.path())?;
+    let mut raw = programs.raw(directory.path())?;
+    let mut subjects = programs.start(directory.path())?;
+    let mut rates = table::Rates::new(WORKLOADS.len(), subjects.len());
+    for round in 0..options.rounds {
+        eprintln!("round {} of {}", round + 1, options.rounds);
+        for (row, (_, words, alone)) in WORKLOADS.iter().enumerate() {
+            let words = format!("{words} {}", options.slice_ms);
+            rates.raw.push(raw.request(&words)?.per_second());
             // Rotate the order, so that no system always runs after the same other system.
             for at in 0..subjects.len() {
                 let column = (at + round + row) % subjects.len();
@@ -95,7 +95,7 @@ fn measure(tree: &Tree, asked: &Asked) -> Outcome<()> {
             }
         }
     }
-    let titles = WORKS.map(|(title, ..)| title);
+    let titles = WORKLOADS.map(|(title, ..)| title);
     println!("{}", rates.markdown(&titles, &subjects)?);
     raw.stop()?;
     subjects.into_iter().try_for_each(Subject::stop)
@@ -107,14 +107,14 @@ mod tests {
 
     #[test]
     fn invalid_options_are_named_in_the_error() {
-        let asked = Asked::read(&["--rounds", "3", "--program", "a/b"]).unwrap();
-        assert_eq!((asked.rounds, asked.program), (3, Some("a/b".into())));
+        let options = Options::read(&["--rounds", "3", "--program", "a/b"]).unwrap();
+        assert_eq!((options.rounds, options.program), (3, Some("a/b".into())));
         for words in [&["--round", "3"][..], &["--rounds"], &["--rounds", "x"]] {
-            let problem = Asked::read(words).err().unwrap();
+            let problem = Options::read(words).err().unwrap();
             assert!(problem.starts_with(&words.join(" ")), "{problem}");
         }
         for none in ["--rounds", "--slice-ms"] {
-            assert!(Asked::read(&[none, "0"]).is_err());
+            assert!(Options::read(&[none, "0"]).is_err());
         }
     }
 }

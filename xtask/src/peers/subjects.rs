@@ -1,6 +1,6 @@
 //! The systems under comparison, and how each is built, started and put under load.
 
-use super::speaker::{Slice, Speaker};
+use super::helper::{HelperProcess, Slice};
 use crate::cargo::cargo;
 use crate::clients::nodes::{Nodes, free_addresses};
 use crate::cluster::{Outcome, done, target};
@@ -32,14 +32,14 @@ pub(super) struct Programs {
 pub(super) struct Subject {
     pub(super) name: String,
     /// The load generators. If there are several, the one on the leader is used.
-    loads: Vec<Speaker>,
+    loads: Vec<HelperProcess>,
     nodes: Running,
 }
 
 /// The nodes that serve a subject's load.
 enum Running {
     Sqlrep(Rc<Nodes>),
-    Dqlite(Vec<Speaker>),
+    Dqlite(Vec<HelperProcess>),
     /// The clients run inside the node processes.
     Hiqlite,
     /// There is no cluster.
@@ -48,7 +48,7 @@ enum Running {
 
 impl Programs {
     /// Builds the helpers and, unless `program` is given, the `sqlrep` binary.
-    pub(super) fn build(tree: &Tree, program: Option<&Path>, folder: &Path) -> Outcome<Self> {
+    pub(super) fn build(tree: &Tree, program: Option<&Path>, directory: &Path) -> Outcome<Self> {
         let target = target(&tree.root)?;
         let sqlrep = match program {
             Some(program) => program.to_owned(),
@@ -69,37 +69,37 @@ impl Programs {
         )?;
         Ok(Self {
             sqlrep,
-            go: go(&tree.root, folder, &target)?,
+            go: go(&tree.root, directory, &target)?,
             rust: own.join("release/examples/peers"),
             versions: [installed(PACKAGES[0])?, hiqlite(tree)?],
         })
     }
 
     /// Starts the raw disk probe.
-    pub(super) fn raw(&self, folder: &Path) -> Outcome<Speaker> {
+    pub(super) fn raw(&self, directory: &Path) -> Outcome<HelperProcess> {
         let mut raw = Command::new(&self.rust);
-        Speaker::start("the raw disk probe", raw.arg("raw").arg(folder))?.ready()
+        HelperProcess::start("the raw disk probe", raw.arg("raw").arg(directory))?.ready()
     }
 
     /// Starts all systems and fills their tables.
-    pub(super) fn start(&self, folder: &Path) -> Outcome<Vec<Subject>> {
+    pub(super) fn start(&self, directory: &Path) -> Outcome<Vec<Subject>> {
         let mut subjects = Vec::new();
         for mode in ["page", "statement"] {
-            subjects.extend(self.sqlrep(mode, folder)?);
+            subjects.extend(self.sqlrep(mode, directory)?);
         }
         // Group the sqlrep columns by protocol instead of by mode.
         subjects.swap(1, 2);
-        subjects.push(self.dqlite(folder)?);
-        subjects.push(self.hiqlite(folder)?);
-        subjects.push(self.sqlite(folder)?);
+        subjects.push(self.dqlite(directory)?);
+        subjects.push(self.hiqlite(directory)?);
+        subjects.push(self.sqlite(directory)?);
         Ok(subjects)
     }
 
     /// Starts one cluster that receives load both over HTTP and over dqlite's protocol.
-    fn sqlrep(&self, mode: &str, folder: &Path) -> Outcome<[Subject; 2]> {
+    fn sqlrep(&self, mode: &str, directory: &Path) -> Outcome<[Subject; 2]> {
         let addresses = free_addresses(NODES)?;
         let flags = |at: usize| vec![format!("--dqlite-addr={}", addresses[at])];
-        let nodes = Rc::new(Nodes::start_with(&self.sqlrep, mode, folder, &flags)?);
+        let nodes = Rc::new(Nodes::start_with(&self.sqlrep, mode, directory, &flags)?);
         let subject = |name: String, protocol, addresses: &[String]| {
             Ok::<_, String>(Subject {
                 loads: vec![self.clients(&name, protocol, addresses)?],
@@ -108,30 +108,30 @@ impl Programs {
             })
         };
         let mut http = subject(format!("sqlrep, {mode} mode"), "http", &nodes.addresses)?;
-        http.loads[0].ask("prepare 1 0")?;
+        http.loads[0].request("prepare 1 0")?;
         let name = format!("sqlrep, {mode} mode, dqlite's protocol");
         Ok([http, subject(name, "dqlite", &addresses)?])
     }
 
-    fn clients(&self, name: &str, protocol: &str, addresses: &[String]) -> Outcome<Speaker> {
+    fn clients(&self, name: &str, protocol: &str, addresses: &[String]) -> Outcome<HelperProcess> {
         let mut clients = Command::new(&self.go);
-        Speaker::start(name, clients.arg(protocol).args(addresses))?.ready()
+        HelperProcess::start(name, clients.arg(protocol).args(addresses))?.ready()
     }
 
-    fn dqlite(&self, folder: &Path) -> Outcome<Subject> {
+    fn dqlite(&self, directory: &Path) -> Outcome<Subject> {
         let name = format!("dqlite {}", self.versions[0]);
         let addresses = free_addresses(NODES)?;
         let mut nodes = Vec::new();
         for (at, address) in addresses.iter().enumerate() {
-            let own = made(folder, &format!("dqlite-{at}"))?;
+            let own = create_subdirectory(directory, &format!("dqlite-{at}"))?;
             let mut node = Command::new(&self.go);
             node.arg("node").arg(own).arg(address);
             // The first node bootstraps the cluster, and the others join it.
             node.args(&addresses[..at.min(1)]);
-            nodes.push(Speaker::start(&name, &mut node)?.ready()?);
+            nodes.push(HelperProcess::start(&name, &mut node)?.ready()?);
         }
         let mut clients = self.clients(&name, "dqlite-in-turn", &addresses)?;
-        clients.ask("prepare 1 0")?;
+        clients.request("prepare 1 0")?;
         Ok(Subject {
             name,
             loads: vec![clients],
@@ -139,17 +139,17 @@ impl Programs {
         })
     }
 
-    fn hiqlite(&self, folder: &Path) -> Outcome<Subject> {
+    fn hiqlite(&self, directory: &Path) -> Outcome<Subject> {
         let name = format!("hiqlite {}", self.versions[1]);
         let addresses = free_addresses(2 * NODES)?;
         let mut starting = Vec::new();
         for id in 1..=NODES {
-            let own = made(folder, &format!("hiqlite-{id}"))?;
+            let own = create_subdirectory(directory, &format!("hiqlite-{id}"))?;
             let mut node = Command::new(&self.rust);
             node.arg("hiqlite").arg(own).arg(id.to_string());
-            starting.push(Speaker::start(&name, node.args(&addresses))?);
+            starting.push(HelperProcess::start(&name, node.args(&addresses))?);
         }
-        let ready = starting.into_iter().map(Speaker::ready);
+        let ready = starting.into_iter().map(HelperProcess::ready);
         let mut subject = Subject {
             name,
             loads: ready.collect::<Outcome<_>>()?,
@@ -159,11 +159,12 @@ impl Programs {
         Ok(subject)
     }
 
-    fn sqlite(&self, folder: &Path) -> Outcome<Subject> {
+    fn sqlite(&self, directory: &Path) -> Outcome<Subject> {
         let name = "plain SQLite, 1 client".to_owned();
         let mut sqlite = Command::new(&self.rust);
-        let mut sqlite = Speaker::start(&name, sqlite.arg("sqlite").arg(folder))?.ready()?;
-        sqlite.ask("prepare 1 0")?;
+        let mut sqlite =
+            HelperProcess::start(&name, sqlite.arg("sqlite").arg(directory))?.ready()?;
+        sqlite.request("prepare 1 0")?;
         Ok(Subject {
             name,
             loads: vec![sqlite],
@@ -180,11 +181,11 @@ impl Subject {
 
     pub(super) fn slice(&mut self, words: &str) -> Outcome<Slice> {
         if let [only] = &mut self.loads[..] {
-            return only.ask(words);
+            return only.request(words);
         }
         for node in &mut self.loads {
-            if node.ask("leads 1 0")?.operations == 1 {
-                return node.ask(words);
+            if node.request("leads 1 0")?.operations == 1 {
+                return node.request(words);
             }
         }
         Err(format!("{} has no leader", self.name))
@@ -202,8 +203,8 @@ impl Subject {
     pub(super) fn memory(&self) -> Outcome<String> {
         let processes: Vec<u32> = match &self.nodes {
             Running::Sqlrep(nodes) => nodes.ids().collect(),
-            Running::Dqlite(nodes) => nodes.iter().map(Speaker::id).collect(),
-            Running::Hiqlite | Running::Alone => self.loads.iter().map(Speaker::id).collect(),
+            Running::Dqlite(nodes) => nodes.iter().map(HelperProcess::id).collect(),
+            Running::Hiqlite | Running::Alone => self.loads.iter().map(HelperProcess::id).collect(),
         };
         let mut resident: Vec<u64> = Vec::new();
         for process in processes {
@@ -219,18 +220,18 @@ impl Subject {
     }
 
     pub(super) fn stop(self) -> Outcome<()> {
-        Speaker::stop_all(self.loads)?;
+        HelperProcess::stop_all(self.loads)?;
         match self.nodes {
             // Two columns share these nodes, and the last one stops them.
             Running::Sqlrep(nodes) => Rc::into_inner(nodes).map_or(Ok(()), Nodes::stop),
-            Running::Dqlite(nodes) => Speaker::stop_all(nodes),
+            Running::Dqlite(nodes) => HelperProcess::stop_all(nodes),
             Running::Hiqlite | Running::Alone => Ok(()),
         }
     }
 }
 
-fn made(folder: &Path, name: &str) -> Outcome<PathBuf> {
-    let path = folder.join(name);
+fn create_subdirectory(directory: &Path, name: &str) -> Outcome<PathBuf> {
+    let path = directory.join(name);
     fs::create_dir(&path).map_err(|error| format!("{}: {error}", path.display()))?;
     Ok(path)
 }
@@ -245,22 +246,22 @@ fn mebibytes(status: &str) -> Option<u64> {
 
 /// Returns the version of an installed Debian package.
 fn installed(package: &str) -> Outcome<String> {
-    let mut asked = Command::new("dpkg-query");
-    let asked = asked.args(["--show", "--showformat=${Version}", package]);
-    let told = asked.stderr(Stdio::null()).output();
-    let told = told.map_err(|error| {
+    let mut command = Command::new("dpkg-query");
+    let command = command.args(["--show", "--showformat=${Version}", package]);
+    let output = command.stderr(Stdio::null()).output();
+    let output = output.map_err(|error| {
         format!("failed to run dpkg-query: {error}; dqlite is installed from Debian's packages")
     })?;
-    let version = String::from_utf8_lossy(&told.stdout);
+    let version = String::from_utf8_lossy(&output.stdout);
     let version = version.split('-').next().unwrap_or_default();
-    match told.status.success() && !version.is_empty() {
+    match output.status.success() && !version.is_empty() {
         true => Ok(version.to_owned()),
         false => Err(format!("{package} is not installed")),
     }
 }
 
 /// Builds `xtask/peers/dqlite`, installing dqlite and its Go library from Debian if necessary.
-fn go(root: &Path, folder: &Path, target: &Path) -> Outcome<PathBuf> {
+fn go(root: &Path, directory: &Path, target: &Path) -> Outcome<PathBuf> {
     if PACKAGES.iter().any(|package| installed(package).is_err()) {
         done(
             "apt-get update",
@@ -270,7 +271,7 @@ fn go(root: &Path, folder: &Path, target: &Path) -> Outcome<PathBuf> {
         install.args(["install", "-qq", "-y"]).args(PACKAGES);
         done("apt-get install", &mut install)?;
     }
-    let own = folder.join("go");
+    let own = directory.join("go");
     let source = own.join("src/peers");
     fs::create_dir_all(&source).map_err(|error| format!("{}: {error}", source.display()))?;
     for name in ["main.go", "dqlite.go", "http.go"] {
@@ -286,7 +287,7 @@ fn go(root: &Path, folder: &Path, target: &Path) -> Outcome<PathBuf> {
         .env("GOPATH", format!("{}:{GO_PATH}", own.display()))
         .env("GOCACHE", target.join("go"))
         .env("CGO_LDFLAGS_ALLOW", "-Wl,-z,now")
-        .current_dir(folder);
+        .current_dir(directory);
     done("go build", &mut go)
         .map_err(|problem| format!("{problem}; Go 1.22 and a C compiler are required"))?;
     Ok(program)

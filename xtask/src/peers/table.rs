@@ -1,6 +1,6 @@
 //! The Markdown table with the medians and ranges of all rounds.
 
-use super::speaker::Slice;
+use super::helper::Slice;
 use super::subjects::Subject;
 use crate::cluster::Outcome;
 use std::fmt::Write;
@@ -9,7 +9,7 @@ pub(super) struct Rates {
     /// The rates, indexed by row, column and round.
     cells: Vec<Vec<Vec<f64>>>,
     /// Number of rejected operations in each column.
-    refused: Vec<u32>,
+    rejected: Vec<u32>,
     pub(super) raw: Vec<f64>,
 }
 
@@ -17,14 +17,14 @@ impl Rates {
     pub(super) fn new(rows: usize, columns: usize) -> Self {
         Self {
             cells: vec![vec![Vec::new(); columns]; rows],
-            refused: vec![0; columns],
+            rejected: vec![0; columns],
             raw: Vec::new(),
         }
     }
 
     pub(super) fn add(&mut self, row: usize, column: usize, slice: Slice) {
         self.cells[row][column].push(slice.per_second());
-        self.refused[column] += slice.refused;
+        self.rejected[column] += slice.rejected;
     }
 
     pub(super) fn markdown(&self, titles: &[&str], subjects: &[Subject]) -> Outcome<String> {
@@ -32,7 +32,7 @@ impl Rates {
         let mut out = row("per second", names.iter().map(|name| (*name).to_owned()));
         out += &row("---", names.iter().map(|_| "---:".to_owned()));
         for (title, cells) in titles.iter().zip(&self.cells) {
-            out += &row(title, cells.iter().map(|rates| told(rates)));
+            out += &row(title, cells.iter().map(|rates| format_rates(rates)));
         }
         let memory: Vec<String> = subjects
             .iter()
@@ -46,16 +46,16 @@ impl Rates {
         let _infallible = writeln!(
             out,
             "\nRaw write and sync of 200 bytes: {} per second.",
-            told(&self.raw)
+            format_rates(&self.raw)
         );
-        for (name, refused) in names
+        for (name, rejected) in names
             .iter()
-            .zip(&self.refused)
-            .filter(|(_, refused)| **refused > 0)
+            .zip(&self.rejected)
+            .filter(|(_, rejected)| **rejected > 0)
         {
             let _infallible = writeln!(
                 out,
-                "\n{name} rejected {refused} operations, which are not counted."
+                "\n{name} rejected {rejected} operations, which are not counted."
             );
         }
         Ok(out)
@@ -68,7 +68,7 @@ fn row(title: &str, cells: impl Iterator<Item = String>) -> String {
 }
 
 /// Formats the median, followed by the range.
-fn told(values: &[f64]) -> String {
+fn format_rates(values: &[f64]) -> String {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     match sorted[..] {
@@ -102,10 +102,13 @@ mod tests {
 
     #[test]
     fn figures_are_formatted_as_median_and_range() {
-        assert_eq!(told(&[300.0, 100.0, 25_449.0]), "300 (100 to 25,400)");
-        assert_eq!(told(&[100.0, 200.0]), "150 (100 to 200)");
-        assert_eq!(told(&[1_234_567.0]), "1,230,000");
-        assert_eq!(told(&[]), "");
+        assert_eq!(
+            format_rates(&[300.0, 100.0, 25_449.0]),
+            "300 (100 to 25,400)"
+        );
+        assert_eq!(format_rates(&[100.0, 200.0]), "150 (100 to 200)");
+        assert_eq!(format_rates(&[1_234_567.0]), "1,230,000");
+        assert_eq!(format_rates(&[]), "");
         assert_eq!([0.0, 7.4, 999.6].map(number), ["0", "7", "1,000"]);
     }
 }

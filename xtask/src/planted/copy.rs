@@ -17,7 +17,7 @@ pub(super) struct Copy {
     suffixes: BTreeMap<PathBuf, String>,
 }
 
-fn told(path: &Path, error: &std::io::Error) -> String {
+fn describe_error(path: &Path, error: &std::io::Error) -> String {
     format!("{}: {error}", path.display())
 }
 
@@ -34,17 +34,17 @@ impl Copy {
             to: to.to_path_buf(),
             suffixes,
         };
-        copy.folder_of(Path::new(""))?;
+        copy.sync_directory(Path::new(""))?;
         Ok(copy)
     }
 
-    pub(super) fn folder(&self) -> &Path {
+    pub(super) fn directory(&self) -> &Path {
         &self.to
     }
 
-    fn folder_of(&self, below: &Path) -> Result<(), String> {
+    fn sync_directory(&self, below: &Path) -> Result<(), String> {
         let to = self.to.join(below);
-        fs::create_dir_all(&to).map_err(|error| told(&to, &error))?;
+        fs::create_dir_all(&to).map_err(|error| describe_error(&to, &error))?;
         let wanted = names(&self.from.join(below))?;
         let wanted: BTreeSet<_> = wanted.into_iter().filter(|name| is_copied(name)).collect();
         for gone in names(&to)?.difference(&wanted) {
@@ -53,7 +53,7 @@ impl Copy {
         for name in wanted {
             let path = below.join(name);
             if self.from.join(&path).is_dir() {
-                self.folder_of(&path)?;
+                self.sync_directory(&path)?;
             } else {
                 self.file(&path)?;
             }
@@ -63,7 +63,7 @@ impl Copy {
 
     fn file(&self, path: &Path) -> Result<(), String> {
         let from = self.from.join(path);
-        let mut bytes = fs::read(&from).map_err(|error| told(&from, &error))?;
+        let mut bytes = fs::read(&from).map_err(|error| describe_error(&from, &error))?;
         bytes.extend(self.suffixes.get(path).map_or("", String::as_str).bytes());
         self.write(path, &bytes)
     }
@@ -73,7 +73,7 @@ impl Copy {
         if fs::read(&to).is_ok_and(|there| there == bytes) {
             return Ok(());
         }
-        fs::write(&to, bytes).map_err(|error| told(&to, &error))
+        fs::write(&to, bytes).map_err(|error| describe_error(&to, &error))
     }
 
     /// Applies a patch to the copy.
@@ -90,7 +90,7 @@ impl Copy {
         patch
             .paths()
             .try_for_each(|path| self.file(Path::new(path)))?;
-        self.folder_of(Path::new(""))
+        self.sync_directory(Path::new(""))
     }
 }
 
@@ -99,8 +99,8 @@ fn is_copied(name: &str) -> bool {
     !name.starts_with("target") && (!name.starts_with('.') || HIDDEN.contains(&name))
 }
 
-fn names(folder: &Path) -> Result<BTreeSet<String>, String> {
-    let entries = fs::read_dir(folder).map_err(|error| told(folder, &error))?;
+fn names(directory: &Path) -> Result<BTreeSet<String>, String> {
+    let entries = fs::read_dir(directory).map_err(|error| describe_error(directory, &error))?;
     let name = |entry: fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
     Ok(entries.flatten().map(name).collect())
 }
@@ -111,7 +111,7 @@ fn remove(path: &Path) -> Result<(), String> {
     } else {
         fs::remove_file(path)
     };
-    removed.map_err(|error| told(path, &error))
+    removed.map_err(|error| describe_error(path, &error))
 }
 
 #[cfg(test)]
@@ -120,8 +120,8 @@ mod tests {
 
     #[test]
     fn copy_is_patched_restored_and_cleaned() {
-        let folder = tempfile::tempdir().unwrap();
-        let (from, to) = (folder.path().join("from"), folder.path().join("to"));
+        let directory = tempfile::tempdir().unwrap();
+        let (from, to) = (directory.path().join("from"), directory.path().join("to"));
         let put = |path: &Path, text: &str| {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();

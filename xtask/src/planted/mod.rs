@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Output};
 
 /// The document with the table of planted bugs.
-const PAPER: &str = "docs/testing.md";
+const DOCUMENT: &str = "docs/testing.md";
 
 /// The location of a test.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -181,7 +181,7 @@ fn read(root: &Path, bug: &str) -> Result<Patch, String> {
 /// in the documentation.
 pub(crate) fn check(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
-    let paper = tree.text(PAPER).unwrap_or_default();
+    let document = tree.text(DOCUMENT).unwrap_or_default();
     for (bug, test) in BUGS {
         let fits = read(&tree.root, bug).and_then(|patch| {
             let changed = patch.changed(|path| tree.text(path).map(str::to_owned));
@@ -197,8 +197,8 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
             ));
         }
         for word in [bug, name] {
-            if !paper.contains(&format!("`{word}`")) {
-                problems.push(format!("{PAPER} does not mention {word}"));
+            if !document.contains(&format!("`{word}`")) {
+                problems.push(format!("{DOCUMENT} does not mention {word}"));
             }
         }
     }
@@ -209,9 +209,9 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
 
 /// Reports the patch files that are not listed in [`BUGS`].
 fn unlisted(root: &Path) -> Vec<String> {
-    let folder = root.join("xtask/planted");
-    let Ok(entries) = std::fs::read_dir(&folder) else {
-        return vec![format!("failed to list {}", folder.display())];
+    let directory = root.join("xtask/planted");
+    let Ok(entries) = std::fs::read_dir(&directory) else {
+        return vec![format!("failed to list {}", directory.display())];
     };
     let names = entries.flatten().map(|entry| entry.file_name());
     let listed: BTreeSet<String> = BUGS.iter().map(|(bug, _)| format!("{bug}.patch")).collect();
@@ -345,7 +345,7 @@ impl Sandbox {
 
     fn cargo_test(&self, tests: &[Test], arguments: &[&str]) -> Result<Output, String> {
         let binary = |test: &Test| format!("--test={}", test.binary_alias());
-        let mut cargo = cargo(self.copy.folder());
+        let mut cargo = cargo(self.copy.directory());
         cargo
             .args(["test", "--quiet", "--locked"])
             .args(&self.build_options)
@@ -385,9 +385,9 @@ impl Sandbox {
 }
 
 /// Returns the first line of the first panic message.
-fn reason(said: &str) -> Option<String> {
-    let (_, behind) = said.split_once(" panicked at ")?;
-    let line = behind.lines().nth(1)?.trim();
+fn reason(output: &str) -> Option<String> {
+    let (_, rest) = output.split_once(" panicked at ")?;
+    let line = rest.lines().nth(1)?.trim();
     Some(line.chars().take(160).collect())
 }
 
@@ -397,8 +397,8 @@ mod tests {
 
     #[test]
     fn reason_is_the_first_panic_message() {
-        let said = "\nthread 'a' (1) panicked at src/a.rs:1:2:\n why \nmore\nthread 'b' panicked at b:1:1:\nother\n";
-        assert_eq!(reason(said).as_deref(), Some("why"));
+        let output = "\nthread 'a' (1) panicked at src/a.rs:1:2:\n why \nmore\nthread 'b' panicked at b:1:1:\nother\n";
+        assert_eq!(reason(output).as_deref(), Some("why"));
         assert_eq!(reason("test result: FAILED"), None);
     }
 }

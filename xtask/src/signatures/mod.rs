@@ -12,7 +12,7 @@
 mod names;
 
 use crate::tree::{SourceFile, Tree};
-use names::{Names, is_inside};
+use names::{Names, is_private_dependency};
 
 pub(crate) use names::is_test;
 use proc_macro2::{TokenStream, TokenTree};
@@ -26,8 +26,8 @@ use syn::{
 pub(crate) fn check(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for name in tree.crates() {
-        let folder = format!("crates/{name}/src/");
-        let files = tree.rust().filter(|file| file.path.starts_with(&folder));
+        let directory = format!("crates/{name}/src/");
+        let files = tree.rust().filter(|file| file.path.starts_with(&directory));
         match parse(files) {
             Ok(files) => check_crate(&files, &mut problems),
             Err(problem) => problems.push(problem),
@@ -65,19 +65,19 @@ fn check_crate(files: &[Parsed<'_>], problems: &mut Vec<String>) {
     let defined = names.iter().flat_map(Names::defined).cloned();
     let hidden = defined.filter(|name| !public.contains(name)).collect();
     for (file, names) in files.iter().zip(&names) {
-        let mut look = Look {
+        let mut checker = ApiChecker {
             names,
             hidden: &hidden,
             found: BTreeSet::new(),
         };
-        look.items(&file.items);
-        let told = look.found.into_iter();
-        problems.extend(told.map(|what| format!("{}: {what}", file.path)));
+        checker.items(&file.items);
+        let found = checker.found.into_iter();
+        problems.extend(found.map(|what| format!("{}: {what}", file.path)));
     }
 }
 
 /// A checker for the public items of one file.
-struct Look<'a> {
+struct ApiChecker<'a> {
     names: &'a Names,
     /// Names of the crate's private types. Their `impl` blocks may be in other files than their
     /// definitions.
@@ -85,7 +85,7 @@ struct Look<'a> {
     found: BTreeSet<String>,
 }
 
-impl Look<'_> {
+impl ApiChecker<'_> {
     fn items(&mut self, items: &[Item]) {
         for item in items {
             self.item(item);
@@ -100,68 +100,70 @@ impl Look<'_> {
             Item::Impl(block) => self.block(block),
             Item::Macro(call) => self.macro_call(call),
             Item::Use(uses) if is_public(&uses.vis) => self.re_export(&uses.tree, &mut Vec::new()),
-            Item::ExternCrate(one) if is_public(&one.vis) && is_inside(&one.ident.to_string()) => {
-                self.tell("pub extern crate", &one.ident);
+            Item::ExternCrate(one)
+                if is_public(&one.vis) && is_private_dependency(&one.ident.to_string()) =>
+            {
+                self.report("pub extern crate", &one.ident);
             }
             Item::Fn(one) if is_public(&one.vis) => {
-                let named = self.mentions(|look| look.visit_signature(&one.sig));
-                self.tell_all(&format!("pub fn {}", one.sig.ident), named);
+                let named = self.mentions(|checker| checker.visit_signature(&one.sig));
+                self.report_all(&format!("pub fn {}", one.sig.ident), named);
             }
             Item::Struct(one) if is_public(&one.vis) => {
-                let named = self.mentions(|look| look.visit_generics(&one.generics));
+                let named = self.mentions(|checker| checker.visit_generics(&one.generics));
                 let place = format!("pub struct {}", one.ident);
-                self.tell_all(&place, named);
+                self.report_all(&place, named);
                 self.fields(&place, &one.fields, false);
                 self.derives(&place, &one.attrs);
             }
             Item::Union(one) if is_public(&one.vis) => {
-                let named = self.mentions(|look| look.visit_item_union(one));
-                self.tell_all(&format!("pub union {}", one.ident), named);
+                let named = self.mentions(|checker| checker.visit_item_union(one));
+                self.report_all(&format!("pub union {}", one.ident), named);
             }
             Item::Enum(one) if is_public(&one.vis) => {
-                let named = self.mentions(|look| look.visit_generics(&one.generics));
+                let named = self.mentions(|checker| checker.visit_generics(&one.generics));
                 let place = format!("pub enum {}", one.ident);
-                self.tell_all(&place, named);
+                self.report_all(&place, named);
                 for variant in &one.variants {
                     self.fields(&place, &variant.fields, true);
                 }
                 self.derives(&place, &one.attrs);
             }
             Item::Type(one) if is_public(&one.vis) => {
-                let named = self.mentions(|look| look.visit_item_type(one));
-                self.tell_all(&format!("pub type {}", one.ident), named);
+                let named = self.mentions(|checker| checker.visit_item_type(one));
+                self.report_all(&format!("pub type {}", one.ident), named);
             }
             Item::Const(one) if is_public(&one.vis) => {
-                let named = self.mentions(|look| look.visit_type(&one.ty));
-                self.tell_all(&format!("pub const {}", one.ident), named);
+                let named = self.mentions(|checker| checker.visit_type(&one.ty));
+                self.report_all(&format!("pub const {}", one.ident), named);
             }
             Item::Static(one) if is_public(&one.vis) => {
-                let named = self.mentions(|look| look.visit_type(&one.ty));
-                self.tell_all(&format!("pub static {}", one.ident), named);
+                let named = self.mentions(|checker| checker.visit_type(&one.ty));
+                self.report_all(&format!("pub static {}", one.ident), named);
             }
-            Item::Trait(one) if is_public(&one.vis) => self.contract(one),
+            Item::Trait(one) if is_public(&one.vis) => self.check_trait(one),
             _ => {}
         }
     }
 
     /// Checks a trait. Its items are as public as the trait, but the bodies of default methods are
     /// not part of the API.
-    fn contract(&mut self, contract: &ItemTrait) {
-        let mut bare = contract.clone();
+    fn check_trait(&mut self, definition: &ItemTrait) {
+        let mut bare = definition.clone();
         for item in &mut bare.items {
             if let syn::TraitItem::Fn(method) = item {
                 method.default = None;
             }
         }
-        let named = self.mentions(|look| look.visit_item_trait(&bare));
-        self.tell_all(&format!("pub trait {}", contract.ident), named);
+        let named = self.mentions(|checker| checker.visit_item_trait(&bare));
+        self.report_all(&format!("pub trait {}", definition.ident), named);
     }
 
     fn fields(&mut self, place: &str, fields: &Fields, all: bool) {
         let shown = |field: &&Field| all || is_public(&field.vis);
         for field in fields.iter().filter(shown) {
-            let named = self.mentions(|look| look.visit_type(&field.ty));
-            self.tell_all(place, named);
+            let named = self.mentions(|checker| checker.visit_type(&field.ty));
+            self.report_all(place, named);
         }
     }
 
@@ -173,14 +175,14 @@ impl Look<'_> {
         if self.hidden.contains(&of) || is_test(&block.attrs) {
             return;
         }
-        let head = self.mentions(|look| {
-            look.visit_generics(&block.generics);
-            look.visit_type(&block.self_ty);
+        let head = self.mentions(|checker| {
+            checker.visit_generics(&block.generics);
+            checker.visit_type(&block.self_ty);
             if let Some((_, path, _)) = &block.trait_ {
-                look.visit_path(path);
+                checker.visit_path(path);
             }
         });
-        self.tell_all(&format!("impl for {of}"), head);
+        self.report_all(&format!("impl for {of}"), head);
         for item in &block.items {
             self.block_item(&of, block.trait_.is_some(), item);
         }
@@ -190,17 +192,17 @@ impl Look<'_> {
         let shown = |vis: &Visibility| is_trait || is_public(vis);
         let named = match item {
             ImplItem::Fn(one) if shown(&one.vis) => {
-                self.mentions(|look| look.visit_signature(&one.sig))
+                self.mentions(|checker| checker.visit_signature(&one.sig))
             }
             ImplItem::Const(one) if shown(&one.vis) => {
-                self.mentions(|look| look.visit_type(&one.ty))
+                self.mentions(|checker| checker.visit_type(&one.ty))
             }
             ImplItem::Type(one) if shown(&one.vis) => {
-                self.mentions(|look| look.visit_type(&one.ty))
+                self.mentions(|checker| checker.visit_type(&one.ty))
             }
             _ => BTreeSet::new(),
         };
-        self.tell_all(&format!("impl of {of}"), named);
+        self.report_all(&format!("impl of {of}"), named);
     }
 
     fn re_export(&mut self, tree: &UseTree, before: &mut Vec<String>) {
@@ -223,8 +225,8 @@ impl Look<'_> {
 
     fn re_exported(&mut self, before: &[String], name: &str) {
         let path: Vec<&str> = before.iter().map(String::as_str).chain([name]).collect();
-        if self.names.is_inside_path(&path) {
-            self.tell("pub use", path.join("::"));
+        if self.names.is_private_path(&path) {
+            self.report("pub use", path.join("::"));
         }
     }
 
@@ -237,8 +239,8 @@ impl Look<'_> {
                 syn::punctuated::Punctuated::<Path, syn::Token![,]>::parse_terminated,
             );
             for path in list.into_iter().flatten() {
-                let named = self.mentions(|look| look.visit_path(&path));
-                self.tell_all(place, named);
+                let named = self.mentions(|checker| checker.visit_path(&path));
+                self.report_all(place, named);
             }
         }
     }
@@ -252,12 +254,15 @@ impl Look<'_> {
             .iter()
             .any(|one| one.path().is_ident("macro_export"));
         let made = words.windows(2).any(|two| two[0] == "pub" && two[1] != "(");
-        let path = self.mentions(|look| look.visit_path(&call.mac.path));
+        let path = self.mentions(|checker| checker.visit_path(&call.mac.path));
         if made {
-            self.tell_all("a macro that generates a public item", path);
+            self.report_all("a macro that generates a public item", path);
         }
-        for word in words.iter().filter(|word| exported && is_inside(word)) {
-            self.tell("#[macro_export]", word);
+        for word in words
+            .iter()
+            .filter(|word| exported && is_private_dependency(word))
+        {
+            self.report("#[macro_export]", word);
         }
     }
 
@@ -271,13 +276,13 @@ impl Look<'_> {
         mentions.found
     }
 
-    fn tell_all(&mut self, place: &str, named: BTreeSet<String>) {
+    fn report_all(&mut self, place: &str, named: BTreeSet<String>) {
         for path in named {
-            self.tell(place, path);
+            self.report(place, path);
         }
     }
 
-    fn tell(&mut self, place: &str, named: impl std::fmt::Display) {
+    fn report(&mut self, place: &str, named: impl std::fmt::Display) {
         self.found.insert(format!(
             "{place} exposes {named}, which belongs to a private dependency"
         ));
@@ -298,7 +303,7 @@ impl<'ast> Visit<'ast> for Mentions<'_> {
             .map(|one| one.ident.to_string())
             .collect();
         let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
-        if self.names.is_inside_path(&segments) {
+        if self.names.is_private_path(&segments) {
             self.found.insert(segments.join("::"));
         }
         visit::visit_path(self, path);

@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use syn::{Attribute, Item, ItemUse, UseTree, visit::Visit};
 
 /// The dependencies that must not appear in a public signature.
-const INSIDE: [&str; 4] = ["openraft", "openraft_rt", "openraft_rt_tokio", "bincode"];
+const PRIVATE_DEPENDENCIES: [&str; 4] = ["openraft", "openraft_rt", "openraft_rt_tokio", "bincode"];
 
 /// Returns whether `name` is a private dependency.
-pub(super) fn is_inside(name: &str) -> bool {
-    INSIDE.contains(&name)
+pub(super) fn is_private_dependency(name: &str) -> bool {
+    PRIVATE_DEPENDENCIES.contains(&name)
 }
 
 /// Returns whether an item is compiled only for tests.
@@ -43,16 +43,16 @@ impl Names {
             aliases: aliases.clone(),
             ..Self::default()
         };
-        names.gather(items);
+        names.collect(items);
         names
     }
 
     /// Returns whether a path leads into a private dependency. A final `*` denotes a glob import.
-    pub(super) fn is_inside_path(&self, path: &[&str]) -> bool {
+    pub(super) fn is_private_path(&self, path: &[&str]) -> bool {
         let Some((first, rest)) = path.split_first() else {
             return false;
         };
-        let first_is = is_inside(first) || self.here.contains(*first);
+        let first_is = is_private_dependency(first) || self.here.contains(*first);
         first_is || rest.iter().any(|name| self.aliases.contains(*name))
     }
 
@@ -61,44 +61,44 @@ impl Names {
         &self.defined
     }
 
-    fn gather(&mut self, items: &[Item]) {
+    fn collect(&mut self, items: &[Item]) {
         // Two passes, because an alias may be declared before the name that it refers to.
         for _ in 0..2 {
             for item in items {
-                self.gather_item(item);
+                self.collect_item(item);
             }
         }
     }
 
-    fn gather_item(&mut self, item: &Item) {
+    fn collect_item(&mut self, item: &Item) {
         match item {
-            Item::Use(uses) => self.gather_use(uses),
-            Item::Type(alias) if self.is_inside_type(&alias.ty) => {
+            Item::Use(uses) => self.collect_use(uses),
+            Item::Type(alias) if self.is_private_type(&alias.ty) => {
                 self.here.insert(alias.ident.to_string());
             }
             Item::Struct(one) => drop(self.defined.insert(one.ident.to_string())),
             Item::Enum(one) => drop(self.defined.insert(one.ident.to_string())),
             Item::Mod(module) if !is_test(&module.attrs) => {
                 let inner = module.content.as_ref().map_or(&[][..], |(_, items)| items);
-                self.gather(inner);
+                self.collect(inner);
             }
             _ => {}
         }
     }
 
-    fn gather_use(&mut self, uses: &ItemUse) {
+    fn collect_use(&mut self, uses: &ItemUse) {
         for (path, name) in leaves(&uses.tree) {
             let path: Vec<&str> = path.iter().map(String::as_str).collect();
             let own = ["crate", "self", "super"].contains(&path[0]);
             if path.last() == Some(&"*") && own {
                 self.here.extend(self.aliases.iter().cloned());
-            } else if self.is_inside_path(&path) {
+            } else if self.is_private_path(&path) {
                 self.here.insert(name);
             }
         }
     }
 
-    fn is_inside_type(&self, of: &syn::Type) -> bool {
+    fn is_private_type(&self, of: &syn::Type) -> bool {
         let mut mentions = super::Mentions {
             names: self,
             found: BTreeSet::new(),
@@ -116,7 +116,7 @@ pub(super) fn aliases<'a>(files: impl Iterator<Item = &'a [Item]> + Clone) -> BT
         let mut more = known.clone();
         for items in files.clone() {
             let names = Names::of(items, &known);
-            names.given(items, &mut more);
+            names.add_exported_aliases(items, &mut more);
         }
         if more == known {
             return known;
@@ -127,7 +127,7 @@ pub(super) fn aliases<'a>(files: impl Iterator<Item = &'a [Item]> + Clone) -> BT
 
 impl Names {
     /// Adds the aliases that these items export to other files.
-    fn given(&self, items: &[Item], to: &mut BTreeSet<String>) {
+    fn add_exported_aliases(&self, items: &[Item], to: &mut BTreeSet<String>) {
         for item in items {
             match item {
                 Item::Type(alias) if self.here.contains(&alias.ident.to_string()) => {
@@ -138,7 +138,10 @@ impl Names {
                     to.extend(names.filter(|name| self.here.contains(name)));
                 }
                 Item::Mod(module) => {
-                    self.given(module.content.as_ref().map_or(&[], |(_, items)| items), to);
+                    self.add_exported_aliases(
+                        module.content.as_ref().map_or(&[], |(_, items)| items),
+                        to,
+                    );
                 }
                 _ => {}
             }

@@ -40,11 +40,13 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
 }
 
 fn check_file(file: &SourceFile, inside: &str, levels: &[(&str, u32)], problems: &mut Vec<String>) {
-    let level = |folder: &str| {
-        let known = levels.iter().find(|(name, _)| *name == folder);
+    let level = |directory: &str| {
+        let known = levels.iter().find(|(name, _)| *name == directory);
         known.map(|(_, level)| *level)
     };
-    let own = inside.split_once('/').map_or("", |(folder, _)| folder);
+    let own = inside
+        .split_once('/')
+        .map_or("", |(directory, _)| directory);
     let mut uses = Uses::default();
     match syn::parse_file(&file.text) {
         Ok(parsed) => uses.visit_file(&parsed),

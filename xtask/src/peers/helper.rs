@@ -6,7 +6,7 @@ use sqlrep_launcher::Process;
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-pub(super) struct Speaker {
+pub(super) struct HelperProcess {
     what: String,
     process: Process,
 }
@@ -15,7 +15,7 @@ pub(super) struct Speaker {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Slice {
     pub(super) operations: u32,
-    pub(super) refused: u32,
+    pub(super) rejected: u32,
     seconds: f64,
 }
 
@@ -24,7 +24,7 @@ impl Slice {
         let mut words = line.split_whitespace();
         let slice = Self {
             operations: words.next()?.parse().ok()?,
-            refused: words.next()?.parse().ok()?,
+            rejected: words.next()?.parse().ok()?,
             seconds: words.next()?.parse().ok()?,
         };
         words.next().is_none().then_some(slice)
@@ -35,7 +35,7 @@ impl Slice {
     }
 }
 
-impl Speaker {
+impl HelperProcess {
     /// Starts the process without waiting for it to become ready.
     pub(super) fn start(what: &str, program: &mut Command) -> Outcome<Self> {
         let process = Process::spawn(program.stdin(Stdio::piped()).stdout(Stdio::piped()));
@@ -61,7 +61,7 @@ impl Speaker {
 
     /// Runs one slice. The command consists of a workload, a number of clients and a duration in
     /// milliseconds.
-    pub(super) fn ask(&mut self, words: &str) -> Outcome<Slice> {
+    pub(super) fn request(&mut self, words: &str) -> Outcome<Slice> {
         let input = self.process.stdin().expect("standard input is a pipe");
         writeln!(input, "{words}")
             .map_err(|error| format!("failed to write to {}: {error}", self.what))?;
@@ -76,8 +76,8 @@ impl Speaker {
     /// Stops all processes by closing their standard input. Some take ten seconds to exit, so they
     /// are stopped concurrently.
     pub(super) fn stop_all(mut all: Vec<Self>) -> Outcome<()> {
-        for speaker in &mut all {
-            speaker.process.close_stdin();
+        for helper in &mut all {
+            helper.process.close_stdin();
         }
         all.into_iter().try_for_each(Self::stop)
     }
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn response_consists_of_three_numbers() {
         let slice = Slice::read("300 2 1.5\n").unwrap();
-        assert_eq!((slice.per_second(), slice.refused), (200.0, 2));
+        assert_eq!((slice.per_second(), slice.rejected), (200.0, 2));
         for wrong in ["", "ready", "1 2", "1 2 3 4"] {
             assert_eq!(Slice::read(wrong), None, "{wrong}");
         }
