@@ -1,24 +1,20 @@
-//! `cargo xtask e2e` and `cargo xtask slow`: run subsets of `cargo test`.
-//!
-//! Both select the whole workspace, so they reuse the build of `cargo test`.
+//! `cargo xtask e2e`: runs the whole test suite, including the slow and full-size tests that
+//! `cargo test` ignores or shortens.
 
 use crate::cargo::cargo;
 use crate::cluster::{done, ended};
 use crate::tree::Tree;
 use std::process::ExitCode;
 
-/// Runs the end-to-end tests, which start nodes as separate processes.
+/// Runs the tests. The upgrade tests are skipped, because they need the binaries that
+/// `cargo xtask upgrade` provides.
 pub(crate) fn run(tree: &Tree) -> ExitCode {
     let mut cargo = cargo(&tree.root);
-    cargo.args(["test", "--locked", "--test", "cluster"]);
+    cargo
+        .args(["test", "--locked", "--"])
+        .args(["--include-ignored", "--skip", "upgrade::"])
+        .env("SQLREP_TEST_FULL", "1")
+        // `cargo test` runs the mode-independent tests in page mode, so cover the other mode here.
+        .env("SQLREP_TEST_MODE", "statement");
     ended("e2e", done("cargo test", &mut cargo))
-}
-
-/// Runs the tests that are ignored because they are slow. The upgrade tests are skipped, because
-/// they need the binaries that `cargo xtask upgrade` provides.
-pub(crate) fn run_slow(tree: &Tree) -> ExitCode {
-    let mut cargo = cargo(&tree.root);
-    cargo.args(["test", "--locked", "--tests", "--"]);
-    cargo.args(["--ignored", "--skip", "upgrade::"]);
-    ended("slow", done("cargo test", &mut cargo))
 }

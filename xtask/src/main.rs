@@ -44,9 +44,8 @@ use tree::Tree;
 
 /// The tasks of `cargo xtask full`: everything that is too slow for each commit, including the
 /// tasks that `.ci/run` rotates through.
-const FULL: [&[&str]; 15] = [
+const FULL: [&[&str]; 14] = [
     &["e2e"],
-    &["slow"],
     &["install"],
     &["clients"],
     &["drivers"],
@@ -73,8 +72,7 @@ Checks and generated files:
 
 Tests:
   full                    run all of the tests below
-  e2e                     run the end-to-end tests
-  slow                    run the slow tests, which cargo test ignores
+  e2e                     run all of cargo test, including the slow and full-size tests
   install [--git]         package the crates and install the binary, as a user would
   clients                 test rqlite's client libraries
   drivers                 test libSQL's drivers
@@ -121,7 +119,6 @@ fn run(words: &[&str]) -> ExitCode {
         ["tidy"] => tidy(),
         // `stories` is the old name of `e2e`.
         ["e2e" | "stories"] => e2e::run(&Tree::read()),
-        ["slow"] => e2e::run_slow(&Tree::read()),
         ["clients"] => clients::run(&Tree::read()),
         ["drivers"] => drivers::run(&Tree::read()),
         ["dqlite"] => dqlite::run(&Tree::read()),

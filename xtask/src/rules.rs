@@ -12,6 +12,9 @@ const RULES: std::ops::RangeInclusive<u32> = 1..=45;
 
 const PAGE: &str = "docs/safety-rules.md";
 
+/// Text that identifies a file with tests: the test attributes, and the macros that declare tests.
+const TEST_MARKERS: [&str; 4] = ["#[test]", "::test", "test_in_both_modes!", "test_in_mode!"];
+
 pub(crate) fn check(tree: &Tree) -> Vec<String> {
     let (tested, names) = (
         tests_by_rule(tree),
@@ -97,10 +100,9 @@ pub(crate) fn print(tree: &Tree) -> ExitCode {
 /// Returns, for each rule, the test files that claim it in a comment.
 fn tests_by_rule(tree: &Tree) -> BTreeMap<u32, BTreeSet<String>> {
     let mut tests_by_rule: BTreeMap<u32, BTreeSet<String>> = BTreeMap::new();
-    for file in tree
-        .rust()
-        .filter(|file| file.text.contains("#[test]") || file.text.contains("::test"))
-    {
+    let has_tests =
+        |file: &&SourceFile| TEST_MARKERS.iter().any(|marker| file.text.contains(marker));
+    for file in tree.rust().filter(has_tests) {
         for line in file.text.lines() {
             for rule in rules_in(line) {
                 tests_by_rule

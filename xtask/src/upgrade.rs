@@ -21,11 +21,11 @@ pub(crate) fn run(tree: &Tree, programs: &[&str]) -> ExitCode {
 }
 
 fn test_upgrades(root: &Path, programs: &[&str]) -> Outcome<()> {
+    // Selecting a package would change features and rebuild dependencies, so select only binaries.
     let mut tests = cargo(root);
     tests
-        .args(["test", "--locked", "-p", "sqlrep-cli"])
-        .args(["--test", "cluster", "--test", "page"])
-        .args(["--", "upgrade", "--ignored"]);
+        .args(["test", "--locked", "--test", "cluster"])
+        .args(["--", "upgrade::", "--ignored"]);
     for (at, release) in RELEASES.into_iter().enumerate() {
         let program = match programs.get(at) {
             Some(path) => fs::canonicalize(path).map_err(|error| format!("{path}: {error}"))?,
@@ -37,7 +37,7 @@ fn test_upgrades(root: &Path, programs: &[&str]) -> Outcome<()> {
     done("the upgrade tests", &mut tests)?;
     let mut programs = cargo(root);
     programs
-        .args(["test", "--locked", "-p", "sqlrep-released"])
+        .args(["test", "--locked", "--test", "examples"])
         .args(["--", "--ignored"]);
     done("the slow examples of earlier releases", &mut programs)
 }

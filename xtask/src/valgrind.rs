@@ -2,17 +2,21 @@
 //! reads under Valgrind's Memcheck, in both modes.
 //!
 //! SQLite is C code whose statements point into its schema, so safe Rust alone doesn't rule out a
-//! use after free. The test binaries use the system allocator, which Memcheck replaces.
+//! use after free. The test binary uses the system allocator, which Memcheck replaces.
 
 use crate::cargo::cargo;
 use crate::cluster::{Outcome, done, ended};
 use crate::tree::Tree;
 use std::process::{Command, ExitCode, Stdio};
 
-const TEST: &str = "schema::cached_statements_follow_schema_changes";
+/// The test binary of `sqlrep-node`.
+const BINARY: &str = "node";
 
-/// The test binaries of `sqlrep-node` that contain [`TEST`]: statement mode and page mode.
-const BINARIES: [&str; 2] = ["seam", "seam_page"];
+/// The test to run, in statement mode and in page mode.
+const TESTS: [&str; 2] = [
+    "simulated::schema::statement::cached_statements_follow_schema_changes",
+    "simulated::schema::page::cached_statements_follow_schema_changes",
+];
 
 const SEEDS: &str = "4";
 
@@ -24,12 +28,13 @@ pub(crate) fn run(tree: &Tree) -> ExitCode {
 fn check(tree: &Tree) -> Outcome<()> {
     let mut version = Command::new("valgrind");
     done("failed to run valgrind", version.arg("--version"))?;
-    for binary in BINARIES {
+    let executable = build(tree, BINARY)?;
+    for test in TESTS {
         let mut valgrind = Command::new("valgrind");
         valgrind
             .args(["--quiet", "--error-exitcode=1", "--leak-check=no"])
-            .arg(build(tree, binary)?)
-            .args(["--exact", TEST])
+            .arg(&executable)
+            .args(["--exact", test])
             .env("SQLREP_TEST_SEEDS", SEEDS)
             .stderr(Stdio::inherit());
         let output = valgrind.output();
@@ -37,11 +42,11 @@ fn check(tree: &Tree) -> Outcome<()> {
         let report = String::from_utf8_lossy(&output.stdout);
         print!("{report}");
         if !output.status.success() {
-            return Err(format!("{binary} failed under valgrind: {}", output.status));
+            return Err(format!("{test} failed under valgrind: {}", output.status));
         }
         // A filter that matches no test succeeds too.
         if !report.contains(" 1 passed") {
-            return Err(format!("{binary} has no test named {TEST}"));
+            return Err(format!("{BINARY} has no test named {test}"));
         }
     }
     Ok(())
