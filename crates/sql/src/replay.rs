@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn different_outcomes_have_different_digests() {
         let text = |text: &str| Value::Text(text.to_owned());
-        let answers = [
+        let cases = [
             vec![],
             vec![None],
             vec![None, None],
@@ -244,8 +244,8 @@ mod tests {
             vec![Some(rows(&["ab", ""], vec![vec![text("xy"), text("z")]]))],
         ];
         let digests: std::collections::BTreeSet<_> =
-            answers.iter().map(|answer| digest(answer)).collect();
-        assert_eq!(digests.len(), answers.len());
+            cases.iter().map(|outcomes| digest(outcomes)).collect();
+        assert_eq!(digests.len(), cases.len());
     }
 
     proptest! {

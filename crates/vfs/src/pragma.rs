@@ -16,7 +16,7 @@ pub(crate) fn rejection(name: &str, value: Option<&str>, page_size: PageSize) ->
         None if !ACTS_WITHOUT_VALUE.contains(&name.as_str()) => None,
         Some(value) if allowed.contains(&value.as_str()) => None,
         Some(value) if name == "page_size" && *value == page_size.bytes().to_string() => None,
-        _ => Some(format!("PRAGMA {name} is refused: {reason}")),
+        _ => Some(format!("PRAGMA {name} isn't allowed: {reason}")),
     }
 }
 
@@ -75,7 +75,7 @@ mod tests {
         let text = rejection("synchronous", Some("FULL"), page_size).unwrap();
         assert_eq!(
             text,
-            "PRAGMA synchronous is refused: the replicated log makes commits durable"
+            "PRAGMA synchronous isn't allowed: the replicated log makes commits durable"
         );
     }
 }

@@ -149,7 +149,10 @@ fn pragmas_that_would_break_page_capture_are_rejected() {
     fixture.commit();
     for connection in [writer, fixture.reader()] {
         for (sql, message) in [
-            ("PRAGMA journal_mode=WAL", "PRAGMA journal_mode is refused"),
+            (
+                "PRAGMA journal_mode=WAL",
+                "PRAGMA journal_mode isn't allowed",
+            ),
             (
                 "PRAGMA main.journal_mode=OFF",
                 "captured from the page cache",
@@ -222,7 +225,7 @@ fn pragmas_constant_matches_the_connections() {
         }
     };
     for (name, reading, writing) in PRAGMAS {
-        let answers = (result(&reader, name), result(&writer, name));
-        assert_eq!(answers, (reading.to_owned(), writing.to_owned()), "{name}");
+        let values = (result(&reader, name), result(&writer, name));
+        assert_eq!(values, (reading.to_owned(), writing.to_owned()), "{name}");
     }
 }
