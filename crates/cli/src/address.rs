@@ -55,21 +55,21 @@ impl FromStr for Address {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let refuse = |why: &str| Err(format!("{text:?} is no HOST:PORT: {why}"));
+        let invalid = |why: &str| Err(format!("{text:?} is no HOST:PORT: {why}"));
         let Some((host, port)) = text.rsplit_once(':') else {
-            return refuse("add a port, as in 127.0.0.1:4001");
+            return invalid("add a port, as in 127.0.0.1:4001");
         };
         let Ok(port) = port.parse::<u16>() else {
-            return refuse("the port is a number from 1 to 65535");
+            return invalid("the port is a number from 1 to 65535");
         };
         if port == 0 {
-            return refuse("port 0 would be another one at every start; name a port");
+            return invalid("port 0 would be another one at every start; name a port");
         }
         if host.is_empty() {
-            return refuse("name the host too, as in 127.0.0.1:4001");
+            return invalid("name the host too, as in 127.0.0.1:4001");
         }
-        if let Err(why) = host_is_well_formed(host) {
-            return refuse(why);
+        if let Err(why) = check_host(host) {
+            return invalid(why);
         }
         Ok(Self {
             host: host.to_owned(),
@@ -81,39 +81,39 @@ impl FromStr for Address {
 /// Where nodes to join are found.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub(crate) enum Meeting {
+pub(crate) enum JoinTarget {
     /// At this address, or at each that its name leads to.
-    At(Address),
+    Address(Address),
     /// Where the SRV records of this name say, which begins with an underscore (RFC 2782).
     Service(String),
 }
 
-impl fmt::Display for Meeting {
+impl fmt::Display for JoinTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::At(address) => address.fmt(f),
+            Self::Address(address) => address.fmt(f),
             Self::Service(name) => f.write_str(name),
         }
     }
 }
 
-from_text!(Meeting);
+from_text!(JoinTarget);
 
-impl FromStr for Meeting {
+impl FromStr for JoinTarget {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         if !text.starts_with('_') || text.contains(':') {
-            return text.parse().map(Self::At);
+            return text.parse().map(Self::Address);
         }
-        match host_is_well_formed(text) {
+        match check_host(text) {
             Ok(()) => Ok(Self::Service(text.to_owned())),
             Err(why) => Err(format!("{text:?} is no name of a service: {why}")),
         }
     }
 }
 
-fn host_is_well_formed(host: &str) -> Result<(), &'static str> {
+fn check_host(host: &str) -> Result<(), &'static str> {
     let inner = host
         .strip_prefix('[')
         .and_then(|rest| rest.strip_suffix(']'));
@@ -158,13 +158,13 @@ mod tests {
 
     #[test]
     fn services_are_told_by_their_underscore() {
-        let meeting = |text: &str| text.parse::<Meeting>();
+        let target = |text: &str| text.parse::<JoinTarget>();
         let service = "_sqlrep._tcp.db.example";
-        assert_eq!(meeting(service), Ok(Meeting::Service(service.to_owned())));
-        assert_eq!(meeting(service).unwrap().to_string(), service);
-        assert!(matches!(meeting("_a:1"), Ok(Meeting::At(_))));
-        assert!(meeting("_a b").unwrap_err().contains("letters"));
-        assert!(meeting("db").unwrap_err().contains("add a port"));
+        assert_eq!(target(service), Ok(JoinTarget::Service(service.to_owned())));
+        assert_eq!(target(service).unwrap().to_string(), service);
+        assert!(matches!(target("_a:1"), Ok(JoinTarget::Address(_))));
+        assert!(target("_a b").unwrap_err().contains("letters"));
+        assert!(target("db").unwrap_err().contains("add a port"));
     }
 
     #[test]

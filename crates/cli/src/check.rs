@@ -7,14 +7,34 @@
 //! | 3 | not one of ours, or a node runs on it | |
 //! | 6 | damage | replicas differ |
 
-use crate::arguments::CheckArguments;
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
+use crate::remote::NodeAddress;
 use crate::terminal::{self, harmless};
+use clap::Args;
 use serde_json::{Value, json};
 use sqlrep_node::check::{Report, Verdict, check};
 use std::fmt::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+/// Flags of `sqlrep check`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct CheckArguments {
+    /// Data directory of a node that doesn't run; it is only read
+    #[arg(value_name = "DIR", required_unless_present = "cluster")]
+    pub(crate) directory: Option<PathBuf>,
+
+    /// Ask a node whether all replicas are equal; one that differs checks and repairs itself then
+    #[arg(long, conflicts_with = "directory")]
+    pub(crate) cluster: bool,
+
+    #[command(flatten)]
+    pub(crate) node: NodeAddress,
+
+    /// Print JSON. Default: a line for each part
+    #[arg(long)]
+    pub(crate) json: bool,
+}
 
 pub(crate) fn run(arguments: &CheckArguments) -> Exit {
     let done = match &arguments.directory {

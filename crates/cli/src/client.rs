@@ -5,12 +5,13 @@
 //! aren't used: nodes are near. It knows the API's JSON, and not what SQL means.
 
 use crate::https::Https;
-use crate::remote::Pass;
 use serde::Deserialize;
 use serde_json::Value;
+use sqlrep_access::{Connector as TlsConnector, Credentials};
 use std::fmt;
 use std::io::Read;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 use ureq::http::header::AUTHORIZATION;
 use ureq::http::{HeaderValue, Response, StatusCode};
@@ -141,28 +142,31 @@ impl Middleware for Signed {
     }
 }
 
+/// What goes with every request.
+#[derive(Clone, Default)]
+pub(crate) struct ClientAuth {
+    /// None: this machine's authorities count, which are read when they are needed.
+    pub(crate) certificates: Option<Arc<TlsConnector>>,
+    pub(crate) credentials: Option<Credentials>,
+}
+
 pub(crate) struct Client {
     agent: Agent,
     target: Target,
-    pass: Pass,
+    auth: ClientAuth,
 }
 
 impl Client {
-    pub(crate) fn with_pass(target: Target, pass: Pass) -> Self {
-        Self::within(target, pass, Some(REQUEST_MAX))
-    }
-
-    /// A client for a node without TLS and users, whose requests end within `request_max`.
-    pub(crate) fn with_limit(target: Target, request_max: Duration) -> Self {
-        Self::within(target, Pass::default(), Some(request_max))
+    pub(crate) fn with_auth(target: Target, auth: ClientAuth) -> Self {
+        Self::within(target, auth, Some(REQUEST_MAX))
     }
 
     /// The same, whose requests take as long as files do.
     pub(crate) fn unlimited(&self) -> Self {
-        Self::within(self.target.clone(), self.pass.clone(), None)
+        Self::within(self.target.clone(), self.auth.clone(), None)
     }
 
-    fn within(target: Target, pass: Pass, request_max: Option<Duration>) -> Self {
+    fn within(target: Target, auth: ClientAuth, request_max: Option<Duration>) -> Self {
         let config = Agent::config_builder()
             .proxy(None)
             .max_redirects(0)
@@ -170,11 +174,11 @@ impl Client {
             .http_status_as_error(false)
             .timeout_connect(Some(CONNECT_MAX))
             .timeout_global(request_max);
-        let config = match &pass.credentials {
+        let config = match &auth.credentials {
             None => config.build(),
             Some(credentials) => config.middleware(Signed(credentials.header())).build(),
         };
-        let agent = match &pass.certificates {
+        let agent = match &auth.certificates {
             None => config.new_agent(),
             Some(certificates) => {
                 let sockets = TcpConnector::default().chain(Https(certificates.clone()));
@@ -184,7 +188,7 @@ impl Client {
         Self {
             agent,
             target,
-            pass,
+            auth,
         }
     }
 
@@ -339,12 +343,6 @@ impl Client {
             .map_err(|error| ClientError::Malformed(error.to_string()))
     }
 
-    /// Whether the node is ready to serve.
-    pub(crate) fn is_ready(&self) -> bool {
-        self.get("/readyz")
-            .is_ok_and(|(status, _)| status == StatusCode::OK)
-    }
-
     fn get(&self, path: &str) -> Result<(StatusCode, String), ClientError> {
         let sent = self.agent.get(format!("{}{path}", self.target)).call();
         let response = sent.map_err(|error| self.unreachable(error))?;
@@ -454,7 +452,7 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let target: Target = listener.local_addr().unwrap().to_string().parse().unwrap();
         drop(listener);
-        let error = Client::with_limit(target, REQUEST_MAX)
+        let error = Client::with_auth(target, ClientAuth::default())
             .request(&serde_json::json!(["SELECT 1"]), "weak");
         assert!(
             matches!(error, Err(ClientError::Unreachable { .. })),

@@ -53,15 +53,16 @@ mod secrets;
 mod settings;
 mod shell;
 mod signals;
-mod span;
 mod status;
 mod terminal;
 mod text;
+mod units;
+mod usage;
 
 pub use exit::Exit;
 
 use arguments::{Command, Program};
-use clap::{CommandFactory, FromArgMatches};
+use clap::CommandFactory;
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
@@ -79,12 +80,12 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         let words: Vec<String> = words.map(|word| word.to_string_lossy().into()).collect();
         return rqlited::run(&words);
     }
-    let program = match parse(replicas::with_dashes(args)) {
+    let program: Program = match usage::parse(Program::command(), replicas::with_dashes(args)) {
         Ok(program) => program,
-        Err(error) => return told(&error),
+        Err(exit) => return exit,
     };
     match program.command {
-        Command::Node(arguments) => node::run(*arguments),
+        Command::Node(command) => node::run(&command),
         Command::Rqlited { words } => rqlited::run(&words),
         Command::Cluster(arguments) => cluster::run(&arguments),
         Command::Shell(arguments) => shell::run(&arguments),
@@ -101,29 +102,6 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Check(arguments) => check::run(&arguments),
         Command::Recover(arguments) => recover::run(&arguments),
         Command::Bench(arguments) => bench::run(&arguments),
-    }
-}
-
-/// Parses a command line, the program's name first.
-fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Program, clap::Error> {
-    let mut command = secrets::hide_environment(Program::command());
-    let mut matches = command.try_get_matches_from_mut(words)?;
-    Program::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
-}
-
-/// Prints what clap has to say: help and version are results, the rest is wrong usage.
-fn told(error: &clap::Error) -> Exit {
-    let message = error.to_string();
-    let redacted = secrets::redact(&message);
-    if error.use_stderr() && redacted != message {
-        terminal::note(&redacted);
-        return Exit::Usage;
-    }
-    let printed = error.print();
-    match (error.use_stderr(), printed) {
-        (true, _) => Exit::Usage,
-        (false, Ok(())) => Exit::Ok,
-        (false, Err(_)) => Exit::Failed,
     }
 }
 
@@ -145,5 +123,45 @@ mod tests {
             ends(&["sqlrep", "node", "--data-dir=x", "--mode=paper"]),
             Exit::Usage
         );
+    }
+
+    fn for_each_command(command: &clap::Command, visit: &mut impl FnMut(&clap::Command)) {
+        visit(command);
+        for subcommand in command.get_subcommands() {
+            for_each_command(subcommand, visit);
+        }
+    }
+
+    #[test]
+    fn all_help_fits_in_100_columns() {
+        let mut program = usage::configure(Program::command());
+        program.build();
+        for_each_command(&program, &mut |command| {
+            let mut command = command.clone();
+            let help = format!("{}{}", command.render_long_help(), command.render_help());
+            for line in help.lines() {
+                assert!(line.chars().count() <= 100, "{line}");
+            }
+        });
+    }
+
+    #[test]
+    fn the_duration_and_size_flags_of_all_commands_take_units() {
+        for_each_command(&Program::command(), &mut |command| {
+            for argument in command.get_arguments() {
+                let values: &[_] = match argument.get_value_names() {
+                    Some([name]) if name == "DURATION" => &["1m30s", "1.5s"],
+                    Some([name]) if name == "SIZE" => &["256MiB", "268435456"],
+                    _ => continue,
+                };
+                let parser =
+                    clap::Arg::new("value").value_parser(argument.get_value_parser().clone());
+                for value in values {
+                    let probe = clap::Command::new("probe").arg(parser.clone());
+                    let parsed = probe.try_get_matches_from(["probe", value]);
+                    assert!(parsed.is_ok(), "{}={value}", argument.get_id());
+                }
+            }
+        });
     }
 }

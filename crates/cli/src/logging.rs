@@ -28,7 +28,7 @@ pub(crate) const LEVEL_DEFAULT: &str = "warn,openraft=error";
 /// A text that says what may stand there.
 pub(crate) fn filter(text: &str) -> Result<EnvFilter, String> {
     EnvFilter::builder().parse(text).map_err(|error| {
-        format!("{text:?} is no log level: {error}; give error, warn, info, debug or trace")
+        format!("invalid log level {text:?}: {error}; expected error, warn, info, debug or trace")
     })
 }
 
@@ -63,6 +63,6 @@ mod tests {
         assert!(filter("info").is_ok());
         assert!(filter("warn,sqlrep_core=debug").is_ok());
         let error = filter("a=loud").unwrap_err();
-        assert!(error.contains("give error, warn, info"), "{error}");
+        assert!(error.contains("expected error, warn, info"), "{error}");
     }
 }

@@ -5,17 +5,34 @@
 //! | 0 | told, or decided |
 //! | 3 | not one of ours, a node runs on it, or there is no such entry |
 
-use crate::arguments::RecoverArguments;
 use crate::exit::Exit;
 use crate::terminal::{self, harmless};
+use clap::Args;
 use jiff::Timestamp;
 use sqlrep_core::LogIndex;
 use sqlrep_node::recovery::{Survivor, Suspect, named, pass_over, survive};
 use std::fmt::Write;
+use std::path::PathBuf;
 
 /// Statements that are shown, and letters of each.
 const SHOWN: usize = 5;
 const LETTERS_MAX: usize = 200;
+
+/// Flags of `sqlrep recover`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct RecoverArguments {
+    /// Data directory of a node that doesn't run
+    #[arg(value_name = "DIR")]
+    pub(crate) directory: PathBuf,
+
+    /// Skip this entry from the next start on. To be run for every node, before any is started. Default: only show it
+    #[arg(long, value_name = "ENTRY")]
+    pub(crate) pass_over: Option<u64>,
+
+    /// Go on without the other nodes, whose majority is lost for good: what this one has is the database then
+    #[arg(long, conflicts_with = "pass_over")]
+    pub(crate) new_cluster: bool,
+}
 
 pub(crate) fn run(arguments: &RecoverArguments) -> Exit {
     let directory = &arguments.directory;

@@ -1,10 +1,11 @@
 //! From flags to a client: which node, over TLS or not, and as whom.
 
-use crate::arguments::NodeAddress;
-use crate::client::Client;
+use crate::client::{Client, ClientAuth, Target};
 use crate::exit::Exit;
 use crate::{password, terminal};
+use clap::Args;
 use sqlrep_access::{Connector, Credentials, Identity, Trust, read_text};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The password's place in the environment.
@@ -13,32 +14,71 @@ const PASSWORD: &str = "SQLREP_PASSWORD";
 /// No password is longer: another file was named.
 const PASSWORD_BYTES_MAX: u64 = 1 << 20;
 
-/// What goes with every request.
-#[derive(Clone, Default)]
-pub(crate) struct Pass {
-    /// None: this machine's authorities count, which are read when they are needed.
-    pub(crate) certificates: Option<Arc<Connector>>,
-    pub(crate) credentials: Option<Credentials>,
+/// Which node to speak to, and as whom.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct NodeAddress {
+    /// The node's client address, http:// or https://. Default: http://127.0.0.1:4001
+    #[arg(
+        long = "addr",
+        env = "SQLREP_ADDR",
+        value_name = "URL",
+        default_value = "http://127.0.0.1:4001",
+        hide_default_value = true
+    )]
+    pub(crate) target: Target,
+
+    /// User of this name. The password is in SQLREP_PASSWORD or --password-file, or is asked for. Default: nobody
+    #[arg(long, env = "SQLREP_USER", value_name = "NAME")]
+    pub(crate) user: Option<String>,
+
+    /// File with the user's password
+    #[arg(long, env = "SQLREP_PASSWORD_FILE", value_name = "FILE")]
+    pub(crate) password_file: Option<PathBuf>,
+
+    /// Authorities that sign the node's certificate. Default: those that this machine trusts
+    #[arg(long, env = "SQLREP_CA_CERT", value_name = "FILE")]
+    pub(crate) ca_cert: Option<PathBuf>,
+
+    /// Take any certificate of the node: whoever is in between can read and change everything
+    #[arg(long)]
+    pub(crate) insecure: bool,
+
+    /// Certificate to show to a node that asks for one
+    #[arg(
+        long,
+        env = "SQLREP_CLIENT_CERT",
+        value_name = "FILE",
+        requires = "client_key"
+    )]
+    pub(crate) client_cert: Option<PathBuf>,
+
+    /// Its key
+    #[arg(
+        long,
+        env = "SQLREP_CLIENT_KEY",
+        value_name = "FILE",
+        requires = "client_cert"
+    )]
+    pub(crate) client_key: Option<PathBuf>,
 }
 
 impl NodeAddress {
     /// A client for that node; else how the process ends, which was told.
     pub(crate) fn client(&self) -> Result<Client, Exit> {
-        let pass = self.pass();
-        let pass = pass.map_err(|why| {
+        let auth = self.auth().map_err(|why| {
             terminal::error(why);
             Exit::Usage
         })?;
-        Ok(Client::with_pass(self.target.clone(), pass))
+        Ok(Client::with_auth(self.target.clone(), auth))
     }
 
-    fn pass(&self) -> Result<Pass, String> {
+    fn auth(&self) -> Result<ClientAuth, String> {
         let certificates = match self.target.is_encrypted() {
             true => Some(Arc::new(self.certificates()?)),
             false => None,
         };
         let credentials = self.user.as_deref().map(|user| self.credentials(user));
-        Ok(Pass {
+        Ok(ClientAuth {
             certificates,
             credentials: credentials.transpose()?,
         })

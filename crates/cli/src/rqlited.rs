@@ -4,7 +4,9 @@
 //! the reason. Flags have one or two dashes, and their value behind `=` or as the next word; the data directory is the last word.
 
 use crate::exit::Exit;
-use crate::{node, terminal};
+use crate::node::{self, NodeCommand};
+use crate::{terminal, usage};
+use clap::Args;
 use sqlrep_http_api::duration;
 use std::path::Path;
 use std::time::Duration;
@@ -140,13 +142,11 @@ pub(crate) fn run(words: &[String]) -> Exit {
             return Exit::Usage;
         }
     };
-    let line = ["sqlrep", "node"].into_iter().map(str::to_owned);
-    match crate::parse(line.chain(flags).map(Into::into)) {
-        Ok(program) => match program.command {
-            crate::arguments::Command::Node(arguments) => node::run(*arguments),
-            _ => Exit::Usage,
-        },
-        Err(error) => crate::told(&error),
+    let command = NodeCommand::augment_args(clap::Command::new("node").bin_name("sqlrep node"));
+    let words = ["node".to_owned()].into_iter().chain(flags);
+    match usage::parse(command, words.map(Into::into)) {
+        Ok(command) => node::run(&command),
+        Err(exit) => exit,
     }
 }
 
@@ -183,7 +183,7 @@ fn translated(words: &[String]) -> Result<Vec<String>, String> {
         ));
     }
     // What is there already keeps its mode.
-    let is_new = !node::is_initialized(Path::new(directory));
+    let is_new = !sqlrep_server::is_initialized(Path::new(directory));
     let names_mode = flags.iter().any(|flag| flag.starts_with("--mode="));
     if is_new && !names_mode && std::env::var_os("SQLREP_MODE").is_none() {
         flags.push("--mode=page".to_owned());

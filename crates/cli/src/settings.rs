@@ -1,10 +1,23 @@
 //! `sqlrep settings`: what is equal on all nodes of a cluster, and its limits changed.
 
-use crate::arguments::SettingsArguments;
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
+use crate::remote::NodeAddress;
 use crate::terminal::{self, harmless};
+use crate::units::normalize_setting;
+use clap::Args;
 use serde_json::{Map, Value};
+
+/// Flags of `sqlrep settings`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct SettingsArguments {
+    /// Limits to change, such as request_bytes_max=268435456. Default: none, they are only shown
+    #[arg(value_name = "NAME=VALUE", value_parser = parse_setting)]
+    pub(crate) values: Vec<(String, String)>,
+
+    #[command(flatten)]
+    pub(crate) node: NodeAddress,
+}
 
 /// Changes what is asked for, and prints all settings.
 pub(crate) fn run(arguments: &SettingsArguments) -> Exit {
@@ -32,7 +45,8 @@ fn settings(client: &Client, values: &[(String, String)]) -> Result<String, Clie
 }
 
 /// `NAME=VALUE`, read.
-pub(crate) fn value(text: &str) -> Result<(String, String), String> {
+fn parse_setting(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("give NAME=VALUE")?;
-    Ok((name.trim().to_owned(), value.trim().to_owned()))
+    let name = name.trim();
+    Ok((name.to_owned(), normalize_setting(name, value.trim())))
 }

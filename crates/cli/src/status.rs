@@ -1,11 +1,32 @@
 //! `sqlrep status`: what `/status` and `/nodes` tell, in a few lines.
 
-use crate::arguments::StatusArguments;
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
+use crate::remote::NodeAddress;
 use crate::terminal::{self, harmless};
+use clap::Args;
 use serde_json::{Value, json};
 use std::fmt::Write;
+use std::path::PathBuf;
+
+/// Flags of `sqlrep status`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct StatusArguments {
+    /// A database that is replicated. Default: a node is asked, or with --config all that the file names are shown
+    #[arg(value_name = "DB")]
+    pub(crate) database: Option<PathBuf>,
+
+    /// Litestream's configuration file. Default: with DB /etc/litestream.yml
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+
+    #[command(flatten)]
+    pub(crate) node: NodeAddress,
+
+    /// Print the whole status as one JSON object. Default: a short summary
+    #[arg(long)]
+    pub(crate) json: bool,
+}
 
 /// Asks a node and prints.
 pub(crate) fn run(arguments: &StatusArguments) -> Exit {

@@ -1,2 +1,51 @@
 //! A complete sqlrep server: a node, its client protocols and its background tasks.
+//!
+//! [`run`] starts everything that [`ServerOptions`] describes, calls the application, and shuts down
+//! gracefully when the application returns. `sqlrep node` is a command line on top of this function,
+//! and `examples/embedded_server.rs` is a minimal program that uses it.
+//!
+//! | Concern | Entry point |
+//! | --- | --- |
+//! | Startup and shutdown order | [`run`] |
+//! | Client protocols other than HTTP | [`Protocol`], [`ServerOptions::register`], [`Dqlite`] |
+//! | Initial database of a new cluster | [`Seed`] |
+//! | Scheduled full backups and VACUUM | [`AutoBackup`], [`ServerOptions::vacuum_interval`] |
+//! | Division of a memory limit | [`MemoryLimit`] |
+//! | Authorization of joining nodes | [`ServerOptions::join_as`] |
+//! | Export of metrics | [`MetricsExporter`] |
+//!
+//! This crate doesn't parse command lines, install a log subscriber or choose exit codes. To embed a
+//! node without any listener for clients, use `sqlrep-node` directly.
 #![forbid(unsafe_code)]
+
+mod auto_backup;
+mod dqlite;
+mod error;
+mod join_auth;
+mod local_file;
+mod memory;
+mod metrics_exporter;
+mod options;
+mod protocol;
+mod rqlite_data;
+mod runtimes;
+mod seed;
+mod server;
+mod signals;
+mod succession;
+#[cfg(target_os = "linux")]
+mod timerfd_clock;
+mod watchdog;
+
+pub use auto_backup::{AutoBackup, AutoRestore};
+pub use dqlite::Dqlite;
+pub use error::ServerError;
+pub use local_file::LocalFile;
+pub use memory::MemoryLimit;
+pub use metrics_exporter::MetricsExporter;
+pub use options::{Seed, ServerOptions};
+pub use protocol::{Protocol, ProtocolContext, ProtocolServer};
+pub use rqlite_data::is_initialized;
+pub use server::{Server, run};
+pub use signals::Signals;
+pub use sqlrep_node::{Mode, NodeOptions, Profile};

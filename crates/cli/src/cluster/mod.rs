@@ -9,10 +9,12 @@
 //! Each node shuts down when its standard input closes, so no node keeps running even if this
 //! process is killed. A node that exits is reported but not restarted.
 
+mod arguments;
 mod children;
 mod plan;
 
-use crate::arguments::ClusterArguments;
+pub(crate) use arguments::ClusterArguments;
+
 use crate::exit::Exit;
 use crate::signals::Signals;
 use crate::terminal;

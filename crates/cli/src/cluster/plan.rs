@@ -5,7 +5,7 @@
 //! fails instead of choosing another port.
 
 use super::ClusterError;
-use crate::arguments::ClusterArguments;
+use super::arguments::ClusterArguments;
 use serde::{Deserialize, Serialize};
 use sqlrep_launcher::{NodeCommand, PortLock, is_port_free};
 use std::io::{self, ErrorKind};

@@ -9,40 +9,53 @@ mod progress;
 
 pub(crate) use import::import;
 
-use crate::arguments::{BackupArguments, LoadArguments};
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
+use crate::remote::NodeAddress;
 use crate::terminal;
+use clap::Args;
 use paced::Paced;
 use progress::Progress;
-use rusqlite::backup::Backup;
-use rusqlite::{Connection, OpenFlags};
+use sqlrep_server::LocalFile;
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::path::Path;
-use std::time::Duration;
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
-
-/// What a SQLite file begins with.
-const MAGIC: &[u8] = b"SQLite format 3\0";
-
-/// Pages that are copied at once, and the pause between two such steps, in which other programs may write.
-const STEP_PAGES: i32 = 100_000;
-const PAUSE: Duration = Duration::from_millis(5);
 
 /// Standard input or output instead of a file.
 const STANDARD: &str = "-";
+
+/// Flags of `sqlrep backup`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct BackupArguments {
+    /// File to write: a SQLite file, or SQL text if its name ends in .sql; packed by gzip if it ends in .gz. - is standard output
+    #[arg(value_name = "FILE")]
+    pub(crate) file: PathBuf,
+
+    #[command(flatten)]
+    pub(crate) node: NodeAddress,
+
+    /// Leave out free pages, as VACUUM does. Default: the pages as they are, which is faster
+    #[arg(long)]
+    pub(crate) vacuum: bool,
+}
+
+/// Flags of `sqlrep load`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct LoadArguments {
+    /// File to load, which another program may have open; packed by gzip or not. - is standard input
+    #[arg(value_name = "FILE")]
+    pub(crate) file: PathBuf,
+
+    #[command(flatten)]
+    pub(crate) node: NodeAddress,
+}
 
 /// Why a file didn't get where it should.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FileError {
     #[error("{file}: {source}")]
     File { file: String, source: io::Error },
-    #[error("{file}: {source}")]
-    Sqlite {
-        file: String,
-        source: rusqlite::Error,
-    },
     #[error("{file}: {source}")]
     Table {
         file: String,
@@ -153,8 +166,8 @@ pub(crate) fn restore(client: &Client, file: &Path) -> Result<(), FileError> {
     if file == Path::new(STANDARD) {
         return Ok(client.upload("/db/load", &mut io::stdin().lock())?);
     }
-    let local = opened(file)?;
-    send(client, &local.file, file)
+    let local = LocalFile::open(file).map_err(of_file(file))?;
+    send(client, local.file(), file)
 }
 
 fn send(client: &Client, from: &File, file: &Path) -> Result<(), FileError> {
@@ -176,110 +189,5 @@ impl Read for Counted<'_> {
         let read = self.from.read(into)?;
         self.progress.add(read);
         Ok(read)
-    }
-}
-
-/// A file to be sent.
-pub(crate) struct Local {
-    pub(crate) file: File,
-    /// Keeps programs from writing to a SQLite file while it is read.
-    _lock: Option<Connection>,
-}
-
-/// A file as it is; a SQLite file as SQLite shows it, what is in its write-ahead log too.
-pub(crate) fn opened(file: &Path) -> Result<Local, FileError> {
-    let mut from = File::open(file).map_err(of_file(file))?;
-    let mut begin = Vec::new();
-    let read = Read::by_ref(&mut from)
-        .take(MAGIC.len() as u64)
-        .read_to_end(&mut begin);
-    read.and_then(|_| from.seek(SeekFrom::Start(0)))
-        .map_err(of_file(file))?;
-    if begin != MAGIC {
-        let _lock = None;
-        return Ok(Local { file: from, _lock });
-    }
-    let of_sqlite = |source| FileError::Sqlite {
-        file: file.display().to_string(),
-        source,
-    };
-    if let Some(lock) = locked(file).map_err(of_sqlite)? {
-        let _lock = Some(lock);
-        return Ok(Local { file: from, _lock });
-    }
-    let copy = NamedTempFile::new().map_err(of_file(file))?;
-    copied(file, copy.path()).map_err(of_sqlite)?;
-    // It is gone with its last handle.
-    let file = copy.reopen().map_err(of_file(file))?;
-    let _lock = None;
-    Ok(Local { file, _lock })
-}
-
-/// Returns whether `file` is the database in a data directory of rqlited.
-pub(crate) fn is_rqlite_database(file: &Path) -> bool {
-    file.ends_with("db.sqlite") && file.with_file_name("raft.db").exists()
-}
-
-fn open_read_only(file: &Path) -> rusqlite::Result<Connection> {
-    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY;
-    if !is_rqlite_database(file) || !file.with_file_name("db.sqlite-shm").exists() {
-        return Connection::open_with_flags(file, flags);
-    }
-    // Even a reader rebuilds the WAL index. With `readonly_shm` it does so in memory, so that
-    // rqlite's directory stays exactly as it was.
-    let escape = |byte: &u8| format!("%{byte:02X}");
-    let path: String = file
-        .as_os_str()
-        .as_encoded_bytes()
-        .iter()
-        .map(escape)
-        .collect();
-    let uri = format!("file:{path}?readonly_shm=1");
-    Connection::open_with_flags(uri, flags | OpenFlags::SQLITE_OPEN_URI)
-}
-
-/// A lock under which nobody changes the file; none if a part of the database may be beside it.
-fn locked(file: &Path) -> rusqlite::Result<Option<Connection>> {
-    let sqlite = open_read_only(file)?;
-    sqlite.execute_batch("BEGIN")?;
-    sqlite.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
-    let journal = sqlite.pragma_query_value(None, "journal_mode", |row| row.get::<_, String>(0));
-    Ok((journal? != "wal").then_some(sqlite))
-}
-
-fn copied(from: &Path, to: &Path) -> rusqlite::Result<()> {
-    let from = open_read_only(from)?;
-    let mut to = Connection::open(to)?;
-    Backup::new(&from, &mut to)?.run_to_completion(STEP_PAGES, PAUSE, None)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rqlites_database_is_read_with_its_wal_and_left_unchanged() {
-        let (live, killed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let sqlite = Connection::open(live.path().join("db.sqlite")).unwrap();
-        let sql = "PRAGMA journal_mode=WAL; CREATE TABLE t (x); INSERT INTO t VALUES (7)";
-        sqlite.execute_batch(sql).unwrap();
-        let names = ["db.sqlite", "db.sqlite-wal", "db.sqlite-shm"];
-        let contents =
-            |directory: &Path| names.map(|name| std::fs::read(directory.join(name)).unwrap());
-        let before = contents(live.path());
-        for (name, bytes) in names.iter().zip(&before) {
-            std::fs::write(killed.path().join(name), bytes).unwrap();
-        }
-        std::fs::write(killed.path().join("raft.db"), "").unwrap();
-
-        let mut local = opened(&killed.path().join("db.sqlite")).unwrap();
-        let mut copy = NamedTempFile::new_in(live.path()).unwrap();
-        io::copy(&mut local.file, &mut copy).unwrap();
-        let copy = Connection::open(copy.path()).unwrap();
-        assert_eq!(
-            copy.query_row("SELECT x FROM t", [], |row| row.get(0)),
-            Ok(7)
-        );
-        assert!(contents(killed.path()) == before, "rqlite's files changed");
     }
 }

@@ -2,26 +2,15 @@
 
 use super::arguments::NodeArguments;
 use super::file::FILE_BYTES_MAX;
-use super::settings::RAFT_PORT;
-use crate::address::Meeting;
-use clap::ValueEnum;
+use super::values::{DiscoMode, RAFT_PORT};
+use crate::address::JoinTarget;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use sqlrep_access::read_text;
 use std::path::Path;
 
 /// Addresses that count instead of the name's, separated by commas; rqlite's name for it.
-const HOSTS: &str = "RQLITE_DISCO_DNS_HOSTS";
-
-/// What is asked for the nodes to join.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum DiscoMode {
-    /// All addresses of a name, each with the same port
-    Dns,
-    /// The SRV records of a service
-    DnsSrv,
-}
+const HOSTS_VARIABLE: &str = "RQLITE_DISCO_DNS_HOSTS";
 
 #[derive(Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -57,9 +46,9 @@ impl Default for DnsSrv {
 }
 
 /// Where all nodes to join are looked for: what `--join` names, and what is discovered.
-pub(super) fn meetings(arguments: &NodeArguments) -> Result<Vec<Meeting>, String> {
+pub(super) fn join_targets(arguments: &NodeArguments) -> Result<Vec<JoinTarget>, String> {
     let found = match (arguments.disco_mode, arguments.disco_config.as_deref()) {
-        (Some(mode), config) => discovered(mode, config, std::env::var(HOSTS).ok())?,
+        (Some(mode), config) => discover(mode, config, std::env::var(HOSTS_VARIABLE).ok())?,
         (None, Some(_)) => {
             return Err("--disco-config needs --disco-mode; add dns or dns-srv".to_owned());
         }
@@ -70,11 +59,11 @@ pub(super) fn meetings(arguments: &NodeArguments) -> Result<Vec<Meeting>, String
     Ok(all)
 }
 
-fn discovered(
+fn discover(
     mode: DiscoMode,
     config: Option<&str>,
     hosts: Option<String>,
-) -> Result<Vec<Meeting>, String> {
+) -> Result<Vec<JoinTarget>, String> {
     match mode {
         DiscoMode::Dns => {
             let Dns { name, port } = read(config)?;
@@ -108,7 +97,7 @@ mod tests {
     use super::*;
 
     fn found(mode: DiscoMode, config: Option<&str>, hosts: Option<&str>) -> Result<String, String> {
-        let found = discovered(mode, config, hosts.map(str::to_owned))?;
+        let found = discover(mode, config, hosts.map(str::to_owned))?;
         let texts: Vec<String> = found.iter().map(ToString::to_string).collect();
         Ok(texts.join(" "))
     }

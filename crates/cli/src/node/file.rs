@@ -61,8 +61,8 @@ mod tests {
             ("mode = \"paper\"", "unknown variant `paper`"),
             ("http-addr = \"a\"", "add a port"),
             ("node-id = -1", "choose a number from 0"),
-            ("page-size = \"big\"", "expected u32"),
-            ("setting = [\"steps\"]", "no NAME=VALUE"),
+            ("page-size = \"big\"", "invalid size"),
+            ("setting = [\"steps\"]", "expected NAME=VALUE"),
             ("config = \"other\"", "unknown field `config`"),
             ("mode = ", "line 1"),
         ] {

@@ -1,61 +1,28 @@
-//! `sqlrep node`: from flags, environment and file to the settings that a node is started with.
+//! `sqlrep node`: turns flags, environment variables and a configuration file into the options of a
+//! server, and runs that server.
 //!
 //! ```text
-//!   flags ─┐
-//!   SQLREP_* ├─► NodeArguments ─► NodeSettings (checked) ─► run
-//!   file ──┘
+//!   flags ────┐
+//!   SQLREP_* ─┼─► NodeArguments ─► NodeSettings (validated) ─► sqlrep_server::run
+//!   file ─────┘
 //! ```
 //!
-//! A flag wins over the environment, the environment over the file. It doesn't know what a node does with them.
+//! A flag takes precedence over the environment, and the environment over the file.
 
-#[cfg(target_os = "linux")]
-mod alarms;
 mod arguments;
-mod automatic;
-mod continuous;
+mod backup;
 mod discovery;
-mod door;
-mod dqlite;
 mod file;
-mod inherit;
-mod initial;
 #[cfg(test)]
 mod limits;
-mod memory;
 mod ready;
-mod rqlite_data;
 mod run;
 mod security;
 mod settings;
+mod sources;
 mod telemetry;
-mod watchdog;
+mod values;
 
-pub(crate) use arguments::{Mode, NodeArguments};
-pub(crate) use rqlite_data::is_initialized;
-
-use crate::exit::Exit;
-use crate::{logging, terminal};
-use settings::NodeSettings;
-
-/// Starts a node and returns when it has ended.
-pub(crate) fn run(arguments: NodeArguments) -> Exit {
-    let settings = match NodeSettings::read(arguments) {
-        Ok(settings) => settings,
-        Err(error) => {
-            terminal::error(error);
-            return Exit::Usage;
-        }
-    };
-    if let Err(error) = logging::start(settings.log_format, &settings.log_level) {
-        terminal::error(error);
-        return Exit::Usage;
-    }
-    for warning in &settings.warnings {
-        terminal::note(&format!("warning: {warning}\n"));
-    }
-    if let Err(error) = rqlite_data::check(&settings) {
-        terminal::error(error);
-        return Exit::DirectoryRefused;
-    }
-    run::run(&settings)
-}
+pub(crate) use run::run;
+pub(crate) use sources::NodeCommand;
+pub(crate) use values::Mode;

@@ -1,39 +1,32 @@
-//! `--ready-fd`: tells the program that has started this node when it may be used, and where.
+//! `--ready-fd`: notifies the parent process when the node is ready, and of the node's addresses.
 
-use super::settings::NodeSettings;
-use sqlrep_node::Node;
+use sqlrep_node::{Node, NodeOptions};
 use std::fs::File;
 use std::io::{self, Write};
 use std::time::Duration;
 
-/// Between two looks.
-const PAUSE: Duration = Duration::from_millis(20);
+/// Delay between two health checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long one look may take.
-const LOOK_MAX: Duration = Duration::from_secs(1);
+/// Timeout of one health check.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Writes its line once the node can serve. It returns only if that can't be done.
-pub(super) async fn told(node: &Node, settings: &NodeSettings) -> io::Error {
-    let Some(descriptor) = settings.ready_fd else {
-        return std::future::pending().await;
-    };
+/// Waits until the node can serve requests, then writes one line of JSON to `descriptor`.
+pub(super) async fn report(node: &Node, options: &NodeOptions, descriptor: u32) -> io::Result<()> {
     let admin = node.admin();
     loop {
-        let health = admin.health(false, LOOK_MAX).await;
+        let health = admin.health(false, HEALTH_TIMEOUT).await;
         if health.leader && health.store && health.database.is_ok() {
             break;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let line = serde_json::json!({
         "node": node.id().to_string(),
-        "http": settings.http_advertised.to_string(),
-        "raft": settings.raft_advertised.to_string(),
+        "http": options.http_advertised,
+        "raft": options.raft_advertised,
     });
-    match write(descriptor, &format!("{line}\n")) {
-        Ok(()) => std::future::pending().await,
-        Err(error) => error,
-    }
+    write(descriptor, &format!("{line}\n"))
 }
 
 fn write(descriptor: u32, line: &str) -> io::Result<()> {
@@ -44,7 +37,7 @@ fn write(descriptor: u32, line: &str) -> io::Result<()> {
             out.flush()
         }
         2 => io::stderr().lock().write_all(line.as_bytes()),
-        // Opening it anew takes no ownership of what the parent gave.
+        // Reopening the descriptor by path avoids taking ownership of the inherited one.
         other => {
             let mut file = File::options()
                 .write(true)

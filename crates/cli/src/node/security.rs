@@ -1,46 +1,49 @@
-//! Certificates and users of a node, from its flags to what its ports are given.
+//! The flags for TLS and authentication.
 
 use super::arguments::NodeArguments;
-use super::door::UsersAtTheDoor;
 use sqlrep_access::{Acceptor, AccessError, Connector, Identity, Trust, Users};
 use sqlrep_env::Env;
 use sqlrep_http_api::Tls;
 use sqlrep_node::LinkTls;
-use std::path::{Path, PathBuf};
+use sqlrep_server::ServerOptions;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-/// How one port is secured.
+/// The TLS configuration of one port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PortTls {
+struct PortTls {
     own: Identity,
-    /// Whom calls of others have to come from; none: anybody.
-    callers: Option<Trust>,
-    /// Who may be called.
-    called: Trust,
+    /// The certificates that incoming connections must present. `None` requires no certificate.
+    incoming: Option<Trust>,
+    /// The certificates that are accepted on outgoing connections.
+    outgoing: Trust,
 }
 
 impl PortTls {
-    /// Whether everybody who calls shows a certificate that is trusted.
-    pub(crate) fn knows_callers(&self) -> bool {
-        self.callers.is_some()
+    fn requires_certificate(&self) -> bool {
+        self.incoming.is_some()
+    }
+
+    fn acceptor(&self) -> Result<Arc<Acceptor>, AccessError> {
+        Acceptor::new(self.own.clone(), self.incoming.clone()).map(Arc::new)
     }
 }
 
-/// How a node is secured.
+/// The validated security settings of a node. The files that they name have not been read yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Security {
-    pub(crate) http: Option<PortTls>,
-    pub(crate) nodes: Option<PortTls>,
-    pub(crate) users: Option<PathBuf>,
-    /// As which of them this node joins a cluster.
-    joins_as: Option<String>,
-    /// Whether both ports serve those without TLS too.
-    plain_too: bool,
+pub(super) struct Security {
+    http: Option<PortTls>,
+    nodes: Option<PortTls>,
+    users: Option<PathBuf>,
+    /// The user as whom this node joins a cluster.
+    join_as: Option<String>,
+    /// Whether all ports also allow connections without TLS.
+    tls_optional: bool,
 }
 
-/// Both files of a certificate, or neither.
+/// Combines `--PREFIX-cert` and `--PREFIX-key`, which must both be set or both be absent.
 pub(super) fn identity(
-    port: &str,
+    prefix: &str,
     certificate: Option<&PathBuf>,
     key: Option<&PathBuf>,
 ) -> Result<Option<Identity>, String> {
@@ -50,83 +53,85 @@ pub(super) fn identity(
             key: key.clone(),
         })),
         (None, None) => Ok(None),
-        (Some(_), None) => Err(format!("--{port}-cert needs its key; add --{port}-key")),
+        (Some(_), None) => Err(format!(
+            "--{prefix}-cert requires a key; add --{prefix}-key"
+        )),
         (None, Some(_)) => Err(format!(
-            "--{port}-key needs its certificate; add --{port}-cert"
+            "--{prefix}-key requires a certificate; add --{prefix}-cert"
         )),
     }
 }
 
 impl Security {
-    pub(crate) fn of(arguments: &NodeArguments) -> Result<Self, String> {
+    pub(super) fn from_arguments(arguments: &NodeArguments) -> Result<Self, String> {
         let security = Self {
-            http: clients(arguments)?,
-            nodes: nodes(arguments)?,
+            http: client_tls(arguments)?,
+            nodes: node_tls(arguments)?,
             users: arguments.auth.clone(),
-            joins_as: arguments.join_as.clone(),
-            plain_too: arguments.tls_optional.unwrap_or(false),
+            join_as: arguments.join_as.clone(),
+            tls_optional: arguments.tls_optional.unwrap_or(false),
         };
-        if security.joins_as.is_some() && security.users.is_none() {
-            return Err("--join-as is a user of the file of --auth; add that".to_owned());
+        if security.join_as.is_some() && security.users.is_none() {
+            return Err("--join-as names a user, so it requires --auth".to_owned());
         }
-        if security.plain_too && security.http.is_none() && security.nodes.is_none() {
+        if security.tls_optional && security.http.is_none() && security.nodes.is_none() {
             return Err(
-                "--tls-optional needs a certificate; add --node-secret, --node-cert or --http-cert"
+                "--tls-optional requires TLS; add --node-secret, --node-cert or --http-cert"
                     .to_owned(),
             );
         }
         Ok(security)
     }
 
-    /// What the port for clients is given.
-    pub(crate) fn for_clients(
-        &self,
-        env: &Env,
-    ) -> Result<(Option<Tls>, Option<Arc<Users>>), AccessError> {
-        let tls = self.http.as_ref().map(|port| {
-            let acceptor = Acceptor::new(port.own.clone(), port.callers.clone())?;
-            Ok(Tls {
-                acceptor: Arc::new(acceptor),
-                plain_too: self.plain_too,
-            })
-        });
-        let read = |path: &Path| Users::read(path, &*env.entropy).map(Arc::new);
-        let users = self.users.as_deref().map(read);
-        Ok((tls.transpose()?, users.transpose()?))
+    /// Reads the certificates and users from their files, and adds them to `server`.
+    pub(super) fn load_into(&self, server: &mut ServerOptions) -> Result<(), AccessError> {
+        if let Some(port) = &self.http {
+            server.http.tls = Some(Tls {
+                acceptor: port.acceptor()?,
+                plain_too: self.tls_optional,
+            });
+        }
+        if let Some(path) = &self.users {
+            server.http.users = Some(Arc::new(Users::read(path, &*Env::real().entropy)?));
+        }
+        if let Some(port) = &self.nodes {
+            let connector = Connector::new(port.outgoing.clone(), Some(port.own.clone()))?;
+            server.node.tls = Some(LinkTls {
+                connector: Arc::new(connector),
+                acceptor: port.acceptor()?,
+                plain_too: self.tls_optional,
+            });
+            server.peers_are_authenticated = port.requires_certificate() && !self.tls_optional;
+        }
+        server.join_as.clone_from(&self.join_as);
+        Ok(())
     }
 
-    /// Who may join through this node, by the users of its port for clients.
-    pub(super) fn door(&self, users: &Arc<Users>) -> Result<UsersAtTheDoor, String> {
-        let own = match &self.joins_as {
-            Some(name) => Some(users.pass(name).ok_or_else(|| {
-                format!("--join-as is {name:?}, who isn't in the file of --auth")
-            })?),
-            None => None,
-        };
-        let knows_nodes = self.nodes.as_ref().is_some_and(PortTls::knows_callers);
-        Ok(UsersAtTheDoor {
-            users: users.clone(),
-            own,
-            asks: !knows_nodes || self.plain_too,
-        })
+    /// Describes the protection that the ports for clients lack, for use in a warning.
+    pub(super) fn client_weakness(&self) -> Option<&'static str> {
+        match (&self.http, &self.users) {
+            (None, None) => Some("without TLS or passwords"),
+            (None, Some(_)) => Some("without TLS, so passwords are sent in clear text"),
+            (Some(tls), None) if !tls.requires_certificate() => {
+                Some("without passwords or client certificates")
+            }
+            _ => None,
+        }
     }
 
-    /// What the port for nodes is given.
-    pub(crate) fn for_nodes(&self) -> Result<Option<LinkTls>, AccessError> {
-        let Some(port) = &self.nodes else {
-            return Ok(None);
-        };
-        let connector = Connector::new(port.called.clone(), Some(port.own.clone()))?;
-        let acceptor = Acceptor::new(port.own.clone(), port.callers.clone())?;
-        Ok(Some(LinkTls {
-            connector: Arc::new(connector),
-            acceptor: Arc::new(acceptor),
-            plain_too: self.plain_too,
-        }))
+    /// Describes the protection that the port for other nodes lacks, for use in a warning.
+    pub(super) fn peer_weakness(&self) -> Option<&'static str> {
+        match &self.nodes {
+            None => Some("without TLS, so anyone who can reach it can pose as a node"),
+            Some(tls) if !tls.requires_certificate() => {
+                Some("and accepts nodes without a certificate")
+            }
+            Some(_) => None,
+        }
     }
 }
 
-fn clients(arguments: &NodeArguments) -> Result<Option<PortTls>, String> {
+fn client_tls(arguments: &NodeArguments) -> Result<Option<PortTls>, String> {
     let (certificate, key) = (arguments.http_cert.as_ref(), arguments.http_key.as_ref());
     let own = identity("http", certificate, key)?;
     let common_name = arguments.http_verify_common_name.clone();
@@ -134,37 +139,32 @@ fn clients(arguments: &NodeArguments) -> Result<Option<PortTls>, String> {
     let authorities = arguments.http_ca_cert.clone();
     let Some(own) = own else {
         return match verifies || authorities.is_some() {
-            true => Err(
-                "clients are asked for certificates over TLS alone; add --http-cert and --http-key"
-                    .to_owned(),
-            ),
+            true => {
+                Err("client certificates require TLS; add --http-cert and --http-key".to_owned())
+            }
             false => Ok(None),
         };
     };
     if verifies && authorities.is_none() {
-        return Err(
-            "clients' certificates have to be signed by somebody; add --http-ca-cert".to_owned(),
-        );
+        return Err("verifying client certificates requires a CA; add --http-ca-cert".to_owned());
     }
-    let callers = verifies.then_some(Trust {
+    let incoming = verifies.then_some(Trust {
         authorities,
         common_name,
         ..Trust::default()
     });
     Ok(Some(PortTls {
         own,
-        callers,
-        called: Trust::default(),
+        incoming,
+        outgoing: Trust::default(),
     }))
 }
 
-fn nodes(arguments: &NodeArguments) -> Result<Option<PortTls>, String> {
+fn node_tls(arguments: &NodeArguments) -> Result<Option<PortTls>, String> {
     let (certificate, key) = (arguments.node_cert.as_ref(), arguments.node_key.as_ref());
     let own = match (identity("node", certificate, key)?, &arguments.node_secret) {
         (Some(_), Some(_)) => {
-            return Err(
-                "--node-secret and --node-cert are two ways of the same; drop one".to_owned(),
-            );
+            return Err("--node-secret and --node-cert are mutually exclusive".to_owned());
         }
         (own, secret) => own.or(secret.clone().map(Identity::Secret)),
     };
@@ -172,10 +172,11 @@ fn nodes(arguments: &NodeArguments) -> Result<Option<PortTls>, String> {
     let server_name = arguments.node_verify_server_name.clone();
     let authorities = arguments.node_ca_cert.clone();
     let Some(own) = own else {
-        let asked = common_name.is_some() || server_name.is_some() || authorities.is_some();
-        return match asked || arguments.node_verify_client == Some(true) {
+        let needs_tls = common_name.is_some() || server_name.is_some() || authorities.is_some();
+        return match needs_tls || arguments.node_verify_client == Some(true) {
             true => Err(
-                "nodes are asked for certificates over TLS alone; add --node-cert and --node-key, or --node-secret"
+                "verifying node certificates requires TLS; add --node-cert and --node-key, or \
+                 --node-secret"
                     .to_owned(),
             ),
             false => Ok(None),
@@ -183,20 +184,20 @@ fn nodes(arguments: &NodeArguments) -> Result<Option<PortTls>, String> {
     };
     let any = arguments.node_no_verify.unwrap_or(false);
     let verifies = arguments.node_verify_client.unwrap_or(!any) || common_name.is_some();
-    let called = Trust {
+    let outgoing = Trust {
         authorities,
         any,
         server_name,
         common_name: None,
     };
-    let callers = verifies.then_some(Trust {
+    let incoming = verifies.then_some(Trust {
         any: false,
         common_name,
-        ..called.clone()
+        ..outgoing.clone()
     });
     Ok(Some(PortTls {
         own,
-        callers,
-        called,
+        incoming,
+        outgoing,
     }))
 }

@@ -1,6 +1,6 @@
 //! Flags of the commands about replicas.
 
-use crate::span::Span;
+use crate::units::Delay;
 use clap::{Args, ValueEnum};
 use jiff::Timestamp;
 use sqlrep_backup::{Txid, redact_url};
@@ -152,8 +152,8 @@ pub(crate) struct ReplicateArguments {
     pub(crate) exec: Option<String>,
 
     /// How long commits wait for others, in us, ms or s; the first one after a quiet time doesn't. Default: 1s
-    #[arg(long, value_name = "TIME")]
-    pub(crate) sync_interval: Option<Span>,
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) sync_interval: Option<Delay>,
 
     /// Store what there is, and end
     #[arg(long)]

@@ -11,12 +11,12 @@ mod session;
 mod statements;
 mod transaction;
 
-pub(crate) use format::Format;
-pub(crate) use level::Level;
-
-use crate::arguments::ShellArguments;
 use crate::exit::Exit;
+use crate::remote::NodeAddress;
 use crate::terminal;
+use clap::Args;
+use format::Format;
+use level::Level;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{Config, Editor};
@@ -27,6 +27,26 @@ use std::io::{self, ErrorKind, IsTerminal};
 use std::path::PathBuf;
 
 const HISTORY_LINES_MAX: usize = 1000;
+
+/// Flags of `sqlrep shell`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ShellArguments {
+    #[command(flatten)]
+    pub(crate) node: NodeAddress,
+
+    /// Run these statements and dot commands, each of the latter to the end of its line, and end; code 1 at the first failure. May be
+    /// repeated. Default: read standard input
+    #[arg(short = 'c', long = "command", value_name = "SQL")]
+    pub(crate) commands: Vec<String>,
+
+    /// Output format; .mode changes it. Default: table
+    #[arg(long, default_value = "table", hide_default_value = true)]
+    format: Format,
+
+    /// Read consistency; .consistency changes it. Default: weak, the leader's state
+    #[arg(long, default_value = "weak", hide_default_value = true)]
+    level: Level,
+}
 
 pub(crate) fn run(arguments: &ShellArguments) -> Exit {
     let client = match arguments.node.client() {

@@ -4,7 +4,7 @@
 //!
 //! Text comes in pieces and each byte is looked at once.
 
-use sqlrep_sql::Ends;
+use sqlrep_lexer::StatementSplitter;
 
 /// What some editors begin a file with; SQLite takes it for white space.
 const BYTE_ORDER_MARK: char = '\u{feff}';
@@ -25,7 +25,7 @@ pub(crate) struct Statements {
     text: String,
     /// How much of it has been looked at.
     seen: usize,
-    ends: Ends,
+    ends: StatementSplitter,
 }
 
 impl Statements {
@@ -76,7 +76,7 @@ impl Statements {
     fn take(&mut self) -> String {
         let rest = self.text.split_off(self.seen);
         let statement = std::mem::replace(&mut self.text, rest);
-        (self.seen, self.ends) = (0, Ends::default());
+        (self.seen, self.ends) = (0, StatementSplitter::default());
         statement.trim().to_owned()
     }
 }

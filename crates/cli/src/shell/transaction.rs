@@ -2,7 +2,7 @@
 //!
 //! It reads no more of SQL than the first words of a statement.
 
-use sqlrep_sql::tokens;
+use sqlrep_lexer::tokens;
 
 /// What a statement does to the shell's transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

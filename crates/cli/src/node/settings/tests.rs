@@ -4,10 +4,10 @@ use super::*;
 use crate::arguments::{Command, Program};
 use clap::{CommandFactory, Parser};
 
-fn parse(flags: &[&str]) -> NodeArguments {
+fn parse(flags: &[&str]) -> NodeCommand {
     let all = ["sqlrep", "node"].iter().chain(flags);
     match Program::try_parse_from(all).unwrap().command {
-        Command::Node(arguments) => *arguments,
+        Command::Node(command) => command,
         other => panic!("{other:?}"),
     }
 }
@@ -15,36 +15,37 @@ fn parse(flags: &[&str]) -> NodeArguments {
 fn settings(flags: &[&str]) -> Result<NodeSettings, String> {
     let mut all = vec!["--data-dir", "data"];
     all.extend(flags);
-    NodeSettings::read(parse(&all))
+    NodeSettings::read(&parse(&all))
 }
 
 #[test]
 fn defaults_are_on_loopback() {
     let settings = settings(&[]).unwrap();
-    assert_eq!(settings.http_address.to_string(), "127.0.0.1:4001");
-    assert_eq!(settings.raft_address.to_string(), "127.0.0.1:4002");
-    assert_eq!(settings.http_advertised, settings.http_address);
-    assert_eq!((settings.mode, settings.node_id), (None, None));
-    assert!(settings.voter && settings.warnings.is_empty());
+    let (server, node) = (&settings.server, &settings.server.node);
+    assert_eq!(server.http_address, "127.0.0.1:4001");
+    assert_eq!(node.raft_address, "127.0.0.1:4002");
+    assert_eq!(node.http_advertised, server.http_address);
+    assert_eq!((node.mode, node.node_id), (None, None));
+    assert!(node.voter && settings.warnings.is_empty());
     assert_eq!(settings.log_level, LEVEL_DEFAULT);
 }
 
 #[test]
-fn the_allowed_origin_reaches_the_front() {
+fn the_allowed_origin_reaches_the_http() {
     for origin in ["*", "https://example.com:8443"] {
         let flag = format!("--http-allow-origin={origin}");
         let settings = settings(&[&flag]).unwrap();
-        let front = crate::node::run::http_options(&settings);
-        assert_eq!(front.allow_origin.as_deref(), Some(origin));
+        let http = settings.server.http;
+        assert_eq!(http.allow_origin.as_deref(), Some(origin));
     }
-    let front = crate::node::run::http_options(&settings(&[]).unwrap());
-    assert_eq!(front.allow_origin, None);
+    let http = settings(&[]).unwrap().server.http;
+    assert_eq!(http.allow_origin, None);
 }
 
 #[test]
 fn browsers_may_use_the_allowed_and_the_nodes_own_host_names() {
     let flags = ["--http-allow-host=a.test,b.test", "--http-adv-addr=db:80"];
-    let hosts = settings(&flags).unwrap().browser_hosts();
+    let hosts = settings(&flags).unwrap().server.browser_hosts;
     assert_eq!(hosts, ["a.test", "b.test", "127.0.0.1:4001", "db:80"]);
 }
 
@@ -65,7 +66,9 @@ fn contradictions_say_what_to_do() {
         (&["--http-addr=a:1", "--raft-addr=a:1"], "its own port"),
         (&["--raft-addr=0.0.0.0:4002"], "add --raft-adv-addr"),
         (&["--http-addr=[::]:4001"], "add --http-adv-addr"),
-        (&["--readers=0"], "--readers is 0; give it at least one"),
+        (&["--readers=0"], "--readers is 0; it must be at least 1"),
+        (&["--log-segment-size=4095"], "expected 4KiB to 1GiB"),
+        (&["--log-segment-size=2GiB"], "expected 4KiB to 1GiB"),
         (&["--queue=0"], "--queue is 0"),
         (&["--read-queue=0"], "--read-queue is 0"),
         (&["--connections=0"], "--connections is 0"),
@@ -73,7 +76,7 @@ fn contradictions_say_what_to_do() {
         (&["--http-allow-origin=example.com"], "without a path"),
         (&["--http-allow-origin=https://a/"], "without a path"),
         (&["--http-allow-origin=https://a\n"], "without a path"),
-        (&["--log-level=a=loud"], "no log level"),
+        (&["--log-level=a=loud"], "invalid log level"),
         (
             &["--page-size=4096", "--setting=page_bytes=512"],
             "given twice",
@@ -83,7 +86,7 @@ fn contradictions_say_what_to_do() {
         let error = settings(flags).unwrap_err();
         assert!(error.contains(says), "{flags:?}: {error}");
     }
-    let error = NodeSettings::read(parse(&[])).unwrap_err();
+    let error = NodeSettings::read(&parse(&[])).unwrap_err();
     assert!(error.contains("--data-dir is missing"), "{error}");
 }
 
@@ -97,7 +100,7 @@ fn bad_values_name_the_flag() {
         ("--mode=paper", "statement"),
         ("--setting=steps", "NAME=VALUE"),
         ("--page-size=-1", "--page-size"),
-        ("--sync-floor=4", "500us or 4ms"),
+        ("--sync-floor=4", "500us, 1.5s"),
     ] {
         let error = Program::try_parse_from(["sqlrep", "node", flag]).unwrap_err();
         let text = error.to_string();
@@ -116,8 +119,8 @@ fn what_others_can_reach_is_warned_of() {
 
 #[test]
 fn flags_win_over_the_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("sqlrep.toml");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("sqlrep.toml");
     std::fs::write(
         &path,
         "http-addr = 'file:1'\nreaders = 2\nsync-floor = '4ms'\nnon-voter = true\njoin = ['f:1']",
@@ -125,11 +128,15 @@ fn flags_win_over_the_file() {
     .unwrap();
     let config = format!("--config={}", path.display());
     let read = settings(&[&config, "--http-addr=localhost:9", "--non-voter=false"]).unwrap();
-    assert_eq!(read.http_address.to_string(), "localhost:9");
-    assert_eq!(read.readers, Some(2));
+    assert_eq!(read.server.http_address, "localhost:9");
+    let read = read.server.node;
+    assert_eq!(read.readers, 2);
     assert_eq!(read.sync_floor, Some(Duration::from_millis(4)));
     assert!(read.voter);
     assert_eq!(read.join.len(), 1);
+    let replaced = settings(&[&config, "--join=a:1,b:1"]).unwrap().server.node;
+    assert_eq!(replaced.join, ["a:1", "b:1"]);
+    assert!(!replaced.voter);
 }
 
 #[test]
@@ -141,7 +148,9 @@ fn cluster_settings_go_by_their_own_names() {
     ])
     .unwrap();
     let shown: Vec<String> = read
-        .cluster
+        .server
+        .node
+        .cluster_settings
         .iter()
         .map(|(name, value)| format!("{name}={value}"))
         .collect();
@@ -176,4 +185,56 @@ fn every_setting_has_a_default_in_its_help_and_a_variable() {
             Some(variable.as_str())
         );
     }
+}
+
+/// The environment needs no case of its own: clap parses a variable like its flag's value.
+#[test]
+fn every_duration_and_size_takes_units_as_a_flag_and_in_the_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("sqlrep.toml");
+    let from_flag = |flag: &str, value: &str| parse(&[&format!("--{flag}={value}")]).merge();
+    let from_file = |flag: &str, value: &str| {
+        std::fs::write(&path, format!("{flag} = {value}")).unwrap();
+        let merged = parse(&[&format!("--config={}", path.display())]).merge();
+        merged.map(|merged| NodeArguments {
+            config: None,
+            ..merged
+        })
+    };
+    let program = Program::command();
+    let mut checked = 0;
+    for argument in program.find_subcommand("node").unwrap().get_arguments() {
+        let flag = argument.get_long().unwrap();
+        let kind = argument.get_value_names().map(|names| names[0].as_str());
+        let pairs: &[_] = match kind {
+            Some("DURATION") => &[("1m30s", "90s"), ("1.5s", "1500ms")],
+            Some("SIZE") if flag == "memory" => &[("256MiB", "268435456")],
+            Some("SIZE") => &[("64MiB", "67108864")],
+            _ => continue,
+        };
+        for (value, plain) in pairs {
+            let expected = Ok(from_flag(flag, plain).unwrap());
+            assert_ne!(expected, Ok(NodeArguments::default()), "{flag}");
+            assert_eq!(from_flag(flag, value), expected, "{flag}");
+            assert_eq!(from_file(flag, &format!("'{value}'")), expected, "{flag}");
+            if kind == Some("SIZE") {
+                assert_eq!(from_file(flag, plain), expected, "{flag}");
+            }
+        }
+        checked += 1;
+    }
+    assert!(checked >= 24, "only {checked} flags were checked");
+}
+
+#[test]
+fn an_individual_limit_overrides_the_memory_total() {
+    let flags = [
+        "--memory=256MiB",
+        "--version-memory=1MiB",
+        "--log-segment-size=1MiB",
+    ];
+    let node = settings(&flags).unwrap().server.node;
+    assert_eq!(node.version_bytes_max, 1 << 20);
+    assert_eq!(node.log_segment_bytes, 1 << 20);
+    assert_eq!(node.transaction_bytes_max, 10 << 20);
 }

@@ -16,13 +16,13 @@ use tempfile::NamedTempFile;
 use tokio::time::sleep;
 
 /// Timeout for reading the local state.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time between two checks whether the cluster has data yet.
-const POLL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Time between two attempts to claim an unreachable destination.
-const RETRY: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 enum UploadError {
@@ -55,7 +55,7 @@ struct Uploaded {
 
 impl AutoBackup {
     /// Uploads at every interval while this node is the leader. Never returns.
-    pub(in crate::node) async fn run(&self, node: &Node) {
+    pub(crate) async fn run(&self, node: &Node) {
         tokio::join!(self.claim_early(node), self.upload_periodically(node));
     }
 
@@ -70,7 +70,7 @@ impl AutoBackup {
             status.cluster != ClusterId(0) && (status.sqlite.pages > 0 || !self.takeover.is_empty())
         };
         while !is_due() {
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
         loop {
             match self.claim(node).await {
@@ -78,7 +78,7 @@ impl AutoBackup {
                 Ok(_) | Err(UploadError::Foreign { .. }) => return,
                 Err(error) => tracing::warn!(%error, "failed to check --auto-backup; retrying"),
             }
-            sleep(RETRY).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -86,10 +86,10 @@ impl AutoBackup {
         let mut status = AutoBackupStatus::default();
         let mut uploaded = None;
         // Invalid settings are reported by the first upload.
-        status.destination = self.to.location().unwrap_or_default();
+        status.destination = self.destination.location().unwrap_or_default();
         loop {
             node.report_auto_backup(status.clone());
-            sleep(self.every).await;
+            sleep(self.interval).await;
             if node.admin().role() != Role::Leader {
                 status.failing = None;
                 continue;
@@ -120,7 +120,7 @@ impl AutoBackup {
         // A name with a timestamp never replaces another file.
         let (marker, bytes) = match self.timestamp {
             true => (None, None),
-            false => (self.claim(node).await?, self.to.size().await?),
+            false => (self.claim(node).await?, self.destination.size().await?),
         };
         let status = node.status();
         let mut current = Uploaded {
@@ -138,8 +138,10 @@ impl AutoBackup {
         if !self.timestamp {
             let cluster = status.cluster.0;
             current.marker = Some(Marker { cluster, index });
-            self.to.set_marker(Marker { cluster, index }).await?;
-            current.bytes = self.to.size().await?;
+            self.destination
+                .set_marker(Marker { cluster, index })
+                .await?;
+            current.bytes = self.destination.size().await?;
         }
         Ok(Some(current))
     }
@@ -149,7 +151,7 @@ impl AutoBackup {
     async fn claim(&self, node: &Node) -> Result<Option<Marker>, UploadError> {
         let status = node.status();
         let (cluster, has_data) = (status.cluster, status.sqlite.pages > 0);
-        let marker = self.to.marker().await?;
+        let marker = self.destination.marker().await?;
         let owner = match marker {
             Some(marker) if marker.cluster == cluster.0 => return Ok(Some(marker)),
             Some(marker) => Owner::Cluster(marker.cluster),
@@ -159,14 +161,19 @@ impl AutoBackup {
             marker.is_some_and(|marker| Lineage(cluster).is_survivor_of(ClusterId(marker.cluster)));
         if !is_survivor && !self.takeover.contains(&owner) {
             // Earlier releases uploaded an empty database as a file of zero bytes.
-            let is_unused = self.to.size().await?.is_none_or(|bytes| bytes == 0);
+            let is_unused = self
+                .destination
+                .size()
+                .await?
+                .is_none_or(|bytes| bytes == 0);
             if is_unused && !has_data {
                 return Ok(None);
             }
             let is_entitled = is_unused
-                || (has_data && descends_from(node, self.to.fetch().await?, owner).await?);
+                || (has_data
+                    && descends_from(node, self.destination.fetch().await?, owner).await?);
             if !is_entitled {
-                let location = self.to.location()?;
+                let location = self.destination.location()?;
                 return Err(UploadError::Foreign { location, owner });
             }
         }
@@ -174,15 +181,12 @@ impl AutoBackup {
     }
 
     /// Names `cluster` as the owner in the marker.
-    pub(in crate::node) async fn take_ownership(
-        &self,
-        cluster: ClusterId,
-    ) -> Result<Marker, BackupError> {
+    pub(crate) async fn take_ownership(&self, cluster: ClusterId) -> Result<Marker, BackupError> {
         let marker = Marker {
             cluster: cluster.0,
             index: 0,
         };
-        self.to.set_marker(marker).await?;
+        self.destination.set_marker(marker).await?;
         Ok(marker)
     }
 
@@ -210,7 +214,7 @@ impl AutoBackup {
             writer.end().await;
             Ok(())
         };
-        let (sent, stored) = tokio::join!(send, self.to.put(&prefix, content));
+        let (sent, stored) = tokio::join!(send, self.destination.put(&prefix, content));
         sent?;
         stored?;
         Ok(index)
@@ -224,7 +228,7 @@ async fn read_database(node: &Node, vacuum: bool, compress: bool) -> Result<Back
         vacuum,
         compress,
         local: true,
-        wait_max: WAIT_MAX,
+        wait_max: READ_TIMEOUT,
     };
     node.admin().backup(options).await.map_err(copy_failed)
 }
@@ -275,11 +279,11 @@ mod tests {
     fn auto_backup(directory: &Path) -> AutoBackup {
         let place = Place::parse(directory.to_str().unwrap(), &|_| None).unwrap();
         AutoBackup {
-            every: Duration::from_secs(1),
+            interval: Duration::from_secs(1),
             compress: true,
             timestamp: false,
             vacuum: false,
-            to: Single::new(place, "app.db").unwrap(),
+            destination: Single::new(place, "app.db").unwrap(),
             takeover: Vec::new(),
         }
     }

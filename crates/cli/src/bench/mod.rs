@@ -3,21 +3,25 @@
 //! The folder that is measured on is a new one inside the one that is named, and is removed at the end. Tables are printed
 //! as they come, JSON as one list at the end. A missed target is a result, not a failure.
 
-use crate::arguments::{
-    Bench, EmbeddedArguments, EmbeddedPart, GrowthArguments, HttpArguments, HttpPart,
-    LargeArguments, MeasureArguments, ModesArguments, PlaceKind, SizesArguments, WorkKind,
-};
+mod arguments;
+
+pub(crate) use arguments::Bench;
+
 use crate::exit::Exit;
 use crate::terminal;
+use arguments::{
+    EmbeddedArguments, EmbeddedPart, GrowthArguments, HttpArguments, HttpPart, LargeArguments,
+    MeasureArguments, ModesArguments, PlaceKind, SizesArguments, WorkKind,
+};
 use sqlrep_bench::embedded::{self, EmbeddedBench};
 use sqlrep_bench::growth::{self, GrowthBench};
 use sqlrep_bench::http::{HttpBench, Part, http};
 use sqlrep_bench::large::{LargeBench, large};
 use sqlrep_bench::log::{LogBench, log};
-use sqlrep_bench::modes::{Comparison, ModesBench, Place, Work, modes, page};
+use sqlrep_bench::modes::{Comparison, Deployment, ModesBench, Workload, modes, page};
 use sqlrep_bench::sizes::{SizesBench, sizes};
 use sqlrep_bench::store::{StoreBench, store};
-use sqlrep_bench::{BenchError, Report, floored};
+use sqlrep_bench::{BenchError, Report, with_sync_floor};
 use sqlrep_disk::RealDisk;
 use sqlrep_env::Env;
 use std::fmt::Display;
@@ -51,7 +55,7 @@ impl MeasureArguments {
     }
 
     fn floor(&self) -> Option<Duration> {
-        self.sync_floor.map(|span| span.0)
+        self.sync_floor.map(|delay| delay.0)
     }
 }
 
@@ -125,7 +129,7 @@ fn measured(bench: &Bench, folder: &Path, printer: &mut Printer) -> Result<(), B
     let env = Env::real();
     match bench {
         Bench::Log(measure) => {
-            let disk = floored(RealDisk::open(folder)?, measure.floor(), &env);
+            let disk = with_sync_floor(RealDisk::open(folder)?, measure.floor(), &env);
             told(log(LogBench {
                 rounds: measure.rounds,
                 slice: measure.slice(),
@@ -165,8 +169,8 @@ fn measured(bench: &Bench, folder: &Path, printer: &mut Printer) -> Result<(), B
             env,
             mode: arguments.database.mode.of_node(),
             mib: arguments.database.mib,
-            version_bytes_max: arguments.version_memory,
-            transaction_bytes_max: arguments.transaction_memory,
+            version_bytes_max: arguments.version_memory.map(|size| size.0),
+            transaction_bytes_max: arguments.transaction_memory.map(|size| size.0),
         })?),
         Bench::Sizes(arguments) => told(sizes(&SizesBench {
             program: std::env::current_exe().map_err(BenchError::Runtime)?,
@@ -233,23 +237,23 @@ impl EmbeddedPart {
 }
 
 impl WorkKind {
-    fn of_bench(self) -> Work {
+    fn of_bench(self) -> Workload {
         match self {
-            Self::Insert => Work::Insert,
-            Self::Index => Work::Index,
-            Self::Update => Work::Update,
-            Self::Small => Work::Small,
-            Self::Bulk => Work::Bulk,
-            Self::Mixed => Work::Mixed,
+            Self::Insert => Workload::Insert,
+            Self::Index => Workload::Index,
+            Self::Update => Workload::Update,
+            Self::Small => Workload::Small,
+            Self::Bulk => Workload::Bulk,
+            Self::Mixed => Workload::Mixed,
         }
     }
 }
 
 impl PlaceKind {
-    fn of_bench(self) -> Place {
+    fn of_bench(self) -> Deployment {
         match self {
-            Self::Http => Place::Http,
-            Self::Embedded => Place::Embedded,
+            Self::Http => Deployment::Http,
+            Self::Embedded => Deployment::Embedded,
         }
     }
 }
@@ -266,8 +270,8 @@ fn side_by_side(
     printer: &mut Printer,
 ) -> Result<(), BenchError> {
     let program = std::env::current_exe().map_err(BenchError::Runtime)?;
-    let works: Vec<Work> = arguments.work.iter().map(|work| work.of_bench()).collect();
-    let places: Vec<Place> = arguments.place.iter().map(|one| one.of_bench()).collect();
+    let works: Vec<Workload> = arguments.work.iter().map(|work| work.of_bench()).collect();
+    let places: Vec<Deployment> = arguments.place.iter().map(|one| one.of_bench()).collect();
     let mut clients = arguments.clients.clone();
     clients.sort_unstable();
     clients.dedup();
@@ -276,9 +280,9 @@ fn side_by_side(
         rounds: measure.rounds,
         slice: measure.slice(),
         sync_floor: measure.floor(),
-        delay: arguments.delay.map(|span| span.0),
-        works: asked(&Work::ALL, &works),
-        places: asked(&Place::ALL, &places),
+        delay: arguments.delay.map(|delay| delay.0),
+        works: asked(&Workload::ALL, &works),
+        places: asked(&Deployment::ALL, &places),
         clients,
         ..ModesBench::new(program, folder.to_owned(), Env::real())
     };

@@ -4,8 +4,9 @@
 //! newest data. The operator chooses one `db.sqlite` with `--init-from`. rqlite's files are never
 //! modified.
 
-use super::settings::NodeSettings;
-use crate::files::is_rqlite_database;
+use crate::error::ServerError;
+use crate::local_file::is_rqlite_database;
+use crate::options::{Seed, ServerOptions};
 use std::path::Path;
 
 const DATABASE: &str = "db.sqlite";
@@ -14,7 +15,8 @@ const DATABASE: &str = "db.sqlite";
 const RAFT_FILES: [&str; 3] = ["raft.db", "wsnapshots", "rsnapshots"];
 
 /// Returns whether a sqlrep node has been started on `directory`.
-pub(crate) fn is_initialized(directory: &Path) -> bool {
+#[must_use]
+pub fn is_initialized(directory: &Path) -> bool {
     directory.join("identity").exists()
 }
 
@@ -30,9 +32,13 @@ fn find_rqlite_file(directory: &Path) -> Option<&'static str> {
 ///
 /// # Errors
 ///
-/// Why the node must not start, and how to migrate.
-pub(super) fn check(settings: &NodeSettings) -> Result<(), String> {
-    let (directory, init_from) = (&settings.directory, settings.init_from.as_deref());
+/// Fails with migration instructions if the node must not start.
+pub(crate) fn check(options: &ServerOptions) -> Result<(), ServerError> {
+    let (node, directory) = (&options.node, &options.node.directory);
+    let init_from = match &options.seed {
+        Some(Seed::File(file)) => Some(file),
+        _ => None,
+    };
     let unused = find_rqlite_file(directory).filter(|_| init_from.is_none());
     if is_initialized(directory) {
         if let Some(file) = unused {
@@ -45,20 +51,20 @@ pub(super) fn check(settings: &NodeSettings) -> Result<(), String> {
     }
     if let Some(file) = unused {
         let (shown, steps) = (directory.display(), migration_steps(directory));
-        return Err(format!(
+        return Err(ServerError::RqliteData(format!(
             "{shown} is a data directory of rqlite (it contains {file}), and this node would start with an empty database. {steps}"
-        ));
+        )));
     }
     let Some(file) = init_from.filter(|file| is_rqlite_database(file)) else {
         return Ok(());
     };
     // If every node had its own copy, the fastest node would decide which writes survive.
-    if !settings.join.is_empty() || settings.bootstrap_expect.is_some_and(|nodes| nodes > 1) {
+    if !node.join.is_empty() || node.bootstrap_expect.is_some_and(|nodes| nodes > 1) {
         let steps = migration_steps(file.parent().unwrap_or(directory));
-        return Err(format!(
+        return Err(ServerError::RqliteData(format!(
             "--init-from {} is the database of a single rqlite node, which may lag behind the others, so only a node that starts a cluster alone can load it. {steps}",
             file.display()
-        ));
+        )));
     }
     tracing::warn!(
         file = %file.display(),
@@ -87,8 +93,7 @@ fn migration_steps(rqlite: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::arguments::{Command, Program};
-    use clap::Parser;
+    use sqlrep_node::Mode;
 
     fn directory_with(files: &[&str]) -> tempfile::TempDir {
         let directory = tempfile::tempdir().unwrap();
@@ -98,13 +103,14 @@ mod tests {
         directory
     }
 
-    fn check_flags(directory: &Path, flags: &[&str]) -> Result<(), String> {
-        let line = ["sqlrep", "node", "--data-dir", directory.to_str().unwrap()];
-        let program = Program::try_parse_from(line.iter().chain(flags)).unwrap();
-        let Command::Node(arguments) = program.command else {
-            panic!("not a node");
-        };
-        check(&NodeSettings::read(*arguments).unwrap())
+    fn check_with(directory: &Path, change: impl Fn(&mut ServerOptions)) -> Result<(), String> {
+        let mut options = ServerOptions::new(directory);
+        change(&mut options);
+        check(&options).map_err(|error| error.to_string())
+    }
+
+    fn join(options: &mut ServerOptions) {
+        options.node.join = vec!["127.0.0.1:1".to_owned()];
     }
 
     #[test]
@@ -116,8 +122,10 @@ mod tests {
             (&["wsnapshots"], "/db/backup"),
         ] {
             let directory = directory_with(files);
-            for flags in [&[][..], &["--mode=page"], &["--join=127.0.0.1:1"]] {
-                let error = check_flags(directory.path(), flags).unwrap_err();
+            let changes: [fn(&mut ServerOptions); 3] =
+                [|_| {}, |options| options.node.mode = Some(Mode::Page), join];
+            for change in changes {
+                let error = check_with(directory.path(), change).unwrap_err();
                 for part in ["data directory of rqlite", "--init-from", source] {
                     assert!(error.contains(part), "{error}");
                 }
@@ -133,7 +141,7 @@ mod tests {
             &[DATABASE, "db.sqlite-mirror"],
         ] {
             assert_eq!(
-                check_flags(directory_with(files).path(), &[]),
+                check_with(directory_with(files).path(), |_| {}),
                 Ok(()),
                 "{files:?}"
             );
@@ -143,16 +151,21 @@ mod tests {
     #[test]
     fn only_a_node_that_starts_alone_imports_rqlites_database() {
         let (rqlite, new) = (directory_with(&["raft.db", DATABASE]), directory_with(&[]));
-        let init = format!("--init-from={}", rqlite.path().join(DATABASE).display());
-        let join = [&*init, "--join=127.0.0.1:1"];
+        let seed = |options: &mut ServerOptions| {
+            options.seed = Some(Seed::File(rqlite.path().join(DATABASE)));
+        };
+        let seed_and_join = |options: &mut ServerOptions| {
+            seed(options);
+            join(options);
+        };
         for directory in [&rqlite, &new] {
-            assert_eq!(check_flags(directory.path(), &[&init]), Ok(()));
-            let error = check_flags(directory.path(), &join).unwrap_err();
+            assert_eq!(check_with(directory.path(), seed), Ok(()));
+            let error = check_with(directory.path(), seed_and_join).unwrap_err();
             assert!(error.contains("may lag behind"), "{error}");
         }
         // After the migration the flag has no effect.
         assert_eq!(
-            check_flags(directory_with(&["identity"]).path(), &join),
+            check_with(directory_with(&["identity"]).path(), seed_and_join),
             Ok(())
         );
     }

@@ -17,23 +17,23 @@ use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
 
 /// For the tasks of one runtime, which has an I/O driver.
-pub(super) struct AlarmClock {
+pub(crate) struct TimerfdClock {
     clock: SystemClock,
-    spare: Arc<Spare>,
+    pool: Arc<TimerPool>,
 }
 
 /// Timers that have rung: no more than were ever set at once. One that is given up is closed, so none of these is set.
 #[derive(Default)]
-struct Spare(Mutex<Vec<Timer>>);
+struct TimerPool(Mutex<Vec<Timer>>);
 
-impl Spare {
+impl TimerPool {
     fn timers(&self) -> MutexGuard<'_, Vec<Timer>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn wait(&self, time: Duration) -> io::Result<()> {
-        let spare = self.timers().pop();
-        let mut timer = spare.map_or_else(Timer::new, Ok)?;
+        let idle = self.timers().pop();
+        let mut timer = idle.map_or_else(Timer::new, Ok)?;
         timer.wait(time).await?;
         self.timers().push(timer);
         Ok(())
@@ -63,16 +63,16 @@ impl Timer {
     }
 }
 
-impl AlarmClock {
-    pub(super) fn start() -> Self {
+impl TimerfdClock {
+    pub(crate) fn start() -> Self {
         Self {
             clock: SystemClock::start(),
-            spare: Arc::default(),
+            pool: Arc::default(),
         }
     }
 }
 
-impl Clock for AlarmClock {
+impl Clock for TimerfdClock {
     fn now(&self) -> Moment {
         self.clock.now()
     }
@@ -82,9 +82,9 @@ impl Clock for AlarmClock {
     }
 
     fn alarm(&self, after: Duration) -> Option<Alarm> {
-        let spare = self.spare.clone();
+        let pool = self.pool.clone();
         Some(Box::pin(async move {
-            if let Err(error) = spare.wait(after).await {
+            if let Err(error) = pool.wait(after).await {
                 tracing::debug!(%error, "the kernel sets no alarm");
                 tokio::time::sleep(after).await;
             }
@@ -100,7 +100,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    async fn rings_not_early(clock: &AlarmClock, after: Duration) {
+    async fn assert_not_early(clock: &TimerfdClock, after: Duration) {
         let since = clock.now();
         clock.alarm(after).unwrap().await;
         assert!(clock.now().since(since) >= after);
@@ -108,37 +108,37 @@ mod tests {
 
     #[tokio::test]
     async fn one_timer_serves_alarms_that_follow_each_other() {
-        let clock = AlarmClock::start();
+        let clock = TimerfdClock::start();
         for after in [3 * MS, Duration::ZERO, 20 * MS] {
-            rings_not_early(&clock, after).await;
-            assert_eq!(clock.spare.timers().len(), 1);
+            assert_not_early(&clock, after).await;
+            assert_eq!(clock.pool.timers().len(), 1);
         }
     }
 
     #[tokio::test]
-    async fn an_alarm_that_was_given_up_rings_for_no_other() {
-        let clock = AlarmClock::start();
-        let mut given_up = clock.alarm(20 * MS).unwrap();
-        assert_eq!((&mut given_up).now_or_never(), None);
+    async fn an_alarm_that_was_cancelled_rings_for_no_other() {
+        let clock = TimerfdClock::start();
+        let mut cancelled = clock.alarm(20 * MS).unwrap();
+        assert_eq!((&mut cancelled).now_or_never(), None);
         tokio::time::sleep(30 * MS).await;
-        drop(given_up);
-        rings_not_early(&clock, 50 * MS).await;
+        drop(cancelled);
+        assert_not_early(&clock, 50 * MS).await;
     }
 
     #[tokio::test]
     async fn a_time_that_the_kernel_cannot_name_is_waited_for_too() {
-        let alarm = AlarmClock::start().alarm(Duration::MAX).unwrap();
+        let alarm = TimerfdClock::start().alarm(Duration::MAX).unwrap();
         timeout(5 * MS, alarm).await.unwrap_err();
     }
 
     #[tokio::test]
     async fn an_alarm_wakes_its_thread_once() {
         let (clock, metrics) = (
-            AlarmClock::start(),
+            TimerfdClock::start(),
             tokio::runtime::Handle::current().metrics(),
         );
         for _ in 0..10 {
-            rings_not_early(&clock, 70 * MS).await;
+            assert_not_early(&clock, 70 * MS).await;
         }
         // With tokio's timers it is 20.
         assert!(metrics.worker_park_count(0) < 15);

@@ -58,7 +58,7 @@ impl Worker for Watchdog {
 }
 
 /// Starts a runtime for `processors` processors, with its watchdog.
-pub(super) fn start_client_runtime(processors: usize) -> io::Result<Runtime> {
+pub(crate) fn start_client_runtime(processors: usize) -> io::Result<Runtime> {
     let threads = processors + 1;
     let shared = Arc::new(Shared {
         runtime: OnceLock::new(),

@@ -1,14 +1,16 @@
-//! rqlite's files for automatic backup and restore: a whole database in a bucket or a folder.
+//! rqlite's files for automatic backup and restore: a whole database in a bucket or a directory.
 //!
 //! The leader uploads, and only if something has changed since its last upload.
 
 mod overlap;
 mod upload;
 
+use crate::error::ServerError;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use sqlrep_access::read_text;
 use sqlrep_backup::{BackupError, Owner, Place, Single};
+use sqlrep_env::expand_variables;
 use sqlrep_http_api::duration;
 use std::path::Path;
 use std::time::Duration;
@@ -18,7 +20,7 @@ use tempfile::NamedTempFile;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// How long a restore may take, if its file doesn't say.
-const RESTORE_MAX: Duration = Duration::from_secs(30);
+const DEFAULT_RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -50,58 +52,39 @@ struct RestoreFile {
 
 /// What is uploaded, where and how often.
 #[derive(Clone, Debug)]
-pub(crate) struct AutoBackup {
-    every: Duration,
+pub struct AutoBackup {
+    interval: Duration,
     compress: bool,
     timestamp: bool,
     vacuum: bool,
-    to: Single,
+    destination: Single,
     /// Owners whose upload the operator allows this cluster to replace.
     takeover: Vec<Owner>,
 }
 
 /// What a new cluster begins with.
 #[derive(Clone, Debug)]
-pub(crate) struct AutoRestore {
+pub struct AutoRestore {
     timeout: Duration,
-    continues: bool,
-    from: Single,
+    continue_on_failure: bool,
+    source: Single,
 }
 
-/// The file's text, with `$NAME` and `${NAME}` out of the environment; an unknown one is empty.
-fn expanded(text: &str, variables: impl Fn(&str) -> Option<String>) -> String {
-    let (mut out, mut rest) = (String::new(), text);
-    while let Some((before, behind)) = rest.split_once('$') {
-        out.push_str(before);
-        let is_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-        let (name, after) = match behind.strip_prefix('{').and_then(|b| b.split_once('}')) {
-            Some(braced) => braced,
-            None => behind.split_at(behind.find(|l| !is_name(l)).unwrap_or(behind.len())),
-        };
-        if name.is_empty() {
-            out.push('$');
-        }
-        out.push_str(&variables(name).unwrap_or_default());
-        rest = after;
-    }
-    out + rest
-}
-
-fn parsed<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<T, String> {
+fn read_json<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<T, String> {
     let text = read_text(path, FILE_BYTES_MAX).map_err(|error| error.to_string())?;
-    let text = expanded(&text, |name| std::env::var(name).ok());
+    let text = expand_variables(&text, |name| std::env::var(name).ok());
     // What serde quotes is never a value of a key's field: those are texts, as it expects.
     serde_json::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// A time of Go's.
-fn time(name: &str, text: &str) -> Result<Duration, String> {
+fn parse_time(name: &str, text: &str) -> Result<Duration, String> {
     let time = duration(text).filter(|time| !time.is_zero());
     time.ok_or_else(|| format!("its {name} is {text:?}; write for example 5m"))
 }
 
 /// rqlite's names for what a place needs; those of the file are taken out of its path.
-fn single(version: u32, kind: &str, mut sub: Map<String, Value>) -> Result<Single, String> {
+fn parse_location(version: u32, kind: &str, mut sub: Map<String, Value>) -> Result<Single, String> {
     if version > 1 {
         return Err(format!("its version is {version}, and only 1 is known"));
     }
@@ -116,17 +99,17 @@ fn single(version: u32, kind: &str, mut sub: Map<String, Value>) -> Result<Singl
         _ => return Err(format!("its type is {kind:?}; there are s3, gcs and file")),
     };
     let file = take(file).ok_or_else(|| format!("its sub has no {file}"))?;
-    let (folder, name) = match kind {
+    let (directory, name) = match kind {
         "file" => (take("dir").ok_or("its sub has no dir")?, &*file),
         _ => match file.rsplit_once('/') {
-            Some((folder, name)) => (folder.to_owned(), name),
+            Some((directory, name)) => (directory.to_owned(), name),
             None => (String::new(), &*file),
         },
     };
     let credentials = take("credentials_path");
     // Google's clients ask for it, and a key's account names it too.
     take("project_id");
-    let mut settings = vec![("type", kind.to_owned()), ("path", folder)];
+    let mut settings = vec![("type", kind.to_owned()), ("path", directory)];
     let keys = [
         ("access_key_id", "access-key-id"),
         ("secret_access_key", "secret-access-key"),
@@ -154,62 +137,80 @@ fn single(version: u32, kind: &str, mut sub: Map<String, Value>) -> Result<Singl
 }
 
 impl AutoBackup {
-    pub(crate) fn read(path: &Path) -> Result<Self, String> {
-        let file: BackupFile = parsed(path)?;
-        let of_file = |what: String| format!("{}: {what}", path.display());
+    /// Reads rqlite's JSON configuration file. `$NAME` and `${NAME}` in the file are replaced with
+    /// environment variables.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file can't be read or is invalid.
+    pub fn read(path: &Path) -> Result<Self, ServerError> {
+        let file: BackupFile = read_json(path).map_err(ServerError::Options)?;
+        let invalid = |cause| ServerError::Options(format!("{}: {cause}", path.display()));
         Ok(Self {
-            every: time("interval", &file.interval).map_err(of_file)?,
+            interval: parse_time("interval", &file.interval).map_err(invalid)?,
             compress: !file.no_compress,
             timestamp: file.timestamp,
             vacuum: file.vacuum,
-            to: single(file.version, &file.kind, file.sub).map_err(of_file)?,
+            destination: parse_location(file.version, &file.kind, file.sub).map_err(invalid)?,
             takeover: Vec::new(),
         })
     }
 
     /// Allows this cluster to replace the uploads of these owners.
-    pub(super) fn with_takeover(self, takeover: Vec<Owner>) -> Self {
+    pub(crate) fn with_takeover(self, takeover: Vec<Owner>) -> Self {
         Self { takeover, ..self }
     }
 
     /// Returns whether uploads replace the file that `restore` reads.
-    pub(super) fn replaces(&self, restore: &AutoRestore) -> Result<bool, BackupError> {
-        Ok(!self.timestamp && self.to.location()? == restore.from.location()?)
+    pub(crate) fn replaces(&self, restore: &AutoRestore) -> Result<bool, BackupError> {
+        Ok(!self.timestamp && self.destination.location()? == restore.source.location()?)
     }
 
     /// Returns the cluster that the marker at the destination names.
-    pub(super) async fn owner(&self) -> Result<Option<Owner>, BackupError> {
-        let marker = self.to.marker().await?;
+    pub(crate) async fn owner(&self) -> Result<Option<Owner>, BackupError> {
+        let marker = self.destination.marker().await?;
         Ok(marker.map(|marker| Owner::Cluster(marker.cluster)))
     }
 }
 
 impl AutoRestore {
-    pub(crate) fn read(path: &Path) -> Result<Self, String> {
-        let file: RestoreFile = parsed(path)?;
-        let of_file = |what: String| format!("{}: {what}", path.display());
-        let timeout = file.timeout.as_deref().map(|text| time("timeout", text));
+    /// Reads rqlite's JSON configuration file. `$NAME` and `${NAME}` in the file are replaced with
+    /// environment variables.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file can't be read or is invalid.
+    pub fn read(path: &Path) -> Result<Self, ServerError> {
+        let file: RestoreFile = read_json(path).map_err(ServerError::Options)?;
+        let invalid = |cause| ServerError::Options(format!("{}: {cause}", path.display()));
+        let timeout = file
+            .timeout
+            .as_deref()
+            .map(|text| parse_time("timeout", text));
         Ok(Self {
-            timeout: timeout.transpose().map_err(of_file)?.unwrap_or(RESTORE_MAX),
-            continues: file.continue_on_failure,
-            from: single(file.version, &file.kind, file.sub).map_err(of_file)?,
+            timeout: timeout
+                .transpose()
+                .map_err(invalid)?
+                .unwrap_or(DEFAULT_RESTORE_TIMEOUT),
+            continue_on_failure: file.continue_on_failure,
+            source: parse_location(file.version, &file.kind, file.sub).map_err(invalid)?,
         })
     }
 
     /// The database, for a node without data; none if it can't be had and that doesn't matter.
-    pub(super) async fn fetch(&self) -> Result<Option<NamedTempFile>, String> {
-        let fetched = tokio::time::timeout(self.timeout, self.from.fetch()).await;
+    pub(crate) async fn fetch(&self) -> Result<Option<NamedTempFile>, String> {
+        let fetched = tokio::time::timeout(self.timeout, self.source.fetch()).await;
         let late = |_| format!("it took longer than {:?}", self.timeout);
         let fetched = fetched
             .map_err(late)
             .and_then(|file| file.map_err(|error: BackupError| error.to_string()));
         match fetched {
             Ok(file) => Ok(Some(file)),
-            Err(why) if self.continues => {
+            Err(why) if self.continue_on_failure => {
                 tracing::warn!(%why, "the cluster begins without the backup");
                 Ok(None)
             }
-            Err(why) => Err(format!("--auto-restore: {why}")),
+            Err(why) => Err(why),
         }
     }
 }
@@ -218,10 +219,10 @@ impl AutoRestore {
 mod tests {
     use super::*;
 
-    fn read<T>(text: &str, read: fn(&Path) -> Result<T, String>) -> Result<T, String> {
+    fn read<T>(text: &str, read: fn(&Path) -> Result<T, ServerError>) -> Result<T, String> {
         let file = NamedTempFile::new().unwrap();
         std::fs::write(file.path(), text).unwrap();
-        read(file.path())
+        read(file.path()).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -230,7 +231,7 @@ mod tests {
             "sub": {"access_key_id": "k", "secret_access_key": "s3cret", "endpoint": "http://localhost:1", "region": "r",
                     "bucket": "b", "path": "deep/db.sqlite3", "force_path_style": true}}"#;
         let backup = read(s3, AutoBackup::read).unwrap();
-        assert_eq!(backup.every, Duration::from_secs(300));
+        assert_eq!(backup.interval, Duration::from_secs(300));
         assert!(backup.timestamp && backup.vacuum && !backup.compress);
         let shown = format!("{backup:?}");
         assert!(
@@ -239,7 +240,10 @@ mod tests {
         );
         let restore = r#"{"version": 1, "type": "file", "continue_on_failure": true, "sub": {"dir": "/d", "name": "n"}}"#;
         let restore = read(restore, AutoRestore::read).unwrap();
-        assert_eq!((restore.timeout, restore.continues), (RESTORE_MAX, true));
+        assert_eq!(
+            (restore.timeout, restore.continue_on_failure),
+            (DEFAULT_RESTORE_TIMEOUT, true)
+        );
         for (wrong, says) in [
             (
                 s3.replace("\"version\": 1", "\"version\": 2"),
@@ -252,18 +256,6 @@ mod tests {
         ] {
             let error = read(&wrong, AutoBackup::read).unwrap_err();
             assert!(error.contains(says) && !error.contains("s3cret"), "{error}");
-        }
-    }
-
-    #[test]
-    fn variables_come_from_the_environment() {
-        let known = |name: &str| (name == "KEY_1").then(|| "x".to_owned());
-        for (text, shown) in [
-            ("a $KEY_1/b ${KEY_1}c", "a x/b xc"),
-            ("$NONE, $ and 5$", ", $ and 5$"),
-            ("${KEY_1", "${KEY_1"),
-        ] {
-            assert_eq!(expanded(text, known), shown, "{text}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Entitles a cluster that has just been restored from a backup to continue at that destination.
 
-use super::automatic::AutoBackup;
-use super::settings::NodeSettings;
+use crate::auto_backup::AutoBackup;
+use crate::options::{Seed, ServerOptions};
 use sqlrep_backup::{BackupError, Grant, Level, Owner, Provenance, Store};
 use sqlrep_core::ClusterId;
 use std::sync::Arc;
@@ -9,24 +9,28 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const ATTEMPTS: u32 = 10;
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Records the right at each destination that the cluster was restored from. `source` is the origin
 /// of `--restore-from` with its owner at the time of the restore, or `None` for `--auto-restore`.
-pub(super) async fn record(cluster: ClusterId, settings: &NodeSettings, source: Option<&Source>) {
+pub(crate) async fn record(
+    cluster: ClusterId,
+    options: &ServerOptions,
+    source: Option<&RestoredBackup>,
+) {
     for attempt in 1..=ATTEMPTS {
         let recorded = match source {
-            Some(source) => source.grant_destinations(cluster, settings).await,
-            None => inherit_upload(cluster, settings).await,
+            Some(source) => source.grant_destinations(cluster, options).await,
+            None => inherit_upload(cluster, options).await,
         };
         let Err(error) = recorded else { return };
         tracing::warn!(%error, attempt, "failed to record the restore at the backup destination");
-        sleep(RETRY).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
-async fn inherit_upload(cluster: ClusterId, settings: &NodeSettings) -> Result<(), BackupError> {
-    if let (Some(backup), Some(restore)) = (&settings.auto_backup, &settings.auto_restore)
+async fn inherit_upload(cluster: ClusterId, options: &ServerOptions) -> Result<(), BackupError> {
+    if let (Some(backup), Some(Seed::AutoRestore(restore))) = (&options.auto_backup, &options.seed)
         && backup.replaces(restore)?
     {
         backup.take_ownership(cluster).await?;
@@ -35,13 +39,13 @@ async fn inherit_upload(cluster: ClusterId, settings: &NodeSettings) -> Result<(
 }
 
 /// The continuous backup that a cluster was restored from.
-pub(super) struct Source {
+pub(crate) struct RestoredBackup {
     store: Arc<dyn Store>,
     provenance: Provenance,
 }
 
-impl Source {
-    pub(super) async fn read(store: Arc<dyn Store>) -> Result<Self, BackupError> {
+impl RestoredBackup {
+    pub(crate) async fn read(store: Arc<dyn Store>) -> Result<Self, BackupError> {
         let provenance = Provenance::read(&store).await?;
         Ok(Self { store, provenance })
     }
@@ -49,12 +53,12 @@ impl Source {
     async fn grant_destinations(
         &self,
         cluster: ClusterId,
-        settings: &NodeSettings,
+        options: &ServerOptions,
     ) -> Result<(), BackupError> {
         let Some(predecessor) = self.provenance.owner else {
             return Ok(());
         };
-        if let Some(backup) = &settings.backup
+        if let Some(backup) = &options.node.backup
             && self.is_same_backup(&backup.store).await?
         {
             let grant = Grant {
@@ -63,7 +67,7 @@ impl Source {
             };
             grant.store(&*backup.store).await?;
         }
-        if let Some(uploads) = &settings.auto_backup {
+        if let Some(uploads) = &options.auto_backup {
             inherit_if_owned(uploads, predecessor, cluster).await?;
         }
         Ok(())

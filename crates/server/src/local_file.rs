@@ -1,0 +1,131 @@
+//! Consistent reads of a local file that another program may be writing.
+
+use rusqlite::backup::Backup;
+use rusqlite::{Connection, OpenFlags};
+use std::fs::File;
+use std::io::{self, Read, Seek};
+use std::path::Path;
+use std::time::Duration;
+use tempfile::NamedTempFile;
+
+/// The first bytes of every SQLite database.
+const MAGIC: &[u8] = b"SQLite format 3\0";
+
+/// Number of pages that one step of a copy reads.
+const STEP_PAGES: i32 = 100_000;
+
+/// Pause between two steps of a copy, during which other programs can write.
+const STEP_PAUSE: Duration = Duration::from_millis(5);
+
+/// A SQLite database or SQL script, opened for loading into a cluster.
+#[derive(Debug)]
+pub struct LocalFile {
+    file: File,
+    /// A read transaction that keeps other programs from writing to the database.
+    _lock: Option<Connection>,
+}
+
+impl LocalFile {
+    /// Opens `path`, and may block for as long as it takes to copy the file.
+    ///
+    /// A database in WAL mode is copied to a temporary file, so that the content includes its
+    /// write-ahead log. Any other database stays locked against writers until the result is dropped.
+    /// A file that is not a database is opened as it is.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file can't be read, or if SQLite can't lock or copy it.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let mut file = File::open(path)?;
+        let mut header = Vec::new();
+        (&file).take(MAGIC.len() as u64).read_to_end(&mut header)?;
+        file.rewind()?;
+        if header != MAGIC {
+            return Ok(Self { file, _lock: None });
+        }
+        if let lock @ Some(_) = lock_unless_wal(path).map_err(io::Error::other)? {
+            return Ok(Self { file, _lock: lock });
+        }
+        let copy = NamedTempFile::new()?;
+        copy_database(path, copy.path()).map_err(io::Error::other)?;
+        // The name of the copy is removed on return, and its data when this handle is closed.
+        let file = copy.reopen()?;
+        Ok(Self { file, _lock: None })
+    }
+
+    /// Returns the handle from which to read the content.
+    #[must_use]
+    pub fn file(&self) -> &File {
+        &self.file
+    }
+}
+
+/// Returns whether `file` is the database in a data directory of rqlited.
+pub(crate) fn is_rqlite_database(file: &Path) -> bool {
+    file.ends_with("db.sqlite") && file.with_file_name("raft.db").exists()
+}
+
+fn open_read_only(file: &Path) -> rusqlite::Result<Connection> {
+    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY;
+    if !is_rqlite_database(file) || !file.with_file_name("db.sqlite-shm").exists() {
+        return Connection::open_with_flags(file, flags);
+    }
+    // Even a reader rebuilds the WAL index. With `readonly_shm` it does so in memory, so that
+    // rqlite's directory stays exactly as it was.
+    let escape = |byte: &u8| format!("%{byte:02X}");
+    let path: String = file
+        .as_os_str()
+        .as_encoded_bytes()
+        .iter()
+        .map(escape)
+        .collect();
+    let uri = format!("file:{path}?readonly_shm=1");
+    Connection::open_with_flags(uri, flags | OpenFlags::SQLITE_OPEN_URI)
+}
+
+/// Takes a shared lock on the database. Returns `None` in WAL mode, where the file alone may not
+/// contain all committed transactions.
+fn lock_unless_wal(file: &Path) -> rusqlite::Result<Option<Connection>> {
+    let sqlite = open_read_only(file)?;
+    sqlite.execute_batch("BEGIN")?;
+    sqlite.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
+    let journal = sqlite.pragma_query_value(None, "journal_mode", |row| row.get::<_, String>(0));
+    Ok((journal? != "wal").then_some(sqlite))
+}
+
+fn copy_database(from: &Path, to: &Path) -> rusqlite::Result<()> {
+    let from = open_read_only(from)?;
+    let mut to = Connection::open(to)?;
+    Backup::new(&from, &mut to)?.run_to_completion(STEP_PAGES, STEP_PAUSE, None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rqlites_database_is_read_with_its_wal_and_left_unchanged() {
+        let (live, killed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let sqlite = Connection::open(live.path().join("db.sqlite")).unwrap();
+        let sql = "PRAGMA journal_mode=WAL; CREATE TABLE t (x); INSERT INTO t VALUES (7)";
+        sqlite.execute_batch(sql).unwrap();
+        let names = ["db.sqlite", "db.sqlite-wal", "db.sqlite-shm"];
+        let contents =
+            |directory: &Path| names.map(|name| std::fs::read(directory.join(name)).unwrap());
+        let before = contents(live.path());
+        for (name, bytes) in names.iter().zip(&before) {
+            std::fs::write(killed.path().join(name), bytes).unwrap();
+        }
+        std::fs::write(killed.path().join("raft.db"), "").unwrap();
+
+        let local = LocalFile::open(&killed.path().join("db.sqlite")).unwrap();
+        let mut copy = NamedTempFile::new_in(live.path()).unwrap();
+        io::copy(&mut local.file(), &mut copy).unwrap();
+        let copy = Connection::open(copy.path()).unwrap();
+        assert_eq!(
+            copy.query_row("SELECT x FROM t", [], |row| row.get(0)),
+            Ok(7)
+        );
+        assert!(contents(killed.path()) == before, "rqlite's files changed");
+    }
+}

@@ -1,0 +1,148 @@
+//! The configuration of a server.
+
+use crate::auto_backup::{AutoBackup, AutoRestore};
+use crate::error::ServerError;
+use crate::memory::MemoryLimit;
+use crate::metrics_exporter::MetricsExporter;
+use crate::protocol::{Protocol, Registration};
+use sqlrep_backup::Place;
+use sqlrep_node::NodeOptions;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The name of the built-in protocol.
+pub(crate) const HTTP: &str = "http";
+
+/// The source of a new cluster's initial database.
+///
+/// A seed is only fetched and loaded if the cluster has never been written to, so every node can be
+/// given the same seed on every start.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Seed {
+    /// A local SQLite file or SQL script.
+    File(PathBuf),
+    /// The newest state of a continuous backup.
+    Backup {
+        /// The location of the backup.
+        source: Box<Place>,
+        /// Whether to start with an empty database if there is no backup yet. Set this if the
+        /// cluster backs up to the same location, so that its first start needs no special options.
+        may_be_empty: bool,
+    },
+    /// A full backup, as configured by rqlite's file for automatic restore.
+    AutoRestore(Box<AutoRestore>),
+}
+
+/// The configuration of a server. The same options start and restart it.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ServerOptions {
+    /// The options of the node. If its advertised HTTP address is empty, the bound address is used.
+    pub node: NodeOptions,
+    /// The `host:port` on which the HTTP API listens. Default: a free port on 127.0.0.1.
+    pub http_address: String,
+    /// The limits, TLS configuration and users of the HTTP API. Registered protocols get the same
+    /// TLS configuration, users and connection limit.
+    pub http: sqlrep_http_api::Options,
+    /// Host names, other than `localhost`, through which browsers may call a server that listens on
+    /// a loopback address and has no users. `*` allows all names.
+    pub browser_hosts: Vec<String>,
+    /// The user whose credentials this node presents when it joins a cluster.
+    ///
+    /// If the server has users and `node` has no join authorizer of its own, a joining node needs
+    /// the permission `join`, or `join-read-only` for a read replica.
+    pub join_as: Option<String>,
+    /// Whether the TLS configuration of `node` admits only nodes with a trusted certificate. Such
+    /// nodes may join without credentials. Default: false.
+    pub peers_are_authenticated: bool,
+    /// The initial database of a new cluster. Clients are served only after it has been loaded.
+    pub seed: Option<Seed>,
+    /// Scheduled uploads of the whole database, which the leader performs.
+    pub auto_backup: Option<AutoBackup>,
+    /// The interval at which the leader runs VACUUM. Default: never.
+    pub vacuum_interval: Option<Duration>,
+    /// Periodic export of the metrics to an OpenTelemetry collector.
+    pub metrics_exporter: Option<MetricsExporter>,
+    /// Whether a graceful shutdown removes this node from the cluster and empties its data
+    /// directory. Default: false.
+    pub leave_on_stop: bool,
+    /// Whether Ctrl-C and SIGTERM start a graceful shutdown. The handlers stay installed for the
+    /// life of the process. Default: false.
+    pub stop_on_signal: bool,
+    pub(crate) memory: Option<MemoryLimit>,
+    pub(crate) protocols: Vec<Registration>,
+}
+
+impl ServerOptions {
+    /// Returns the options of a single node that listens on free loopback ports and stores its data
+    /// in `directory`.
+    #[must_use]
+    pub fn new(directory: impl Into<PathBuf>) -> Self {
+        Self {
+            node: NodeOptions::new(directory),
+            http_address: "127.0.0.1:0".to_owned(),
+            http: sqlrep_http_api::Options::default(),
+            browser_hosts: Vec::new(),
+            join_as: None,
+            peers_are_authenticated: false,
+            seed: None,
+            auto_backup: None,
+            vacuum_interval: None,
+            metrics_exporter: None,
+            leave_on_stop: false,
+            stop_on_signal: false,
+            memory: None,
+            protocols: Vec::new(),
+        }
+    }
+
+    /// Derives the memory limits in `node` and `http`, and those of registered protocols, from one
+    /// total. To override a single limit, set it after this call.
+    pub fn limit_memory(&mut self, memory: MemoryLimit) {
+        memory.apply_to_node(&mut self.node);
+        memory.apply_to_http(&mut self.http);
+        self.memory = Some(memory);
+    }
+
+    /// Serves `protocol` on `address`, a `host:port`.
+    ///
+    /// The bound address is advertised to the other members, unless [`NodeOptions::advertised`] has
+    /// an entry for the protocol's name.
+    pub fn register(&mut self, protocol: impl Protocol + 'static, address: impl Into<String>) {
+        self.protocols.push(Registration {
+            protocol: Arc::new(protocol),
+            address: address.into(),
+        });
+    }
+
+    /// Rejects registrations that are ambiguous or would bypass authentication.
+    pub(crate) fn check_protocols(&self) -> Result<(), ServerError> {
+        let mut names = BTreeSet::from([HTTP]);
+        for Registration { protocol, .. } in &self.protocols {
+            let name = protocol.name();
+            if !names.insert(name) {
+                let message = format!("the protocol {name} is registered more than once");
+                return Err(ServerError::Options(message));
+            }
+            if self.http.users.is_some() && !protocol.authenticates_users() {
+                return Err(ServerError::Options(format!(
+                    "the protocol {name} doesn't authenticate its clients, so it can't be used on \
+                     a server that has users"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves the memory for registered protocols out of the HTTP API's limit. Returns the amount
+    /// for each protocol, or `None` if there is nothing to divide.
+    pub(crate) fn reserve_protocol_memory(&mut self) -> Option<usize> {
+        let total = self.memory?.protocol_bytes();
+        let each = total.checked_div(self.protocols.len())?;
+        self.http.traffic_bytes_max = self.http.traffic_bytes_max.saturating_sub(total);
+        Some(each)
+    }
+}

@@ -1,0 +1,300 @@
+//! The life cycle of a server.
+//!
+//! ```text
+//!   bind ─► start the node ─► load the seed ─► serve ─► flush the write queue ─► leave (optional)
+//!                                                │        ─► transfer leadership ─► drain clients
+//!                                                │        ─► stop the node
+//!                                                └─► node failure ─► return immediately
+//! ```
+//!
+//! Invariant: nothing is flushed or checkpointed after a node failure. Data written since the failure
+//! can't be trusted, so the next start replays the log as it does after a crash.
+
+use crate::error::ServerError;
+use crate::join_auth::UserJoinAuthorizer;
+use crate::options::{HTTP, ServerOptions};
+use crate::protocol::{ProtocolContext, ProtocolServer};
+use crate::runtimes::Runtimes;
+use crate::signals::Signals;
+use crate::{rqlite_data, seed};
+use futures_util::future::join_all;
+use sqlrep_http_api::Api;
+use sqlrep_node::{Node, NodeError};
+use sqlrep_service::Role;
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::runtime::Handle;
+
+/// Maximum time that a shutdown waits for queued writes, and then for requests in flight.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum time that a shutdown waits for the cluster to remove this node.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs a server, and blocks until it has stopped.
+///
+/// `application` is called once the server accepts clients. The node may not have joined a cluster
+/// yet; [`Node::ready`] waits for that. The server shuts down gracefully when `application` returns.
+/// With [`ServerOptions::stop_on_signal`], a signal cancels `application` and does the same.
+///
+/// `application` runs on the calling thread together with the scheduled tasks, so it should not
+/// block. Tasks that it starts with `tokio::spawn` share one thread with Raft; use
+/// [`Server::client_runtime`] for anything but light work.
+///
+/// # Errors
+///
+/// Returns the error of `application`, after a graceful shutdown in which the node stays a member
+/// even with [`ServerOptions::leave_on_stop`]. Returns a [`ServerError`] if the server can't start or
+/// the node fails. A node that was already started is not shut down in that case, so the process
+/// should exit.
+///
+/// # Panics
+///
+/// Panics if it is called from asynchronous code, because it starts runtimes of its own.
+pub fn run<E: From<ServerError>>(
+    options: ServerOptions,
+    application: impl AsyncFnOnce(&Server) -> Result<(), E>,
+) -> Result<(), E> {
+    options.check_protocols()?;
+    rqlite_data::check(&options)?;
+    let runtimes = Runtimes::start().map_err(ServerError::Runtime)?;
+    runtimes.run(async |clients| serve(options, clients, application).await)
+}
+
+/// A running server, as [`run`] passes it to the application.
+pub struct Server {
+    node: Node,
+    http: sqlrep_http_api::Server,
+    protocols: Vec<Box<dyn ProtocolServer>>,
+    addresses: BTreeMap<&'static str, SocketAddr>,
+    clients: Handle,
+}
+
+impl Server {
+    /// Returns the node, for queries and writes that don't go through the network.
+    #[must_use]
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// Returns the address on which the HTTP API listens.
+    #[must_use]
+    pub fn http_address(&self) -> SocketAddr {
+        self.http.local_addr()
+    }
+
+    /// Returns the address on which the protocol with this name listens, if it is registered.
+    #[must_use]
+    pub fn protocol_address(&self, name: &str) -> Option<SocketAddr> {
+        self.addresses.get(name).copied()
+    }
+
+    /// Returns the runtime that serves clients.
+    #[must_use]
+    pub fn client_runtime(&self) -> &Handle {
+        &self.clients
+    }
+
+    /// Starts the HTTP API and the registered protocols on the client runtime.
+    fn start(
+        node: Node,
+        listeners: Listeners,
+        options: &mut ServerOptions,
+        clients: &Handle,
+    ) -> Self {
+        let _context = clients.enter();
+        let context = ProtocolContext {
+            database: node.database(),
+            admin: node.admin(),
+            tls: options.http.tls.clone(),
+            users: options.http.users.clone(),
+            connections_max: options.http.connections_max,
+            traffic_bytes_max: options.reserve_protocol_memory(),
+        };
+        let registered = options.protocols.iter().zip(listeners.protocols);
+        let protocols = registered
+            .map(|(registration, listener)| registration.protocol.start(listener, context.clone()))
+            .collect();
+        let api = Api {
+            database: context.database,
+            admin: context.admin,
+            options: options.http.clone(),
+        };
+        let hosts = &options.browser_hosts;
+        Self {
+            node,
+            http: sqlrep_http_api::Server::start_with_hosts(listeners.http, api, hosts),
+            protocols,
+            addresses: listeners.addresses,
+            clients: clients.clone(),
+        }
+    }
+
+    /// Runs the scheduled tasks that are configured. Never returns.
+    async fn run_scheduled_tasks(&self, options: &ServerOptions) {
+        let vacuum = async {
+            if let Some(interval) = options.vacuum_interval {
+                run_auto_vacuum(&self.node, interval).await;
+            }
+        };
+        let backup = async {
+            if let Some(backup) = &options.auto_backup {
+                backup.run(&self.node).await;
+            }
+        };
+        let export = async {
+            if let Some(exporter) = &options.metrics_exporter {
+                exporter.run(&self.node, &self.http).await;
+            }
+        };
+        tokio::join!(vacuum, backup, export, pending::<()>());
+    }
+
+    async fn shut_down(self, leave: bool) {
+        self.http.end_queue(DRAIN_TIMEOUT).await;
+        if leave {
+            self.node.leave(LEAVE_TIMEOUT).await;
+        }
+        // Leadership is transferred while requests can still be served or forwarded (safety rule 20:
+        // leadership transfer).
+        Box::pin(self.node.retire()).await;
+        let protocols = self.protocols.into_iter();
+        let protocols = join_all(protocols.map(|protocol| protocol.stop(DRAIN_TIMEOUT)));
+        tokio::join!(self.http.stop(DRAIN_TIMEOUT), protocols);
+        // The node stops last, so that no request reads its files after it has released the data
+        // directory.
+        Box::pin(self.node.stop()).await;
+    }
+}
+
+async fn serve<E: From<ServerError>>(
+    mut options: ServerOptions,
+    clients: &Handle,
+    application: impl AsyncFnOnce(&Server) -> Result<(), E>,
+) -> Result<(), E> {
+    let signals = options.stop_on_signal.then(Signals::listen);
+    let mut signals = signals.transpose().map_err(ServerError::Runtime)?;
+    let listeners = Listeners::bind(&mut options, clients).await?;
+    let takeover = &options.node.backup_takeover;
+    let auto_backup = options.auto_backup.take();
+    options.auto_backup = auto_backup.map(|backup| backup.with_takeover(takeover.clone()));
+    let node = Box::pin(start_node(&options)).await?;
+    tokio::select! {
+        loaded = Box::pin(seed::load(&node, &options)) => loaded?,
+        () = wait_for_signal(&mut signals) => {
+            Box::pin(node.stop()).await;
+            return Ok(());
+        }
+    }
+    let server = Server::start(node, listeners, &mut options, clients);
+    let node = &server.node;
+    let (http, raft) = (&options.http_address, node.raft_address());
+    tracing::info!(node = %node.id(), %http, raft, "serving");
+    let result = tokio::select! {
+        result = application(&server) => result,
+        () = wait_for_signal(&mut signals) => Ok(()),
+        () = Box::pin(server.run_scheduled_tasks(&options)) => Ok(()),
+        error = wait_for_join_error(node) => return Err(ServerError::Node(error).into()),
+        failure = node.failed() => return Err(ServerError::Failure(failure).into()),
+    };
+    Box::pin(server.shut_down(options.leave_on_stop && result.is_ok())).await;
+    result
+}
+
+/// The bound sockets of all client protocols.
+struct Listeners {
+    http: TcpListener,
+    /// In the order of registration.
+    protocols: Vec<TcpListener>,
+    /// The bound address of each registered protocol, by name.
+    addresses: BTreeMap<&'static str, SocketAddr>,
+}
+
+impl Listeners {
+    /// Binds all sockets, and fills in the advertised addresses that `options` leaves open.
+    async fn bind(options: &mut ServerOptions, clients: &Handle) -> Result<Self, ServerError> {
+        let (http, bound) = bind(clients, HTTP, &options.http_address).await?;
+        if options.node.http_advertised.is_empty() {
+            options.node.http_advertised = bound.to_string();
+        }
+        let (mut protocols, mut addresses) = (Vec::new(), BTreeMap::new());
+        for registration in &options.protocols {
+            let name = registration.protocol.name();
+            let (listener, bound) = bind(clients, name, &registration.address).await?;
+            let advertised = options.node.advertised.entry(name.to_owned());
+            advertised.or_insert_with(|| bound.to_string());
+            protocols.push(listener);
+            addresses.insert(name, bound);
+        }
+        Ok(Self {
+            http,
+            protocols,
+            addresses,
+        })
+    }
+}
+
+/// Binds a socket on the client runtime, so that this runtime polls it.
+async fn bind(
+    clients: &Handle,
+    protocol: &'static str,
+    address: &str,
+) -> Result<(TcpListener, SocketAddr), ServerError> {
+    let task = clients.spawn(TcpListener::bind(address.to_owned())).await;
+    task.expect("binding doesn't panic, and the client runtime is still running")
+        .and_then(|listener| listener.local_addr().map(|bound| (listener, bound)))
+        .map_err(|source| ServerError::Listen {
+            protocol,
+            address: address.to_owned(),
+            source,
+        })
+}
+
+async fn start_node(options: &ServerOptions) -> Result<Node, ServerError> {
+    let mut node = options.node.clone();
+    #[cfg(target_os = "linux")]
+    if node.clock.is_none() {
+        node.clock = Some(Arc::new(crate::timerfd_clock::TimerfdClock::start()));
+    }
+    if let (None, Some(users)) = (&node.door, &options.http.users) {
+        let (join_as, trusts_peers) = (options.join_as.as_deref(), options.peers_are_authenticated);
+        let authorizer = UserJoinAuthorizer::new(users.clone(), join_as, trusts_peers)?;
+        node.door = Some(Arc::new(authorizer));
+    }
+    Ok(Node::start(node).await?)
+}
+
+/// Never returns if the server doesn't handle signals.
+async fn wait_for_signal(signals: &mut Option<Signals>) {
+    match signals {
+        Some(signals) => signals.stop().await,
+        None => pending().await,
+    }
+}
+
+/// Returns only if the node gives up forming or joining a cluster.
+async fn wait_for_join_error(node: &Node) -> NodeError {
+    match node.entered().await {
+        Err(error) => error,
+        Ok(()) => pending().await,
+    }
+}
+
+/// Runs VACUUM at every interval while this node is the leader. Never returns.
+async fn run_auto_vacuum(node: &Node, interval: Duration) {
+    let admin = node.admin();
+    loop {
+        tokio::time::sleep(interval).await;
+        if admin.role() != Role::Leader {
+            continue;
+        }
+        match node.vacuum().await {
+            Ok(()) => tracing::info!("the database was vacuumed"),
+            Err(error) => tracing::warn!(%error, "automatic VACUUM failed"),
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! A server in the test's own process, used through its sockets.
+#![expect(clippy::unwrap_used, reason = "a failure in a helper fails the test")]
+
+use async_trait::async_trait;
+use sqlrep_access::Users;
+use sqlrep_env::{Env, Retry};
+use sqlrep_server::{
+    Dqlite, MemoryLimit, Mode, Profile, Protocol, ProtocolContext, ProtocolServer, Seed, Server,
+    ServerError, ServerOptions, run,
+};
+use std::error::Error;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+fn options(directory: &Path) -> ServerOptions {
+    let mut options = ServerOptions::new(directory.join("data"));
+    options.node.mode = Some(Mode::Page);
+    options.node.profile = Profile::Fast;
+    options.node.log_segment_bytes = 1 << 20;
+    options
+}
+
+/// Runs a server, calls `test` once the node is ready, and shuts the server down.
+fn with_server(options: ServerOptions, test: impl AsyncFnOnce(&Server)) {
+    let result = run(options, async |server| {
+        server.node().ready(TIMEOUT).await?;
+        test(server).await;
+        Ok::<_, ServerError>(())
+    });
+    result.unwrap();
+}
+
+fn startup_error(options: ServerOptions) -> ServerError {
+    run(options, async |_| Ok(())).unwrap_err()
+}
+
+/// Sends `request` and returns everything that the server sends until it closes the connection.
+async fn exchange(address: SocketAddr, request: &str) -> String {
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response
+}
+
+async fn post(server: &Server, path: &str, sql: &str) -> String {
+    let body = serde_json::json!([sql]).to_string();
+    let request = format!(
+        "POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
+         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let response = exchange(server.http_address(), &request).await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    assert!(!response.contains("\"error\""), "{response}");
+    response
+}
+
+async fn assert_value(server: &Server, expected: i32) {
+    let response = post(server, "/db/query", "SELECT v FROM t").await;
+    assert!(response.contains(&format!("[[{expected}]]")), "{response}");
+}
+
+#[test]
+fn a_write_over_http_is_readable_before_and_after_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    with_server(options(directory.path()), async |server| {
+        post(server, "/db/execute", "CREATE TABLE t (v)").await;
+        post(server, "/db/execute", "INSERT INTO t VALUES (42)").await;
+        assert_value(server, 42).await;
+    });
+    with_server(options(directory.path()), async |server| {
+        assert_value(server, 42).await;
+    });
+}
+
+#[test]
+fn an_application_error_shuts_down_gracefully_and_the_seed_is_loaded_once() {
+    let directory = tempfile::tempdir().unwrap();
+    let script = directory.path().join("seed.sql");
+    std::fs::write(&script, "CREATE TABLE t (v); INSERT INTO t VALUES (7);").unwrap();
+    let mut options = options(directory.path());
+    options.seed = Some(Seed::File(script));
+    let result: Result<(), Box<dyn Error>> = run(options.clone(), async |_| Err("mine".into()));
+    assert_eq!(result.unwrap_err().to_string(), "mine");
+    with_server(options, async |server| assert_value(server, 7).await);
+}
+
+/// A protocol that sends each client the node's role and its own memory limit.
+#[derive(Clone, Debug, Default)]
+struct Toy {
+    stopped: Arc<AtomicBool>,
+}
+
+struct ToyServer {
+    task: JoinHandle<()>,
+    stopped: Arc<AtomicBool>,
+}
+
+impl Protocol for Toy {
+    fn name(&self) -> &'static str {
+        "toy"
+    }
+
+    fn start(&self, listener: TcpListener, context: ProtocolContext) -> Box<dyn ProtocolServer> {
+        let task = tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let line = format!("{:?} {:?}", context.admin.role(), context.traffic_bytes_max);
+                stream.write_all(line.as_bytes()).await.unwrap();
+            }
+        });
+        let stopped = self.stopped.clone();
+        Box::new(ToyServer { task, stopped })
+    }
+}
+
+#[async_trait]
+impl ProtocolServer for ToyServer {
+    async fn stop(self: Box<Self>, _drain_timeout: Duration) {
+        self.task.abort();
+        assert!(self.task.await.unwrap_err().is_cancelled());
+        self.stopped.store(true, Ordering::SeqCst);
+    }
+}
+
+#[test]
+fn a_registered_protocol_is_served_advertised_limited_and_stopped() {
+    let (directory, toy) = (tempfile::tempdir().unwrap(), Toy::default());
+    let mut options = options(directory.path());
+    options.limit_memory(MemoryLimit::new(128 << 20).unwrap());
+    options.register(toy.clone(), "127.0.0.1:0");
+    options.register(Dqlite, "127.0.0.1:0");
+    with_server(options, async |server| {
+        // The two protocols divide 4/32 of the 32 MiB that remain after the fixed overhead.
+        let greeting = exchange(server.protocol_address("toy").unwrap(), "").await;
+        assert_eq!(greeting, format!("Leader Some({})", 2 << 20));
+        let (admin, id) = (server.node().admin(), server.node().id());
+        for name in ["toy", "dqlite"] {
+            let advertised = admin.advertised_address(id, name, TIMEOUT).await;
+            let bound = server.protocol_address(name).unwrap();
+            assert_eq!(advertised, Some(bound.to_string()));
+        }
+        assert!(!toy.stopped.load(Ordering::SeqCst));
+    });
+    assert!(toy.stopped.load(Ordering::SeqCst));
+}
+
+#[test]
+fn invalid_registrations_are_rejected_before_the_node_starts() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut once = options(directory.path());
+    once.register(Toy::default(), "127.0.0.1:0");
+
+    let mut twice = once.clone();
+    twice.register(Toy::default(), "127.0.0.1:0");
+    let error = startup_error(twice);
+    assert!(error.to_string().contains("more than once"), "{error}");
+    assert_eq!(error.retry(), Retry::Useless);
+
+    let file = directory.path().join("users.json");
+    std::fs::write(
+        &file,
+        r#"[{"username":"a","password":"b","perms":["all"]}]"#,
+    )
+    .unwrap();
+    let mut with_users = once;
+    let users = Users::read(&file, &*Env::real().entropy).unwrap();
+    with_users.http.users = Some(Arc::new(users));
+    let error = startup_error(with_users);
+    assert!(error.to_string().contains("authenticate"), "{error}");
+
+    let occupied = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut in_use = options(directory.path());
+    in_use.register(Toy::default(), occupied.local_addr().unwrap().to_string());
+    let error = startup_error(in_use);
+    assert!(error.to_string().contains("for toy clients"), "{error}");
+    assert_eq!(error.retry(), Retry::Safe);
+
+    assert!(!directory.path().join("data").exists());
+}
