@@ -1,4 +1,5 @@
-//! Where nodes are: `host:port`, or the name of a service. Checked for what can be told without asking the network.
+//! Network addresses: `host:port`, or the name of a DNS service. Only the syntax is validated;
+//! names are not resolved here.
 
 use crate::text::from_text;
 use serde::{Deserialize, Serialize};
@@ -6,7 +7,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// A host name or IP address with a port. IPv6 addresses stand in brackets.
+/// A host name or IP address with a port. An IPv6 address is enclosed in brackets.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct Address {
@@ -26,12 +27,12 @@ impl Address {
         self.host.trim_matches(['[', ']']).parse().ok()
     }
 
-    /// Whether only this machine can reach it.
+    /// Returns whether the address can only be reached from the local host.
     pub(crate) fn is_loopback(&self) -> bool {
         self.host == "localhost" || self.ip().is_some_and(|ip| ip.is_loopback())
     }
 
-    /// Whether it means every interface: to listen on, not to reach.
+    /// Returns whether this is a wildcard address, which can be bound but not connected to.
     pub(crate) fn is_unspecified(&self) -> bool {
         self.ip().is_some_and(|ip| ip.is_unspecified())
     }
@@ -55,18 +56,22 @@ impl FromStr for Address {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let invalid = |why: &str| Err(format!("{text:?} is no HOST:PORT: {why}"));
+        let invalid = |why: &str| {
+            Err(format!(
+                "invalid address {text:?}, expected HOST:PORT: {why}"
+            ))
+        };
         let Some((host, port)) = text.rsplit_once(':') else {
             return invalid("add a port, as in 127.0.0.1:4001");
         };
         let Ok(port) = port.parse::<u16>() else {
-            return invalid("the port is a number from 1 to 65535");
+            return invalid("the port must be a number from 1 to 65535");
         };
         if port == 0 {
-            return invalid("port 0 would be another one at every start; name a port");
+            return invalid("port 0 would change on every start; choose a fixed port");
         }
         if host.is_empty() {
-            return invalid("name the host too, as in 127.0.0.1:4001");
+            return invalid("add a host, as in 127.0.0.1:4001");
         }
         if let Err(why) = check_host(host) {
             return invalid(why);
@@ -78,13 +83,13 @@ impl FromStr for Address {
     }
 }
 
-/// Where nodes to join are found.
+/// An entry of `--join`, which resolves to one or more nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub(crate) enum JoinTarget {
-    /// At this address, or at each that its name leads to.
+    /// An address. A host name stands for all IP addresses that it resolves to.
     Address(Address),
-    /// Where the SRV records of this name say, which begins with an underscore (RFC 2782).
+    /// A name with DNS SRV records. It starts with an underscore (RFC 2782).
     Service(String),
 }
 
@@ -108,7 +113,7 @@ impl FromStr for JoinTarget {
         }
         match check_host(text) {
             Ok(()) => Ok(Self::Service(text.to_owned())),
-            Err(why) => Err(format!("{text:?} is no name of a service: {why}")),
+            Err(why) => Err(format!("invalid service name {text:?}: {why}")),
         }
     }
 }
@@ -119,15 +124,15 @@ fn check_host(host: &str) -> Result<(), &'static str> {
         .and_then(|rest| rest.strip_suffix(']'));
     match inner {
         Some(inner) if inner.parse::<std::net::Ipv6Addr>().is_ok() => Ok(()),
-        Some(_) => Err("what stands in brackets is no IPv6 address"),
-        None if host.contains(':') => Err("an IPv6 address stands in brackets, as in [::1]:4001"),
+        Some(_) => Err("the text in brackets is not an IPv6 address"),
+        None if host.contains(':') => Err("an IPv6 address must be in brackets, as in [::1]:4001"),
         None if host
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "-._".contains(c)) =>
         {
             Ok(())
         }
-        None => Err("a host has letters, digits, dots and hyphens"),
+        None => Err("a host name may only contain letters, digits, dots, hyphens and underscores"),
     }
 }
 
@@ -137,16 +142,16 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn each_bad_address_is_told_what_to_do() {
+    fn errors_explain_how_to_fix_an_invalid_address() {
         for (text, says) in [
             ("localhost", "add a port"),
             ("localhost:http", "1 to 65535"),
             ("localhost:70000", "1 to 65535"),
-            ("localhost:0", "name a port"),
-            (":4001", "name the host"),
+            ("localhost:0", "choose a fixed port"),
+            (":4001", "add a host"),
             ("::1:4001", "brackets"),
             ("[::1:4001", "brackets"),
-            ("[x]:4001", "no IPv6"),
+            ("[x]:4001", "not an IPv6"),
             ("http://a:4001", "brackets"),
             ("a b:4001", "letters"),
         ] {
@@ -157,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn services_are_told_by_their_underscore() {
+    fn a_leading_underscore_marks_a_service_name() {
         let target = |text: &str| text.parse::<JoinTarget>();
         let service = "_sqlrep._tcp.db.example";
         assert_eq!(target(service), Ok(JoinTarget::Service(service.to_owned())));
@@ -168,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn reach_is_told_from_the_host() {
+    fn loopback_and_wildcard_hosts_are_recognized() {
         let address = |text: &str| text.parse::<Address>().unwrap();
         assert!(address("localhost:1").is_loopback());
         assert!(address("127.0.0.9:1").is_loopback());
@@ -181,7 +186,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_read_is_written_the_same(text in "\\PC{0,24}|[a-z0-9.:\\[\\]]{1,16}:[0-9]{1,5}") {
+        fn parsing_and_formatting_round_trip(text in "\\PC{0,24}|[a-z0-9.:\\[\\]]{1,16}:[0-9]{1,5}") {
             if let Ok(address) = text.parse::<Address>() {
                 prop_assert_eq!(address.to_string().parse::<Address>(), Ok(address));
             }

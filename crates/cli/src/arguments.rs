@@ -1,4 +1,4 @@
-//! The command line as clap reads it.
+//! The list of commands. The doc comments are their help texts.
 
 use crate::bench::Bench;
 use crate::check::CheckArguments;
@@ -13,7 +13,7 @@ use crate::shell::ShellArguments;
 use crate::status::StatusArguments;
 use clap::{Parser, Subcommand};
 
-/// SQLite that survives losing machines.
+/// Replicated SQLite that survives the loss of machines
 #[derive(Debug, Parser)]
 #[command(name = "sqlrep", version, propagate_version = true)]
 pub(crate) struct Program {
@@ -21,15 +21,15 @@ pub(crate) struct Program {
     pub(crate) command: Command,
 }
 
-/// What to do.
+/// The commands of `sqlrep`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Run a node
     Node(NodeCommand),
-    /// Run a node by the command line of rqlited, as the program does under that name
+    /// Run a node with rqlited's flags. This is the default if the binary is named rqlited
     #[command(disable_help_flag = true, disable_version_flag = true)]
     Rqlited {
-        /// Flags of rqlited, then the data directory
+        /// rqlited's flags, followed by the data directory
         #[arg(
             trailing_var_arg = true,
             allow_hyphen_values = true,
@@ -37,36 +37,37 @@ pub(crate) enum Command {
         )]
         words: Vec<String>,
     },
-    /// Run a cluster on this machine, to try things; Ctrl-C stops it
+    /// Run a trial cluster on this host until Ctrl-C is pressed
     Cluster(ClusterArguments),
-    /// Run SQL on a node
+    /// Run SQL on a node, interactively or from a script
     Shell(ShellArguments),
-    /// Show the state of a node and its cluster, or of a database that is replicated
+    /// Show the status of a node and its cluster, or of a SQLite file's continuous backup
     Status(StatusArguments),
-    /// Show the members of a cluster, or change them
+    /// List or change the members of a cluster
     Nodes(NodesArguments),
-    /// Show the settings of a cluster, or change its limits while it serves
+    /// Show the settings of a cluster, or change its limits at runtime
     Settings(SettingsArguments),
-    /// Hash a password for the file that --auth names; it is asked for, or read from standard input
+    /// Hash a password for the --auth file. Prompts for the password, or reads it from standard
+    /// input
     Password,
-    /// Write the whole database to a file
+    /// Download the whole database to a file
     Backup(BackupArguments),
-    /// Load a SQLite file, which replaces the database, or SQL text, which is added to it
+    /// Replace the database with a SQLite file, or run a SQL script on the existing database
     Load(LoadArguments),
-    /// Copy a SQLite file that another program writes to a folder or an object store, continuously, as Litestream does
+    /// Continuously back up a SQLite file that another program writes, as Litestream does
     Replicate(ReplicateArguments),
-    /// Restore a database from its replica in a folder or an object store, as Litestream does
+    /// Restore a database from a continuous backup, optionally to a point in time
     Restore(RestoreArguments),
-    /// List what can be restored from a replica
+    /// List the files of a continuous backup
     #[command(visible_alias = "ltx")]
     Backups(BackupsArguments),
-    /// List the databases that Litestream's configuration file names, with their replicas
+    /// List the databases in a Litestream configuration file, and their backup destinations
     Databases(DatabasesArguments),
-    /// Check a stopped node's data directory, or whether a cluster's replicas are equal
+    /// Verify a stopped node's data directory, or that all nodes of a cluster have identical data
     Check(CheckArguments),
-    /// Go on after a lost majority, or after a log entry that ends a node at each start
+    /// Recover from quorum loss, or skip a log entry that crashes the node on startup
     Recover(RecoverArguments),
-    /// Measure sqlrep on this machine
+    /// Run benchmarks on this host
     #[command(subcommand)]
     Bench(Bench),
 }

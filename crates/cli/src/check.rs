@@ -1,11 +1,12 @@
-//! `sqlrep check`: what the check of a directory and the comparison of a cluster found, as text or JSON.
+//! `sqlrep check`: verifies a data directory or compares the nodes of a cluster, and prints the
+//! result as text or JSON.
 //!
-//! | exit | a directory | a cluster |
+//! | Exit code | Directory | Cluster |
 //! | --- | --- | --- |
-//! | 0 | sound | equal |
-//! | 1 | a part couldn't be looked at | not known, or no answer |
-//! | 3 | not one of ours, or a node runs on it | |
-//! | 6 | damage | replicas differ |
+//! | 0 | Intact | All nodes have identical data |
+//! | 1 | A part couldn't be checked | Unknown, or no response |
+//! | 3 | Not a data directory, or in use | |
+//! | 6 | Damaged | The nodes have different data |
 
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
@@ -20,18 +21,19 @@ use std::path::{Path, PathBuf};
 /// Flags of `sqlrep check`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct CheckArguments {
-    /// Data directory of a node that doesn't run; it is only read
+    /// Data directory of a stopped node. It is not modified
     #[arg(value_name = "DIR", required_unless_present = "cluster")]
     pub(crate) directory: Option<PathBuf>,
 
-    /// Ask a node whether all replicas are equal; one that differs checks and repairs itself then
+    /// Compare the checksums of all nodes of a running cluster. A node that differs then verifies
+    /// and repairs its data
     #[arg(long, conflicts_with = "directory")]
     pub(crate) cluster: bool,
 
     #[command(flatten)]
     pub(crate) node: NodeAddress,
 
-    /// Print JSON. Default: a line for each part
+    /// Print JSON. Default: one line for each part that is checked
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -54,7 +56,7 @@ pub(crate) fn run(arguments: &CheckArguments) -> Exit {
     })
 }
 
-/// How it ends, and what is printed or why nothing is.
+/// The exit code, with the output or with the error message.
 type Done = Result<(Exit, String), (Exit, String)>;
 
 fn of_directory(directory: &Path, as_json: bool) -> Done {
@@ -76,11 +78,11 @@ fn of_directory(directory: &Path, as_json: bool) -> Done {
     Ok((exit, text))
 }
 
-/// A line for each part, the verdict last.
+/// Formats one line for each part, followed by the overall result.
 fn lines(report: &Report, verdict: &str) -> String {
     let mut text = String::new();
     let mut line = |part: &str, verdict: &str, what: &str| {
-        writeln!(text, "{part:<17} {verdict:<8} {what}").expect("a String takes any text");
+        writeln!(text, "{part:<17} {verdict:<8} {what}").expect("writing to a String can't fail");
     };
     for part in &report.parts {
         let verdict = match part.verdict {
@@ -93,7 +95,7 @@ fn lines(report: &Report, verdict: &str) -> String {
     }
     line("directory", verdict, "");
     for advice in report.advice() {
-        writeln!(text, "{:<17} {advice}", "to do").expect("a String takes any text");
+        writeln!(text, "{:<17} {advice}", "to do").expect("writing to a String can't fail");
     }
     text.trim_end().to_owned() + "\n"
 }
@@ -114,7 +116,7 @@ fn of_cluster(client: &Client, as_json: bool) -> Done {
     Ok((exit, text))
 }
 
-/// The verdict, and a line for each node.
+/// Formats the overall result, followed by one line for each node.
 fn compared(found: &Value) -> String {
     let index = match found.get("index").and_then(Value::as_u64) {
         Some(index) => format!("at entry {index}"),
@@ -123,7 +125,8 @@ fn compared(found: &Value) -> String {
     let verdict = match found.get("equal").and_then(Value::as_bool) {
         Some(true) => "all replicas are equal",
         Some(false) => {
-            "replicas differ; a node that does checks itself now, see suspected in its status"
+            "replicas differ; each node that differs is now verifying its data (see `suspected` \
+             in its status)"
         }
         None => "it isn't known whether all replicas are equal",
     };
@@ -136,12 +139,12 @@ fn compared(found: &Value) -> String {
             node.get("in_service").and_then(Value::as_bool),
         ) {
             (Some(checksum), _) => checksum,
-            (None, Some(true)) => "keeps no checksum of that entry",
+            (None, Some(true)) => "has no checksum for this entry",
             (None, Some(false)) => "is out of service",
-            (None, None) => "wasn't asked or doesn't answer",
+            (None, None) => "was not queried or did not respond",
         };
         let id = harmless(field("id").unwrap_or("-"));
-        writeln!(text, "node {id:<12} {}", harmless(told)).expect("a String takes any text");
+        writeln!(text, "node {id:<12} {}", harmless(told)).expect("writing to a String can't fail");
     }
     text
 }
@@ -151,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_comparison_is_told_node_by_node() {
+    fn a_comparison_has_one_line_per_node() {
         let found = json!({"index": 7, "equal": null, "nodes": [
             {"id": "1", "checksum": "00000000000000c5", "in_service": true},
             {"id": "2", "checksum": null, "in_service": null},
@@ -163,7 +166,7 @@ mod tests {
             text.contains("node 1            00000000000000c5\n"),
             "{text}"
         );
-        assert!(text.contains("doesn't answer") && text.ends_with("out of service\n"));
+        assert!(text.contains("did not respond") && text.ends_with("out of service\n"));
         assert_eq!(compared(&json!({})).lines().count(), 1);
     }
 }

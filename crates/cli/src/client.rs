@@ -1,8 +1,9 @@
 //! A blocking HTTP client for one node.
 //!
-//! Times and sizes are bounded: nobody's node can hang the shell or fill its memory. A redirect is an error with its
-//! address, never followed, since it may lead to a machine that the user didn't name. Proxies from the environment
-//! aren't used: nodes are near. It knows the API's JSON, and not what SQL means.
+//! Timeouts and size limits keep a node from hanging the shell or exhausting its memory. A redirect
+//! is reported as an error and never followed, because it may lead to a host that the user didn't
+//! choose. Proxy settings in the environment are ignored, because nodes are expected to be on a
+//! nearby network. The client understands the API's JSON, but doesn't interpret SQL.
 
 use crate::https::Https;
 use serde::Deserialize;
@@ -22,28 +23,29 @@ use ureq::{Agent, SendBody};
 
 const HTTPS: &str = "https://";
 
-/// How long a connection may take.
+/// Timeout for establishing a connection.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 
-/// How long a request may take; servers give up after 30 s by themselves.
+/// Timeout for a request. A node times out by itself after 30 s.
 const REQUEST_MAX: Duration = Duration::from_secs(60);
 
-/// The largest answer that is taken in.
+/// Maximum size of a response that is read into memory.
 const ANSWER_BYTES_MAX: u64 = 256 << 20;
 
-/// How long a person may think within a transaction.
+/// Idle timeout of a transaction, long enough for a person to type the next statement.
 const SESSION_IDLE_MS: u64 = 60_000;
 
-/// How long a transaction of a person may last.
+/// Maximum total duration of a transaction.
 const SESSION_TOTAL_MS: u64 = 600_000;
 
-/// How the API begins to say that a COMMIT was refused by SQLite and nothing is over.
+/// The start of the API's error for a COMMIT that SQLite rejected without ending the transaction.
+/// It must match the text that nodes of every release send.
 const STILL_OPEN: &str = "not committed, the transaction is still open";
 
-/// How much of an error page is shown.
+/// Maximum number of characters of an error response that are shown.
 const ERROR_CHARS_MAX: usize = 500;
 
-/// A node's client address: `http://host:port` or `https://host:port`, without a path.
+/// The URL of a node's HTTP API: `http://host:port` or `https://host:port`, without a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Target(String);
 
@@ -72,42 +74,45 @@ impl Target {
     }
 }
 
-/// Why there is no answer to show.
+/// The reason why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClientError {
-    /// The request didn't get through, or its answer didn't.
-    #[error("{target} doesn't answer: {source}; check --addr and that the node runs")]
+    /// The request or its response was not delivered.
+    #[error("failed to reach {target}: {source}; check --addr and that the node is running")]
     Unreachable {
         target: String,
         source: Box<ureq::Error>,
     },
-    /// The write may have happened.
-    #[error("it isn't known whether the request was done: {0}; look before you repeat it")]
+    /// The write may or may not have been applied.
+    #[error(
+        "the outcome of the request is unknown: {0}; check whether it was applied before you \
+         retry"
+    )]
     Unknown(String),
-    /// The node refused.
-    #[error("the node refuses: {0}")]
+    /// The node rejected the request.
+    #[error("the node rejected the request: {0}")]
     Refused(String),
-    /// SQLite refused a COMMIT.
+    /// SQLite rejected a COMMIT, and the transaction is still open.
     #[error("{0}")]
     StillOpen(String),
-    /// The node names another place.
-    #[error("the node redirects to {0}; give that as --addr if you trust it")]
+    /// The node responded with a redirect.
+    #[error("the node redirects to {0}; pass that address as --addr if you trust it")]
     Redirected(String),
-    /// The answer is none of this API.
-    #[error("the answer is no sqlrep answer: {0}")]
+    /// The response doesn't conform to the API.
+    #[error("invalid response from the node: {0}")]
     Malformed(String),
 }
 
-/// What one statement gave.
+/// The result of one statement.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub(crate) struct Outcome {
-    /// Column names, if it gave rows.
+    /// The column names, if the statement returns rows.
     pub(crate) columns: Option<Vec<String>>,
-    /// Row by row.
+    /// The result rows.
     pub(crate) values: Vec<Vec<Value>>,
     pub(crate) rows_affected: Option<u64>,
-    /// Why SQLite refused it.
+    /// SQLite's error message, if the statement failed.
     pub(crate) error: Option<String>,
 }
 
@@ -118,15 +123,16 @@ struct Answer {
     error: Option<String>,
 }
 
-/// What came back.
+/// An HTTP response whose body has been read.
 struct Posted {
     status: StatusCode,
     text: String,
-    /// Whether the answer says that its outcome isn't known, if it has one that says anything.
+    /// Whether the response has the `x-sqlrep-outcome` header, in which case an error in its body
+    /// means that the outcome is unknown.
     unknown: bool,
 }
 
-/// Tells who asks, with every request.
+/// Middleware that adds the `Authorization` header to every request.
 struct Signed(String);
 
 impl Middleware for Signed {
@@ -142,10 +148,10 @@ impl Middleware for Signed {
     }
 }
 
-/// What goes with every request.
+/// The TLS configuration and credentials of a client.
 #[derive(Clone, Default)]
 pub(crate) struct ClientAuth {
-    /// None: this machine's authorities count, which are read when they are needed.
+    /// The TLS configuration. `None` for a node that is reached over plain HTTP.
     pub(crate) certificates: Option<Arc<TlsConnector>>,
     pub(crate) credentials: Option<Credentials>,
 }
@@ -161,7 +167,7 @@ impl Client {
         Self::within(target, auth, Some(REQUEST_MAX))
     }
 
-    /// The same, whose requests take as long as files do.
+    /// Returns a client for the same node without a request timeout, for file transfers.
     pub(crate) fn unlimited(&self) -> Self {
         Self::within(self.target.clone(), self.auth.clone(), None)
     }
@@ -203,7 +209,8 @@ impl Client {
         }
     }
 
-    /// Runs statements, each text or text with parameters, at a read level.
+    /// Runs statements at a read consistency level. Each statement is a SQL string, or an array of
+    /// SQL and parameters.
     pub(crate) fn request(
         &self,
         statements: &Value,
@@ -215,7 +222,7 @@ impl Client {
         outcomes(&posted.text, posted.unknown)
     }
 
-    /// Opens a session; its name.
+    /// Opens a session and returns its ID.
     pub(crate) fn begin(&self, begin: &str, level: &str) -> Result<String, ClientError> {
         let body = serde_json::json!({
             "begin": begin,
@@ -228,7 +235,7 @@ impl Client {
         let answer: Value = serde_json::from_str(&posted.text)
             .map_err(|error| ClientError::Malformed(error.to_string()))?;
         let name = answer["session"].as_str().map(str::to_owned);
-        name.ok_or_else(|| ClientError::Malformed("it names no session".to_owned()))
+        name.ok_or_else(|| ClientError::Malformed("the session ID is missing".to_owned()))
     }
 
     /// Runs statements in a session.
@@ -242,7 +249,7 @@ impl Client {
         outcomes(&posted.text, posted.unknown)
     }
 
-    /// Commits a session, or takes it back.
+    /// Commits or rolls back a session.
     pub(crate) fn end(&self, session: &str, commit: bool) -> Result<(), ClientError> {
         let how = if commit { "commit" } else { "rollback" };
         let posted = self.post(&format!("/v1/sessions/{session}/{how}"), &Value::Null)?;
@@ -285,7 +292,8 @@ impl Client {
         })
     }
 
-    /// An answer of any length, with that if it is known. A transfer that breaks is an error of the reader.
+    /// Starts a download of unlimited size. Returns its length, if known, and a reader that fails
+    /// if the transfer is interrupted.
     pub(crate) fn download(
         &self,
         path: &str,
@@ -303,7 +311,7 @@ impl Client {
         Ok((length, body.limit(u64::MAX).reader()))
     }
 
-    /// Sends a file of any length, which is to be loaded.
+    /// Uploads a file of unlimited size for the node to load.
     pub(crate) fn upload(&self, path: &str, mut file: impl Read) -> Result<(), ClientError> {
         let request = self.agent.post(format!("{}{path}", self.target));
         let sent = request.send(SendBody::from_reader(&mut file));
@@ -329,13 +337,13 @@ impl Client {
         serde_json::from_str(&text).map_err(|error| ClientError::Malformed(error.to_string()))
     }
 
-    /// Has something done that answers no more than that it was.
+    /// Sends a request whose response only indicates success or failure.
     pub(crate) fn order(&self, method: &str, path: &str, body: &Value) -> Result<(), ClientError> {
         let sent = self.send(method, path, body)?;
         succeeded(sent.status, &sent.text)
     }
 
-    /// Has something changed, and gives what is there then.
+    /// Posts a change, and returns the resulting state.
     pub(crate) fn change(&self, path: &str, body: &Value) -> Result<Value, ClientError> {
         let posted = self.post(path, body)?;
         succeeded(posted.status, &posted.text)?;
@@ -350,7 +358,7 @@ impl Client {
     }
 }
 
-/// Whether no byte of the request can have reached a node.
+/// Returns whether it is certain that no part of the request reached a node.
 fn certainly_unsent(error: &ureq::Error) -> bool {
     match error {
         ureq::Error::HostNotFound | ureq::Error::ConnectionFailed | ureq::Error::BadUri(_) => true,
@@ -362,7 +370,7 @@ fn certainly_unsent(error: &ureq::Error) -> bool {
     }
 }
 
-/// The status and, for a redirect, where it leads; else the body.
+/// Returns the status with the body, or with the target of a redirect.
 fn read(response: Response<ureq::Body>) -> Result<(StatusCode, String), String> {
     let status = response.status();
     if status.is_redirection() {
@@ -414,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_told_apart() {
+    fn writes_queries_and_errors_are_parsed() {
         let text = r#"{"results":[{"last_insert_id":1,"rows_affected":2},{"columns":["a"],"types":["text"]},
             {"error":"no such table: t"},{}]}"#;
         let all = outcomes(text, false).unwrap();
@@ -426,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_outcome_is_said_to_be_unknown() {
+    fn an_unknown_outcome_is_reported_as_unknown() {
         let text = r#"{"results":[],"error":"leadership lost"}"#;
         assert!(matches!(outcomes(text, true), Err(ClientError::Unknown(_))));
         assert!(matches!(
@@ -440,15 +448,18 @@ mod tests {
     }
 
     #[test]
-    fn a_redirect_is_shown_not_followed() {
+    fn a_redirect_is_reported_and_not_followed() {
         let error = succeeded(StatusCode::MOVED_PERMANENTLY, "http://b:1/db/request").unwrap_err();
         assert!(error.to_string().contains("http://b:1/db/request"));
         let error = succeeded(StatusCode::SERVICE_UNAVAILABLE, "leader not found\n").unwrap_err();
-        assert_eq!(error.to_string(), "the node refuses: leader not found");
+        assert_eq!(
+            error.to_string(),
+            "the node rejected the request: leader not found"
+        );
     }
 
     #[test]
-    fn nobody_listening_is_no_unknown_outcome() {
+    fn a_refused_connection_is_not_an_unknown_outcome() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let target: Target = listener.local_addr().unwrap().to_string().parse().unwrap();
         drop(listener);
@@ -462,7 +473,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_body_is_read_without_a_panic(text in "\\PC{0,80}", unknown: bool) {
+        fn parsing_a_response_never_panics(text in "\\PC{0,80}", unknown: bool) {
             outcomes(&text, unknown).ok();
         }
     }

@@ -1,32 +1,33 @@
-//! How the process ends. The numbers are part of the interface: supervisors act on them.
+//! The exit codes. They are a stable interface, because process supervisors act on them.
 //!
-//! The same table stands in `docs/operations.md`, and a test compares the two.
+//! `docs/operations.md` has the same table, and a test compares the two.
 
 use std::process::ExitCode;
 
-/// Why the process ended.
+/// The reason why the process exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// Done, or stopped on request.
+    /// The command succeeded, or the node shut down on request.
     Ok,
-    /// Something failed while running: an SQL error under `shell -c`, a node that doesn't answer.
+    /// The command failed at runtime, for example with a SQL error in `shell -c` or an unreachable
+    /// node.
     Failed,
-    /// Flags, environment or configuration file.
+    /// A flag, an environment variable or the configuration file is invalid.
     Usage,
     /// The data directory is in use, or belongs to another cluster, mode, node or format.
     DirectoryRefused,
-    /// An address to listen on is taken or isn't this machine's.
+    /// An address to listen on is in use or doesn't belong to this host.
     AddressInUse,
     /// A write or fsync failed.
     Disk,
-    /// Bytes that were durable read back wrong.
+    /// Data that was stored durably is corrupt.
     Corrupt,
-    /// Raft stopped by itself.
+    /// Raft stopped because of an internal error.
     Raft,
 }
 
 impl Exit {
-    /// All of them, in the order of their codes.
+    /// All variants, in the order of their codes.
     pub const ALL: [Self; 8] = [
         Self::Ok,
         Self::Failed,
@@ -38,7 +39,7 @@ impl Exit {
         Self::Raft,
     ];
 
-    /// The process's exit code.
+    /// Returns the numeric exit code.
     #[must_use]
     pub const fn code(self) -> u8 {
         match self {
@@ -53,22 +54,22 @@ impl Exit {
         }
     }
 
-    /// In a few words.
+    /// Returns a short description.
     #[must_use]
     pub const fn meaning(self) -> &'static str {
         match self {
-            Self::Ok => "done, or stopped on request",
-            Self::Failed => "failed while running",
-            Self::Usage => "wrong flag, environment variable or configuration file",
-            Self::DirectoryRefused => "data directory refused",
-            Self::AddressInUse => "address can't be listened on",
+            Self::Ok => "success, or shut down on request",
+            Self::Failed => "runtime error",
+            Self::Usage => "invalid flag, environment variable or configuration file",
+            Self::DirectoryRefused => "data directory rejected",
+            Self::AddressInUse => "failed to listen on an address",
             Self::Disk => "write or fsync failed",
             Self::Corrupt => "corruption found",
             Self::Raft => "Raft stopped",
         }
     }
 
-    /// What a process that ended with `code` meant; none for codes that aren't ours.
+    /// Returns the variant for an exit code, or `None` if sqlrep doesn't use that code.
     #[must_use]
     pub fn of_code(code: i32) -> Option<Self> {
         Self::ALL
@@ -88,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_in_the_documentation_is_this_one() {
+    fn the_documentation_lists_every_exit_code() {
         let page = include_str!("../../../docs/operations.md");
         for exit in Exit::ALL {
             let row = format!("| {} | {} |", exit.code(), exit.meaning());

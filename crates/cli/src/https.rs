@@ -1,4 +1,5 @@
-//! TLS for the blocking client, by the same rules as between nodes: a certificate that signs itself is taken where it is named.
+//! TLS for the blocking client. Certificates are verified as they are between nodes, so a
+//! self-signed certificate is accepted if it is given as the CA certificate.
 
 use sqlrep_access::Connector as Certificates;
 use std::fmt;
@@ -9,7 +10,7 @@ use ureq::unversioned::transport::{
     Buffers, ConnectionDetails, Connector, LazyBuffers, NextTimeout, Transport, TransportAdapter,
 };
 
-/// Does the handshake on a connection that is open.
+/// Performs the TLS handshake on an established connection.
 pub(crate) struct Https(pub(crate) Arc<Certificates>);
 
 impl fmt::Debug for Https {
@@ -33,7 +34,7 @@ impl<In: Transport> Connector<In> for Https {
         };
         let host = details.uri.host().unwrap_or_default();
         let name = rustls::pki_types::ServerName::try_from(host.trim_matches(['[', ']']))
-            .map_err(|_| Error::Tls("the host can be no name in a certificate"))?;
+            .map_err(|_| Error::Tls("the host is not a valid TLS server name"))?;
         let client = rustls::ClientConnection::new(self.0.config(), name.to_owned());
         let mut conn = client.map_err(|error| Error::Io(std::io::Error::other(error)))?;
         let mut sock = TransportAdapter::new(transport.boxed(), details.current_time.clone());
@@ -47,7 +48,7 @@ impl<In: Transport> Connector<In> for Https {
     }
 }
 
-/// A connection whose handshake is done.
+/// A TLS connection that has completed its handshake.
 pub(crate) struct Encrypted {
     buffers: LazyBuffers,
     stream: Stream,

@@ -1,35 +1,25 @@
-//! The `sqlrep` command: flags, environment and file into settings; text for people; exit codes. It holds no logic of
-//! the database.
+//! The `sqlrep` command line: argument parsing, output and exit codes. The server itself is in
+//! `sqlrep-server`.
 //!
-//! | command | does |
+//! | Command | Purpose |
 //! | --- | --- |
-//! | `sqlrep node` | runs one node |
-//! | `sqlrep cluster` | runs a cluster on this machine, to try things |
-//! | `sqlrep rqlited` | runs one node by rqlited's command line |
-//! | `sqlrep shell` | speaks SQL to a node |
-//! | `sqlrep status` | tells how a node and its cluster are |
-//! | `sqlrep nodes` | lists the members of a cluster, and changes them |
-//! | `sqlrep settings` | tells a cluster's settings, and changes its limits |
-//! | `sqlrep password` | hashes a password for the file of users |
-//! | `sqlrep backup`, `sqlrep load` | a whole database out of a cluster, and into one |
-//! | `sqlrep replicate` | copies a database that another program writes, continuously |
-//! | `sqlrep restore`, `sqlrep backups` | a database out of a replica that Litestream or sqlrep wrote |
-//! | `sqlrep check` | checks a data directory offline, or whether all replicas are equal |
-//! | `sqlrep bench` | measures a part of sqlrep on this machine |
+//! | `sqlrep node` | Runs a node |
+//! | `sqlrep cluster` | Runs a trial cluster on the local host |
+//! | `sqlrep rqlited` | Runs a node with rqlited's flags |
+//! | `sqlrep shell` | Runs SQL on a node |
+//! | `sqlrep status` | Shows the status of a node and its cluster |
+//! | `sqlrep nodes` | Lists or changes the members of a cluster |
+//! | `sqlrep settings` | Shows or changes the settings of a cluster |
+//! | `sqlrep password` | Hashes a password for the users file |
+//! | `sqlrep backup`, `sqlrep load` | Download and upload a whole database |
+//! | `sqlrep replicate` | Continuously backs up a SQLite file that another program writes |
+//! | `sqlrep restore`, `backups`, `databases` | Restore and list continuous backups |
+//! | `sqlrep check` | Verifies a data directory, or that all nodes have identical data |
+//! | `sqlrep recover` | Recovers from quorum loss, or skips a log entry that crashes a node |
+//! | `sqlrep bench` | Runs benchmarks on the local host |
 //!
-//! Results go to standard output, messages and logs to standard error. How a process ends is told by its
-//! [`Exit`] code:
-//!
-//! | code | meaning |
-//! | --- | --- |
-//! | 0 | done, or stopped on request |
-//! | 1 | failed while running |
-//! | 2 | wrong flag, environment variable or configuration file |
-//! | 3 | data directory refused |
-//! | 4 | address can't be listened on |
-//! | 5 | write or fsync failed |
-//! | 6 | corruption found |
-//! | 7 | Raft stopped |
+//! Each command's module defines its own arguments. Results go to standard output, and messages and
+//! logs to standard error. [`Exit`] lists the exit codes.
 #![forbid(unsafe_code)]
 
 mod address;
@@ -67,7 +57,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// Runs the command that `args`, the program's name first, ask for.
+/// Runs the command line in `args`, which starts with the program name.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     run_command(args).into()
 }
@@ -114,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn help_is_a_result_and_wrong_usage_is_not() {
+    fn help_succeeds_and_invalid_usage_fails() {
         assert_eq!(ends(&["sqlrep", "--version"]), Exit::Ok);
         assert_eq!(ends(&["sqlrep", "node", "--help"]), Exit::Ok);
         assert_eq!(ends(&["sqlrep"]), Exit::Usage);

@@ -1,4 +1,5 @@
-//! Logs: to standard error, as text or JSON lines, quiet unless something needs attention.
+//! Logging to standard error, as text or JSON lines. By default, only warnings and errors are
+//! logged.
 
 use clap::ValueEnum;
 use serde::Deserialize;
@@ -6,37 +7,37 @@ use sqlrep_vfs::{FatalLogFormat, log_fatal_signals};
 use std::io::{self, IsTerminal};
 use tracing_subscriber::EnvFilter;
 
-/// How a log line looks.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LogFormat {
-    /// For people.
+    /// Human-readable text
     #[default]
     Text,
-    /// One JSON object per line.
+    /// One JSON object per line
     Json,
 }
 
-/// What is logged unless something else is asked for. openraft warns of each client that doesn't wait for its own answer,
-/// which none of ours does.
+/// The default log filter. It hides openraft's warnings, because openraft warns about every
+/// proposal whose response isn't awaited, and sqlrep never awaits those responses.
 pub(crate) const LEVEL_DEFAULT: &str = "warn,openraft=error";
 
-/// Checks a level or filter like `info` or `warn,sqlrep_core=debug`.
+/// Parses a level or filter such as `info` or `warn,sqlrep_core=debug`.
 ///
 /// # Errors
 ///
-/// A text that says what may stand there.
+/// Fails with a message that lists the valid levels.
 pub(crate) fn filter(text: &str) -> Result<EnvFilter, String> {
     EnvFilter::builder().parse(text).map_err(|error| {
         format!("invalid log level {text:?}: {error}; expected error, warn, info, debug or trace")
     })
 }
 
-/// Starts logging for the rest of the process, fatal signals included.
+/// Installs the global log subscriber, and handlers that log fatal signals.
 ///
 /// # Errors
 ///
-/// A bad filter, or a program around this one that logs already.
+/// Fails if the filter is invalid, or if the process already has a subscriber.
 pub(crate) fn start(format: LogFormat, level: &str) -> Result<(), String> {
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter(level)?)
@@ -46,7 +47,7 @@ pub(crate) fn start(format: LogFormat, level: &str) -> Result<(), String> {
         LogFormat::Text => builder.try_init(),
         LogFormat::Json => builder.json().with_ansi(false).try_init(),
     };
-    started.map_err(|error| format!("logging can't start: {error}"))?;
+    started.map_err(|error| format!("failed to initialize logging: {error}"))?;
     let installed = log_fatal_signals(match format {
         LogFormat::Text => FatalLogFormat::Text,
         LogFormat::Json => FatalLogFormat::Json,
@@ -59,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_and_filters_are_told_from_nonsense() {
+    fn only_valid_levels_and_filters_are_accepted() {
         assert!(filter("info").is_ok());
         assert!(filter("warn,sqlrep_core=debug").is_ok());
         let error = filter("a=loud").unwrap_err();

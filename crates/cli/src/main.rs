@@ -1,7 +1,8 @@
-//! The `sqlrep` program: everything is in the library, so that tests run the very same code.
+//! The `sqlrep` binary. All of its code is in the library, so that tests run the same code.
 #![forbid(unsafe_code)]
 
-/// SQLite's too. Many threads take and give back buffers of any size: glibc's own keeps most of them, two to three times the memory.
+/// The allocator for Rust and for SQLite. Many threads allocate and free buffers of varying sizes,
+/// and glibc's allocator retains most of them, which takes two to three times as much memory.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -1,4 +1,4 @@
-//! `sqlrep nodes`: the members of a cluster, and their changes.
+//! `sqlrep nodes`: lists or changes the members of a cluster.
 
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
@@ -17,32 +17,32 @@ pub(crate) struct NodesArguments {
     pub(crate) change: Option<NodesChange>,
 }
 
-/// What `sqlrep nodes` changes. Default: nothing, the members are listed.
+/// A change to the membership or leadership. Without one, the members are only listed.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum NodesChange {
-    /// Take a node out of the cluster
+    /// Remove a node from the cluster
     Remove {
-        /// Its name or number
+        /// Name or number of the node
         node: String,
     },
-    /// Give a read replica a vote
+    /// Promote a read replica to a voter
     Promote {
-        /// Its name or number
+        /// Name or number of the node
         node: String,
     },
-    /// Make a read replica of a voter, until it is started again as a voter
+    /// Demote a voter to a read replica, until it is restarted as a voter
     Demote {
-        /// Its name or number
+        /// Name or number of the node
         node: String,
     },
-    /// Let another node lead
+    /// Transfer leadership to another node
     Transfer {
-        /// Its name or number. Default: the most caught up
+        /// Name or number of the new leader. Default: the most up-to-date node
         node: Option<String>,
     },
 }
 
-/// Makes a change, if one is asked for, and lists the members.
+/// Applies the change, if any, and lists the members.
 pub(crate) fn run(arguments: &NodesArguments) -> Exit {
     let client = match arguments.node.client() {
         Ok(client) => client,

@@ -1,12 +1,12 @@
-//! Passwords: asked for without showing them, and hashed for the file of users. None of them is ever an argument, which every user of the
-//! machine could read.
+//! Reading passwords without echo, and hashing them for the users file. A password is never
+//! accepted as an argument, because other users of the host can read command lines.
 
 use crate::exit::Exit;
 use crate::terminal;
 use sqlrep_env::Env;
 use std::io::{self, IsTerminal};
 
-/// The password that somebody types, or that a program writes to standard input.
+/// Prompts for a password on a terminal, or otherwise reads one line from standard input.
 pub(crate) fn asked(question: &str) -> io::Result<String> {
     if io::stdin().is_terminal() {
         return rpassword::prompt_password(question);
@@ -16,7 +16,7 @@ pub(crate) fn asked(question: &str) -> io::Result<String> {
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// `sqlrep password`: prints what stands in the file of users.
+/// Runs `sqlrep password`, which prints the hash to put in the users file.
 pub(crate) fn run() -> Exit {
     let hashed = asked("Password: ").and_then(|password| match password.as_str() {
         "" => Err(io::Error::other("the password is empty")),

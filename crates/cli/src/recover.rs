@@ -1,9 +1,10 @@
-//! `sqlrep recover`: which entry of the log ended the last start, and the decision to pass over it; or a survivor that goes on alone.
+//! `sqlrep recover`: shows or skips the log entry that crashed a node on its last start, or turns a
+//! surviving node into a new cluster after quorum loss.
 //!
-//! | exit | |
+//! | Exit code | Meaning |
 //! | --- | --- |
-//! | 0 | told, or decided |
-//! | 3 | not one of ours, a node runs on it, or there is no such entry |
+//! | 0 | The entry was shown, or the change was recorded |
+//! | 3 | The directory isn't a data directory or is in use, or the entry doesn't exist |
 
 use crate::exit::Exit;
 use crate::terminal::{self, harmless};
@@ -14,22 +15,24 @@ use sqlrep_node::recovery::{Survivor, Suspect, named, pass_over, survive};
 use std::fmt::Write;
 use std::path::PathBuf;
 
-/// Statements that are shown, and letters of each.
+/// Maximum number of statements that are shown, and of characters for each statement.
 const SHOWN: usize = 5;
 const LETTERS_MAX: usize = 200;
 
 /// Flags of `sqlrep recover`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RecoverArguments {
-    /// Data directory of a node that doesn't run
+    /// Data directory of a stopped node
     #[arg(value_name = "DIR")]
     pub(crate) directory: PathBuf,
 
-    /// Skip this entry from the next start on. To be run for every node, before any is started. Default: only show it
+    /// Skip the log entry with this index on all future starts. Run this on every node before you
+    /// start any of them. Default: only show the entry that caused the crash
     #[arg(long, value_name = "ENTRY")]
     pub(crate) pass_over: Option<u64>,
 
-    /// Go on without the other nodes, whose majority is lost for good: what this one has is the database then
+    /// After a permanent loss of quorum, form a new cluster from this node's data alone. Writes
+    /// that this node has not received are lost
     #[arg(long, conflicts_with = "pass_over")]
     pub(crate) new_cluster: bool,
 }
@@ -65,26 +68,29 @@ fn alone(survivor: &Survivor) -> String {
     let written = written.and_then(|at| i64::try_from(at.0).ok());
     let written = written.and_then(|at| Timestamp::from_millisecond(at).ok());
     let until = match written {
-        Some(at) => format!("entry {last}; the newest request in it is of {at}"),
-        None => format!("entry {last}; there is no request in it"),
+        Some(at) => format!("entry {last}; its newest request was made at {at}"),
+        None => format!("entry {last}; its log contains no requests"),
     };
     format!(
-        "node {node} goes on alone: its cluster {before} is cluster {now} now.\n\
-         It has everything up to {until}. What was acknowledged later is lost.\n\
-         Start it by the line that started it. Start the other nodes with empty data directories: they join it.\n\
-         With their old data they are refused.\n"
+        "node {node} is now the only member of cluster {now}, which replaces cluster {before}.\n\
+         It has all writes up to {until}.\n\
+         Writes that were acknowledged after that entry are lost.\n\
+         Start this node with its usual command line. Then start the other nodes with empty data \
+         directories,\n\
+         so that they join it. Nodes that still have their old data are rejected.\n"
     )
 }
 
 fn told(suspect: Option<&Suspect>) -> String {
     let Some(suspect) = suspect else {
-        return "no start of this node ended while it applied its log\n".to_owned();
+        return "no start of this node has crashed while applying the log\n".to_owned();
     };
     let index = suspect.id.index;
     format!(
-        "the last start ended while it applied entry {index} of term {}:\n{}\
-         If every start ends there, stop all nodes, say on each of them\n  \
-         sqlrep recover --pass-over {index} DIR\nand start them again. Nothing of the entry is done then.\n",
+        "the last start crashed while applying entry {index} of term {}:\n{}\
+         If every start crashes at this entry, stop all nodes, run\n  \
+         sqlrep recover --pass-over {index} DIR\n\
+         on each of them, and start them again. The entry then has no effect.\n",
         suspect.id.term,
         statements(suspect)
     )
@@ -92,7 +98,8 @@ fn told(suspect: Option<&Suspect>) -> String {
 
 fn decided(suspect: &Suspect) -> String {
     format!(
-        "entry {} of term {} is passed over from the next start on:\n{}Say the same on all other nodes before you start any.\n",
+        "entry {} of term {} will be skipped on all future starts:\n{}\
+         Run the same command on all other nodes before you start any node.\n",
         suspect.id.index,
         suspect.id.term,
         statements(suspect)
@@ -109,11 +116,11 @@ fn statements(suspect: &Suspect) -> String {
         } else {
             ""
         };
-        writeln!(text, "  {}{end}", harmless(&sql)).expect("a String takes any text");
+        writeln!(text, "  {}{end}", harmless(&sql)).expect("writing to a String can't fail");
     }
     let more = all().count().saturating_sub(SHOWN);
     if more > 0 {
-        writeln!(text, "  and {more} more").expect("a String takes any text");
+        writeln!(text, "  and {more} more").expect("writing to a String can't fail");
     }
     text
 }
@@ -125,7 +132,7 @@ mod tests {
     use sqlrep_sql::Request;
 
     #[test]
-    fn an_entry_is_told_by_its_first_statements() {
+    fn an_entry_is_described_by_its_first_statements() {
         let long = "x".repeat(LETTERS_MAX + 1);
         let suspect = Suspect {
             id: EntryId {

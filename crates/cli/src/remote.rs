@@ -1,4 +1,4 @@
-//! From flags to a client: which node, over TLS or not, and as whom.
+//! The flags that select a node and authenticate to it, shared by all client commands.
 
 use crate::client::{Client, ClientAuth, Target};
 use crate::exit::Exit;
@@ -8,16 +8,16 @@ use sqlrep_access::{Connector, Credentials, Identity, Trust, read_text};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The password's place in the environment.
+/// The environment variable that holds the password.
 const PASSWORD: &str = "SQLREP_PASSWORD";
 
-/// No password is longer: another file was named.
+/// Maximum size of a password file. A larger file was given by mistake.
 const PASSWORD_BYTES_MAX: u64 = 1 << 20;
 
-/// Which node to speak to, and as whom.
+/// The address of a node, with the TLS settings and credentials for connecting to it.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct NodeAddress {
-    /// The node's client address, http:// or https://. Default: http://127.0.0.1:4001
+    /// URL of the node's HTTP API, with http:// or https://. Default: http://127.0.0.1:4001
     #[arg(
         long = "addr",
         env = "SQLREP_ADDR",
@@ -27,23 +27,25 @@ pub(crate) struct NodeAddress {
     )]
     pub(crate) target: Target,
 
-    /// User of this name. The password is in SQLREP_PASSWORD or --password-file, or is asked for. Default: nobody
+    /// User name. The password is read from --password-file or SQLREP_PASSWORD, or is prompted for.
+    /// Default: no authentication
     #[arg(long, env = "SQLREP_USER", value_name = "NAME")]
     pub(crate) user: Option<String>,
 
-    /// File with the user's password
+    /// File that contains the user's password
     #[arg(long, env = "SQLREP_PASSWORD_FILE", value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
 
-    /// Authorities that sign the node's certificate. Default: those that this machine trusts
+    /// CA certificates with which the node's certificate is verified. Default: the system's CAs
     #[arg(long, env = "SQLREP_CA_CERT", value_name = "FILE")]
     pub(crate) ca_cert: Option<PathBuf>,
 
-    /// Take any certificate of the node: whoever is in between can read and change everything
+    /// Don't verify the node's certificate. An attacker on the network can then read and modify all
+    /// traffic
     #[arg(long)]
     pub(crate) insecure: bool,
 
-    /// Certificate to show to a node that asks for one
+    /// Client certificate, for a node that requires mutual TLS
     #[arg(
         long,
         env = "SQLREP_CLIENT_CERT",
@@ -52,7 +54,7 @@ pub(crate) struct NodeAddress {
     )]
     pub(crate) client_cert: Option<PathBuf>,
 
-    /// Its key
+    /// Private key for --client-cert
     #[arg(
         long,
         env = "SQLREP_CLIENT_KEY",
@@ -63,7 +65,7 @@ pub(crate) struct NodeAddress {
 }
 
 impl NodeAddress {
-    /// A client for that node; else how the process ends, which was told.
+    /// Returns a client for the node. On failure, prints the error and returns the exit code.
     pub(crate) fn client(&self) -> Result<Client, Exit> {
         let auth = self.auth().map_err(|why| {
             terminal::error(why);
@@ -98,8 +100,8 @@ impl NodeAddress {
     fn credentials(&self, user: &str) -> Result<Credentials, String> {
         if user.contains(':') {
             return Err(format!(
-                "--user is a name alone: everybody on this machine can read a password there; put it into {PASSWORD} or a \
-                 --password-file"
+                "--user must not contain a password, because other users of this host can read \
+                 command lines; use {PASSWORD} or --password-file"
             ));
         }
         let password = match (std::env::var(PASSWORD), &self.password_file) {
@@ -109,9 +111,10 @@ impl NodeAddress {
                 text.trim_end_matches(['\r', '\n']).to_owned()
             }
             (Ok(password), None) => password,
-            (Err(_), None) => password::asked(&format!("Password of {user}: "))
-                .map_err(|error| format!("no password of {user}: {error}"))?,
+            (Err(_), None) => password::asked(&format!("Password for {user}: "))
+                .map_err(|error| format!("failed to read the password for {user}: {error}"))?,
         };
-        Credentials::of_pair(&format!("{user}:{password}")).ok_or_else(|| "no user".to_owned())
+        Credentials::of_pair(&format!("{user}:{password}"))
+            .ok_or_else(|| "invalid user name".to_owned())
     }
 }

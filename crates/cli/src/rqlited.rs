@@ -1,7 +1,9 @@
-//! `sqlrep rqlited …`, or the program under the name `rqlited`: a node by rqlited's command line.
+//! `sqlrep rqlited`: runs a node with rqlited's command line. The binary does the same if it is
+//! named `rqlited`.
 //!
-//! Each of its flags becomes one of `sqlrep node`, is taken without effect because sqlrep does that by itself, or is refused by name with
-//! the reason. Flags have one or two dashes, and their value behind `=` or as the next word; the data directory is the last word.
+//! Each flag of rqlited is translated to a flag of `sqlrep node`, ignored because sqlrep doesn't
+//! need it, or rejected with a reason. As in Go, a flag starts with one or two dashes, and its
+//! value follows `=` or is the next argument. The last argument is the data directory.
 
 use crate::exit::Exit;
 use crate::node::{self, NodeCommand};
@@ -11,37 +13,37 @@ use sqlrep_http_api::duration;
 use std::path::Path;
 use std::time::Duration;
 
-/// What becomes of a flag.
+/// The translation of one flag of rqlited.
 #[derive(Clone, Copy)]
 enum Meaning {
-    /// One of `sqlrep node`, with the same value.
+    /// Becomes this flag of `sqlrep node`, with the same value.
     As(&'static str),
-    /// The same for a flag that is on or off.
+    /// Becomes this boolean flag.
     Switch(&'static str),
-    /// The same for a time, which Go writes in its own way.
+    /// Becomes this duration flag. The value has Go's syntax, which allows a sign.
     Time(&'static str),
-    /// A number of which 0 means that there is none.
+    /// Becomes this numeric flag, unless the value is 0.
     Count(&'static str),
-    /// Raft's times: the profile that is nearest.
+    /// A Raft timeout, which selects the closest `--profile`.
     Profile,
     Level,
-    /// Without effect, on or off.
+    /// A boolean flag that is ignored.
     Idle,
-    /// Without effect, with a value.
+    /// A flag with a value that is ignored.
     IdleValue,
-    /// Not here, for this reason.
+    /// A flag that is rejected, for this reason.
     Refused(&'static str),
 }
 
 use Meaning::{As, Count, Idle, IdleValue, Level, Profile, Refused, Switch, Time};
 
-const PROFILES: &str = "it profiles Go programs; use perf";
+const PROFILES: &str = "Go's profiler doesn't apply to sqlrep; use perf";
 
-/// All of rqlited's flags.
+/// All flags of rqlited.
 const FLAGS: [(&str, Meaning); 72] = [
     (
         "extensions-path",
-        Refused("extensions can't be loaded: each node would have to have the same"),
+        Refused("loadable extensions would have to be identical on every node"),
     ),
     ("cdc-config", Refused("there is no change data capture")),
     ("otlp-endpoint", As("otlp-endpoint")),
@@ -82,7 +84,7 @@ const FLAGS: [(&str, Meaning); 72] = [
     ("disco-mode", As("disco-mode")),
     (
         "disco-key",
-        Refused("it belongs to Consul and etcd, which aren't asked"),
+        Refused("sqlrep doesn't use Consul or etcd for discovery"),
     ),
     ("disco-config", As("disco-config")),
     ("fk", Switch("foreign-keys")),
@@ -115,7 +117,7 @@ const FLAGS: [(&str, Meaning); 72] = [
     ("cpu-profile", Refused(PROFILES)),
     ("mem-profile", Refused(PROFILES)),
     ("trace-profile", Refused(PROFILES)),
-    // sqlrep's own, which rqlited hasn't.
+    // Flags of sqlrep that rqlited doesn't have.
     ("mode", As("mode")),
     ("tls-optional", Switch("tls-optional")),
     ("init-from", As("init-from")),
@@ -123,14 +125,14 @@ const FLAGS: [(&str, Meaning); 72] = [
     ("stop-with-stdin", Switch("stop-with-stdin")),
 ];
 
-/// Runs a node by these words, without the program's name.
+/// Runs a node with these arguments, which don't include the program name.
 pub(crate) fn run(words: &[String]) -> Exit {
     if let [only] = words
         && only.trim_start_matches('-') == "version"
         && only.starts_with('-')
     {
         let text = format!(
-            "sqlrep {} (in rqlited's place)\n",
+            "sqlrep {} (rqlited compatibility mode)\n",
             env!("CARGO_PKG_VERSION")
         );
         return terminal::told(Ok::<_, String>(text));
@@ -150,12 +152,12 @@ pub(crate) fn run(words: &[String]) -> Exit {
     }
 }
 
-/// The same for `sqlrep node`.
+/// Translates rqlited's arguments to those of `sqlrep node`.
 fn translated(words: &[String]) -> Result<Vec<String>, String> {
     let (mut flags, mut words) = (Vec::new(), words.iter());
     let directory = loop {
         let Some(word) = words.next() else {
-            return Err("the data directory is missing; it is the last word".to_owned());
+            return Err("the data directory is missing; it must be the last argument".to_owned());
         };
         let Some(flag) = word.strip_prefix('-') else {
             break word;
@@ -179,10 +181,11 @@ fn translated(words: &[String]) -> Result<Vec<String>, String> {
     };
     if let Some(more) = words.next() {
         return Err(format!(
-            "{more:?} stands behind the data directory {directory:?}, which is the last word"
+            "unexpected argument {more:?} after the data directory {directory:?}, which must be \
+             the last argument"
         ));
     }
-    // What is there already keeps its mode.
+    // An existing data directory keeps its mode. A new one defaults to page mode.
     let is_new = !sqlrep_server::is_initialized(Path::new(directory));
     let names_mode = flags.iter().any(|flag| flag.starts_with("--mode="));
     if is_new && !names_mode && std::env::var_os("SQLREP_MODE").is_none() {
@@ -196,12 +199,15 @@ fn meant(name: &str, meaning: Meaning, value: &str) -> Result<Option<String>, St
     let switch = || match value {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(format!("-{name} is {value:?}; write true or false")),
+        _ => Err(format!("invalid -{name} {value:?}: expected true or false")),
     };
-    let time =
-        || duration(value).ok_or_else(|| format!("-{name} is {value:?}; write for example 30s"));
+    let time = || {
+        duration(value).ok_or_else(|| {
+            format!("invalid -{name} {value:?}: expected a duration, for example 30s")
+        })
+    };
     Ok(match meaning {
-        // Go takes an empty text for one that isn't given.
+        // In rqlited, an empty string means that the flag is not set.
         As(_) if value.is_empty() => None,
         As(flag) => Some(format!("--{flag}={value}")),
         Switch(flag) => Some(format!("--{flag}={}", switch()?)),
@@ -215,7 +221,7 @@ fn meant(name: &str, meaning: Meaning, value: &str) -> Result<Option<String>, St
     })
 }
 
-/// As sqlrep's flags read it.
+/// Formats a duration for a flag of `sqlrep node`.
 fn plain(time: Duration) -> String {
     match time.subsec_micros() {
         0 => format!("{}s", time.as_secs()),
@@ -223,7 +229,7 @@ fn plain(time: Duration) -> String {
     }
 }
 
-/// rqlited's default is a second.
+/// Returns the profile that is closest to a Raft timeout. rqlited's default timeout is one second.
 fn nearest(time: Duration) -> &'static str {
     match time.as_millis() {
         0..500 => "fast",
@@ -244,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_of_rqlited_is_one_of_a_node() {
+    fn rqlited_arguments_are_translated_to_node_flags() {
         for (rqlited, node) in [
             ("/none/data", "--mode=page --data-dir=/none/data"),
             (
@@ -266,7 +272,7 @@ mod tests {
             ("-fk", "the data directory is missing"),
             ("-nodeid 1 d", "no flag -nodeid"),
             ("-node-id", "-node-id needs a value"),
-            ("d -fk", "behind the data directory"),
+            ("d -fk", "after the data directory"),
             ("-fk=maybe d", "true or false"),
             ("-raft-apply-timeout 10 d", "for example 30s"),
             (
@@ -280,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_directory_of_sqlrep_has_a_mode_of_its_own() {
+    fn page_mode_is_the_default_unless_the_directory_is_initialized() {
         let directory = tempfile::tempdir().unwrap();
         for (file, has_default) in [("raft.db", true), ("identity", false)] {
             std::fs::write(directory.path().join(file), "").unwrap();
@@ -290,15 +296,15 @@ mod tests {
     }
 
     #[test]
-    fn a_write_may_wait_for_minutes() {
+    fn the_apply_timeout_accepts_minutes() {
         let flag = meant("raft-apply-timeout", Time("write-timeout"), "2m").unwrap();
         let parsed = Program::try_parse_from(["sqlrep", "node", &flag.unwrap()]);
         assert!(parsed.is_ok());
     }
 
-    /// Whatever flag there is leads to one that a node has.
+    /// Every translated flag must be one that `sqlrep node` accepts.
     #[test]
-    fn every_flag_is_taken_or_refused_with_a_reason() {
+    fn every_flag_is_accepted_or_rejected_with_a_reason() {
         for (name, meaning) in FLAGS {
             let value = match meaning {
                 Switch(_) | Idle => "true",

@@ -24,20 +24,21 @@ pub(crate) fn redact(message: &str) -> String {
 /// Removes the secrets of `values` wherever `message` quotes one of these values.
 pub(crate) fn redact_values(message: &str, values: impl Iterator<Item = String>) -> String {
     let mut urls: Vec<String> = values.flat_map(|value| quoted_forms(&value)).collect();
-    // A part of a URL must not break up the whole URL before that is replaced.
+    // Replace the longest texts first. Otherwise a redacted part would keep the whole URL from
+    // matching.
     urls.sort_by_key(|url| Reverse(url.len()));
     urls.iter().fold(message.to_owned(), |message, url| {
         message.replace(url, &redact_url(url))
     })
 }
 
-/// Returns the texts under which a message may quote `value`, if the value looks like a URL.
+/// Returns the forms in which a message may quote `value`, if the value looks like a URL.
 fn quoted_forms(value: &str) -> Vec<String> {
     let value = match value.split_once('=') {
         Some((flag, value)) if flag.starts_with('-') => value,
         _ => value,
     };
-    // SQL has such characters too, but has a space before them.
+    // SQL can contain these characters too, but has no colon in its first word.
     let first_word = value.split_whitespace().next().unwrap_or_default();
     if !first_word.contains(':') || !value.contains(['@', '?', '/']) {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! `sqlrep settings`: what is equal on all nodes of a cluster, and its limits changed.
+//! `sqlrep settings`: shows the cluster settings, and changes those that are limits.
 
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 /// Flags of `sqlrep settings`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct SettingsArguments {
-    /// Limits to change, such as request_bytes_max=268435456. Default: none, they are only shown
+    /// Limits to change, such as request_bytes_max=256MiB. Default: only show the settings
     #[arg(value_name = "NAME=VALUE", value_parser = parse_setting)]
     pub(crate) values: Vec<(String, String)>,
 
@@ -19,7 +19,7 @@ pub(crate) struct SettingsArguments {
     pub(crate) node: NodeAddress,
 }
 
-/// Changes what is asked for, and prints all settings.
+/// Applies the changes, if any, and prints all settings.
 pub(crate) fn run(arguments: &SettingsArguments) -> Exit {
     let client = match arguments.node.client() {
         Ok(client) => client,
@@ -44,9 +44,9 @@ fn settings(client: &Client, values: &[(String, String)]) -> Result<String, Clie
     Ok(all.iter().map(line).collect())
 }
 
-/// `NAME=VALUE`, read.
+/// Parses `NAME=VALUE`.
 fn parse_setting(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("give NAME=VALUE")?;
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     let name = name.trim();
     Ok((name.to_owned(), normalize_setting(name, value.trim())))
 }

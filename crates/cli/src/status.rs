@@ -1,4 +1,4 @@
-//! `sqlrep status`: what `/status` and `/nodes` tell, in a few lines.
+//! `sqlrep status`: a summary of `/status` and `/nodes`.
 
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
@@ -12,11 +12,12 @@ use std::path::PathBuf;
 /// Flags of `sqlrep status`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct StatusArguments {
-    /// A database that is replicated. Default: a node is asked, or with --config all that the file names are shown
+    /// Show the backup status of this SQLite file instead of a node's status. With only --config,
+    /// all databases in that file are shown
     #[arg(value_name = "DB")]
     pub(crate) database: Option<PathBuf>,
 
-    /// Litestream's configuration file. Default: with DB /etc/litestream.yml
+    /// Litestream configuration file. Default: /etc/litestream.yml if DB is given
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
 
@@ -28,7 +29,7 @@ pub(crate) struct StatusArguments {
     pub(crate) json: bool,
 }
 
-/// Asks a node and prints.
+/// Prints the status of a node, or of the backups in a Litestream configuration.
 pub(crate) fn run(arguments: &StatusArguments) -> Exit {
     let (config, database) = (arguments.config.as_deref(), arguments.database.as_deref());
     if config.is_some() || database.is_some() {
@@ -46,13 +47,13 @@ pub(crate) fn run(arguments: &StatusArguments) -> Exit {
     terminal::told(text)
 }
 
-/// Status and members as one object.
+/// Formats the node's status and the member list as one JSON object.
 fn everything(client: &Client) -> Result<String, ClientError> {
     let both = json!({ "status": client.json("/status")?, "nodes": members(client)? });
     Ok(format!("{both:#}\n"))
 }
 
-/// How the node is, and the members as it sees them.
+/// Formats the node's status, followed by the members that the node knows of.
 pub(crate) fn summary(client: &Client) -> Result<String, ClientError> {
     let mut text = node_lines(&client.json("/status")?);
     text.push('\n');
@@ -60,7 +61,7 @@ pub(crate) fn summary(client: &Client) -> Result<String, ClientError> {
     Ok(text)
 }
 
-/// The members, a line each.
+/// Formats the member list, with one line for each member.
 pub(crate) fn nodes(client: &Client) -> Result<String, ClientError> {
     Ok(node_table(&members(client)?))
 }
@@ -69,7 +70,7 @@ fn members(client: &Client) -> Result<Value, ClientError> {
     client.json("/nodes?ver=2&nonvoters")
 }
 
-/// The text at a JSON pointer; `-` where there is none.
+/// Returns the value at a JSON pointer as text, or `-` if it is absent or empty.
 fn at(value: &Value, pointer: &str) -> String {
     match value.pointer(pointer) {
         None | Some(Value::Null) => "-".to_owned(),
@@ -114,7 +115,7 @@ fn node_lines(status: &Value) -> String {
         ("uptime", one("/node/uptime")),
     ];
     let troubles = [
-        ("serves nothing", "/sqlrep/out_of_service"),
+        ("out of service", "/sqlrep/out_of_service"),
         ("suspected", "/sqlrep/suspected"),
         ("disk full", "/sqlrep/disk_full"),
     ];
@@ -124,7 +125,7 @@ fn node_lines(status: &Value) -> String {
         .iter()
         .chain(troubles)
         .fold(String::new(), |mut text, (name, value)| {
-            writeln!(text, "{name:<10} {value}").expect("a String takes any text");
+            writeln!(text, "{name:<10} {value}").expect("writing to a String can't fail");
             text
         })
 }
@@ -165,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_status_is_summed_up() {
+    fn the_summary_shows_the_main_fields_and_any_problems() {
         let status = json!({
             "build": {"version": "v10.2.6"},
             "sqlrep": {"version": "0.1.0"},
@@ -185,11 +186,11 @@ mod tests {
         assert!(!text.contains("suspected"), "{text}");
         let sick = json!({"sqlrep": {"out_of_service": "page 7", "suspected": null}});
         let text = node_lines(&sick);
-        assert!(text.ends_with("serves nothing page 7\n"), "{text}");
+        assert!(text.ends_with("out of service page 7\n"), "{text}");
     }
 
     #[test]
-    fn members_stand_one_to_a_line() {
+    fn the_member_table_has_one_line_per_member() {
         let nodes = json!({"nodes": [
             {"id": "1", "api_addr": "http://a:1", "addr": "a:2", "voter": true, "reachable": true, "leader": true},
             {"id": "2", "addr": "b:2", "voter": false, "reachable": false, "leader": false, "error": "\u{1b}["},

@@ -1,6 +1,7 @@
-//! The one place that writes for people and pipes: results to standard output, messages to standard error.
+//! All terminal output: results go to standard output, and messages to standard error.
 //!
-//! A reader that went away (`sqlrep shell … | head`) is no failure: what it doesn't want is dropped.
+//! A closed pipe, as in `sqlrep shell … | head`, is not an error. The remaining output is
+//! discarded.
 
 use crate::exit::Exit;
 use crate::secrets;
@@ -10,7 +11,7 @@ pub(crate) fn out(text: &str) -> io::Result<()> {
     forgiving(write(&mut io::stdout().lock(), text))
 }
 
-/// Prints what a command gave, or why it gave nothing; how the process ends.
+/// Prints a command's output or its error, and returns the exit code.
 pub(crate) fn told<E: std::fmt::Display>(text: Result<String, E>) -> Exit {
     let failed = match text {
         Ok(text) => out(&text).err().map(|error| error.to_string()),
@@ -23,12 +24,12 @@ pub(crate) fn told<E: std::fmt::Display>(text: Result<String, E>) -> Exit {
     Exit::Failed
 }
 
-/// Tells something about the run. Where standard error is gone, nobody can be told.
+/// Writes a message to standard error. A failure is ignored, because there is nowhere to report it.
 pub(crate) fn note(text: &str) {
     write(&mut io::stderr().lock(), text).ok();
 }
 
-/// An error message in the form that clap's have, without the secrets of the command line.
+/// Prints an error in the same format as clap's, with the secrets of the command line redacted.
 pub(crate) fn error(text: impl std::fmt::Display) {
     note(&secrets::redact(&format!("error: {text}\n")));
 }
@@ -45,7 +46,7 @@ fn forgiving(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// Control characters made visible, so that data can't steer the terminal.
+/// Escapes control characters, so that data can't inject terminal escape sequences.
 pub(crate) fn harmless(text: &str) -> String {
     let shown = |c: char| match c {
         '\n' | '\t' => c.to_string(),
@@ -64,13 +65,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn escape_sequences_are_shown_not_sent() {
+    fn control_characters_are_escaped() {
         assert_eq!(harmless("a\u{1b}[2Jb\n"), "a\\u{1b}[2Jb\n");
         assert_eq!(harmless("grüße"), "grüße");
     }
 
     #[test]
-    fn a_reader_that_left_is_no_failure() {
+    fn a_broken_pipe_is_not_an_error() {
         assert!(forgiving(Err(ErrorKind::BrokenPipe.into())).is_ok());
         assert!(forgiving(Err(ErrorKind::StorageFull.into())).is_err());
     }

@@ -1,6 +1,7 @@
-//! Values that are text, the same in flags, variables and files.
+//! Support for values that have the same text form in flags, environment variables and files.
 
-/// Has serde read a value of a file as clap reads a flag's: by `FromStr`.
+/// Implements `TryFrom<String>` through `FromStr`, so that serde parses a value in the
+/// configuration file the same way as clap parses the flag.
 macro_rules! from_text {
     ($value:ty) => {
         impl TryFrom<String> for $value {

@@ -1,7 +1,11 @@
-//! A worker that owns a value and runs the closures sent to it, in order: the usual way to give state one owner.
+//! A worker that owns a value and runs the closures that are sent to it. This is the usual way to
+//! give state a single owner.
 //!
-//! The queue is bounded, a full one answers at once. Invariant 1: jobs run in the order of their `send`.
-//! Invariant 2: the state is dropped on the worker, after the last job, never on a caller's thread.
+//! The queue is bounded, and a send to a full queue fails immediately.
+//!
+//! Invariant 1: jobs run in the order in which they were sent.
+//!
+//! Invariant 2: the state is dropped on the worker after the last job, never on a caller's thread.
 
 use crate::{Executor, Turn, Wake, Worker};
 use std::collections::VecDeque;
@@ -9,16 +13,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 type Job<S> = Box<dyn FnOnce(&mut S) + Send>;
 
-/// The queue holds as many jobs as it may; nothing was queued.
+/// The error for a job that was not queued, because the queue is at its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueueFull;
 
-/// Called once the state is dropped.
+/// A callback that runs after an actor's state has been dropped.
 pub type Closed = Box<dyn FnOnce() + Send>;
 
 struct Queue<S> {
     jobs: VecDeque<Job<S>>,
-    /// Handles alive; at zero the worker stops.
+    /// Number of live handles. The worker stops when it reaches zero.
     handles: usize,
     closing: Option<Closed>,
 }
@@ -30,19 +34,20 @@ struct Shared<S> {
 
 impl<S> Shared<S> {
     fn queue(&self) -> MutexGuard<'_, Queue<S>> {
-        // A poisoned queue is still a whole queue: no code that can panic runs under this lock.
+        // Poisoning can be ignored, because no code that can panic runs under this lock.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A handle; clones share the worker, and dropping the last one stops it behind the jobs already queued.
+/// A handle to an actor. Clones share the worker. When the last handle is dropped, the worker runs
+/// the queued jobs and then stops.
 pub struct Actor<S> {
     shared: Arc<Shared<S>>,
     wake: Arc<dyn Wake>,
 }
 
 impl<S: Send + 'static> Actor<S> {
-    /// Gives `state` to a worker whose queue holds at most `jobs_max` jobs.
+    /// Starts a worker that owns `state` and whose queue holds at most `jobs_max` jobs.
     pub fn start(executor: &dyn Executor, name: &'static str, jobs_max: usize, state: S) -> Self {
         let queue = Queue {
             jobs: VecDeque::new(),
@@ -67,7 +72,8 @@ impl<S> Actor<S> {
     ///
     /// # Errors
     ///
-    /// [`QueueFull`], at once, if the queue is at its limit; the job is dropped unrun.
+    /// Returns [`QueueFull`] immediately if the queue is at its limit. The job is then dropped
+    /// without running.
     pub fn send(&self, job: impl FnOnce(&mut S) + Send + 'static) -> Result<(), QueueFull> {
         {
             let mut queue = self.shared.queue();
@@ -80,14 +86,14 @@ impl<S> Actor<S> {
         Ok(())
     }
 
-    /// Jobs waiting, a figure for operators.
+    /// Returns the number of queued jobs, for monitoring.
     #[must_use]
     pub fn queued(&self) -> usize {
         self.shared.queue().jobs.len()
     }
 
-    /// Stops the worker behind the jobs already queued and calls `closed` once its state is dropped.
-    /// Jobs that other handles send later are dropped unrun.
+    /// Stops the worker after the jobs that are already queued, and calls `closed` once the state
+    /// has been dropped. Jobs that other handles send later are dropped without running.
     pub fn close(self, closed: impl FnOnce() + Send + 'static) {
         self.shared.queue().closing = Some(Box::new(closed));
         self.wake.wake();
@@ -118,7 +124,7 @@ impl<S> Drop for Actor<S> {
 }
 
 struct Owner<S> {
-    /// None once the worker has stopped.
+    /// `None` once the worker has stopped.
     state: Option<S>,
     shared: Arc<Shared<S>>,
 }
@@ -179,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_answers_at_once() {
+    fn a_full_queue_rejects_jobs_immediately() {
         let actor = Actor::start(&Asleep, "test", 2, ());
         assert_eq!(actor.send(|()| ()), Ok(()));
         assert_eq!(actor.send(|()| ()), Ok(()));

@@ -1,17 +1,18 @@
-//! Workers without threads: a turn runs inside the wake, on the waker's thread.
+//! An executor without threads: a worker's turn runs inside `wake`, on the caller's thread.
 //!
-//! For workers whose turns are too short to be worth two switches of threads, and for tests of one part. Turns of one worker never
-//! run beside each other; a wake that comes meanwhile is seen to by the one whose turn runs.
+//! It is meant for unit tests, and for workers whose turns are too short to justify two context
+//! switches. Turns of one worker never overlap. If a wake arrives during a turn, the thread that is
+//! running that turn runs another one.
 
 use crate::{Executor, Turn, Wake, Worker};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// Runs a worker's turn inside the wake. `Turn::After` waits for the next wake: nothing here measures time.
+/// Runs a worker's turn inside `wake`. It has no timers, so `Turn::After` waits for the next wake.
 pub struct InlineExecutor;
 
 struct Inline {
-    /// None once the worker stopped.
+    /// `None` once the worker has stopped.
     worker: Mutex<Option<Box<dyn Worker>>>,
     asked: AtomicBool,
 }
@@ -29,7 +30,7 @@ impl Wake for Inline {
     fn wake(&self) {
         self.asked.store(true, Ordering::Release);
         while self.asked.load(Ordering::Acquire) {
-            // A wake from inside the turn finds the lock taken; the loop around that turn sees `asked`.
+            // The lock is held if a turn is running. The loop around that turn will see `pending`.
             let Ok(mut worker) = self.worker.try_lock() else {
                 return;
             };
@@ -46,7 +47,7 @@ impl Wake for Inline {
     }
 }
 
-/// Never runs its worker, so that its queue fills.
+/// An executor that never runs its worker, so that the worker's queue fills up.
 #[cfg(test)]
 pub(crate) struct Asleep;
 

@@ -1,38 +1,40 @@
-//! How long something takes, counted without a lock: what a histogram of a node's metrics is read from.
+//! A lock-free latency histogram for a node's metrics.
 //!
-//! It doesn't do: names, text, quantiles. Whoever measures owns the value; `sqlrep-node` collects them.
+//! Metric names, formatting and quantiles are left to the caller. The component that is measured
+//! owns the histogram, and `sqlrep-node` collects all of them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Upper bounds in microseconds: from a read in memory or a fast disk's sync to a write through an election or a
-/// large checkpoint.
+/// The upper bounds of the buckets in microseconds. They range from an in-memory read or a fast
+/// fsync to a write during an election or a large checkpoint.
 const BOUNDS_US: [u64; 13] = [
     100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 500_000, 2_500_000,
     10_000_000,
 ];
 
-/// Durations of one kind of work. Its counts may be a moment apart.
+/// A histogram of the durations of one kind of operation. Its counters are not read atomically, so
+/// they can be slightly inconsistent with each other.
 #[derive(Debug, Default)]
 pub struct Latency {
-    /// Observations between the bounds; the last is above all of them.
+    /// Number of observations in each bucket. The last bucket is for values above all bounds.
     counts: [AtomicU64; BOUNDS_US.len() + 1],
     sum_us: AtomicU64,
 }
 
-/// What a [`Latency`] has counted.
+/// A snapshot of a [`Latency`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LatencyCounts {
-    /// Upper bounds, ascending.
+    /// The upper bounds of the buckets, in ascending order.
     pub bounds: Vec<Duration>,
-    /// Observations at or below each bound; one more: all of them.
+    /// Cumulative number of observations at or below each bound, followed by the total number.
     pub counts: Vec<u64>,
-    /// All observations together.
+    /// The sum of all observed durations.
     pub sum: Duration,
 }
 
 impl Latency {
-    /// Counts one.
+    /// Records one duration.
     pub fn observe(&self, took: Duration) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let place = BOUNDS_US.partition_point(|bound| *bound < us);
@@ -40,7 +42,7 @@ impl Latency {
         self.sum_us.fetch_add(us, Ordering::Relaxed);
     }
 
-    /// What it has counted so far.
+    /// Returns a snapshot of the counts.
     #[must_use]
     pub fn read(&self) -> LatencyCounts {
         let mut all = 0;
@@ -61,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_observation_counts_at_its_bound_and_above() {
+    fn bucket_counts_are_cumulative() {
         let latency = Latency::default();
         for us in [100, 101, 30_000_000] {
             latency.observe(Duration::from_micros(us));

@@ -1,28 +1,30 @@
-//! What a node takes from its machine besides files and sockets: time, randomness, threads.
+//! Abstractions for time, randomness and threads, with real and simulated implementations.
 //!
-//! Storage, SQLite's VFS, the log and Raft share this lowest level, so it is plain synchronous code that
-//! doesn't know tokio. Disk and network have seams of their own (`sqlrep-disk`, `sqlrep_core::Transport`).
+//! Storage, SQLite's VFS, the log and Raft all build on this crate, so it is synchronous and
+//! doesn't depend on tokio. Files and sockets have their own abstractions, `sqlrep-disk` and
+//! `sqlrep_core::Transport`. The crate also has a few utilities that many crates share:
+//! [`MemoryBudget`], [`Latency`], [`Retry`], and parsers for durations and sizes.
 //!
-//! # What a turn is
+//! # Workers and turns
 //!
-//! Blocking work has one owner, a [`Worker`]. Others queue something for it and [`Wake`] it; the
-//! [`Executor`] then calls [`Worker::turn`], which does what is queued and returns. A turn never waits for
-//! a queue or for another worker, so a turn can be a thread's loop body in production and one event of
-//! simulated time in a test: the same code, no threads.
+//! All blocking work is owned by a [`Worker`]. Other code queues work for the worker and calls
+//! [`Wake::wake`]. The [`Executor`] then calls [`Worker::turn`], which processes the queued work
+//! and returns. One such call is a *turn*. A turn never waits for a queue or for another worker, so
+//! the same code can be the body of a thread's loop in production and a single event in a
+//! simulation.
 //!
 //! ```text
-//!   caller ── Actor::send(job) ──► bounded queue ──► turn() on the worker's thread ──► callback hands the result over
-//!              └─ Wake::wake ──────────────────────────▲
+//!   Actor::send(job) ──► bounded queue ──► turn() on the worker ──► callback with the result
+//!      └─ Wake::wake ───────────────────────▲
 //! ```
 //!
-//! # How simulated time moves
+//! # Simulated time
 //!
-//! [`SimulatedExecutor`] runs all workers on the thread that drives the simulation. A wake schedules a turn
-//! after the time that the turn's I/O would cost, so that requests gather behind a slow sync exactly as in
-//! production. Time is that of a [`Timer`] which the simulation supplies (a paused tokio clock, or the
-//! simulator's own), and each [`Clock::now`] moves it on by at least a microsecond.
-//!
-//! It doesn't do: asynchronous waiting (that is tokio's), files, sockets.
+//! [`SimulatedExecutor`] runs all workers on the thread that drives the simulation. A wake
+//! schedules a turn after the time that the turn's I/O would take, so requests accumulate during a
+//! slow sync just as they do in production. Time comes from a [`Timer`] that the simulation
+//! supplies, such as a paused tokio clock. Each call of [`Clock::now`] advances it by at least a
+//! microsecond.
 #![forbid(unsafe_code)]
 
 mod actor;
@@ -58,36 +60,39 @@ use std::time::Duration;
 pub struct Moment(pub Duration);
 
 impl Moment {
-    /// Time from `earlier` to this moment; zero if `earlier` is later.
+    /// Returns the time from `earlier` to this moment, or zero if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// The moment `by` later.
+    /// Returns this moment plus `by`.
     #[must_use]
     pub fn after(self, by: Duration) -> Self {
         Self(self.0.saturating_add(by))
     }
 }
 
-/// Wall-clock time in milliseconds since the Unix epoch. It may jump either way.
+/// Wall-clock time in milliseconds since the Unix epoch. It can jump forward or backward.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UnixMillis(pub u64);
 
-/// Readings of time. Async code waits on tokio's timers, or for its chores on an [`Alarm`]; workers return [`Turn::After`].
+/// A source of time. The clock itself never blocks: asynchronous code waits with tokio's timers or
+/// an [`Alarm`], and workers return [`Turn::After`].
 ///
-/// Duties of an implementation:
-/// 1. `now` never goes back and agrees with tokio's timers of the same runtime, paused ones too.
-/// 2. `wall` may jump either way; nothing about safety depends on it.
-/// 3. In a simulation every `now` moves time on by at least 1 us, or a deadline that is checked from
-///    inside one long SQLite call would never pass.
+/// Requirements for an implementation:
+/// 1. `now` never decreases, and agrees with the tokio timers of the same runtime, even if they are
+///    paused.
+/// 2. `wall` may jump in either direction. No safety property depends on it.
+/// 3. In a simulation, every call of `now` advances time by at least 1 us. Otherwise a deadline
+///    that is checked inside one long SQLite call would never expire.
 pub trait Clock: Send + Sync {
-    /// Monotonic reading.
+    /// Returns the monotonic time.
     fn now(&self) -> Moment;
-    /// Wall-clock reading.
+    /// Returns the wall-clock time.
     fn wall(&self) -> UnixMillis;
-    /// A wait of so long, if this clock has one that costs an idle thread less than a timer of tokio's.
+    /// Returns a future that completes after the given time, if this clock has a timer that costs
+    /// an idle thread less than tokio's. It is meant for periodic background work.
     fn alarm(&self, _after: Duration) -> Option<Alarm> {
         None
     }
@@ -99,14 +104,16 @@ impl fmt::Debug for dyn Clock {
     }
 }
 
-/// Ends when its time has come, and never before.
+/// A future that completes at its deadline, and never earlier.
 pub type Alarm = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Random bits.
+/// A source of random bits.
 ///
-/// Duties: 1. In a simulation one seed gives one sequence. 2. In production the bits are fit for session tokens.
+/// Requirements for an implementation:
+/// 1. In a simulation, the same seed produces the same sequence.
+/// 2. In production, the bits are secure enough for session tokens.
 pub trait Entropy: Send + Sync {
-    /// The next 64 bits.
+    /// Returns the next 64 random bits.
     fn next(&self) -> u64;
 
     /// Fills `bytes` with random bits. Override it if one large request is cheaper than many small ones.
@@ -117,64 +124,67 @@ pub trait Entropy: Send + Sync {
     }
 }
 
-/// What a worker wants after a turn.
+/// The result of a worker's turn, which tells the executor when to run the worker again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Turn {
-    /// Nothing queued: sleep until woken.
+    /// There is no queued work. Run the worker again when it is woken.
     Idle,
-    /// More to do: call again, others first.
+    /// There is more work. Run the worker again after yielding to other workers.
     Again,
-    /// Call again after this long, or when woken.
+    /// Run the worker again after this time, or earlier if it is woken.
     After(Duration),
-    /// Finished; drop the worker.
+    /// The worker has finished and should be dropped.
     Stop,
 }
 
-/// Blocking work with an owner: log writer, apply, page-mode writer, checkpoint, one per reader connection.
+/// The owner of some blocking work, such as the log writer, the applier, the page-mode writer, the
+/// checkpointer or a reader connection.
 ///
-/// Duties:
-/// 1. A turn does what is queued and returns; it never waits for a queue, a lock that is held across a
-///    turn, or another worker.
-/// 2. Results leave through callbacks, which only hand a value over.
+/// Requirements for an implementation:
+/// 1. A turn processes the queued work and returns. It never waits for a queue, for a lock that is
+///    held across a turn, or for another worker.
+/// 2. Results are delivered through callbacks, which do nothing but pass on a value.
 /// 3. Dropping the worker releases its files and connections.
 pub trait Worker: Send {
-    /// One round of work.
+    /// Processes the queued work.
     fn turn(&mut self) -> Turn;
 }
 
-/// Wakes its worker. Cheap, callable from anywhere, also from inside the worker's own turn; wakes before
-/// a turn coalesce.
+/// A handle that wakes a worker. A wake is cheap and can be called from anywhere, including the
+/// worker's own turn. Several wakes before a turn are coalesced.
 pub trait Wake: Send + Sync {
-    /// Asks for a turn.
+    /// Schedules a turn.
     fn wake(&self);
 }
 
-/// Runs workers: a thread each in production; in a simulation on the one thread, as events of simulated time.
+/// Runs workers. In production, each worker has its own thread. In a simulation, all turns are
+/// events on a single thread.
 ///
-/// Duties:
+/// Requirements for an implementation:
 /// 1. Turns of one worker never overlap.
-/// 2. A wake is never lost: a turn begins after it.
-/// 3. A simulated executor lets the time that the turn's I/O costs pass *before* the turn, so that
-///    requests gather behind a slow sync as they do in production.
-/// 4. A panic in a turn ends the process: a worker's state is unknown from there on.
+/// 2. A wake is never lost: some turn begins after it.
+/// 3. A simulated executor lets the time for a turn's I/O pass *before* the turn, so that requests
+///    accumulate during a slow sync as they do in production.
+/// 4. A panic in a turn aborts the process, because the worker's state is then unknown.
 pub trait Executor: Send + Sync {
-    /// Starts `worker`. `name` is what an operator sees in a list of threads.
+    /// Starts `worker`. `name` becomes the name of its thread.
     fn start(&self, name: &'static str, worker: Box<dyn Worker>) -> Arc<dyn Wake>;
 }
 
-/// The three traits a node is given, in one value.
+/// The clock, entropy source and executor of a node.
 #[derive(Clone)]
 pub struct Env {
-    /// Time.
+    /// The source of time.
     pub clock: Arc<dyn Clock>,
-    /// Randomness.
+    /// The source of randomness.
     pub entropy: Arc<dyn Entropy>,
-    /// Threads.
+    /// The executor for blocking work.
     pub executor: Arc<dyn Executor>,
 }
 
 impl Env {
-    /// This machine: its clocks, its randomness, a thread per worker.
+    /// Returns the production environment: the system's clocks and randomness, and one thread per
+    /// worker.
     #[must_use]
     pub fn real() -> Self {
         Self {
@@ -184,7 +194,8 @@ impl Env {
         }
     }
 
-    /// A counting clock, a counting entropy and turns inside `wake`: enough for tests on one thread.
+    /// Returns an environment for single-threaded tests. Its clock advances only when it is read,
+    /// its entropy is seeded, and turns run inside `wake`.
     #[must_use]
     pub fn inline(seed: u64) -> Self {
         Self {
@@ -194,7 +205,8 @@ impl Env {
         }
     }
 
-    /// Everything from one seed on the time of `timer`; `cost` tells how long a turn of the named worker takes.
+    /// Returns a deterministic environment that runs on `timer`. `cost` returns the duration of one
+    /// turn of the named worker.
     #[must_use]
     pub fn simulated(
         seed: u64,

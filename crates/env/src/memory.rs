@@ -1,6 +1,7 @@
-//! Memory of processes, as the machine accounts for it.
+//! The memory use of processes, as the operating system reports it.
 
-/// Bytes of memory that a process has now (its resident set); none where the machine doesn't tell or the process is gone.
+/// Returns the resident set size of a process in bytes, or `None` if it is unavailable, for example
+/// because the process has exited.
 #[must_use]
 #[cfg(target_os = "linux")]
 pub fn resident_of(process: u32) -> Option<u64> {
@@ -10,14 +11,14 @@ pub fn resident_of(process: u32) -> Option<u64> {
     )
 }
 
-/// None: this machine isn't asked.
+/// Returns `None`, because this is only implemented on Linux.
 #[must_use]
 #[cfg(not(target_os = "linux"))]
 pub fn resident_of(_process: u32) -> Option<u64> {
     None
 }
 
-/// The most that it ever had.
+/// Returns the peak resident set size of a process in bytes, or `None` if it is unavailable.
 #[must_use]
 #[cfg(target_os = "linux")]
 pub fn most_resident_of(process: u32) -> Option<u64> {
@@ -27,14 +28,14 @@ pub fn most_resident_of(process: u32) -> Option<u64> {
     )
 }
 
-/// None: this machine isn't asked.
+/// Returns `None`, because this is only implemented on Linux.
 #[must_use]
 #[cfg(not(target_os = "linux"))]
 pub fn most_resident_of(_process: u32) -> Option<u64> {
     None
 }
 
-/// A line such as `VmRSS:  1234 kB`.
+/// Parses a line such as `VmRSS:  1234 kB` into bytes.
 #[cfg(target_os = "linux")]
 fn line(status: &str, name: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix(name))?;
@@ -47,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_that_is_touched_is_seen() {
+    fn touched_memory_counts_as_resident() {
         let own = std::process::id();
         let before = resident_of(own).unwrap();
         let touched = vec![7_u8; 64 << 20];

@@ -1,9 +1,12 @@
-//! A few workers that share one queue of closures: for blocking work whose state comes along with it.
+//! A fixed number of workers that share one queue of closures, for blocking jobs that carry their
+//! own state.
 //!
-//! Whoever is idle takes the next job, so that a long one holds up one worker and no others. The queue is bounded, a full one
-//! answers at once.
+//! Any idle worker takes the next job, so a long job blocks only one worker. The queue is bounded,
+//! and a send to a full queue fails immediately.
 //!
-//! Invariant 1: while a job waits, no worker is idle, or one is on its way. Invariant 2: jobs begin in the order of their `send`.
+//! Invariant 1: while a job is queued, either no worker is idle or a worker has already been woken.
+//!
+//! Invariant 2: jobs start in the order in which they were sent.
 
 use crate::{Actor, Executor, QueueFull};
 use std::collections::VecDeque;
@@ -13,7 +16,7 @@ type Job = Box<dyn FnOnce() + Send>;
 
 struct State {
     jobs: VecDeque<Job>,
-    /// Workers that have found the queue empty, and weren't woken since.
+    /// The workers that found the queue empty and have not been woken since.
     idle: Vec<usize>,
 }
 
@@ -24,7 +27,7 @@ struct Queue {
 
 impl Queue {
     fn state(&self) -> MutexGuard<'_, State> {
-        // No job runs under this lock.
+        // Poisoning can be ignored, because no job runs under this lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -38,17 +41,18 @@ impl Queue {
     }
 }
 
-/// The workers. Dropping it stops them behind the jobs already queued.
+/// A pool of workers. When it is dropped, the workers run the queued jobs and then stop.
 pub struct Pool {
     queue: Arc<Queue>,
     workers: Vec<Actor<()>>,
 }
 
-/// A worker looks into the queue, and once more if it was woken while it found it empty.
+/// The queue size of each worker's actor: one job that drains the shared queue, and another if the
+/// worker is woken just as it finds that queue empty.
 const LOOKS_MAX: usize = 2;
 
 impl Pool {
-    /// Starts `workers` of them; `jobs_max` jobs wait at most.
+    /// Starts `workers` workers, with a queue for at most `jobs_max` jobs.
     pub fn start(
         executor: &dyn Executor,
         name: &'static str,
@@ -74,7 +78,8 @@ impl Pool {
     ///
     /// # Errors
     ///
-    /// [`QueueFull`], at once, if as many jobs wait as may; the job is dropped unrun.
+    /// Returns [`QueueFull`] immediately if the queue is at its limit. The job is then dropped
+    /// without running.
     pub fn send(&self, job: impl FnOnce() + Send + 'static) -> Result<(), QueueFull> {
         let woken = {
             let mut state = self.queue.state();
@@ -97,10 +102,10 @@ impl Pool {
                 job();
             }
         });
-        assert_eq!(sent, Ok(()), "an idle worker has at most this look to take");
+        assert_eq!(sent, Ok(()), "an idle worker has space for one more wakeup");
     }
 
-    /// Jobs waiting, a figure for operators.
+    /// Returns the number of queued jobs, for monitoring.
     #[must_use]
     pub fn queued(&self) -> usize {
         self.queue.state().jobs.len()
@@ -116,11 +121,11 @@ mod tests {
     use std::sync::mpsc;
 
     #[test]
-    fn jobs_run_beside_each_other_and_each_once() {
+    fn jobs_run_concurrently_and_exactly_once() {
         let env = Env::real();
         let pool = Pool::start(&*env.executor, "test", 3, 1_000);
         let (sender, receiver) = mpsc::channel();
-        // Two that wait for each other need two workers.
+        // Two jobs that wait for each other can only finish on two workers.
         let (left, right) = (mpsc::channel(), mpsc::channel());
         let done = sender.clone();
         pool.send(move || {
@@ -147,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_may_queue_another_one() {
+    fn a_job_can_queue_another_job() {
         let env = Env::inline(1);
         let pool = Arc::new(Pool::start(&*env.executor, "test", 1, 8));
         let count = Arc::new(AtomicUsize::new(0));
@@ -165,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_answers_at_once() {
+    fn a_full_queue_rejects_jobs_immediately() {
         let pool = Pool::start(&Asleep, "test", 1, 2);
         assert_eq!((pool.send(|| ()), pool.send(|| ())), (Ok(()), Ok(())));
         assert_eq!((pool.send(|| ()), pool.queued()), (Err(QueueFull), 2));

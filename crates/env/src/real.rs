@@ -1,21 +1,22 @@
-//! This machine's clocks, randomness and threads. Nothing else in the workspace may ask for them.
+//! The operating system's clocks, randomness and threads. No other code in the workspace may use
+//! them directly.
 #![allow(
     clippy::disallowed_methods,
-    reason = "this module is the one place that asks the machine"
+    reason = "this module wraps these calls for the whole workspace"
 )]
 
 use crate::{Clock, Entropy, Executor, Moment, Turn, UnixMillis, Wake, Worker};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// The machine's clocks; monotonic time counts from [`start`](Self::start).
+/// The system's clocks. Monotonic time is measured from [`start`](Self::start).
 #[derive(Debug)]
 pub struct SystemClock {
     started: Instant,
 }
 
 impl SystemClock {
-    /// Begins to count.
+    /// Returns a clock whose monotonic time starts at zero now.
     #[must_use]
     pub fn start() -> Self {
         Self {
@@ -30,7 +31,7 @@ impl Clock for SystemClock {
     }
 
     fn wall(&self) -> UnixMillis {
-        // A clock set before 1970 reads as 1970; nothing about safety depends on it.
+        // A clock that is set before 1970 reads as 1970. No safety property depends on it.
         let since = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or(Duration::ZERO);
@@ -38,26 +39,28 @@ impl Clock for SystemClock {
     }
 }
 
-/// The operating system's random bits.
+/// The operating system's random number generator.
 #[derive(Debug)]
 pub struct OsEntropy;
 
 impl Entropy for OsEntropy {
     fn next(&self) -> u64 {
-        getrandom::u64().expect("the operating system has randomness once it is up")
+        getrandom::u64().expect("the operating system provides randomness after boot")
     }
 
     fn fill(&self, bytes: &mut [u8]) {
-        getrandom::fill(bytes).expect("the operating system has randomness once it is up");
+        getrandom::fill(bytes).expect("the operating system provides randomness after boot");
     }
 }
 
-/// A thread per worker.
+/// An executor that runs each worker on its own thread.
 #[derive(Debug)]
 pub struct ThreadExecutor;
 
-/// What a sleeping worker's thread waits on. Invariant: `asked` is set by a wake and cleared only by the
-/// thread, before the turn that serves it.
+/// The signal that an idle worker's thread waits for.
+///
+/// Invariant: a wake sets `pending`, and only the worker's thread clears it, before the turn that
+/// handles the wake.
 #[derive(Default)]
 struct Bell {
     asked: Mutex<bool>,
@@ -72,7 +75,7 @@ impl Wake for Bell {
 }
 
 impl Bell {
-    /// Returns when woken, or after `limit`.
+    /// Waits for a wake, or until `limit` has elapsed.
     fn wait(&self, limit: Option<Duration>) {
         let asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
         let mut asked = match limit {
@@ -91,8 +94,8 @@ impl Bell {
     }
 }
 
-/// Ends the process if a turn panics (duty 4 of [`Executor`]): a worker's state is unknown from there on,
-/// and a node that goes on without its log writer would look alive.
+/// Aborts the process if a turn panics (requirement 4 of [`Executor`]). The worker's state is
+/// unknown after a panic, and a node that kept running without its log writer would appear healthy.
 struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {
@@ -121,7 +124,7 @@ impl Executor for ThreadExecutor {
         std::thread::Builder::new()
             .name(name.to_owned())
             .spawn(run)
-            .expect("a node starts a few dozen threads; without them it can't run");
+            .expect("failed to start a worker thread, without which the node can't run");
         bell
     }
 }
@@ -148,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn monotonic_time_moves_and_wall_time_is_this_century() {
+    fn monotonic_time_advances_and_wall_time_is_plausible() {
         let clock = SystemClock::start();
         let before = clock.now();
         while clock.now() == before {}

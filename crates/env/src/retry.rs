@@ -1,12 +1,14 @@
-//! The one question every error of this workspace answers: may the caller send the same again?
+//! The classification that every error type of the workspace provides: whether the caller may
+//! retry.
 
-/// Whether doing the same again is right.
+/// Whether a failed operation can be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
-    /// It certainly didn't happen and never will; doing it again may work.
+    /// The operation did not take effect and never will. A retry may succeed.
     Safe,
-    /// It may have happened, or may still: only a caller that can tell the two apart may repeat it.
+    /// The operation may have taken effect, or may still do so. Retry only if a duplicate can be
+    /// detected.
     Ambiguous,
-    /// It would fail again.
+    /// A retry would fail in the same way.
     Useless,
 }

@@ -1,31 +1,35 @@
-//! Bytes that many together may hold: requests on their way in, answers on their way out, rows that reads gather.
+//! Memory budgets that concurrent operations share, such as request bodies, responses and query
+//! results.
 //!
-//! Each of them has a limit of its own, but thousands at theirs would fill any memory.
-//! Invariant: shares never add up to more than the room has; what doesn't fit is told at once, and waits nowhere.
+//! Each operation has its own size limit, but thousands of operations at their limits would exhaust
+//! any memory.
+//!
+//! Invariant: the reservations of a budget never exceed its size. A reservation that doesn't fit
+//! fails immediately, and never waits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// What all may hold.
+/// A limit on the total number of bytes that its [`Reservation`]s may hold.
 #[derive(Debug)]
 pub struct Room {
     held: AtomicUsize,
     bytes_max: usize,
-    /// Where the same bytes count too.
+    /// The parent budget, against which the same bytes are also counted.
     outer: Option<Arc<Self>>,
 }
 
-/// What one holds, until it is dropped.
+/// A number of bytes that are reserved in a [`MemoryBudget`]. They are released on drop.
 #[derive(Debug)]
 pub struct Share {
     room: Arc<Room>,
     bytes: usize,
-    /// Of another room, which counts the same bytes.
+    /// A reservation of the same bytes in another budget.
     within: Option<Box<Self>>,
 }
 
 impl Room {
-    /// Room for so many bytes.
+    /// Creates a budget of `bytes_max` bytes.
     #[must_use]
     pub fn new(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
@@ -35,7 +39,7 @@ impl Room {
         })
     }
 
-    /// A part of a larger room: what is held here is held there.
+    /// Creates a budget inside `outer`. Its reservations also count against `outer`.
     #[must_use]
     pub fn inside(outer: &Arc<Self>, bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
@@ -45,7 +49,7 @@ impl Room {
         })
     }
 
-    /// A share of nothing yet.
+    /// Returns an empty reservation.
     #[must_use]
     pub fn share(self: &Arc<Self>) -> Share {
         Share {
@@ -55,7 +59,7 @@ impl Room {
         }
     }
 
-    /// A share that counts in `other` too.
+    /// Returns an empty reservation that counts against both this budget and `other`.
     #[must_use]
     pub fn share_within(self: &Arc<Self>, other: &Arc<Self>) -> Share {
         let (mut share, mut own) = (self.share(), other.share());
@@ -66,7 +70,8 @@ impl Room {
 }
 
 impl Share {
-    /// Takes more. False, and nothing is taken, if there is no room.
+    /// Reserves `bytes` more. Returns false, and reserves nothing, if any of the budgets would be
+    /// exceeded.
     pub fn grow(&mut self, bytes: usize) -> bool {
         if let Some(within) = &mut self.within
             && !within.grow(bytes)
@@ -101,7 +106,7 @@ impl Share {
         grown.is_ok()
     }
 
-    /// Holds nothing any more.
+    /// Releases all reserved bytes.
     pub fn give_back(&mut self) {
         if let Some(within) = &mut self.within {
             within.give_back();
@@ -122,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_add_up_to_no_more_than_the_room() {
+    fn reservations_never_exceed_the_budget() {
         let room = Room::new(100);
         let (mut one, mut other) = (room.share(), room.share());
         assert!(one.grow(60) && other.grow(40));
@@ -130,13 +135,13 @@ mod tests {
         drop(one);
         assert!(other.grow(60));
         other.give_back();
-        assert!(room.share().grow(100), "it is given back once");
+        assert!(room.share().grow(100), "the bytes were released");
         drop(other);
         assert_eq!(room.held.load(Ordering::Acquire), 0);
     }
 
     #[test]
-    fn what_is_within_another_room_counts_in_both() {
+    fn a_reservation_within_another_budget_counts_in_both() {
         let (all, one) = (Room::new(100), Room::new(60));
         let (mut first, mut second) = (all.share_within(&one), all.share_within(&one));
         assert!(first.grow(50) && !second.grow(20) && second.grow(10));
@@ -145,11 +150,11 @@ mod tests {
         drop((first, second));
         assert!(other.grow(60) && !all.share_within(&one).grow(1));
         drop(other);
-        assert!(all.share_within(&one).grow(60), "nothing is left behind");
+        assert!(all.share_within(&one).grow(60), "no bytes are leaked");
     }
 
     #[test]
-    fn parts_of_a_room_share_it() {
+    fn nested_budgets_share_their_parent() {
         let all = Room::new(100);
         let (bodies, answers, one) = (
             Room::inside(&all, 80),
@@ -163,6 +168,6 @@ mod tests {
         assert!(!answers.share().grow(81) && answers.share().grow(50));
         drop(body);
         let held = [&all, &bodies, &answers, &one].map(|room| room.held.load(Ordering::Acquire));
-        assert_eq!(held, [0; 4], "nothing is left behind");
+        assert_eq!(held, [0; 4], "no bytes are leaked");
     }
 }

@@ -1,24 +1,30 @@
-//! Time, randomness and workers without a machine: one seed, one thread, one order of events.
+//! Deterministic time, randomness and workers. A seed fixes the order of all events, which run on
+//! one thread.
 //!
-//! [`SimulatedExecutor`] makes each turn an event of simulated time, which is what a cluster in one process needs.
+//! [`SimulatedExecutor`] runs each turn as an event in simulated time, so that a whole cluster can
+//! run in one process.
 
 use crate::{Clock, Entropy, Executor, Moment, Turn, UnixMillis, Wake, Worker};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// The time of a simulation, supplied by whoever drives it: a paused tokio runtime, or the simulator's own.
+/// The time source of a simulation, such as a paused tokio runtime or the simulator's event queue.
 ///
-/// Duties: 1. `now` never goes back. 2. `after` calls `event` once, no earlier than `delay` from now, on the
-/// simulation's one thread, never inside the call of `after`. 3. Events due at one instant run in the order of their `after`.
+/// Requirements for an implementation:
+/// 1. `now` never decreases.
+/// 2. `after` calls `event` exactly once, no earlier than `delay` from now, on the simulation's
+///    thread, and never from within `after` itself.
+/// 3. Events that are due at the same instant run in the order in which they were scheduled.
 pub trait Timer: Send + Sync {
-    /// Simulated time since the simulation began.
+    /// Returns the simulated time since the start of the simulation.
     fn now(&self) -> Duration;
-    /// Has `event` called later.
+    /// Schedules `event` to be called after `delay`.
     fn after(&self, delay: Duration, event: Box<dyn FnOnce() + Send>);
 }
 
-/// A clock that a simulation moves. Each reading adds a microsecond (duty 3 of [`Clock`]).
+/// A clock that a simulation controls. Each reading adds a microsecond (requirement 3 of
+/// [`Clock`]).
 pub struct SimulatedClock {
     timer: Option<Arc<dyn Timer>>,
     readings: AtomicU64,
@@ -26,11 +32,11 @@ pub struct SimulatedClock {
     wall_offset_ms: AtomicU64,
 }
 
-/// Where the simulated wall clock begins: 2026-01-01T00:00:00Z.
+/// The initial time of the simulated wall clock: 2026-01-01T00:00:00Z.
 const WALL_START_MS: u64 = 1_767_225_600_000;
 
 impl SimulatedClock {
-    /// Time passes only by being read.
+    /// Returns a clock that advances only when it is read.
     #[must_use]
     pub fn counting() -> Self {
         Self {
@@ -40,7 +46,7 @@ impl SimulatedClock {
         }
     }
 
-    /// Time is that of `timer`, plus a microsecond per reading.
+    /// Returns a clock that follows `timer`, plus one microsecond for each reading.
     #[must_use]
     pub fn on(timer: Arc<dyn Timer>) -> Self {
         Self {
@@ -49,9 +55,10 @@ impl SimulatedClock {
         }
     }
 
-    /// Moves the wall clock on by `by`, as an operator or NTP would.
+    /// Moves the wall clock forward by `by`, as an operator or NTP might.
     pub fn jump(&self, by: Duration) {
-        let by_ms = u64::try_from(by.as_millis()).expect("a jump of less than 500 million years");
+        let by_ms =
+            u64::try_from(by.as_millis()).expect("a jump is shorter than 500 million years");
         self.wall_offset_ms.fetch_add(by_ms, Ordering::Relaxed);
     }
 }
@@ -67,16 +74,18 @@ impl Clock for SimulatedClock {
     }
 
     fn wall(&self) -> UnixMillis {
-        let passed = u64::try_from(self.now().0.as_millis()).expect("a simulation ends in time");
+        let passed = u64::try_from(self.now().0.as_millis())
+            .expect("a simulation is shorter than 500 million years");
         UnixMillis(WALL_START_MS + passed + self.wall_offset_ms.load(Ordering::Relaxed))
     }
 }
 
-/// One seed, one sequence (SplitMix64: Steele, Lea, Flood, OOPSLA 2014). Not fit for secrets.
+/// A seeded pseudorandom generator (SplitMix64: Steele, Lea, Flood, OOPSLA 2014). It is not
+/// suitable for secrets.
 pub struct SimulatedEntropy(AtomicU64);
 
 impl SimulatedEntropy {
-    /// Begins the sequence of `seed`.
+    /// Returns a generator for `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(AtomicU64::new(seed))
@@ -95,14 +104,15 @@ impl Entropy for SimulatedEntropy {
 
 type Cost = Arc<dyn Fn(&'static str) -> Duration + Send + Sync>;
 
-/// Runs every turn as an event of simulated time, after the time that its I/O costs.
+/// Runs each turn as an event in simulated time, delayed by the time that the turn's I/O would
+/// take.
 pub struct SimulatedExecutor {
     timer: Arc<dyn Timer>,
     cost: Cost,
 }
 
 impl SimulatedExecutor {
-    /// `cost` tells how long a turn of the named worker takes.
+    /// Creates an executor. `cost` returns the duration of one turn of the named worker.
     #[must_use]
     pub fn new(
         timer: Arc<dyn Timer>,
@@ -122,10 +132,10 @@ struct Scheduled {
     state: Mutex<Schedule>,
 }
 
-/// Invariant: at most one turn is scheduled at a time, and `generation` names it; an event of another
-/// generation was overtaken by an earlier wake and does nothing.
+/// Invariant: at most one scheduled event is valid at a time, and `generation` identifies it. An
+/// event of an older generation has been superseded by a wake and does nothing.
 struct Schedule {
-    /// Taken out while a turn runs, none for good once the worker stopped.
+    /// `None` while a turn is running, and permanently once the worker has stopped.
     worker: Option<Box<dyn Worker>>,
     scheduled: bool,
     asked: bool,
@@ -167,7 +177,7 @@ impl Wake for SimulatedWake {
 }
 
 impl Scheduled {
-    /// Plans the next turn after `pause` and the turn's own cost.
+    /// Schedules the next turn after `pause` plus the cost of the turn.
     fn schedule(this: &Arc<Self>, state: &mut Schedule, pause: Duration) {
         state.generation += 1;
         let (own, generation) = (this.clone(), state.generation);
@@ -199,7 +209,8 @@ impl Scheduled {
             state.scheduled = true;
             Self::schedule(this, &mut state, Duration::ZERO);
         } else if let Turn::After(pause) = turn {
-            // Not `scheduled`: a wake may overtake the pause, and then bumps the generation.
+            // `scheduled` stays false, so that a wake can end the pause early by starting a new
+            // generation.
             Self::schedule(this, &mut state, pause);
         }
     }
@@ -213,11 +224,12 @@ mod tests {
 
     type Event = Box<dyn FnOnce() + Send>;
 
-    /// The smallest timer: a sorted list of events, run by hand.
+    /// A minimal timer: a sorted list of events that the test runs explicitly.
     #[derive(Default)]
     struct Agenda(Mutex<Plan>);
 
-    /// Now, events so far, and what is to come by time and order.
+    /// The current time, the number of events scheduled so far, and the pending events by time and
+    /// order.
     type Plan = (Duration, u64, BTreeMap<(Duration, u64), Event>);
 
     impl Timer for Agenda {
@@ -251,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_gather_behind_a_slow_turn() {
+    fn requests_are_batched_during_a_slow_turn() {
         let agenda = Arc::new(Agenda::default());
         let env = Env::simulated(1, agenda.clone(), |_| Duration::from_millis(4));
         let batches = Arc::new(Mutex::new(Vec::new()));
@@ -263,18 +275,18 @@ mod tests {
         }
         assert!(
             batches.lock().unwrap().is_empty(),
-            "a turn waits for its cost"
+            "a turn runs only after its cost has elapsed"
         );
         assert_eq!(
             agenda.run(),
             [Duration::from_millis(4)],
-            "three wakes, one turn"
+            "three wakes are coalesced into one turn"
         );
         assert_eq!(*batches.lock().unwrap(), [0, 1, 2]);
     }
 
     #[test]
-    fn a_wake_overtakes_a_pause_and_the_pause_does_nothing_later() {
+    fn a_wake_ends_a_pause_and_cancels_its_event() {
         struct Pausing(Arc<Mutex<u32>>);
         impl Worker for Pausing {
             fn turn(&mut self) -> Turn {
@@ -299,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn one_seed_gives_one_sequence_and_readings_move_time() {
+    fn entropy_is_reproducible_and_each_reading_advances_time() {
         let (a, b) = (Env::inline(5), Env::inline(5));
         for _ in 0..100 {
             assert_eq!(a.entropy.next(), b.entropy.next());

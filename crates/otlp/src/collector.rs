@@ -1,4 +1,4 @@
-//! The way to a collector.
+//! The gRPC client for a collector.
 
 use crate::OtlpError;
 use crate::message::{Source, message};
@@ -18,33 +18,34 @@ use tonic::Status;
 use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
 
-/// Ports of collectors for gRPC.
+/// The default port of OTLP over gRPC.
 const PORT: u16 = 4317;
 
-/// How long one message may take.
+/// Timeout for connecting, and for one export request.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// gRPC's only protocol, which servers insist on.
+/// The ALPN identifier of HTTP/2, which gRPC servers require.
 const HTTP_2: &[u8] = b"h2";
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// Who takes the numbers.
+/// An OpenTelemetry collector to which metrics are exported.
 #[derive(Clone, Debug)]
 pub struct Collector {
     endpoint: Endpoint,
-    /// None: in the clear.
+    /// `None` connects without TLS.
     tls: Option<Arc<Connector>>,
 }
 
 impl Collector {
-    /// The one at `address`: `HOST:PORT`, `http://…` or `https://…`. Without a scheme it is called with TLS if `tls` is given.
+    /// Creates a client for `address`, which is `HOST:PORT`, `http://…` or `https://…`. An address
+    /// without a scheme uses TLS if `tls` is given.
     ///
     /// # Errors
     ///
-    /// It is no address, or TLS is asked for and not given.
+    /// Fails if the address is invalid, or if it starts with `https://` and `tls` is `None`.
     pub fn new(address: &str, tls: Option<Arc<Connector>>) -> Result<Self, OtlpError> {
         let refused = || OtlpError::Address {
             address: address.to_owned(),
@@ -69,7 +70,7 @@ impl Collector {
         Ok(Self { endpoint, tls })
     }
 
-    /// Sends what `measure` tells, every so often.
+    /// Calls `measure` at the interval `every`, and exports the result. Never returns.
     pub async fn follow(
         &self,
         every: Duration,
@@ -86,11 +87,13 @@ impl Collector {
             tokio::time::sleep(every).await;
             let message = message(source, measure(), clock.wall().0);
             let sent = send(&mut client, message).await;
-            // Told once each time that it begins or ends.
+            // Log only the transitions between success and failure.
             match &sent {
-                Err(error) if !fails => tracing::warn!(%error, "tried again"),
+                Err(error) if !fails => {
+                    tracing::warn!(%error, "metrics export failed; retrying at the next interval")
+                }
                 Ok(()) if fails => {
-                    tracing::warn!("the OpenTelemetry collector takes the metrics again")
+                    tracing::warn!("metrics export to the OpenTelemetry collector has recovered")
                 }
                 _ => {}
             }
@@ -122,7 +125,8 @@ async fn connected(uri: Uri, tls: Option<Arc<Connector>>) -> io::Result<TokioIo<
     Ok(TokioIo::new(Box::new(stream)))
 }
 
-/// With what lies behind it: "transport error" alone helps nobody.
+/// Converts a status to an error that includes all causes, because "transport error" alone explains
+/// nothing.
 fn told(status: &Status) -> OtlpError {
     let mut text = status.message().to_owned();
     let mut error = std::error::Error::source(status);

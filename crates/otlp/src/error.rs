@@ -1,26 +1,27 @@
-//! Why numbers don't arrive.
+//! The error type of this crate.
 
 use sqlrep_env::Retry;
 
-/// Every error of this crate.
+/// The reason why metrics can't be exported.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OtlpError {
-    /// The collector's address is none.
+    /// The collector's address is invalid.
     #[error(
-        "{address:?} is no collector's address; write HOST:PORT, http://HOST:PORT or https://HOST:PORT"
+        "invalid collector address {address:?}: expected HOST:PORT, http://HOST:PORT or \
+         https://HOST:PORT"
     )]
     Address {
-        /// As it was given.
+        /// The address as it was given.
         address: String,
     },
-    /// The collector is out of reach, or refuses.
-    #[error("the OpenTelemetry collector doesn't take the metrics: {0}")]
+    /// The collector is unreachable, or rejected the metrics.
+    #[error("failed to export metrics to the OpenTelemetry collector: {0}")]
     Refused(String),
 }
 
 impl OtlpError {
-    /// Whether the same may work later.
+    /// Returns whether a later attempt can succeed.
     #[must_use]
     pub const fn retry(&self) -> Retry {
         match self {

@@ -1,13 +1,14 @@
-//! Sends a node's numbers to an OpenTelemetry collector, by OTLP over gRPC (<https://opentelemetry.io/docs/specs/otlp/>).
+//! Exports a node's metrics to an OpenTelemetry collector, using OTLP over gRPC
+//! (<https://opentelemetry.io/docs/specs/otlp/>).
 //!
 //! ```text
-//!   what /metrics tells ─► message ─► Collector ─► POST …MetricsService/Export, every so often
+//!   metrics of /metrics ─► export request ─► Collector ─► MetricsService/Export, periodically
 //! ```
 //!
-//! Promise: a collector that is gone or slow holds nothing up and costs no memory: numbers are totals and states of the moment, so that the
-//! next message makes up for a lost one.
+//! An unreachable or slow collector neither blocks the node nor makes it buffer data. All metrics
+//! are cumulative totals or current values, so the next export makes up for a lost one.
 //!
-//! It doesn't know where numbers come from, or flags.
+//! The caller supplies the metrics and the configuration.
 #![forbid(unsafe_code)]
 
 mod collector;

@@ -1,4 +1,4 @@
-//! A node's numbers as OTLP has them. Names are those of `/metrics`.
+//! Converts a node's metrics to an OTLP request. The metrics have the same names as in `/metrics`.
 
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value};
@@ -13,14 +13,14 @@ use sqlrep_service::{Measured, Metric};
 
 const NANOSECONDS_A_MS: u64 = 1_000_000;
 
-/// Whose numbers these are.
+/// The node that the metrics describe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Source {
     /// The node's name.
     pub node: String,
-    /// Its version.
+    /// The version of sqlrep that the node runs.
     pub release: String,
-    /// When it began to count, in milliseconds since 1970.
+    /// The time at which the node's counters started, in milliseconds since the Unix epoch.
     pub since_unix_ms: u64,
 }
 
@@ -33,7 +33,7 @@ fn text(key: &str, value: &str) -> KeyValue {
     }
 }
 
-/// The times between which something was counted, in nanoseconds since 1970.
+/// The period that a data point covers, in nanoseconds since the Unix epoch.
 #[derive(Clone, Copy)]
 struct Span {
     start: u64,
@@ -53,7 +53,7 @@ pub(crate) fn message(
     for metric in metrics {
         let next = series(metric, span);
         match all.last_mut() {
-            // Those that differ by a label alone are one.
+            // Metrics that differ only in their label become data points of one series.
             Some(last) if last.name == next.name => join(last, next),
             _ => all.push(next),
         }
@@ -130,7 +130,7 @@ fn series(metric: Metric, span: Span) -> Series {
     }
 }
 
-/// Prometheus counts up to each bound, OTLP between two of them.
+/// Converts Prometheus's cumulative bucket counts to OTLP's per-bucket counts.
 fn histogram(times: sqlrep_service::Histogram, span: Span) -> HistogramDataPoint {
     let below = [0].into_iter().chain(times.counts.iter().copied());
     let counts = times.counts.iter().zip(below);
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_prometheus_reads_is_what_a_collector_gets() {
+    fn gauges_counters_and_histograms_are_converted() {
         let gauge = |state: &'static str, value| Metric {
             name: "raft_state".to_owned(),
             label: Some(("state", state)),

@@ -1,4 +1,4 @@
-//! A collector by gRPC's own library, in the clear and over TLS.
+//! Exports to a collector that is implemented with tonic, with and without TLS.
 #![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
 use opentelemetry_proto::tonic::collector::metrics::v1::metrics_service_server::{
@@ -25,7 +25,7 @@ use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 use tonic::{Request, Response, Status};
 
-/// Refuses the first message.
+/// A collector that rejects the first request.
 struct Moody(mpsc::UnboundedSender<ExportMetricsServiceRequest>);
 
 #[async_trait::async_trait]
@@ -38,13 +38,14 @@ impl MetricsService for Moody {
         let is_first = request.resource_metrics[0].scope_metrics[0].metrics[0].name == "sqlrep_m0";
         self.0.send(request).unwrap();
         match is_first {
-            true => Err(Status::unavailable("it begins")),
+            true => Err(Status::unavailable("starting up")),
             false => Ok(Response::new(ExportMetricsServiceResponse::default())),
         }
     }
 }
 
-/// Serves one connection; where, and what it is sent.
+/// Starts a collector for one connection. Returns its address and a channel with the requests that
+/// it receives.
 async fn collector(
     tls: Option<TlsAcceptor>,
 ) -> (String, mpsc::UnboundedReceiver<ExportMetricsServiceRequest>) {
@@ -69,8 +70,8 @@ async fn collector(
     (address, takes)
 }
 
-/// A certificate for this machine that signs itself, also in a file of `folder`.
-#[expect(deprecated, reason = "the one that the product uses")]
+/// Creates a self-signed certificate for 127.0.0.1, and also writes it to `ca.pem` in `directory`.
+#[expect(deprecated, reason = "the product uses the same crypto provider")]
 fn certified(folder: &Path) -> TlsAcceptor {
     let key = KeyPair::generate().unwrap();
     let params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
@@ -127,18 +128,18 @@ async fn story(certificate: Option<&Path>) {
 }
 
 #[tokio::test]
-async fn one_that_refuses_gets_the_next_numbers() {
+async fn export_continues_after_a_rejected_request() {
     story(None).await;
 }
 
 #[tokio::test]
-async fn one_behind_tls_is_known_by_its_certificate() {
+async fn export_works_over_tls_with_a_trusted_certificate() {
     let folder = tempfile::tempdir().unwrap();
     story(Some(folder.path())).await;
 }
 
 #[test]
-fn only_addresses_are_taken() {
+fn invalid_addresses_are_rejected() {
     for wrong in ["", "http://", "ftp://a:1", "a b:1", "https://a:1"] {
         let error = Collector::new(wrong, None).unwrap_err().to_string();
         assert!(error.contains("HOST:PORT"), "{wrong}: {error}");

@@ -52,7 +52,8 @@ pub(crate) fn check(options: &ServerOptions) -> Result<(), ServerError> {
     if let Some(file) = unused {
         let (shown, steps) = (directory.display(), migration_steps(directory));
         return Err(ServerError::RqliteData(format!(
-            "{shown} is a data directory of rqlite (it contains {file}), and this node would start with an empty database. {steps}"
+            "{shown} is a data directory of rqlite (it contains {file}), and this node would \
+             start with an empty database. {steps}"
         )));
     }
     let Some(file) = init_from.filter(|file| is_rqlite_database(file)) else {
@@ -62,13 +63,15 @@ pub(crate) fn check(options: &ServerOptions) -> Result<(), ServerError> {
     if !node.join.is_empty() || node.bootstrap_expect.is_some_and(|nodes| nodes > 1) {
         let steps = migration_steps(file.parent().unwrap_or(directory));
         return Err(ServerError::RqliteData(format!(
-            "--init-from {} is the database of a single rqlite node, which may lag behind the others, so only a node that starts a cluster alone can load it. {steps}",
+            "--init-from {} is the database of a single rqlite node, which may lag behind the \
+             others, so only a node that starts a cluster alone can load it. {steps}",
             file.display()
         )));
     }
     tracing::warn!(
         file = %file.display(),
-        "importing the database of a single rqlite node; writes that this node had not applied are not included, so it should be the last leader"
+        "importing the database of a single rqlite node; writes that this node had not applied \
+         are not included, so it should be the last leader"
     );
     Ok(())
 }
@@ -86,7 +89,10 @@ fn migration_steps(rqlite: &Path) -> String {
         ),
     };
     format!(
-        "To migrate, stop rqlited on all nodes. Start one node with a new data directory and --init-from {source}, without --join or --bootstrap-expect, {whose}. When it is ready, start the other nodes with new data directories and --join. See \"Migrating from rqlite\" in docs/operations.md"
+        "To migrate, stop rqlited on all nodes. Start one node with a new data directory and \
+         --init-from {source}, without --join or --bootstrap-expect, {whose}. When it is ready, \
+         start the other nodes with new data directories and --join. See \"Migrating from \
+         rqlite\" in docs/operations.md"
     )
 }
 

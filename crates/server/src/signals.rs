@@ -1,8 +1,9 @@
-//! What asks a process to stop.
+//! The signals that ask the process to shut down.
 
 use std::io;
 
-/// Ctrl-C, and SIGTERM where there is one. From [`listen`](Self::listen) on neither ends the process by itself.
+/// A listener for Ctrl-C and, on Unix, SIGTERM. After [`listen`](Self::listen), these signals no
+/// longer terminate the process.
 #[derive(Debug)]
 pub struct Signals {
     #[cfg(unix)]
@@ -12,11 +13,11 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Begins to listen.
+    /// Installs the signal handlers.
     ///
     /// # Errors
     ///
-    /// The operating system refuses.
+    /// Fails if the operating system rejects a handler.
     #[cfg(unix)]
     pub fn listen() -> io::Result<Self> {
         use tokio::signal::unix::{SignalKind, signal};
@@ -36,7 +37,7 @@ impl Signals {
         Ok(Self {})
     }
 
-    /// Returns when the process is asked to stop.
+    /// Waits for the next signal.
     #[cfg(unix)]
     pub async fn stop(&mut self) {
         tokio::select! {

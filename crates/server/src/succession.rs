@@ -1,4 +1,5 @@
-//! Entitles a cluster that has just been restored from a backup to continue at that destination.
+//! Allows a cluster that has just been restored from a backup to write its own backups to the same
+//! destination.
 
 use crate::auto_backup::AutoBackup;
 use crate::options::{Seed, ServerOptions};
@@ -11,8 +12,9 @@ use tokio::time::sleep;
 const ATTEMPTS: u32 = 10;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Records the right at each destination that the cluster was restored from. `source` is the origin
-/// of `--restore-from` with its owner at the time of the restore, or `None` for `--auto-restore`.
+/// Records the cluster as the successor at each of its backup destinations that it was restored
+/// from. `source` is the backup of `--restore-from` with its owner at the time of the restore, or
+/// `None` for `--auto-restore`.
 pub(crate) async fn record(
     cluster: ClusterId,
     options: &ServerOptions,
@@ -87,7 +89,8 @@ impl RestoredBackup {
     }
 }
 
-/// The predecessor's uploads are no newer than its continuous backup.
+/// Takes over the predecessor's full backups too. This loses nothing, because they are no newer
+/// than the continuous backup that was restored.
 async fn inherit_if_owned(
     uploads: &AutoBackup,
     predecessor: Owner,

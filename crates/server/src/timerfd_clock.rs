@@ -1,9 +1,11 @@
-//! The machine's clock, with alarms of the kernel's for what a node does every so often.
+//! The system clock, with alarms based on Linux's timerfd for a node's periodic work.
 //!
-//! A timer of tokio's that is more than 64 ms ahead wakes its thread twice, first to move to the finest level of the wheel. Wake-ups are
-//! most of what an idle node takes, and a timerfd needs one.
+//! A tokio timer that is more than 64 ms away wakes its thread twice: the first wakeup only moves
+//! the timer to the finest level of the timer wheel. Wakeups are most of the CPU cost of an idle
+//! node, and a timerfd needs only one.
 //!
-//! Invariant: an alarm rings, and never early; where the kernel has none to give, tokio's timer stands in.
+//! Invariant: an alarm always fires, and never early. If the kernel can't provide a timerfd, a
+//! tokio timer is used instead.
 
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
@@ -16,13 +18,14 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
 
-/// For the tasks of one runtime, which has an I/O driver.
+/// A clock for the tasks of a single runtime, which must have an I/O driver.
 pub(crate) struct TimerfdClock {
     clock: SystemClock,
     pool: Arc<TimerPool>,
 }
 
-/// Timers that have rung: no more than were ever set at once. One that is given up is closed, so none of these is set.
+/// Expired timers, kept for reuse. The pool never exceeds the peak number of concurrent alarms. A
+/// cancelled alarm closes its timer, so no timer in the pool is armed.
 #[derive(Default)]
 struct TimerPool(Mutex<Vec<Timer>>);
 
@@ -40,7 +43,8 @@ impl TimerPool {
     }
 }
 
-/// tokio's only safe way to wait for a descriptor that is no socket is to read it as a pipe.
+/// A timerfd. It is read as a pipe, which is tokio's only safe way to wait for a descriptor that
+/// isn't a socket.
 struct Timer(Receiver);
 
 impl Timer {
@@ -51,14 +55,15 @@ impl Timer {
     }
 
     async fn wait(&mut self, time: Duration) -> io::Result<()> {
-        // Zero would unset it.
+        // A value of zero would disarm the timer.
         let time = time.max(Duration::from_nanos(1));
         let once = Itimerspec {
             it_interval: Timespec::default(),
             it_value: Timespec::try_from(time).map_err(io::Error::other)?,
         };
         timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &once)?;
-        // Its count has eight bytes; a read that comes short tells tokio that nothing is left.
+        // The expiration count has 8 bytes. Reading into a larger buffer gives a short read, from
+        // which tokio knows that the descriptor is drained.
         self.0.read(&mut [0; 16]).await.map(drop)
     }
 }
@@ -85,7 +90,7 @@ impl Clock for TimerfdClock {
         let pool = self.pool.clone();
         Some(Box::pin(async move {
             if let Err(error) = pool.wait(after).await {
-                tracing::debug!(%error, "the kernel sets no alarm");
+                tracing::debug!(%error, "failed to use a timerfd; falling back to a tokio timer");
                 tokio::time::sleep(after).await;
             }
         }))
@@ -107,7 +112,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_timer_serves_alarms_that_follow_each_other() {
+    async fn consecutive_alarms_reuse_one_timer() {
         let clock = TimerfdClock::start();
         for after in [3 * MS, Duration::ZERO, 20 * MS] {
             assert_not_early(&clock, after).await;
@@ -116,7 +121,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_alarm_that_was_cancelled_rings_for_no_other() {
+    async fn a_cancelled_alarm_does_not_fire_the_next_one_early() {
         let clock = TimerfdClock::start();
         let mut cancelled = clock.alarm(20 * MS).unwrap();
         assert_eq!((&mut cancelled).now_or_never(), None);
@@ -126,7 +131,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_time_that_the_kernel_cannot_name_is_waited_for_too() {
+    async fn a_duration_beyond_the_kernels_range_still_waits() {
         let alarm = TimerfdClock::start().alarm(Duration::MAX).unwrap();
         timeout(5 * MS, alarm).await.unwrap_err();
     }
@@ -140,7 +145,7 @@ mod tests {
         for _ in 0..10 {
             assert_not_early(&clock, 70 * MS).await;
         }
-        // With tokio's timers it is 20.
+        // With tokio's timers, the count would be 20.
         assert!(metrics.worker_park_count(0) < 15);
     }
 }

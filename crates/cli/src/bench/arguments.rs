@@ -6,31 +6,33 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
-/// What is measured.
+/// The benchmarks.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Bench {
-    /// The durable log, beside raw writes and syncs
+    /// Measure the Raft log, compared with raw writes and fsyncs
     Log(MeasureArguments),
-    /// SQLite on the page store, beside plain SQLite
+    /// Measure SQLite on the page store, compared with plain SQLite
     Store(MeasureArguments),
-    /// A node in one process without HTTP, beside plain SQLite
+    /// Measure an embedded node without HTTP, compared with plain SQLite
     Embedded(EmbeddedArguments),
-    /// Three nodes over HTTP, beside raw writes and syncs and plain SQLite
+    /// Measure three nodes over HTTP, compared with raw fsyncs and plain SQLite
     Http(HttpArguments),
-    /// Statement mode and page mode side by side, beside plain SQLite and raw writes and syncs
+    /// Compare statement mode with page mode, plain SQLite and raw fsyncs
     Modes(ModesArguments),
-    /// Transactions much larger than memory on three nodes: an INSERT, an UPDATE of every row, a VACUUM
+    /// Measure transactions that exceed memory on three nodes: an INSERT, an UPDATE of every row
+    /// and a VACUUM
     Large(LargeArguments),
-    /// A whole database out of three nodes and into them, beside SQLite's .backup
+    /// Measure backup and load of a whole database on three nodes, compared with SQLite's .backup
     Sizes(SizesArguments),
-    /// More rows, and larger ones, on three nodes and on five: rates and memory
+    /// Measure throughput and memory use as the number and size of rows grow, on three and five
+    /// nodes
     Growth(GrowthArguments),
 }
 
-/// Flags of `sqlrep bench` for what is measured in rounds.
+/// The flags of the benchmarks that run in rounds.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct MeasureArguments {
-    /// Folder on the disk in question. Default: this one
+    /// Directory on the disk to be measured. Default: the current directory
     #[arg(
         long,
         value_name = "DIR",
@@ -39,16 +41,16 @@ pub(crate) struct MeasureArguments {
     )]
     pub(crate) dir: PathBuf,
 
-    /// Rounds. Default: 9, for medians that hold on a busy machine
+    /// Number of rounds. Default: 9, which gives stable medians on a busy host
     #[arg(long, default_value_t = 9, value_parser = rounds, hide_default_value = true)]
     pub(crate) rounds: usize,
 
-    /// How long each part of a round runs, in ms. Default: 1000
+    /// Duration of each measurement within a round, in milliseconds. Default: 1000
     #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=60_000), hide_default_value = true)]
     pub(crate) slice_ms: u64,
 
-    /// Each sync lasts at least this long, in us, ms or s, the baselines' too. Default: as long as it takes, and for
-    /// writes over HTTP each floor that a target names
+    /// Make every fsync take at least this time, also in the baselines. Default: no added delay;
+    /// writes over HTTP are also measured with 1ms and 4ms
     #[arg(long, value_name = "DURATION")]
     pub(crate) sync_floor: Option<Delay>,
 
@@ -63,11 +65,11 @@ pub(crate) struct EmbeddedArguments {
     #[command(flatten)]
     pub(crate) measure: MeasureArguments,
 
-    /// What is replicated. Default: statement
+    /// Replication mode. Default: statement
     #[arg(long, default_value = "statement", hide_default_value = true)]
     pub(crate) mode: Mode,
 
-    /// Measure these parts alone, separated by commas. Default: all
+    /// Run only these parts, separated by commas. Default: all
     #[arg(long, value_name = "PART,…", value_delimiter = ',')]
     pub(crate) only: Vec<EmbeddedPart>,
 }
@@ -75,13 +77,13 @@ pub(crate) struct EmbeddedArguments {
 /// A part of `sqlrep bench embedded`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum EmbeddedPart {
-    /// Reads and writes of one thread on a lone node
+    /// Single-threaded reads and writes on a single node
     Node,
-    /// Both modes' state machines: bytes in the log, and how fast a follower applies
+    /// The state machines of both modes: log size and a follower's apply rate
     Machines,
-    /// Three nodes with group commit and without
+    /// Three nodes with and without group commit
     Gathering,
-    /// A reader beside 64 writing clients
+    /// One reader running concurrently with 64 writing clients
     Readers,
 }
 
@@ -91,11 +93,11 @@ pub(crate) struct HttpArguments {
     #[command(flatten)]
     pub(crate) measure: MeasureArguments,
 
-    /// What is replicated. Default: statement
+    /// Replication mode. Default: statement
     #[arg(long, default_value = "statement", hide_default_value = true)]
     pub(crate) mode: Mode,
 
-    /// Measure these parts alone, separated by commas. Default: all
+    /// Run only these parts, separated by commas. Default: all
     #[arg(long, value_name = "PART,…", value_delimiter = ',')]
     pub(crate) only: Vec<HttpPart>,
 
@@ -103,15 +105,15 @@ pub(crate) struct HttpArguments {
     #[arg(long, value_name = "PROGRAM", hide = true)]
     pub(crate) beside: Option<PathBuf>,
 
-    /// Leaders to kill. Default: 20
+    /// Number of times that the leader is killed. Default: 20
     #[arg(long, default_value_t = 20, value_parser = rounds, hide_default_value = true)]
     pub(crate) kills: usize,
 
-    /// Size of the database that a node is restarted with, in MB. Default: 200
+    /// Size of the database in the restart benchmark, in MB. Default: 200
     #[arg(long, value_name = "MB", default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=100_000), hide_default_value = true)]
     pub(crate) database_mb: u64,
 
-    /// How long it is loaded before, in s. Default: 60
+    /// Duration of the write load before each restart, in seconds. Default: 60
     #[arg(long, value_name = "S", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400), hide_default_value = true)]
     pub(crate) load_s: u64,
 }
@@ -122,31 +124,33 @@ pub(crate) struct ModesArguments {
     #[command(flatten)]
     pub(crate) measure: MeasureArguments,
 
-    /// Compare these kinds of work alone, separated by commas. Default: all
+    /// Run only these workloads, separated by commas. Default: all
     #[arg(long, value_name = "WORK,…", value_delimiter = ',')]
     pub(crate) work: Vec<WorkKind>,
 
-    /// Numbers of clients at once, separated by commas, each from 1 to 4096. Default: 1,16,64,256
+    /// Numbers of concurrent clients, separated by commas, each from 1 to 4096. Default:
+    /// 1,16,64,256
     #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "1,16,64,256", value_parser = clients, hide_default_value = true)]
     pub(crate) clients: Vec<usize>,
 
-    /// Compare here alone, separated by commas. Default: both
+    /// Run only these deployments, separated by commas. Default: both
     #[arg(long, value_name = "PLACE,…", value_delimiter = ',')]
     pub(crate) place: Vec<PlaceKind>,
 
-    /// What a relay adds to each direction between nodes, in us, ms or s. Default: nothing, and no relay
+    /// Latency that a relay adds between nodes, in each direction. Default: no relay
     #[arg(long, value_name = "DURATION")]
     pub(crate) delay: Option<Delay>,
 
-    /// Write a page with charts for a browser
+    /// Write an HTML report with charts to this file
     #[arg(long, value_name = "FILE")]
     pub(crate) html: Option<PathBuf>,
 }
 
-/// Flags of `sqlrep bench` for a cluster with a large database.
+/// The flags of the benchmarks that use a large database.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DatabaseArguments {
-    /// Folder on the disk in question, with room for about twelve times the database. Default: this one
+    /// Directory on the disk to be measured. It needs free space for about twelve times the size of
+    /// the database. Default: the current directory
     #[arg(
         long,
         value_name = "DIR",
@@ -155,7 +159,7 @@ pub(crate) struct DatabaseArguments {
     )]
     pub(crate) dir: PathBuf,
 
-    /// What is replicated. Default: statement
+    /// Replication mode. Default: statement
     #[arg(long, default_value = "statement", hide_default_value = true)]
     pub(crate) mode: Mode,
 
@@ -174,11 +178,11 @@ pub(crate) struct LargeArguments {
     #[command(flatten)]
     pub(crate) database: DatabaseArguments,
 
-    /// Bytes of changed pages that each node holds in memory. Default: a node's own
+    /// Value of --version-memory for each node. Default: the node's default
     #[arg(long, value_name = "SIZE")]
     pub(crate) version_memory: Option<Size>,
 
-    /// Bytes of a transaction that each node holds in memory. Default: a node's own
+    /// Value of --transaction-memory for each node. Default: the node's default
     #[arg(long, value_name = "SIZE")]
     pub(crate) transaction_memory: Option<Size>,
 }
@@ -189,7 +193,7 @@ pub(crate) struct SizesArguments {
     #[command(flatten)]
     pub(crate) database: DatabaseArguments,
 
-    /// Rounds. Default: 3
+    /// Number of rounds. Default: 3
     #[arg(long, default_value_t = 3, value_parser = rounds, hide_default_value = true)]
     pub(crate) rounds: usize,
 }
@@ -197,7 +201,8 @@ pub(crate) struct SizesArguments {
 /// Flags of `sqlrep bench growth`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct GrowthArguments {
-    /// Folder on the disk in question, with room for about 2 kB a row. Default: this one
+    /// Directory on the disk to be measured. It needs about 2 kB of free space per row. Default:
+    /// the current directory
     #[arg(
         long,
         value_name = "DIR",
@@ -206,27 +211,27 @@ pub(crate) struct GrowthArguments {
     )]
     pub(crate) dir: PathBuf,
 
-    /// What is replicated. Default: statement
+    /// Replication mode. Default: statement
     #[arg(long, default_value = "statement", hide_default_value = true)]
     pub(crate) mode: Mode,
 
-    /// Only a cluster of so many nodes. Default: both
+    /// Measure only a cluster with this number of nodes. Default: both sizes
     #[arg(long, value_parser = PossibleValuesParser::new(["3", "5"]).try_map(|text| text.parse::<usize>()))]
     pub(crate) nodes: Option<usize>,
 
-    /// Rows of 100 bytes at the end. Default: 1000000
+    /// Number of 100-byte rows at the last step. Default: 1000000
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000), hide_default_value = true)]
     pub(crate) rows: u64,
 
-    /// Rounds at each stop. Default: 3
+    /// Number of rounds at each step. Default: 3
     #[arg(long, default_value_t = 3, value_parser = rounds, hide_default_value = true)]
     pub(crate) rounds: usize,
 
-    /// How long each part of a round runs, in ms. Default: 1000
+    /// Duration of each measurement within a round, in milliseconds. Default: 1000
     #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=60_000), hide_default_value = true)]
     pub(crate) slice_ms: u64,
 
-    /// Write a page with charts for a browser
+    /// Write an HTML report with charts to this file
     #[arg(long, value_name = "FILE")]
     pub(crate) html: Option<PathBuf>,
 
@@ -235,12 +240,12 @@ pub(crate) struct GrowthArguments {
     pub(crate) json: bool,
 }
 
-/// Work of `sqlrep bench modes`.
+/// A workload of `sqlrep bench modes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum WorkKind {
     /// INSERT of one row
     Insert,
-    /// INSERT of one row with a random index
+    /// INSERT of one row into a table with an index on random values
     Index,
     /// UPDATE of one of 100,000 rows
     Update,
@@ -252,7 +257,7 @@ pub(crate) enum WorkKind {
     Mixed,
 }
 
-/// Where `sqlrep bench modes` runs nodes.
+/// A deployment of `sqlrep bench modes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum PlaceKind {
     /// Three processes, over HTTP
@@ -264,32 +269,32 @@ pub(crate) enum PlaceKind {
 fn clients(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(clients @ 1..=4096) => Ok(clients),
-        _ => Err("give a number from 1 to 4096".to_owned()),
+        _ => Err("expected a number from 1 to 4096".to_owned()),
     }
 }
 
 /// A part of `sqlrep bench http`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum HttpPart {
-    /// One-row INSERTs of 1 and 64 clients
+    /// Single-row INSERTs from 1 and 64 clients
     Writes,
     /// 50,000 INSERTs in one request
     Bulk,
-    /// Point SELECTs at each level
+    /// Point SELECTs at each consistency level
     Reads,
-    /// What TLS and users cost
+    /// Overhead of TLS and authentication
     Secured,
-    /// What a continuous backup costs, and how soon a write is in it
+    /// Overhead and lag of a continuous backup
     Backup,
-    /// Clients that write beside others that hold transactions open
+    /// Writes while other clients hold transactions open
     Holders,
-    /// What libSQL's protocol costs beside this server's own
+    /// Overhead of libSQL's protocol, compared with the native HTTP API
     Drivers,
-    /// kill -9 of the leader
+    /// Failover time after kill -9 of the leader
     Kills,
-    /// All nodes stopped and started in turn
+    /// Rolling restart of all nodes
     Rolling,
-    /// Restart with a large database
+    /// Restart time with a large database
     Restart,
     /// Accepted for compatibility; the comparison with another build has been removed
     #[value(hide = true)]
@@ -299,6 +304,6 @@ pub(crate) enum HttpPart {
 fn rounds(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(rounds @ 1..=1000) => Ok(rounds),
-        _ => Err("give a number from 1 to 1000".to_owned()),
+        _ => Err("expected a number from 1 to 1000".to_owned()),
     }
 }

@@ -1,7 +1,9 @@
-//! `sqlrep bench`: measures a part of sqlrep, or a cluster, on a folder's disk, beside what that disk and plain SQLite give.
+//! `sqlrep bench`: measures a component or a cluster, and compares it with the raw disk and plain
+//! SQLite.
 //!
-//! The folder that is measured on is a new one inside the one that is named, and is removed at the end. Tables are printed
-//! as they come, JSON as one list at the end. A missed target is a result, not a failure.
+//! A benchmark runs in a temporary subdirectory of `--dir`, which is removed afterwards. Tables are
+//! printed as soon as they are complete, and JSON as one array at the end. A slow result doesn't
+//! affect the exit code.
 
 mod arguments;
 
@@ -32,7 +34,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 impl Bench {
-    /// Where it is measured, and whether programs read the answer.
+    /// Returns the values of `--dir` and `--json`.
     fn place(&self) -> (&Path, bool) {
         let measure = match self {
             Self::Log(measure) | Self::Store(measure) => measure,
@@ -59,14 +61,15 @@ impl MeasureArguments {
     }
 }
 
-/// Runs a measurement and prints its reports.
+/// Runs a benchmark and prints its reports.
 pub(crate) fn run(bench: &Bench) -> Exit {
     let (dir, json) = bench.place();
     let folder = match folder(dir) {
         Ok(folder) => folder,
         Err(error) => {
             terminal::error(format!(
-                "{} can't be measured on: {error}; name a folder that exists with --dir",
+                "failed to create a benchmark directory in {}: {error}; pass an existing \
+                 directory as --dir",
                 dir.display()
             ));
             return Exit::Usage;
@@ -85,7 +88,7 @@ pub(crate) fn run(bench: &Bench) -> Exit {
     }
 }
 
-/// A path from the root, since nodes are told of it.
+/// Creates the temporary directory. Its path is absolute, because it is passed to child processes.
 fn folder(parent: &Path) -> io::Result<TempDir> {
     let parent = parent.canonicalize()?;
     tempfile::Builder::new()
@@ -98,11 +101,11 @@ fn failed(what: impl Display) -> Exit {
     Exit::Failed
 }
 
-/// Where reports go.
+/// Prints reports as text, or collects them as JSON.
 struct Printer {
-    /// For programs: all of them, at the end.
+    /// The reports collected so far, if the output is JSON.
     json: Option<Vec<serde_json::Value>>,
-    /// The first failure.
+    /// The first error in writing to standard output.
     printed: io::Result<()>,
 }
 
@@ -115,7 +118,7 @@ impl Printer {
         }
     }
 
-    /// What was measured before a failure is printed too.
+    /// Prints the collected JSON, which includes the reports from before a failed benchmark.
     fn end(self) -> io::Result<()> {
         match self.json {
             Some(all) => terminal::out(&format!("{:#}\n", serde_json::Value::Array(all))),
@@ -258,7 +261,7 @@ impl PlaceKind {
     }
 }
 
-/// What is asked for, in the order of reports; all if nothing is.
+/// Returns the selected items in the order of `all`. An empty selection means all items.
 fn asked<T: Copy + PartialEq>(all: &[T], asked: &[T]) -> Vec<T> {
     let wanted = |one: &&T| asked.is_empty() || asked.contains(one);
     all.iter().filter(wanted).copied().collect()
@@ -324,7 +327,7 @@ fn growing(
     ended
 }
 
-/// Release and machine, for the page.
+/// Describes the release and the host for the HTML report.
 fn about() -> Vec<String> {
     let processors = std::thread::available_parallelism();
     let processors = processors.map(|count| format!("{count} processors"));

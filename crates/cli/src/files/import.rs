@@ -1,7 +1,9 @@
-//! `.import FILE TABLE`: the rows of a spreadsheet as SQL text, which the node takes as a whole or not at all.
+//! `.import FILE TABLE`: converts a CSV or TSV file to a SQL script, which the node loads
+//! atomically.
 //!
-//! As in the `sqlite3` program a table that isn't there is made, with a column of type TEXT for each name in the first row, and for one
-//! that is there the first row counts as all others; unless it names the table's columns, as spreadsheets do.
+//! As in the `sqlite3` shell, a table that doesn't exist is created, with one TEXT column for each
+//! field of the first row. For an existing table, the first row is imported as data, unless it
+//! matches the table's column names.
 
 use super::{FileError, of_file, send};
 use crate::client::Client;
@@ -15,7 +17,8 @@ fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// The names of a table's columns, generated ones left out; none if there is no such table.
+/// Returns the names of a table's columns, without generated columns. The list is empty if the
+/// table doesn't exist.
 fn columns(client: &Client, table: &str) -> Result<Vec<String>, FileError> {
     let sql = "SELECT name FROM pragma_table_xinfo(?) WHERE hidden = 0";
     let outcomes = client.request(&json!([[sql, table]]), "weak")?;
@@ -70,7 +73,7 @@ fn written(
             Ok(row) => row,
             Err(error) => return Ok(Err(error)),
         };
-        // Fields that a row lacks are NULL.
+        // Missing fields at the end of a row become NULL.
         let missing = std::iter::repeat_n(None, row.missing);
         let fields = row.fields.iter().map(|field| Some(field.as_str()));
         insert(out, &name, fields.chain(missing))?;

@@ -1,7 +1,8 @@
-//! `sqlrep backup` and `sqlrep load`, and the shell's `.backup`, `.dump`, `.restore` and `.import`: files of people on one side, a
-//! node on the other.
+//! File transfers to and from a node: `sqlrep backup`, `sqlrep load`, and the shell's `.backup`,
+//! `.dump`, `.restore` and `.import`.
 //!
-//! Invariant: a file that is written is whole or isn't there; one that is read is one state, whoever writes it meanwhile.
+//! Invariant: a downloaded file appears complete or not at all. An uploaded database is a
+//! consistent snapshot, even if another program is writing to it.
 
 mod import;
 mod paced;
@@ -22,20 +23,21 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
-/// Standard input or output instead of a file.
+/// The file name that stands for standard input or output.
 const STANDARD: &str = "-";
 
 /// Flags of `sqlrep backup`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct BackupArguments {
-    /// File to write: a SQLite file, or SQL text if its name ends in .sql; packed by gzip if it ends in .gz. - is standard output
+    /// Output file, or - for standard output. The format is a SQLite database, or a SQL script if
+    /// the name ends in .sql. A final .gz adds gzip compression
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
 
     #[command(flatten)]
     pub(crate) node: NodeAddress,
 
-    /// Leave out free pages, as VACUUM does. Default: the pages as they are, which is faster
+    /// Omit free pages, as VACUUM does. Default: copy all pages, which is faster
     #[arg(long)]
     pub(crate) vacuum: bool,
 }
@@ -43,7 +45,8 @@ pub(crate) struct BackupArguments {
 /// Flags of `sqlrep load`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct LoadArguments {
-    /// File to load, which another program may have open; packed by gzip or not. - is standard input
+    /// SQLite database or SQL script to load, or - for standard input. It may be compressed with
+    /// gzip, and another program may have it open
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
 
@@ -51,7 +54,7 @@ pub(crate) struct LoadArguments {
     pub(crate) node: NodeAddress,
 }
 
-/// Why a file didn't get where it should.
+/// The reason why a file transfer failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FileError {
     #[error("{file}: {source}")]
@@ -101,7 +104,8 @@ fn ended(done: Result<(), FileError>) -> Exit {
     }
 }
 
-/// Writes the node's database to a file, as its name says: `.sql` for text, `.gz` for a packed one.
+/// Downloads the node's database to a file. The extension `.sql` selects a SQL script, and `.gz`
+/// compression.
 pub(crate) fn save(client: &Client, file: &Path, vacuum: bool) -> Result<(), FileError> {
     let name = file.to_string_lossy().to_ascii_lowercase();
     let plain = name.strip_suffix(".gz").unwrap_or(&name);
@@ -130,7 +134,8 @@ pub(crate) fn save(client: &Client, file: &Path, vacuum: bool) -> Result<(), Fil
     sync_names(folder).map_err(of_file(folder))
 }
 
-/// Makes the names in a folder durable. Windows opens no folder as a file, and one that may only be written to can't be opened.
+/// Syncs a directory, so that a rename in it is durable. A permission error is ignored: Windows
+/// can't open a directory as a file, and a write-only directory can't be opened either.
 fn sync_names(folder: &Path) -> io::Result<()> {
     match File::open(folder) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
@@ -138,7 +143,7 @@ fn sync_names(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Copies an answer, and its end says that it is whole.
+/// Copies a response body to `to`. Fails unless the whole body arrives.
 pub(crate) fn download(
     client: &Client,
     path: &str,
@@ -149,8 +154,9 @@ pub(crate) fn download(
     let mut progress = Progress::of("received", bytes);
     let mut piece = vec![0; 256 << 10];
     loop {
-        let broken =
-            |error: io::Error| ClientError::Malformed(format!("the backup broke off: {error}"));
+        let broken = |error: io::Error| {
+            ClientError::Malformed(format!("the download was interrupted: {error}"))
+        };
         match from.read(&mut piece).map_err(broken)? {
             0 => return Ok(()),
             read => {
@@ -161,7 +167,7 @@ pub(crate) fn download(
     }
 }
 
-/// Has the node load a SQLite file or SQL text.
+/// Uploads a SQLite database or SQL script for the node to load.
 pub(crate) fn restore(client: &Client, file: &Path) -> Result<(), FileError> {
     if file == Path::new(STANDARD) {
         return Ok(client.upload("/db/load", &mut io::stdin().lock())?);

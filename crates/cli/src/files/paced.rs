@@ -1,12 +1,13 @@
-//! A file that is synced while it is written. One sync of a gigabyte at its end would hold up every other on that disk, a node's too.
+//! A file writer that syncs incrementally. A single sync of a gigabyte at the end would stall all
+//! other syncs on the same disk, including those of a node.
 
 use std::fs::File;
 use std::io::{self, Write};
 
-/// What a disk takes in some milliseconds.
+/// Number of bytes between two syncs. A disk writes this much in a few milliseconds.
 const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 
-/// The caller syncs the rest.
+/// Syncs the file after every [`UNSYNCED_BYTES_MAX`]. The caller must do the final sync.
 pub(super) struct Paced<'a> {
     file: &'a File,
     unsynced_bytes: usize,

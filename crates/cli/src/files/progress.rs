@@ -1,20 +1,21 @@
-//! How far a long transfer is: a line that moves on a terminal, a line now and then elsewhere. Short ones say nothing.
+//! Progress output for long transfers. On a terminal, one line is updated in place. Otherwise, a
+//! new line is printed periodically.
 
 use crate::terminal;
 use sqlrep_env::{Clock, Moment, SystemClock};
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-/// Transfers that end within this time are silent.
+/// A transfer that finishes within this time prints no progress.
 const QUIET: Duration = Duration::from_secs(1);
 
-/// Between two lines on a terminal, and elsewhere.
+/// The interval between updates on a terminal, and the interval otherwise.
 const INTERVALS: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
 
 pub(super) struct Progress {
     what: &'static str,
     bytes: u64,
-    /// None: not known.
+    /// The total size in bytes, if it is known.
     of: Option<u64>,
     clock: SystemClock,
     next: Moment,
@@ -74,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_tells_how_much_of_how_much() {
+    fn the_line_shows_a_percentage_if_the_total_is_known() {
         let of = |bytes, of| line("sent", bytes, of);
         assert_eq!(of(5 << 20, Some(20 << 20)), " 25 %  5 of 20 MiB sent");
         assert_eq!(of(5 << 20, None), "5 MiB sent");

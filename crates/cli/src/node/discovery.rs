@@ -1,4 +1,5 @@
-//! `--disco-mode`: where to look for the nodes to join, configured as rqlite's. What it names is looked up by the node, at each try.
+//! `--disco-mode`: converts rqlite's configuration for DNS discovery to join targets. The node
+//! resolves those targets again for every attempt to join.
 
 use super::arguments::NodeArguments;
 use super::file::FILE_BYTES_MAX;
@@ -9,7 +10,8 @@ use serde::de::DeserializeOwned;
 use sqlrep_access::read_text;
 use std::path::Path;
 
-/// Addresses that count instead of the name's, separated by commas; rqlite's name for it.
+/// rqlite's environment variable with a comma-separated list of addresses that replace the
+/// configured DNS name.
 const HOSTS_VARIABLE: &str = "RQLITE_DISCO_DNS_HOSTS";
 
 #[derive(Deserialize)]
@@ -45,12 +47,12 @@ impl Default for DnsSrv {
     }
 }
 
-/// Where all nodes to join are looked for: what `--join` names, and what is discovered.
+/// Returns the targets of `--join`, followed by those of `--disco-mode`.
 pub(super) fn join_targets(arguments: &NodeArguments) -> Result<Vec<JoinTarget>, String> {
     let found = match (arguments.disco_mode, arguments.disco_config.as_deref()) {
         (Some(mode), config) => discover(mode, config, std::env::var(HOSTS_VARIABLE).ok())?,
         (None, Some(_)) => {
-            return Err("--disco-config needs --disco-mode; add dns or dns-srv".to_owned());
+            return Err("--disco-config requires --disco-mode, which is dns or dns-srv".to_owned());
         }
         (None, None) => Vec::new(),
     };
@@ -78,7 +80,7 @@ fn discover(
     }
 }
 
-/// The configuration is JSON, or the path of a file with it.
+/// Parses `--disco-config`, which is either JSON or the path of a JSON file.
 fn read<T: Default + DeserializeOwned>(config: Option<&str>) -> Result<T, String> {
     let Some(config) = config else {
         return Ok(T::default());
@@ -88,8 +90,7 @@ fn read<T: Default + DeserializeOwned>(config: Option<&str>) -> Result<T, String
         false => read_text(Path::new(config), FILE_BYTES_MAX)
             .map_err(|error| format!("{error}; check --disco-config"))?,
     };
-    serde_json::from_str(&text)
-        .map_err(|error| format!("--disco-config isn't as it should be: {error}"))
+    serde_json::from_str(&text).map_err(|error| format!("invalid --disco-config: {error}"))
 }
 
 #[cfg(test)]
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn rqlites_configurations_name_where_to_look() {
+    fn rqlite_configurations_become_join_targets() {
         use DiscoMode::{Dns, DnsSrv};
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "\u{feff}{\"name\": \"db\"}\r\n").unwrap();

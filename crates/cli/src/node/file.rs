@@ -1,27 +1,30 @@
-//! The configuration file: TOML with the flags' names as keys. An unknown key is refused by its name, so that a
-//! misspelt setting is never silently its default.
+//! The configuration file, which is TOML with the names of the flags as keys. An unknown key is an
+//! error, so that a misspelled setting never silently keeps its default.
 
 use super::arguments::NodeArguments;
 use crate::secrets;
 use sqlrep_access::read_text;
 use std::path::Path;
 
-/// Far above any real file; a device or a database given by mistake ends here.
+/// Maximum size of a configuration file. It stops the read if a device or a database is given by
+/// mistake.
 pub(crate) const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Reads a file.
+/// Reads and parses the configuration file.
 ///
 /// # Errors
 ///
-/// It can't be read, or what it says can't be used: with line, key and what to do.
+/// Fails if the file can't be read or is invalid. The message names the line and the key.
 pub(super) fn read(path: &Path) -> Result<NodeArguments, String> {
-    let text = read_text(path, FILE_BYTES_MAX)
-        .map_err(|error| format!("the configuration file: {error}; check --config"))?;
+    let text = read_text(path, FILE_BYTES_MAX).map_err(|error| {
+        format!("failed to read the configuration file: {error}; check --config")
+    })?;
     let name = path.display();
-    parse(&text).map_err(|error| format!("the configuration file {name} can't be used: {error}"))
+    parse(&text).map_err(|error| format!("invalid configuration file {name}: {error}"))
 }
 
-/// The parser's own message prints the line of the file, which may have a password.
+/// Formats errors itself, because the TOML parser's message quotes the whole line, which may
+/// contain a password.
 fn parse(text: &str) -> Result<NodeArguments, String> {
     toml::from_str(text).map_err(|error| {
         let message = secrets::redact_values(error.message(), strings(text).into_iter());
@@ -37,7 +40,8 @@ fn parse(text: &str) -> Result<NodeArguments, String> {
     })
 }
 
-/// Returns the string values of a file; none if it isn't TOML, and then no error quotes a value.
+/// Returns the string values of the file. The list is empty for invalid TOML, whose errors don't
+/// quote values.
 fn strings(text: &str) -> Vec<String> {
     let table: toml::Table = text.parse().unwrap_or_default();
     let values = table.values().flat_map(|value| {
@@ -55,7 +59,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_file_names_its_mistakes() {
+    fn errors_name_the_invalid_key_or_value() {
         for (text, says) in [
             ("http-address = \"a:1\"", "unknown field `http-address`"),
             ("mode = \"paper\"", "unknown variant `paper`"),
@@ -72,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_line_and_no_password() {
+    fn errors_name_the_line_without_revealing_passwords() {
         for (line, says) in [
             ("bakup = 'URL'", "line 2: unknown field `bakup`"),
             ("backup = 'URL", "line 2, backup: "),
@@ -98,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_or_endless_file_is_refused() {
+    fn a_missing_or_endless_file_is_rejected() {
         let missing = read(Path::new("/nonexistent/sqlrep.toml")).unwrap_err();
         assert!(missing.contains("check --config"), "{missing}");
         let endless = read(Path::new("/dev/zero")).unwrap_err();
@@ -107,7 +111,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_read_without_a_panic(text in "\\PC{0,80}|([a-z-]{1,12} = [0-9\"'a-z\\[\\]]{0,12}\n){0,4}") {
+        fn parsing_never_panics(text in "\\PC{0,80}|([a-z-]{1,12} = [0-9\"'a-z\\[\\]]{0,12}\n){0,4}") {
             parse(&text).ok();
         }
     }

@@ -1,4 +1,4 @@
-//! Flags of the commands about replicas.
+//! The flags of the commands for continuous backups.
 
 use crate::units::Delay;
 use clap::{Args, ValueEnum};
@@ -23,14 +23,14 @@ impl fmt::Debug for Destination {
     }
 }
 
-/// Where a replica is.
+/// The location of a continuous backup.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ReplicaAddress {
-    /// The replica: a URL, its folder, or the path of a database that the configuration file names
+    /// URL or directory of the backup, or the path of a database in the configuration file
     #[arg(value_name = "URL|DB")]
     pub(crate) replica: Destination,
 
-    /// Litestream's configuration file. Default: /etc/litestream.yml if it is there
+    /// Litestream configuration file. Default: /etc/litestream.yml if it exists
     #[arg(long, env = "LITESTREAM_CONFIG", value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
 }
@@ -41,16 +41,16 @@ pub(crate) struct BackupsArguments {
     #[command(flatten)]
     pub(crate) address: ReplicaAddress,
 
-    /// Only the files of this level, 0 to 9. Default: all
+    /// List only the files of this compaction level, from 0 to 9. Default: all
     #[arg(long, value_name = "LEVEL", default_value = "all", hide_default_value = true, value_parser = level)]
     pub(crate) level: ChosenLevel,
 
-    /// Print JSON. Default: a line for each file
+    /// Print JSON. Default: one line for each file
     #[arg(long)]
     pub(crate) json: bool,
 }
 
-/// One level, or all of them.
+/// One compaction level, or `None` for all levels.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ChosenLevel(Option<u8>);
 
@@ -64,18 +64,18 @@ fn level(text: &str) -> Result<ChosenLevel, String> {
     match text.parse() {
         _ if text == "all" => Ok(ChosenLevel(None)),
         Ok(level @ 0..=9) => Ok(ChosenLevel(Some(level))),
-        _ => Err("give 0 to 9, or all".to_owned()),
+        _ => Err("expected a number from 0 to 9, or all".to_owned()),
     }
 }
 
 /// Flags of `sqlrep databases`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DatabasesArguments {
-    /// Litestream's configuration file. Default: /etc/litestream.yml if it is there
+    /// Litestream configuration file. Default: /etc/litestream.yml if it exists
     #[arg(long, env = "LITESTREAM_CONFIG", value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
 
-    /// Print JSON. Default: a line for each database
+    /// Print JSON. Default: one line for each database
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -86,39 +86,42 @@ pub(crate) struct RestoreArguments {
     #[command(flatten)]
     pub(crate) address: ReplicaAddress,
 
-    /// File to write. Default: the database's own, if the configuration file names it
+    /// Output file. Default: the path of the database in the configuration file
     #[arg(short = 'o', value_name = "FILE")]
     pub(crate) output: Option<PathBuf>,
 
-    /// The state behind this transaction, 16 hexadecimal digits. Default: the newest
+    /// Restore the state immediately after this transaction, given as 16 hexadecimal digits.
+    /// Default: the newest state
     #[arg(long, value_name = "TXID", value_parser = txid)]
     pub(crate) txid: Option<Txid>,
 
-    /// The newest state that isn't behind this entry of a cluster's log. Default: the newest
+    /// Restore the newest state at or before this Raft log index. Default: the newest state
     #[arg(long, value_name = "INDEX", conflicts_with_all = ["txid", "timestamp"])]
     pub(crate) raft_index: Option<u64>,
 
-    /// The newest state from before this time, such as 2026-01-31T12:00:00Z. Default: the newest
+    /// Restore the newest state before this time, such as 2026-01-31T12:00:00Z. Default: the newest
+    /// state
     #[arg(long, value_name = "TIME", conflicts_with = "txid")]
     pub(crate) timestamp: Option<Timestamp>,
 
-    /// Do nothing, successfully, if the file is there already
+    /// Exit successfully without restoring if the output file already exists
     #[arg(long)]
     pub(crate) if_db_not_exists: bool,
 
-    /// Do nothing, successfully, if there is no backup
+    /// Exit successfully without restoring if there is no backup
     #[arg(long)]
     pub(crate) if_replica_exists: bool,
 
-    /// Replace the file if it is there; no program may have it open
+    /// Overwrite an existing output file. No other program may have that file open
     #[arg(long)]
     pub(crate) force: bool,
 
-    /// Only tell which files would be read
+    /// Only list the backup files that would be read
     #[arg(long)]
     pub(crate) dry_run: bool,
 
-    /// Have SQLite check the database too, before it gets its name. Default: none, since every checksum is compared
+    /// Run SQLite's integrity check before the restored database is moved into place. Default:
+    /// none, because all checksums are verified anyway
     #[arg(
         long,
         value_name = "HOW",
@@ -127,7 +130,7 @@ pub(crate) struct RestoreArguments {
     )]
     pub(crate) integrity_check: Check,
 
-    /// Litestream's; files are always read side by side
+    /// Accepted for compatibility with Litestream; files are always read in parallel
     #[arg(long, value_name = "N", hide = true)]
     pub(crate) parallelism: Option<u32>,
 }
@@ -135,31 +138,33 @@ pub(crate) struct RestoreArguments {
 /// Flags of `sqlrep replicate`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ReplicateArguments {
-    /// The database, which another program may write. Default: those of the configuration file
+    /// SQLite database to back up, which another program may be writing. Default: all databases in
+    /// the configuration file
     #[arg(value_name = "FILE", requires = "replica")]
     pub(crate) database: Option<PathBuf>,
 
-    /// Where its replica is: a URL or a folder
+    /// Destination of the backup, as a URL or a directory
     #[arg(value_name = "URL")]
     pub(crate) replica: Option<Destination>,
 
-    /// Litestream's configuration file. Default: /etc/litestream.yml if it is there
+    /// Litestream configuration file. Default: /etc/litestream.yml if it exists
     #[arg(long, env = "LITESTREAM_CONFIG", value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
 
-    /// Run this program, and end with it once all that it wrote is stored
+    /// Run this command. When it exits, upload its remaining writes and exit too
     #[arg(long, value_name = "CMD")]
     pub(crate) exec: Option<String>,
 
-    /// How long commits wait for others, in us, ms or s; the first one after a quiet time doesn't. Default: 1s
+    /// Time for which commits are batched before they are uploaded, at most 1h. The first commit
+    /// after an idle period is uploaded immediately. Default: 1s
     #[arg(long, value_name = "DURATION")]
     pub(crate) sync_interval: Option<Delay>,
 
-    /// Store what there is, and end
+    /// Upload the current state and exit
     #[arg(long)]
     pub(crate) once: bool,
 
-    /// What is logged to standard error: error, warn, info or debug. Default: warn
+    /// Log level: error, warn, info or debug. Default: warn
     #[arg(
         long,
         value_name = "LEVEL",
@@ -169,14 +174,14 @@ pub(crate) struct ReplicateArguments {
     pub(crate) log_level: String,
 }
 
-/// How SQLite checks a restored database.
+/// The integrity check for a restored database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Check {
-    /// Not at all
+    /// No check
     None,
-    /// Without comparing indexes with their tables
+    /// PRAGMA quick_check, which doesn't compare indexes with their tables
     Quick,
-    /// Everything
+    /// PRAGMA integrity_check
     Full,
 }
 
@@ -188,5 +193,5 @@ fn txid(text: &str) -> Result<Txid, String> {
     let number = number.filter(|number| *number > 0);
     number
         .map(Txid)
-        .ok_or_else(|| "give 16 hexadecimal digits, as `sqlrep backups` shows them".to_owned())
+        .ok_or_else(|| "expected 16 hexadecimal digits, as shown by `sqlrep backups`".to_owned())
 }

@@ -1,4 +1,5 @@
-//! `sqlrep databases`, and `sqlrep status` of a database that is replicated: what a configuration file names, and how far each has come.
+//! `sqlrep databases` and `sqlrep status DB`: the databases in a Litestream configuration file, and
+//! the state of their backups.
 
 use super::arguments::DatabasesArguments;
 use super::list::plain;
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 use sqlrep_backup::{BackupError, Database, Monitor, Txid, known, redact_url};
 use std::path::Path;
 
-/// Lists the databases with their replicas.
+/// Lists the databases with their backup destinations.
 pub(crate) fn run(arguments: &DatabasesArguments) -> Exit {
     let databases = match named(arguments.config.as_deref(), None) {
         Ok(databases) => databases,
@@ -26,7 +27,7 @@ pub(crate) fn run(arguments: &DatabasesArguments) -> Exit {
     told(&rows.collect::<Vec<_>>(), arguments.json)
 }
 
-/// How `database` is, or all that the configuration file names.
+/// Prints the backup status of `database`, or of all databases in the configuration file.
 pub(crate) fn status(config: Option<&Path>, database: Option<&Path>, as_json: bool) -> Exit {
     let databases = match named(config, database) {
         Ok(databases) => databases,
@@ -42,17 +43,17 @@ pub(crate) fn status(config: Option<&Path>, database: Option<&Path>, as_json: bo
     }
 }
 
-/// Those of the configuration file, or the one at `only`.
+/// Returns all databases in the configuration file, or just the one whose path is `only`.
 fn named(config: Option<&Path>, only: Option<&Path>) -> Result<Vec<Database>, BackupError> {
     let config = found::config(config)?.unwrap_or_default();
     let all = config.databases.into_iter();
     let wanted = all.filter(|database| only.is_none_or(|only| only == database.path));
     let databases: Vec<Database> = wanted.collect();
     if databases.is_empty() {
-        let which = only.map_or("a database".to_owned(), |only| {
+        let which = only.map_or("any database".to_owned(), |only| {
             redact_url(&only.to_string_lossy())
         });
-        let what = format!("no configuration file names {which}: give one with --config");
+        let what = format!("no configuration file lists {which}; specify a file with --config");
         return Err(BackupError::Settings { what });
     }
     Ok(databases)
@@ -60,7 +61,8 @@ fn named(config: Option<&Path>, only: Option<&Path>) -> Result<Vec<Database>, Ba
 
 type Row<const COLUMNS: usize> = [(&'static str, Value); COLUMNS];
 
-/// The words for its state are Litestream's; the transaction is the newest that the replica has.
+/// Returns the status row of a database. The status values are the same as Litestream's, and the
+/// transaction ID is the newest one in the backup.
 async fn look(database: &Database) -> Row<4> {
     let (path, mut log) = (&database.path, database.path.clone().into_os_string());
     log.push("-wal");
@@ -78,7 +80,8 @@ async fn look(database: &Database) -> Row<4> {
     ]
 }
 
-/// Returns the state of the replica and its newest transaction. It is `ok` only if it restores.
+/// Returns the status of the backup and its newest transaction. The status is `ok` only if the
+/// backup can be restored.
 async fn check_replica(database: &Database) -> Result<(String, Option<Txid>), BackupError> {
     let store = database.place.open()?;
     let newest = known(&*store).await?.iter().map(|file| file.id.max).max();
@@ -123,7 +126,7 @@ mod tests {
     use std::fs;
 
     #[tokio::test]
-    async fn a_replica_without_its_base_is_not_ok() {
+    async fn a_backup_without_its_first_transaction_is_not_ok() {
         let directory = tempfile::tempdir().unwrap();
         let database = Database {
             path: directory.path().join("app.db"),

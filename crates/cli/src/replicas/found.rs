@@ -1,4 +1,4 @@
-//! Which replica a command line means.
+//! Resolves a command-line argument to the location of a backup.
 
 use super::arguments::ReplicaAddress;
 use sqlrep_backup::{BackupError, Config, Place, redact_url};
@@ -6,21 +6,21 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// Where Litestream looks for its configuration.
+/// The default path of Litestream's configuration file.
 const CONFIG: &str = "/etc/litestream.yml";
 
-/// A replica, and its database's file if the configuration names one.
+/// The location of a backup, and the path of its database if the configuration file has one.
 pub(super) struct Found {
     pub(super) place: Place,
     pub(super) database: Option<PathBuf>,
 }
 
-/// An environment variable; one that isn't text is none.
+/// Returns an environment variable, or `None` if it is unset, empty or not valid Unicode.
 pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Reads the configuration file that is named, or Litestream's own if it is there.
+/// Reads the given configuration file, or the default file if that exists.
 pub(super) fn config(named: Option<&Path>) -> Result<Option<Config>, BackupError> {
     let path = named.unwrap_or(Path::new(CONFIG));
     let told = |what: String| BackupError::Settings {
@@ -36,7 +36,7 @@ pub(super) fn config(named: Option<&Path>) -> Result<Option<Config>, BackupError
     }
 }
 
-/// The replica of a URL, of a database that the configuration names, or in a folder.
+/// Resolves a URL, the path of a database in the configuration file, or a backup directory.
 pub(super) fn replica(address: &ReplicaAddress) -> Result<Found, BackupError> {
     let name = &address.replica.0;
     if !Place::is_url(name) {
@@ -51,7 +51,7 @@ pub(super) fn replica(address: &ReplicaAddress) -> Result<Found, BackupError> {
         if !path.is_dir() {
             let name = redact_url(name);
             let what = format!(
-                "{name} is no URL, no folder with a replica, and no database of a configuration file"
+                "{name} is not a URL, a backup directory, or a database in the configuration file"
             );
             return Err(BackupError::Settings { what });
         }

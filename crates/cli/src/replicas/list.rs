@@ -1,4 +1,4 @@
-//! `sqlrep backups`: the files of a replica, and what can be restored from them.
+//! `sqlrep backups`: lists the files of a continuous backup.
 
 use super::arguments::BackupsArguments;
 use super::{failed, found, waited};
@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use sqlrep_backup::{Stored, known};
 
-/// Lists and prints.
+/// Runs `sqlrep backups`.
 pub(crate) fn run(arguments: &BackupsArguments) -> Exit {
     let place = match found::replica(&arguments.address) {
         Ok(found) => found.place,
@@ -38,7 +38,7 @@ pub(super) fn time(unix_ms: i64) -> String {
     time.map_or_else(|_| "-".to_owned(), |time| format!("{time:.3}"))
 }
 
-/// The names are Litestream's.
+/// Formats the files as JSON, with the same keys as Litestream.
 fn objects(files: &[Stored]) -> Value {
     let object = |file: &Stored| {
         json!({
@@ -52,7 +52,7 @@ fn objects(files: &[Stored]) -> Value {
     files.iter().map(object).collect()
 }
 
-/// A line for each file.
+/// Formats one line for each file.
 pub(super) fn table(files: &[Stored]) -> String {
     let mut table = Table::new();
     table
@@ -74,7 +74,7 @@ pub(super) fn table(files: &[Stored]) -> String {
     plain(&table)
 }
 
-/// Its lines, without the space around cells at either end.
+/// Renders a table without the padding at the start and end of each line.
 pub(super) fn plain(table: &Table) -> String {
     let lines = table.lines().map(|line| {
         let line = line.trim_end();

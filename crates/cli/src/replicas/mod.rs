@@ -1,6 +1,7 @@
-//! `sqlrep restore`, `backups`, `databases` and `replicate`: copies of databases outside of a cluster, as Litestream's commands of these names have them.
+//! `sqlrep replicate`, `restore`, `backups` and `databases`: commands for continuous backups that
+//! are compatible with Litestream's. Litestream calls a backup a replica.
 //!
-//! Flags may have one dash, as people type them for Litestream.
+//! As in Litestream, long flags may be written with a single dash.
 
 mod arguments;
 mod databases;
@@ -23,7 +24,7 @@ use crate::terminal;
 use sqlrep_backup::BackupError;
 use std::ffi::OsString;
 
-/// Commands whose flags may have one dash.
+/// The commands whose long flags may have a single dash.
 const COMMANDS: [&str; 6] = [
     "restore",
     "backups",
@@ -33,7 +34,7 @@ const COMMANDS: [&str; 6] = [
     "status",
 ];
 
-/// The words of a command line with two dashes where flags have one: `-timestamp` is `--timestamp`, and `-o` stays.
+/// Adds a second dash to long flags: `-timestamp` becomes `--timestamp`, but `-o` is unchanged.
 pub(crate) fn with_dashes(words: Vec<OsString>) -> Vec<OsString> {
     let command = words.get(1).and_then(|word| word.to_str());
     if !command.is_some_and(|command| COMMANDS.contains(&command)) {
@@ -56,7 +57,7 @@ pub(crate) fn with_dashes(words: Vec<OsString>) -> Vec<OsString> {
     doubled.collect()
 }
 
-/// Runs what waits for disks and servers.
+/// Runs `work` on a new runtime. On failure, prints the error and returns the exit code.
 fn waited<T>(work: impl Future<Output = Result<T, BackupError>>) -> Result<T, Exit> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -71,7 +72,7 @@ fn waited<T>(work: impl Future<Output = Result<T, BackupError>>) -> Result<T, Ex
     }
 }
 
-/// Tells an error; how the process ends.
+/// Prints an error and returns its exit code.
 fn failed(error: &BackupError) -> Exit {
     terminal::error(error);
     match error {

@@ -1,4 +1,5 @@
-//! `sqlrep replicate`: copies a database that another program writes, continuously, as Litestream does.
+//! `sqlrep replicate`: continuously backs up a database that another program writes, as Litestream
+//! does.
 
 use super::arguments::ReplicateArguments;
 use super::{failed, found, waited};
@@ -14,19 +15,19 @@ use std::time::Duration;
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
 
-/// Litestream's too.
+/// The default of `--sync-interval`, as in Litestream.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a database's log may get while its place is away.
+/// Maximum size to which a database's WAL may grow while the destination is unreachable.
 const LOG_BYTES_MAX: u64 = 1 << 30;
 
-/// What to do.
+/// The databases to back up, and the command to run meanwhile.
 struct Job {
     databases: Vec<Database>,
     exec: Option<String>,
 }
 
-/// Replicates until a signal, or the end of the program that was started.
+/// Replicates until the process receives a signal or the `--exec` command exits.
 pub(crate) fn run(arguments: &ReplicateArguments) -> Exit {
     if let Err(error) = logging::start(LogFormat::Text, &arguments.log_level) {
         terminal::error(error);
@@ -41,7 +42,8 @@ pub(crate) fn run(arguments: &ReplicateArguments) -> Exit {
 fn job(arguments: &ReplicateArguments) -> Result<Job, BackupError> {
     if let (Some(path), Some(url)) = (&arguments.database, &arguments.replica) {
         if Place::is_url(&path.to_string_lossy()) {
-            let what = "the database must be a file, not a URL: give FILE first, then URL".into();
+            let what =
+                "the database must be a file, not a URL: specify FILE first, then URL".into();
             return Err(BackupError::Settings { what });
         }
         let database = Database {
@@ -55,7 +57,9 @@ fn job(arguments: &ReplicateArguments) -> Result<Job, BackupError> {
     }
     let config: Option<Config> = found::config(arguments.config.as_deref())?;
     let Some(config) = config.filter(|config| !config.databases.is_empty()) else {
-        let what = "say what to replicate: FILE URL, or --config FILE with databases".to_owned();
+        let what =
+            "nothing to replicate: specify FILE URL, or a --config file that lists databases"
+                .to_owned();
         return Err(BackupError::Settings { what });
     };
     config.check()?;
@@ -84,7 +88,7 @@ async fn replicated(arguments: &ReplicateArguments, job: Job) -> Result<Exit, Ba
         };
         let store = database.place.open()?;
         let done = replicate(&database.path, store, settings, Env::real(), stops.clone()).await;
-        // One that fails ends all: whoever started us learns of it.
+        // A failure for one database stops all of them, so that the supervisor notices it.
         stop.send_replace(true);
         done
     });
@@ -101,11 +105,11 @@ async fn replicated(arguments: &ReplicateArguments, job: Job) -> Result<Exit, Ba
             () = stopped(stops.clone()) => None,
         };
         let ended = match (ended, &mut child) {
-            // It ends because it was asked to: how is its own affair.
+            // The command is being told to stop, so its exit status is not an error.
             (None, Some(child)) => end(child).await.err().map(Err),
             (ended, _) => ended,
         };
-        // What the program wrote last is stored too.
+        // Stop only after the command has exited, so that its last writes are uploaded.
         stop.send_replace(true);
         ended
     };
@@ -113,7 +117,7 @@ async fn replicated(arguments: &ReplicateArguments, job: Job) -> Result<Exit, Ba
     done.into_iter().collect::<Result<(), BackupError>>()?;
     match ended.transpose().map_err(machine)? {
         Some(status) if !status.success() => {
-            terminal::error(format!("the program ended: {status}"));
+            terminal::error(format!("the --exec command failed: {status}"));
             Ok(Exit::Failed)
         }
         _ => Ok(Exit::Ok),
@@ -121,7 +125,7 @@ async fn replicated(arguments: &ReplicateArguments, job: Job) -> Result<Exit, Ba
 }
 
 async fn stopped(mut stops: watch::Receiver<bool>) {
-    // Its sender outlives this.
+    // The wait can't fail, because the sender outlives this future.
     stops.wait_for(|stop| *stop).await.ok();
 }
 
@@ -143,7 +147,7 @@ fn start(line: &str) -> io::Result<Child> {
         .spawn()
 }
 
-/// How the program ended; never if there is none.
+/// Waits for the command to exit. Never returns if there is no command.
 async fn ended(child: &mut Option<Child>) -> io::Result<ExitStatus> {
     match child {
         Some(child) => child.wait().await,
@@ -151,7 +155,7 @@ async fn ended(child: &mut Option<Child>) -> io::Result<ExitStatus> {
     }
 }
 
-/// Asks the program to end, and waits for that.
+/// Asks the command to terminate, and waits for it to exit.
 async fn end(child: &mut Child) -> io::Result<ExitStatus> {
     #[cfg(unix)]
     if let Some(pid) = child
@@ -159,7 +163,7 @@ async fn end(child: &mut Child) -> io::Result<ExitStatus> {
         .and_then(|id| i32::try_from(id).ok())
         .and_then(rustix::process::Pid::from_raw)
     {
-        // It may have ended by itself.
+        // An error means that the command has already exited.
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).ok();
     }
     #[cfg(not(unix))]

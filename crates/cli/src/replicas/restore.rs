@@ -1,4 +1,4 @@
-//! `sqlrep restore`: a database's file out of its replica.
+//! `sqlrep restore`: restores a database file from a continuous backup.
 
 use super::arguments::{Check, RestoreArguments};
 use super::{failed, found, list, waited};
@@ -8,7 +8,7 @@ use rusqlite::{Connection, OpenFlags};
 use sqlrep_backup::{BackupError, Goal, Plan, Restored, restore};
 use std::path::{Path, PathBuf};
 
-/// Restores, and tells what.
+/// Runs `sqlrep restore`, and prints which state was restored.
 pub(crate) fn run(arguments: &RestoreArguments) -> Exit {
     match restored(arguments) {
         Ok(text) => terminal::told(Ok::<_, String>(text)),
@@ -19,16 +19,18 @@ pub(crate) fn run(arguments: &RestoreArguments) -> Exit {
 fn restored(arguments: &RestoreArguments) -> Result<String, Exit> {
     let found = found::replica(&arguments.address).map_err(|error| failed(&error))?;
     let Some(to) = arguments.output.clone().or(found.database) else {
-        terminal::error("say which file to write: -o FILE");
+        terminal::error("the output file is missing; specify it with -o FILE");
         return Err(Exit::Usage);
     };
     if to.exists() && !arguments.dry_run {
         let name = harmless(&to.display().to_string());
         if arguments.if_db_not_exists {
-            return Ok(format!("{name} is there already\n"));
+            return Ok(format!("{name} already exists\n"));
         }
         if !arguments.force {
-            terminal::error(format!("{name} is there already; --force replaces it"));
+            terminal::error(format!(
+                "{name} already exists; use --force to overwrite it"
+            ));
             return Err(Exit::Failed);
         }
     }
@@ -56,7 +58,7 @@ fn restored(arguments: &RestoreArguments) -> Result<String, Exit> {
     })
 }
 
-/// Gives the database its name once SQLite is content too.
+/// Runs the requested integrity check, then moves the restored database into place.
 fn finish(
     restored: Restored,
     arguments: &RestoreArguments,
@@ -67,7 +69,7 @@ fn finish(
     restored.place(arguments.force)?;
     let name = harmless(&to.display().to_string());
     Ok(format!(
-        "{name}: {bytes} bytes, transaction {txid} of {time}\n"
+        "{name}: {bytes} bytes, transaction {txid} from {time}\n"
     ))
 }
 
@@ -78,7 +80,7 @@ fn check(path: &Path, how: Check) -> Result<(), BackupError> {
         Check::Full => "integrity_check",
     };
     let checked = || -> rusqlite::Result<String> {
-        // Nobody writes to it, so SQLite needs no files beside it.
+        // Nothing writes to the file. With `immutable`, SQLite creates no files next to it.
         let url = format!(
             "file:{}?immutable=1",
             path.display()
@@ -98,7 +100,7 @@ fn check(path: &Path, how: Check) -> Result<(), BackupError> {
     };
     Err(BackupError::Unknown {
         what: format!(
-            "SQLite finds the restored database damaged: {}",
+            "the restored database failed SQLite's integrity check: {}",
             harmless(&problem)
         ),
     })

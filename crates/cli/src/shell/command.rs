@@ -1,4 +1,4 @@
-//! Dot commands: what a line that begins with `.` asks of the shell itself.
+//! Dot commands: lines that start with `.` and are handled by the shell itself.
 
 use super::format::Format;
 use super::level::Level;
@@ -6,39 +6,40 @@ use clap::ValueEnum;
 use std::path::PathBuf;
 
 pub(super) const HELP: &str = "\
-.backup FILE          the whole database as a SQLite file; .sql and .gz at the end of its name count
-.consistency [LEVEL]  what reads promise: none, weak, linearizable, strong, auto
-.dump [TABLE …]       the database, or some tables, as SQL
-.help                 this text
-.import FILE TABLE    rows of a CSV or TSV file
-.mode [FORMAT]        how results look: table, csv, json, line
-.nodes                members of the cluster
-.quit                 end the shell; Ctrl-D does too
-.read FILE            run the statements of a file
-.restore FILE         load a SQLite file, which replaces the database, or SQL text
-.schema [TABLE]       CREATE statements
-.status               how the node is
-.tables               tables and views
-.timer on|off         show how long statements take
-SQL ends with a semicolon. BEGIN [IMMEDIATE|READ] opens a transaction, the prompt shows it: sqlrep*>.
+.backup FILE          Download the database; .sql in the name selects SQL, and .gz compression
+.consistency [LEVEL]  Show or set the read consistency: none, weak, linearizable, strong, auto
+.dump [TABLE …]       Print the database, or the given tables, as SQL
+.help                 Show this help
+.import FILE TABLE    Import the rows of a CSV or TSV file into a table
+.mode [FORMAT]        Show or set the output format: table, csv, json, line
+.nodes                List the members of the cluster
+.quit                 Exit the shell (or press Ctrl-D)
+.read FILE            Run the statements and commands in a file
+.restore FILE         Replace the database with a SQLite file, or load a SQL script
+.schema [TABLE]       Show the CREATE statements of one table or all tables
+.status               Show the status of the node
+.tables               List the tables and views
+.timer on|off         Show the time that each statement takes
+End SQL statements with a semicolon. BEGIN [IMMEDIATE|READ] opens a transaction, and the prompt
+changes to sqlrep*> until the transaction ends.
 ";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum DotCommand {
     Backup(PathBuf),
-    /// These tables; none: all.
+    /// Dumps these tables, or all tables if the list is empty.
     Dump(Vec<String>),
     Import(PathBuf, String),
     Restore(PathBuf),
-    /// None: tell the present one.
+    /// Sets the consistency level. `None` shows the current level.
     Consistency(Option<Level>),
     Help,
-    /// None: tell the present one.
+    /// Sets the output format. `None` shows the current format.
     Mode(Option<Format>),
     Nodes,
     Quit,
     Read(PathBuf),
-    /// CREATE statements of one table, or of all.
+    /// Shows the CREATE statements of one table, or of all tables.
     Schema(Option<String>),
     Status,
     Tables,
@@ -46,11 +47,11 @@ pub(super) enum DotCommand {
 }
 
 impl DotCommand {
-    /// Reads a line that begins with a dot.
+    /// Parses a line that starts with a dot.
     ///
     /// # Errors
     ///
-    /// What may stand there.
+    /// Fails with a message that describes the valid input.
     pub(super) fn parse(line: &str) -> Result<Self, String> {
         let line = line.trim();
         let (name, argument) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
@@ -92,7 +93,7 @@ impl DotCommand {
             ".quit" | ".exit" => Ok(Self::Quit),
             ".status" => Ok(Self::Status),
             ".tables" => Ok(Self::Tables),
-            other => Err(format!("there is no command {other}; .help lists them")),
+            other => Err(format!("unknown command {other}; .help lists the commands")),
         }
     }
 }
@@ -102,7 +103,7 @@ fn choice<T: ValueEnum>(text: Option<&str>) -> Result<Option<T>, String> {
     let one = T::from_str(text, true).map_err(|_| {
         let names = T::value_variants().iter().filter_map(T::to_possible_value);
         let names: Vec<String> = names.map(|value| value.get_name().to_owned()).collect();
-        format!("{text} is none of {}", names.join(", "))
+        format!("invalid value {text}: expected one of {}", names.join(", "))
     })?;
     Ok(Some(one))
 }
@@ -113,7 +114,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn commands_are_read_with_their_arguments() {
+    fn commands_are_parsed_with_their_arguments() {
         for (line, command) in [
             (".quit", DotCommand::Quit),
             (
@@ -139,9 +140,9 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_tell_what_may_stand_there() {
+    fn errors_describe_the_valid_input() {
         for (line, says) in [
-            (".tabels", ".help lists them"),
+            (".tabels", ".help lists the commands"),
             (".mode html", "table, csv, json, line"),
             (".consistency high", "linearizable"),
             (".timer", "on or off"),
@@ -149,7 +150,7 @@ mod tests {
             (".backup", "needs a file"),
             (".import a.csv", "a file and a table"),
             (".tables x", "takes no argument"),
-            (".", ".help lists them"),
+            (".", ".help lists the commands"),
         ] {
             let error = DotCommand::parse(line).unwrap_err();
             assert!(error.contains(says), "{line}: {error}");
@@ -157,18 +158,18 @@ mod tests {
     }
 
     #[test]
-    fn every_command_is_in_the_help() {
+    fn every_command_in_the_help_exists() {
         for name in HELP.lines().filter_map(|line| line.strip_prefix('.')) {
             let name = name.split_whitespace().next().unwrap();
             let known = DotCommand::parse(&format!(".{name}"));
-            let unknown = matches!(&known, Err(text) if text.contains("there is no command"));
+            let unknown = matches!(&known, Err(text) if text.contains("unknown command"));
             assert!(!unknown, "{name}");
         }
     }
 
     proptest! {
         #[test]
-        fn any_line_is_read_without_a_panic(line in "\\.\\PC{0,20}") {
+        fn parsing_never_panics(line in "\\.\\PC{0,20}") {
             DotCommand::parse(&line).ok();
         }
     }

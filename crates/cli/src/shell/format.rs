@@ -1,7 +1,7 @@
-//! How results look.
+//! The output formats of the shell.
 //!
-//! `table` and `line` are for people: control characters are shown, not sent. `csv` and `json` are for programs and
-//! lossless: what the API's JSON tells is what they say.
+//! `table` and `line` are for people, and escape control characters. `csv` and `json` are for
+//! programs, and output the values of the API's response unchanged.
 
 use crate::client::Outcome;
 use crate::terminal::harmless;
@@ -10,16 +10,16 @@ use comfy_table::{ContentArrangement, Table, presets};
 use serde_json::Value;
 use std::fmt::Write;
 
-/// A way to show rows.
+/// An output format for result rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// Aligned columns with a frame
+    /// Aligned columns with borders
     Table,
     /// RFC 4180 with a header; NULL is an empty field
     Csv,
     /// An array of objects, one per row
     Json,
-    /// A line per value: name = value
+    /// One line per value, as name = value
     Line,
 }
 
@@ -33,7 +33,7 @@ impl Format {
         }
     }
 
-    /// Rows as text; empty for a statement without columns.
+    /// Formats the rows. Returns an empty string for a statement that has no result columns.
     pub(super) fn show(self, outcome: &Outcome) -> String {
         let Some(columns) = &outcome.columns else {
             return String::new();
@@ -48,7 +48,7 @@ impl Format {
     }
 }
 
-/// A value for people and CSV. Text has no quotes; NULL is nothing.
+/// Formats a value without quotes. NULL becomes an empty string.
 fn plain(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
@@ -57,7 +57,7 @@ fn plain(value: &Value) -> String {
     }
 }
 
-/// A value for people: NULL is told from an empty text.
+/// Formats a value for display, so that NULL can be distinguished from an empty string.
 fn visible(value: &Value) -> String {
     match value {
         Value::Null => "NULL".to_owned(),
@@ -102,7 +102,7 @@ fn csv_row(text: &mut String, fields: impl Iterator<Item = String>) {
     text.push('\n');
 }
 
-/// By hand, because two columns may have one name, and both are to be seen.
+/// Builds the JSON by hand, because two columns can have the same name and both must appear.
 fn json(columns: &[String], rows: &[Vec<Value>]) -> String {
     let object = |row: &Vec<Value>| {
         let pairs = columns.iter().zip(row);
@@ -123,7 +123,8 @@ fn line(columns: &[String], rows: &[Vec<Value>]) -> String {
             text.push('\n');
         }
         for (name, value) in names.iter().zip(row) {
-            writeln!(text, "{name:>width$} = {}", visible(value)).expect("a String takes any text");
+            writeln!(text, "{name:>width$} = {}", visible(value))
+                .expect("writing to a String can't fail");
         }
     }
     text
@@ -155,13 +156,13 @@ mod tests {
     }
 
     #[test]
-    fn csv_quotes_what_needs_it() {
+    fn csv_quotes_fields_with_special_characters() {
         let expected = "id,name\n1,\"a,\"\"b\"\"\"\n9223372036854775807,\n1.5,\"two\nlines\"\n";
         assert_eq!(Format::Csv.show(&sample()), expected);
     }
 
     #[test]
-    fn json_keeps_values_and_equal_names() {
+    fn json_preserves_values_and_duplicate_column_names() {
         let text = Format::Json.show(&sample());
         let back: Value = serde_json::from_str(&text).unwrap();
         assert_eq!(
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_have_a_header_and_no_live_escapes() {
+    fn tables_have_a_header_and_escape_control_characters() {
         let text = Format::Table.show(&rows(&["x"], &[&[json!("\u{1b}[2J")], &[Value::Null]]));
         assert!(
             text.contains("\\u{1b}[2J") && !text.contains('\u{1b}'),
@@ -201,7 +202,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn uneven_rows_show_without_a_panic(widths in proptest::collection::vec(0usize..4, 0..4), text in "\\PC{0,6}") {
+        fn rows_of_different_lengths_never_panic(widths in proptest::collection::vec(0usize..4, 0..4), text in "\\PC{0,6}") {
             let row = |width: &usize| vec![json!(text.as_str()); *width];
             let values: Vec<Vec<Value>> = widths.iter().map(row).collect();
             let outcome = Outcome { columns: Some(vec![text.clone(), "b".to_owned()]), values, ..Outcome::default() };

@@ -1,19 +1,19 @@
-//! What reads promise, by the API's names.
+//! The read consistency levels, under the names that the API uses.
 
 use clap::ValueEnum;
 
-/// A read level (docs/guarantees.md).
+/// A read consistency level (see `docs/consistency.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Level {
-    /// A committed prefix of the node spoken to
+    /// Read the connected node's local data, which may be stale
     None,
-    /// The leader's state, without a round trip
+    /// Read the leader's data, without confirming its leadership with a quorum
     Weak,
-    /// Strict, on any node
+    /// Always see all acknowledged writes, on any node
     Linearizable,
-    /// Through the log
+    /// Order the read through the Raft log
     Strong,
-    /// none on a read replica, else weak
+    /// Use none on a read replica, and weak otherwise
     Auto,
 }
 

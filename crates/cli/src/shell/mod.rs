@@ -1,8 +1,9 @@
-//! `sqlrep shell`: SQL to a node over HTTP, from a terminal, a pipe or `-c`.
+//! `sqlrep shell`: runs SQL on a node over HTTP, with input from a terminal, a pipe or `-c`.
 //!
-//! At a terminal an error is shown and the shell goes on; a pipe and `-c` end at the first one with code 1, because
-//! what follows in a script mostly builds on what came before. Each statement is a request of its own, or one of the
-//! session that BEGIN opens and COMMIT or ROLLBACK ends; what is open when the shell ends is taken back.
+//! On a terminal, the shell shows an error and continues. With a pipe or `-c`, it exits with code 1
+//! at the first error, because later statements of a script usually depend on earlier ones. Each
+//! statement is a separate request, except between BEGIN and COMMIT or ROLLBACK, where statements
+//! run in one session. A transaction that is still open when the shell exits is rolled back.
 
 mod command;
 mod format;
@@ -34,16 +35,16 @@ pub(crate) struct ShellArguments {
     #[command(flatten)]
     pub(crate) node: NodeAddress,
 
-    /// Run these statements and dot commands, each of the latter to the end of its line, and end; code 1 at the first failure. May be
-    /// repeated. Default: read standard input
+    /// Run these statements and dot commands, then exit. A dot command extends to the end of its
+    /// line. The first error exits with code 1. May be repeated. Default: read standard input
     #[arg(short = 'c', long = "command", value_name = "SQL")]
     pub(crate) commands: Vec<String>,
 
-    /// Output format; .mode changes it. Default: table
+    /// Output format, which .mode can change later. Default: table
     #[arg(long, default_value = "table", hide_default_value = true)]
     format: Format,
 
-    /// Read consistency; .consistency changes it. Default: weak, the leader's state
+    /// Read consistency level, which .consistency can change later. Default: weak
     #[arg(long, default_value = "weak", hide_default_value = true)]
     level: Level,
 }
@@ -81,7 +82,7 @@ pub(crate) fn run(arguments: &ShellArguments) -> Exit {
 fn ended(done: Result<(), ShellError>) -> Exit {
     match done {
         Ok(()) => Exit::Ok,
-        // Whoever read the results has enough.
+        // The reader of the output has exited, as `head` does.
         Err(ShellError::Io(error)) if error.kind() == ErrorKind::BrokenPipe => Exit::Ok,
         Err(error) => {
             terminal::error(error);
@@ -140,12 +141,15 @@ fn prompt<N: Node>(
     }
 }
 
-/// A shell without history is still a shell: only what a user can act on is told.
+/// Warns about a failure to load or save the history, unless the file just doesn't exist. The shell
+/// works without a history.
 fn remember(result: rustyline::Result<()>) {
     match result {
         Ok(()) => {}
         Err(ReadlineError::Io(error)) if error.kind() == ErrorKind::NotFound => {}
-        Err(error) => terminal::note(&format!("warning: the shell's history: {error}\n")),
+        Err(error) => terminal::note(&format!(
+            "warning: failed to access the shell history: {error}\n"
+        )),
     }
 }
 
@@ -159,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_closed_pipe_is_a_normal_end() {
+    fn a_closed_pipe_exits_successfully() {
         let closed = ShellError::Io(ErrorKind::BrokenPipe.into());
         assert_eq!(ended(Err(closed)), Exit::Ok);
         assert_eq!(ended(Err(ShellError::Sql("x".to_owned()))), Exit::Failed);

@@ -1,8 +1,11 @@
-//! One shell: where its results go, how they look, and what went wrong.
+//! The state of a shell, and the execution of statements and dot commands.
 //!
-//! Invariant: [`Session::run`] tells of every failure, by its error; nothing is printed for a statement that failed but
-//! what came before it in the same line. Between BEGIN and the user's COMMIT or ROLLBACK every statement goes to the
-//! transaction's session: one that the server has ended refuses it, so that nothing runs outside by mistake.
+//! Invariant: [`Session::run`] returns every failure as an error. A failed statement prints
+//! nothing, although earlier statements on the same line have printed their results.
+//!
+//! Invariant: between BEGIN and the user's COMMIT or ROLLBACK, every statement is sent to the
+//! transaction's session. If the server has ended that session, it rejects the statement, so no
+//! statement runs outside the transaction by mistake.
 
 use super::command::{DotCommand, HELP};
 use super::format::Format;
@@ -18,43 +21,43 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::Path;
 
-/// The longest line of a script: a bound for what a file without line ends can take.
+/// Maximum length of a line in a script. It bounds the memory used for a file without line breaks.
 const LINE_BYTES_MAX: u64 = 64 << 20;
 
-/// How deep `.read` may nest: a file that reads itself ends here.
+/// Maximum nesting depth of `.read`. It stops a file that reads itself.
 const READ_DEPTH_MAX: usize = 16;
 
-/// Why a statement or command failed.
+/// The reason why a statement or command failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ShellError {
-    /// SQLite, or a rule of the server.
+    /// SQLite or the server rejected the statement.
     #[error("{0}")]
     Sql(String),
-    /// A dot command can't be understood or done.
+    /// A dot command is invalid or can't be executed.
     #[error("{0}")]
     Command(String),
-    /// The node.
+    /// A request to the node failed.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// A file of the user's, or the node that it goes to or comes from.
+    /// A file transfer failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The results can't be written, or a script can't be read.
+    /// Writing the results or reading a script failed.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// Whether the shell goes on.
+/// Whether the shell continues or exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
     Go,
     Quit,
 }
 
-/// Asks a node; a seam, so that tests need none.
+/// The requests that the shell sends to a node. Tests implement this trait with a mock.
 pub(super) trait Node {
     fn request(&self, statements: &Value, level: &str) -> Result<Vec<Outcome>, ClientError>;
-    /// Opens a transaction; its name.
+    /// Opens a transaction and returns the ID of its session.
     fn begin(&self, begin: &str, level: &str) -> Result<String, ClientError>;
     fn statements(&self, session: &str, statements: &Value) -> Result<Vec<Outcome>, ClientError>;
     fn end(&self, session: &str, commit: bool) -> Result<(), ClientError>;
@@ -62,7 +65,7 @@ pub(super) trait Node {
     fn nodes(&self) -> Result<String, ClientError>;
     /// Writes the database to a file.
     fn save(&self, file: &Path) -> Result<(), FileError>;
-    /// Writes these tables as SQL; none: all.
+    /// Writes these tables as SQL, or all tables if the list is empty.
     fn dump(&self, tables: &[String], out: &mut dyn Write) -> Result<(), FileError>;
     fn restore(&self, file: &Path) -> Result<(), FileError>;
     fn import(&self, file: &Path, table: &str) -> Result<(), FileError>;
@@ -111,7 +114,7 @@ impl Node for Client {
     }
 }
 
-/// A text as a part of a URL's query.
+/// Percent-encodes text for the query string of a URL.
 fn percent(text: &str) -> String {
     let escaped = |byte: u8| match byte {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b',' | b'_' | b'-' | b'.' => {
@@ -122,7 +125,7 @@ fn percent(text: &str) -> String {
     text.bytes().map(escaped).collect()
 }
 
-/// A shell's state.
+/// The state of a shell.
 pub(super) struct Session<'a, N> {
     pub(super) node: N,
     pub(super) clock: &'a dyn Clock,
@@ -131,12 +134,13 @@ pub(super) struct Session<'a, N> {
     pub(super) level: Level,
     pub(super) timer: bool,
     pub(super) depth: usize,
-    /// The session of the transaction that the user has begun and not ended, whatever the server did with it meanwhile.
+    /// The session ID of the transaction that the user has begun and not yet ended. The server may
+    /// have rolled that transaction back in the meantime.
     pub(super) transaction: Option<String>,
 }
 
 impl<N: Node> Session<'_, N> {
-    /// Takes in a line. Runs what is complete: statements, and dot commands where no statement is open.
+    /// Adds a line of input, and runs the statements and dot commands that it completes.
     pub(super) fn line(
         &mut self,
         line: &str,
@@ -158,7 +162,7 @@ impl<N: Node> Session<'_, N> {
         Ok(Next::Go)
     }
 
-    /// Runs texts one after the other, each a whole script, up to the first failure or `.quit`.
+    /// Runs each text as a separate script, until the first error or `.quit`.
     pub(super) fn texts(&mut self, texts: &[String]) -> Result<(), ShellError> {
         for text in texts {
             if self.script(text.as_bytes())? == Next::Quit {
@@ -168,7 +172,7 @@ impl<N: Node> Session<'_, N> {
         Ok(())
     }
 
-    /// Runs a whole script up to its first failure. The last statement needs no semicolon.
+    /// Runs a script until its first error. The last statement needs no semicolon.
     pub(super) fn script(&mut self, mut script: impl BufRead) -> Result<Next, ShellError> {
         let mut waiting = Statements::default();
         let mut line = String::new();
@@ -183,7 +187,7 @@ impl<N: Node> Session<'_, N> {
         Ok(Next::Go)
     }
 
-    /// Runs a statement and prints what it gave.
+    /// Runs a statement and prints its results.
     pub(super) fn run(&mut self, statement: &str) -> Result<(), ShellError> {
         match Control::of(statement) {
             None => self.ask(&json!([statement])),
@@ -202,7 +206,8 @@ impl<N: Node> Session<'_, N> {
         Ok(())
     }
 
-    /// Ends the transaction for the shell, unless SQLite says that it is still open.
+    /// Commits or rolls back. The shell then leaves the transaction, unless SQLite reports that the
+    /// transaction is still open.
     fn end(&mut self, commit: bool) -> Result<(), ShellError> {
         let Some(session) = self.transaction.take() else {
             let what = if commit { "commit" } else { "rollback" };
@@ -216,7 +221,7 @@ impl<N: Node> Session<'_, N> {
         Ok(ended?)
     }
 
-    /// Takes back what is open when the shell ends.
+    /// Rolls back the open transaction, if any, when the shell exits.
     pub(super) fn close(&mut self) -> Result<(), ShellError> {
         match self.transaction {
             Some(_) => self.end(false),
@@ -224,7 +229,7 @@ impl<N: Node> Session<'_, N> {
         }
     }
 
-    /// In the transaction, if there is one.
+    /// Sends statements to the open transaction, or otherwise as an independent request.
     fn request(&self, statements: &Value) -> Result<Vec<Outcome>, ClientError> {
         match &self.transaction {
             Some(session) => self.node.statements(session, statements),
@@ -282,7 +287,7 @@ impl<N: Node> Session<'_, N> {
         Ok(Next::Go)
     }
 
-    /// The node, for what can't be a part of a transaction.
+    /// Returns the node for an operation that can't run in a transaction. Fails if one is open.
     fn alone(&self) -> Result<&N, ShellError> {
         match self.transaction {
             None => Ok(&self.node),
@@ -293,7 +298,7 @@ impl<N: Node> Session<'_, N> {
         }
     }
 
-    /// Prints the first column, whatever the format.
+    /// Prints the first column of each row as plain text, regardless of the output format.
     fn names(&mut self, statements: &Value) -> Result<(), ShellError> {
         for outcome in self.request(statements)? {
             if let Some(error) = outcome.error {
@@ -311,7 +316,7 @@ impl<N: Node> Session<'_, N> {
         let told = |error| ShellError::Command(format!("{}: {error}", path.display()));
         if self.depth >= READ_DEPTH_MAX {
             return Err(told(io::Error::other(
-                "files that read files nest too deep",
+                ".read commands are nested too deeply",
             )));
         }
         let file = File::open(path).map_err(told)?;
@@ -331,7 +336,7 @@ const SCHEMA: &str = "SELECT sql || ';' FROM sqlite_schema WHERE sql IS NOT NULL
 const SCHEMA_OF: &str = "SELECT sql || ';' FROM sqlite_schema WHERE sql IS NOT NULL \
                          AND lower(tbl_name) = lower(?) ORDER BY type DESC, name";
 
-/// The next line, if there is one.
+/// Reads the next line into `line`. Returns false at the end of the input.
 fn read_line(from: &mut impl BufRead, line: &mut String) -> io::Result<bool> {
     line.clear();
     let length = Read::take(&mut *from, LINE_BYTES_MAX).read_line(line)?;

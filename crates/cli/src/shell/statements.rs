@@ -1,29 +1,32 @@
-//! Where one SQL statement ends and the next begins, as SQLite's own shell decides it
-//! (<https://sqlite.org/c3ref/complete.html>): at a `;` outside of strings, names, comments and trigger bodies. No statement begins with a `.`:
-//! where one could, that is a command for the shell, to the end of its line. Comments and byte-order marks before either hide nothing.
+//! Splits the shell's input into SQL statements and dot commands.
 //!
-//! Text comes in pieces and each byte is looked at once.
+//! As in SQLite's shell (<https://sqlite.org/c3ref/complete.html>), a statement ends at a `;` that
+//! is outside of strings, quoted names, comments and trigger bodies. A `.` at a position where a
+//! statement could start begins a dot command, which extends to the end of the line. Comments and
+//! byte-order marks may precede both.
+//!
+//! Input arrives in chunks, and each byte is scanned only once.
 
 use sqlrep_lexer::StatementSplitter;
 
-/// What some editors begin a file with; SQLite takes it for white space.
+/// Some editors write this at the start of a file. SQLite treats it as white space.
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
-/// A part of a text that is run by itself.
+/// A unit of input that is executed on its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// With its `;`.
+    /// A SQL statement, including its `;`.
     Statement(String),
-    /// From its dot on.
+    /// A dot command, including its dot.
     Command(String),
 }
 
 /// Splits text into statements and commands.
 #[derive(Debug, Default)]
 pub(crate) struct Statements {
-    /// Text that no finished statement contains.
+    /// Input that has not been returned as a part yet.
     text: String,
-    /// How much of it has been looked at.
+    /// Number of bytes of `text` that have been scanned.
     seen: usize,
     ends: StatementSplitter,
 }
@@ -37,12 +40,12 @@ impl Statements {
         self.text.push_str(text);
     }
 
-    /// The next complete part. A command is complete with its line.
+    /// Returns the next complete part. A dot command is complete at the end of its line.
     pub(crate) fn pop(&mut self) -> Option<Part> {
         while let Some(&byte) = self.text.as_bytes().get(self.seen) {
             if byte == b'.' && self.ends.is_between() {
                 let line = self.text[self.seen..].find('\n')?;
-                // Nothing but comments stands before it.
+                // Only comments and white space precede the command.
                 self.text.drain(..self.seen);
                 self.seen = line;
                 return Some(Part::Command(self.take()));
@@ -55,12 +58,13 @@ impl Statements {
         None
     }
 
-    /// Whether nothing waits for its end but white space and comments.
+    /// Returns whether the scanned input contains only white space and comments.
     pub(crate) fn is_empty(&self) -> bool {
         self.ends.is_idle()
     }
 
-    /// The rest, complete or not; none if there is no statement in it.
+    /// Returns the remaining input, even if it is incomplete, or `None` if it contains no
+    /// statement.
     pub(crate) fn rest(&mut self) -> Option<String> {
         let nothing = self.is_empty();
         self.seen = self.text.len();
@@ -68,7 +72,7 @@ impl Statements {
         (!nothing).then_some(rest)
     }
 
-    /// Forgets what waits.
+    /// Discards the pending input.
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
@@ -113,7 +117,7 @@ mod tests {
         ];
         assert_eq!(all, expected);
         assert_eq!(rest.as_deref(), Some("SELECT 2\n.5"));
-        assert_eq!(split(".a").0, [""; 0], "its line isn't over");
+        assert_eq!(split(".a").0, [""; 0], "the line is incomplete");
     }
 
     fn complete(text: &str) -> usize {
@@ -131,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_names_and_comments_hide_semicolons() {
+    fn semicolons_in_strings_names_and_comments_are_ignored() {
         for text in [
             "SELECT 'a;b';",
             "SELECT 'it''s; x';",
@@ -150,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_open_waits() {
+    fn an_unterminated_statement_stays_pending() {
         for text in [
             "SELECT 'a;",
             "SELECT \"a;",
@@ -168,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trigger_ends_behind_its_end() {
+    fn a_trigger_ends_after_its_end_keyword() {
         for begin in [
             "CREATE TRIGGER",
             "create temp trigger",
@@ -189,14 +193,14 @@ mod tests {
     }
 
     #[test]
-    fn comments_alone_are_no_statement() {
+    fn comments_alone_are_not_a_statement() {
         assert_eq!(split("-- nothing\n  /* here */ "), (Vec::new(), None));
         assert_eq!(split("-- nothing"), (Vec::new(), None));
     }
 
     proptest! {
         #[test]
-        fn pieces_split_as_the_whole_does(text in "([a-z;'\"`\\[\\]/*\n -]|create |trigger |; end|é){0,40}", at in 0usize..60) {
+        fn chunk_boundaries_do_not_affect_the_result(text in "([a-z;'\"`\\[\\]/*\n -]|create |trigger |; end|é){0,40}", at in 0usize..60) {
             let whole = split(&text);
             let at = text.floor_char_boundary(at);
             let mut statements = Statements::default();
@@ -209,7 +213,7 @@ mod tests {
         }
 
         #[test]
-        fn no_text_panics_or_is_lost(text in any::<String>()) {
+        fn splitting_never_panics_or_adds_text(text in any::<String>()) {
             let (all, rest) = split(&text);
             let kept: usize = all.iter().chain(&rest).map(String::len).sum();
             prop_assert!(kept <= text.len());

@@ -1,20 +1,20 @@
-//! BEGIN, COMMIT and ROLLBACK: statements that the shell itself turns into calls of a session.
+//! Recognizes BEGIN, COMMIT and ROLLBACK, which the shell translates to calls of the session API.
 //!
-//! It reads no more of SQL than the first words of a statement.
+//! Only the first tokens of a statement are examined.
 
 use sqlrep_lexer::tokens;
 
-/// What a statement does to the shell's transaction.
+/// A statement that begins or ends the shell's transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Control {
-    /// By the API's name.
+    /// Begins a transaction of this kind, as the API names it.
     Begin(&'static str),
     Commit,
     Rollback,
 }
 
 impl Control {
-    /// None for every other statement, `ROLLBACK TO` a savepoint among them.
+    /// Returns `None` for any other statement, including `ROLLBACK TO` a savepoint.
     pub(super) fn of(statement: &str) -> Option<Self> {
         let words = tokens(statement).take_while(|token| *token != ";").take(4);
         let words: Vec<String> = words.map(str::to_ascii_uppercase).collect();
@@ -24,7 +24,7 @@ impl Control {
         }
         match words[..] {
             ["BEGIN"] | ["BEGIN", "DEFERRED"] => Some(Self::Begin("deferred")),
-            // There is one writer at a time either way.
+            // The two are equivalent, because there is only one writer at a time.
             ["BEGIN", "IMMEDIATE" | "EXCLUSIVE"] => Some(Self::Begin("immediate")),
             ["BEGIN", "READ"] => Some(Self::Begin("read")),
             ["COMMIT" | "END"] => Some(Self::Commit),
@@ -40,7 +40,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn what_begins_and_ends_a_transaction_is_known() {
+    fn transaction_control_statements_are_recognized() {
         for (text, control) in [
             ("BEGIN;", Some(Control::Begin("deferred"))),
             ("begin transaction ;", Some(Control::Begin("deferred"))),
@@ -73,7 +73,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_read_without_a_panic(text in "(BEGIN|END|ROLLBACK)?\\PC{0,20}") {
+        fn parsing_never_panics(text in "(BEGIN|END|ROLLBACK)?\\PC{0,20}") {
             Control::of(&text);
         }
     }

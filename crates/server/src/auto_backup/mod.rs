@@ -1,6 +1,7 @@
-//! rqlite's files for automatic backup and restore: a whole database in a bucket or a directory.
+//! Scheduled full backups and the restore from such a backup, configured by rqlite's JSON files.
+//! The backup is a single file in a bucket or a directory.
 //!
-//! The leader uploads, and only if something has changed since its last upload.
+//! Only the leader uploads, and only if the database has changed since its last upload.
 
 mod overlap;
 mod upload;
@@ -16,10 +17,10 @@ use std::path::Path;
 use std::time::Duration;
 use tempfile::NamedTempFile;
 
-/// Configurations are far shorter.
+/// Maximum size of a configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// How long a restore may take, if its file doesn't say.
+/// Timeout for the download, if the configuration file doesn't set one.
 const DEFAULT_RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Deserialize)]
@@ -50,7 +51,7 @@ struct RestoreFile {
     sub: Map<String, Value>,
 }
 
-/// What is uploaded, where and how often.
+/// The destination, format and schedule of automatic full backups.
 #[derive(Clone, Debug)]
 pub struct AutoBackup {
     interval: Duration,
@@ -62,7 +63,7 @@ pub struct AutoBackup {
     takeover: Vec<Owner>,
 }
 
-/// What a new cluster begins with.
+/// The full backup from which a new cluster is initialized.
 #[derive(Clone, Debug)]
 pub struct AutoRestore {
     timeout: Duration,
@@ -73,20 +74,22 @@ pub struct AutoRestore {
 fn read_json<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<T, String> {
     let text = read_text(path, FILE_BYTES_MAX).map_err(|error| error.to_string())?;
     let text = expand_variables(&text, |name| std::env::var(name).ok());
-    // What serde quotes is never a value of a key's field: those are texts, as it expects.
+    // serde's errors can't reveal a secret: they quote only values of an unexpected type, and
+    // secrets are in `sub`, which accepts any type.
     serde_json::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// A time of Go's.
+/// Parses a positive duration in Go's syntax.
 fn parse_time(name: &str, text: &str) -> Result<Duration, String> {
     let time = duration(text).filter(|time| !time.is_zero());
-    time.ok_or_else(|| format!("its {name} is {text:?}; write for example 5m"))
+    time.ok_or_else(|| format!("invalid {name} {text:?}: expected a positive duration such as 5m"))
 }
 
-/// rqlite's names for what a place needs; those of the file are taken out of its path.
+/// Converts rqlite's `sub` object to the location of the backup file. For S3 and GCS, the file name
+/// is the last component of the configured path.
 fn parse_location(version: u32, kind: &str, mut sub: Map<String, Value>) -> Result<Single, String> {
     if version > 1 {
-        return Err(format!("its version is {version}, and only 1 is known"));
+        return Err(format!("unsupported version {version}: expected 1"));
     }
     let mut take = |name: &str| match sub.remove(name) {
         Some(Value::String(text)) => Some(text),
@@ -96,18 +99,18 @@ fn parse_location(version: u32, kind: &str, mut sub: Map<String, Value>) -> Resu
     let file = match kind {
         "s3" => "path",
         "gcs" | "file" => "name",
-        _ => return Err(format!("its type is {kind:?}; there are s3, gcs and file")),
+        _ => return Err(format!("invalid type {kind:?}: expected s3, gcs or file")),
     };
-    let file = take(file).ok_or_else(|| format!("its sub has no {file}"))?;
+    let file = take(file).ok_or_else(|| format!("\"sub\" has no {file}"))?;
     let (directory, name) = match kind {
-        "file" => (take("dir").ok_or("its sub has no dir")?, &*file),
+        "file" => (take("dir").ok_or("\"sub\" has no dir")?, &*file),
         _ => match file.rsplit_once('/') {
             Some((directory, name)) => (directory.to_owned(), name),
             None => (String::new(), &*file),
         },
     };
     let credentials = take("credentials_path");
-    // Google's clients ask for it, and a key's account names it too.
+    // Ignored. Google's own clients require it, but the service account key identifies the project.
     take("project_id");
     let mut settings = vec![("type", kind.to_owned()), ("path", directory)];
     let keys = [
@@ -123,7 +126,9 @@ fn parse_location(version: u32, kind: &str, mut sub: Map<String, Value>) -> Resu
             .filter_map(|(theirs, ours)| Some((ours, take(theirs)?))),
     );
     if let Some((name, _)) = sub.iter().next() {
-        return Err(format!("its sub has {name:?}, which {kind} hasn't"));
+        return Err(format!(
+            "unknown key {name:?} in \"sub\" for the type {kind}"
+        ));
     }
     let variables = |name: &str| match name {
         "GOOGLE_APPLICATION_CREDENTIALS" => {
@@ -197,17 +202,17 @@ impl AutoRestore {
         })
     }
 
-    /// The database, for a node without data; none if it can't be had and that doesn't matter.
+    /// Downloads the backup. Returns `None` if that fails and `continue_on_failure` is set.
     pub(crate) async fn fetch(&self) -> Result<Option<NamedTempFile>, String> {
         let fetched = tokio::time::timeout(self.timeout, self.source.fetch()).await;
-        let late = |_| format!("it took longer than {:?}", self.timeout);
+        let late = |_| format!("the download timed out after {:?}", self.timeout);
         let fetched = fetched
             .map_err(late)
             .and_then(|file| file.map_err(|error: BackupError| error.to_string()));
         match fetched {
             Ok(file) => Ok(Some(file)),
             Err(why) if self.continue_on_failure => {
-                tracing::warn!(%why, "the cluster begins without the backup");
+                tracing::warn!(%why, "failed to download the backup; starting with an empty database");
                 Ok(None)
             }
             Err(why) => Err(why),
@@ -226,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn rqlites_files_are_read() {
+    fn rqlite_configuration_files_are_parsed() {
         let s3 = r#"{"version": 1, "type": "s3", "interval": "5m", "timestamp": true, "no_compress": true, "vacuum": true,
             "sub": {"access_key_id": "k", "secret_access_key": "s3cret", "endpoint": "http://localhost:1", "region": "r",
                     "bucket": "b", "path": "deep/db.sqlite3", "force_path_style": true}}"#;
@@ -247,10 +252,10 @@ mod tests {
         for (wrong, says) in [
             (
                 s3.replace("\"version\": 1", "\"version\": 2"),
-                "version is 2",
+                "unsupported version 2",
             ),
-            (s3.replace("5m", "often"), "interval is \"often\""),
-            (s3.replace("\"s3\"", "\"ftp\""), "type is \"ftp\""),
+            (s3.replace("5m", "often"), "invalid interval \"often\""),
+            (s3.replace("\"s3\"", "\"ftp\""), "invalid type \"ftp\""),
             (s3.replace("\"region\"", "\"reigon\""), "\"reigon\""),
             (s3.replace("\"path\"", "\"name\""), "no path"),
         ] {

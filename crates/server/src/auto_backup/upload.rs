@@ -1,7 +1,8 @@
-//! The uploads of `--auto-backup`, and the rules for replacing a file that is already there.
+//! The uploads of `--auto-backup`, and the rules for replacing an existing file.
 //!
-//! A marker next to the file names the cluster that owns it. Every node that is entitled to the
-//! destination writes the marker, so the right is valid for any leader and survives restarts.
+//! A marker next to the file names the cluster that owns it. Any node that finds its cluster
+//! entitled to the destination writes the marker, so ownership holds for every future leader and
+//! survives restarts.
 
 use super::AutoBackup;
 use super::overlap::Overlap;
@@ -74,7 +75,7 @@ impl AutoBackup {
         }
         loop {
             match self.claim(node).await {
-                // The leader reports a refusal at every interval.
+                // If another cluster owns the destination, the leader logs that at every interval.
                 Ok(_) | Err(UploadError::Foreign { .. }) => return,
                 Err(error) => tracing::warn!(%error, "failed to check --auto-backup; retrying"),
             }
@@ -199,11 +200,11 @@ impl AutoBackup {
             _ => String::new(),
         };
         let (index, (writer, content)) = (backup.index.0, Content::pipe());
-        // The destination discards content that has no end.
+        // If the writer is dropped without `end`, the destination discards the partial upload.
         let send = async move {
             while let Some(chunk) = backup.pieces.next().await.map_err(copy_failed)? {
                 if writer.pass(chunk).await.is_err() {
-                    // The request has failed, and reports the cause.
+                    // The upload request has failed, and `put` returns the cause.
                     return Ok(());
                 }
             }
@@ -240,12 +241,14 @@ async fn descends_from(
     owner: Owner,
 ) -> Result<bool, UploadError> {
     let is_unmarked = owner == Owner::Unknown;
-    // An upgraded cluster wrote the unmarked upload itself, whatever has changed since.
+    // A cluster that was upgraded from a release without markers wrote the unmarked upload itself,
+    // however much its data has changed since.
     let is_upgraded = is_unmarked && Lineage(node.status().cluster).is_legacy();
     let mut backup = read_database(node, false, false).await?;
     let mut copy = NamedTempFile::new().map_err(copy_failed)?;
     while let Some(chunk) = backup.pieces.next().await.map_err(copy_failed)? {
-        // This task shares its thread with Raft, which must not wait for the disk.
+        // This future shares its thread with the server's other background work, which must not
+        // wait for the disk.
         let write = tokio::task::spawn_blocking(move || copy.write_all(&chunk).map(|()| copy));
         copy = write.await.map_err(copy_failed)?.map_err(copy_failed)?;
     }

@@ -1,4 +1,4 @@
-//! Precedence and every refusal, through the same parser that the program uses.
+//! Tests of the precedence and validation of settings, using the real command-line parser.
 
 use super::*;
 use crate::arguments::{Command, Program};
@@ -31,7 +31,7 @@ fn defaults_are_on_loopback() {
 }
 
 #[test]
-fn the_allowed_origin_reaches_the_http() {
+fn the_allowed_origin_reaches_the_http_options() {
     for origin in ["*", "https://example.com:8443"] {
         let flag = format!("--http-allow-origin={origin}");
         let settings = settings(&[&flag]).unwrap();
@@ -50,7 +50,7 @@ fn browsers_may_use_the_allowed_and_the_nodes_own_host_names() {
 }
 
 #[test]
-fn contradictions_say_what_to_do() {
+fn invalid_settings_are_rejected_with_advice() {
     for (flags, says) in [
         (&["--bootstrap-expect=3"][..], "needs --join"),
         (
@@ -91,7 +91,7 @@ fn contradictions_say_what_to_do() {
 }
 
 #[test]
-fn bad_values_name_the_flag() {
+fn errors_for_invalid_values_name_the_flag() {
     for (flag, says) in [
         ("--node-id=9223372036854775808", "0 to 9223372036854775807"),
         ("--node-id=", "choose a number"),
@@ -111,14 +111,14 @@ fn bad_values_name_the_flag() {
 }
 
 #[test]
-fn what_others_can_reach_is_warned_of() {
+fn unprotected_public_addresses_cause_warnings() {
     let open = settings(&["--http-addr=10.0.0.1:4001", "--raft-addr=db1:4002"]).unwrap();
     assert_eq!(open.warnings.len(), 2);
     assert!(open.warnings[0].contains("without TLS"));
 }
 
 #[test]
-fn flags_win_over_the_file() {
+fn flags_take_precedence_over_the_file() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("sqlrep.toml");
     std::fs::write(
@@ -140,7 +140,7 @@ fn flags_win_over_the_file() {
 }
 
 #[test]
-fn cluster_settings_go_by_their_own_names() {
+fn flags_are_mapped_to_cluster_setting_names() {
     let read = settings(&[
         "--page-size=8192",
         "--foreign-keys",

@@ -1,10 +1,10 @@
-//! A shell against a node that notes what it is asked.
+//! Tests of the shell against a mock node that records its requests.
 
 use super::*;
 use sqlrep_env::SystemClock;
 use std::cell::RefCell;
 
-/// Answers `SELECT n` with n, refuses what names `bad`.
+/// Returns `n` for `SELECT n`, and an error for a statement that contains `bad`.
 #[derive(Default)]
 struct Noting(RefCell<Vec<(String, String)>>);
 
@@ -142,14 +142,14 @@ fn dot_commands_work_between_statements_only() {
 }
 
 #[test]
-fn statements_and_commands_stand_in_one_text() {
+fn statements_and_commands_can_share_a_line() {
     let (out, end, asked) = shell("SELECT 1; .mode json\nSELECT 2; .mode");
     assert_eq!(out, "x\n1\n[{\"x\":\"2\"}]\njson\n");
     assert_eq!((end.unwrap(), asked.len()), (Next::Go, 2));
 }
 
 #[test]
-fn comments_and_byte_order_marks_hide_nothing() {
+fn comments_and_byte_order_marks_may_precede_commands() {
     let (out, end, asked) = shell(
         "\u{feff}-- first\n/* of\ntwo lines */ .mode\n-- a\nBEGIN; SELECT 1; SELECT 2;\n/* b */ COMMIT;\n\u{feff}.mode",
     );
@@ -174,7 +174,7 @@ fn several_texts_run_in_order_until_one_quits() {
 }
 
 #[test]
-fn a_failing_command_is_told() {
+fn a_failing_command_returns_its_error() {
     let (_, end, _) = shell(".nodes");
     assert!(end.unwrap_err().to_string().contains("leader not found"));
     let (_, end, _) = shell(".read /nonexistent.sql");
@@ -182,13 +182,13 @@ fn a_failing_command_is_told() {
 }
 
 #[test]
-fn a_name_in_a_schema_question_is_a_parameter() {
+fn the_table_name_of_schema_is_sent_as_a_parameter() {
     let (_, _, asked) = shell(".schema x'y");
     assert!(asked[0].0.ends_with(r#","x'y"]]"#), "{}", asked[0].0);
 }
 
 #[test]
-fn a_file_that_reads_itself_ends() {
+fn a_file_that_reads_itself_fails() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("loop.sql");
     let line = format!(".read {}\n", path.display());
@@ -210,7 +210,7 @@ fn asked(script: &str) -> (Option<String>, Vec<String>) {
 }
 
 #[test]
-fn a_transaction_reaches_over_statements() {
+fn a_transaction_spans_several_statements() {
     let (error, asked) = asked("BEGIN IMMEDIATE; SELECT 1; SELECT 2; COMMIT; SELECT 3;");
     assert_eq!(error, None);
     let expected = [
@@ -223,11 +223,15 @@ fn a_transaction_reaches_over_statements() {
     assert_eq!(asked, expected);
 }
 
-/// Rule 41: behind a rollback by the server nothing slips out of the transaction, and a script that ends within one takes it back.
+/// Rule 41: after the server has rolled back, no statement runs outside the transaction. A script
+/// that ends inside a transaction rolls it back.
 #[test]
-fn an_ended_transaction_stays_the_shells_until_its_user_ends_it() {
+fn statements_stay_in_a_rolled_back_transaction_until_the_user_ends_it() {
     let (error, asked) = asked("BEGIN; SELECT 1; INSERT late; INSERT late;");
-    assert_eq!(error.unwrap(), "the node refuses: the transaction is over");
+    assert_eq!(
+        error.unwrap(),
+        "the node rejected the request: the transaction is over"
+    );
     assert_eq!(
         asked,
         ["begin deferred weak", r#"["SELECT 1;"] s"#, "end false s"]
@@ -235,14 +239,14 @@ fn an_ended_transaction_stays_the_shells_until_its_user_ends_it() {
 }
 
 #[test]
-fn a_commit_that_sqlite_refuses_leaves_it_open() {
+fn a_rejected_commit_leaves_the_transaction_open() {
     let (error, asked) = asked("BEGIN; SELECT 1; COMMIT;");
     assert_eq!(error.unwrap(), "still open");
     assert_eq!(asked[2..], ["end true s", "end false s"]);
 }
 
 #[test]
-fn transactions_dont_nest_and_dont_end_twice() {
+fn nested_begin_and_commit_without_begin_fail() {
     let (error, _) = asked("BEGIN; BEGIN;");
     assert!(error.unwrap().contains("within a transaction"));
     let (error, asked) = asked("COMMIT;");
@@ -251,7 +255,7 @@ fn transactions_dont_nest_and_dont_end_twice() {
 }
 
 #[test]
-fn files_go_to_the_node_and_never_into_a_transaction() {
+fn file_commands_reach_the_node_but_cannot_load_inside_a_transaction() {
     let (node, clock, mut out) = (Noting::default(), SystemClock::start(), Vec::new());
     let mut shell = session(&node, &clock, &mut out);
     let text = ".backup a.db\n.restore b c.sql\n.import d.csv t\n.dump t u\nBEGIN;\n.restore e";
