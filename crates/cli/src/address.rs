@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn errors_explain_how_to_fix_an_invalid_address() {
-        for (text, says) in [
+        for (text, fragment) in [
             ("localhost", "add a port"),
             ("localhost:http", "1 to 65535"),
             ("localhost:70000", "1 to 65535"),
@@ -156,7 +156,7 @@ mod tests {
             ("a b:4001", "letters"),
         ] {
             let error = text.parse::<Address>().unwrap_err();
-            assert!(error.contains(says), "{text}: {error}");
+            assert!(error.contains(fragment), "{text}: {error}");
             assert!(error.contains(&format!("{text:?}")), "{error}");
         }
     }

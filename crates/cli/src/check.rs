@@ -11,7 +11,7 @@
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
 use crate::remote::NodeAddress;
-use crate::terminal::{self, harmless};
+use crate::terminal::{self, escape_control};
 use clap::Args;
 use serde_json::{Value, json};
 use sqlrep_node::check::{Report, Verdict, check};
@@ -40,9 +40,9 @@ pub(crate) struct CheckArguments {
 
 pub(crate) fn run(arguments: &CheckArguments) -> Exit {
     let done = match &arguments.directory {
-        Some(directory) => of_directory(directory, arguments.json),
+        Some(directory) => check_directory(directory, arguments.json),
         None => match arguments.node.client() {
-            Ok(client) => of_cluster(&client, arguments.json),
+            Ok(client) => check_cluster(&client, arguments.json),
             Err(exit) => return exit,
         },
     };
@@ -57,9 +57,9 @@ pub(crate) fn run(arguments: &CheckArguments) -> Exit {
 }
 
 /// The exit code, with the output or with the error message.
-type Done = Result<(Exit, String), (Exit, String)>;
+type CheckResult = Result<(Exit, String), (Exit, String)>;
 
-fn of_directory(directory: &Path, as_json: bool) -> Done {
+fn check_directory(directory: &Path, as_json: bool) -> CheckResult {
     let report = check(directory).map_err(|error| (Exit::DirectoryRefused, error.to_string()))?;
     let (exit, verdict) = match report.verdict() {
         Verdict::Ok | Verdict::Note => (Exit::Ok, "sound"),
@@ -91,7 +91,7 @@ fn lines(report: &Report, verdict: &str) -> String {
             Verdict::Damaged => "damaged",
             _ => "unknown",
         };
-        line(&part.part, verdict, &harmless(&part.text));
+        line(&part.part, verdict, &escape_control(&part.text));
     }
     line("directory", verdict, "");
     for advice in report.advice() {
@@ -100,29 +100,29 @@ fn lines(report: &Report, verdict: &str) -> String {
     text.trim_end().to_owned() + "\n"
 }
 
-fn of_cluster(client: &Client, as_json: bool) -> Done {
-    let found = client.json("/v1/check");
-    let found = found.map_err(|error: ClientError| (Exit::Failed, error.to_string()))?;
-    let exit = match found.get("equal") {
+fn check_cluster(client: &Client, as_json: bool) -> CheckResult {
+    let comparison = client.json("/v1/check");
+    let comparison = comparison.map_err(|error: ClientError| (Exit::Failed, error.to_string()))?;
+    let exit = match comparison.get("equal") {
         Some(Value::Bool(true)) => Exit::Ok,
         Some(Value::Bool(false)) => Exit::Corrupt,
         _ => Exit::Failed,
     };
     let text = if as_json {
-        format!("{found:#}\n")
+        format!("{comparison:#}\n")
     } else {
-        compared(&found)
+        format_comparison(&comparison)
     };
     Ok((exit, text))
 }
 
 /// Formats the overall result, followed by one line for each node.
-fn compared(found: &Value) -> String {
-    let index = match found.get("index").and_then(Value::as_u64) {
+fn format_comparison(comparison: &Value) -> String {
+    let index = match comparison.get("index").and_then(Value::as_u64) {
         Some(index) => format!("at entry {index}"),
         None => "before the first entry".to_owned(),
     };
-    let verdict = match found.get("equal").and_then(Value::as_bool) {
+    let verdict = match comparison.get("equal").and_then(Value::as_bool) {
         Some(true) => "all replicas are equal",
         Some(false) => {
             "replicas differ; each node that differs is now verifying its data (see `suspected` \
@@ -131,10 +131,10 @@ fn compared(found: &Value) -> String {
         None => "it isn't known whether all replicas are equal",
     };
     let mut text = format!("{index}: {verdict}\n");
-    let nodes = found.get("nodes").and_then(Value::as_array);
+    let nodes = comparison.get("nodes").and_then(Value::as_array);
     for node in nodes.into_iter().flatten() {
         let field = |name| node.get(name).and_then(Value::as_str);
-        let told = match (
+        let state = match (
             field("checksum"),
             node.get("in_service").and_then(Value::as_bool),
         ) {
@@ -143,8 +143,9 @@ fn compared(found: &Value) -> String {
             (None, Some(false)) => "is out of service",
             (None, None) => "was not queried or did not respond",
         };
-        let id = harmless(field("id").unwrap_or("-"));
-        writeln!(text, "node {id:<12} {}", harmless(told)).expect("writing to a String can't fail");
+        let id = escape_control(field("id").unwrap_or("-"));
+        writeln!(text, "node {id:<12} {}", escape_control(state))
+            .expect("writing to a String can't fail");
     }
     text
 }
@@ -155,18 +156,18 @@ mod tests {
 
     #[test]
     fn a_comparison_has_one_line_per_node() {
-        let found = json!({"index": 7, "equal": null, "nodes": [
+        let comparison = json!({"index": 7, "equal": null, "nodes": [
             {"id": "1", "checksum": "00000000000000c5", "in_service": true},
             {"id": "2", "checksum": null, "in_service": null},
             {"id": "3", "checksum": null, "in_service": false},
         ]});
-        let text = compared(&found);
+        let text = format_comparison(&comparison);
         assert!(text.starts_with("at entry 7: it isn't known"), "{text}");
         assert!(
             text.contains("node 1            00000000000000c5\n"),
             "{text}"
         );
         assert!(text.contains("did not respond") && text.ends_with("out of service\n"));
-        assert_eq!(compared(&json!({})).lines().count(), 1);
+        assert_eq!(format_comparison(&json!({})).lines().count(), 1);
     }
 }

@@ -24,13 +24,13 @@ use ureq::{Agent, SendBody};
 const HTTPS: &str = "https://";
 
 /// Timeout for establishing a connection.
-const CONNECT_MAX: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for a request. A node times out by itself after 30 s.
-const REQUEST_MAX: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum size of a response that is read into memory.
-const ANSWER_BYTES_MAX: u64 = 256 << 20;
+const RESPONSE_BYTES_MAX: u64 = 256 << 20;
 
 /// Idle timeout of a transaction, long enough for a person to type the next statement.
 const SESSION_IDLE_MS: u64 = 60_000;
@@ -91,7 +91,7 @@ pub(crate) enum ClientError {
     Unknown(String),
     /// The node rejected the request.
     #[error("the node rejected the request: {0}")]
-    Refused(String),
+    Rejected(String),
     /// SQLite rejected a COMMIT, and the transaction is still open.
     #[error("{0}")]
     StillOpen(String),
@@ -117,14 +117,14 @@ pub(crate) struct Outcome {
 }
 
 #[derive(Deserialize)]
-struct Answer {
+struct ResponseBody {
     #[serde(default)]
     results: Vec<Outcome>,
     error: Option<String>,
 }
 
 /// An HTTP response whose body has been read.
-struct Posted {
+struct RawResponse {
     status: StatusCode,
     text: String,
     /// Whether the response has the `x-sqlrep-outcome` header, in which case an error in its body
@@ -133,9 +133,9 @@ struct Posted {
 }
 
 /// Middleware that adds the `Authorization` header to every request.
-struct Signed(String);
+struct AddAuthorization(String);
 
-impl Middleware for Signed {
+impl Middleware for AddAuthorization {
     fn handle(
         &self,
         mut request: ureq::http::Request<SendBody<'_>>,
@@ -164,25 +164,27 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn with_auth(target: Target, auth: ClientAuth) -> Self {
-        Self::within(target, auth, Some(REQUEST_MAX))
+        Self::with_timeout(target, auth, Some(REQUEST_TIMEOUT))
     }
 
     /// Returns a client for the same node without a request timeout, for file transfers.
     pub(crate) fn unlimited(&self) -> Self {
-        Self::within(self.target.clone(), self.auth.clone(), None)
+        Self::with_timeout(self.target.clone(), self.auth.clone(), None)
     }
 
-    fn within(target: Target, auth: ClientAuth, request_max: Option<Duration>) -> Self {
+    fn with_timeout(target: Target, auth: ClientAuth, timeout: Option<Duration>) -> Self {
         let config = Agent::config_builder()
             .proxy(None)
             .max_redirects(0)
             .max_redirects_will_error(false)
             .http_status_as_error(false)
-            .timeout_connect(Some(CONNECT_MAX))
-            .timeout_global(request_max);
+            .timeout_connect(Some(CONNECT_TIMEOUT))
+            .timeout_global(timeout);
         let config = match &auth.credentials {
             None => config.build(),
-            Some(credentials) => config.middleware(Signed(credentials.header())).build(),
+            Some(credentials) => config
+                .middleware(AddAuthorization(credentials.header()))
+                .build(),
         };
         let agent = match &auth.certificates {
             None => config.new_agent(),
@@ -217,9 +219,9 @@ impl Client {
         level: &str,
     ) -> Result<Vec<Outcome>, ClientError> {
         let path = format!("/db/request?level={level}");
-        let posted = self.post(&path, statements)?;
-        succeeded(posted.status, &posted.text)?;
-        outcomes(&posted.text, posted.unknown)
+        let response = self.post(&path, statements)?;
+        check_status(response.status, &response.text)?;
+        outcomes(&response.text, response.unknown)
     }
 
     /// Opens a session and returns its ID.
@@ -230,11 +232,11 @@ impl Client {
             "idle_ms": SESSION_IDLE_MS,
             "total_ms": SESSION_TOTAL_MS,
         });
-        let posted = self.post("/v1/sessions", &body)?;
-        succeeded(posted.status, &posted.text)?;
-        let answer: Value = serde_json::from_str(&posted.text)
+        let response = self.post("/v1/sessions", &body)?;
+        check_status(response.status, &response.text)?;
+        let parsed: Value = serde_json::from_str(&response.text)
             .map_err(|error| ClientError::Malformed(error.to_string()))?;
-        let name = answer["session"].as_str().map(str::to_owned);
+        let name = parsed["session"].as_str().map(str::to_owned);
         name.ok_or_else(|| ClientError::Malformed("the session ID is missing".to_owned()))
     }
 
@@ -244,30 +246,30 @@ impl Client {
         session: &str,
         statements: &Value,
     ) -> Result<Vec<Outcome>, ClientError> {
-        let posted = self.post(&format!("/v1/sessions/{session}/statements"), statements)?;
-        succeeded(posted.status, &posted.text)?;
-        outcomes(&posted.text, posted.unknown)
+        let response = self.post(&format!("/v1/sessions/{session}/statements"), statements)?;
+        check_status(response.status, &response.text)?;
+        outcomes(&response.text, response.unknown)
     }
 
     /// Commits or rolls back a session.
     pub(crate) fn end(&self, session: &str, commit: bool) -> Result<(), ClientError> {
         let how = if commit { "commit" } else { "rollback" };
-        let posted = self.post(&format!("/v1/sessions/{session}/{how}"), &Value::Null)?;
-        if posted.status == StatusCode::CONFLICT && posted.text.starts_with(STILL_OPEN) {
-            return Err(ClientError::StillOpen(posted.text.trim().to_owned()));
+        let response = self.post(&format!("/v1/sessions/{session}/{how}"), &Value::Null)?;
+        if response.status == StatusCode::CONFLICT && response.text.starts_with(STILL_OPEN) {
+            return Err(ClientError::StillOpen(response.text.trim().to_owned()));
         }
-        succeeded(posted.status, &posted.text)?;
-        if posted.unknown {
-            outcomes(&posted.text, true)?;
+        check_status(response.status, &response.text)?;
+        if response.unknown {
+            outcomes(&response.text, true)?;
         }
         Ok(())
     }
 
-    fn post(&self, path: &str, body: &Value) -> Result<Posted, ClientError> {
+    fn post(&self, path: &str, body: &Value) -> Result<RawResponse, ClientError> {
         self.send("POST", path, body)
     }
 
-    fn send(&self, method: &str, path: &str, body: &Value) -> Result<Posted, ClientError> {
+    fn send(&self, method: &str, path: &str, body: &Value) -> Result<RawResponse, ClientError> {
         let body = match body {
             Value::Null => String::new(),
             body => body.to_string(),
@@ -285,7 +287,7 @@ impl Client {
         };
         let unknown = response.headers().contains_key("x-sqlrep-outcome");
         let (status, text) = read(response).map_err(ClientError::Unknown)?;
-        Ok(Posted {
+        Ok(RawResponse {
             status,
             text,
             unknown,
@@ -302,8 +304,8 @@ impl Client {
         let response = sent.map_err(|error| self.unreachable(error))?;
         if !response.status().is_success() {
             let (status, text) = read(response).map_err(ClientError::Malformed)?;
-            let refused = succeeded(status, &text).err();
-            return Err(refused.unwrap_or(ClientError::Malformed(text)));
+            let rejected = check_status(status, &text).err();
+            return Err(rejected.unwrap_or(ClientError::Malformed(text)));
         }
         let length = response.headers().get("content-length");
         let length = length.and_then(|length| length.to_str().ok()?.parse().ok());
@@ -323,31 +325,36 @@ impl Client {
         let unknown = response.headers().get("x-sqlrep-outcome");
         let unknown = unknown.is_some_and(|outcome| outcome == "unknown");
         let (status, text) = read(response).map_err(ClientError::Unknown)?;
-        succeeded(status, &text)?;
+        check_status(status, &text)?;
         let outcomes = outcomes(&text, unknown)?;
         match outcomes.into_iter().find_map(|outcome| outcome.error) {
-            Some(error) => Err(ClientError::Refused(error)),
+            Some(error) => Err(ClientError::Rejected(error)),
             None => Ok(()),
         }
     }
 
     pub(crate) fn json(&self, path: &str) -> Result<Value, ClientError> {
         let (status, text) = self.get(path)?;
-        succeeded(status, &text)?;
+        check_status(status, &text)?;
         serde_json::from_str(&text).map_err(|error| ClientError::Malformed(error.to_string()))
     }
 
     /// Sends a request whose response only indicates success or failure.
-    pub(crate) fn order(&self, method: &str, path: &str, body: &Value) -> Result<(), ClientError> {
+    pub(crate) fn send_command(
+        &self,
+        method: &str,
+        path: &str,
+        body: &Value,
+    ) -> Result<(), ClientError> {
         let sent = self.send(method, path, body)?;
-        succeeded(sent.status, &sent.text)
+        check_status(sent.status, &sent.text)
     }
 
     /// Posts a change, and returns the resulting state.
     pub(crate) fn change(&self, path: &str, body: &Value) -> Result<Value, ClientError> {
-        let posted = self.post(path, body)?;
-        succeeded(posted.status, &posted.text)?;
-        serde_json::from_str(&posted.text)
+        let response = self.post(path, body)?;
+        check_status(response.status, &response.text)?;
+        serde_json::from_str(&response.text)
             .map_err(|error| ClientError::Malformed(error.to_string()))
     }
 
@@ -375,35 +382,36 @@ fn read(response: Response<ureq::Body>) -> Result<(StatusCode, String), String> 
     let status = response.status();
     if status.is_redirection() {
         let location = response.headers().get("location");
-        let location = location.map(|place| String::from_utf8_lossy(place.as_bytes()).into_owned());
+        let location =
+            location.map(|location| String::from_utf8_lossy(location.as_bytes()).into_owned());
         return Ok((status, location.unwrap_or_default()));
     }
     let mut body = response.into_body();
-    let bytes = body.with_config().limit(ANSWER_BYTES_MAX).read_to_vec();
+    let bytes = body.with_config().limit(RESPONSE_BYTES_MAX).read_to_vec();
     let bytes = bytes.map_err(|error| error.to_string())?;
     Ok((status, String::from_utf8_lossy(&bytes).into_owned()))
 }
 
-fn succeeded(status: StatusCode, text: &str) -> Result<(), ClientError> {
+fn check_status(status: StatusCode, text: &str) -> Result<(), ClientError> {
     let shown: String = text.trim().chars().take(ERROR_CHARS_MAX).collect();
     if status.is_success() {
         Ok(())
     } else if status.is_redirection() {
         Err(ClientError::Redirected(shown))
     } else if shown.is_empty() {
-        Err(ClientError::Refused(status.to_string()))
+        Err(ClientError::Rejected(status.to_string()))
     } else {
-        Err(ClientError::Refused(shown))
+        Err(ClientError::Rejected(shown))
     }
 }
 
 fn outcomes(text: &str, unknown: bool) -> Result<Vec<Outcome>, ClientError> {
-    let answer: Answer =
+    let parsed: ResponseBody =
         serde_json::from_str(text).map_err(|error| ClientError::Malformed(error.to_string()))?;
-    match answer.error {
-        None => Ok(answer.results),
+    match parsed.error {
+        None => Ok(parsed.results),
         Some(error) if unknown => Err(ClientError::Unknown(error)),
-        Some(error) => Err(ClientError::Refused(error)),
+        Some(error) => Err(ClientError::Rejected(error)),
     }
 }
 
@@ -439,7 +447,7 @@ mod tests {
         assert!(matches!(outcomes(text, true), Err(ClientError::Unknown(_))));
         assert!(matches!(
             outcomes(text, false),
-            Err(ClientError::Refused(_))
+            Err(ClientError::Rejected(_))
         ));
         assert!(matches!(
             outcomes("<html>", false),
@@ -449,9 +457,11 @@ mod tests {
 
     #[test]
     fn a_redirect_is_reported_and_not_followed() {
-        let error = succeeded(StatusCode::MOVED_PERMANENTLY, "http://b:1/db/request").unwrap_err();
+        let error =
+            check_status(StatusCode::MOVED_PERMANENTLY, "http://b:1/db/request").unwrap_err();
         assert!(error.to_string().contains("http://b:1/db/request"));
-        let error = succeeded(StatusCode::SERVICE_UNAVAILABLE, "leader not found\n").unwrap_err();
+        let error =
+            check_status(StatusCode::SERVICE_UNAVAILABLE, "leader not found\n").unwrap_err();
         assert_eq!(
             error.to_string(),
             "the node rejected the request: leader not found"

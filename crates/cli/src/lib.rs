@@ -70,7 +70,8 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         let words: Vec<String> = words.map(|word| word.to_string_lossy().into()).collect();
         return rqlited::run(&words);
     }
-    let program: Program = match usage::parse(Program::command(), replicas::with_dashes(args)) {
+    let program: Program = match usage::parse(Program::command(), replicas::normalize_dashes(args))
+    {
         Ok(program) => program,
         Err(exit) => return exit,
     };
@@ -99,18 +100,18 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
 mod tests {
     use super::*;
 
-    fn ends(args: &[&str]) -> Exit {
+    fn exit_of(args: &[&str]) -> Exit {
         run_command(args.iter().map(OsString::from))
     }
 
     #[test]
     fn help_succeeds_and_invalid_usage_fails() {
-        assert_eq!(ends(&["sqlrep", "--version"]), Exit::Ok);
-        assert_eq!(ends(&["sqlrep", "node", "--help"]), Exit::Ok);
-        assert_eq!(ends(&["sqlrep"]), Exit::Usage);
-        assert_eq!(ends(&["sqlrep", "knots"]), Exit::Usage);
+        assert_eq!(exit_of(&["sqlrep", "--version"]), Exit::Ok);
+        assert_eq!(exit_of(&["sqlrep", "node", "--help"]), Exit::Ok);
+        assert_eq!(exit_of(&["sqlrep"]), Exit::Usage);
+        assert_eq!(exit_of(&["sqlrep", "knots"]), Exit::Usage);
         assert_eq!(
-            ends(&["sqlrep", "node", "--data-dir=x", "--mode=paper"]),
+            exit_of(&["sqlrep", "node", "--data-dir=x", "--mode=paper"]),
             Exit::Usage
         );
     }

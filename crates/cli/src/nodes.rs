@@ -52,7 +52,7 @@ pub(crate) fn run(arguments: &NodesArguments) -> Exit {
     let listed = changed
         .unwrap_or(Ok(()))
         .and_then(|()| status::nodes(&client));
-    terminal::told(listed)
+    terminal::print_result(listed)
 }
 
 fn change(client: &Client, change: &NodesChange) -> Result<(), ClientError> {
@@ -63,5 +63,5 @@ fn change(client: &Client, change: &NodesChange) -> Result<(), ClientError> {
         NodesChange::Transfer { node } => ("POST", "/leader", node.as_ref()),
     };
     let body = node.map_or(Value::Null, |node| json!({ "id": node }));
-    client.order(method, path, &body)
+    client.send_command(method, path, &body)
 }

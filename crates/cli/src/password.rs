@@ -7,9 +7,9 @@ use sqlrep_env::Env;
 use std::io::{self, IsTerminal};
 
 /// Prompts for a password on a terminal, or otherwise reads one line from standard input.
-pub(crate) fn asked(question: &str) -> io::Result<String> {
+pub(crate) fn read_password(prompt: &str) -> io::Result<String> {
     if io::stdin().is_terminal() {
-        return rpassword::prompt_password(question);
+        return rpassword::prompt_password(prompt);
     }
     let mut line = String::new();
     io::stdin().read_line(&mut line)?;
@@ -18,9 +18,9 @@ pub(crate) fn asked(question: &str) -> io::Result<String> {
 
 /// Runs `sqlrep password`, which prints the hash to put in the users file.
 pub(crate) fn run() -> Exit {
-    let hashed = asked("Password: ").and_then(|password| match password.as_str() {
+    let hashed = read_password("Password: ").and_then(|password| match password.as_str() {
         "" => Err(io::Error::other("the password is empty")),
         password => Ok(sqlrep_access::hashed(password, &*Env::real().entropy)),
     });
-    terminal::told(hashed.map(|hash| format!("{hash}\n")))
+    terminal::print_result(hashed.map(|hash| format!("{hash}\n")))
 }

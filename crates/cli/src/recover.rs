@@ -7,7 +7,7 @@
 //! | 3 | The directory isn't a data directory or is in use, or the entry doesn't exist |
 
 use crate::exit::Exit;
-use crate::terminal::{self, harmless};
+use crate::terminal::{self, escape_control};
 use clap::Args;
 use jiff::Timestamp;
 use sqlrep_core::LogIndex;
@@ -16,8 +16,8 @@ use std::fmt::Write;
 use std::path::PathBuf;
 
 /// Maximum number of statements that are shown, and of characters for each statement.
-const SHOWN: usize = 5;
-const LETTERS_MAX: usize = 200;
+const STATEMENTS_MAX: usize = 5;
+const CHARS_MAX: usize = 200;
 
 /// Flags of `sqlrep recover`.
 #[derive(Args, Clone, Debug)]
@@ -40,9 +40,11 @@ pub(crate) struct RecoverArguments {
 pub(crate) fn run(arguments: &RecoverArguments) -> Exit {
     let directory = &arguments.directory;
     let done = match arguments.pass_over {
-        None if arguments.new_cluster => survive(directory).map(|survivor| alone(&survivor)),
-        Some(index) => pass_over(directory, LogIndex(index)).map(|suspect| decided(&suspect)),
-        None => named(directory).map(|suspect| told(suspect.as_ref())),
+        None if arguments.new_cluster => {
+            survive(directory).map(|survivor| describe_new_cluster(&survivor))
+        }
+        Some(index) => pass_over(directory, LogIndex(index)).map(|suspect| describe_skip(&suspect)),
+        None => named(directory).map(|suspect| describe_crash(suspect.as_ref())),
     };
     let printed = match done {
         Ok(text) => terminal::out(&text).map_err(|error| (Exit::Failed, error.to_string())),
@@ -57,7 +59,7 @@ pub(crate) fn run(arguments: &RecoverArguments) -> Exit {
     }
 }
 
-fn alone(survivor: &Survivor) -> String {
+fn describe_new_cluster(survivor: &Survivor) -> String {
     let Survivor {
         node,
         clusters: [before, now],
@@ -81,7 +83,7 @@ fn alone(survivor: &Survivor) -> String {
     )
 }
 
-fn told(suspect: Option<&Suspect>) -> String {
+fn describe_crash(suspect: Option<&Suspect>) -> String {
     let Some(suspect) = suspect else {
         return "no start of this node has crashed while applying the log\n".to_owned();
     };
@@ -96,7 +98,7 @@ fn told(suspect: Option<&Suspect>) -> String {
     )
 }
 
-fn decided(suspect: &Suspect) -> String {
+fn describe_skip(suspect: &Suspect) -> String {
     format!(
         "entry {} of term {} will be skipped on all future starts:\n{}\
          Run the same command on all other nodes before you start any node.\n",
@@ -109,16 +111,16 @@ fn decided(suspect: &Suspect) -> String {
 fn statements(suspect: &Suspect) -> String {
     let all = || suspect.requests.iter().flat_map(|one| &one.statements);
     let mut text = String::new();
-    for statement in all().take(SHOWN) {
-        let sql: String = statement.sql.chars().take(LETTERS_MAX).collect();
+    for statement in all().take(STATEMENTS_MAX) {
+        let sql: String = statement.sql.chars().take(CHARS_MAX).collect();
         let end = if sql.len() < statement.sql.len() {
             "…"
         } else {
             ""
         };
-        writeln!(text, "  {}{end}", harmless(&sql)).expect("writing to a String can't fail");
+        writeln!(text, "  {}{end}", escape_control(&sql)).expect("writing to a String can't fail");
     }
-    let more = all().count().saturating_sub(SHOWN);
+    let more = all().count().saturating_sub(STATEMENTS_MAX);
     if more > 0 {
         writeln!(text, "  and {more} more").expect("writing to a String can't fail");
     }
@@ -133,7 +135,7 @@ mod tests {
 
     #[test]
     fn an_entry_is_described_by_its_first_statements() {
-        let long = "x".repeat(LETTERS_MAX + 1);
+        let long = "x".repeat(CHARS_MAX + 1);
         let suspect = Suspect {
             id: EntryId {
                 index: LogIndex(4711),
@@ -144,15 +146,15 @@ mod tests {
                 Request::execute("SELECT '\x1b[31m'"),
             ],
         };
-        let text = told(Some(&suspect));
+        let text = describe_crash(Some(&suspect));
         assert!(text.contains("entry 4711 of term 3"), "{text}");
         assert!(text.contains("--pass-over 4711"), "{text}");
         assert!(text.contains("x…\n") && !text.contains('\x1b'), "{text}");
         let many = Suspect {
-            requests: vec![Request::execute("SELECT 1"); SHOWN + 2],
+            requests: vec![Request::execute("SELECT 1"); STATEMENTS_MAX + 2],
             ..suspect
         };
-        assert!(decided(&many).contains("  and 2 more\n"));
-        assert!(told(None).starts_with("no start"));
+        assert!(describe_skip(&many).contains("  and 2 more\n"));
+        assert!(describe_crash(None).starts_with("no start"));
     }
 }

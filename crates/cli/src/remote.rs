@@ -111,7 +111,7 @@ impl NodeAddress {
                 text.trim_end_matches(['\r', '\n']).to_owned()
             }
             (Ok(password), None) => password,
-            (Err(_), None) => password::asked(&format!("Password for {user}: "))
+            (Err(_), None) => password::read_password(&format!("Password for {user}: "))
                 .map_err(|error| format!("failed to read the password for {user}: {error}"))?,
         };
         Credentials::of_pair(&format!("{user}:{password}"))

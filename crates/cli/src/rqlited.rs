@@ -15,113 +15,127 @@ use std::time::Duration;
 
 /// The translation of one flag of rqlited.
 #[derive(Clone, Copy)]
-enum Meaning {
+enum Translation {
     /// Becomes this flag of `sqlrep node`, with the same value.
-    As(&'static str),
+    Renamed(&'static str),
     /// Becomes this boolean flag.
     Switch(&'static str),
     /// Becomes this duration flag. The value has Go's syntax, which allows a sign.
-    Time(&'static str),
+    TimeSpan(&'static str),
     /// Becomes this numeric flag, unless the value is 0.
     Count(&'static str),
     /// A Raft timeout, which selects the closest `--profile`.
     Profile,
     Level,
     /// A boolean flag that is ignored.
-    Idle,
+    IgnoredSwitch,
     /// A flag with a value that is ignored.
-    IdleValue,
+    IgnoredValue,
     /// A flag that is rejected, for this reason.
-    Refused(&'static str),
+    Rejected(&'static str),
 }
 
-use Meaning::{As, Count, Idle, IdleValue, Level, Profile, Refused, Switch, Time};
+use Translation::{
+    Count, IgnoredSwitch, IgnoredValue, Level, Profile, Rejected, Renamed, Switch, TimeSpan,
+};
 
-const PROFILES: &str = "Go's profiler doesn't apply to sqlrep; use perf";
+const NO_PROFILER: &str = "Go's profiler doesn't apply to sqlrep; use perf";
 
 /// All flags of rqlited.
-const FLAGS: [(&str, Meaning); 72] = [
+const FLAGS: [(&str, Translation); 72] = [
     (
         "extensions-path",
-        Refused("loadable extensions would have to be identical on every node"),
+        Rejected("loadable extensions would have to be identical on every node"),
     ),
-    ("cdc-config", Refused("there is no change data capture")),
-    ("otlp-endpoint", As("otlp-endpoint")),
-    ("otlp-interval", Time("otlp-interval")),
+    ("cdc-config", Rejected("there is no change data capture")),
+    ("otlp-endpoint", Renamed("otlp-endpoint")),
+    ("otlp-interval", TimeSpan("otlp-interval")),
     ("otlp-insecure", Switch("otlp-insecure")),
     ("otlp-no-verify", Switch("otlp-no-verify")),
-    ("otlp-ca-cert", As("otlp-ca-cert")),
-    ("otlp-cert", As("otlp-cert")),
-    ("otlp-key", As("otlp-key")),
-    ("http-addr", As("http-addr")),
-    ("http-adv-addr", As("http-adv-addr")),
-    ("http-allow-origin", As("http-allow-origin")),
-    ("auth", As("auth")),
-    ("auto-backup", As("auto-backup")),
-    ("auto-restore", As("auto-restore")),
-    ("http-ca-cert", As("http-ca-cert")),
-    ("http-cert", As("http-cert")),
-    ("http-key", As("http-key")),
+    ("otlp-ca-cert", Renamed("otlp-ca-cert")),
+    ("otlp-cert", Renamed("otlp-cert")),
+    ("otlp-key", Renamed("otlp-key")),
+    ("http-addr", Renamed("http-addr")),
+    ("http-adv-addr", Renamed("http-adv-addr")),
+    ("http-allow-origin", Renamed("http-allow-origin")),
+    ("auth", Renamed("auth")),
+    ("auto-backup", Renamed("auto-backup")),
+    ("auto-restore", Renamed("auto-restore")),
+    ("http-ca-cert", Renamed("http-ca-cert")),
+    ("http-cert", Renamed("http-cert")),
+    ("http-key", Renamed("http-key")),
     ("http-verify-client", Switch("http-verify-client")),
-    ("http-verify-common-name", As("http-verify-common-name")),
-    ("node-ca-cert", As("node-ca-cert")),
-    ("node-cert", As("node-cert")),
-    ("node-key", As("node-key")),
+    (
+        "http-verify-common-name",
+        Renamed("http-verify-common-name"),
+    ),
+    ("node-ca-cert", Renamed("node-ca-cert")),
+    ("node-cert", Renamed("node-cert")),
+    ("node-key", Renamed("node-key")),
     ("node-no-verify", Switch("node-no-verify")),
     ("node-verify-client", Switch("node-verify-client")),
-    ("node-verify-server-name", As("node-verify-server-name")),
-    ("node-verify-common-name", As("node-verify-common-name")),
-    ("node-id", As("node-id")),
-    ("compress-snap-transport", Idle),
-    ("raft-addr", As("raft-addr")),
-    ("raft-adv-addr", As("raft-adv-addr")),
-    ("join", As("join")),
-    ("join-attempts", IdleValue),
-    ("join-interval", IdleValue),
-    ("join-as", As("join-as")),
+    (
+        "node-verify-server-name",
+        Renamed("node-verify-server-name"),
+    ),
+    (
+        "node-verify-common-name",
+        Renamed("node-verify-common-name"),
+    ),
+    ("node-id", Renamed("node-id")),
+    ("compress-snap-transport", IgnoredSwitch),
+    ("raft-addr", Renamed("raft-addr")),
+    ("raft-adv-addr", Renamed("raft-adv-addr")),
+    ("join", Renamed("join")),
+    ("join-attempts", IgnoredValue),
+    ("join-interval", IgnoredValue),
+    ("join-as", Renamed("join-as")),
     ("bootstrap-expect", Count("bootstrap-expect")),
-    ("bootstrap-expect-timeout", Time("bootstrap-expect-timeout")),
-    ("disco-mode", As("disco-mode")),
+    (
+        "bootstrap-expect-timeout",
+        TimeSpan("bootstrap-expect-timeout"),
+    ),
+    ("disco-mode", Renamed("disco-mode")),
     (
         "disco-key",
-        Refused("sqlrep doesn't use Consul or etcd for discovery"),
+        Rejected("sqlrep doesn't use Consul or etcd for discovery"),
     ),
-    ("disco-config", As("disco-config")),
+    ("disco-config", Renamed("disco-config")),
     ("fk", Switch("foreign-keys")),
-    ("db-max-ro-conns", As("readers")),
-    ("auto-vacuum-int", Time("auto-vacuum-int")),
-    ("auto-optimize-int", IdleValue),
+    ("db-max-ro-conns", Renamed("readers")),
+    ("auto-vacuum-int", TimeSpan("auto-vacuum-int")),
+    ("auto-optimize-int", IgnoredValue),
     ("raft-log-level", Level),
     ("raft-non-voter", Switch("non-voter")),
-    ("raft-snap", IdleValue),
-    ("raft-snap-wal-size", IdleValue),
-    ("raft-snap-int", IdleValue),
-    ("raft-leader-lease-timeout", IdleValue),
+    ("raft-snap", IgnoredValue),
+    ("raft-snap-wal-size", IgnoredValue),
+    ("raft-snap-int", IgnoredValue),
+    ("raft-leader-lease-timeout", IgnoredValue),
     ("raft-heartbeat-timeout", Profile),
-    ("raft-commit-timeout", IdleValue),
+    ("raft-commit-timeout", IgnoredValue),
     ("raft-election-timeout", Profile),
-    ("raft-apply-timeout", Time("write-timeout")),
-    ("raft-remove-shutdown", Idle),
+    ("raft-apply-timeout", TimeSpan("write-timeout")),
+    ("raft-remove-shutdown", IgnoredSwitch),
     ("raft-cluster-remove-shutdown", Switch("leave-on-stop")),
-    ("raft-shutdown-stepdown", Idle),
-    ("raft-reap-node-timeout", Time("reap-node-timeout")),
+    ("raft-shutdown-stepdown", IgnoredSwitch),
+    ("raft-reap-node-timeout", TimeSpan("reap-node-timeout")),
     (
         "raft-reap-read-only-node-timeout",
-        Time("reap-read-only-node-timeout"),
+        TimeSpan("reap-read-only-node-timeout"),
     ),
-    ("cluster-connect-timeout", IdleValue),
-    ("write-queue-capacity", As("write-queue-capacity")),
-    ("write-queue-batch-size", As("write-queue-batch-size")),
-    ("write-queue-timeout", Time("write-queue-timeout")),
+    ("cluster-connect-timeout", IgnoredValue),
+    ("write-queue-capacity", Renamed("write-queue-capacity")),
+    ("write-queue-batch-size", Renamed("write-queue-batch-size")),
+    ("write-queue-timeout", TimeSpan("write-queue-timeout")),
     ("write-queue-tx", Switch("write-queue-tx")),
-    ("cpu-profile", Refused(PROFILES)),
-    ("mem-profile", Refused(PROFILES)),
-    ("trace-profile", Refused(PROFILES)),
+    ("cpu-profile", Rejected(NO_PROFILER)),
+    ("mem-profile", Rejected(NO_PROFILER)),
+    ("trace-profile", Rejected(NO_PROFILER)),
     // Flags of sqlrep that rqlited doesn't have.
-    ("mode", As("mode")),
+    ("mode", Renamed("mode")),
     ("tls-optional", Switch("tls-optional")),
-    ("init-from", As("init-from")),
-    ("log-format", As("log-format")),
+    ("init-from", Renamed("init-from")),
+    ("log-format", Renamed("log-format")),
     ("stop-with-stdin", Switch("stop-with-stdin")),
 ];
 
@@ -135,9 +149,9 @@ pub(crate) fn run(words: &[String]) -> Exit {
             "sqlrep {} (rqlited compatibility mode)\n",
             env!("CARGO_PKG_VERSION")
         );
-        return terminal::told(Ok::<_, String>(text));
+        return terminal::print_result(Ok::<_, String>(text));
     }
-    let flags = match translated(words) {
+    let flags = match translate(words) {
         Ok(flags) => flags,
         Err(why) => {
             terminal::error(why);
@@ -153,7 +167,7 @@ pub(crate) fn run(words: &[String]) -> Exit {
 }
 
 /// Translates rqlited's arguments to those of `sqlrep node`.
-fn translated(words: &[String]) -> Result<Vec<String>, String> {
+fn translate(words: &[String]) -> Result<Vec<String>, String> {
     let (mut flags, mut words) = (Vec::new(), words.iter());
     let directory = loop {
         let Some(word) = words.next() else {
@@ -168,16 +182,16 @@ fn translated(words: &[String]) -> Result<Vec<String>, String> {
             None => (flag, None),
         };
         let known = FLAGS.iter().find(|(known, _)| *known == name);
-        let (_, meaning) = known.ok_or_else(|| format!("rqlited has no flag -{name}"))?;
-        let value = match (value, meaning) {
+        let (_, translation) = known.ok_or_else(|| format!("rqlited has no flag -{name}"))?;
+        let value = match (value, translation) {
             (Some(value), _) => value,
-            (None, Switch(_) | Idle) => "true",
-            (None, Refused(_)) => "",
+            (None, Switch(_) | IgnoredSwitch) => "true",
+            (None, Rejected(_)) => "",
             (None, _) => words
                 .next()
                 .ok_or_else(|| format!("-{name} needs a value"))?,
         };
-        flags.extend(meant(name, *meaning, value)?);
+        flags.extend(translate_flag(name, *translation, value)?);
     };
     if let Some(more) = words.next() {
         return Err(format!(
@@ -195,7 +209,11 @@ fn translated(words: &[String]) -> Result<Vec<String>, String> {
     Ok(flags)
 }
 
-fn meant(name: &str, meaning: Meaning, value: &str) -> Result<Option<String>, String> {
+fn translate_flag(
+    name: &str,
+    translation: Translation,
+    value: &str,
+) -> Result<Option<String>, String> {
     let switch = || match value {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
@@ -206,23 +224,23 @@ fn meant(name: &str, meaning: Meaning, value: &str) -> Result<Option<String>, St
             format!("invalid -{name} {value:?}: expected a duration, for example 30s")
         })
     };
-    Ok(match meaning {
+    Ok(match translation {
         // In rqlited, an empty string means that the flag is not set.
-        As(_) if value.is_empty() => None,
-        As(flag) => Some(format!("--{flag}={value}")),
+        Renamed(_) if value.is_empty() => None,
+        Renamed(flag) => Some(format!("--{flag}={value}")),
         Switch(flag) => Some(format!("--{flag}={}", switch()?)),
-        Time(flag) => Some(format!("--{flag}={}", plain(time()?))),
+        TimeSpan(flag) => Some(format!("--{flag}={}", format_duration(time()?))),
         Count(flag) => (value != "0").then(|| format!("--{flag}={value}")),
-        Profile => Some(format!("--profile={}", nearest(time()?))),
+        Profile => Some(format!("--profile={}", closest_profile(time()?))),
         Level => Some(format!("--log-level={}", value.to_lowercase())),
-        Idle => switch().map(|_| None)?,
-        IdleValue => None,
-        Refused(why) => return Err(format!("-{name} isn't supported: {why}")),
+        IgnoredSwitch => switch().map(|_| None)?,
+        IgnoredValue => None,
+        Rejected(why) => return Err(format!("-{name} isn't supported: {why}")),
     })
 }
 
 /// Formats a duration for a flag of `sqlrep node`.
-fn plain(time: Duration) -> String {
+fn format_duration(time: Duration) -> String {
     match time.subsec_micros() {
         0 => format!("{}s", time.as_secs()),
         _ => format!("{}us", time.as_micros()),
@@ -230,7 +248,7 @@ fn plain(time: Duration) -> String {
 }
 
 /// Returns the profile that is closest to a Raft timeout. rqlited's default timeout is one second.
-fn nearest(time: Duration) -> &'static str {
+fn closest_profile(time: Duration) -> &'static str {
     match time.as_millis() {
         0..500 => "fast",
         500..2000 => "standard",
@@ -246,7 +264,7 @@ mod tests {
 
     fn line(line: &str) -> Result<String, String> {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        translated(&words).map(|flags| flags.join(" "))
+        translate(&words).map(|flags| flags.join(" "))
     }
 
     #[test]
@@ -268,7 +286,7 @@ mod tests {
         ] {
             assert_eq!(line(rqlited).as_deref(), Ok(node), "{rqlited}");
         }
-        for (wrong, says) in [
+        for (wrong, fragment) in [
             ("-fk", "the data directory is missing"),
             ("-nodeid 1 d", "no flag -nodeid"),
             ("-node-id", "-node-id needs a value"),
@@ -281,7 +299,7 @@ mod tests {
             ),
         ] {
             let error = line(wrong).unwrap_err();
-            assert!(error.contains(says), "{wrong}: {error}");
+            assert!(error.contains(fragment), "{wrong}: {error}");
         }
     }
 
@@ -290,14 +308,14 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         for (file, has_default) in [("raft.db", true), ("identity", false)] {
             std::fs::write(directory.path().join(file), "").unwrap();
-            let flags = translated(&[directory.path().display().to_string()]).unwrap();
+            let flags = translate(&[directory.path().display().to_string()]).unwrap();
             assert_eq!(flags[0] == "--mode=page", has_default, "{flags:?}");
         }
     }
 
     #[test]
     fn the_apply_timeout_accepts_minutes() {
-        let flag = meant("raft-apply-timeout", Time("write-timeout"), "2m").unwrap();
+        let flag = translate_flag("raft-apply-timeout", TimeSpan("write-timeout"), "2m").unwrap();
         let parsed = Program::try_parse_from(["sqlrep", "node", &flag.unwrap()]);
         assert!(parsed.is_ok());
     }
@@ -305,25 +323,28 @@ mod tests {
     /// Every translated flag must be one that `sqlrep node` accepts.
     #[test]
     fn every_flag_is_accepted_or_rejected_with_a_reason() {
-        for (name, meaning) in FLAGS {
-            let value = match meaning {
-                Switch(_) | Idle => "true",
-                Time(_) | Profile => "1500ms",
+        for (name, translation) in FLAGS {
+            let value = match translation {
+                Switch(_) | IgnoredSwitch => "true",
+                TimeSpan(_) | Profile => "1500ms",
                 Level => "WARN",
                 Count(_) => "1",
-                As("mode") => "page",
-                As("disco-mode") => "dns",
-                As("log-format") => "json",
-                As(flag) if flag.ends_with("addr") || flag == "join" => "a:1",
+                Renamed("mode") => "page",
+                Renamed("disco-mode") => "dns",
+                Renamed("log-format") => "json",
+                Renamed(flag) if flag.ends_with("addr") || flag == "join" => "a:1",
                 _ => "1",
             };
-            match meant(name, meaning, value) {
+            match translate_flag(name, translation, value) {
                 Ok(Some(flag)) => {
                     let parsed = Program::try_parse_from(["sqlrep", "node", &flag]);
                     assert!(parsed.is_ok(), "{name}: {flag}");
                 }
-                Ok(None) => assert!(matches!(meaning, Idle | IdleValue)),
-                Err(why) => assert!(why.contains(name) && matches!(meaning, Refused(_)), "{why}"),
+                Ok(None) => assert!(matches!(translation, IgnoredSwitch | IgnoredValue)),
+                Err(why) => assert!(
+                    why.contains(name) && matches!(translation, Rejected(_)),
+                    "{why}"
+                ),
             }
         }
     }

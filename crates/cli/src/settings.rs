@@ -3,7 +3,7 @@
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
 use crate::remote::NodeAddress;
-use crate::terminal::{self, harmless};
+use crate::terminal::{self, escape_control};
 use crate::units::normalize_setting;
 use clap::Args;
 use serde_json::{Map, Value};
@@ -25,7 +25,7 @@ pub(crate) fn run(arguments: &SettingsArguments) -> Exit {
         Ok(client) => client,
         Err(exit) => return exit,
     };
-    terminal::told(settings(&client, &arguments.values))
+    terminal::print_result(settings(&client, &arguments.values))
 }
 
 fn settings(client: &Client, values: &[(String, String)]) -> Result<String, ClientError> {
@@ -39,7 +39,7 @@ fn settings(client: &Client, values: &[(String, String)]) -> Result<String, Clie
     let all = all.as_object().cloned().unwrap_or_default();
     let line = |(name, value): (&String, &Value)| {
         let value = value.as_str().unwrap_or_default();
-        format!("{}={}\n", harmless(name), harmless(value))
+        format!("{}={}\n", escape_control(name), escape_control(value))
     };
     Ok(all.iter().map(line).collect())
 }

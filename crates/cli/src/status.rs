@@ -3,7 +3,7 @@
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
 use crate::remote::NodeAddress;
-use crate::terminal::{self, harmless};
+use crate::terminal::{self, escape_control};
 use clap::Args;
 use serde_json::{Value, json};
 use std::fmt::Write;
@@ -40,15 +40,15 @@ pub(crate) fn run(arguments: &StatusArguments) -> Exit {
         Err(exit) => return exit,
     };
     let text = if arguments.json {
-        everything(&client)
+        format_json(&client)
     } else {
         summary(&client)
     };
-    terminal::told(text)
+    terminal::print_result(text)
 }
 
 /// Formats the node's status and the member list as one JSON object.
-fn everything(client: &Client) -> Result<String, ClientError> {
+fn format_json(client: &Client) -> Result<String, ClientError> {
     let both = json!({ "status": client.json("/status")?, "nodes": members(client)? });
     Ok(format!("{both:#}\n"))
 }
@@ -71,17 +71,17 @@ fn members(client: &Client) -> Result<Value, ClientError> {
 }
 
 /// Returns the value at a JSON pointer as text, or `-` if it is absent or empty.
-fn at(value: &Value, pointer: &str) -> String {
+fn text_at(value: &Value, pointer: &str) -> String {
     match value.pointer(pointer) {
         None | Some(Value::Null) => "-".to_owned(),
         Some(Value::String(text)) if text.is_empty() => "-".to_owned(),
-        Some(Value::String(text)) => harmless(text),
-        Some(other) => harmless(&other.to_string()),
+        Some(Value::String(text)) => escape_control(text),
+        Some(other) => escape_control(&other.to_string()),
     }
 }
 
 fn node_lines(status: &Value) -> String {
-    let one = |pointer| at(status, pointer);
+    let one = |pointer| text_at(status, pointer);
     let lines = [
         ("node", one("/store/node_id")),
         ("release", one("/sqlrep/version")),
@@ -114,16 +114,16 @@ fn node_lines(status: &Value) -> String {
         ("directory", one("/store/dir")),
         ("uptime", one("/node/uptime")),
     ];
-    let troubles = [
+    let problems = [
         ("out of service", "/sqlrep/out_of_service"),
         ("suspected", "/sqlrep/suspected"),
         ("disk full", "/sqlrep/disk_full"),
     ];
-    let troubles = troubles.map(|(name, pointer)| (name, one(pointer)));
-    let troubles = troubles.iter().filter(|(_, why)| why != "-");
+    let problems = problems.map(|(name, pointer)| (name, one(pointer)));
+    let problems = problems.iter().filter(|(_, why)| why != "-");
     lines
         .iter()
-        .chain(troubles)
+        .chain(problems)
         .fold(String::new(), |mut text, (name, value)| {
             writeln!(text, "{name:<10} {value}").expect("writing to a String can't fail");
             text
@@ -138,9 +138,9 @@ fn node_table(nodes: &Value) -> String {
             _ => no.to_owned(),
         };
         [
-            at(node, "/id"),
-            at(node, "/api_addr"),
-            at(node, "/addr"),
+            text_at(node, "/id"),
+            text_at(node, "/api_addr"),
+            text_at(node, "/addr"),
             on("/voter", "voter", "read replica"),
             on("/reachable", "reachable", "unreachable"),
             on("/leader", "leader", ""),
@@ -184,8 +184,8 @@ mod tests {
         assert!(text.contains("committed 7, applied 6"), "{text}");
         assert!(text.contains("directory  -\n"), "{text}");
         assert!(!text.contains("suspected"), "{text}");
-        let sick = json!({"sqlrep": {"out_of_service": "page 7", "suspected": null}});
-        let text = node_lines(&sick);
+        let unhealthy = json!({"sqlrep": {"out_of_service": "page 7", "suspected": null}});
+        let text = node_lines(&unhealthy);
         assert!(text.ends_with("out of service page 7\n"), "{text}");
     }
 

@@ -8,11 +8,11 @@ use crate::secrets;
 use std::io::{self, ErrorKind, Write};
 
 pub(crate) fn out(text: &str) -> io::Result<()> {
-    forgiving(write(&mut io::stdout().lock(), text))
+    ignore_broken_pipe(write(&mut io::stdout().lock(), text))
 }
 
 /// Prints a command's output or its error, and returns the exit code.
-pub(crate) fn told<E: std::fmt::Display>(text: Result<String, E>) -> Exit {
+pub(crate) fn print_result<E: std::fmt::Display>(text: Result<String, E>) -> Exit {
     let failed = match text {
         Ok(text) => out(&text).err().map(|error| error.to_string()),
         Err(error) => Some(error.to_string()),
@@ -39,7 +39,7 @@ fn write(to: &mut impl Write, text: &str) -> io::Result<()> {
     to.flush()
 }
 
-fn forgiving(result: io::Result<()>) -> io::Result<()> {
+fn ignore_broken_pipe(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
         other => other,
@@ -47,7 +47,7 @@ fn forgiving(result: io::Result<()>) -> io::Result<()> {
 }
 
 /// Escapes control characters, so that data can't inject terminal escape sequences.
-pub(crate) fn harmless(text: &str) -> String {
+pub(crate) fn escape_control(text: &str) -> String {
     let shown = |c: char| match c {
         '\n' | '\t' => c.to_string(),
         c if c.is_control() => c.escape_unicode().to_string(),
@@ -66,13 +66,13 @@ mod tests {
 
     #[test]
     fn control_characters_are_escaped() {
-        assert_eq!(harmless("a\u{1b}[2Jb\n"), "a\\u{1b}[2Jb\n");
-        assert_eq!(harmless("grüße"), "grüße");
+        assert_eq!(escape_control("a\u{1b}[2Jb\n"), "a\\u{1b}[2Jb\n");
+        assert_eq!(escape_control("grüße"), "grüße");
     }
 
     #[test]
     fn a_broken_pipe_is_not_an_error() {
-        assert!(forgiving(Err(ErrorKind::BrokenPipe.into())).is_ok());
-        assert!(forgiving(Err(ErrorKind::StorageFull.into())).is_err());
+        assert!(ignore_broken_pipe(Err(ErrorKind::BrokenPipe.into())).is_ok());
+        assert!(ignore_broken_pipe(Err(ErrorKind::StorageFull.into())).is_err());
     }
 }

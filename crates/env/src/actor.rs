@@ -160,7 +160,7 @@ impl<S: Send> Worker for Owner<S> {
 mod tests {
     use super::*;
     use crate::Env;
-    use crate::inline::Asleep;
+    use crate::inline::StalledExecutor;
     use std::sync::atomic::{AtomicU64, Ordering};
 
     #[test]
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn a_full_queue_rejects_jobs_immediately() {
-        let actor = Actor::start(&Asleep, "test", 2, ());
+        let actor = Actor::start(&StalledExecutor, "test", 2, ());
         assert_eq!(actor.send(|()| ()), Ok(()));
         assert_eq!(actor.send(|()| ()), Ok(()));
         assert_eq!(actor.send(|()| ()), Err(QueueFull));

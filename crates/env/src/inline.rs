@@ -14,32 +14,32 @@ pub struct InlineExecutor;
 struct Inline {
     /// `None` once the worker has stopped.
     worker: Mutex<Option<Box<dyn Worker>>>,
-    asked: AtomicBool,
+    pending: AtomicBool,
 }
 
 impl Executor for InlineExecutor {
     fn start(&self, _name: &'static str, worker: Box<dyn Worker>) -> Arc<dyn Wake> {
         Arc::new(Inline {
             worker: Mutex::new(Some(worker)),
-            asked: AtomicBool::new(false),
+            pending: AtomicBool::new(false),
         })
     }
 }
 
 impl Wake for Inline {
     fn wake(&self) {
-        self.asked.store(true, Ordering::Release);
-        while self.asked.load(Ordering::Acquire) {
+        self.pending.store(true, Ordering::Release);
+        while self.pending.load(Ordering::Acquire) {
             // The lock is held if a turn is running. The loop around that turn will see `pending`.
             let Ok(mut worker) = self.worker.try_lock() else {
                 return;
             };
-            self.asked.store(false, Ordering::Release);
+            self.pending.store(false, Ordering::Release);
             let Some(running) = worker.as_mut() else {
                 return;
             };
             match running.turn() {
-                Turn::Again => self.asked.store(true, Ordering::Release),
+                Turn::Again => self.pending.store(true, Ordering::Release),
                 Turn::Idle | Turn::After(_) => {}
                 Turn::Stop => *worker = None,
             }
@@ -49,15 +49,15 @@ impl Wake for Inline {
 
 /// An executor that never runs its worker, so that the worker's queue fills up.
 #[cfg(test)]
-pub(crate) struct Asleep;
+pub(crate) struct StalledExecutor;
 
 #[cfg(test)]
-impl Wake for Asleep {
+impl Wake for StalledExecutor {
     fn wake(&self) {}
 }
 
 #[cfg(test)]
-impl Executor for Asleep {
+impl Executor for StalledExecutor {
     fn start(&self, _name: &'static str, _worker: Box<dyn Worker>) -> Arc<dyn Wake> {
         Arc::new(Self)
     }

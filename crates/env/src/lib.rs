@@ -28,24 +28,27 @@
 #![forbid(unsafe_code)]
 
 mod actor;
+mod budget;
+mod deprecated;
 mod inline;
 mod latency;
 pub mod memory;
 mod pool;
 mod real;
 mod retry;
-mod room;
 mod simulated;
 mod units;
 mod variables;
 
 pub use actor::{Actor, Closed, QueueFull};
+pub use budget::{MemoryBudget, Reservation};
+#[expect(deprecated, reason = "the former names stay available")]
+pub use deprecated::{Room, Share};
 pub use inline::InlineExecutor;
 pub use latency::{Latency, LatencyCounts};
 pub use pool::Pool;
 pub use real::{OsEntropy, SystemClock, ThreadExecutor};
 pub use retry::Retry;
-pub use room::{Room, Share};
 pub use simulated::{SimulatedClock, SimulatedEntropy, SimulatedExecutor, Timer};
 pub use units::{ParseUnitError, parse_duration, parse_size};
 pub use variables::expand_variables;

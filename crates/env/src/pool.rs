@@ -49,7 +49,7 @@ pub struct Pool {
 
 /// The queue size of each worker's actor: one job that drains the shared queue, and another if the
 /// worker is woken just as it finds that queue empty.
-const LOOKS_MAX: usize = 2;
+const WAKEUPS_MAX: usize = 2;
 
 impl Pool {
     /// Starts `workers` workers, with a queue for at most `jobs_max` jobs.
@@ -64,7 +64,7 @@ impl Pool {
             jobs: VecDeque::new(),
             idle: (0..workers).rev().collect(),
         };
-        let start = |_| Actor::start(executor, name, LOOKS_MAX, ());
+        let start = |_| Actor::start(executor, name, WAKEUPS_MAX, ());
         Self {
             queue: Arc::new(Queue {
                 state: Mutex::new(state),
@@ -116,7 +116,7 @@ impl Pool {
 mod tests {
     use super::*;
     use crate::Env;
-    use crate::inline::Asleep;
+    use crate::inline::StalledExecutor;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::sync::mpsc;
 
@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn a_full_queue_rejects_jobs_immediately() {
-        let pool = Pool::start(&Asleep, "test", 1, 2);
+        let pool = Pool::start(&StalledExecutor, "test", 1, 2);
         assert_eq!((pool.send(|| ()), pool.send(|| ())), (Ok(()), Ok(())));
         assert_eq!((pool.send(|| ()), pool.queued()), (Err(QueueFull), 2));
     }

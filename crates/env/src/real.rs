@@ -62,35 +62,35 @@ pub struct ThreadExecutor;
 /// Invariant: a wake sets `pending`, and only the worker's thread clears it, before the turn that
 /// handles the wake.
 #[derive(Default)]
-struct Bell {
-    asked: Mutex<bool>,
-    rung: Condvar,
+struct WakeSignal {
+    pending: Mutex<bool>,
+    condvar: Condvar,
 }
 
-impl Wake for Bell {
+impl Wake for WakeSignal {
     fn wake(&self) {
-        *self.asked.lock().unwrap_or_else(PoisonError::into_inner) = true;
-        self.rung.notify_one();
+        *self.pending.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        self.condvar.notify_one();
     }
 }
 
-impl Bell {
+impl WakeSignal {
     /// Waits for a wake, or until `limit` has elapsed.
     fn wait(&self, limit: Option<Duration>) {
-        let asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut asked = match limit {
+        let pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = match limit {
             None => self
-                .rung
-                .wait_while(asked, |asked| !*asked)
+                .condvar
+                .wait_while(pending, |pending| !*pending)
                 .unwrap_or_else(PoisonError::into_inner),
             Some(limit) => {
-                self.rung
-                    .wait_timeout_while(asked, limit, |asked| !*asked)
+                self.condvar
+                    .wait_timeout_while(pending, limit, |pending| !*pending)
                     .unwrap_or_else(PoisonError::into_inner)
                     .0
             }
         };
-        *asked = false;
+        *pending = false;
     }
 }
 
@@ -108,8 +108,8 @@ impl Drop for AbortOnPanic {
 
 impl Executor for ThreadExecutor {
     fn start(&self, name: &'static str, mut worker: Box<dyn Worker>) -> Arc<dyn Wake> {
-        let bell = Arc::new(Bell::default());
-        let own = bell.clone();
+        let signal = Arc::new(WakeSignal::default());
+        let own = signal.clone();
         let run = move || {
             let _guard = AbortOnPanic;
             loop {
@@ -125,7 +125,7 @@ impl Executor for ThreadExecutor {
             .name(name.to_owned())
             .spawn(run)
             .expect("failed to start a worker thread, without which the node can't run");
-        bell
+        signal
     }
 }
 

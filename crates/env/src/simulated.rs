@@ -138,7 +138,7 @@ struct Schedule {
     /// `None` while a turn is running, and permanently once the worker has stopped.
     worker: Option<Box<dyn Worker>>,
     scheduled: bool,
-    asked: bool,
+    pending: bool,
     running: bool,
     generation: u64,
 }
@@ -148,7 +148,7 @@ impl Executor for SimulatedExecutor {
         let state = Schedule {
             worker: Some(worker),
             scheduled: false,
-            asked: false,
+            pending: false,
             running: false,
             generation: 0,
         };
@@ -168,7 +168,7 @@ impl Wake for SimulatedWake {
     fn wake(&self) {
         let mut state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
         if state.running {
-            state.asked = true;
+            state.pending = true;
         } else if !state.scheduled && state.worker.is_some() {
             state.scheduled = true;
             Scheduled::schedule(&self.0, &mut state, Duration::ZERO);
@@ -193,7 +193,7 @@ impl Scheduled {
                 return;
             }
             state.scheduled = false;
-            state.asked = false;
+            state.pending = false;
             state.running = true;
             state.worker.take()
         };
@@ -205,7 +205,7 @@ impl Scheduled {
             return;
         }
         state.worker = Some(worker);
-        if state.asked || turn == Turn::Again {
+        if state.pending || turn == Turn::Again {
             state.scheduled = true;
             Self::schedule(this, &mut state, Duration::ZERO);
         } else if let Turn::After(pause) = turn {
@@ -226,34 +226,34 @@ mod tests {
 
     /// A minimal timer: a sorted list of events that the test runs explicitly.
     #[derive(Default)]
-    struct Agenda(Mutex<Plan>);
+    struct EventQueue(Mutex<QueueState>);
 
     /// The current time, the number of events scheduled so far, and the pending events by time and
     /// order.
-    type Plan = (Duration, u64, BTreeMap<(Duration, u64), Event>);
+    type QueueState = (Duration, u64, BTreeMap<(Duration, u64), Event>);
 
-    impl Timer for Agenda {
+    impl Timer for EventQueue {
         fn now(&self) -> Duration {
             self.0.lock().unwrap().0
         }
         fn after(&self, delay: Duration, event: Event) {
-            let mut agenda = self.0.lock().unwrap();
-            agenda.1 += 1;
-            let key = (agenda.0 + delay, agenda.1);
-            agenda.2.insert(key, event);
+            let mut queue = self.0.lock().unwrap();
+            queue.1 += 1;
+            let key = (queue.0 + delay, queue.1);
+            queue.2.insert(key, event);
         }
     }
 
-    impl Agenda {
+    impl EventQueue {
         fn run(&self) -> Vec<Duration> {
             let mut times = Vec::new();
             loop {
                 let event = {
-                    let mut agenda = self.0.lock().unwrap();
-                    let Some((key, event)) = agenda.2.pop_first() else {
+                    let mut queue = self.0.lock().unwrap();
+                    let Some((key, event)) = queue.2.pop_first() else {
                         return times;
                     };
-                    agenda.0 = key.0;
+                    queue.0 = key.0;
                     event
                 };
                 times.push(self.now());
@@ -264,8 +264,8 @@ mod tests {
 
     #[test]
     fn requests_are_batched_during_a_slow_turn() {
-        let agenda = Arc::new(Agenda::default());
-        let env = Env::simulated(1, agenda.clone(), |_| Duration::from_millis(4));
+        let queue = Arc::new(EventQueue::default());
+        let env = Env::simulated(1, queue.clone(), |_| Duration::from_millis(4));
         let batches = Arc::new(Mutex::new(Vec::new()));
         let actor = Actor::start(&*env.executor, "slow", 64, batches.clone());
         for number in 0..3 {
@@ -278,7 +278,7 @@ mod tests {
             "a turn runs only after its cost has elapsed"
         );
         assert_eq!(
-            agenda.run(),
+            queue.run(),
             [Duration::from_millis(4)],
             "three wakes are coalesced into one turn"
         );
@@ -298,15 +298,15 @@ mod tests {
                 }
             }
         }
-        let agenda = Arc::new(Agenda::default());
-        let executor = SimulatedExecutor::new(agenda.clone(), |_| Duration::ZERO);
+        let queue = Arc::new(EventQueue::default());
+        let executor = SimulatedExecutor::new(queue.clone(), |_| Duration::ZERO);
         let turns = Arc::new(Mutex::new(0));
         let wake = executor.start("pausing", Box::new(Pausing(turns.clone())));
         wake.wake();
-        let timer: &dyn Timer = &*agenda;
+        let timer: &dyn Timer = &*queue;
         let again = wake.clone();
         timer.after(Duration::from_millis(10), Box::new(move || again.wake()));
-        agenda.run();
+        queue.run();
         assert_eq!(*turns.lock().unwrap(), 2);
     }
 

@@ -22,7 +22,7 @@ use tonic::transport::{Channel, Endpoint};
 const PORT: u16 = 4317;
 
 /// Timeout for connecting, and for one export request.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The ALPN identifier of HTTP/2, which gRPC servers require.
 const HTTP_2: &[u8] = b"h2";
@@ -47,7 +47,7 @@ impl Collector {
     ///
     /// Fails if the address is invalid, or if it starts with `https://` and `tls` is `None`.
     pub fn new(address: &str, tls: Option<Arc<Connector>>) -> Result<Self, OtlpError> {
-        let refused = || OtlpError::Address {
+        let invalid = || OtlpError::Address {
             address: address.to_owned(),
         };
         let full = match (address.contains("://"), &tls) {
@@ -55,18 +55,18 @@ impl Collector {
             (false, Some(_)) => format!("https://{address}"),
             (false, None) => format!("http://{address}"),
         };
-        let uri: Uri = full.parse().map_err(|_| refused())?;
+        let uri: Uri = full.parse().map_err(|_| invalid())?;
         let tls = match (uri.scheme_str(), tls) {
             (Some("http"), _) => None,
             (Some("https"), Some(tls)) => Some(tls),
-            _ => return Err(refused()),
+            _ => return Err(invalid()),
         };
         if uri.host().is_none_or(str::is_empty) {
-            return Err(refused());
+            return Err(invalid());
         }
         let endpoint = Endpoint::from(uri)
-            .connect_timeout(WAIT_MAX)
-            .timeout(WAIT_MAX);
+            .connect_timeout(TIMEOUT)
+            .timeout(TIMEOUT);
         Ok(Self { endpoint, tls })
     }
 
@@ -79,25 +79,25 @@ impl Collector {
         measure: impl Fn() -> Vec<Metric>,
     ) -> Infallible {
         let tls = self.tls.clone();
-        let connect = tower::service_fn(move |uri: Uri| connected(uri, tls.clone()));
+        let connect = tower::service_fn(move |uri: Uri| connect_stream(uri, tls.clone()));
         let channel = self.endpoint.connect_with_connector_lazy(connect);
         let mut client = MetricsServiceClient::new(channel);
-        let mut fails = false;
+        let mut is_failing = false;
         loop {
             tokio::time::sleep(every).await;
             let message = message(source, measure(), clock.wall().0);
             let sent = send(&mut client, message).await;
             // Log only the transitions between success and failure.
             match &sent {
-                Err(error) if !fails => {
+                Err(error) if !is_failing => {
                     tracing::warn!(%error, "metrics export failed; retrying at the next interval")
                 }
-                Ok(()) if fails => {
+                Ok(()) if is_failing => {
                     tracing::warn!("metrics export to the OpenTelemetry collector has recovered")
                 }
                 _ => {}
             }
-            fails = sent.is_err();
+            is_failing = sent.is_err();
         }
     }
 }
@@ -106,15 +106,20 @@ async fn send(
     client: &mut MetricsServiceClient<Channel>,
     message: ExportMetricsServiceRequest,
 ) -> Result<(), OtlpError> {
-    let answer = client.export(message).await;
-    let answer = answer.map_err(|status| told(&status))?.into_inner();
-    match answer.partial_success {
+    let response = client.export(message).await;
+    let response = response
+        .map_err(|status| status_error(&status))?
+        .into_inner();
+    match response.partial_success {
         Some(part) if part.rejected_data_points > 0 => Err(OtlpError::Refused(part.error_message)),
         _ => Ok(()),
     }
 }
 
-async fn connected(uri: Uri, tls: Option<Arc<Connector>>) -> io::Result<TokioIo<Box<dyn Stream>>> {
+async fn connect_stream(
+    uri: Uri,
+    tls: Option<Arc<Connector>>,
+) -> io::Result<TokioIo<Box<dyn Stream>>> {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let stream = TcpStream::connect((host, uri.port_u16().unwrap_or(PORT))).await?;
     stream.set_nodelay(true)?;
@@ -127,7 +132,7 @@ async fn connected(uri: Uri, tls: Option<Arc<Connector>>) -> io::Result<TokioIo<
 
 /// Converts a status to an error that includes all causes, because "transport error" alone explains
 /// nothing.
-fn told(status: &Status) -> OtlpError {
+fn status_error(status: &Status) -> OtlpError {
     let mut text = status.message().to_owned();
     let mut error = std::error::Error::source(status);
     while let Some(cause) = error {

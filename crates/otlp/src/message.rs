@@ -11,7 +11,7 @@ use opentelemetry_proto::tonic::metrics::v1::{
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use sqlrep_service::{Measured, Metric};
 
-const NANOSECONDS_A_MS: u64 = 1_000_000;
+const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// The node that the metrics describe.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,8 +46,8 @@ pub(crate) fn message(
     now_unix_ms: u64,
 ) -> ExportMetricsServiceRequest {
     let span = Span {
-        start: source.since_unix_ms.saturating_mul(NANOSECONDS_A_MS),
-        end: now_unix_ms.saturating_mul(NANOSECONDS_A_MS),
+        start: source.since_unix_ms.saturating_mul(NANOS_PER_MILLI),
+        end: now_unix_ms.saturating_mul(NANOS_PER_MILLI),
     };
     let mut all: Vec<Series> = Vec::new();
     for metric in metrics {

@@ -26,10 +26,10 @@ use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 use tonic::{Request, Response, Status};
 
 /// A collector that rejects the first request.
-struct Moody(mpsc::UnboundedSender<ExportMetricsServiceRequest>);
+struct RejectsFirst(mpsc::UnboundedSender<ExportMetricsServiceRequest>);
 
 #[async_trait::async_trait]
-impl MetricsService for Moody {
+impl MetricsService for RejectsFirst {
     async fn export(
         &self,
         request: Request<ExportMetricsServiceRequest>,
@@ -51,7 +51,7 @@ async fn collector(
 ) -> (String, mpsc::UnboundedReceiver<ExportMetricsServiceRequest>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let (taken, takes) = mpsc::unbounded_channel();
+    let (received, requests) = mpsc::unbounded_channel();
     let (mut inner, outer) = duplex(4096);
     tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.unwrap();
@@ -65,18 +65,18 @@ async fn collector(
         }
     });
     let one = futures_util::stream::iter([Ok::<DuplexStream, io::Error>(outer)]);
-    let service = MetricsServiceServer::new(Moody(taken));
+    let service = MetricsServiceServer::new(RejectsFirst(received));
     tokio::spawn(tonic::transport::Server::builder().serve_with_incoming(service, one));
-    (address, takes)
+    (address, requests)
 }
 
 /// Creates a self-signed certificate for 127.0.0.1, and also writes it to `ca.pem` in `directory`.
 #[expect(deprecated, reason = "the product uses the same crypto provider")]
-fn certified(folder: &Path) -> TlsAcceptor {
+fn self_signed_acceptor(directory: &Path) -> TlsAcceptor {
     let key = KeyPair::generate().unwrap();
     let params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
     let certificate = params.self_signed(&key).unwrap();
-    std::fs::write(folder.join("ca.pem"), certificate.pem()).unwrap();
+    std::fs::write(directory.join("ca.pem"), certificate.pem()).unwrap();
     let key = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
     let provider = Arc::new(ring::default_provider());
     let config = ServerConfig::builder_with_provider(provider)
@@ -89,11 +89,11 @@ fn certified(folder: &Path) -> TlsAcceptor {
     TlsAcceptor::from(Arc::new(config))
 }
 
-async fn story(certificate: Option<&Path>) {
-    let (address, mut takes) = collector(certificate.map(certified)).await;
-    let tls = certificate.map(|folder| {
+async fn export_three_times(certificate: Option<&Path>) {
+    let (address, mut requests) = collector(certificate.map(self_signed_acceptor)).await;
+    let tls = certificate.map(|directory| {
         let trust = Trust {
-            authorities: Some(folder.join("ca.pem")),
+            authorities: Some(directory.join("ca.pem")),
             ..Trust::default()
         };
         Arc::new(Connector::new(trust, None).unwrap())
@@ -114,28 +114,28 @@ async fn story(certificate: Option<&Path>) {
         vec![metric]
     };
     let clock = Env::real().clock;
-    let taken = async {
+    let received = async {
         for number in 0..3 {
-            let message = takes.recv().await.unwrap();
+            let message = requests.recv().await.unwrap();
             let metric = &message.resource_metrics[0].scope_metrics[0].metrics[0];
             assert_eq!(metric.name, format!("sqlrep_m{number}"));
         }
     };
     tokio::select! {
         never = collector.follow(Duration::from_millis(5), &source, &*clock, measure) => match never {},
-        () = taken => {}
+        () = received => {}
     }
 }
 
 #[tokio::test]
 async fn export_continues_after_a_rejected_request() {
-    story(None).await;
+    export_three_times(None).await;
 }
 
 #[tokio::test]
 async fn export_works_over_tls_with_a_trusted_certificate() {
-    let folder = tempfile::tempdir().unwrap();
-    story(Some(folder.path())).await;
+    let directory = tempfile::tempdir().unwrap();
+    export_three_times(Some(directory.path())).await;
 }
 
 #[test]

@@ -126,7 +126,7 @@ pub(crate) struct ModesArguments {
 
     /// Run only these workloads, separated by commas. Default: all
     #[arg(long, value_name = "WORK,…", value_delimiter = ',')]
-    pub(crate) work: Vec<WorkKind>,
+    pub(crate) work: Vec<WorkloadKind>,
 
     /// Numbers of concurrent clients, separated by commas, each from 1 to 4096. Default:
     /// 1,16,64,256
@@ -135,7 +135,7 @@ pub(crate) struct ModesArguments {
 
     /// Run only these deployments, separated by commas. Default: both
     #[arg(long, value_name = "PLACE,…", value_delimiter = ',')]
-    pub(crate) place: Vec<PlaceKind>,
+    pub(crate) place: Vec<DeploymentKind>,
 
     /// Latency that a relay adds between nodes, in each direction. Default: no relay
     #[arg(long, value_name = "DURATION")]
@@ -242,7 +242,7 @@ pub(crate) struct GrowthArguments {
 
 /// A workload of `sqlrep bench modes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum WorkKind {
+pub(crate) enum WorkloadKind {
     /// INSERT of one row
     Insert,
     /// INSERT of one row into a table with an index on random values
@@ -259,7 +259,7 @@ pub(crate) enum WorkKind {
 
 /// A deployment of `sqlrep bench modes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum PlaceKind {
+pub(crate) enum DeploymentKind {
     /// Three processes, over HTTP
     Http,
     /// Three nodes in one process

@@ -12,8 +12,8 @@ pub(crate) use arguments::Bench;
 use crate::exit::Exit;
 use crate::terminal;
 use arguments::{
-    EmbeddedArguments, EmbeddedPart, GrowthArguments, HttpArguments, HttpPart, LargeArguments,
-    MeasureArguments, ModesArguments, PlaceKind, SizesArguments, WorkKind,
+    DeploymentKind, EmbeddedArguments, EmbeddedPart, GrowthArguments, HttpArguments, HttpPart,
+    LargeArguments, MeasureArguments, ModesArguments, SizesArguments, WorkloadKind,
 };
 use sqlrep_bench::embedded::{self, EmbeddedBench};
 use sqlrep_bench::growth::{self, GrowthBench};
@@ -35,7 +35,7 @@ use tempfile::TempDir;
 
 impl Bench {
     /// Returns the values of `--dir` and `--json`.
-    fn place(&self) -> (&Path, bool) {
+    fn directory_and_json(&self) -> (&Path, bool) {
         let measure = match self {
             Self::Log(measure) | Self::Store(measure) => measure,
             Self::Embedded(embedded) => &embedded.measure,
@@ -63,9 +63,9 @@ impl MeasureArguments {
 
 /// Runs a benchmark and prints its reports.
 pub(crate) fn run(bench: &Bench) -> Exit {
-    let (dir, json) = bench.place();
-    let folder = match folder(dir) {
-        Ok(folder) => folder,
+    let (dir, json) = bench.directory_and_json();
+    let directory = match create_directory(dir) {
+        Ok(directory) => directory,
         Err(error) => {
             terminal::error(format!(
                 "failed to create a benchmark directory in {}: {error}; pass an existing \
@@ -79,24 +79,24 @@ pub(crate) fn run(bench: &Bench) -> Exit {
         json: json.then(Vec::new),
         printed: Ok(()),
     };
-    let measured = measured(bench, folder.path(), &mut printer);
+    let measured = run_benchmark(bench, directory.path(), &mut printer);
     let printed = printer.end();
     match (measured, printed) {
         (Ok(()), Ok(())) => Exit::Ok,
-        (Err(error), _) => failed(error),
-        (_, Err(error)) => failed(error),
+        (Err(error), _) => report_error(error),
+        (_, Err(error)) => report_error(error),
     }
 }
 
 /// Creates the temporary directory. Its path is absolute, because it is passed to child processes.
-fn folder(parent: &Path) -> io::Result<TempDir> {
+fn create_directory(parent: &Path) -> io::Result<TempDir> {
     let parent = parent.canonicalize()?;
     tempfile::Builder::new()
         .prefix("sqlrep-bench-")
         .tempdir_in(parent)
 }
 
-fn failed(what: impl Display) -> Exit {
+fn report_error(what: impl Display) -> Exit {
     terminal::error(what);
     Exit::Failed
 }
@@ -127,25 +127,25 @@ impl Printer {
     }
 }
 
-fn measured(bench: &Bench, folder: &Path, printer: &mut Printer) -> Result<(), BenchError> {
-    let told = &mut |report: Report| printer.take(&report, report.json());
+fn run_benchmark(bench: &Bench, directory: &Path, printer: &mut Printer) -> Result<(), BenchError> {
+    let on_report = &mut |report: Report| printer.take(&report, report.json());
     let env = Env::real();
     match bench {
         Bench::Log(measure) => {
-            let disk = with_sync_floor(RealDisk::open(folder)?, measure.floor(), &env);
-            told(log(LogBench {
+            let disk = with_sync_floor(RealDisk::open(directory)?, measure.floor(), &env);
+            on_report(log(LogBench {
                 rounds: measure.rounds,
                 slice: measure.slice(),
                 ..LogBench::new(disk, env)
             })?);
         }
         Bench::Store(measure) => {
-            let disk = Arc::new(RealDisk::open(folder)?);
-            told(store(&StoreBench {
+            let disk = Arc::new(RealDisk::open(directory)?);
+            on_report(store(&StoreBench {
                 rounds: measure.rounds,
                 slice: measure.slice(),
                 sync_floor: measure.floor(),
-                ..StoreBench::new(disk, folder.to_owned(), env)
+                ..StoreBench::new(disk, directory.to_owned(), env)
             })?);
         }
         Bench::Embedded(EmbeddedArguments {
@@ -154,59 +154,59 @@ fn measured(bench: &Bench, folder: &Path, printer: &mut Printer) -> Result<(), B
             only,
         }) => {
             let bench = EmbeddedBench {
-                folder: folder.to_owned(),
+                folder: directory.to_owned(),
                 env,
-                mode: mode.of_node(),
+                mode: mode.to_node_mode(),
                 rounds: measure.rounds,
                 slice: measure.slice(),
                 sync_floor: measure.floor(),
             };
-            let parts: Vec<_> = only.iter().map(|one| one.of_bench()).collect();
-            for part in asked(&embedded::Part::ALL, &parts) {
-                told(embedded::embedded(&bench, part)?);
+            let parts: Vec<_> = only.iter().map(|one| one.to_library()).collect();
+            for part in select(&embedded::Part::ALL, &parts) {
+                on_report(embedded::embedded(&bench, part)?);
             }
         }
-        Bench::Large(arguments) => told(large(&LargeBench {
+        Bench::Large(arguments) => on_report(large(&LargeBench {
             program: std::env::current_exe().map_err(BenchError::Runtime)?,
-            folder: folder.to_owned(),
+            folder: directory.to_owned(),
             env,
-            mode: arguments.database.mode.of_node(),
+            mode: arguments.database.mode.to_node_mode(),
             mib: arguments.database.mib,
             version_bytes_max: arguments.version_memory.map(|size| size.0),
             transaction_bytes_max: arguments.transaction_memory.map(|size| size.0),
         })?),
-        Bench::Sizes(arguments) => told(sizes(&SizesBench {
+        Bench::Sizes(arguments) => on_report(sizes(&SizesBench {
             program: std::env::current_exe().map_err(BenchError::Runtime)?,
-            folder: folder.to_owned(),
+            folder: directory.to_owned(),
             env,
-            mode: arguments.database.mode.of_node(),
+            mode: arguments.database.mode.to_node_mode(),
             mib: arguments.database.mib,
             rounds: arguments.rounds,
         })?),
-        Bench::Growth(growth) => growing(growth, folder, printer)?,
-        Bench::Http(http) => over_http(http, folder, told)?,
-        Bench::Modes(modes) => side_by_side(modes, folder, printer)?,
+        Bench::Growth(growth) => run_growth(growth, directory, printer)?,
+        Bench::Http(http) => run_http(http, directory, on_report)?,
+        Bench::Modes(modes) => run_modes(modes, directory, printer)?,
     }
     Ok(())
 }
 
-fn over_http(
+fn run_http(
     arguments: &HttpArguments,
-    folder: &Path,
-    told: &mut dyn FnMut(Report),
+    directory: &Path,
+    on_report: &mut dyn FnMut(Report),
 ) -> Result<(), BenchError> {
     let program = std::env::current_exe().map_err(BenchError::Runtime)?;
     let measure = &arguments.measure;
     let bench = HttpBench {
         other: arguments.beside.clone(),
-        mode: arguments.mode.of_node(),
+        mode: arguments.mode.to_node_mode(),
         rounds: measure.rounds,
         slice: measure.slice(),
         sync_floor: measure.floor(),
         kills: arguments.kills,
         database_bytes: arguments.database_mb * 1_000_000,
         restart_load: Duration::from_secs(arguments.load_s),
-        ..HttpBench::new(program, folder.to_owned(), Env::real())
+        ..HttpBench::new(program, directory.to_owned(), Env::real())
     };
     let all = [
         (HttpPart::Writes, Part::Writes),
@@ -223,13 +223,13 @@ fn over_http(
     ];
     let wanted = |part| arguments.only.is_empty() || arguments.only.contains(&part);
     for (_, part) in all.into_iter().filter(|(part, _)| wanted(*part)) {
-        http(&bench, part, told)?;
+        http(&bench, part, on_report)?;
     }
     Ok(())
 }
 
 impl EmbeddedPart {
-    fn of_bench(self) -> embedded::Part {
+    fn to_library(self) -> embedded::Part {
         match self {
             Self::Node => embedded::Part::Node,
             Self::Machines => embedded::Part::Machines,
@@ -239,8 +239,8 @@ impl EmbeddedPart {
     }
 }
 
-impl WorkKind {
-    fn of_bench(self) -> Workload {
+impl WorkloadKind {
+    fn to_library(self) -> Workload {
         match self {
             Self::Insert => Workload::Insert,
             Self::Index => Workload::Index,
@@ -252,8 +252,8 @@ impl WorkKind {
     }
 }
 
-impl PlaceKind {
-    fn of_bench(self) -> Deployment {
+impl DeploymentKind {
+    fn to_library(self) -> Deployment {
         match self {
             Self::Http => Deployment::Http,
             Self::Embedded => Deployment::Embedded,
@@ -262,19 +262,23 @@ impl PlaceKind {
 }
 
 /// Returns the selected items in the order of `all`. An empty selection means all items.
-fn asked<T: Copy + PartialEq>(all: &[T], asked: &[T]) -> Vec<T> {
-    let wanted = |one: &&T| asked.is_empty() || asked.contains(one);
+fn select<T: Copy + PartialEq>(all: &[T], selected: &[T]) -> Vec<T> {
+    let wanted = |one: &&T| selected.is_empty() || selected.contains(one);
     all.iter().filter(wanted).copied().collect()
 }
 
-fn side_by_side(
+fn run_modes(
     arguments: &ModesArguments,
-    folder: &Path,
+    directory: &Path,
     printer: &mut Printer,
 ) -> Result<(), BenchError> {
     let program = std::env::current_exe().map_err(BenchError::Runtime)?;
-    let works: Vec<Workload> = arguments.work.iter().map(|work| work.of_bench()).collect();
-    let places: Vec<Deployment> = arguments.place.iter().map(|one| one.of_bench()).collect();
+    let works: Vec<Workload> = arguments
+        .work
+        .iter()
+        .map(|work| work.to_library())
+        .collect();
+    let places: Vec<Deployment> = arguments.place.iter().map(|one| one.to_library()).collect();
     let mut clients = arguments.clients.clone();
     clients.sort_unstable();
     clients.dedup();
@@ -284,51 +288,52 @@ fn side_by_side(
         slice: measure.slice(),
         sync_floor: measure.floor(),
         delay: arguments.delay.map(|delay| delay.0),
-        works: asked(&Workload::ALL, &works),
-        places: asked(&Deployment::ALL, &places),
+        works: select(&Workload::ALL, &works),
+        places: select(&Deployment::ALL, &places),
         clients,
-        ..ModesBench::new(program, folder.to_owned(), Env::real())
+        ..ModesBench::new(program, directory.to_owned(), Env::real())
     };
     let mut compared = Vec::new();
-    let ended = modes(&bench, &mut |one: Comparison| {
+    let result = modes(&bench, &mut |one: Comparison| {
         printer.take(&one, one.json());
         compared.push(one);
     });
     if let Some(file) = &arguments.html {
-        std::fs::write(file, page(&compared, &about())).map_err(BenchError::Runtime)?;
+        std::fs::write(file, page(&compared, &describe_host())).map_err(BenchError::Runtime)?;
     }
-    ended
+    result
 }
 
-fn growing(
+fn run_growth(
     arguments: &GrowthArguments,
-    folder: &Path,
+    directory: &Path,
     printer: &mut Printer,
 ) -> Result<(), BenchError> {
     let bench = GrowthBench {
         program: std::env::current_exe().map_err(BenchError::Runtime)?,
-        folder: folder.to_owned(),
+        folder: directory.to_owned(),
         env: Env::real(),
-        mode: arguments.mode.of_node(),
+        mode: arguments.mode.to_node_mode(),
         nodes: arguments.nodes,
         rows: arguments.rows,
         rounds: arguments.rounds,
         slice: Duration::from_millis(arguments.slice_ms),
     };
     let mut measured = Vec::new();
-    let ended = growth::growth(&bench, &mut |one| {
+    let result = growth::growth(&bench, &mut |one| {
         let report = one.report();
         printer.take(&report, report.json());
         measured.push(one);
     });
     if let Some(file) = &arguments.html {
-        std::fs::write(file, growth::page(&measured, &about())).map_err(BenchError::Runtime)?;
+        std::fs::write(file, growth::page(&measured, &describe_host()))
+            .map_err(BenchError::Runtime)?;
     }
-    ended
+    result
 }
 
 /// Describes the release and the host for the HTML report.
-fn about() -> Vec<String> {
+fn describe_host() -> Vec<String> {
     let processors = std::thread::available_parallelism();
     let processors = processors.map(|count| format!("{count} processors"));
     [concat!("sqlrep ", env!("CARGO_PKG_VERSION")).to_owned()]

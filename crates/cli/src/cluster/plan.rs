@@ -155,7 +155,7 @@ impl Plan {
         let data_dir = directory.join(node.id.to_string());
         let command = NodeCommand::new(&data_dir, node.http(), node.raft())
             .id(node.id)
-            .mode(arguments.mode.of_node())
+            .mode(arguments.mode.to_node_mode())
             .option("log-level", &arguments.log_level)
             .stop_with_stdin();
         let members: Vec<String> = self.nodes.iter().map(NodePorts::raft).collect();

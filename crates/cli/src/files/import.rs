@@ -5,7 +5,7 @@
 //! field of the first row. For an existing table, the first row is imported as data, unless it
 //! matches the table's column names.
 
-use super::{FileError, of_file, send};
+use super::{FileError, file_error, send};
 use crate::client::Client;
 use serde_json::{Value, json};
 use sqlrep_script::{ScriptError, Table};
@@ -13,7 +13,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Seek, SeekFrom, Write};
 use std::path::Path;
 
-fn quoted(name: &str) -> String {
+fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
@@ -29,40 +29,40 @@ fn columns(client: &Client, table: &str) -> Result<Vec<String>, FileError> {
 
 /// Imports a file into a table.
 pub(crate) fn import(client: &Client, file: &Path, table: &str) -> Result<(), FileError> {
-    let of_table = |source: ScriptError| FileError::Table {
+    let table_error = |source: ScriptError| FileError::Table {
         file: file.display().to_string(),
         source,
     };
-    let rows = Table::new(File::open(file).map_err(of_file(file))?).map_err(of_table)?;
-    let known = columns(client, table)?;
-    let mut text = tempfile::tempfile().map_err(of_file(file))?;
+    let rows = Table::new(File::open(file).map_err(file_error(file))?).map_err(table_error)?;
+    let existing = columns(client, table)?;
+    let mut text = tempfile::tempfile().map_err(file_error(file))?;
     let mut out = BufWriter::new(&mut text);
-    written(rows, table, &known, &mut out)
-        .map_err(of_file(file))?
-        .map_err(of_table)?;
-    out.flush().map_err(of_file(file))?;
+    write_script(rows, table, &existing, &mut out)
+        .map_err(file_error(file))?
+        .map_err(table_error)?;
+    out.flush().map_err(file_error(file))?;
     drop(out);
-    text.seek(SeekFrom::Start(0)).map_err(of_file(file))?;
+    text.seek(SeekFrom::Start(0)).map_err(file_error(file))?;
     send(client, &text, file)
 }
 
-fn written(
+fn write_script(
     rows: Table<impl io::Read>,
     table: &str,
-    known: &[String],
+    existing: &[String],
     out: &mut impl Write,
 ) -> io::Result<Result<(), ScriptError>> {
     let header: Vec<String> = rows.header().to_vec();
-    let is_named = header.len() == known.len()
+    let is_named = header.len() == existing.len()
         && header
             .iter()
-            .zip(known)
+            .zip(existing)
             .all(|(ours, theirs)| ours.trim().eq_ignore_ascii_case(theirs));
-    let name = quoted(table);
-    if known.is_empty() {
+    let name = quote(table);
+    if existing.is_empty() {
         let columns: Vec<String> = header
             .iter()
-            .map(|column| format!("{} TEXT", quoted(column.trim())))
+            .map(|column| format!("{} TEXT", quote(column.trim())))
             .collect();
         writeln!(out, "CREATE TABLE {name} ({});", columns.join(", "))?;
     } else if !is_named {
@@ -98,11 +98,13 @@ fn insert<'a>(
 mod tests {
     use super::*;
 
-    fn sql(csv: &str, known: &[&str]) -> String {
-        let known: Vec<String> = known.iter().map(|&name| name.to_owned()).collect();
+    fn sql(csv: &str, existing: &[&str]) -> String {
+        let existing: Vec<String> = existing.iter().map(|&name| name.to_owned()).collect();
         let mut out = Vec::new();
         let rows = Table::new(csv.as_bytes()).unwrap();
-        written(rows, "it's", &known, &mut out).unwrap().unwrap();
+        write_script(rows, "it's", &existing, &mut out)
+            .unwrap()
+            .unwrap();
         String::from_utf8(out).unwrap()
     }
 

@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
 /// The file name that stands for standard input or output.
-const STANDARD: &str = "-";
+const STDIO: &str = "-";
 
 /// Flags of `sqlrep backup`.
 #[derive(Args, Clone, Debug)]
@@ -68,7 +68,7 @@ pub(crate) enum FileError {
     Client(#[from] ClientError),
 }
 
-fn of_file(path: &Path) -> impl Fn(io::Error) -> FileError {
+fn file_error(path: &Path) -> impl Fn(io::Error) -> FileError {
     let file = path.display().to_string();
     move |source| FileError::File {
         file: file.clone(),
@@ -82,7 +82,7 @@ pub(crate) fn backup(arguments: &BackupArguments) -> Exit {
         Ok(client) => client.unlimited(),
         Err(exit) => return exit,
     };
-    ended(save(&client, &arguments.file, arguments.vacuum))
+    exit_code(save(&client, &arguments.file, arguments.vacuum))
 }
 
 /// Runs `sqlrep load`.
@@ -91,10 +91,10 @@ pub(crate) fn load(arguments: &LoadArguments) -> Exit {
         Ok(client) => client.unlimited(),
         Err(exit) => return exit,
     };
-    ended(restore(&client, &arguments.file))
+    exit_code(restore(&client, &arguments.file))
 }
 
-fn ended(done: Result<(), FileError>) -> Exit {
+fn exit_code(done: Result<(), FileError>) -> Exit {
     match done {
         Ok(()) => Exit::Ok,
         Err(error) => {
@@ -121,23 +121,25 @@ pub(crate) fn save(client: &Client, file: &Path, vacuum: bool) -> Result<(), Fil
     if vacuum {
         path.push_str("&vacuum");
     }
-    if file == Path::new(STANDARD) {
+    if file == Path::new(STDIO) {
         return download(client, &path, &mut io::stdout().lock(), file);
     }
-    let folder = file.parent().filter(|folder| *folder != Path::new(""));
-    let folder = folder.unwrap_or(Path::new("."));
-    let new = NamedTempFile::new_in(folder).map_err(of_file(file))?;
+    let directory = file
+        .parent()
+        .filter(|directory| *directory != Path::new(""));
+    let directory = directory.unwrap_or(Path::new("."));
+    let new = NamedTempFile::new_in(directory).map_err(file_error(file))?;
     download(client, &path, &mut Paced::new(new.as_file()), file)?;
-    new.as_file().sync_all().map_err(of_file(file))?;
-    let placed = new.persist(file);
-    placed.map_err(|error| of_file(file)(error.error))?;
-    sync_names(folder).map_err(of_file(folder))
+    new.as_file().sync_all().map_err(file_error(file))?;
+    let persisted = new.persist(file);
+    persisted.map_err(|error| file_error(file)(error.error))?;
+    sync_directory(directory).map_err(file_error(directory))
 }
 
 /// Syncs a directory, so that a rename in it is durable. A permission error is ignored: Windows
 /// can't open a directory as a file, and a write-only directory can't be opened either.
-fn sync_names(folder: &Path) -> io::Result<()> {
-    match File::open(folder) {
+fn sync_directory(directory: &Path) -> io::Result<()> {
+    match File::open(directory) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         opened => opened?.sync_all(),
     }
@@ -151,16 +153,16 @@ pub(crate) fn download(
     file: &Path,
 ) -> Result<(), FileError> {
     let (bytes, mut from) = client.download(path)?;
-    let mut progress = Progress::of("received", bytes);
-    let mut piece = vec![0; 256 << 10];
+    let mut progress = Progress::new("received", bytes);
+    let mut chunk = vec![0; 256 << 10];
     loop {
         let broken = |error: io::Error| {
             ClientError::Malformed(format!("the download was interrupted: {error}"))
         };
-        match from.read(&mut piece).map_err(broken)? {
+        match from.read(&mut chunk).map_err(broken)? {
             0 => return Ok(()),
             read => {
-                to.write_all(&piece[..read]).map_err(of_file(file))?;
+                to.write_all(&chunk[..read]).map_err(file_error(file))?;
                 progress.add(read);
             }
         }
@@ -169,28 +171,28 @@ pub(crate) fn download(
 
 /// Uploads a SQLite database or SQL script for the node to load.
 pub(crate) fn restore(client: &Client, file: &Path) -> Result<(), FileError> {
-    if file == Path::new(STANDARD) {
+    if file == Path::new(STDIO) {
         return Ok(client.upload("/db/load", &mut io::stdin().lock())?);
     }
-    let local = LocalFile::open(file).map_err(of_file(file))?;
+    let local = LocalFile::open(file).map_err(file_error(file))?;
     send(client, local.file(), file)
 }
 
 fn send(client: &Client, from: &File, file: &Path) -> Result<(), FileError> {
-    let bytes = from.metadata().map_err(of_file(file))?.len();
-    let mut from = Counted {
-        progress: Progress::of("sent", Some(bytes)),
+    let bytes = from.metadata().map_err(file_error(file))?.len();
+    let mut from = ProgressReader {
+        progress: Progress::new("sent", Some(bytes)),
         from,
     };
     Ok(client.upload("/db/load", &mut from)?)
 }
 
-struct Counted<'a> {
+struct ProgressReader<'a> {
     from: &'a File,
     progress: Progress,
 }
 
-impl Read for Counted<'_> {
+impl Read for ProgressReader<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let read = self.from.read(into)?;
         self.progress.add(read);

@@ -13,29 +13,33 @@ const QUIET: Duration = Duration::from_secs(1);
 const INTERVALS: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
 
 pub(super) struct Progress {
-    what: &'static str,
+    verb: &'static str,
     bytes: u64,
     /// The total size in bytes, if it is known.
-    of: Option<u64>,
+    total: Option<u64>,
     clock: SystemClock,
     next: Moment,
     interval: Duration,
-    moves: bool,
-    told: bool,
+    is_terminal: bool,
+    has_printed: bool,
 }
 
 impl Progress {
-    pub(super) fn of(what: &'static str, of: Option<u64>) -> Self {
-        let (moves, clock) = (io::stderr().is_terminal(), SystemClock::start());
+    pub(super) fn new(verb: &'static str, total: Option<u64>) -> Self {
+        let (is_terminal, clock) = (io::stderr().is_terminal(), SystemClock::start());
         Self {
-            what,
+            verb,
             bytes: 0,
-            of,
+            total,
             next: clock.now().after(QUIET),
             clock,
-            interval: if moves { INTERVALS.0 } else { INTERVALS.1 },
-            moves,
-            told: false,
+            interval: if is_terminal {
+                INTERVALS.0
+            } else {
+                INTERVALS.1
+            },
+            is_terminal,
+            has_printed: false,
         }
     }
 
@@ -44,29 +48,29 @@ impl Progress {
         let now = self.clock.now();
         if now >= self.next {
             self.next = now.after(self.interval);
-            self.told = true;
-            let end = if self.moves { "\r" } else { "\n" };
-            terminal::note(&format!("{}{end}", line(self.what, self.bytes, self.of)));
+            self.has_printed = true;
+            let end = if self.is_terminal { "\r" } else { "\n" };
+            terminal::note(&format!("{}{end}", line(self.verb, self.bytes, self.total)));
         }
     }
 }
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        if self.moves && self.told {
-            terminal::note(&format!("{}\n", line(self.what, self.bytes, self.of)));
+        if self.is_terminal && self.has_printed {
+            terminal::note(&format!("{}\n", line(self.verb, self.bytes, self.total)));
         }
     }
 }
 
-fn line(what: &str, bytes: u64, of: Option<u64>) -> String {
+fn line(verb: &str, bytes: u64, total: Option<u64>) -> String {
     let mib = bytes >> 20;
-    match of {
-        Some(of) if of > 0 => {
-            let percent = bytes.saturating_mul(100) / of;
-            format!("{percent:3} %  {mib} of {} MiB {what}", of >> 20)
+    match total {
+        Some(total) if total > 0 => {
+            let percent = bytes.saturating_mul(100) / total;
+            format!("{percent:3} %  {mib} of {} MiB {verb}", total >> 20)
         }
-        _ => format!("{mib} MiB {what}"),
+        _ => format!("{mib} MiB {verb}"),
     }
 }
 
@@ -76,9 +80,9 @@ mod tests {
 
     #[test]
     fn the_line_shows_a_percentage_if_the_total_is_known() {
-        let of = |bytes, of| line("sent", bytes, of);
-        assert_eq!(of(5 << 20, Some(20 << 20)), " 25 %  5 of 20 MiB sent");
-        assert_eq!(of(5 << 20, None), "5 MiB sent");
-        assert_eq!(of(0, Some(0)), "0 MiB sent");
+        let total = |bytes, total| line("sent", bytes, total);
+        assert_eq!(total(5 << 20, Some(20 << 20)), " 25 %  5 of 20 MiB sent");
+        assert_eq!(total(5 << 20, None), "5 MiB sent");
+        assert_eq!(total(0, Some(0)), "0 MiB sent");
     }
 }

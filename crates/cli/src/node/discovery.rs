@@ -129,14 +129,14 @@ mod tests {
                 "{config:?}"
             );
         }
-        for (mode, config, says) in [
+        for (mode, config, fragment) in [
             (Dns, r#"{"nmae":"db"}"#, "nmae"),
             (Dns, r#"{"port":70000}"#, "70000"),
             (DnsSrv, r#"{"name":"a b"}"#, "letters"),
             (DnsSrv, "/nonexistent/disco.json", "check --disco-config"),
         ] {
             let error = found(mode, Some(config), None).unwrap_err();
-            assert!(error.contains(says), "{config}: {error}");
+            assert!(error.contains(fragment), "{config}: {error}");
         }
     }
 }

@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn errors_name_the_invalid_key_or_value() {
-        for (text, says) in [
+        for (text, fragment) in [
             ("http-address = \"a:1\"", "unknown field `http-address`"),
             ("mode = \"paper\"", "unknown variant `paper`"),
             ("http-addr = \"a\"", "add a port"),
@@ -71,13 +71,13 @@ mod tests {
             ("mode = ", "line 1"),
         ] {
             let error = parse(text).unwrap_err();
-            assert!(error.contains(says), "{text}: {error}");
+            assert!(error.contains(fragment), "{text}: {error}");
         }
     }
 
     #[test]
     fn errors_name_the_line_without_revealing_passwords() {
-        for (line, says) in [
+        for (line, fragment) in [
             ("bakup = 'URL'", "line 2: unknown field `bakup`"),
             ("backup = 'URL", "line 2, backup: "),
             ("backup = URL", "line 2, backup: "),
@@ -86,7 +86,10 @@ mod tests {
         ] {
             let line = line.replace("URL", "sftp://ann:hush@host/app");
             let error = parse(&format!("mode = 'page'\n{line}\n")).unwrap_err();
-            assert!(error.contains(says) && !error.contains("hush"), "{error}");
+            assert!(
+                error.contains(fragment) && !error.contains("hush"),
+                "{error}"
+            );
         }
     }
 

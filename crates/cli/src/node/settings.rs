@@ -108,7 +108,7 @@ fn check_nonzero(arguments: &NodeArguments) -> Result<(), String> {
 }
 
 fn configure_node(arguments: &NodeArguments, node: &mut NodeOptions) -> Result<(), String> {
-    node.mode = arguments.mode.map(Mode::of_node);
+    node.mode = arguments.mode.map(Mode::to_node_mode);
     node.node_id = arguments.node_id;
     node.cluster_settings = cluster_settings(arguments)?;
     node.mirror.clone_from(&arguments.mirror);

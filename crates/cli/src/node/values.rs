@@ -26,7 +26,7 @@ pub(crate) enum Mode {
 
 impl Mode {
     /// Converts to the equivalent type of `sqlrep-node`, which doesn't depend on clap.
-    pub(crate) fn of_node(self) -> sqlrep_node::Mode {
+    pub(crate) fn to_node_mode(self) -> sqlrep_node::Mode {
         match self {
             Self::Statement => sqlrep_node::Mode::Statement,
             Self::Page => sqlrep_node::Mode::Page,

@@ -3,9 +3,9 @@
 
 use super::arguments::DatabasesArguments;
 use super::list::plain;
-use super::{failed, found, waited};
+use super::{block_on, report_error, resolve};
 use crate::exit::Exit;
-use crate::terminal::{self, harmless};
+use crate::terminal::{self, escape_control};
 use comfy_table::{Table, presets};
 use serde_json::{Value, json};
 use sqlrep_backup::{BackupError, Database, Monitor, Txid, known, redact_url};
@@ -13,9 +13,9 @@ use std::path::Path;
 
 /// Lists the databases with their backup destinations.
 pub(crate) fn run(arguments: &DatabasesArguments) -> Exit {
-    let databases = match named(arguments.config.as_deref(), None) {
+    let databases = match configured_databases(arguments.config.as_deref(), None) {
         Ok(databases) => databases,
-        Err(error) => return failed(&error),
+        Err(error) => return report_error(&error),
     };
     let rows = databases.iter().map(|database| {
         let replica = database.place.to_string();
@@ -24,28 +24,31 @@ pub(crate) fn run(arguments: &DatabasesArguments) -> Exit {
             ("replica", json!(replica)),
         ]
     });
-    told(&rows.collect::<Vec<_>>(), arguments.json)
+    print_rows(&rows.collect::<Vec<_>>(), arguments.json)
 }
 
 /// Prints the backup status of `database`, or of all databases in the configuration file.
 pub(crate) fn status(config: Option<&Path>, database: Option<&Path>, as_json: bool) -> Exit {
-    let databases = match named(config, database) {
+    let databases = match configured_databases(config, database) {
         Ok(databases) => databases,
-        Err(error) => return failed(&error),
+        Err(error) => return report_error(&error),
     };
-    let rows = waited(async {
-        let all = databases.iter().map(look);
+    let rows = block_on(async {
+        let all = databases.iter().map(status_row);
         Ok(futures_util::future::join_all(all).await)
     });
     match rows {
-        Ok(rows) => told(&rows, as_json),
+        Ok(rows) => print_rows(&rows, as_json),
         Err(exit) => exit,
     }
 }
 
 /// Returns all databases in the configuration file, or just the one whose path is `only`.
-fn named(config: Option<&Path>, only: Option<&Path>) -> Result<Vec<Database>, BackupError> {
-    let config = found::config(config)?.unwrap_or_default();
+fn configured_databases(
+    config: Option<&Path>,
+    only: Option<&Path>,
+) -> Result<Vec<Database>, BackupError> {
+    let config = resolve::config(config)?.unwrap_or_default();
     let all = config.databases.into_iter();
     let wanted = all.filter(|database| only.is_none_or(|only| only == database.path));
     let databases: Vec<Database> = wanted.collect();
@@ -63,7 +66,7 @@ type Row<const COLUMNS: usize> = [(&'static str, Value); COLUMNS];
 
 /// Returns the status row of a database. The status values are the same as Litestream's, and the
 /// transaction ID is the newest one in the backup.
-async fn look(database: &Database) -> Row<4> {
+async fn status_row(database: &Database) -> Row<4> {
     let (path, mut log) = (&database.path, database.path.clone().into_os_string());
     log.push("-wal");
     let log_bytes = std::fs::metadata(log).map_or(0, |log| log.len());
@@ -93,13 +96,13 @@ async fn check_replica(database: &Database) -> Result<(String, Option<Txid>), Ba
     Ok((state, newest))
 }
 
-fn told<const COLUMNS: usize>(rows: &[Row<COLUMNS>], as_json: bool) -> Exit {
+fn print_rows<const COLUMNS: usize>(rows: &[Row<COLUMNS>], as_json: bool) -> Exit {
     if as_json {
         let objects = rows.iter().cloned().map(|row| {
             let object = row.map(|(name, value)| (name.to_owned(), value));
             Value::Object(object.into_iter().collect())
         });
-        return terminal::told(Ok::<_, String>(format!(
+        return terminal::print_result(Ok::<_, String>(format!(
             "{:#}\n",
             objects.collect::<Value>()
         )));
@@ -112,11 +115,11 @@ fn told<const COLUMNS: usize>(rows: &[Row<COLUMNS>], as_json: bool) -> Exit {
     for row in rows {
         table.add_row(row.iter().map(|(_, value)| match value {
             Value::Null => "-".to_owned(),
-            Value::String(text) => harmless(text),
+            Value::String(text) => escape_control(text),
             other => other.to_string(),
         }));
     }
-    terminal::told(Ok::<_, String>(plain(&table)))
+    terminal::print_result(Ok::<_, String>(plain(&table)))
 }
 
 #[cfg(test)]
@@ -135,11 +138,11 @@ mod tests {
             levels: Levels::default(),
         };
         fs::write(&database.path, []).unwrap();
-        assert_eq!(look(&database).await[1].1, "not initialized");
+        assert_eq!(status_row(&database).await[1].1, "not initialized");
         let level = directory.path().join("ltx/0");
         fs::create_dir_all(&level).unwrap();
         fs::write(level.join(format!("{0}-{0}.ltx", Txid(3))), []).unwrap();
-        let status = look(&database).await[1].1.to_string();
+        let status = status_row(&database).await[1].1.to_string();
         assert!(
             status.contains("error: ") && status.contains("missing"),
             "{status}"

@@ -1,9 +1,9 @@
 //! `sqlrep backups`: lists the files of a continuous backup.
 
 use super::arguments::BackupsArguments;
-use super::{failed, found, waited};
+use super::{block_on, report_error, resolve};
 use crate::exit::Exit;
-use crate::terminal::{self, harmless};
+use crate::terminal::{self, escape_control};
 use comfy_table::{CellAlignment, Table, presets};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -11,24 +11,27 @@ use sqlrep_backup::{Stored, known};
 
 /// Runs `sqlrep backups`.
 pub(crate) fn run(arguments: &BackupsArguments) -> Exit {
-    let place = match found::replica(&arguments.address) {
-        Ok(found) => found.place,
-        Err(error) => return failed(&error),
+    let place = match resolve::replica(&arguments.address) {
+        Ok(location) => location.place,
+        Err(error) => return report_error(&error),
     };
-    let listed = waited(async {
+    let listed = block_on(async {
         let mut files = known(&*place.open()?).await?;
         files.retain(|file| arguments.level.has(file.id.level.0));
         Ok(files)
     });
     match listed {
         Ok(files) if arguments.json => {
-            terminal::told(Ok::<_, String>(format!("{:#}\n", objects(&files))))
+            terminal::print_result(Ok::<_, String>(format!("{:#}\n", objects(&files))))
         }
         Ok(files) if files.is_empty() => {
-            terminal::note(&format!("{} has no backup\n", harmless(&place.to_string())));
+            terminal::note(&format!(
+                "{} has no backup\n",
+                escape_control(&place.to_string())
+            ));
             Exit::Ok
         }
-        Ok(files) => terminal::told(Ok::<_, String>(table(&files))),
+        Ok(files) => terminal::print_result(Ok::<_, String>(table(&files))),
         Err(exit) => exit,
     }
 }

@@ -5,18 +5,18 @@
 
 mod arguments;
 mod databases;
-mod found;
 mod list;
 mod replicate;
+mod resolve;
 mod restore;
 
 pub(crate) use arguments::{
     BackupsArguments, DatabasesArguments, ReplicateArguments, RestoreArguments,
 };
 pub(crate) use databases::{run as databases, status};
-pub(crate) use found::variable;
 pub(crate) use list::run as backups;
 pub(crate) use replicate::run as replicate;
+pub(crate) use resolve::variable;
 pub(crate) use restore::run as restore;
 
 use crate::exit::Exit;
@@ -35,7 +35,7 @@ const COMMANDS: [&str; 6] = [
 ];
 
 /// Adds a second dash to long flags: `-timestamp` becomes `--timestamp`, but `-o` is unchanged.
-pub(crate) fn with_dashes(words: Vec<OsString>) -> Vec<OsString> {
+pub(crate) fn normalize_dashes(words: Vec<OsString>) -> Vec<OsString> {
     let command = words.get(1).and_then(|word| word.to_str());
     if !command.is_some_and(|command| COMMANDS.contains(&command)) {
         return words;
@@ -58,13 +58,13 @@ pub(crate) fn with_dashes(words: Vec<OsString>) -> Vec<OsString> {
 }
 
 /// Runs `work` on a new runtime. On failure, prints the error and returns the exit code.
-fn waited<T>(work: impl Future<Output = Result<T, BackupError>>) -> Result<T, Exit> {
+fn block_on<T>(work: impl Future<Output = Result<T, BackupError>>) -> Result<T, Exit> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build();
     match runtime {
-        Ok(runtime) => runtime.block_on(work).map_err(|error| failed(&error)),
+        Ok(runtime) => runtime.block_on(work).map_err(|error| report_error(&error)),
         Err(error) => {
             terminal::error(error);
             Err(Exit::Failed)
@@ -73,7 +73,7 @@ fn waited<T>(work: impl Future<Output = Result<T, BackupError>>) -> Result<T, Ex
 }
 
 /// Prints an error and returns its exit code.
-fn failed(error: &BackupError) -> Exit {
+fn report_error(error: &BackupError) -> Exit {
     terminal::error(error);
     match error {
         BackupError::Settings { .. } => Exit::Usage,
@@ -90,7 +90,7 @@ mod tests {
     fn flags_may_have_one_dash() {
         let doubled = |line: &str| {
             let words = line.split(' ').map(OsString::from).collect();
-            let words = with_dashes(words)
+            let words = normalize_dashes(words)
                 .into_iter()
                 .map(|word| word.into_string().unwrap());
             words.collect::<Vec<_>>().join(" ")

@@ -2,7 +2,7 @@
 //! does.
 
 use super::arguments::ReplicateArguments;
-use super::{failed, found, waited};
+use super::{block_on, report_error, resolve};
 use crate::exit::Exit;
 use crate::logging::{self, LogFormat};
 use crate::signals::Signals;
@@ -34,8 +34,8 @@ pub(crate) fn run(arguments: &ReplicateArguments) -> Exit {
         return Exit::Usage;
     }
     match job(arguments) {
-        Ok(job) => waited(replicated(arguments, job)).unwrap_or_else(|exit| exit),
-        Err(error) => failed(&error),
+        Ok(job) => block_on(run_job(arguments, job)).unwrap_or_else(|exit| exit),
+        Err(error) => report_error(&error),
     }
 }
 
@@ -48,14 +48,14 @@ fn job(arguments: &ReplicateArguments) -> Result<Job, BackupError> {
         }
         let database = Database {
             path: path.clone(),
-            place: Place::parse(&url.0, &found::variable)?,
+            place: Place::parse(&url.0, &resolve::variable)?,
             sync_interval: None,
             levels: Levels::default(),
         };
         let (databases, exec) = (vec![database], arguments.exec.clone());
         return Ok(Job { databases, exec });
     }
-    let config: Option<Config> = found::config(arguments.config.as_deref())?;
+    let config: Option<Config> = resolve::config(arguments.config.as_deref())?;
     let Some(config) = config.filter(|config| !config.databases.is_empty()) else {
         let what =
             "nothing to replicate: specify FILE URL, or a --config file that lists databases"
@@ -69,17 +69,17 @@ fn job(arguments: &ReplicateArguments) -> Result<Job, BackupError> {
     })
 }
 
-async fn replicated(arguments: &ReplicateArguments, job: Job) -> Result<Exit, BackupError> {
-    let machine = |source: io::Error| BackupError::Source {
+async fn run_job(arguments: &ReplicateArguments, job: Job) -> Result<Exit, BackupError> {
+    let os_error = |source: io::Error| BackupError::Source {
         source: source.into(),
     };
-    let mut signals = Signals::listen().map_err(machine)?;
+    let mut signals = Signals::listen().map_err(os_error)?;
     let (stop, stops) = watch::channel(false);
     let all = job.databases.iter().map(|database| async {
         let settings = Replicating {
             interval: arguments
                 .sync_interval
-                .map(|span| span.0)
+                .map(|delay| delay.0)
                 .or(database.sync_interval)
                 .unwrap_or(INTERVAL),
             levels: database.levels.clone(),
@@ -97,25 +97,25 @@ async fn replicated(arguments: &ReplicateArguments, job: Job) -> Result<Exit, Ba
         .as_deref()
         .map(start)
         .transpose()
-        .map_err(machine)?;
-    let asked = async {
-        let ended = tokio::select! {
+        .map_err(os_error)?;
+    let supervise = async {
+        let exited = tokio::select! {
             () = signals.stop() => None,
-            ended = ended(&mut child) => Some(ended),
-            () = stopped(stops.clone()) => None,
+            exited = wait_for_exit(&mut child) => Some(exited),
+            () = wait_for_stop(stops.clone()) => None,
         };
-        let ended = match (ended, &mut child) {
+        let exited = match (exited, &mut child) {
             // The command is being told to stop, so its exit status is not an error.
-            (None, Some(child)) => end(child).await.err().map(Err),
-            (ended, _) => ended,
+            (None, Some(child)) => terminate(child).await.err().map(Err),
+            (exited, _) => exited,
         };
         // Stop only after the command has exited, so that its last writes are uploaded.
         stop.send_replace(true);
-        ended
+        exited
     };
-    let (done, ended) = tokio::join!(futures_util::future::join_all(all), asked);
+    let (done, exited) = tokio::join!(futures_util::future::join_all(all), supervise);
     done.into_iter().collect::<Result<(), BackupError>>()?;
-    match ended.transpose().map_err(machine)? {
+    match exited.transpose().map_err(os_error)? {
         Some(status) if !status.success() => {
             terminal::error(format!("the --exec command failed: {status}"));
             Ok(Exit::Failed)
@@ -124,7 +124,7 @@ async fn replicated(arguments: &ReplicateArguments, job: Job) -> Result<Exit, Ba
     }
 }
 
-async fn stopped(mut stops: watch::Receiver<bool>) {
+async fn wait_for_stop(mut stops: watch::Receiver<bool>) {
     // The wait can't fail, because the sender outlives this future.
     stops.wait_for(|stop| *stop).await.ok();
 }
@@ -148,7 +148,7 @@ fn start(line: &str) -> io::Result<Child> {
 }
 
 /// Waits for the command to exit. Never returns if there is no command.
-async fn ended(child: &mut Option<Child>) -> io::Result<ExitStatus> {
+async fn wait_for_exit(child: &mut Option<Child>) -> io::Result<ExitStatus> {
     match child {
         Some(child) => child.wait().await,
         None => std::future::pending().await,
@@ -156,7 +156,7 @@ async fn ended(child: &mut Option<Child>) -> io::Result<ExitStatus> {
 }
 
 /// Asks the command to terminate, and waits for it to exit.
-async fn end(child: &mut Child) -> io::Result<ExitStatus> {
+async fn terminate(child: &mut Child) -> io::Result<ExitStatus> {
     #[cfg(unix)]
     if let Some(pid) = child
         .id()

@@ -1,29 +1,29 @@
 //! `sqlrep restore`: restores a database file from a continuous backup.
 
 use super::arguments::{Check, RestoreArguments};
-use super::{failed, found, list, waited};
+use super::{block_on, list, report_error, resolve};
 use crate::exit::Exit;
-use crate::terminal::{self, harmless};
+use crate::terminal::{self, escape_control};
 use rusqlite::{Connection, OpenFlags};
 use sqlrep_backup::{BackupError, Goal, Plan, Restored, restore};
 use std::path::{Path, PathBuf};
 
 /// Runs `sqlrep restore`, and prints which state was restored.
 pub(crate) fn run(arguments: &RestoreArguments) -> Exit {
-    match restored(arguments) {
-        Ok(text) => terminal::told(Ok::<_, String>(text)),
+    match run_restore(arguments) {
+        Ok(text) => terminal::print_result(Ok::<_, String>(text)),
         Err(exit) => exit,
     }
 }
 
-fn restored(arguments: &RestoreArguments) -> Result<String, Exit> {
-    let found = found::replica(&arguments.address).map_err(|error| failed(&error))?;
-    let Some(to) = arguments.output.clone().or(found.database) else {
+fn run_restore(arguments: &RestoreArguments) -> Result<String, Exit> {
+    let location = resolve::replica(&arguments.address).map_err(|error| report_error(&error))?;
+    let Some(to) = arguments.output.clone().or(location.database) else {
         terminal::error("the output file is missing; specify it with -o FILE");
         return Err(Exit::Usage);
     };
     if to.exists() && !arguments.dry_run {
-        let name = harmless(&to.display().to_string());
+        let name = escape_control(&to.display().to_string());
         if arguments.if_db_not_exists {
             return Ok(format!("{name} already exists\n"));
         }
@@ -39,15 +39,15 @@ fn restored(arguments: &RestoreArguments) -> Result<String, Exit> {
         (None, Some(time)) => Goal::Before(time.as_millisecond()),
         (None, None) => Goal::Newest,
     };
-    waited(async {
-        let store = found.place.open()?;
+    block_on(async {
+        let store = location.place.open()?;
         let goal = match arguments.raft_index {
             Some(index) => Goal::at_log_index(&*store, index).await?,
             None => goal,
         };
         let plan = match Plan::find(&store, goal).await {
             Err(BackupError::Empty { place }) if arguments.if_replica_exists => {
-                return Ok(format!("{} has no backup\n", harmless(&place)));
+                return Ok(format!("{} has no backup\n", escape_control(&place)));
             }
             plan => plan?,
         };
@@ -67,7 +67,7 @@ fn finish(
     check(restored.path(), arguments.integrity_check)?;
     let (txid, bytes, time) = (restored.txid, restored.bytes, list::time(restored.unix_ms));
     restored.place(arguments.force)?;
-    let name = harmless(&to.display().to_string());
+    let name = escape_control(&to.display().to_string());
     Ok(format!(
         "{name}: {bytes} bytes, transaction {txid} from {time}\n"
     ))
@@ -94,14 +94,14 @@ fn check(path: &Path, how: Check) -> Result<(), BackupError> {
         database.pragma_query_value(None, pragma, |row| row.get(0))
     };
     let problem = match checked() {
-        Ok(answer) if answer == "ok" => return Ok(()),
-        Ok(answer) => answer,
+        Ok(result) if result == "ok" => return Ok(()),
+        Ok(result) => result,
         Err(error) => error.to_string(),
     };
     Err(BackupError::Unknown {
         what: format!(
             "the restored database failed SQLite's integrity check: {}",
-            harmless(&problem)
+            escape_control(&problem)
         ),
     })
 }

@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn errors_describe_the_valid_input() {
-        for (line, says) in [
+        for (line, fragment) in [
             (".tabels", ".help lists the commands"),
             (".mode html", "table, csv, json, line"),
             (".consistency high", "linearizable"),
@@ -153,7 +153,7 @@ mod tests {
             (".", ".help lists the commands"),
         ] {
             let error = DotCommand::parse(line).unwrap_err();
-            assert!(error.contains(says), "{line}: {error}");
+            assert!(error.contains(fragment), "{line}: {error}");
         }
     }
 

@@ -4,7 +4,7 @@
 //! programs, and output the values of the API's response unchanged.
 
 use crate::client::Outcome;
-use crate::terminal::harmless;
+use crate::terminal::escape_control;
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 use serde_json::Value;
@@ -61,7 +61,7 @@ fn plain(value: &Value) -> String {
 fn visible(value: &Value) -> String {
     match value {
         Value::Null => "NULL".to_owned(),
-        other => harmless(&plain(other)),
+        other => escape_control(&plain(other)),
     }
 }
 
@@ -70,7 +70,7 @@ fn table(columns: &[String], rows: &[Vec<Value>]) -> String {
     table
         .load_style(presets::UTF8_FULL_CONDENSED)
         .set_content_arrangement(ContentArrangement::Disabled)
-        .set_header(columns.iter().map(|name| harmless(name)));
+        .set_header(columns.iter().map(|name| escape_control(name)));
     for row in rows {
         table.add_row(row.iter().map(visible));
     }
@@ -87,8 +87,8 @@ fn csv(columns: &[String], rows: &[Vec<Value>]) -> String {
 }
 
 fn csv_row(text: &mut String, fields: impl Iterator<Item = String>) {
-    for (place, field) in fields.enumerate() {
-        if place > 0 {
+    for (index, field) in fields.enumerate() {
+        if index > 0 {
             text.push(',');
         }
         if field.contains([',', '"', '\n', '\r']) {
@@ -114,12 +114,12 @@ fn json(columns: &[String], rows: &[Vec<Value>]) -> String {
 }
 
 fn line(columns: &[String], rows: &[Vec<Value>]) -> String {
-    let names: Vec<String> = columns.iter().map(|name| harmless(name)).collect();
+    let names: Vec<String> = columns.iter().map(|name| escape_control(name)).collect();
     let width = names.iter().map(|name| name.chars().count()).max();
     let width = width.unwrap_or(0);
     let mut text = String::new();
-    for (place, row) in rows.iter().enumerate() {
-        if place > 0 {
+    for (index, row) in rows.iter().enumerate() {
+        if index > 0 {
             text.push('\n');
         }
         for (name, value) in names.iter().zip(row) {

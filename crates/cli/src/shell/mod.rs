@@ -76,10 +76,10 @@ pub(crate) fn run(arguments: &ShellArguments) -> Exit {
         session.script(io::stdin().lock()).map(drop)
     };
     let closed = session.close();
-    ended(done.and(closed))
+    exit_code(done.and(closed))
 }
 
-fn ended(done: Result<(), ShellError>) -> Exit {
+fn exit_code(done: Result<(), ShellError>) -> Exit {
     match done {
         Ok(()) => Exit::Ok,
         // The reader of the output has exited, as `head` does.
@@ -92,30 +92,30 @@ fn ended(done: Result<(), ShellError>) -> Exit {
 }
 
 fn interactive<N: Node>(session: &mut Session<'_, N>) -> Result<(), ShellError> {
-    let told = |error: ReadlineError| ShellError::Io(io::Error::other(error));
+    let io_error = |error: ReadlineError| ShellError::Io(io::Error::other(error));
     let config = Config::builder()
         .max_history_size(HISTORY_LINES_MAX)
-        .map_err(told)?
+        .map_err(io_error)?
         .build();
-    let mut editor: Editor<(), FileHistory> = Editor::with_config(config).map_err(told)?;
+    let mut editor: Editor<(), FileHistory> = Editor::with_config(config).map_err(io_error)?;
     let history = history_file();
     if let Some(path) = &history {
-        remember(editor.load_history(path));
+        warn_about_history(editor.load_history(path));
     }
     let end = prompt(session, &mut editor);
     if let Some(path) = &history {
-        remember(editor.save_history(path));
+        warn_about_history(editor.save_history(path));
     }
-    end.map_err(told)
+    end.map_err(io_error)
 }
 
 fn prompt<N: Node>(
     session: &mut Session<'_, N>,
     editor: &mut Editor<(), FileHistory>,
 ) -> Result<(), ReadlineError> {
-    let mut waiting = Statements::default();
+    let mut pending = Statements::default();
     loop {
-        let prompt = match (waiting.is_empty(), &session.transaction) {
+        let prompt = match (pending.is_empty(), &session.transaction) {
             (true, None) => "sqlrep> ",
             (true, Some(_)) => "sqlrep*> ",
             (false, _) => "   ...> ",
@@ -123,18 +123,18 @@ fn prompt<N: Node>(
         let line = match editor.readline(prompt) {
             Ok(line) => line,
             Err(ReadlineError::Interrupted) => {
-                waiting.clear();
+                pending.clear();
                 continue;
             }
             Err(ReadlineError::Eof) => return Ok(()),
             Err(error) => return Err(error),
         };
         editor.add_history_entry(&line)?;
-        match session.line(&line, &mut waiting) {
+        match session.line(&line, &mut pending) {
             Ok(Next::Quit) => return Ok(()),
-            Ok(Next::Go) => {}
+            Ok(Next::Continue) => {}
             Err(error) => {
-                waiting.clear();
+                pending.clear();
                 terminal::error(error);
             }
         }
@@ -143,7 +143,7 @@ fn prompt<N: Node>(
 
 /// Warns about a failure to load or save the history, unless the file just doesn't exist. The shell
 /// works without a history.
-fn remember(result: rustyline::Result<()>) {
+fn warn_about_history(result: rustyline::Result<()>) {
     match result {
         Ok(()) => {}
         Err(ReadlineError::Io(error)) if error.kind() == ErrorKind::NotFound => {}
@@ -165,7 +165,10 @@ mod tests {
     #[test]
     fn a_closed_pipe_exits_successfully() {
         let closed = ShellError::Io(ErrorKind::BrokenPipe.into());
-        assert_eq!(ended(Err(closed)), Exit::Ok);
-        assert_eq!(ended(Err(ShellError::Sql("x".to_owned()))), Exit::Failed);
+        assert_eq!(exit_code(Err(closed)), Exit::Ok);
+        assert_eq!(
+            exit_code(Err(ShellError::Sql("x".to_owned()))),
+            Exit::Failed
+        );
     }
 }

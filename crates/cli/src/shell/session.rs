@@ -50,7 +50,7 @@ pub(super) enum ShellError {
 /// Whether the shell continues or exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
-    Go,
+    Continue,
     Quit,
 }
 
@@ -101,7 +101,10 @@ impl Node for Client {
     }
 
     fn dump(&self, tables: &[String], mut out: &mut dyn Write) -> Result<(), FileError> {
-        let path = format!("/db/backup?fmt=sql&tables={}", percent(&tables.join(",")));
+        let path = format!(
+            "/db/backup?fmt=sql&tables={}",
+            percent_encode(&tables.join(","))
+        );
         files::download(&self.unlimited(), &path, &mut out, Path::new("the dump"))
     }
 
@@ -115,7 +118,7 @@ impl Node for Client {
 }
 
 /// Percent-encodes text for the query string of a URL.
-fn percent(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     let escaped = |byte: u8| match byte {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b',' | b'_' | b'-' | b'.' => {
             char::from(byte).to_string()
@@ -144,11 +147,11 @@ impl<N: Node> Session<'_, N> {
     pub(super) fn line(
         &mut self,
         line: &str,
-        waiting: &mut Statements,
+        pending: &mut Statements,
     ) -> Result<Next, ShellError> {
-        waiting.push(line);
-        waiting.push("\n");
-        while let Some(part) = waiting.pop() {
+        pending.push(line);
+        pending.push("\n");
+        while let Some(part) = pending.pop() {
             match part {
                 Part::Statement(statement) => self.run(&statement)?,
                 Part::Command(command) => {
@@ -159,7 +162,7 @@ impl<N: Node> Session<'_, N> {
                 }
             }
         }
-        Ok(Next::Go)
+        Ok(Next::Continue)
     }
 
     /// Runs each text as a separate script, until the first error or `.quit`.
@@ -174,23 +177,23 @@ impl<N: Node> Session<'_, N> {
 
     /// Runs a script until its first error. The last statement needs no semicolon.
     pub(super) fn script(&mut self, mut script: impl BufRead) -> Result<Next, ShellError> {
-        let mut waiting = Statements::default();
+        let mut pending = Statements::default();
         let mut line = String::new();
         while read_line(&mut script, &mut line)? {
-            if self.line(line.trim_end_matches(['\n', '\r']), &mut waiting)? == Next::Quit {
+            if self.line(line.trim_end_matches(['\n', '\r']), &mut pending)? == Next::Quit {
                 return Ok(Next::Quit);
             }
         }
-        if let Some(rest) = waiting.rest() {
+        if let Some(rest) = pending.rest() {
             self.run(&rest)?;
         }
-        Ok(Next::Go)
+        Ok(Next::Continue)
     }
 
     /// Runs a statement and prints its results.
     pub(super) fn run(&mut self, statement: &str) -> Result<(), ShellError> {
         match Control::of(statement) {
-            None => self.ask(&json!([statement])),
+            None => self.execute(&json!([statement])),
             Some(Control::Begin(begin)) => self.begin(begin),
             Some(Control::Commit) => self.end(true),
             Some(Control::Rollback) => self.end(false),
@@ -214,11 +217,11 @@ impl<N: Node> Session<'_, N> {
             let text = format!("cannot {what} - no transaction is active");
             return Err(ShellError::Sql(text));
         };
-        let ended = self.node.end(&session, commit);
-        if let Err(ClientError::StillOpen(_)) = &ended {
+        let result = self.node.end(&session, commit);
+        if let Err(ClientError::StillOpen(_)) = &result {
             self.transaction = Some(session);
         }
-        Ok(ended?)
+        Ok(result?)
     }
 
     /// Rolls back the open transaction, if any, when the shell exits.
@@ -237,7 +240,7 @@ impl<N: Node> Session<'_, N> {
         }
     }
 
-    fn ask(&mut self, statements: &Value) -> Result<(), ShellError> {
+    fn execute(&mut self, statements: &Value) -> Result<(), ShellError> {
         let begun = self.clock.now();
         let outcomes = self.request(statements)?;
         let took = self.clock.now().since(begun);
@@ -265,8 +268,8 @@ impl<N: Node> Session<'_, N> {
             DotCommand::Help => self.print(HELP)?,
             DotCommand::Backup(file) => self.node.save(&file)?,
             DotCommand::Dump(tables) => self.node.dump(&tables, self.out)?,
-            DotCommand::Restore(file) => self.alone()?.restore(&file)?,
-            DotCommand::Import(file, table) => self.alone()?.import(&file, &table)?,
+            DotCommand::Restore(file) => self.outside_transaction()?.restore(&file)?,
+            DotCommand::Import(file, table) => self.outside_transaction()?.import(&file, &table)?,
             DotCommand::Consistency(None) => self.print(&format!("{}\n", self.level.name()))?,
             DotCommand::Consistency(Some(level)) => self.level = level,
             DotCommand::Mode(None) => self.print(&format!("{}\n", self.format.name()))?,
@@ -280,15 +283,17 @@ impl<N: Node> Session<'_, N> {
                 let status = self.node.status()?;
                 self.print(&status)?;
             }
-            DotCommand::Tables => self.names(&json!([TABLES]))?,
-            DotCommand::Schema(None) => self.names(&json!([SCHEMA]))?,
-            DotCommand::Schema(Some(table)) => self.names(&json!([[SCHEMA_OF, table]]))?,
+            DotCommand::Tables => self.print_first_column(&json!([TABLES]))?,
+            DotCommand::Schema(None) => self.print_first_column(&json!([SCHEMA]))?,
+            DotCommand::Schema(Some(table)) => {
+                self.print_first_column(&json!([[SCHEMA_OF, table]]))?
+            }
         }
-        Ok(Next::Go)
+        Ok(Next::Continue)
     }
 
     /// Returns the node for an operation that can't run in a transaction. Fails if one is open.
-    fn alone(&self) -> Result<&N, ShellError> {
+    fn outside_transaction(&self) -> Result<&N, ShellError> {
         match self.transaction {
             None => Ok(&self.node),
             Some(_) => {
@@ -299,27 +304,27 @@ impl<N: Node> Session<'_, N> {
     }
 
     /// Prints the first column of each row as plain text, regardless of the output format.
-    fn names(&mut self, statements: &Value) -> Result<(), ShellError> {
+    fn print_first_column(&mut self, statements: &Value) -> Result<(), ShellError> {
         for outcome in self.request(statements)? {
             if let Some(error) = outcome.error {
                 return Err(ShellError::Sql(error));
             }
             for row in &outcome.values {
                 let text = row.first().and_then(Value::as_str).unwrap_or_default();
-                self.print(&format!("{}\n", crate::terminal::harmless(text)))?;
+                self.print(&format!("{}\n", crate::terminal::escape_control(text)))?;
             }
         }
         Ok(())
     }
 
     fn read(&mut self, path: &Path) -> Result<Next, ShellError> {
-        let told = |error| ShellError::Command(format!("{}: {error}", path.display()));
+        let invalid = |error| ShellError::Command(format!("{}: {error}", path.display()));
         if self.depth >= READ_DEPTH_MAX {
-            return Err(told(io::Error::other(
+            return Err(invalid(io::Error::other(
                 ".read commands are nested too deeply",
             )));
         }
-        let file = File::open(path).map_err(told)?;
+        let file = File::open(path).map_err(invalid)?;
         self.depth += 1;
         let done = self.script(BufReader::new(file));
         self.depth -= 1;

@@ -27,8 +27,8 @@ pub(crate) struct Statements {
     /// Input that has not been returned as a part yet.
     text: String,
     /// Number of bytes of `text` that have been scanned.
-    seen: usize,
-    ends: StatementSplitter,
+    scanned: usize,
+    splitter: StatementSplitter,
 }
 
 impl Statements {
@@ -42,16 +42,16 @@ impl Statements {
 
     /// Returns the next complete part. A dot command is complete at the end of its line.
     pub(crate) fn pop(&mut self) -> Option<Part> {
-        while let Some(&byte) = self.text.as_bytes().get(self.seen) {
-            if byte == b'.' && self.ends.is_between() {
-                let line = self.text[self.seen..].find('\n')?;
+        while let Some(&byte) = self.text.as_bytes().get(self.scanned) {
+            if byte == b'.' && self.splitter.is_between() {
+                let line = self.text[self.scanned..].find('\n')?;
                 // Only comments and white space precede the command.
-                self.text.drain(..self.seen);
-                self.seen = line;
+                self.text.drain(..self.scanned);
+                self.scanned = line;
                 return Some(Part::Command(self.take()));
             }
-            self.seen += 1;
-            if self.ends.is_end(byte) {
+            self.scanned += 1;
+            if self.splitter.is_end(byte) {
                 return Some(Part::Statement(self.take()));
             }
         }
@@ -60,14 +60,14 @@ impl Statements {
 
     /// Returns whether the scanned input contains only white space and comments.
     pub(crate) fn is_empty(&self) -> bool {
-        self.ends.is_idle()
+        self.splitter.is_idle()
     }
 
     /// Returns the remaining input, even if it is incomplete, or `None` if it contains no
     /// statement.
     pub(crate) fn rest(&mut self) -> Option<String> {
         let nothing = self.is_empty();
-        self.seen = self.text.len();
+        self.scanned = self.text.len();
         let rest = self.take();
         (!nothing).then_some(rest)
     }
@@ -78,9 +78,9 @@ impl Statements {
     }
 
     fn take(&mut self) -> String {
-        let rest = self.text.split_off(self.seen);
+        let rest = self.text.split_off(self.scanned);
         let statement = std::mem::replace(&mut self.text, rest);
-        (self.seen, self.ends) = (0, StatementSplitter::default());
+        (self.scanned, self.splitter) = (0, StatementSplitter::default());
         statement.trim().to_owned()
     }
 }
@@ -205,8 +205,8 @@ mod tests {
             let at = text.floor_char_boundary(at);
             let mut statements = Statements::default();
             let mut parts = Vec::new();
-            for piece in [&text[..at], &text[at..]] {
-                statements.push(piece);
+            for chunk in [&text[..at], &text[at..]] {
+                statements.push(chunk);
                 parts.extend(std::iter::from_fn(|| pop(&mut statements)));
             }
             prop_assert_eq!(whole, (parts, statements.rest()));

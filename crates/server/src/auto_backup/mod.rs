@@ -249,7 +249,7 @@ mod tests {
             (restore.timeout, restore.continue_on_failure),
             (DEFAULT_RESTORE_TIMEOUT, true)
         );
-        for (wrong, says) in [
+        for (wrong, fragment) in [
             (
                 s3.replace("\"version\": 1", "\"version\": 2"),
                 "unsupported version 2",
@@ -260,7 +260,10 @@ mod tests {
             (s3.replace("\"path\"", "\"name\""), "no path"),
         ] {
             let error = read(&wrong, AutoBackup::read).unwrap_err();
-            assert!(error.contains(says) && !error.contains("s3cret"), "{error}");
+            assert!(
+                error.contains(fragment) && !error.contains("s3cret"),
+                "{error}"
+            );
         }
     }
 }

@@ -51,7 +51,7 @@ fn browsers_may_use_the_allowed_and_the_nodes_own_host_names() {
 
 #[test]
 fn invalid_settings_are_rejected_with_advice() {
-    for (flags, says) in [
+    for (flags, fragment) in [
         (&["--bootstrap-expect=3"][..], "needs --join"),
         (
             &["--bootstrap-expect=3", "--join=a:1,b:1"],
@@ -84,7 +84,7 @@ fn invalid_settings_are_rejected_with_advice() {
         (&["--config=/nonexistent"], "check --config"),
     ] {
         let error = settings(flags).unwrap_err();
-        assert!(error.contains(says), "{flags:?}: {error}");
+        assert!(error.contains(fragment), "{flags:?}: {error}");
     }
     let error = NodeSettings::read(&parse(&[])).unwrap_err();
     assert!(error.contains("--data-dir is missing"), "{error}");
@@ -92,7 +92,7 @@ fn invalid_settings_are_rejected_with_advice() {
 
 #[test]
 fn errors_for_invalid_values_name_the_flag() {
-    for (flag, says) in [
+    for (flag, fragment) in [
         ("--node-id=9223372036854775808", "0 to 9223372036854775807"),
         ("--node-id=", "choose a number"),
         ("--http-addr=localhost", "add a port"),
@@ -106,7 +106,10 @@ fn errors_for_invalid_values_name_the_flag() {
         let text = error.to_string();
         assert_eq!(error.exit_code(), 2);
         let name = flag.split('=').next().unwrap();
-        assert!(text.contains(says) && text.contains(name), "{flag}: {text}");
+        assert!(
+            text.contains(fragment) && text.contains(name),
+            "{flag}: {text}"
+        );
     }
 }
 

@@ -6,17 +6,17 @@ use std::cell::RefCell;
 
 /// Returns `n` for `SELECT n`, and an error for a statement that contains `bad`.
 #[derive(Default)]
-struct Noting(RefCell<Vec<(String, String)>>);
+struct MockNode(RefCell<Vec<(String, String)>>);
 
-impl Noting {
-    fn note(&self, what: &str, file: &Path) -> Result<(), FileError> {
-        let asked = (what.to_owned(), file.display().to_string());
-        self.0.borrow_mut().push(asked);
+impl MockNode {
+    fn record(&self, what: &str, file: &Path) -> Result<(), FileError> {
+        let requests = (what.to_owned(), file.display().to_string());
+        self.0.borrow_mut().push(requests);
         Ok(())
     }
 }
 
-impl Node for &Noting {
+impl Node for &MockNode {
     fn request(&self, statements: &Value, level: &str) -> Result<Vec<Outcome>, ClientError> {
         let text = statements.to_string();
         self.0.borrow_mut().push((text.clone(), level.to_owned()));
@@ -34,22 +34,22 @@ impl Node for &Noting {
     }
 
     fn begin(&self, begin: &str, level: &str) -> Result<String, ClientError> {
-        let asked = (format!("begin {begin}"), level.to_owned());
-        self.0.borrow_mut().push(asked);
+        let requests = (format!("begin {begin}"), level.to_owned());
+        self.0.borrow_mut().push(requests);
         Ok("s".to_owned())
     }
 
     fn statements(&self, session: &str, statements: &Value) -> Result<Vec<Outcome>, ClientError> {
         if statements.to_string().contains("late") {
-            return Err(ClientError::Refused("the transaction is over".to_owned()));
+            return Err(ClientError::Rejected("the transaction is over".to_owned()));
         }
         Node::request(self, statements, session)
     }
 
     fn end(&self, session: &str, commit: bool) -> Result<(), ClientError> {
         let times = self.0.borrow().len();
-        let asked = (format!("end {commit}"), session.to_owned());
-        self.0.borrow_mut().push(asked);
+        let requests = (format!("end {commit}"), session.to_owned());
+        self.0.borrow_mut().push(requests);
         match (commit, times) {
             (true, 2) => Err(ClientError::StillOpen("still open".to_owned())),
             _ => Ok(()),
@@ -61,11 +61,11 @@ impl Node for &Noting {
     }
 
     fn nodes(&self) -> Result<String, ClientError> {
-        Err(ClientError::Refused("leader not found".to_owned()))
+        Err(ClientError::Rejected("leader not found".to_owned()))
     }
 
     fn save(&self, file: &Path) -> Result<(), FileError> {
-        self.note("save", file)
+        self.record("save", file)
     }
 
     fn dump(&self, tables: &[String], out: &mut dyn Write) -> Result<(), FileError> {
@@ -74,19 +74,19 @@ impl Node for &Noting {
     }
 
     fn restore(&self, file: &Path) -> Result<(), FileError> {
-        self.note("restore", file)
+        self.record("restore", file)
     }
 
     fn import(&self, file: &Path, table: &str) -> Result<(), FileError> {
-        self.note(&format!("import into {table}"), file)
+        self.record(&format!("import into {table}"), file)
     }
 }
 
 fn session<'a>(
-    node: &'a Noting,
+    node: &'a MockNode,
     clock: &'a SystemClock,
     out: &'a mut Vec<u8>,
-) -> Session<'a, &'a Noting> {
+) -> Session<'a, &'a MockNode> {
     Session {
         node,
         clock,
@@ -100,7 +100,7 @@ fn session<'a>(
 }
 
 fn shell(script: &str) -> (String, Result<Next, ShellError>, Vec<(String, String)>) {
-    let node = Noting::default();
+    let node = MockNode::default();
     let mut out = Vec::new();
     let clock = SystemClock::start();
     let mut session = session(&node, &clock, &mut out);
@@ -111,29 +111,29 @@ fn shell(script: &str) -> (String, Result<Next, ShellError>, Vec<(String, String
 
 #[test]
 fn statements_run_in_order_and_the_last_needs_no_semicolon() {
-    let (out, end, asked) = shell("SELECT 1; SELECT\n2;\n-- done\nSELECT 3");
+    let (out, end, requests) = shell("SELECT 1; SELECT\n2;\n-- done\nSELECT 3");
     assert_eq!(out, "x\n1\nx\n2\nx\n3\n");
-    assert_eq!(end.unwrap(), Next::Go);
-    assert_eq!(asked[1].0, r#"["SELECT\n2;"]"#);
+    assert_eq!(end.unwrap(), Next::Continue);
+    assert_eq!(requests[1].0, r#"["SELECT\n2;"]"#);
 }
 
 #[test]
 fn the_first_error_ends_a_script() {
-    let (out, end, asked) = shell("SELECT 1; SELECT bad; SELECT 2;");
+    let (out, end, requests) = shell("SELECT 1; SELECT bad; SELECT 2;");
     assert_eq!(out, "x\n1\n");
     assert_eq!(end.unwrap_err().to_string(), "no such table: bad");
-    assert_eq!(asked.len(), 2);
+    assert_eq!(requests.len(), 2);
 }
 
 #[test]
 fn dot_commands_work_between_statements_only() {
-    let (out, end, asked) = shell(
+    let (out, end, requests) = shell(
         ".mode json\n.consistency strong\nSELECT '\n.quit\n1';\n.mode\n.status\n.quit\nSELECT 9;",
     );
     assert_eq!(out, "[{\"x\":\"1\"}]\njson\nfine\n");
     assert_eq!(end.unwrap(), Next::Quit);
     assert_eq!(
-        asked,
+        requests,
         [(
             r#"["SELECT '\n.quit\n1';"]"#.to_owned(),
             "strong".to_owned()
@@ -143,27 +143,27 @@ fn dot_commands_work_between_statements_only() {
 
 #[test]
 fn statements_and_commands_can_share_a_line() {
-    let (out, end, asked) = shell("SELECT 1; .mode json\nSELECT 2; .mode");
+    let (out, end, requests) = shell("SELECT 1; .mode json\nSELECT 2; .mode");
     assert_eq!(out, "x\n1\n[{\"x\":\"2\"}]\njson\n");
-    assert_eq!((end.unwrap(), asked.len()), (Next::Go, 2));
+    assert_eq!((end.unwrap(), requests.len()), (Next::Continue, 2));
 }
 
 #[test]
 fn comments_and_byte_order_marks_may_precede_commands() {
-    let (out, end, asked) = shell(
+    let (out, end, requests) = shell(
         "\u{feff}-- first\n/* of\ntwo lines */ .mode\n-- a\nBEGIN; SELECT 1; SELECT 2;\n/* b */ COMMIT;\n\u{feff}.mode",
     );
     assert_eq!(out, "csv\nx\n1\nx\n2\ncsv\n");
     assert!(end.is_ok(), "{end:?}");
-    let asked: Vec<&str> = asked.iter().map(|(text, _)| text.as_str()).collect();
-    assert_eq!((asked[0], asked[3]), ("begin deferred", "end true"));
-    let (_, _, asked) = shell("\u{feff}BEGIN; SELECT 1; SELECT 2; -- x\nROLLBACK");
-    assert_eq!(asked.last().unwrap().0, "end false");
+    let requests: Vec<&str> = requests.iter().map(|(text, _)| text.as_str()).collect();
+    assert_eq!((requests[0], requests[3]), ("begin deferred", "end true"));
+    let (_, _, requests) = shell("\u{feff}BEGIN; SELECT 1; SELECT 2; -- x\nROLLBACK");
+    assert_eq!(requests.last().unwrap().0, "end false");
 }
 
 #[test]
 fn several_texts_run_in_order_until_one_quits() {
-    let node = Noting::default();
+    let node = MockNode::default();
     let mut out = Vec::new();
     let clock = SystemClock::start();
     let mut session = session(&node, &clock, &mut out);
@@ -183,14 +183,14 @@ fn a_failing_command_returns_its_error() {
 
 #[test]
 fn the_table_name_of_schema_is_sent_as_a_parameter() {
-    let (_, _, asked) = shell(".schema x'y");
-    assert!(asked[0].0.ends_with(r#","x'y"]]"#), "{}", asked[0].0);
+    let (_, _, requests) = shell(".schema x'y");
+    assert!(requests[0].0.ends_with(r#","x'y"]]"#), "{}", requests[0].0);
 }
 
 #[test]
 fn a_file_that_reads_itself_fails() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("loop.sql");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("loop.sql");
     let line = format!(".read {}\n", path.display());
     std::fs::write(&path, &line).unwrap();
     let (_, end, _) = shell(&line);
@@ -203,15 +203,15 @@ fn the_timer_shows_a_time() {
     assert!(out.ends_with(" ms\n"), "{out}");
 }
 
-fn asked(script: &str) -> (Option<String>, Vec<String>) {
-    let (_, end, asked) = shell(script);
-    let asked = asked.iter().map(|(text, to)| format!("{text} {to}"));
-    (end.err().map(|error| error.to_string()), asked.collect())
+fn requests(script: &str) -> (Option<String>, Vec<String>) {
+    let (_, end, requests) = shell(script);
+    let requests = requests.iter().map(|(text, to)| format!("{text} {to}"));
+    (end.err().map(|error| error.to_string()), requests.collect())
 }
 
 #[test]
 fn a_transaction_spans_several_statements() {
-    let (error, asked) = asked("BEGIN IMMEDIATE; SELECT 1; SELECT 2; COMMIT; SELECT 3;");
+    let (error, requests) = requests("BEGIN IMMEDIATE; SELECT 1; SELECT 2; COMMIT; SELECT 3;");
     assert_eq!(error, None);
     let expected = [
         "begin immediate weak",
@@ -220,53 +220,53 @@ fn a_transaction_spans_several_statements() {
         "end true s",
         r#"["SELECT 3;"] weak"#,
     ];
-    assert_eq!(asked, expected);
+    assert_eq!(requests, expected);
 }
 
 /// Rule 41: after the server has rolled back, no statement runs outside the transaction. A script
 /// that ends inside a transaction rolls it back.
 #[test]
 fn statements_stay_in_a_rolled_back_transaction_until_the_user_ends_it() {
-    let (error, asked) = asked("BEGIN; SELECT 1; INSERT late; INSERT late;");
+    let (error, requests) = requests("BEGIN; SELECT 1; INSERT late; INSERT late;");
     assert_eq!(
         error.unwrap(),
         "the node rejected the request: the transaction is over"
     );
     assert_eq!(
-        asked,
+        requests,
         ["begin deferred weak", r#"["SELECT 1;"] s"#, "end false s"]
     );
 }
 
 #[test]
 fn a_rejected_commit_leaves_the_transaction_open() {
-    let (error, asked) = asked("BEGIN; SELECT 1; COMMIT;");
+    let (error, requests) = requests("BEGIN; SELECT 1; COMMIT;");
     assert_eq!(error.unwrap(), "still open");
-    assert_eq!(asked[2..], ["end true s", "end false s"]);
+    assert_eq!(requests[2..], ["end true s", "end false s"]);
 }
 
 #[test]
 fn nested_begin_and_commit_without_begin_fail() {
-    let (error, _) = asked("BEGIN; BEGIN;");
+    let (error, _) = requests("BEGIN; BEGIN;");
     assert!(error.unwrap().contains("within a transaction"));
-    let (error, asked) = asked("COMMIT;");
+    let (error, requests) = requests("COMMIT;");
     assert_eq!(error.unwrap(), "cannot commit - no transaction is active");
-    assert!(asked.is_empty());
+    assert!(requests.is_empty());
 }
 
 #[test]
 fn file_commands_reach_the_node_but_cannot_load_inside_a_transaction() {
-    let (node, clock, mut out) = (Noting::default(), SystemClock::start(), Vec::new());
+    let (node, clock, mut out) = (MockNode::default(), SystemClock::start(), Vec::new());
     let mut shell = session(&node, &clock, &mut out);
     let text = ".backup a.db\n.restore b c.sql\n.import d.csv t\n.dump t u\nBEGIN;\n.restore e";
     let error = shell.texts(&[text.to_owned()]).unwrap_err().to_string();
     assert!(error.contains("a transaction is open"), "{error}");
-    let asked = |what: &str, with: &str| (what.to_owned(), with.to_owned());
+    let requests = |what: &str, with: &str| (what.to_owned(), with.to_owned());
     let expected = [
-        asked("save", "a.db"),
-        asked("restore", "b c.sql"),
-        asked("import into t", "d.csv"),
-        asked("begin deferred", "weak"),
+        requests("save", "a.db"),
+        requests("restore", "b c.sql"),
+        requests("import into t", "d.csv"),
+        requests("begin deferred", "weak"),
     ];
     assert_eq!(*node.0.borrow(), expected);
     assert_eq!(out, b"dump of [\"t\", \"u\"]\n");

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 const CONFIG: &str = "/etc/litestream.yml";
 
 /// The location of a backup, and the path of its database if the configuration file has one.
-pub(super) struct Found {
+pub(super) struct BackupLocation {
     pub(super) place: Place,
     pub(super) database: Option<PathBuf>,
 }
@@ -23,27 +23,27 @@ pub(crate) fn variable(name: &str) -> Option<String> {
 /// Reads the given configuration file, or the default file if that exists.
 pub(super) fn config(named: Option<&Path>) -> Result<Option<Config>, BackupError> {
     let path = named.unwrap_or(Path::new(CONFIG));
-    let told = |what: String| BackupError::Settings {
+    let invalid = |what: String| BackupError::Settings {
         what: format!("{}: {what}", redact_url(&path.to_string_lossy())),
     };
     match fs::read_to_string(path) {
         Ok(text) => match Config::parse(&text, &variable) {
             Ok(config) => Ok(Some(config)),
-            Err(error) => Err(told(error.to_string())),
+            Err(error) => Err(invalid(error.to_string())),
         },
         Err(error) if named.is_none() && error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(told(error.to_string())),
+        Err(error) => Err(invalid(error.to_string())),
     }
 }
 
 /// Resolves a URL, the path of a database in the configuration file, or a backup directory.
-pub(super) fn replica(address: &ReplicaAddress) -> Result<Found, BackupError> {
+pub(super) fn replica(address: &ReplicaAddress) -> Result<BackupLocation, BackupError> {
     let name = &address.replica.0;
     if !Place::is_url(name) {
         let path = PathBuf::from(name);
         let config = config(address.config.as_deref())?;
         if let Some(database) = config.as_ref().and_then(|config| config.database(&path)) {
-            return Ok(Found {
+            return Ok(BackupLocation {
                 place: database.place.clone(),
                 database: Some(path),
             });
@@ -58,5 +58,5 @@ pub(super) fn replica(address: &ReplicaAddress) -> Result<Found, BackupError> {
     }
     let place = Place::parse(name, &variable)?;
     let database = None;
-    Ok(Found { place, database })
+    Ok(BackupLocation { place, database })
 }

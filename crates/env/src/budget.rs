@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// A limit on the total number of bytes that its [`Reservation`]s may hold.
 #[derive(Debug)]
-pub struct Room {
-    held: AtomicUsize,
+pub struct MemoryBudget {
+    reserved: AtomicUsize,
     bytes_max: usize,
     /// The parent budget, against which the same bytes are also counted.
     outer: Option<Arc<Self>>,
@@ -21,19 +21,19 @@ pub struct Room {
 
 /// A number of bytes that are reserved in a [`MemoryBudget`]. They are released on drop.
 #[derive(Debug)]
-pub struct Share {
-    room: Arc<Room>,
+pub struct Reservation {
+    budget: Arc<MemoryBudget>,
     bytes: usize,
     /// A reservation of the same bytes in another budget.
     within: Option<Box<Self>>,
 }
 
-impl Room {
+impl MemoryBudget {
     /// Creates a budget of `bytes_max` bytes.
     #[must_use]
     pub fn new(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
-            held: AtomicUsize::new(0),
+            reserved: AtomicUsize::new(0),
             bytes_max,
             outer: None,
         })
@@ -43,7 +43,7 @@ impl Room {
     #[must_use]
     pub fn inside(outer: &Arc<Self>, bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
-            held: AtomicUsize::new(0),
+            reserved: AtomicUsize::new(0),
             bytes_max,
             outer: Some(outer.clone()),
         })
@@ -51,25 +51,28 @@ impl Room {
 
     /// Returns an empty reservation.
     #[must_use]
-    pub fn share(self: &Arc<Self>) -> Share {
-        Share {
-            room: self.clone(),
+    pub fn reservation(self: &Arc<Self>) -> Reservation {
+        Reservation {
+            budget: self.clone(),
             bytes: 0,
-            within: self.outer.as_ref().map(|outer| Box::new(outer.share())),
+            within: self
+                .outer
+                .as_ref()
+                .map(|outer| Box::new(outer.reservation())),
         }
     }
 
     /// Returns an empty reservation that counts against both this budget and `other`.
     #[must_use]
-    pub fn share_within(self: &Arc<Self>, other: &Arc<Self>) -> Share {
-        let (mut share, mut own) = (self.share(), other.share());
-        own.within = share.within.take();
-        share.within = Some(Box::new(own));
-        share
+    pub fn reservation_within(self: &Arc<Self>, other: &Arc<Self>) -> Reservation {
+        let (mut reservation, mut own) = (self.reservation(), other.reservation());
+        own.within = reservation.within.take();
+        reservation.within = Some(Box::new(own));
+        reservation
     }
 }
 
-impl Share {
+impl Reservation {
     /// Reserves `bytes` more. Returns false, and reserves nothing, if any of the budgets would be
     /// exceeded.
     pub fn grow(&mut self, bytes: usize) -> bool {
@@ -87,18 +90,18 @@ impl Share {
 
     fn shrink(&mut self, bytes: usize) {
         self.bytes -= bytes;
-        self.room.held.fetch_sub(bytes, Ordering::AcqRel);
+        self.budget.reserved.fetch_sub(bytes, Ordering::AcqRel);
         if let Some(within) = &mut self.within {
             within.shrink(bytes);
         }
     }
 
     fn take(&mut self, bytes: usize) -> bool {
-        let max = self.room.bytes_max;
-        let fits = |held: usize| held.checked_add(bytes).filter(|all| *all <= max);
+        let max = self.budget.bytes_max;
+        let fits = |reserved: usize| reserved.checked_add(bytes).filter(|all| *all <= max);
         let grown = self
-            .room
-            .held
+            .budget
+            .reserved
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, fits);
         if grown.is_ok() {
             self.bytes += bytes;
@@ -107,18 +110,18 @@ impl Share {
     }
 
     /// Releases all reserved bytes.
-    pub fn give_back(&mut self) {
+    pub fn release(&mut self) {
         if let Some(within) = &mut self.within {
-            within.give_back();
+            within.release();
         }
         let bytes = std::mem::take(&mut self.bytes);
-        self.room.held.fetch_sub(bytes, Ordering::AcqRel);
+        self.budget.reserved.fetch_sub(bytes, Ordering::AcqRel);
     }
 }
 
-impl Drop for Share {
+impl Drop for Reservation {
     fn drop(&mut self) {
-        self.give_back();
+        self.release();
     }
 }
 
@@ -128,46 +131,47 @@ mod tests {
 
     #[test]
     fn reservations_never_exceed_the_budget() {
-        let room = Room::new(100);
-        let (mut one, mut other) = (room.share(), room.share());
+        let budget = MemoryBudget::new(100);
+        let (mut one, mut other) = (budget.reservation(), budget.reservation());
         assert!(one.grow(60) && other.grow(40));
         assert!(!one.grow(1) && !other.grow(usize::MAX));
         drop(one);
         assert!(other.grow(60));
-        other.give_back();
-        assert!(room.share().grow(100), "the bytes were released");
+        other.release();
+        assert!(budget.reservation().grow(100), "the bytes were released");
         drop(other);
-        assert_eq!(room.held.load(Ordering::Acquire), 0);
+        assert_eq!(budget.reserved.load(Ordering::Acquire), 0);
     }
 
     #[test]
     fn a_reservation_within_another_budget_counts_in_both() {
-        let (all, one) = (Room::new(100), Room::new(60));
-        let (mut first, mut second) = (all.share_within(&one), all.share_within(&one));
+        let (all, one) = (MemoryBudget::new(100), MemoryBudget::new(60));
+        let (mut first, mut second) = (all.reservation_within(&one), all.reservation_within(&one));
         assert!(first.grow(50) && !second.grow(20) && second.grow(10));
-        let mut other = all.share();
+        let mut other = all.reservation();
         assert!(other.grow(40) && !first.grow(1));
         drop((first, second));
-        assert!(other.grow(60) && !all.share_within(&one).grow(1));
+        assert!(other.grow(60) && !all.reservation_within(&one).grow(1));
         drop(other);
-        assert!(all.share_within(&one).grow(60), "no bytes are leaked");
+        assert!(all.reservation_within(&one).grow(60), "no bytes are leaked");
     }
 
     #[test]
     fn nested_budgets_share_their_parent() {
-        let all = Room::new(100);
-        let (bodies, answers, one) = (
-            Room::inside(&all, 80),
-            Room::inside(&all, 80),
-            Room::new(50),
+        let all = MemoryBudget::new(100);
+        let (bodies, responses, one) = (
+            MemoryBudget::inside(&all, 80),
+            MemoryBudget::inside(&all, 80),
+            MemoryBudget::new(50),
         );
-        let (mut body, mut answer) = (bodies.share_within(&one), answers.share());
+        let (mut body, mut response) = (bodies.reservation_within(&one), responses.reservation());
         assert!(!body.grow(51) && body.grow(50));
-        assert!(!answer.grow(51) && answer.grow(50) && !bodies.share().grow(1));
-        drop(answer);
-        assert!(!answers.share().grow(81) && answers.share().grow(50));
+        assert!(!response.grow(51) && response.grow(50) && !bodies.reservation().grow(1));
+        drop(response);
+        assert!(!responses.reservation().grow(81) && responses.reservation().grow(50));
         drop(body);
-        let held = [&all, &bodies, &answers, &one].map(|room| room.held.load(Ordering::Acquire));
-        assert_eq!(held, [0; 4], "no bytes are leaked");
+        let reserved =
+            [&all, &bodies, &responses, &one].map(|budget| budget.reserved.load(Ordering::Acquire));
+        assert_eq!(reserved, [0; 4], "no bytes are leaked");
     }
 }
