@@ -18,7 +18,7 @@ const CRATES: [(&str, &[(&str, u32)]); 1] = [(
         ("peers", 3),
         ("read", 4),
         ("write", 5),
-        ("trust", 6),
+        ("divergence", 6),
         ("cluster", 6),
         ("member", 7),
         ("conformance", 8),
@@ -124,7 +124,10 @@ mod tests {
         assert_eq!(found("raft/log.rs", "use crate::state::LogSize;"), 0);
         assert_eq!(found("raft/log.rs", "use crate::raft::wire::Append;"), 0);
         assert_eq!(found("state/a.rs", "use crate::{Peer, raft::Raft};"), 1);
-        assert_eq!(found("trust/a.rs", "use crate::cluster::Membership;"), 1);
+        assert_eq!(
+            found("divergence/a.rs", "use crate::cluster::Membership;"),
+            1
+        );
         assert_eq!(found("ids.rs", "use crate::state::LocalState;"), 1);
         assert_eq!(found("peers/a.rs", "fn a() { crate::read::b() }"), 1);
     }

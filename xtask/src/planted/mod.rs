@@ -92,8 +92,8 @@ const BUGS: [(&str, Test); 14] = [
         "log-without-fsync",
         within(
             "sqlrep-raft-log",
-            "crash",
-            "a_crash_at_every_call_loses_nothing_acknowledged_and_brings_nothing_back",
+            "raft_log",
+            "crash::crash_at_any_call_loses_nothing_acknowledged_and_revives_nothing_truncated",
         ),
     ),
     (
@@ -101,7 +101,7 @@ const BUGS: [(&str, Test); 14] = [
         within(
             "sqlrep-core",
             "cluster",
-            "writes::a_leader_cut_off_tells_unknown_from_not_done",
+            "writes::partitioned_leader_distinguishes_unknown_from_not_executed",
         ),
     ),
     (
@@ -109,7 +109,7 @@ const BUGS: [(&str, Test); 14] = [
         within(
             "sqlrep-core",
             "cluster",
-            "reads::what_stands_on_an_entry_in_flight_waits_for_it",
+            "reads::reply_waits_for_the_entry_in_flight_that_it_depends_on",
         ),
     ),
     (
@@ -117,7 +117,7 @@ const BUGS: [(&str, Test); 14] = [
         within(
             "sqlrep-core",
             "cluster",
-            "reads::an_old_leader_gives_no_reply_of_its_writer",
+            "reads::deposed_leader_returns_no_unconfirmed_reply",
         ),
     ),
     (
@@ -125,7 +125,7 @@ const BUGS: [(&str, Test); 14] = [
         within(
             "sqlrep-core",
             "cluster",
-            "keys::a_retry_after_a_lost_leader_is_done_once",
+            "keys::retry_after_failover_is_executed_once",
         ),
     ),
     (
@@ -133,7 +133,7 @@ const BUGS: [(&str, Test); 14] = [
         within(
             "sqlrep-core",
             "cluster",
-            "writes::a_batch_in_line_comes_behind_all_parts",
+            "writes::queued_batch_runs_after_all_parts",
         ),
     ),
     (
@@ -141,7 +141,7 @@ const BUGS: [(&str, Test); 14] = [
         within(
             "sqlrep-core",
             "cluster",
-            "reads::a_weak_read_whose_lease_ended_goes_on_as_a_linearizable_one",
+            "reads::weak_read_whose_lease_expired_is_retried_as_linearizable",
         ),
     ),
     (
@@ -154,14 +154,14 @@ const BUGS: [(&str, Test); 14] = [
     ),
     (
         "missing-zero-page-in-the-store",
-        within("sqlrep-store", "fuzz", "the_store_shows_what_the_map_shows"),
+        within("sqlrep-store", "store", "fuzz::store_matches_the_model"),
     ),
     (
         "checkpoint-without-pin",
         within(
             "sqlrep-store",
-            "slices",
-            "between_any_two_slices_others_go_on_and_a_crash_leaves_a_recorded_end",
+            "store",
+            "slices::concurrent_work_and_crashes_are_safe_between_any_two_slices",
         ),
     ),
 ];
