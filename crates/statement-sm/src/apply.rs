@@ -22,7 +22,7 @@ use crate::StatementError;
 use crate::batch::Batch;
 use crate::metadata::ModeMetadata;
 use crate::parts::{Part, PartOutcome, PartialBody};
-use sqlrep_core::{EntryEnd, EntryId, LogIndex, Mismatch, Term};
+use sqlrep_core::{AppliedState, EntryId, LogIndex, Mismatch, Term};
 use sqlrep_env::{Moment, UnixMillis};
 use sqlrep_replica::{Finished, Replica, Sink};
 use sqlrep_sql::{Counters, Reply, SharedOutcome, SqlSettings, Writer};
@@ -247,7 +247,7 @@ impl Apply {
     /// Marks an entry as applied. If the entry executed nothing and the connection has no history,
     /// the entry counts as a reset point. A cluster that receives no SQL can therefore still take
     /// checkpoints and snapshots.
-    pub(crate) fn finish(&mut self, end: EntryEnd) -> Result<(), StatementError> {
+    pub(crate) fn finish(&mut self, end: AppliedState) -> Result<(), StatementError> {
         let now = self.replica.env().clock.now();
         let term = end.id.map(|id| id.term);
         let can_continue = |partial: &PartialBody| partial.can_continue(term);

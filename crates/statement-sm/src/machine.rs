@@ -8,7 +8,7 @@ use crate::metadata::ModeMetadata;
 use crate::parts::{Part, PartOutcome};
 use crate::{StatementEpoch, StatementError};
 use sqlrep_core::{
-    Applied, Committed, EntryEnd, EntryId, EpochId, Interrupt, Mismatch, NothingRuns,
+    Applied, AppliedState, Committed, EntryId, EpochId, Interrupt, Mismatch, NoInterrupt,
 };
 use sqlrep_replica::{Mode, Replica, ReplicaError, Sink};
 use sqlrep_sql::{Reply, Rules, SqlSettings, Writer};
@@ -144,7 +144,7 @@ impl Mode for StatementMachine {
             self.rules_provider().clone(),
             self.batch_cache.clone(),
         );
-        (epoch, Box::new(NothingRuns))
+        (epoch, Box::new(NoInterrupt))
     }
 
     fn prepare(&self, command: Committed<'_>) -> Result<Applied<Reply>, StatementError> {
@@ -172,7 +172,7 @@ impl Mode for StatementMachine {
         Ok(Applied::Replies(replies))
     }
 
-    fn finish(&self, end: EntryEnd) -> Result<(), StatementError> {
+    fn finish(&self, end: AppliedState) -> Result<(), StatementError> {
         let mut apply = self.apply();
         let finished = apply.finish(end);
         self.mismatches.store(apply.mismatches(), Ordering::Relaxed);

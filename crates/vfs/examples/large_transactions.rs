@@ -12,7 +12,7 @@
 
 use sqlrep_disk::RealDisk;
 use sqlrep_env::Env;
-use sqlrep_store::{Finish, Options, Position, Progress, Side, Store, StoreError};
+use sqlrep_store::{Finish, Metadata, Options, Position, Progress, Store, StoreError};
 use sqlrep_vfs::{Connection, Kind};
 use std::error::Error;
 use std::path::Path;
@@ -94,7 +94,7 @@ fn finish(store: &Store) -> Result<(), StoreError> {
     store.finish(Finish {
         position: Position { term: 1, index },
         version: store.newest().0,
-        side: Side::default(),
+        side: Metadata::default(),
         anchor: true,
     })?;
     let Some(mut checkpoint) = store.begin_checkpoint(None) else {

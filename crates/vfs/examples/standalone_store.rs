@@ -12,7 +12,7 @@
 
 use sqlrep_disk::{Disk, RealDisk};
 use sqlrep_env::Env;
-use sqlrep_store::{Finish, Options, PageSize, Position, Progress, Side, Store};
+use sqlrep_store::{Finish, Metadata, Options, PageSize, Position, Progress, Store};
 use sqlrep_vfs::{Connection, Kind};
 use std::error::Error;
 use std::path::Path;
@@ -60,7 +60,7 @@ impl Database {
                 index: last.map_or(0, |last| last.index + 1),
             },
             version: self.store.newest().0,
-            side: Side::default(),
+            side: Metadata::default(),
             anchor: true,
         };
         self.store.finish(finish)?;

@@ -6,7 +6,7 @@ use sqlrep_sql::{
     Counters, ExecutionContext, Outcome, ReadLimits, Reader, Reply, Request, Rows, SqlError,
     SqlFailure, SqlSettings, Statement, Stop, Value, Writer, Written,
 };
-use sqlrep_store::{Checksum, Finish, Options, PageSize, Position, Progress, Side, Store};
+use sqlrep_store::{Checksum, Finish, Metadata, Options, PageSize, Position, Progress, Store};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -133,7 +133,7 @@ impl Fixture {
         let finish = Finish {
             position,
             version: self.store.newest().0,
-            side: Side::default(),
+            side: Metadata::default(),
             anchor: true,
         };
         self.store.finish(finish).unwrap();

@@ -2,7 +2,7 @@
 
 use super::fixture::*;
 use bytes::Bytes;
-use sqlrep_core::memory::{MemoryLog, Switchboard};
+use sqlrep_core::memory::{MemoryLog, MemoryNetwork};
 use sqlrep_core::{
     ClusterId, DirectoryId, EntryId, Genesis, KeyLimits, LogStore, Member, NoPeerService, NodeId,
     Parts, Peer, ReadBound, ReadLevel, Route, Settings, StateMachine, WriteError,
@@ -68,7 +68,7 @@ pub(crate) struct Node {
 }
 
 pub(crate) struct Cluster<L> {
-    pub(crate) board: Switchboard,
+    pub(crate) board: MemoryNetwork,
     pub(crate) settings: SqlSettings,
     pub(crate) seed: u64,
     pub(crate) logs: L,
@@ -84,14 +84,14 @@ fn node(id: u64) -> NodeId {
 fn peer(id: u64) -> Peer {
     Peer {
         directory: DirectoryId(id),
-        ..Switchboard::peer(node(id))
+        ..MemoryNetwork::peer(node(id))
     }
 }
 
 impl<L: Logs> Cluster<L> {
     /// Starts `size` members and forms a cluster of them.
     pub(crate) async fn form(size: u64, seed: u64, logs: L, settings: SqlSettings) -> Self {
-        let board = Switchboard::default();
+        let board = MemoryNetwork::default();
         let nodes = BTreeMap::new();
         let mut cluster = Self {
             board,

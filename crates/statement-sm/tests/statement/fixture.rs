@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use sqlrep_core::{
-    Applied, Committed, EntryEnd, EntryId, Epoch, EpochId, LogIndex, MachineError, NodeId,
-    SnapshotSink, SnapshotSource, StateMachine, Step, Term, Which,
+    Applied, AppliedState, Committed, EntryId, Epoch, EpochId, LogIndex, MachineError, NodeId,
+    SnapshotKind, SnapshotSink, SnapshotSource, StateMachine, Step, Term,
 };
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
 use sqlrep_env::Env;
@@ -105,10 +105,10 @@ impl Fixture {
     /// Finishes the entry at `index`.
     pub(crate) fn finish(&self, index: u64) {
         let side = format!("core {index}").into();
-        let end = EntryEnd {
+        let end = AppliedState {
             id: Some(id(index)),
             side,
-            ..EntryEnd::default()
+            ..AppliedState::default()
         };
         self.machine.finish(end).unwrap();
     }
@@ -141,7 +141,11 @@ impl Fixture {
 
     /// Installs the latest snapshot of `from`.
     pub(crate) fn install(&self, from: &Self) {
-        let mut source = from.machine.snapshot(Which::Newest).unwrap().unwrap();
+        let mut source = from
+            .machine
+            .snapshot(SnapshotKind::Newest)
+            .unwrap()
+            .unwrap();
         let mut sink = self.machine.receive(source.end()).unwrap();
         while let Some(chunk) = source.next().unwrap() {
             sink.write(&chunk).unwrap();

@@ -2,7 +2,7 @@
 
 use super::fixture::*;
 use bytes::Bytes;
-use sqlrep_core::{Applied, Committed, Epoch, StateMachine, Step, Which, WriteError};
+use sqlrep_core::{Applied, Committed, Epoch, SnapshotKind, StateMachine, Step, WriteError};
 use sqlrep_disk::{Loss, SimulatedDisk};
 use sqlrep_env::{Env, SimulatedClock};
 use sqlrep_replica::{CheckpointPolicy, Replica};
@@ -186,7 +186,11 @@ fn positions_and_snapshots_are_taken_at_reset_points() {
         Some(3),
         "the connection has a history"
     );
-    let sent = fixture.machine.snapshot(Which::Newest).unwrap().unwrap();
+    let sent = fixture
+        .machine
+        .snapshot(SnapshotKind::Newest)
+        .unwrap()
+        .unwrap();
     assert_eq!(sqlrep_core::SnapshotSource::end(&sent).id, Some(id(3)));
     for index in 6..69 {
         fixture.apply(index, &next("INSERT INTO t VALUES (1)"));

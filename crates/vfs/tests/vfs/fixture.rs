@@ -4,7 +4,7 @@ use crate::script::digest;
 use sqlrep_disk::SimulatedDisk;
 use sqlrep_env::Env;
 use sqlrep_store::{
-    EntryEnd, Finish, Options, PageNumber, PageSize, Pin, PinKind, Position, Side, Store,
+    EntryEnd, Finish, Metadata, Options, PageNumber, PageSize, Pin, PinKind, Position, Store,
     StoreError, Version,
 };
 use sqlrep_vfs::{Connection, Kind};
@@ -104,7 +104,7 @@ impl Fixture {
         let finish = Finish {
             position,
             version,
-            side: Side::default(),
+            side: Metadata::default(),
             anchor: true,
         };
         self.store.finish(finish)
