@@ -1,61 +1,63 @@
-//! What can go wrong with a mirror, and what to do about it.
+//! Errors of a mirror.
 
 use sqlrep_env::Retry;
 use std::io;
 use std::path::PathBuf;
 
-/// What a [`Source`](crate::Source) says when it can't be read.
+/// The error returned by a [`Source`](crate::Source) that cannot be read.
 pub type SourceError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Why a mirror doesn't show the newest state. It shows an earlier one.
+/// An error from opening or updating a mirror. After an error, readers still see an earlier state.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MirrorError {
-    /// The file isn't ours to write.
-    #[error("{} {what}; nothing in it was changed. Remove it, or name another file", path.display())]
+    /// The file cannot be used as a mirror of this cluster.
+    #[error("cannot use {} as a mirror: it {what}; the file was not modified. Remove it or choose \
+         another path", path.display())]
     Foreign {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What it is.
+        /// The reason why the file cannot be used.
         what: String,
     },
-    /// Another process keeps it.
-    #[error("{} is kept by another node; give each node a file of its own", path.display())]
+    /// Another process is maintaining the mirror.
+    #[error("mirror {} is in use by another node; give each node its own mirror file", path.display())]
     Taken {
-        /// The file.
+        /// The path of the mirror.
         path: PathBuf,
     },
-    /// Somebody moved or removed the file.
+    /// The mirror file was moved, removed or replaced while it was open.
     #[error("{} was removed or replaced", path.display())]
     Replaced {
-        /// The file.
+        /// The path of the mirror.
         path: PathBuf,
     },
-    /// The file or one beside it can't be read or written.
+    /// An I/O error on the mirror or one of its auxiliary files.
     #[error("{}: {source}", path.display())]
     File {
-        /// The file.
+        /// The path of the affected file.
         path: PathBuf,
-        /// What the machine said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// SQLite refused.
-    #[error("SQLite can't use the mirror: {source}")]
+    /// SQLite returned an error.
+    #[error("SQLite failed to access the mirror: {source}")]
     Sqlite {
-        /// What it said.
+        /// SQLite's error.
         #[from]
         source: rusqlite::Error,
     },
-    /// The pages couldn't be read.
-    #[error("a page for the mirror can't be read: {source}")]
+    /// A page of the source database could not be read.
+    #[error("failed to read a database page for the mirror: {source}")]
     Source {
-        /// What they said.
+        /// The source's error.
         source: SourceError,
     },
 }
 
 impl MirrorError {
-    /// Whether trying again may help: always, since an update happens whole or not at all; but a foreign file has to go first.
+    /// Returns whether the operation can be retried. Updates are atomic, so a retry is always safe,
+    /// but it is useless until a foreign file has been removed.
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {

@@ -1,22 +1,27 @@
-//! A plain SQLite file in WAL mode that follows a database of pages, while any program reads it with its own SQLite.
+//! Maintains an ordinary SQLite file in WAL mode as a page-level copy of a database. Any
+//! application can read the file with its own SQLite library while it is being updated.
 //!
 //! ```text
-//!   changed pages ─► frames in FILE-wal ─► their places in FILE-shm ─► its header: readers see all of them, or none
-//!                    └────────── under SQLite's own write lock ──────────┘          SQLite checkpoints them into FILE
+//!   changed pages ─► frames in FILE-wal ─► index entries in FILE-shm ─► index header (commit)
 //! ```
 //!
-//! # What always holds
+//! All of these steps run under SQLite's write lock. Readers see either all frames of an update or
+//! none. SQLite later checkpoints the frames into FILE.
 //!
-//! 1. A reader sees one state that was given to [`Mirror::update`], whole.
-//! 2. Whatever ends this half way, even the process, leaves a state as in 1, and the next [`Mirror::open`] goes on from there.
-//! 3. Only a file that is new, empty or marked as a mirror of the same cluster is written.
+//! # Invariants
 //!
-//! SQL can't change pages: the bundled SQLite has no `sqlite_dbpage` that writes. So frames are written here as
-//! <https://sqlite.org/fileformat2.html#walformat> and <https://sqlite.org/walformat.html> tell it; locks, recovery and checkpoints stay
-//! SQLite's.
+//! 1. A reader always sees one complete state that was passed to [`Mirror::update`].
+//! 2. An interrupted update, even by a process crash, preserves invariant 1, and the next
+//!    [`Mirror::open`] resumes from the state that it left.
+//! 3. A file is written only if it is new, empty, or marked as a mirror of the same cluster.
 //!
-//! It needs a local file system on which a file and its mapping in memory are the same, as on Linux and macOS. It doesn't know where pages
-//! come from.
+//! Pages cannot be written through SQL, because the bundled SQLite has no writable `sqlite_dbpage`.
+//! This crate therefore writes WAL frames itself, as specified in
+//! <https://sqlite.org/fileformat2.html#walformat> and <https://sqlite.org/walformat.html>.
+//! Locking, recovery and checkpoints are left to SQLite.
+//!
+//! The mirror must be on a local file system where file writes and memory mappings are coherent, as
+//! on Linux and macOS. This crate does not depend on where the pages come from.
 #![forbid(unsafe_code)]
 
 mod error;

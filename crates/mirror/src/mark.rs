@@ -1,6 +1,8 @@
-//! The mark beside a mirror, `FILE-mirror`: it tells whose copy the file is, and is locked by whoever keeps it.
+//! The marker file `FILE-mirror`, which records the cluster that a mirror belongs to. The process
+//! that maintains the mirror holds a lock on the marker.
 //!
-//! Invariant: the mark is there before anything is written to the file, and a file with content but without one is never touched.
+//! Invariant: the marker exists before anything is written to the mirror, and a non-empty file
+//! without a marker is never modified.
 
 use crate::MirrorError;
 use crate::wal::beside;
@@ -9,14 +11,14 @@ use std::io::Read;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-/// First line of a mark; the second is the cluster's name.
+/// The first line of a marker file. The second line identifies the cluster.
 const TITLE: &str = "sqlrep mirror 1";
 
-/// A longer mark is none of ours.
+/// Maximum number of bytes read from a marker file. Valid markers are shorter.
 const BYTES_MAX: u64 = 4096;
 
 /// Creates the mirror file if it is missing, readable only by its owner like the database itself.
-/// SQLite gives the WAL and its index the same permissions. An existing file keeps its own.
+/// SQLite gives the WAL and its index the same permissions. An existing file keeps its permissions.
 pub(crate) fn create_private(path: &Path) -> Result<(), MirrorError> {
     // Closing a handle of an existing file would drop the locks that this process has on it.
     if path.exists() {
@@ -31,7 +33,7 @@ pub(crate) fn create_private(path: &Path) -> Result<(), MirrorError> {
     })
 }
 
-/// Takes the file for `cluster`; it is ours until the answer is dropped.
+/// Claims the mirror for `cluster`. The claim lasts until the returned file is dropped.
 pub(crate) fn take(path: &Path, cluster: &str) -> Result<File, MirrorError> {
     let mark_path = beside(path, "-mirror");
     let failed = |at: &Path, source| MirrorError::File {
@@ -43,13 +45,13 @@ pub(crate) fn take(path: &Path, cluster: &str) -> Result<File, MirrorError> {
         what,
     };
     let has_content = match std::fs::metadata(path) {
-        Ok(there) if !there.is_file() => return Err(foreign("is no file".to_owned())),
+        Ok(there) if !there.is_file() => return Err(foreign("is not a regular file".to_owned())),
         Ok(there) => there.len() > 0,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => false,
         Err(error) => return Err(failed(path, error)),
     };
     if has_content && !mark_path.exists() {
-        return Err(foreign("has content and is no mirror".to_owned()));
+        return Err(foreign("is not empty and is not a mirror".to_owned()));
     }
     let options = File::options()
         .read(true)
@@ -77,7 +79,7 @@ pub(crate) fn take(path: &Path, cluster: &str) -> Result<File, MirrorError> {
     if has_content {
         return Err(foreign("is a mirror of another cluster".to_owned()));
     }
-    // Left by a crash between its first bytes, or by a mirror that was removed.
+    // The marker is new, was partly written before a crash, or belongs to a removed mirror.
     let written = mark
         .set_len(0)
         .and_then(|()| mark.write_all_at(ours.as_bytes(), 0));

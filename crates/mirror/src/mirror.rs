@@ -1,7 +1,7 @@
-//! A mirror: opened, updated, checkpointed.
+//! Opening, updating and checkpointing a mirror.
 //!
-//! Invariant: our own handles of FILE and FILE-shm are closed behind SQLite's. Closing any handle of a file ends all locks that the process
-//! has on it.
+//! Invariant: this module closes its own handles of FILE and FILE-shm after SQLite has closed its
+//! handles, because closing any handle of a file releases all of the process's locks on that file.
 
 use crate::wal::{self, Frames, Head, beside};
 use crate::{MirrorError, SourceError, mark, page_one};
@@ -13,57 +13,60 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Frames in the log from which on it is emptied, as SQLite has it.
+/// Number of WAL frames that triggers a checkpoint. This matches SQLite's default.
 const CHECKPOINT_FRAMES: u32 = 1000;
 
-/// How long SQLite waits for readers that are in the way of that. They are few: who begins meanwhile reads FILE alone.
+/// Maximum time that a checkpoint waits for readers that block it. Few readers do, because a reader
+/// that starts during the wait reads only FILE.
 const READERS_WAIT_MAX: Duration = Duration::from_millis(20);
 
-/// A state of the database, as it stays.
+/// An immutable snapshot of the database to be mirrored.
 pub trait Source {
-    /// Its size in pages.
+    /// Returns the size of the database in pages.
     fn pages(&self) -> u32;
 
-    /// Copies a page, from 1 on, within the size.
+    /// Copies a page into `into`. `page` is between 1 and [`pages`](Self::pages).
     ///
     /// # Errors
     ///
-    /// Whatever is in the way; the mirror stays as it was.
+    /// Fails if the page cannot be read. The mirror is then left unchanged.
     fn read(&self, page: u32, into: &mut [u8]) -> Result<(), SourceError>;
 
-    /// Whether a page is this one.
+    /// Returns whether the content of `page` equals `image`.
     ///
     /// # Errors
     ///
-    /// As [`read`](Self::read).
+    /// See [`read`](Self::read).
     fn equals(&self, page: u32, image: &[u8]) -> Result<bool, SourceError>;
 }
 
-/// A file that follows a database.
+/// A SQLite file that is kept up to date with a database.
 pub struct Mirror {
-    /// Keeps the file open, so that a reader that leaves takes nothing away, and checkpoints.
+    /// Runs checkpoints, and keeps the file open so that SQLite does not delete the WAL when the
+    /// last reader disconnects.
     keeper: Connection,
     file: File,
     log: File,
     index: File,
     path: PathBuf,
     page_bytes: usize,
-    /// SQLite's count of transactions behind our last one; none: what the file holds isn't known.
+    /// SQLite's transaction counter after the last update, or `None` if the content of the file is
+    /// unknown.
     change: Option<u32>,
     /// The schema cookies of the database and of the mirror.
     cookies: (u32, u32),
-    /// Frames from which on the log is emptied.
+    /// Number of WAL frames at which the next checkpoint is attempted.
     checkpoint_at: u32,
-    /// Held for its lock.
+    /// The marker file, kept open to hold its lock.
     _mark: File,
 }
 
 impl Mirror {
-    /// Opens the mirror of `cluster` at `path`, or makes it. The first update compares all of it.
+    /// Opens or creates the mirror of `cluster` at `path`. The first update compares every page.
     ///
     /// # Errors
     ///
-    /// Every [`MirrorError`].
+    /// See [`MirrorError`].
     pub fn open(path: &Path, cluster: &str, page_bytes: u32) -> Result<Self, MirrorError> {
         let mark = mark::take(path, cluster)?;
         mark::create_private(path)?;
@@ -78,15 +81,17 @@ impl Mirror {
             keeper.pragma_update_and_check(None, "journal_mode", "wal", |row| row.get(0))?;
         if journal != "wal" {
             return Err(foreign(
-                "lies where SQLite has no WAL mode, such as on a network's file system".to_owned(),
+                "is on a file system that does not support SQLite's WAL mode, such as a network \
+                 file system"
+                    .to_owned(),
             ));
         }
-        // Opens log and index.
+        // Reading the database makes SQLite open the WAL and its index.
         let has: u32 = keeper.pragma_query_value(None, "page_size", |row| row.get(0))?;
         keeper.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
         if has != page_bytes {
             return Err(foreign(format!(
-                "has pages of {has} bytes, the database has {page_bytes}"
+                "has a page size of {has} bytes, but the database uses {page_bytes}"
             )));
         }
         let open = |suffix: &str| {
@@ -108,12 +113,15 @@ impl Mirror {
         })
     }
 
-    /// Makes the mirror show `source`. `changed` has all pages that differ from the state of the last update, ascending; none: unknown.
-    /// Answers whether another program had written to the file; what it wrote is gone.
+    /// Updates the mirror to the state of `source`. `changed` lists, in ascending order, all pages
+    /// that changed since the last update, or is `None` if they are unknown.
+    ///
+    /// Returns whether another process had written to the mirror. Such writes are overwritten.
     ///
     /// # Errors
     ///
-    /// Every [`MirrorError`]. Readers see the state before; the mirror is opened again.
+    /// See [`MirrorError`]. After an error, readers still see the previous state, and the caller
+    /// must reopen the mirror.
     pub fn update(
         &mut self,
         source: &dyn Source,
@@ -130,7 +138,7 @@ impl Mirror {
             None => Differ::Compare(self.in_log(&head)?),
         };
         if !known {
-            // Nobody may take a schema that it has read for this one.
+            // Change the schema cookie, so that readers discard any schema that they have cached.
             let shown = writer.pragma_query_value(None, "schema_version", |row| row.get(0))?;
             self.cookies = (0, shown);
         }
@@ -144,12 +152,13 @@ impl Mirror {
         let head = frames.show().map_err(failed)?;
         self.cookies = cookies;
         self.change = Some(head.change);
-        // Nothing was changed through it; this ends its lock.
+        // This connection wrote nothing; the rollback only releases the write lock.
         writer.execute_batch("ROLLBACK")?;
         Ok(meddled)
     }
 
-    /// SQLite's write lock, held by a connection of its own: it remembers nothing of pages that change behind its back.
+    /// Acquires SQLite's write lock on a new connection. A reused connection would cache pages that
+    /// this module changes without its knowledge.
     fn lock(&self) -> Result<Connection, MirrorError> {
         let writer = Connection::open_with_flags(&self.path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
         writer.busy_timeout(READERS_WAIT_MAX)?;
@@ -157,7 +166,7 @@ impl Mirror {
         Ok(writer)
     }
 
-    /// The open file is still the one that readers open.
+    /// Checks that the mirror's path still refers to the open file.
     fn check_place(&self) -> Result<(), MirrorError> {
         let place = |there: &std::fs::Metadata| (there.dev(), there.ino());
         let own = self.file.metadata();
@@ -170,7 +179,8 @@ impl Mirror {
         }
     }
 
-    /// Empties a long log into the file. Readers that are in the way let it grow, as they do with every database.
+    /// Checkpoints and truncates the WAL if it is long. As with any SQLite database, the WAL keeps
+    /// growing while readers block the checkpoint.
     fn make_room(&mut self) -> Result<(), MirrorError> {
         let head = Head::read(&self.index).map_err(|error| self.failed("-shm", error))?;
         if head.frames < self.checkpoint_at {
@@ -184,7 +194,8 @@ impl Mirror {
         Ok(())
     }
 
-    /// Pages whose newest image isn't in FILE, perhaps.
+    /// Returns the pages that have a frame in the WAL. FILE may hold outdated images of these
+    /// pages.
     fn in_log(&self, head: &Head) -> Result<BTreeSet<u32>, MirrorError> {
         let pages = wal::pages_in(&self.index, head);
         let pages = pages.map_err(|error| self.failed("-shm", error))?;
@@ -196,7 +207,8 @@ impl Mirror {
         frames.map_err(|error| self.failed("-wal", error))
     }
 
-    /// Puts what differs into frames, the first page last. Answers the schema cookies behind it.
+    /// Writes a frame for each page that differs, with page 1 last. Returns the new schema cookies
+    /// of the database and the mirror.
     fn fill(
         &self,
         frames: &mut Frames<'_>,
@@ -241,10 +253,10 @@ impl Mirror {
     }
 }
 
-/// What has to be written, beside the first page.
+/// The pages that an update must write, in addition to page 1.
 enum Differ<'a> {
     Known(&'a [u32]),
-    /// What FILE doesn't hold, or what the log has a newer image of.
+    /// All pages that differ in FILE, and the given pages, which have a frame in the WAL.
     Compare(BTreeSet<u32>),
 }
 
@@ -259,7 +271,7 @@ impl Differ<'_> {
         }
     }
 
-    /// Whether the mirror has the page already; `image` is overwritten.
+    /// Returns whether the mirror already has the current content of `page`. Overwrites `image`.
     fn holds(
         &self,
         page: u32,
@@ -271,7 +283,7 @@ impl Differ<'_> {
             return Ok(false);
         };
         let at = u64::from(page - 1) * image.len() as u64;
-        // What can't be read is written.
+        // A page that cannot be read is treated as different and rewritten.
         if in_log.contains(&page) || file.read_exact_at(image, at).is_err() {
             return Ok(false);
         }
@@ -315,9 +327,9 @@ mod tests {
         database.query_row(count, [], |row| row.get(0)).unwrap()
     }
 
-    /// Invariant 2 of the crate.
+    /// Tests invariant 2 in the crate documentation.
     #[test]
-    fn a_process_that_ends_between_any_two_steps_leaves_a_whole_state() {
+    fn crash_between_any_two_steps_leaves_a_consistent_state() {
         for steps in 0..=3 {
             let folder = tempfile::tempdir().unwrap();
             let (own, path) = (
@@ -349,7 +361,7 @@ mod tests {
             if steps > 2 {
                 frames.show().unwrap();
             }
-            // What is on the disk, without the index: SQLite makes it anew.
+            // Copy the database and its WAL without the index, which SQLite rebuilds.
             let copy = folder.path().join("copy.db");
             std::fs::copy(&path, &copy).unwrap();
             std::fs::copy(beside(&path, "-wal"), beside(&copy, "-wal")).unwrap();

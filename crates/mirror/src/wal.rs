@@ -1,47 +1,53 @@
-//! SQLite's write-ahead log: frames behind the last one, and their places in the index that readers look at.
+//! Appends frames to SQLite's write-ahead log (WAL), and adds them to the WAL index that readers
+//! use.
 //!
-//! Numbers in the log are big-endian, those in the index are the machine's. Who calls this holds SQLite's write lock, so nobody else writes
-//! either file beyond the last frame. Invariant: frames, then places, then the header: until that is written, nobody looks at the others.
+//! Integers are big-endian in the WAL and in native byte order in the index. The caller must hold
+//! SQLite's write lock, so that no other connection writes to either file past the last frame.
+//!
+//! Invariant: frames are written first, then their index entries, then the index header. Readers
+//! ignore the new frames and entries until the header is written.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// Bytes of the header of the log, and of a frame.
+/// Sizes in bytes of the WAL header and of a frame header.
 const LOG_HEAD_BYTES: usize = 32;
 const FRAME_HEAD_BYTES: usize = 24;
 
-/// The header of the index stands twice, and behind it what readers and checkpoints tell each other: not ours to write.
+/// The index starts with two copies of its header, followed by the state that readers and
+/// checkpoints share. This module must not write that shared state.
 const HEAD_BYTES: usize = 48;
 const INDEX_HEAD_BYTES: usize = 136;
 
-/// A block of the index: page numbers of so many frames, then a hash table of twice as many slots.
+/// An index block holds the page numbers of `BLOCK_FRAMES` frames, followed by a hash table with
+/// twice as many slots.
 const BLOCK_BYTES: usize = 32_768;
 const BLOCK_FRAMES: usize = 4096;
 const SLOTS: usize = 2 * BLOCK_FRAMES;
-/// Frames whose places the header of the first block takes.
+/// Number of page-number entries in the first block that the index header displaces.
 const HEAD_FRAMES: usize = INDEX_HEAD_BYTES / 4;
 
-/// Versions of log and index, the only ones there have been.
+/// The format version of the WAL and its index. SQLite has only ever had this version.
 const FORMAT: u32 = 3_007_000;
 const MAGIC: u32 = 0x377f_0682;
 
-/// Bytes of frames that are written at once.
+/// Number of bytes of frames that are buffered for one write.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// `path` with something behind its name.
+/// Returns `path` with `suffix` appended to its file name.
 pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     name.into()
 }
 
-/// SQLite's checksum, which goes on from `sums`.
+/// Computes SQLite's WAL checksum of `bytes`, continuing from `sums`.
 fn checksum(big_endian: bool, bytes: &[u8], sums: [u32; 2]) -> [u32; 2] {
     let [mut first, mut second] = sums;
     let word = |bytes: &[u8]| {
-        let bytes = bytes.try_into().expect("four bytes");
+        let bytes = bytes.try_into().expect("the slice is four bytes long");
         if big_endian {
             u32::from_be_bytes(bytes)
         } else {
@@ -57,15 +63,15 @@ fn checksum(big_endian: bool, bytes: &[u8], sums: [u32; 2]) -> [u32; 2] {
 
 const NATIVE: bool = cfg!(target_endian = "big");
 
-/// What the index says of the log.
+/// The header of the WAL index.
 #[derive(Clone, Debug)]
 pub(crate) struct Head {
-    /// Counts transactions.
+    /// The transaction counter.
     pub(crate) change: u32,
     big_endian: bool,
-    /// The page size, where 1 is 65,536.
+    /// The page size, with 65,536 encoded as 1.
     page_code: u16,
-    /// The last frame that counts, from 1 on.
+    /// Number of valid frames in the WAL.
     pub(crate) frames: u32,
     pages: u32,
     sums: [u32; 2],
@@ -73,7 +79,7 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// As SQLite left it; the write lock is held, so it is whole.
+    /// Reads the header. The caller holds the write lock, so the header cannot be torn.
     pub(crate) fn read(index: &File) -> io::Result<Self> {
         let mut bytes = [0; HEAD_BYTES];
         index.read_exact_at(&mut bytes, 0)?;
@@ -85,7 +91,9 @@ impl Head {
             frames: word(16),
             pages: word(20),
             sums: [word(24), word(28)],
-            salt: bytes[32..40].try_into().expect("eight bytes"),
+            salt: bytes[32..40]
+                .try_into()
+                .expect("the slice is eight bytes long"),
         })
     }
 
@@ -105,13 +113,14 @@ impl Head {
         let sums = checksum(NATIVE, &bytes[..40], [0, 0]);
         bytes[40..44].copy_from_slice(&sums[0].to_ne_bytes());
         bytes[44..].copy_from_slice(&sums[1].to_ne_bytes());
-        // Readers look at the first copy first: one that finds both equal has the whole of it.
+        // Readers read the first copy first, so write it last. A reader that finds both copies
+        // equal then has a complete header.
         index.write_all_at(&bytes, HEAD_BYTES as u64)?;
         index.write_all_at(&bytes, 0)
     }
 }
 
-/// The pages that the log has a frame of, each as often as it has.
+/// Returns the page number of every frame in the WAL, including duplicates.
 pub(crate) fn pages_in(index: &File, head: &Head) -> io::Result<Vec<u32>> {
     let mut pages = Vec::new();
     for frame in 1..=head.frames {
@@ -126,13 +135,14 @@ pub(crate) fn pages_in(index: &File, head: &Head) -> io::Result<Vec<u32>> {
     Ok(pages)
 }
 
-/// The block of a frame, and its place among the page numbers there.
+/// Returns the index block of `frame` and the frame's position among that block's page numbers.
 fn place(frame: u32) -> (usize, usize) {
     let at = frame as usize - 1 + HEAD_FRAMES;
     (at / BLOCK_FRAMES, at % BLOCK_FRAMES)
 }
 
-/// A part of the index. Slots hold places, counted from 1 at the block's first frame.
+/// A block of the WAL index. Its hash slots hold frame positions, counted from 1 at the block's
+/// first frame.
 struct Block {
     number: usize,
     bytes: Vec<u8>,
@@ -145,14 +155,18 @@ impl Block {
         Ok(Self { number, bytes })
     }
 
-    /// The place of its first frame.
+    /// Returns the position of the block's first frame.
     fn first(&self) -> usize {
         if self.number == 0 { HEAD_FRAMES } else { 0 }
     }
 
     fn page(&self, place: usize) -> u32 {
         let at = place * 4;
-        u32::from_ne_bytes(self.bytes[at..at + 4].try_into().expect("four bytes"))
+        u32::from_ne_bytes(
+            self.bytes[at..at + 4]
+                .try_into()
+                .expect("the slice is four bytes long"),
+        )
     }
 
     fn slot(&mut self, slot: usize) -> &mut [u8] {
@@ -160,7 +174,7 @@ impl Block {
         &mut self.bytes[at..at + 2]
     }
 
-    /// Takes away what a writer left that didn't come to its end, from this place on.
+    /// Removes the entries at and after `position`, which an interrupted writer may have left.
     fn clear_from(&mut self, place: usize) {
         self.bytes[place * 4..BLOCK_FRAMES * 4].fill(0);
         let kept = place - self.first();
@@ -175,11 +189,12 @@ impl Block {
     fn put(&mut self, place: usize, page: u32) {
         self.bytes[place * 4..place * 4 + 4].copy_from_slice(&page.to_ne_bytes());
         let mut slot = page.wrapping_mul(383) as usize % SLOTS;
-        // Half of the slots are free at least.
+        // The probe terminates because at least half of the slots are free.
         while self.slot(slot) != [0, 0] {
             slot = (slot + 1) % SLOTS;
         }
-        let counted = u16::try_from(place - self.first() + 1).expect("a place in a block");
+        let counted = u16::try_from(place - self.first() + 1)
+            .expect("a position within a block fits in 16 bits");
         self.slot(slot).copy_from_slice(&counted.to_ne_bytes());
     }
 
@@ -189,7 +204,8 @@ impl Block {
             &self.bytes[from..],
             (self.number * BLOCK_BYTES + from) as u64,
         )?;
-        // Where memory has pages of 64 KiB, SQLite maps two blocks at once.
+        // On systems with 64 KiB memory pages, SQLite maps two blocks at a time, so the file must
+        // contain both.
         let end = ((self.number + 1) * BLOCK_BYTES) as u64;
         if index.metadata()?.len() == end && !end.is_multiple_of(65_536) {
             index.write_all_at(&[0; BLOCK_BYTES], end)?;
@@ -198,20 +214,22 @@ impl Block {
     }
 }
 
-/// One transaction on its way into the log; nobody sees anything of it before [`show`](Self::show).
+/// A transaction that is being appended to the WAL. It is invisible to readers until
+/// [`commit`](Self::commit).
 pub(crate) struct Frames<'a> {
     log: &'a File,
     index: &'a File,
     head: Head,
-    /// The pages of its frames, in order.
+    /// The page number of each frame, in order.
     pages: Vec<u32>,
     buffer: Vec<u8>,
-    /// Where in the log the buffer goes.
+    /// The WAL offset at which `buffer` will be written.
     at: u64,
 }
 
 impl<'a> Frames<'a> {
-    /// Behind the last frame of the log. An empty one begins anew with `salt`, so that nothing of earlier frames counts there.
+    /// Starts a transaction after the last frame of the WAL. An empty WAL is restarted with `salt`,
+    /// which invalidates any old frames in the file.
     pub(crate) fn begin(
         log: &'a File,
         index: &'a File,
@@ -224,7 +242,7 @@ impl<'a> Frames<'a> {
             head.salt = salt;
             head.big_endian = NATIVE;
             head.page_code = u16::try_from(page_bytes).unwrap_or(1);
-            let page_bytes = u32::try_from(page_bytes).expect("at most 65,536");
+            let page_bytes = u32::try_from(page_bytes).expect("the page size is at most 65,536");
             for word in [MAGIC | u32::from(NATIVE), FORMAT, page_bytes, 0] {
                 buffer.extend(word.to_be_bytes());
             }
@@ -232,7 +250,8 @@ impl<'a> Frames<'a> {
             head.sums = checksum(NATIVE, &buffer, [0, 0]);
             buffer.extend(head.sums.iter().flat_map(|sum| sum.to_be_bytes()));
             log.write_all_at(&buffer, 0)?;
-            // As SQLite does: frames that a lost power kept without it would be taken for those of the log before.
+            // Sync the header, as SQLite does. If new frames survived a power loss but the header
+            // did not, they would be mistaken for frames of the previous WAL.
             log.sync_data()?;
             buffer.clear();
         }
@@ -248,7 +267,8 @@ impl<'a> Frames<'a> {
         })
     }
 
-    /// Adds a page. The last one tells the size of the database in pages, all others 0.
+    /// Appends a frame. `size` is the database size in pages for the commit frame, and 0 for all
+    /// other frames.
     pub(crate) fn put(&mut self, page: u32, image: &[u8], size: u32) -> io::Result<()> {
         let mut head = [0; FRAME_HEAD_BYTES];
         head[..4].copy_from_slice(&page.to_be_bytes());
@@ -277,7 +297,7 @@ impl<'a> Frames<'a> {
         Ok(())
     }
 
-    /// Writes what is left, and where readers will find each page.
+    /// Flushes the buffered frames and adds all frames to the index.
     pub(crate) fn place(&mut self) -> io::Result<()> {
         self.flush()?;
         let mut current: Option<Block> = None;
@@ -298,7 +318,7 @@ impl<'a> Frames<'a> {
         current.map_or(Ok(()), |last| last.write(self.index))
     }
 
-    /// A block that is free from `place` on.
+    /// Returns block `number` with its entries cleared from `position` onward.
     fn open(&self, number: usize, place: usize) -> io::Result<Block> {
         let mut block = Block {
             number,
@@ -311,7 +331,7 @@ impl<'a> Frames<'a> {
         Ok(block)
     }
 
-    /// Readers that begin from here on see it.
+    /// Writes the index header, which makes the transaction visible to new readers.
     pub(crate) fn show(mut self) -> io::Result<Head> {
         let frames = u32::try_from(self.pages.len()).map_err(io::Error::other)?;
         self.head.frames += frames;

@@ -1,8 +1,5 @@
-//! A mirror follows a database that SQLite changes, while another connection reads it.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
+//! Tests in which a mirror follows a changing SQLite database while another connection reads it.
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 use proptest::prelude::*;
 use rusqlite::Connection;
@@ -13,10 +10,10 @@ use tempfile::TempDir;
 
 const PAGE_BYTES: u32 = 1024;
 
-/// A database file, as it was.
+/// A snapshot of a database file.
 struct Pages {
     bytes: Vec<u8>,
-    /// Reads that work before one fails.
+    /// Number of reads that succeed before reads start to fail.
     reads_left: Cell<usize>,
 }
 
@@ -46,7 +43,11 @@ impl Source for Pages {
     }
 
     fn read(&self, page: u32, into: &mut [u8]) -> Result<(), SourceError> {
-        let left = self.reads_left.get().checked_sub(1).ok_or("no more")?;
+        let left = self
+            .reads_left
+            .get()
+            .checked_sub(1)
+            .ok_or("injected read failure")?;
         self.reads_left.set(left);
         into.copy_from_slice(self.page(page).unwrap());
         Ok(())
@@ -57,10 +58,10 @@ impl Source for Pages {
     }
 }
 
-/// A database, and its mirror.
+/// A database and its mirror.
 struct Scene {
     folder: TempDir,
-    /// Each database that replaces the one before has a number of its own.
+    /// Incremented whenever the database is replaced. Used as its file name.
     number: u32,
     database: Connection,
 }
@@ -115,7 +116,7 @@ impl Scene {
     }
 }
 
-/// All that a database holds.
+/// Returns the schema and all rows of a database.
 fn content(database: &Connection) -> Vec<String> {
     let mut rows = Vec::new();
     let mut schema = database
@@ -145,7 +146,7 @@ fn is_whole(reader: &Connection) {
     let sum: i64 = reader
         .query_row("SELECT sum(n) FROM t", [], |row| row.get(0))
         .unwrap();
-    assert_eq!(sum, 100, "every transaction keeps it");
+    assert_eq!(sum, 100, "every transaction must preserve the sum");
 }
 
 #[derive(Clone, Debug)]
@@ -157,11 +158,11 @@ enum Step {
     Table(u8),
     Replace,
     Restart,
-    /// The update ends after so many pages.
+    /// The update fails after this number of page reads.
     Cut(usize),
-    /// Another program writes to the mirror.
+    /// Another connection writes to the mirror.
     Meddle,
-    /// A reader stays where it is for the next steps, or goes on.
+    /// A slow reader starts a read transaction, or ends the one that it has open.
     Hold,
 }
 
@@ -203,7 +204,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(8) })]
 
     #[test]
-    fn readers_see_the_state_of_the_last_update_whatever_happens(steps in proptest::collection::vec(step(), 1..25)) {
+    fn readers_always_see_the_last_successful_update(steps in proptest::collection::vec(step(), 1..25)) {
         let mut scene = Scene::new();
         let mut mirror = scene.open();
         let mut last = scene.pages();
@@ -249,11 +250,11 @@ proptest! {
             prop_assert_eq!(content(&reader), content(&scene.database));
             is_whole(&reader);
             if let Some(held) = &held {
-                prop_assert_eq!(&content(&slow), held, "a reader keeps its state");
+                prop_assert_eq!(&content(&slow), held, "an open read transaction must keep its snapshot");
             }
             last = next;
         }
-        // Without SQLite's files beside it, it is a database like any other.
+        // Once all connections are closed, the mirror is an ordinary database without a WAL.
         drop((mirror, reader, slow));
         prop_assert!(!scene.folder.path().join("mirror.db-wal").exists());
         is_whole(&Connection::open(scene.path()).unwrap());
@@ -261,7 +262,7 @@ proptest! {
 }
 
 #[test]
-fn a_log_is_emptied_once_it_is_long() {
+fn long_wal_is_checkpointed() {
     let scene = Scene::new();
     let mut mirror = scene.open();
     let mut last = scene.pages();
@@ -279,7 +280,7 @@ fn a_log_is_emptied_once_it_is_long() {
 }
 
 #[test]
-fn one_update_may_have_more_pages_than_a_block_of_the_index() {
+fn update_can_span_several_index_blocks() {
     let scene = Scene::new();
     let mut mirror = scene.open();
     for rows in [10_000, 20_000] {
@@ -292,7 +293,7 @@ fn one_update_may_have_more_pages_than_a_block_of_the_index() {
 }
 
 #[test]
-fn a_file_that_is_no_mirror_of_this_cluster_stays_as_it_is() {
+fn foreign_file_is_not_modified() {
     let scene = Scene::new();
     let refused = |path: &Path, cluster: &str| {
         let before = std::fs::read(path).unwrap();
@@ -301,10 +302,10 @@ fn a_file_that_is_no_mirror_of_this_cluster_stays_as_it_is() {
         error.to_string()
     };
     let own = scene.folder.path().join("0");
-    assert!(refused(&own, "cluster").contains("is no mirror"));
+    assert!(refused(&own, "cluster").contains("is not a mirror"));
     let text = scene.folder.path().join("text");
     std::fs::write(&text, "my notes").unwrap();
-    assert!(refused(&text, "cluster").contains("is no mirror"));
+    assert!(refused(&text, "cluster").contains("is not a mirror"));
     let mut mirror = scene.open();
     mirror.update(&scene.pages(), None).unwrap();
     let taken = Mirror::open(&scene.path(), "cluster", PAGE_BYTES);
@@ -317,7 +318,7 @@ fn a_file_that_is_no_mirror_of_this_cluster_stays_as_it_is() {
 }
 
 #[test]
-fn a_mirror_that_was_removed_is_made_anew() {
+fn removed_mirror_is_recreated() {
     let scene = Scene::new();
     let mut mirror = scene.open();
     mirror.update(&scene.pages(), None).unwrap();
@@ -330,7 +331,7 @@ fn a_mirror_that_was_removed_is_made_anew() {
 }
 
 #[test]
-fn a_database_without_anything_in_it_is_one() {
+fn empty_source_produces_a_valid_database() {
     let scene = Scene::new();
     let mut mirror = scene.open();
     mirror.update(&scene.pages(), None).unwrap();
