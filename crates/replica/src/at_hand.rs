@@ -1,10 +1,12 @@
-//! Pages that a receiver has already, so that only those that differ are sent (safety rule 11: pins and spilling).
+//! Pages that a snapshot receiver already has locally, so that the sender can omit them (safety
+//! rule 11: pins and spilling).
 //!
-//! They come from two places: what an abandoned transfer brought, and this node's own database, whether it is trusted or
-//! not: a page is worth its hash. Promise: a page is taken from here only if it reads back, at that moment, with the hash that
-//! was told of it. What can't be read, or not rightly, isn't offered.
+//! Local pages come from an abandoned transfer or from this node's own database. The database need
+//! not be trusted, because each page is identified by its hash. A local page is used only if, at
+//! the time of use, it still has the hash that was offered. Unreadable and corrupt pages are not
+//! offered.
 //!
-//! It doesn't decide what is sent, nor whether the whole is right: the checksum of the whole does.
+//! The sender decides which pages to omit, and the whole-database checksum validates the result.
 
 use crate::offer::{self, Offered};
 use bytes::Bytes;
@@ -12,14 +14,14 @@ use sqlrep_store::{Installer, PageNumber, PageSize, Pin, page_hash};
 
 pub(crate) struct AtHand {
     page_size: PageSize,
-    /// What an abandoned transfer brought; it goes before the own.
+    /// The pages of an abandoned transfer. They take precedence over this node's own database.
     half: Option<Installer>,
-    /// This node's database, as it was when the first offer was made.
+    /// This node's database at the time of the first offer.
     own: Pin,
     offered: Offered,
-    /// All of it was offered.
+    /// Whether all pages have been offered.
     is_done: bool,
-    /// The page read last.
+    /// The most recently read page.
     image: Vec<u8>,
 }
 
@@ -35,8 +37,8 @@ impl AtHand {
         }
     }
 
-    /// The hashes that are to be told now, while page `next` is the next to come; none if it isn't time, no bytes if that
-    /// was all.
+    /// Returns the next offer of page hashes, given that `next` is the next page to be received.
+    /// Returns `None` if no offer is due, and an empty offer once all pages have been offered.
     pub(crate) fn offer(&mut self, next: u32) -> Option<Bytes> {
         let most = offer::pages_max(self.page_size);
         if self.is_done || self.offered.left(next) > most / 2 {
@@ -49,14 +51,14 @@ impl AtHand {
             return Some(Bytes::new());
         }
         let hash = |number| {
-            let page = PageNumber::new(number).expect("counted from 1");
+            let page = PageNumber::new(number).expect("page numbers start at 1");
             self.read(page).unwrap_or(0)
         };
         let hashes: Vec<u64> = (first..=last).map(hash).collect();
         let more = Offered::of(first, hashes);
         let offer = more.encode();
         let extended = self.offered.extend(more, next);
-        extended.expect("it goes on where the last one ended, with less than half of that left");
+        extended.expect("an offer continues the previous offer, of which at most half remains");
         Some(offer)
     }
 
@@ -65,13 +67,14 @@ impl AtHand {
         half.max(self.own.end().pages.0)
     }
 
-    /// A page that was offered; none if it wasn't, or reads back otherwise now.
+    /// Returns the image of an offered page, or `None` if the page was not offered or no longer has
+    /// the offered hash.
     pub(crate) fn take(&mut self, page: PageNumber) -> Option<&[u8]> {
         let told = self.offered.hash(page)?;
         (self.read(page) == Some(told)).then_some(&self.image)
     }
 
-    /// Reads a page and answers its hash; none if it isn't here, or can't be read.
+    /// Reads a page and returns its hash, or `None` if the page is missing or unreadable.
     fn read(&mut self, page: PageNumber) -> Option<u64> {
         let image = &mut self.image;
         let half = |half: &mut Installer| matches!(half.read_back(page, image), Ok(true));
@@ -82,12 +85,12 @@ impl AtHand {
         is_read.then(|| page_hash(page, &self.image))
     }
 
-    /// The pages that an abandoned transfer has brought.
+    /// Returns the pages received by an abandoned transfer.
     pub(crate) fn into_half(self) -> Option<Installer> {
         self.half
     }
 
-    /// Begins to offer anew, to another sender.
+    /// Restarts the offers for a new sender.
     pub(crate) fn begin_anew(&mut self) {
         self.offered = Offered::default();
         self.is_done = false;

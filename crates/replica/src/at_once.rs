@@ -1,13 +1,16 @@
-//! Short queries, run where they are asked: to hand one to a worker and back costs more than a point read.
+//! Runs short queries inline on the caller's thread. Handing a query to a worker and back costs
+//! more than a point read.
 //!
-//! A text that a worker has answered within [`SHORT`] is run on its caller's thread from then on. Once it takes longer there it is ended, and goes
-//! to a worker again. So a slow disk sends its queries to the workers.
+//! Once a worker has run a statement within [`SHORT`], the same SQL text runs inline. If an inline
+//! run takes longer, it is interrupted and the statement goes back to the workers. A slow disk
+//! therefore moves queries to the workers.
 //!
-//! SQLite can be interrupted only between steps, and one step, such as `instr()` over a large value,
-//! may take seconds. Callers that serve other requests on the same threads must therefore limit how
-//! many queries run inline at once, so that a thread stays free.
+//! SQLite can be interrupted only between steps, and one step, such as `instr()` over a large
+//! value, may take seconds. Callers that serve other requests on the same threads must therefore
+//! limit how many queries run inline at once, so that a thread stays free.
 //!
-//! It doesn't run anything where the program has SQL functions of its own: how long those take can't be bounded.
+//! Nothing runs inline if the application has registered SQL functions, because their run time
+//! cannot be bounded.
 
 use crate::{LocalReader, Replica, ReplicaError};
 use sqlrep_env::{Clock, Moment};
@@ -18,21 +21,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// What a query may take to be run at once.
+/// Maximum run time of an inline query.
 const SHORT: Duration = Duration::from_micros(100);
 
-/// Texts that are remembered, each in the place that its hash gives it.
+/// Number of slots in the direct-mapped cache of short statements.
 const TEXTS: usize = 1024;
 
 thread_local! {
-    /// The connection that this thread had last: its processor's cache has that one's memory.
+    /// The index of the connection that this thread used last. That connection's memory is likely
+    /// to be in the CPU cache.
     static LAST: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Texts that are known to be short.
+/// A cache of the statements that are known to run quickly.
 pub(crate) struct Short {
     clock: Arc<dyn Clock>,
-    /// Hashes; zero: none.
+    /// Hashes of SQL texts. Zero marks an empty slot.
     texts: Box<[AtomicU64]>,
 }
 
@@ -45,7 +49,7 @@ impl Short {
         }
     }
 
-    /// Requests of several statements are none.
+    /// Returns the hash of the request's SQL text, or `None` unless it has exactly one statement.
     fn text(request: &Request) -> Option<u64> {
         match &request.statements[..] {
             [one] => Some(xxh3_64(one.sql.as_bytes()).max(1)),
@@ -55,7 +59,7 @@ impl Short {
 
     fn place(&self, text: u64) -> &AtomicU64 {
         let at = text % TEXTS as u64;
-        &self.texts[usize::try_from(at).expect("it is below 1024")]
+        &self.texts[usize::try_from(at).expect("the slot index is below 1024")]
     }
 
     fn has(&self, text: u64) -> bool {
@@ -66,7 +70,7 @@ impl Short {
         self.clock.now().since(since) <= SHORT
     }
 
-    /// Runs a request on a worker, and remembers whether it was short.
+    /// Calls `run` on a worker, and adds the request to the cache if it finishes quickly.
     pub(crate) fn learn<T>(&self, request: &Request, run: impl FnOnce() -> T) -> T {
         let Some(text) = Self::text(request) else {
             return run();
@@ -80,10 +84,10 @@ impl Short {
     }
 }
 
-/// Connections for callers.
+/// The reader connections for inline queries.
 pub(crate) struct AtOnce {
     pub(crate) short: Arc<Short>,
-    /// Those that nobody ever needed aren't open.
+    /// Each connection is opened on first use.
     readers: Vec<Mutex<LocalReader>>,
 }
 
@@ -115,7 +119,7 @@ impl AtOnce {
         places.find_map(|place| {
             let reader = match readers.get(place)?.try_lock() {
                 Ok(reader) => reader,
-                // It opens its connection anew.
+                // A poisoned lock is harmless: the reader reopens its connection.
                 Err(TryLockError::Poisoned(reader)) => reader.into_inner(),
                 Err(TryLockError::WouldBlock) => return None,
             };
@@ -124,7 +128,7 @@ impl AtOnce {
         })
     }
 
-    /// The answer to a request that is known to be short; none if a worker has to run it.
+    /// Runs a request inline if it is known to be short. Returns `None` if a worker must run it.
     pub(crate) fn run(
         &self,
         request: &Request,

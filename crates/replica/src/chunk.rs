@@ -1,29 +1,31 @@
-//! The chunks of a snapshot on the wire: one head, the table of keys in parts if there is one, then pages in order.
+//! The wire format of snapshot chunks: a header, then the idempotency key table (if any) in parts,
+//! then the pages in order.
 //!
-//! All numbers are little-endian. A chunk is at most [`CHUNK_BYTES_MAX`] long and ends with xxh3 over what
-//! stands before, so that damage is found before a page of it is kept; the whole is proven by the database checksum.
+//! All integers are little-endian. A chunk is at most [`CHUNK_BYTES_MAX`] bytes long and ends with
+//! an xxh3 hash of the preceding bytes, so corruption is detected before any of its pages is
+//! stored. The database checksum validates the snapshot as a whole.
 //!
-//! Head, once:
+//! Header, sent once:
 //!
 //! | offset | size | field |
 //! | ---: | ---: | --- |
 //! | 0 | 1 | format version, 1 |
-//! | 1 | 1 | kind: 0, or 2 if there is a table |
+//! | 1 | 1 | kind: 0, or 2 if there is a key table |
 //! | 2 | 2 | database id, 0 = `main` |
 //! | 4 | 4 | page size in bytes |
-//! | 8 | 4 | pages |
+//! | 8 | 4 | number of pages |
 //! | 12 | 8 | checksum of the database |
-//! | 20 | 8 | only for kind 2: bytes of the table |
+//! | 20 | 8 | only for kind 2: size of the key table in bytes |
 //! | | n | the mode's metadata |
 //! | end | 8 | xxh3 |
 //!
-//! Table:
+//! Key table:
 //!
 //! | offset | size | field |
 //! | ---: | ---: | --- |
 //! | 0 | 1 | format version, 1 |
 //! | 1 | 1 | kind, 3 |
-//! | 2 | n | the next part of it |
+//! | 2 | n | the next part of the table |
 //! | end | 8 | xxh3 |
 //!
 //! Pages:
@@ -35,30 +37,30 @@
 //! | 2 | k * (4 + page size) | page number and image, k times |
 //! | end | 8 | xxh3 |
 //!
-//! Pages of which the receiver has some, as it told ([`crate::offer`]):
+//! Pages, some of which are omitted because the receiver offered them (see [`crate::offer`]):
 //!
 //! | offset | size | field |
 //! | ---: | ---: | --- |
 //! | 0 | 1 | format version, 1 |
 //! | 1 | 1 | kind, 4 |
-//! | 2 | | runs, one behind the other, ascending: |
-//! | | 4 | number of its first page |
-//! | | 2 | pages from there that are taken from what the receiver has |
-//! | | 2 | pages behind them whose images follow |
+//! | 2 | | a sequence of runs in ascending page order, each consisting of: |
+//! | | 4 | number of the run's first page |
+//! | | 2 | number of leading pages that the receiver copies from its local pages |
+//! | | 2 | number of subsequent pages whose images follow |
 //! | | n * page size | images |
 //! | end | 8 | xxh3 |
 //!
-//! Pages, packed, as a state that comes through the log has them:
+//! Compressed pages, used when a database is loaded through the log:
 //!
 //! | offset | size | field |
 //! | ---: | ---: | --- |
 //! | 0 | 1 | format version, 1 |
 //! | 1 | 1 | kind, 5 |
-//! | 2 | 4 | bytes of the pages, unpacked |
-//! | 6 | n | what stands in a chunk of kind 1 from offset 2 to its hash, as a block of LZ4 |
+//! | 2 | 4 | uncompressed size in bytes |
+//! | 6 | n | the body of a kind 1 chunk (from offset 2 up to its hash) as an LZ4 block |
 //! | end | 8 | xxh3 |
 //!
-//! Which pages a chunk is about doesn't depend on what the receiver has.
+//! The range of pages that a chunk covers does not depend on the receiver's local pages.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use sqlrep_store::{Checksum, PageCount, PageNumber, PageSize};
@@ -76,39 +78,40 @@ const PACKED: u8 = 5;
 const HEAD_BYTES: usize = 20;
 const HASH_BYTES: usize = 8;
 
-/// A part of a table that fits a chunk.
+/// Maximum size of the part of the key table that fits in one chunk.
 pub(crate) const TABLE_PART_BYTES_MAX: usize = CHUNK_BYTES_MAX - 2 - HASH_BYTES;
 
-/// No table is longer: four times the largest setting of its share, and a margin.
+/// Maximum size of a key table: four times its largest configurable memory budget, plus a margin.
 pub(crate) const TABLE_BYTES_MAX: u64 = 2 << 30;
 
-/// What a snapshot says of itself before its pages.
+/// The header of a snapshot, which precedes its pages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) page_size: PageSize,
     pub(crate) pages: PageCount,
     pub(crate) checksum: Checksum,
-    /// Of the table that comes before the pages.
+    /// Size of the key table, which precedes the pages.
     pub(crate) table_bytes: u64,
     /// The mode's part of the metadata.
     pub(crate) mode: Bytes,
 }
 
-/// A chunk read back.
+/// A decoded chunk.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Chunk<'a> {
     Head(Head),
-    /// A part of the table.
+    /// A part of the key table.
     Table(&'a [u8]),
-    /// Whole images behind their numbers, as [`pages_of`] takes them apart.
+    /// Page numbers, each followed by a full image. Parsed by [`parse_pages`].
     Pages(&'a [u8]),
-    /// Images beside pages that are at hand, as [`runs_of`] takes them apart.
+    /// Runs of omitted and transmitted pages. Parsed by [`parse_runs`].
     Runs(&'a [u8]),
-    /// The same as `Pages`, once [`unpacked`].
+    /// The body of `Pages` in compressed form. See [`decompress`].
     Packed(&'a [u8]),
 }
 
-/// Pages that follow each other: first some that the receiver has, then some whose images are sent.
+/// A run of consecutive pages: first those that the receiver already has, then those whose images
+/// are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Run {
     first: u32,
@@ -130,12 +133,12 @@ impl Run {
         *count += 1;
     }
 
-    /// Pages of the chunk that the receiver has.
+    /// Returns the pages of the run that the receiver already has.
     pub(crate) fn at_hand(&self) -> impl Iterator<Item = PageNumber> + use<> {
         numbers(self.first, self.first + u32::from(self.at_hand))
     }
 
-    /// Pages of the chunk whose images are sent.
+    /// Returns the pages of the run whose images are sent.
     pub(crate) fn sent(&self) -> impl Iterator<Item = PageNumber> + use<> {
         numbers(self.first + u32::from(self.at_hand), self.end())
     }
@@ -145,7 +148,8 @@ fn numbers(from: u32, end: u32) -> impl Iterator<Item = PageNumber> + use<> {
     (from..end).map(|number| PageNumber::new(number).expect("runs begin at page 1 or above"))
 }
 
-/// The runs of the pages of a chunk, given in order with whether the receiver has them.
+/// Groups the pages of a chunk into runs. `pages` is in ascending order and flags the pages that
+/// the receiver already has.
 pub(crate) fn runs(pages: impl Iterator<Item = (PageNumber, bool)>) -> Vec<Run> {
     let mut runs: Vec<Run> = Vec::new();
     for (page, is_at_hand) in pages {
@@ -167,7 +171,8 @@ pub(crate) fn runs(pages: impl Iterator<Item = (PageNumber, bool)>) -> Vec<Run> 
     runs
 }
 
-/// Encodes a head. The mode's metadata is a few dozen bytes in both modes, asserted to fit a chunk.
+/// Encodes a header chunk. The mode's metadata is a few dozen bytes in both modes; an assertion
+/// checks that it fits.
 pub(crate) fn encode_head(head: &Head) -> Bytes {
     let mut out = BytesMut::with_capacity(HEAD_BYTES + 8 + head.mode.len() + HASH_BYTES);
     let with_table = head.table_bytes > 0;
@@ -184,7 +189,7 @@ pub(crate) fn encode_head(head: &Head) -> Bytes {
     seal(out)
 }
 
-/// Encodes a part of the table, at most [`TABLE_PART_BYTES_MAX`] long.
+/// Encodes a part of the key table, at most [`TABLE_PART_BYTES_MAX`] bytes long.
 pub(crate) fn encode_table(part: &[u8]) -> Bytes {
     let mut out = BytesMut::with_capacity(2 + part.len() + HASH_BYTES);
     out.put_u8(FORMAT);
@@ -193,7 +198,7 @@ pub(crate) fn encode_table(part: &[u8]) -> Bytes {
     seal(out)
 }
 
-/// Pages that fit a chunk.
+/// Returns the maximum number of pages in a chunk.
 pub(crate) fn pages_max(page_size: PageSize) -> usize {
     (CHUNK_BYTES_MAX - 2 - HASH_BYTES) / (4 + page_size.bytes() as usize)
 }
@@ -205,7 +210,8 @@ pub(crate) fn begin_pages() -> BytesMut {
     out
 }
 
-/// Packs a chunk of pages that isn't sealed; one that doesn't become shorter stays what it is.
+/// Compresses and seals a chunk of pages. The chunk stays uncompressed if compression does not
+/// shrink it.
 pub(crate) fn packed(pages: BytesMut) -> Bytes {
     let body = &pages[2..];
     let block = lz4_flex::block::compress(body);
@@ -215,25 +221,27 @@ pub(crate) fn packed(pages: BytesMut) -> Bytes {
     let mut out = BytesMut::with_capacity(6 + block.len() + HASH_BYTES);
     out.put_u8(FORMAT);
     out.put_u8(PACKED);
-    out.put_u32_le(u32::try_from(body.len()).expect("a chunk is short"));
+    out.put_u32_le(u32::try_from(body.len()).expect("the size of a chunk fits in 32 bits"));
     out.put_slice(&block);
     seal(out)
 }
 
-/// The pages of a packed chunk.
+/// Decompresses the body of a compressed chunk.
 pub(crate) fn unpacked(body: &[u8]) -> Result<Vec<u8>, String> {
     let (length, block) = body
         .split_first_chunk()
-        .ok_or("a packed chunk that is cut short")?;
+        .ok_or("compressed chunk is truncated")?;
     let length = usize::try_from(u32::from_le_bytes(*length)).unwrap_or(usize::MAX);
     if length > CHUNK_BYTES_MAX {
-        return Err(format!("a packed chunk of {length} bytes"));
+        return Err(format!(
+            "compressed chunk expands to {length} bytes, which exceeds the limit"
+        ));
     }
     let pages = lz4_flex::block::decompress(block, length);
-    let pages = pages.map_err(|error| format!("a packed chunk that can't be unpacked: {error}"))?;
+    let pages = pages.map_err(|error| format!("failed to decompress a chunk: {error}"))?;
     match pages.len() == length {
         true => Ok(pages),
-        false => Err("a packed chunk of another length than it says".to_owned()),
+        false => Err("decompressed chunk does not have its declared length".to_owned()),
     }
 }
 
@@ -244,35 +252,38 @@ pub(crate) fn begin_runs() -> BytesMut {
     out
 }
 
-/// Puts what stands before the images of a run.
+/// Appends the header of a run.
 pub(crate) fn put_run(out: &mut BytesMut, run: &Run) {
     out.put_u32_le(run.first);
     out.put_u16_le(run.at_hand);
     out.put_u16_le(run.sent);
 }
 
-/// Ends a chunk with its hash.
+/// Completes a chunk by appending its hash.
 pub(crate) fn seal(mut chunk: BytesMut) -> Bytes {
     let hash = xxh3_64(&chunk);
     chunk.put_u64_le(hash);
     assert!(
         chunk.len() <= CHUNK_BYTES_MAX,
-        "a chunk of {} bytes",
+        "chunk of {} bytes exceeds the size limit",
         chunk.len()
     );
     chunk.freeze()
 }
 
-/// Reads a chunk; the error says what doesn't fit.
+/// Decodes a chunk. The error describes why the chunk is invalid.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Chunk<'_>, String> {
     if bytes.len() > CHUNK_BYTES_MAX {
-        return Err(format!("a chunk of {} bytes", bytes.len()));
+        return Err(format!(
+            "chunk of {} bytes exceeds the size limit",
+            bytes.len()
+        ));
     }
     let (body, hash) = bytes
         .split_last_chunk::<HASH_BYTES>()
-        .ok_or("a chunk without a hash")?;
+        .ok_or("chunk is too short to contain a hash")?;
     if u64::from_le_bytes(*hash) != xxh3_64(body) {
-        return Err("a chunk's hash differs".to_owned());
+        return Err("chunk hash mismatch".to_owned());
     }
     match body {
         [FORMAT, HEAD, rest @ ..] => decode_head(rest, false).map(Chunk::Head),
@@ -281,16 +292,16 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Chunk<'_>, String> {
         [FORMAT, RUNS, body @ ..] => Ok(Chunk::Runs(body)),
         [FORMAT, PAGES, rest @ ..] => Ok(Chunk::Pages(rest)),
         [FORMAT, PACKED, rest @ ..] => Ok(Chunk::Packed(rest)),
-        [FORMAT, kind, ..] => Err(format!("a chunk of kind {kind}")),
+        [FORMAT, kind, ..] => Err(format!("unknown chunk kind {kind}")),
         [format, ..] => Err(format!(
-            "snapshot format {format}; this release reads {FORMAT}"
+            "unsupported snapshot format {format}; this release reads {FORMAT}"
         )),
-        [] => Err("an empty chunk".to_owned()),
+        [] => Err("chunk is empty".to_owned()),
     }
 }
 
 fn decode_head(rest: &[u8], with_table: bool) -> Result<Head, String> {
-    let short = || "a head that is cut short".to_owned();
+    let short = || "snapshot header is truncated".to_owned();
     let (database, rest) = rest.split_first_chunk::<2>().ok_or_else(short)?;
     let (page_bytes, rest) = rest.split_first_chunk::<4>().ok_or_else(short)?;
     let (pages, rest) = rest.split_first_chunk::<4>().ok_or_else(short)?;
@@ -301,11 +312,14 @@ fn decode_head(rest: &[u8], with_table: bool) -> Result<Head, String> {
         (&[0; 8], rest)
     };
     if u16::from_le_bytes(*database) != 0 {
-        return Err(format!("database {}", u16::from_le_bytes(*database)));
+        return Err(format!(
+            "unknown database ID {}",
+            u16::from_le_bytes(*database)
+        ));
     }
     let page_bytes = u32::from_le_bytes(*page_bytes);
     Ok(Head {
-        page_size: PageSize::new(page_bytes).ok_or(format!("a page size of {page_bytes} bytes"))?,
+        page_size: PageSize::new(page_bytes).ok_or(format!("invalid page size {page_bytes}"))?,
         pages: PageCount(u32::from_le_bytes(*pages)),
         checksum: Checksum(u64::from_le_bytes(*checksum)),
         table_bytes: u64::from_le_bytes(*table_bytes),
@@ -313,7 +327,7 @@ fn decode_head(rest: &[u8], with_table: bool) -> Result<Head, String> {
     })
 }
 
-/// Takes the pages of a chunk apart.
+/// Splits the body of a chunk into page numbers and images.
 pub(crate) fn pages_of(
     body: &[u8],
     page_size: PageSize,
@@ -321,41 +335,43 @@ pub(crate) fn pages_of(
     let stride = 4 + page_size.bytes() as usize;
     if body.is_empty() || !body.len().is_multiple_of(stride) {
         return Err(format!(
-            "{} bytes of pages of {} bytes",
+            "invalid chunk length {} for a page size of {} bytes",
             body.len(),
             page_size.bytes()
         ));
     }
     Ok(body.chunks_exact(stride).map(|page| {
-        let (number, image) = page.split_first_chunk::<4>().expect("a stride is longer");
+        let (number, image) = page
+            .split_first_chunk::<4>()
+            .expect("each element starts with a page number");
         let number = u32::from_le_bytes(*number);
         PageNumber::new(number)
             .map(|number| (number, image))
-            .ok_or("page 0".to_owned())
+            .ok_or("invalid page number 0".to_owned())
     }))
 }
 
-/// Takes the runs of a chunk apart; each with its images.
+/// Splits the body of a chunk into runs, each with its images.
 pub(crate) fn runs_of(mut body: &[u8], page_size: PageSize) -> Result<Vec<(Run, &[u8])>, String> {
     let (mut runs, mut pages_left, mut next) = (Vec::new(), pages_max(page_size), 1);
     while !body.is_empty() {
-        let (run, rest) = run_of(body).ok_or("a cut run of pages")?;
+        let (run, rest) = run_of(body).ok_or("page run is truncated or out of range")?;
         let pages = usize::from(run.at_hand) + usize::from(run.sent);
         let bytes = usize::from(run.sent) * page_size.bytes() as usize;
         if pages == 0 || pages > pages_left || run.first < next || bytes > rest.len() {
-            return Err(format!("a run of pages that can't be: {run:?}"));
+            return Err(format!("invalid page run: {run:?}"));
         }
         let (images, behind) = rest.split_at(bytes);
         runs.push((run, images));
         (pages_left, next, body) = (pages_left - pages, run.end(), behind);
     }
     if runs.is_empty() {
-        return Err("no run of pages".to_owned());
+        return Err("chunk contains no page runs".to_owned());
     }
     Ok(runs)
 }
 
-/// None too if its pages are beyond all numbers.
+/// Parses the header of a run. Returns `None` if it is truncated or its page numbers overflow.
 fn run_of(bytes: &[u8]) -> Option<(Run, &[u8])> {
     let (first, bytes) = bytes.split_first_chunk()?;
     let (at_hand, bytes) = bytes.split_first_chunk()?;
@@ -385,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_pages_as_fit_and_no_more() {
+    fn pages_max_is_the_largest_count_that_fits() {
         for size in (9..=16).map(|bits| PageSize::new(1 << bits).unwrap()) {
             let bytes = |pages| 2 + pages * (4 + size.bytes() as usize) + HASH_BYTES;
             let pages = pages_max(size);
@@ -394,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_come_back_in_order() {
+    fn pages_round_trip_in_order() {
         let size = PageSize::new(512).unwrap();
         let mut chunk = begin_pages();
         for number in 1..=3u32 {
@@ -403,7 +419,7 @@ mod tests {
         }
         let sealed = seal(chunk);
         let Chunk::Pages(body) = decode(&sealed).unwrap() else {
-            panic!("not pages")
+            panic!("expected a chunk of pages")
         };
         let pages: Vec<_> = pages_of(body, size).unwrap().map(Result::unwrap).collect();
         assert_eq!(pages.len(), 3);
@@ -422,7 +438,7 @@ mod tests {
         }
     }
 
-    /// A chunk of runs, with images of zeros, its hash right.
+    /// Builds a chunk of runs with zero-filled images and a valid hash.
     fn of_runs(runs: &[(u32, u16, u16)]) -> Bytes {
         let mut out = begin_runs();
         for one in runs.iter().copied().map(run) {
@@ -441,9 +457,10 @@ mod tests {
         }
     }
 
-    /// Rule 11: what a receiver has is told apart from what is sent; a hole in the pages, the lock page perhaps, begins a run.
+    /// Rule 11: local pages are distinguished from transmitted pages, and a gap in the page
+    /// numbers, such as the lock page, starts a new run.
     #[test]
-    fn pages_at_hand_and_pages_sent_make_runs() {
+    fn local_and_sent_pages_are_grouped_into_runs() {
         let flags = [
             (1, true),
             (2, true),
@@ -463,23 +480,30 @@ mod tests {
         assert_eq!(of(expected[0].sent().collect()), [3, 4]);
     }
 
-    /// Rule 11: nothing is taken from what is at hand by a chunk that can't be.
+    /// Rule 11: an invalid chunk cannot cause local pages to be copied.
     #[test]
-    fn runs_that_can_not_be_are_refused() {
+    fn invalid_runs_are_rejected() {
         let most = u16::try_from(pages_max(PageSize::new(512).unwrap())).unwrap();
         let refused = |runs: &[(u32, u16, u16)]| {
             let refused = read_runs(&of_runs(runs)).unwrap_err();
             refused.split(':').next().unwrap().to_owned()
         };
-        let never = "a run of pages that can't be";
-        assert_eq!(refused(&[(5, 2, 1), (7, 1, 0)]), never, "they overlap");
-        assert_eq!(refused(&[(5, 2, 0), (1, 1, 0)]), never, "they go back");
+        let never = "invalid page run";
+        assert_eq!(refused(&[(5, 2, 1), (7, 1, 0)]), never, "overlapping runs");
+        assert_eq!(refused(&[(5, 2, 0), (1, 1, 0)]), never, "descending runs");
         assert_eq!(refused(&[(0, 1, 0)]), never, "there is no page 0");
-        assert_eq!(refused(&[(1, 0, 0)]), never, "it is empty");
-        assert_eq!(refused(&[(1, most, 1)]), never, "more than a chunk's pages");
-        assert_eq!(refused(&[(1, most, 0), (9999, 1, 0)]), never, "the same");
-        assert_eq!(refused(&[(u32::MAX, 1, 0)]), "a cut run of pages");
-        assert_eq!(refused(&[]), "no run of pages");
+        assert_eq!(refused(&[(1, 0, 0)]), never, "empty run");
+        assert_eq!(refused(&[(1, most, 1)]), never, "too many pages in one run");
+        assert_eq!(
+            refused(&[(1, most, 0), (9999, 1, 0)]),
+            never,
+            "too many pages in total"
+        );
+        assert_eq!(
+            refused(&[(u32::MAX, 1, 0)]),
+            "page run is truncated or out of range"
+        );
+        assert_eq!(refused(&[]), "chunk contains no page runs");
         let mut cut = begin_runs();
         put_run(&mut cut, &run((1, 1, 1)));
         cut.put_bytes(0, 511);
@@ -487,9 +511,9 @@ mod tests {
         assert_eq!(read_runs(&of_runs(&[(1, most, 0)])).unwrap().len(), 1);
     }
 
-    /// The bytes of `docs/formats.md`, "Chunks of a snapshot".
+    /// Checks the snapshot chunk encoding specified in `docs/formats.md`.
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let mut expected =
             b"\x01\0\0\0\0\x10\0\0\x07\0\0\0\xef\xcd\xab\x89\x67\x45\x23\x01mode".to_vec();
         expected.extend(0xe0fc_f91c_5a1b_ac49u64.to_le_bytes());
@@ -509,14 +533,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_head_comes_back(mode in proptest::collection::vec(any::<u8>(), 0..200), table_bytes in 0u64..3) {
+        fn header_round_trips(mode in proptest::collection::vec(any::<u8>(), 0..200), table_bytes in 0u64..3) {
             let head = head(mode, table_bytes);
             let bytes = encode_head(&head);
             prop_assert_eq!(decode(&bytes), Ok(Chunk::Head(head)));
         }
 
         #[test]
-        fn a_flipped_byte_is_found(at in 0usize..48, bits in 1u8..) {
+        fn flipped_byte_is_detected(at in 0usize..48, bits in 1u8..) {
             let mut bytes = encode_head(&head(vec![1; 20], 0)).to_vec();
             let at = at % bytes.len();
             bytes[at] ^= bits;
@@ -524,7 +548,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
             let mut sealed = BytesMut::from(&bytes[..]);
             let hash = xxh3_64(&bytes);
             sealed.put_u64_le(hash);
@@ -537,7 +561,7 @@ mod tests {
         }
 
         #[test]
-        fn any_runs_are_read_without_a_panic(body in proptest::collection::vec(0u8..3, 0..2000)) {
+        fn decoding_arbitrary_runs_does_not_panic(body in proptest::collection::vec(0u8..3, 0..2000)) {
             let mut sealed = begin_runs();
             sealed.put_slice(&body);
             let sealed = seal(sealed);
@@ -548,9 +572,10 @@ mod tests {
             }
         }
 
-        /// Rule 11: whatever the receiver has, all pages of a chunk that it doesn't have come with their own images, and fit.
+        /// Rule 11: for any set of local pages, every other page is sent with its own image, and
+        /// the result fits in a chunk.
         #[test]
-        fn runs_come_back(flags in proptest::collection::vec(any::<bool>(), 1..=508), first in 1u32..2_000_000) {
+        fn runs_round_trip(flags in proptest::collection::vec(any::<bool>(), 1..=508), first in 1u32..2_000_000) {
             let numbers = (first..).map(|number| PageNumber::new(number).unwrap());
             let pages: Vec<_> = numbers.zip(flags).collect();
             let mut out = begin_runs();

@@ -1,72 +1,86 @@
-//! Bytes of what both modes send and keep: a format byte, then the value in bincode's standard configuration.
+//! The encoding that both modes use for messages and stored values: a format byte, followed by the
+//! value in bincode's standard configuration.
 //!
-//! Decoding is bounded: bytes above the limit aren't read, a length inside them never allocates more than
-//! [`CLAIMED_BYTES_MAX`], or for long messages [`CLAIMED_BYTES_LONG`], and bytes behind the
-//! value are refused. Many empty elements take up to 32 times their bytes in memory, nothing more.
+//! Decoding is bounded. Input above the size limit and trailing bytes are rejected. A length field
+//! can never cause an allocation above [`CLAIMED_BYTES_MAX`], or [`CLAIMED_BYTES_LONG`] for long
+//! messages. In the worst case, many empty elements, a value takes 32 times its encoded size in
+//! memory.
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 const FORMAT: u8 = 1;
 
-/// bincode counts the bytes that values take in memory, not those that encode them: eight for a number of one byte. The
-/// largest body with the smallest values stays below this, or every node would refuse what one has proposed.
+/// Maximum amount of memory that decoding a message may claim.
+///
+/// bincode counts the in-memory size of values rather than their encoded size, such as eight bytes
+/// for an integer encoded in one. The largest entry body made of the smallest values must stay
+/// below this limit, or every node would reject an entry that the leader has proposed.
 pub const CLAIMED_BYTES_MAX: usize = 256 << 20;
 
-/// The same for what is longer than 16 MiB.
+/// Replaces [`CLAIMED_BYTES_MAX`] for messages longer than 16 MiB.
 pub const CLAIMED_BYTES_LONG: usize = 3 << 30;
 
-/// Few bytes never claim much memory.
+/// Messages up to this size use the lower limit, so that a small input cannot claim much memory.
 const SHORT_BYTES_MAX: usize = 16 << 20;
 
-/// The bytes of `value`.
+/// Encodes `value`.
 ///
 /// # Panics
 ///
-/// If it isn't plain data, such as a sequence of unknown length: the caller's mistake.
+/// Panics if bincode cannot serialize `value`, for example a sequence of unknown length. That is a
+/// bug in the caller.
 #[must_use]
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
     encode_in(FORMAT, value)
 }
 
-/// The same in a format of the caller's own number.
+/// Like [`encode`], but with the given format byte.
 ///
 /// # Panics
 ///
-/// As [`encode`].
+/// See [`encode`].
 #[must_use]
 pub fn encode_in<T: Serialize>(format: u8, value: &T) -> Bytes {
     let mut out = vec![format];
     bincode::serde::encode_into_std_write(value, &mut out, bincode::config::standard())
-        .expect("our values are plain data, and memory takes any bytes");
+        .expect("encoding plain data into a Vec cannot fail");
     out.into()
 }
 
-/// Reads a value back that is all there is in `bytes`.
+/// Decodes a value that occupies all of `bytes`.
 ///
 /// # Errors
 ///
-/// What doesn't fit.
+/// Returns a description of why the input is invalid.
 pub fn decode<T: DeserializeOwned, const BYTES_MAX: usize>(bytes: &[u8]) -> Result<T, String> {
     Ok(decode_in::<_, BYTES_MAX>(FORMAT, bytes)?.1)
 }
 
-/// The same with its format, of a value that looks alike in all formats up to `newest`.
+/// Like [`decode`], but accepts every format up to `newest` and also returns the format. The value
+/// must have the same layout in all of these formats.
 ///
 /// # Errors
 ///
-/// What doesn't fit.
+/// Returns a description of why the input is invalid.
 pub fn decode_in<T: DeserializeOwned, const BYTES_MAX: usize>(
     newest: u8,
     bytes: &[u8],
 ) -> Result<(u8, T), String> {
     if bytes.len() > BYTES_MAX {
-        return Err(format!("{} bytes, the limit is {BYTES_MAX}", bytes.len()));
+        return Err(format!(
+            "message of {} bytes exceeds the limit of {BYTES_MAX}",
+            bytes.len()
+        ));
     }
     let (format, rest) = match bytes {
         [format, rest @ ..] if (FORMAT..=newest).contains(format) => (*format, rest),
-        [format, ..] => return Err(format!("format {format}; this release reads {newest}")),
-        [] => return Err("it is empty".to_owned()),
+        [format, ..] => {
+            return Err(format!(
+                "unsupported format {format}; this release reads {newest}"
+            ));
+        }
+        [] => return Err("message is empty".to_owned()),
     };
     let standard = bincode::config::standard();
     let decoded = if rest.len() <= SHORT_BYTES_MAX {
@@ -77,7 +91,7 @@ pub fn decode_in<T: DeserializeOwned, const BYTES_MAX: usize>(
     let (value, read) = decoded.map_err(|error| error.to_string())?;
     match rest.len() - read {
         0 => Ok((format, value)),
-        left => Err(format!("{left} bytes behind its end")),
+        left => Err(format!("{left} trailing bytes after the value")),
     }
 }
 
@@ -89,7 +103,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn what_is_too_long_or_has_more_behind_it_is_refused() {
+    fn oversized_input_and_trailing_bytes_are_rejected() {
         let bytes = encode(&vec![7u64; 10]);
         assert_eq!(decode::<Vec<u64>, 100>(&bytes).unwrap(), [7; 10]);
         assert!(
@@ -101,7 +115,7 @@ mod tests {
         assert!(
             decode::<Vec<u64>, 100>(&longer)
                 .unwrap_err()
-                .contains("behind")
+                .contains("trailing bytes")
         );
         assert!(decode::<Vec<u64>, 100>(&[]).unwrap_err().contains("empty"));
         assert!(
@@ -111,9 +125,9 @@ mod tests {
         );
     }
 
-    /// The bytes of `docs/formats.md`, "A reply".
+    /// Checks the reply encoding specified in `docs/formats.md`.
     #[test]
-    fn the_bytes_of_a_reply_stay_what_they_are() {
+    fn reply_encoding_is_stable() {
         let took = Duration::new(1, 2);
         let written = Written {
             last_insert_id: -1,
@@ -142,7 +156,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let bytes = [&[FORMAT][..], &bytes].concat();
             if let Ok(request) = decode::<Request, 1000>(&bytes) {
                 prop_assert!(request.statements.len() <= bytes.len());

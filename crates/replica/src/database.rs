@@ -1,11 +1,14 @@
-//! A whole database as a file: out of this node, and on its way into the log.
+//! Conversion between the database and a SQLite file, for backups and loads.
 //!
 //! ```text
-//!   DatabaseImage   pinned version ─► pieces of a SQLite file, as `sqlite3` opens it
-//!   DatabaseChunks  SQLite file    ─► chunks as those of a snapshot, packed     (`core` replaces the cluster's state by them)
+//!   DatabaseImage   pinned version ─► byte stream of an ordinary SQLite file
+//!   DatabaseChunks  SQLite file    ─► compressed snapshot chunks
 //! ```
 //!
-//! A file that goes in has the page size of this database, no `-wal` beside it, and all of its pages; SQLite has seen to that.
+//! `core` replicates the chunks through the log and replaces the cluster's database with them.
+//!
+//! An input file must have this database's page size, no `-wal` file, and all of its pages. The
+//! caller ensures this by preparing the file with SQLite.
 
 use crate::chunk::{self, Head};
 use crate::{ReplicaError, entry_end};
@@ -16,14 +19,15 @@ use sqlrep_store::{
 };
 use std::sync::Arc;
 
-/// Bytes of a piece.
+/// Size in bytes of each chunk of a [`DatabaseImage`].
 const PIECE_BYTES: u32 = 256 << 10;
 
-/// A committed state as a file, from its first byte to its last. It is pinned meanwhile, so that nobody waits for it.
+/// Streams a committed state as a SQLite file. The state is pinned, so streaming does not block
+/// writers.
 pub struct DatabaseImage {
     store: Arc<Store>,
     pin: Pin,
-    /// The page that comes next.
+    /// The next page to read.
     next: u32,
 }
 
@@ -37,29 +41,29 @@ impl DatabaseImage {
         }
     }
 
-    /// The state that it shows.
+    /// Returns the entry end that the file represents.
     #[must_use]
     pub fn end(&self) -> EntryEnd {
         entry_end(self.pin.end())
     }
 
-    /// The database's checksum.
+    /// Returns the database checksum.
     #[must_use]
     pub fn checksum(&self) -> u64 {
         self.pin.end().checksum.0
     }
 
-    /// Bytes of the whole file.
+    /// Returns the size of the whole file in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         u64::from(self.pin.end().pages.0) * u64::from(self.store.page_size().bytes())
     }
 
-    /// The next piece; none at the end.
+    /// Returns the next chunk of the file, or `None` at the end.
     ///
     /// # Errors
     ///
-    /// A page reads back wrong, or not at all; or the pin was ended because others needed its room.
+    /// Fails if a page is corrupt or unreadable, or if the pin was revoked to free memory.
     pub fn next_piece(&mut self) -> Result<Option<Bytes>, ReplicaError> {
         let (size, pages) = (self.store.page_size(), self.pin.end().pages);
         let end = self.next.saturating_add(PIECE_BYTES / size.bytes());
@@ -79,28 +83,28 @@ impl DatabaseImage {
     }
 }
 
-/// A SQLite file as chunks.
+/// Converts a SQLite file into snapshot chunks.
 pub struct DatabaseChunks {
     file: ScratchFile,
     page_size: PageSize,
     pages: PageCount,
     checksum: Checksum,
-    /// None until the head was given; then the next page.
+    /// The next page to read, or `None` until the header has been returned.
     next: Option<u32>,
 }
 
 impl DatabaseChunks {
-    /// Reads the file once for its checksum.
+    /// Opens `file` for conversion, reading it once to compute its checksum.
     ///
     /// # Errors
     ///
-    /// A file whose length can't be, or the disk's.
+    /// Fails if the file's length is not a valid database size, or on an I/O error.
     pub fn of(file: ScratchFile, bytes: u64, page_size: PageSize) -> Result<Self, ReplicaError> {
         let page_bytes = u64::from(page_size.bytes());
         let pages = u32::try_from(bytes / page_bytes).ok();
         let pages = pages.filter(|pages| *pages > 0 && bytes.is_multiple_of(page_bytes));
         let pages = pages.ok_or_else(|| ReplicaError::Snapshot {
-            what: format!("{bytes} bytes are no database of pages of {page_bytes} bytes"),
+            what: format!("invalid database size of {bytes} bytes for a page size of {page_bytes}"),
         })?;
         let mut chunks = Self {
             file,
@@ -122,7 +126,7 @@ impl DatabaseChunks {
         Ok(checksum)
     }
 
-    /// Pages from `first` on, without the lock page.
+    /// Returns the page numbers starting at `first`, skipping the lock page.
     fn from(&self, first: u32) -> impl Iterator<Item = PageNumber> + use<> {
         let lock = self.page_size.lock_page();
         let pages = (first..=self.pages.0).filter_map(PageNumber::new);
@@ -138,17 +142,17 @@ impl DatabaseChunks {
         Ok(self.file.read(offset, image)?)
     }
 
-    /// Pages of the database, and those of which chunks were given.
+    /// Returns the total number of pages and the number of pages converted so far.
     #[must_use]
     pub fn progress(&self) -> (u32, u32) {
         (self.pages.0, self.next.map_or(0, |next| next - 1))
     }
 
-    /// The next chunk; none at the end.
+    /// Returns the next chunk, or `None` at the end.
     ///
     /// # Errors
     ///
-    /// The disk's.
+    /// Fails on an I/O error.
     pub fn next_chunk(&mut self) -> Result<Option<Bytes>, ReplicaError> {
         let Some(first) = self.next else {
             self.next = Some(1);
@@ -177,7 +181,7 @@ impl DatabaseChunks {
         Ok(Some(chunk::packed(out)))
     }
 
-    /// Begins anew.
+    /// Restarts from the first chunk.
     pub fn rewind(&mut self) {
         self.next = None;
     }

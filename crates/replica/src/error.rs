@@ -1,53 +1,58 @@
-//! What can go wrong with the replicated state of one node.
+//! Errors of a node's replicated state.
 
 use sqlrep_core::{MachineError, Retry};
 use sqlrep_sql::SqlFailure;
 use sqlrep_store::{PageNumber, StoreError};
 use sqlrep_vfs::VfsError;
 
-/// Why this node can't follow or serve. None of them is ever an answer to a client.
+/// A local failure that prevents this node from applying entries or serving reads. It is never
+/// returned as the result of a SQL statement.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReplicaError {
-    /// The page store.
+    /// An error from the page store.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// SQLite on the page store.
+    /// An error from the SQLite VFS.
     #[error(transparent)]
     Vfs(#[from] VfsError),
-    /// A reader connection.
+    /// A reader connection failed.
     #[error(transparent)]
     Sql(#[from] SqlFailure),
-    /// The readers are closed, or were while the read waited.
-    #[error("the readers of this node are closed")]
+    /// The reader pool was closed before the read could start.
+    #[error("this node's reader pool is closed")]
     Closed,
-    /// A snapshot's bytes aren't one.
-    #[error("the snapshot is damaged: {what}")]
+    /// A snapshot is malformed or corrupt.
+    #[error("invalid snapshot: {what}")]
     Snapshot {
-        /// What doesn't fit.
+        /// The reason why the snapshot is invalid.
         what: String,
     },
-    /// A forwarded request, or its reply, that this release can't read.
-    #[error("a peer's message can't be read: {what}")]
+    /// A forwarded request or its reply could not be decoded by this release.
+    #[error("failed to decode a message from a peer: {what}")]
     Message {
-        /// What doesn't fit.
+        /// The reason why the message is invalid.
         what: String,
     },
-    /// Pages of the base file read back wrong.
-    #[error("{count} pages of main.db read back wrong, the first is page {first}")]
+    /// Pages of the base file failed checksum verification.
+    #[error("{count} pages of main.db are corrupt; the first is page {first}")]
     Damaged {
-        /// The first of them.
+        /// The first corrupt page.
         first: PageNumber,
-        /// How many.
+        /// Number of corrupt pages.
         count: usize,
     },
-    /// The durable state is described, not held: only newest ends are sent.
-    #[error("the durable position has been passed; only the newest snapshot can be sent")]
+    /// The pages of the durable state are no longer available. Only the newest snapshot can be
+    /// sent.
+    #[error(
+        "the state at the durable position is no longer available; only the newest snapshot can \
+         be sent"
+    )]
     NotHeld,
 }
 
 impl ReplicaError {
-    /// Whether the same call may be made again.
+    /// Returns whether the operation can be retried.
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {
@@ -59,13 +64,14 @@ impl ReplicaError {
         }
     }
 
-    /// Whether this node's own pages read back wrong: it mustn't serve them any more (safety rule 7: page hashes).
+    /// Returns whether this node's own pages are corrupt, in which case it must stop serving them
+    /// (safety rule 7: page hashes).
     #[must_use]
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Damaged { .. }) || self.of_store().is_some_and(StoreError::is_damage)
     }
 
-    /// Whether something of this node's couldn't be read. It may be whole all the same.
+    /// Returns whether reading local data failed. The data itself may be intact.
     #[must_use]
     pub fn is_unreadable(&self) -> bool {
         self.of_store().is_some_and(StoreError::is_unreadable)
@@ -86,7 +92,7 @@ impl ReplicaError {
         }
     }
 
-    /// Whether a write or sync failed, so that the process has to stop.
+    /// Returns whether a write or sync failed, in which case the process must stop.
     #[must_use]
     pub fn is_final(&self) -> bool {
         match self {

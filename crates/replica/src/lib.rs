@@ -1,20 +1,25 @@
-//! A page store as replicated state: what both modes share.
+//! The page store as a replicated state machine: the code that statement mode and page mode share.
 //!
-//! # The life of a version
+//! # Lifecycle of a version
 //!
 //! ```text
-//!  mode: SQLite commits on the VFS ─► Store::publish        a version, private to the apply worker
-//!  mode: entry done               ─► Replica::finish        an entry end with its metadata: readers see it
-//!  policy: due                    ─► Replica::checkpoint_step …   journal, base file, position: a restart begins here
-//!  a peer is far behind           ─► Replica::snapshot      pinned, streamed page by page, without those it has
-//!  we are far behind              ─► Replica::receive, install   a new generation, switched to in one step
+//!  SQLite commits     ─► Store::publish             a version, private to the apply worker
+//!  entry is applied   ─► Replica::finish            an entry end, visible to readers
+//!  checkpoint is due  ─► Replica::checkpoint_step   a new durable position for restarts
+//!  a peer lags        ─► Replica::snapshot          a stream of the pages that the peer lacks
+//!  this node lags     ─► Replica::receive, install  a new generation, activated atomically
 //! ```
 //!
-//! **Invariants.** 1. Side state is written with the version it was given with (safety rule 5: versioned metadata). 2. A
-//! step of a checkpoint and an install never overlap, and an install ends a checkpoint under way first (safety rule 2:
-//! old journals). 3. Readers show entry ends only, and never an older one than they showed before.
+//! # Invariants
 //!
-//! It doesn't know which mode made a version, what a command says, or who leads.
+//! 1. Metadata is written together with the version that it belongs to (safety rule 5: versioned
+//!    metadata).
+//! 2. A checkpoint step never overlaps a snapshot install, and an install first cancels any
+//!    checkpoint in progress (safety rule 2: old journals).
+//! 3. Readers see only entry ends, and never an older entry end than they saw before.
+//!
+//! This crate does not know which mode produced a version, what a command contains, or which node
+//! is the leader.
 #![forbid(unsafe_code)]
 
 mod at_hand;
@@ -57,7 +62,7 @@ pub use stamp::leader_stamp;
 use sqlrep_core::{EntryEnd, EntryId, KeyTable, LogIndex, Term};
 use sqlrep_store::{Position, Table};
 
-/// The store's name for where an entry stands.
+/// Converts a log entry ID into a store position.
 #[must_use]
 pub fn position(id: EntryId) -> Position {
     Position {
@@ -66,12 +71,13 @@ pub fn position(id: EntryId) -> Position {
     }
 }
 
-/// The store's form of `core`'s keys: the same encoder, so that what is shared stays shared.
+/// Converts `core`'s idempotency key table into the store's representation. Both share the same
+/// encoder, so no data is copied.
 pub(crate) fn table(keys: &KeyTable) -> Table {
     Table::new(keys.encoder().cloned())
 }
 
-/// What `core` is told of an entry end of the store.
+/// Converts an entry end of the store into `core`'s representation.
 pub(crate) fn entry_end(end: &sqlrep_store::EntryEnd) -> EntryEnd {
     EntryEnd {
         id: end.position.map(entry_id),
@@ -80,7 +86,7 @@ pub(crate) fn entry_end(end: &sqlrep_store::EntryEnd) -> EntryEnd {
     }
 }
 
-/// `core`'s name for where an entry stands.
+/// Converts a store position into a log entry ID.
 #[must_use]
 pub fn entry_id(position: Position) -> EntryId {
     EntryId {

@@ -1,24 +1,24 @@
-//! What checkpoints have done since the start, for operators.
+//! Checkpoint statistics for monitoring.
 
 use sqlrep_env::{Latency, LatencyCounts};
 use sqlrep_store::Written;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Counts since the start; each only grows.
+/// Monotonic checkpoint counters since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Checkpoints {
-    /// Checkpoints that were completed.
+    /// Number of completed checkpoints.
     pub completed: u64,
-    /// Checkpoints that ended with an error.
+    /// Number of failed checkpoints.
     pub failed: u64,
-    /// Pages written to base files.
+    /// Number of pages written to base files.
     pub pages: u64,
-    /// Bytes written: journals, base files, sums, positions.
+    /// Number of bytes written to journals, base files, page hash files and position records.
     pub bytes: u64,
 }
 
-/// The counting behind it. Its counts may be a moment apart.
+/// The live counters for [`Checkpoints`]. They are not updated atomically as a group.
 #[derive(Default)]
 pub(crate) struct Made {
     took: Latency,
@@ -29,7 +29,7 @@ pub(crate) struct Made {
 }
 
 impl Made {
-    /// A checkpoint came to its end after this long.
+    /// Records a completed checkpoint and its duration.
     pub(crate) fn completed(&self, took: Duration) {
         self.took.observe(took);
         self.completed.fetch_add(1, Ordering::Relaxed);
@@ -39,7 +39,7 @@ impl Made {
         self.failed.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts what a step has written, from what its checkpoint had written before and has now.
+    /// Records the writes of one step, given the checkpoint's totals before and after that step.
     pub(crate) fn wrote(&self, before: Written, now: Written) {
         let (pages, bytes) = (now.pages - before.pages, now.bytes - before.bytes);
         self.pages.fetch_add(pages, Ordering::Relaxed);

@@ -1,36 +1,37 @@
-//! Clients' requests and their replies as nodes hand them to each other, and what is kept of a reply; alike in both modes.
+//! Encoding of forwarded requests and replies, and of the replies stored for idempotency keys. Both
+//! modes use the same encoding.
 
 use crate::{ReplicaError, codec};
 use bytes::Bytes;
 use sqlrep_sql::{Outcome, Reply, Request, Written};
 use std::time::Duration;
 
-/// A forwarded request or its reply is no longer: what one frame between nodes holds.
+/// Maximum size of a forwarded request or reply: the capacity of one frame between nodes.
 const MESSAGE_BYTES_MAX: usize = 320 << 20;
 
 fn message(what: String) -> ReplicaError {
     ReplicaError::Message { what }
 }
 
-/// A request, read back.
+/// Decodes a request.
 ///
 /// # Errors
 ///
-/// [`ReplicaError::Message`].
+/// Returns [`ReplicaError::Message`] if the input is invalid.
 pub fn request(bytes: &[u8]) -> Result<Request, ReplicaError> {
     codec::decode::<_, MESSAGE_BYTES_MAX>(bytes).map_err(message)
 }
 
-/// A reply, read back.
+/// Decodes a reply.
 ///
 /// # Errors
 ///
-/// [`ReplicaError::Message`].
+/// Returns [`ReplicaError::Message`] if the input is invalid.
 pub fn reply(bytes: &[u8]) -> Result<Reply, ReplicaError> {
     codec::decode::<_, MESSAGE_BYTES_MAX>(bytes).map_err(message)
 }
 
-/// About how many bytes a request adds to a batch of them, and never fewer.
+/// Returns an upper estimate of the number of bytes that `request` adds to a batch.
 #[must_use]
 pub fn request_bytes(request: &Request) -> usize {
     let (per_statement, per_scene) = (24, 18);
@@ -39,7 +40,9 @@ pub fn request_bytes(request: &Request) -> usize {
     16 + per_statement * request.statements.len() + request.size_bytes() + replay
 }
 
-/// What retries of a keyed request get: rows aren't kept, and how long a statement ran is no replicated state.
+/// Encodes the reply that is stored for retries of a request with an idempotency key. Returns
+/// `None` if the reply contains rows, which are not stored. Run times are zeroed because they are
+/// not replicated state.
 #[must_use]
 pub fn kept_reply(reply: &Reply) -> Option<Bytes> {
     let kept = |outcome: &Outcome| match outcome {

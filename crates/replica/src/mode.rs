@@ -1,7 +1,10 @@
-//! What statement mode and page mode do differently, and [`StateMachine`](sqlrep_core::StateMachine) over that, once for both.
+//! The [`Mode`] trait, which covers the differences between statement mode and page mode, and a
+//! shared implementation of [`StateMachine`](sqlrep_core::StateMachine) on top of it.
 //!
-//! Rust lets only the crate of a trait implement it for all types of another one, so [`state_machine!`](crate::state_machine) does it
-//! for one type at a time. A new method of the state machine costs one edit there, and one in each mode that treats it its own way.
+//! Rust's orphan rule forbids a blanket implementation here, so
+//! [`state_machine!`](crate::state_machine) implements the trait for one type at a time. A new
+//! state machine method needs one edit in that macro, and one in each mode that needs its own
+//! behavior.
 
 use crate::{Replica, Sink};
 use sqlrep_core::{
@@ -10,78 +13,82 @@ use sqlrep_core::{
 use sqlrep_sql::{Reply, Request};
 use std::sync::Arc;
 
-/// One way for changes to travel. Its duties are those of [`StateMachine`](sqlrep_core::StateMachine), method by method.
+/// A replication mode. Each method has the same contract as the corresponding method of
+/// [`StateMachine`](sqlrep_core::StateMachine).
 pub trait Mode: Send + Sync + 'static {
-    /// Leader's side.
+    /// The leader's write state for one leadership.
     type Epoch: Epoch<Request = Request, Reply = Reply> + 'static;
-    /// What fails on this node alone.
+    /// A failure that is local to this node.
     type Error: Into<MachineError>;
 
-    /// The pages and their readers.
+    /// Returns the replica that holds the pages.
     fn replica(&self) -> &Arc<Replica>;
 
-    /// Whether an epoch executes what it takes in, ahead of the log.
+    /// Returns whether an epoch executes requests speculatively, before they are committed to the
+    /// log.
     fn executes_ahead(&self) -> bool;
 
-    /// Begins an epoch on the applied end.
+    /// Starts an epoch at the last applied entry.
     fn lead(&self, epoch: EpochId) -> (Self::Epoch, Box<dyn Interrupt>);
 
-    /// Whether this state can be run with a cluster's settings.
+    /// Returns whether this state is compatible with the given cluster settings.
     fn takes(&self, settings: &[u8]) -> bool {
         let _ = settings;
         false
     }
 
-    /// The cluster's settings from here on.
+    /// Applies new cluster settings to all subsequent entries.
     ///
     /// # Errors
     ///
-    /// Node-local.
+    /// Returns only failures that are local to this node.
     fn configure(&self, settings: &[u8]) -> Result<(), Self::Error> {
         let _ = settings;
         Ok(())
     }
 
-    /// Executes or copies a command; invisible until `finish`.
+    /// Applies a committed command. Its effects are invisible until `finish` is called.
     ///
     /// # Errors
     ///
-    /// Node-local.
+    /// Returns only failures that are local to this node.
     fn prepare(&self, command: Committed<'_>) -> Result<Applied<Reply>, Self::Error>;
 
-    /// Makes the entry's end the applied one.
+    /// Marks the entry as applied and makes its effects visible.
     ///
     /// # Errors
     ///
-    /// Node-local.
+    /// Returns only failures that are local to this node.
     fn finish(&self, end: EntryEnd) -> Result<(), Self::Error>;
 
-    /// Switches to a complete snapshot.
+    /// Replaces the state with a completely received snapshot.
     ///
     /// # Errors
     ///
-    /// Node-local; then nothing has changed.
+    /// Returns only failures that are local to this node. The state is unchanged after an error.
     fn install(&self, sink: Sink) -> Result<(), Self::Error>;
 
-    /// The newest mismatch that applying has met since the last call.
+    /// Returns the most recent checksum mismatch found while applying entries since the last call.
     fn mismatch(&self) -> Option<Mismatch>;
 
-    /// How often there was one (safety rule 31: divergence). Zero on a healthy node.
+    /// Returns the number of checksum mismatches (safety rule 31: divergence). It is zero on a
+    /// healthy node.
     fn checksum_mismatches(&self) -> u64;
 
-    /// What happened in the last `prepare` that nobody foresaw.
+    /// Returns a description of any internal error that occurred during the last `prepare`.
     fn unforeseen(&self) -> Option<String> {
         None
     }
 
-    /// Fingerprint of the engine that executes on every node; 0 where only the leader executes (safety rule 32: SQLite
-    /// versions).
+    /// Returns the fingerprint of the SQLite engine if every node executes SQL, or 0 if only the
+    /// leader does (safety rule 32: SQLite versions).
     fn engine(&self) -> u64 {
         0
     }
 }
 
-/// Implements [`StateMachine`](sqlrep_core::StateMachine) for a type that is a [`Mode`](crate::Mode).
+/// Implements [`StateMachine`](sqlrep_core::StateMachine) for a type that implements
+/// [`Mode`](crate::Mode).
 #[macro_export]
 macro_rules! state_machine {
     ($machine:ty) => {

@@ -1,50 +1,56 @@
-//! When to checkpoint, and how eagerly. Decides, never acts.
+//! The policy that decides when to checkpoint and how fast. This module performs no I/O.
 //!
-//! A restart replays the log from the durable position, so the time that replay would take is the figure that matters
-//! (safety rule 10: bounded replay); bytes bound the memory that images take, entries the log that can't be purged, and
-//! age makes a quiet database durable in its base file some day.
+//! A restart replays the log from the durable position, so the main trigger is the estimated replay
+//! time (safety rule 10: bounded replay). The byte limit bounds the memory used by page images, the
+//! entry limit bounds the part of the log that cannot be purged, and the age limit ensures that an
+//! idle database is eventually written to its base file.
 //!
-//! A checkpoint under way lets the log's syncs go first, with a patience that follows the memory of versions (safety
-//! rule 12: paced checkpoints). With the defaults one that was triggered by 64 MiB of images makes about 130 steps, so
-//! that it waits for 2.6 s at most; in that time the log grows, and a restart replays as much more.
+//! A checkpoint yields to log syncs between its steps. The maximum wait, its *patience*, shrinks as
+//! version memory fills up (safety rule 12: paced checkpoints). With the defaults, a checkpoint
+//! triggered by 64 MiB of images takes about 130 steps and waits at most 2.6 s in total. The log
+//! keeps growing during that time, which lengthens replay accordingly.
 
 use std::time::Duration;
 
-/// What has gathered since the durable position.
+/// The work that has accumulated since the durable position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pressure {
-    /// Time that applying took: what a restart would spend again.
+    /// Time spent applying entries, which a restart would have to spend again.
     pub replay: Duration,
-    /// Bytes of page images that a checkpoint would write.
+    /// Size in bytes of the page images that a checkpoint would write.
     pub image_bytes: u64,
-    /// Entries applied.
+    /// Number of entries applied.
     pub entries: u64,
     /// Time since the last checkpoint ended.
     pub age: Duration,
 }
 
-/// Limits; a checkpoint is due when one is reached. Lower ones mean shorter restarts and more writing.
+/// Thresholds that trigger a checkpoint when any of them is reached. Lower values mean faster
+/// restarts but more disk writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointPolicy {
-    /// Default 500 ms: a restart is ready within a second.
+    /// Maximum estimated replay time. Defaults to 500 ms, so that a restart takes under a second.
     pub replay_max: Duration,
-    /// Default 64 MiB, half of the default memory for versions.
+    /// Maximum size of the page images not yet checkpointed. Defaults to 64 MiB, half of the
+    /// default version memory.
     pub image_bytes_max: u64,
-    /// Default 1,000,000.
+    /// Maximum number of entries since the last checkpoint. Defaults to 1,000,000.
     pub entries_max: u64,
-    /// Default 60 s; counts only if anything was applied.
+    /// Maximum time since the last checkpoint, if any entry was applied. Defaults to 60 s.
     pub age_max: Duration,
-    /// The longest that one step of a checkpoint waits for syncs of the log, while there is memory. Default 20 ms: a few
-    /// syncs of a busy log each, and 50 MiB/s for the checkpoint.
+    /// Maximum time that one checkpoint step waits for log syncs while memory is plentiful. The
+    /// default of 20 ms allows a few syncs of a busy log per step, and a checkpoint rate of 50
+    /// MiB/s.
     pub patience_max: Duration,
 }
 
-/// The memory of page versions.
+/// The memory usage of page versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memory {
-    /// Bytes of images.
+    /// Current size of the page images in bytes.
     pub bytes: u64,
-    /// Beyond it images are spilled and reads ended (safety rule 11: pins and spilling).
+    /// The memory limit. Above it, images are spilled to disk and reads are aborted (safety rule
+    /// 11: pins and spilling).
     pub bytes_max: u64,
 }
 
@@ -61,7 +67,7 @@ impl Default for CheckpointPolicy {
 }
 
 impl CheckpointPolicy {
-    /// Whether it is time.
+    /// Returns whether a checkpoint is due.
     #[must_use]
     pub fn due(&self, pressure: &Pressure) -> bool {
         pressure.entries > 0
@@ -71,14 +77,16 @@ impl CheckpointPolicy {
                 || pressure.age >= self.age_max)
     }
 
-    /// How long a step may wait for syncs of the log: all of the patience up to half of the memory, none from three
-    /// quarters on, which is where spilling ends, and in proportion between them.
+    /// Returns how long a checkpoint step may wait for log syncs. This is `patience_max` while at
+    /// most half of the memory is used, and falls linearly to zero at three quarters, the level at
+    /// which spilling stops.
     #[must_use]
     pub fn patience(&self, memory: Memory) -> Duration {
         let quarter = memory.bytes_max / 4;
         let above_half = memory.bytes.saturating_sub(2 * quarter);
         let left_permille = quarter.saturating_sub(above_half) * 1000 / quarter.max(1);
-        self.patience_max * u32::try_from(left_permille).expect("at most 1000") / 1000
+        self.patience_max * u32::try_from(left_permille).expect("a permille value is at most 1000")
+            / 1000
     }
 }
 
@@ -86,9 +94,9 @@ impl CheckpointPolicy {
 mod tests {
     use super::*;
 
-    /// Rule 10: replay time, bytes and entries each trigger a checkpoint by themselves.
+    /// Rule 10: replay time, bytes and entries can each trigger a checkpoint on their own.
     #[test]
-    fn each_limit_triggers_alone_and_nothing_does_without_changes() {
+    fn each_threshold_triggers_only_if_entries_were_applied() {
         let policy = CheckpointPolicy::default();
         let quiet = Pressure {
             entries: 1,
@@ -121,7 +129,8 @@ mod tests {
         }
     }
 
-    /// Rule 12: patience with the log's syncs follows the fill level of the version memory, and ends before it is full.
+    /// Rule 12: the wait for log syncs shrinks as version memory fills, and reaches zero before the
+    /// memory is full.
     #[test]
     fn patience_shrinks_as_memory_fills() {
         let policy = CheckpointPolicy::default();

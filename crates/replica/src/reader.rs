@@ -1,9 +1,9 @@
-//! One reader connection that outlives installs and failures.
+//! A reader connection that reopens itself after snapshot installs, failures and changes to the
+//! cluster settings.
 //!
-//! It is opened anew where the cluster's settings have changed.
-//!
-//! Invariant: an answer comes from one generation. SQLite tests its page cache by the change counter alone, and
-//! two generations can have equal counters over different pages: a connection is never used beyond its own.
+//! Invariant: each result comes from a single generation. SQLite validates its page cache by the
+//! change counter alone, and two generations can have equal counters but different pages, so a
+//! connection is never reused across generations.
 
 use crate::ReplicaError;
 use crate::settled::Followed;
@@ -31,7 +31,7 @@ struct Open {
     reader: Reader,
 }
 
-/// Stops what a reader runs, from another thread.
+/// A handle for interrupting a reader's query from another thread.
 #[derive(Default)]
 pub(crate) struct Stop(Mutex<Option<InterruptHandle>>);
 
@@ -48,7 +48,7 @@ impl Stop {
 }
 
 impl LocalReader {
-    /// Its connection is opened by the first read.
+    /// Creates a reader. The connection is opened by the first read.
     pub(crate) fn new(
         store: &Arc<Store>,
         env: &Env,
@@ -67,7 +67,7 @@ impl LocalReader {
         }
     }
 
-    /// Until the next read.
+    /// Closes the connection. The next read reopens it.
     pub(crate) fn close(&mut self) {
         self.open = None;
     }
@@ -76,25 +76,26 @@ impl LocalReader {
         self.stop.clone()
     }
 
-    /// Answers a request that only reads, all of it from one entry end.
+    /// Runs a read-only request. All of its statements see the same entry end.
     ///
     /// # Errors
     ///
-    /// This node's; the next read opens a new connection.
+    /// Returns failures that are local to this node. The next read opens a new connection.
     pub fn run(&mut self, request: &Request, limits: &ReadLimits) -> Result<Reply, ReplicaError> {
         self.with(|reader| reader.run(request, limits))
     }
 
-    /// Whether a request only reads, as SQLite sees it with the newest schema.
+    /// Returns whether SQLite considers `request` read-only under the current schema.
     ///
     /// # Errors
     ///
-    /// As [`run`](Self::run).
+    /// See [`run`](Self::run).
     pub fn is_read_only(&mut self, request: &Request) -> Result<bool, ReplicaError> {
         self.with(|reader| reader.is_read_only(request))
     }
 
-    /// Acts once more if an install came meanwhile: what was read may be of both generations.
+    /// Calls `act` with the connection. Retries if a snapshot was installed during the call,
+    /// because the result could mix both generations.
     fn with<T>(
         &mut self,
         act: impl Fn(&mut Reader) -> Result<T, SqlFailure>,

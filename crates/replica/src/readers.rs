@@ -5,18 +5,23 @@
 //!                               ├─► worker "reader", its connection ─► done
 //!                               └─► …
 //!
-//!   query that is known to be short ─► AtOnce: the caller's thread
+//!   query that is known to be short ─► InlineReaders: the caller's thread
 //! ```
 //!
-//! Whoever is idle takes the next job, so that a long query holds up one connection and no others. Readers see the
-//! newest entry end and never wait for the writer. Waking a worker costs more than a short query: one is woken at a time, and wakes
-//! the next one if it leaves jobs behind when it takes its own.
+//! Any idle worker takes the next job, so a long query blocks only its own connection. Readers see
+//! the newest entry end and never wait for the writer. Waking a worker costs more than a short
+//! query, so workers are woken one at a time: a worker that takes a job wakes the next worker if
+//! more jobs are queued.
 //!
-//! Invariant 1: while a job waits, no worker is idle, or one is on its way. Invariant 2: each job's `done` is called once, with an error if need be;
-//! not at all where it waited and its [`ReadTicket`] was dropped. Invariant 3: a job whose ticket was dropped holds neither a place in the queue nor,
-//! for longer than it takes to notice, a worker.
+//! # Invariants
 //!
-//! It doesn't do: read levels, waiting for an index, choosing limits.
+//! 1. While a job is queued, either no worker is idle or a worker is being woken.
+//! 2. Each job's `done` callback is called exactly once, with an error if necessary, unless its
+//!    [`ReadTicket`] is dropped while the job is queued.
+//! 3. A job whose ticket is dropped leaves the queue immediately, and releases its worker as soon
+//!    as the worker notices the cancellation.
+//!
+//! Read consistency levels, waiting for a log index and choosing limits are left to the caller.
 
 use crate::at_once::{AtOnce, Short};
 use crate::reader::Stop;
@@ -26,12 +31,13 @@ use sqlrep_sql::{Cancel, ReadLimits, Reply, Request, SqlSettings};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// How many, and how many may wait.
+/// The size of the reader pool and its queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReaderOptions {
-    /// Connections, each on a worker of its own. Default 4; more than processors help only where the disk is slow.
+    /// Number of connections, each with its own worker. Defaults to 4. More connections than CPUs
+    /// help only if the disk is slow.
     pub readers: usize,
-    /// Jobs that wait at most. Default 4096; a full queue answers at once.
+    /// Maximum number of queued jobs. Defaults to 4096. A full queue rejects new jobs immediately.
     pub queue_max: usize,
 }
 
@@ -44,29 +50,31 @@ impl Default for ReaderOptions {
     }
 }
 
-/// Called with the answer, on the reader's worker; it only hands the value over.
+/// A callback that receives a job's result. It runs on the reader's worker, so it should only pass
+/// the result on.
 pub type ReadDone<T> = Box<dyn FnOnce(Result<T, ReplicaError>) + Send>;
 
-/// A request that only reads.
+/// A job that runs a read-only request.
 pub struct QueryJob {
-    /// What to run.
+    /// The request to run.
     pub request: Request,
-    /// How long and how much.
+    /// The time and size limits of the query.
     pub limits: ReadLimits,
-    /// Takes the answer.
+    /// Receives the result.
     pub done: ReadDone<Reply>,
 }
 
-/// The question whether a request only reads.
+/// A job that determines whether a request is read-only.
 pub struct ReadOnlyJob {
-    /// What is asked about.
+    /// The request to classify.
     pub request: Request,
-    /// Takes the answer.
+    /// Receives the result.
     pub done: ReadDone<bool>,
 }
 
-/// A job's place. Dropping it withdraws a job that waits and stops a query that runs: nobody waits for the answer any more.
-#[must_use = "a job whose ticket is dropped is withdrawn"]
+/// A handle to a submitted job. Dropping the ticket removes a queued job and interrupts a running
+/// query.
+#[must_use = "dropping the ticket cancels the job"]
 pub struct ReadTicket {
     queue: Arc<Queue>,
     number: u64,
@@ -77,7 +85,7 @@ impl Drop for ReadTicket {
     fn drop(&mut self) {
         self.cancel.cancel();
         let withdrawn = self.queue.state().jobs.remove(&self.number);
-        // Whatever `done` holds is dropped outside the lock.
+        // Drop the values captured by `done` outside the lock.
         drop(withdrawn);
     }
 }
@@ -88,7 +96,7 @@ impl std::fmt::Debug for ReadTicket {
     }
 }
 
-/// The queue is full, nothing was queued: the job is handed back.
+/// The error returned when the queue is full. It contains the rejected job.
 pub struct ReadersFull<J>(pub J);
 
 impl<J> std::fmt::Debug for ReadersFull<J> {
@@ -130,18 +138,18 @@ impl Job {
 }
 
 struct State {
-    /// By number: the order of arrival.
+    /// Queued jobs, keyed by their sequence number of arrival.
     jobs: BTreeMap<u64, Job>,
     next: u64,
     /// Workers that have found the queue empty.
     idle: Vec<usize>,
-    /// A worker was woken and hasn't looked yet.
+    /// Whether a worker has been woken but has not yet checked the queue.
     woken: bool,
     closed: bool,
 }
 
 impl State {
-    /// The worker that has to be woken for what waits (invariant 1).
+    /// Selects the worker to wake for the queued jobs, if one is needed (invariant 1).
     fn wakes(&mut self) -> Option<usize> {
         if self.woken || self.jobs.is_empty() {
             return None;
@@ -160,7 +168,7 @@ struct Queue {
 
 type Workers = [Actor<LocalReader>];
 
-/// The pool. Dropping it closes it.
+/// A pool of reader connections. Dropping the pool closes it.
 pub struct Readers {
     queue: Arc<Queue>,
     workers: Arc<Workers>,
@@ -168,7 +176,8 @@ pub struct Readers {
     at_once: AtOnce,
 }
 
-/// At most a job to look into the queue, and one more that was sent while the former ran out.
+/// Capacity of a worker's mailbox: the current wake-up, plus one sent while that wake-up was
+/// finishing.
 const LOOKS_MAX: usize = 2;
 
 impl Queue {
@@ -177,7 +186,8 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next job for a worker, and who is woken for the one behind it; without a job it is idle from here on.
+    /// Returns the next job for `worker`, and another worker to wake if more jobs remain. If the
+    /// queue is empty, marks `worker` as idle.
     fn next(&self, worker: usize, just_woken: bool) -> Option<(Job, Option<usize>)> {
         let mut state = self.state();
         if just_woken {
@@ -191,35 +201,36 @@ impl Queue {
     }
 }
 
-/// Wakes an idle worker: it does what waits, and wakes others for what it leaves.
+/// Wakes an idle worker, which runs queued jobs and wakes further workers as needed.
 fn wake(queue: &Arc<Queue>, workers: &Arc<Workers>, worker: usize) {
     let (queue, others) = (queue.clone(), Arc::downgrade(workers));
     let sent = workers[worker].send(move |reader| {
         let mut just_woken = true;
         while let Some((job, next)) = queue.next(worker, just_woken) {
             just_woken = false;
-            // A pool that is gone has taken back what waited.
+            // If the pool was dropped, it has already rejected the queued jobs.
             if let (Some(next), Some(workers)) = (next, others.upgrade()) {
                 wake(&queue, &workers, next);
             }
             job.run(reader, &queue.short);
         }
     });
-    assert_eq!(sent, Ok(()), "an idle worker has nothing else to do");
+    assert_eq!(sent, Ok(()), "the mailbox of an idle worker cannot be full");
 }
 
 impl Readers {
-    /// Starts the workers. Each opens its connection with its first job.
+    /// Starts the workers. Each worker opens its connection when it runs its first job.
     ///
     /// # Errors
     ///
-    /// Settings that SQLite doesn't take, or the store's: one connection is opened to see.
+    /// Opens one connection as a test, and fails if SQLite rejects the settings or the store fails.
     pub fn start(
         replica: &Replica,
         settings: &SqlSettings,
         options: ReaderOptions,
     ) -> Result<Self, ReplicaError> {
-        // Settings that can't work are said now. Damage isn't: where pages are repaired, readers open again by themselves.
+        // Report invalid settings immediately. Ignore corrupt pages: readers reopen their
+        // connections once the pages are repaired.
         match replica.reader(settings).is_read_only(&Request::default()) {
             Err(error) if !error.is_damage() => return Err(error),
             _ => {}
@@ -253,8 +264,8 @@ impl Readers {
         })
     }
 
-    /// Runs a request that only reads on this thread, if it is known to be short: within a tenth of a millisecond or so. None: it has to be
-    /// [queued](Self::query).
+    /// Runs a read-only request on the calling thread if it is known to finish within about 0.1 ms.
+    /// Returns `None` if the request must be [queued](Self::query) instead.
     #[must_use]
     pub fn at_once(
         &self,
@@ -264,9 +275,9 @@ impl Readers {
         self.at_once_limited(request, limits, usize::MAX)
     }
 
-    /// Like [`at_once`](Self::at_once), but at most `concurrency_max` such calls run a query at the
-    /// same time; the others return `None`. A query that is usually short can block its thread for
-    /// seconds in a single step of SQLite.
+    /// Like [`run_inline`](Self::run_inline), but at most `concurrency_max` such calls run a query
+    /// at the same time; the others return `None`. A query that is usually short can block its
+    /// thread for seconds in a single step of SQLite.
     #[must_use]
     pub fn at_once_limited(
         &self,
@@ -277,29 +288,29 @@ impl Readers {
         self.at_once.run(request, limits, concurrency_max)
     }
 
-    /// Runs a request that only reads.
+    /// Queues a read-only request.
     ///
     /// # Errors
     ///
-    /// The job, if the queue is full.
+    /// Returns the job if the queue is full.
     pub fn query(&self, job: QueryJob) -> Result<ReadTicket, ReadersFull<QueryJob>> {
         let cancel = job.limits.cancel.clone();
         self.push(Job::Query(job), cancel).map_err(|job| match job {
             Job::Query(job) => ReadersFull(job),
-            Job::ReadOnly(_) => unreachable!("a job comes back as it was"),
+            Job::ReadOnly(_) => unreachable!("push returns the job that it was given"),
         })
     }
 
-    /// Asks whether a request only reads.
+    /// Queues a job that determines whether a request is read-only.
     ///
     /// # Errors
     ///
-    /// The job, if the queue is full.
+    /// Returns the job if the queue is full.
     pub fn is_read_only(&self, job: ReadOnlyJob) -> Result<ReadTicket, ReadersFull<ReadOnlyJob>> {
         let pushed = self.push(Job::ReadOnly(job), Cancel::default());
         pushed.map_err(|job| match job {
             Job::ReadOnly(job) => ReadersFull(job),
-            Job::Query(_) => unreachable!("a job comes back as it was"),
+            Job::Query(_) => unreachable!("push returns the job that it was given"),
         })
     }
 
@@ -328,25 +339,26 @@ impl Readers {
         Ok(ticket)
     }
 
-    /// Jobs waiting, a figure for operators.
+    /// Returns the number of queued jobs.
     #[must_use]
     pub fn queued(&self) -> usize {
         self.queue.state().jobs.len()
     }
 
-    /// All workers, each with a connection.
+    /// Returns the number of workers, each of which has one connection.
     #[must_use]
     pub fn count(&self) -> usize {
         self.workers.len()
     }
 
-    /// Workers that aren't idle, a figure for operators.
+    /// Returns the number of busy workers.
     #[must_use]
     pub fn busy(&self) -> usize {
         self.workers.len() - self.queue.state().idle.len()
     }
 
-    /// Answers what waits with [`ReplicaError::Closed`], interrupts what runs, and calls `closed` once every connection is closed.
+    /// Fails queued jobs with [`ReplicaError::Closed`], interrupts running queries, and calls
+    /// `closed` once every connection is closed.
     pub fn close(self, closed: impl FnOnce() + Send + 'static) {
         self.end();
         self.at_once.close();

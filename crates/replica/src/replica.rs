@@ -1,4 +1,4 @@
-//! Entry ends, checkpoints and installs of one database.
+//! Applied entries, checkpoints and snapshot installs of one database.
 
 use crate::made::Made;
 use crate::settled::Settled;
@@ -16,18 +16,19 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// One entry, applied.
+/// The result of applying one log entry.
 #[derive(Clone, Debug)]
 pub struct Finished {
-    /// The last version it made; none if it changed no page.
+    /// The last version that the entry created, or `None` if it changed no page.
     pub version: Option<Version>,
-    /// Where it stands, and `core`'s metadata behind it.
+    /// The entry's ID, and `core`'s metadata after the entry.
     pub end: EntryEnd,
-    /// The mode's metadata behind it.
+    /// The mode's metadata after the entry.
     pub mode: Bytes,
-    /// Whether this end may be checkpointed and sent (safety rules 15 (snapshot position) and 33 (reset points)).
+    /// Whether this entry end may be checkpointed or sent as a snapshot (safety rules 15 (snapshot
+    /// position) and 33 (reset points)).
     pub anchor: bool,
-    /// How long applying took.
+    /// Time spent applying the entry.
     pub took: Duration,
 }
 
@@ -37,34 +38,36 @@ pub struct Replica {
     env: Env,
     policy: CheckpointPolicy,
     gathered: Mutex<Gathered>,
-    /// Whoever writes the base file holds it: a step of the checkpoint under way, or an install, which ends that
-    /// checkpoint (invariant 2).
+    /// The checkpoint in progress. This lock is held while writing the base file, either by a
+    /// checkpoint step or by an install, which cancels the checkpoint (invariant 2).
     base: Mutex<Option<UnderWay>>,
     made: Made,
     functions: Functions,
     sql_memory: SqlMemory,
     unforeseen: AtomicU64,
-    /// Whether another state comes through the log: then no end is an anchor.
+    /// Whether a replacement database is being loaded through the log. No entry end is an anchor
+    /// during a load.
     staged: AtomicBool,
     settings: Settled,
 }
 
-/// A checkpoint between two of its steps.
+/// The state of a checkpoint between two steps.
 struct UnderWay {
     checkpoint: Checkpoint,
     began: Moment,
-    /// Replay time that had gathered when it began: what it takes back.
+    /// The replay time that had accumulated when the checkpoint began. Completing the checkpoint
+    /// subtracts it.
     replay: Duration,
 }
 
-/// Since the durable position.
+/// Checkpoint triggers accumulated since the durable position.
 struct Gathered {
     replay: Duration,
     last_checkpoint: Moment,
 }
 
 impl Replica {
-    /// On an open store, at its durable position.
+    /// Creates a replica at the durable position of an open store.
     #[must_use]
     pub fn new(store: Arc<Store>, env: Env, policy: CheckpointPolicy) -> Self {
         let gathered = Gathered {
@@ -91,34 +94,35 @@ impl Replica {
         self.staged.store(staged, Ordering::Release);
     }
 
-    /// Something happened inside while a client's statement ran that nobody foresaw (see `Writer::take_unforeseen`).
+    /// Logs and counts an internal error that occurred while a client's statement was running.
     pub fn failed_inside(&self, what: &str) {
         tracing::error!(
             what,
-            "a statement failed inside the server; nothing of it was done"
+            "a statement failed with an internal error and had no effect"
         );
         self.unforeseen.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How often that happened, a figure for operators.
+    /// Returns the number of statements that failed with an internal error.
     #[must_use]
     pub fn failures_inside(&self) -> u64 {
         self.unforeseen.load(Ordering::Relaxed)
     }
 
-    /// The same whose connections, all of them, have functions of the program's own.
+    /// Registers application-defined SQL functions on all of the replica's connections.
     #[must_use]
     pub fn with_functions(self, functions: Functions) -> Self {
         Self { functions, ..self }
     }
 
-    /// Functions of the program's own.
+    /// Returns the application-defined SQL functions.
     #[must_use]
     pub fn functions(&self) -> &Functions {
         &self.functions
     }
 
-    /// Gives SQLite `bytes` of memory for all queries and sessions, and as much for one write.
+    /// Gives SQLite `bytes` of memory for all queries and sessions, and the same amount for one
+    /// write.
     #[must_use]
     pub fn with_sql_memory(self, bytes: u64) -> Self {
         let sql_memory = SqlMemory::new(bytes);
@@ -131,24 +135,25 @@ impl Replica {
         &self.sql_memory
     }
 
-    /// The pages.
+    /// Returns the page store.
     #[must_use]
     pub fn store(&self) -> &Arc<Store> {
         &self.store
     }
 
-    /// Time and randomness.
+    /// Returns the clock, entropy source and executor.
     #[must_use]
     pub fn env(&self) -> &Env {
         &self.env
     }
 
-    /// Settings that count from now on for every connection that reads, whatever it was opened with.
+    /// Applies `settings` to every reader connection from now on, overriding the settings that the
+    /// connection was opened with.
     pub fn set_settings(&self, settings: &SqlSettings) {
         self.settings.set(settings);
     }
 
-    /// A reader of the newest entry end for the caller's own thread.
+    /// Creates a reader that queries the newest entry end on the caller's thread.
     #[must_use]
     pub fn reader(&self, settings: &SqlSettings) -> LocalReader {
         let settings = self.settings.or(settings);
@@ -156,11 +161,11 @@ impl Replica {
         LocalReader::new(&self.store, &self.env, settings, &self.functions, pool)
     }
 
-    /// Makes an entry's end the applied one.
+    /// Marks an entry as applied and makes its effects visible to readers.
     ///
     /// # Errors
     ///
-    /// The store's; the node can't go on.
+    /// Returns the store's error, after which the node cannot continue.
     pub fn finish(&self, finished: Finished) -> Result<(), ReplicaError> {
         let id = finished.end.id.expect("an applied entry has an id");
         let version = finished
@@ -186,31 +191,36 @@ impl Replica {
         self.gathered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The applied end.
+    /// Returns the state after the last applied entry.
     #[must_use]
     pub fn applied(&self) -> EntryEnd {
         entry_end(&self.store.committed())
     }
 
-    /// The end that a restart begins from.
+    /// Returns the checkpointed state from which a restart begins.
     #[must_use]
     pub fn durable(&self) -> EntryEnd {
         entry_end(&self.store.durable())
     }
 
-    /// The mode's metadata at the applied end; empty before the first entry.
+    /// Returns the mode's metadata after the last applied entry. It is empty before the first
+    /// entry.
     #[must_use]
     pub fn mode_side(&self) -> Bytes {
         self.store.committed().side.mode.clone()
     }
 
-    /// Works for a slice on a checkpoint: on the one under way, else on a new one if it is due, if `now` asks for it or
-    /// if memory is used up. With `now` the newest end that may be checkpointed is durable when nothing is left to do.
-    /// Where there is none and nobody waits, it works on removing a database that was replaced.
+    /// Performs one step of the checkpoint in progress. If there is none, starts a checkpoint when
+    /// one is due, `now` is set, or memory is exhausted.
+    ///
+    /// With `now`, the newest anchor is durable by the time [`CheckpointStep::Done`] is returned.
+    /// If there is no checkpoint to run and `now` is not set, performs one step of deleting a
+    /// replaced database instead.
     ///
     /// # Errors
     ///
-    /// The store's. A full disk changes nothing, the next call tries again.
+    /// Returns the store's error. A full disk leaves the state unchanged, and the next call
+    /// retries.
     pub fn checkpoint_step(
         &self,
         log_durable: EntryId,
@@ -230,8 +240,8 @@ impl Replica {
         match self.step(&mut under_way.checkpoint) {
             Ok(Progress::More) => Ok(self.more()),
             Ok(Progress::Done(_)) => {
-                self.completed(base.take().expect("it was just stepped"));
-                // It may have begun before what is asked for now was applied.
+                self.completed(base.take().expect("a checkpoint is in progress"));
+                // The completed checkpoint may predate entries that the caller wants to be durable.
                 Ok(if now {
                     self.more()
                 } else {
@@ -286,26 +296,26 @@ impl Replica {
         self.made.completed(took);
     }
 
-    /// What checkpoints have done since the start.
+    /// Returns the checkpoint counters since the node started.
     #[must_use]
     pub fn checkpoints(&self) -> Checkpoints {
         self.made.counts()
     }
 
-    /// How long the completed ones took.
+    /// Returns the duration histogram of completed checkpoints.
     #[must_use]
     pub fn checkpoint_times(&self) -> LatencyCounts {
         self.made.times()
     }
 
-    /// Whether memory is used up and a checkpoint would make room: a leader proposes nothing until then (safety rule 11:
-    /// pins and spilling).
+    /// Returns whether memory is exhausted and a checkpoint would free some. The leader proposes no
+    /// entries while this is true (safety rule 11: pins and spilling).
     #[must_use]
     pub fn waits_for_checkpoint(&self) -> bool {
         self.store.hold() && self.store.anchor().position > self.store.durable().position
     }
 
-    /// What has gathered since the durable position.
+    /// Returns the work that has accumulated since the durable position.
     #[must_use]
     pub fn pressure(&self) -> Pressure {
         let due = self.store.checkpoint_due();
@@ -318,14 +328,14 @@ impl Replica {
         }
     }
 
-    /// The newest committed state as a file.
+    /// Returns the newest committed state as a SQLite file.
     #[must_use]
     pub fn image(&self) -> DatabaseImage {
         DatabaseImage::newest(self.store.clone())
     }
 
-    /// Opens a snapshot; none before the first entry that may be sent. One of [`Which::Durable`] has pages to read only
-    /// while the durable end is the newest that may be sent.
+    /// Opens a snapshot, or returns `None` if there is no anchor yet. A snapshot of the durable
+    /// state has readable pages only while that state is also the newest anchor.
     pub fn snapshot(&self, which: Which) -> Option<Source> {
         let pin = self.store.pin_anchor(PinKind::Snapshot);
         match which {
@@ -345,17 +355,17 @@ impl Replica {
         }
     }
 
-    /// The whole database's checksum at the entry end `index`, while it is known.
+    /// Returns the database checksum after the entry at `index`, if it is still known.
     #[must_use]
     pub fn checksum_at(&self, index: LogIndex) -> Option<u64> {
         self.store.checksum_at(index.0).map(|checksum| checksum.0)
     }
 
-    /// Reads every page of the base file back (safety rule 31: divergence).
+    /// Reads every page of the base file and verifies its hash (safety rule 31: divergence).
     ///
     /// # Errors
     ///
-    /// [`ReplicaError::Damaged`] with the first damaged pages; the store's.
+    /// Returns [`ReplicaError::Damaged`] if pages are corrupt, or the store's error.
     pub fn verify(&self) -> Result<(), ReplicaError> {
         let pages = self.store.verify_pages()?;
         match pages.first() {
@@ -367,34 +377,39 @@ impl Replica {
         }
     }
 
-    /// Keeps durably that this database mustn't be used, until another one is installed.
+    /// Durably marks this database as unusable until a snapshot replaces it.
     ///
     /// # Errors
     ///
-    /// The store's.
+    /// Returns the store's error.
     pub fn distrust(&self, why: &str) -> Result<(), ReplicaError> {
         Ok(self.store.distrust(why)?)
     }
 
-    /// Why this database mustn't be used. Where that can't be read, it mustn't either.
+    /// Returns the reason why this database must not be used, if any. Failing to read the
+    /// quarantine marker counts as such a reason.
     #[must_use]
     pub fn distrusted(&self) -> Option<String> {
-        let unknown =
-            |error: StoreError| Some(format!("whether it may be used can't be read: {error}"));
+        let unknown = |error: StoreError| {
+            Some(format!(
+                "failed to read the database's quarantine marker: {error}"
+            ))
+        };
         self.store.distrusted().unwrap_or_else(unknown)
     }
 
-    /// Begins to receive a snapshot that will show `end`.
+    /// Starts receiving a snapshot of the state at `end`.
     #[must_use]
     pub fn receive(&self, end: EntryEnd) -> Sink {
         Sink::new(self.store.clone(), self.env.executor.clone(), end)
     }
 
-    /// Switches to a complete snapshot; a checkpoint under way ends where it stands. Writer connections are closed before; readers open again by themselves.
+    /// Replaces the database with a completely received snapshot, canceling any checkpoint in
+    /// progress. The caller must close writer connections first. Readers reopen automatically.
     ///
     /// # Errors
     ///
-    /// The store's, or the snapshot isn't complete; nothing has changed then.
+    /// Fails if the snapshot is incomplete or the store fails. The database is then unchanged.
     pub fn install(&self, sink: Sink) -> Result<(), ReplicaError> {
         let installer = sink.into_installer()?;
         let mut base = self.base();

@@ -1,13 +1,14 @@
-//! What the statements of a session see as now and as random, drawn where the session lives.
+//! Generates the current time and random seed for each statement of a session, on the node that
+//! runs the session.
 //!
-//! Time goes on within a session, and from the version that it began on: by the rule of entries (safety rule 39: time
-//! stamps).
+//! Timestamps follow the same rule as those of log entries: they do not decrease within a session,
+//! nor fall below the timestamp of the version that it started on (safety rule 39: time stamps).
 
 use crate::stamp::stamp;
 use sqlrep_env::{Env, UnixMillis};
 use sqlrep_sql::Scene;
 
-/// Draws one scene after the other.
+/// Generates the execution context (time and random seed) of each statement in a session.
 #[derive(Clone, Debug)]
 pub struct Scenes {
     env: Env,
@@ -15,14 +16,14 @@ pub struct Scenes {
 }
 
 impl Scenes {
-    /// `last` is the last stamp of the version that the session sees.
+    /// Creates a generator. `last` is the latest timestamp of the version that the session sees.
     #[must_use]
     pub fn begin(env: &Env, last: UnixMillis) -> Self {
         let env = env.clone();
         Self { env, last }
     }
 
-    /// For the next statement.
+    /// Returns the execution context for the next statement.
     pub fn draw(&mut self) -> Scene {
         self.last = stamp(self.env.clock.wall(), self.last).at;
         Scene {
@@ -36,9 +37,9 @@ impl Scenes {
 mod tests {
     use super::*;
 
-    /// Rule 39: a session's time doesn't go back behind the version that it sees.
+    /// Rule 39: a session's time is never earlier than the timestamp of the version that it sees.
     #[test]
-    fn time_goes_on_from_the_version() {
+    fn time_does_not_precede_the_version() {
         let env = Env::inline(1);
         let last = UnixMillis(env.clock.wall().0 + 5_000);
         let mut scenes = Scenes::begin(&env, last);

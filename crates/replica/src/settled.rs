@@ -1,13 +1,14 @@
-//! The settings of the connections that read: what they are opened with, until the cluster has others.
+//! The SQL settings of reader connections. A reader uses its initial settings until the cluster
+//! settings change.
 
 use sqlrep_sql::SqlSettings;
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// Settings that were changed while connections live; shared by all of them.
+/// Settings that override the initial settings of all readers, once set.
 #[derive(Clone, Default)]
 pub(crate) struct Settled(Arc<RwLock<Option<Arc<SqlSettings>>>>);
 
-/// What one connection goes by.
+/// The settings of one reader.
 pub(crate) struct Followed {
     settled: Settled,
     first: Arc<SqlSettings>,
@@ -19,7 +20,8 @@ impl Settled {
         *current = Some(Arc::new(settings.clone()));
     }
 
-    /// These, until others are set.
+    /// Returns a reader's view of the shared settings, which falls back to `settings` until they
+    /// are set.
     pub(crate) fn or(&self, settings: &SqlSettings) -> Followed {
         Followed {
             settled: self.clone(),
@@ -29,7 +31,7 @@ impl Settled {
 }
 
 impl Followed {
-    /// The same value as long as nothing was changed.
+    /// Returns the effective settings. The `Arc` is the same for as long as they are unchanged.
     pub(crate) fn current(&self) -> Arc<SqlSettings> {
         let settled = self
             .settled

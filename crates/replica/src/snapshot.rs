@@ -1,11 +1,14 @@
-//! Sending and receiving a whole state, page by page.
+//! Sends and receives snapshots page by page.
 //!
-//! A source reads a pinned entry end, so nobody waits for it and nothing is held in memory; a page that reads back
-//! wrong ends it (safety rule 7: page hashes). A sink fills a generation directory of its own; dropping it removes
-//! that, and only [`Replica::install`](crate::Replica::install) makes it the live one (safety rule 3: whole installs).
+//! A source reads from a pinned entry end, so it blocks no writer and does not buffer the database
+//! in memory. A corrupt page aborts the transfer (safety rule 7: page hashes). A sink writes into
+//! its own generation directory, which is deleted if the sink is dropped. Only
+//! [`Replica::install`](crate::Replica::install) makes that generation live (safety rule 3: whole
+//! installs).
 //!
-//! A sink offers what it has at hand, and a source leaves out of its chunks what is equal; which pages a chunk is about stays
-//! the same (safety rule 11: pins and spilling). A source that was offered nothing sends everything.
+//! A sink offers the hashes of the pages that it already has, and the source omits matching pages.
+//! Each chunk still covers the same page range (safety rule 11: pins and spilling). A source that
+//! receives no offer sends every page.
 
 use crate::at_hand::AtHand;
 use crate::chunk::{self, Chunk, Head, Run};
@@ -19,32 +22,32 @@ use sqlrep_store::{
 };
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// A pinned entry end on its way out.
+/// The sending side of a snapshot transfer, which reads from a pinned entry end.
 pub struct Source {
     end: EntryEnd,
     pages: Option<Pages>,
 }
 
-/// Progress of sending pages.
+/// The progress of sending pages.
 struct Pages {
     pin: Pin,
     store: Arc<Store>,
-    /// Pieces of the key table that didn't go out yet; behind a lock only because a source is shared between threads.
+    /// The unsent pieces of the key table. The mutex exists only to make the source `Sync`.
     table: Mutex<TableChunks>,
-    /// What of the last piece didn't fit.
+    /// The remainder of the last piece, which did not fit in its chunk.
     left: Bytes,
-    /// None until the head went out; then the next page.
+    /// The next page to send, or `None` until the header has been sent.
     next: Option<u32>,
     /// Pages that the receiver has offered.
     offered: Offered,
-    /// Whether it will offer more.
+    /// Whether the receiver will send more offers.
     more: bool,
-    /// Pages left out since the beginning.
+    /// Number of pages omitted so far.
     spared: u64,
 }
 
 impl Source {
-    /// Sends what `pin` holds.
+    /// Creates a source for the state that `pin` holds.
     pub(crate) fn of(store: Arc<Store>, pin: Pin) -> Self {
         let end = entry_end(pin.end());
         Self {
@@ -62,7 +65,7 @@ impl Source {
         }
     }
 
-    /// Describes an end whose pages are no longer at hand.
+    /// Creates a source that only describes `end`, whose pages are no longer available.
     pub(crate) fn description(end: EntryEnd) -> Self {
         Self { end, pages: None }
     }
@@ -128,7 +131,7 @@ impl Pages {
         Ok(Some(chunk))
     }
 
-    /// Which of `pages` the receiver has: equal hashes, equal pages.
+    /// Returns, for each of `pages`, whether the receiver offered a page with the same hash.
     fn left_out(&self, pages: &[PageNumber]) -> Result<Vec<bool>, ReplicaError> {
         let is_left_out = |page: &PageNumber| {
             let Some(offered) = self.offered.hash(*page) else {
@@ -176,7 +179,7 @@ impl Pages {
             let more = Offered::decode(offer);
             let next = self.next.unwrap_or(1);
             let taken = more.and_then(|more| self.offered.extend(more, next));
-            taken.map_err(|what| damaged(format!("an offer of pages: {what}")))?;
+            taken.map_err(|what| damaged(format!("invalid page offer: {what}")))?;
         }
         Ok(())
     }
@@ -189,16 +192,16 @@ impl Pages {
         last.is_some_and(|last| last.get() >= self.offered.end())
     }
 
-    /// The pages of the chunk that begins at `first`: it holds the same ones whenever it is asked for.
+    /// Returns the pages of the chunk that starts at `first`. The result does not depend on offers.
     fn pages_from(&self, first: u32) -> impl Iterator<Item = PageNumber> + use<> {
         let size = self.store.page_size();
         let numbers = first..=self.pin.end().pages.0;
-        let pages = numbers.map(|number| PageNumber::new(number).expect("counted from 1"));
+        let pages = numbers.map(|number| PageNumber::new(number).expect("page numbers start at 1"));
         let sent = pages.filter(move |page| *page != size.lock_page());
         sent.take(chunk::pages_max(size))
     }
 
-    /// Goes on behind the first `chunks` chunks, without reading their pages. What was offered is forgotten.
+    /// Skips the first `chunks` chunks without reading their pages, and discards earlier offers.
     fn seek(&mut self, chunks: u64) {
         (self.offered, self.more) = (Offered::default(), false);
         self.table = Mutex::new(self.pin.end().side.table.chunks());
@@ -217,7 +220,7 @@ impl Pages {
 }
 
 impl Pages {
-    /// The next part of the key table; none behind its end.
+    /// Returns the next part of the key table, or `None` at its end.
     fn table_part(&mut self) -> Option<Bytes> {
         let table = self.table.get_mut().unwrap_or_else(PoisonError::into_inner);
         while self.left.is_empty() {
@@ -232,19 +235,21 @@ fn table_bytes(table: &Table) -> u64 {
     table.chunks().map(|piece| piece.len() as u64).sum()
 }
 
-/// A state on its way in.
+/// The receiving side of a snapshot transfer.
 pub struct Sink {
     end: EntryEnd,
-    /// Empty until the head came.
+    /// The mode's metadata. Empty until the header is received.
     mode: Bytes,
     store: Arc<Store>,
     executor: Arc<dyn Executor>,
     state: Receiving,
-    /// None until something was offered or inherited, and once it is complete. Behind a lock as above.
+    /// `None` until pages are first offered or inherited, and again after completion. The mutex
+    /// exists only to make the sink `Sync`.
     at_hand: Mutex<Option<AtHand>>,
 }
 
-/// Invariant: pages are taken only behind the head and the whole table, and before `complete`.
+/// The state of a sink. Pages are accepted only after the header and the whole key table, and
+/// before `complete`.
 enum Receiving {
     Nothing,
     Table(Box<Head>, BytesMut),
@@ -264,41 +269,43 @@ impl Sink {
         }
     }
 
-    /// The mode's metadata that it brings; empty until its first chunk came.
+    /// Returns the mode's metadata in the snapshot. It is empty until the first chunk is received.
     #[must_use]
     pub fn mode_side(&self) -> &[u8] {
         &self.mode
     }
 
-    /// The complete generation, to be switched to.
+    /// Returns the completed generation for installation.
     pub(crate) fn into_installer(self) -> Result<Installer, ReplicaError> {
         match self.state {
             Receiving::Complete(installer) => Ok(installer),
             Receiving::Nothing | Receiving::Table(..) | Receiving::Pages(_) => {
-                Err(damaged("it isn't complete"))
+                Err(damaged("the transfer is incomplete"))
             }
         }
     }
 
     fn begin(&mut self, head: Head) -> Result<(), ReplicaError> {
         if !matches!(self.state, Receiving::Nothing) {
-            return Err(damaged("it has two heads"));
+            return Err(damaged("received a second header"));
         }
         if head.page_size != self.store.page_size() {
             let (theirs, ours) = (head.page_size.bytes(), self.store.page_size().bytes());
             return Err(damaged(format!(
-                "pages of {theirs} bytes, this database has {ours}"
+                "its page size is {theirs} bytes, but this database uses {ours}"
             )));
         }
         if head.table_bytes > chunk::TABLE_BYTES_MAX {
             let bytes = head.table_bytes;
-            return Err(damaged(format!("a table of {bytes} bytes")));
+            return Err(damaged(format!(
+                "key table of {bytes} bytes exceeds the size limit"
+            )));
         }
         self.state = Receiving::Table(Box::new(head), BytesMut::new());
         self.end_table()
     }
 
-    /// Takes a part of the key table.
+    /// Appends a part of the key table.
     fn table(&mut self, part: &[u8]) -> Result<(), ReplicaError> {
         match &mut self.state {
             Receiving::Table(head, table)
@@ -307,11 +314,11 @@ impl Sink {
                 table.extend_from_slice(part);
                 self.end_table()
             }
-            _ => Err(damaged("a part of its table comes where none belongs")),
+            _ => Err(damaged("received an unexpected key table chunk")),
         }
     }
 
-    /// Behind the whole table come the pages.
+    /// Starts accepting pages if the key table is complete.
     fn end_table(&mut self) -> Result<(), ReplicaError> {
         let (head, bytes) = match std::mem::replace(&mut self.state, Receiving::Nothing) {
             Receiving::Table(head, table) if table.len() as u64 == head.table_bytes => {
@@ -323,7 +330,7 @@ impl Sink {
             }
         };
         self.end.keys = KeyTable::new(Table::of(bytes).encoder().cloned());
-        let id = self.end.id.ok_or_else(|| damaged("it shows no entry"))?;
+        let id = self.end.id.ok_or_else(|| damaged("missing log entry ID"))?;
         let side = Side {
             core: self.end.side.clone(),
             mode: head.mode.clone(),
@@ -366,7 +373,7 @@ impl Sink {
     }
 
     fn shows(&mut self, end: EntryEnd) -> Result<(), ReplicaError> {
-        let id = end.id.ok_or_else(|| damaged("it shows no entry"))?;
+        let id = end.id.ok_or_else(|| damaged("missing log entry ID"))?;
         let side = Side {
             core: end.side.clone(),
             mode: self.store.committed().side.mode.clone(),
@@ -383,7 +390,7 @@ impl Sink {
         let mut at_hand = at_hand(&mut self.at_hand).as_mut();
         for page in run.at_hand() {
             let image = at_hand.as_mut().and_then(|at_hand| at_hand.take(page));
-            let gone = || damaged(format!("page {page} isn't here as it was offered"));
+            let gone = || damaged(format!("local page {page} does not match an offered page"));
             installer.write(page, image.ok_or_else(gone)?)?;
         }
         let page_bytes = self.store.page_size().bytes() as usize;
@@ -393,7 +400,8 @@ impl Sink {
         Ok(())
     }
 
-    /// What is worth the most to the next transfer: what came, or what this one had inherited.
+    /// Returns the partial transfer that is most useful to the next sink: this sink's pages or the
+    /// pages that it inherited, whichever are more.
     fn farthest(self) -> Option<Installer> {
         let came = match self.state {
             Receiving::Pages(installer) => Some(installer),
@@ -407,7 +415,7 @@ impl Sink {
             .max_by_key(|installer| installer.came().0)
     }
 
-    /// The page that comes next; none if no more come.
+    /// Returns the next expected page, or `None` if the transfer is complete.
     fn next_page(&self) -> Option<u32> {
         match &self.state {
             Receiving::Nothing | Receiving::Table(..) => Some(1),
@@ -425,7 +433,9 @@ impl Sink {
 fn under_way(state: &mut Receiving) -> Result<&mut Installer, ReplicaError> {
     match state {
         Receiving::Pages(installer) => Ok(installer),
-        _ => Err(damaged("its pages come before its head or after its end")),
+        _ => Err(damaged(
+            "received pages before the header and key table or after the end",
+        )),
     }
 }
 
@@ -456,9 +466,9 @@ impl SnapshotSink for Sink {
         }
         match &mut self.state {
             Receiving::Pages(installer) => Ok(installer.verify().map_err(ReplicaError::from)?),
-            // In memory still.
+            // Nothing has been written to disk yet.
             Receiving::Nothing | Receiving::Table(..) => Ok(()),
-            Receiving::Complete(_) => Err(damaged("it is complete").into()),
+            Receiving::Complete(_) => Err(damaged("the transfer is already complete").into()),
         }
     }
 
@@ -484,9 +494,9 @@ impl SnapshotSink for Sink {
                 self.state = Receiving::Complete(installer);
                 Ok(())
             }
-            Receiving::Table(..) => Err(damaged("it ended before its pages").into()),
+            Receiving::Table(..) => Err(damaged("the transfer ended before the first page").into()),
             Receiving::Nothing | Receiving::Complete(_) => {
-                Err(damaged("it ended before its head").into())
+                Err(damaged("the transfer ended before the header").into())
             }
         }
     }

@@ -1,9 +1,9 @@
-//! How much memory SQLite may use on this node: a pool for queries and uncommitted sessions, and a
-//! limit for each write.
+//! SQLite's memory limits on this node: a pool for queries and uncommitted sessions, and a limit
+//! for each write.
 //!
-//! The write limit is the cluster setting `write_memory_bytes_max`. If that is 0, it is the smallest
-//! limit that a member can afford. The leader decides on it for each log entry, and in statement
-//! mode records it there, so that all nodes apply the entry under the same limit.
+//! The write limit is the cluster setting `write_memory_bytes_max`. If that is 0, it is the
+//! smallest limit that a member can afford. The leader chooses the limit for each log entry, and in
+//! statement mode records it in the entry, so that all nodes apply the entry under the same limit.
 
 use sqlrep_vfs::MemoryPool;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_write_limit_is_the_setting_or_else_that_of_the_smallest_member() {
+    fn write_limit_is_the_setting_or_the_smallest_member_limit() {
         for (others, limit) in [
             (None, 64 << 20),
             (Some(128 << 20), 64 << 20),

@@ -1,24 +1,26 @@
-//! The time that an entry's SQL sees.
+//! Timestamps of log entries, which determine the current time in SQL.
 //!
-//! Clocks never act during apply: the leader stamps an entry once, and `'now'` is that stamp on every node. Time
-//! doesn't run backwards for clients when leadership moves to a node whose clock is behind, unless the last stamp is so
-//! far ahead that a clock must have been wrong (safety rule 39: time stamps).
+//! Applying an entry never reads a clock. The leader timestamps the entry once, and `'now'`
+//! evaluates to that timestamp on every node. Clients do not see time run backwards when leadership
+//! moves to a node with a slower clock, unless the previous timestamp is so far ahead that a clock
+//! must have been wrong (safety rule 39: time stamps).
 
 use sqlrep_env::UnixMillis;
 
-/// How far the last stamp may be ahead of the leader's clock before the clock counts, in milliseconds.
+/// Maximum number of milliseconds by which the previous timestamp may be ahead of the leader's
+/// clock. Beyond this, the clock is used instead.
 const AHEAD_MS_MAX: u64 = 10_000;
 
-/// A stamp, and whether time went back for it.
+/// A timestamp, and whether it is earlier than the previous timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stamp {
-    /// The time.
+    /// The timestamp.
     pub(crate) at: UnixMillis,
-    /// The last stamp was implausibly far ahead: worth a warning.
+    /// Whether the previous timestamp was implausibly far ahead, which warrants a warning.
     pub(crate) went_back: bool,
 }
 
-/// The stamp of an entry behind one stamped `last`, by a leader whose clock shows `clock`.
+/// Returns the timestamp for a new entry, given the leader's `clock` and the `last` timestamp.
 pub(crate) fn stamp(clock: UnixMillis, last: UnixMillis) -> Stamp {
     if last.0 > clock.0.saturating_add(AHEAD_MS_MAX) {
         Stamp {
@@ -33,7 +35,8 @@ pub(crate) fn stamp(clock: UnixMillis, last: UnixMillis) -> Stamp {
     }
 }
 
-/// The stamp that a leader gives; where time goes back for it, that is logged.
+/// Returns the timestamp that the leader assigns to a new entry, and logs a warning if it is
+/// earlier than `last`.
 #[must_use]
 pub fn leader_stamp(clock: UnixMillis, last: UnixMillis) -> UnixMillis {
     let Stamp { at, went_back } = stamp(clock, last);
@@ -42,7 +45,8 @@ pub fn leader_stamp(clock: UnixMillis, last: UnixMillis) -> UnixMillis {
         tracing::warn!(
             last,
             now,
-            "the last timestamp was far ahead of this node's clock: timestamps go back"
+            "the previous timestamp is far ahead of this node's clock; moving timestamps \
+             backwards"
         );
     }
     at
@@ -57,9 +61,10 @@ mod tests {
         (stamp.at.0, stamp.went_back)
     }
 
-    /// Rule 39: stamps don't go back, unless the last one is more than 10 s ahead of the leader's clock.
+    /// Rule 39: timestamps never decrease, unless the previous one is more than 10 s ahead of the
+    /// leader's clock.
     #[test]
-    fn time_goes_back_only_from_an_implausible_stamp() {
+    fn time_goes_backwards_only_after_an_implausible_timestamp() {
         assert_eq!(stamped(100_000, 0), (100_000, false));
         assert_eq!(stamped(100_000, 105_000), (105_000, false));
         assert_eq!(stamped(100_000, 110_000), (110_000, false));

@@ -1,4 +1,4 @@
-//! A receiver that has a part of the state already gets the pages that differ, and no others.
+//! Tests that a receiver that already has some pages is sent only the pages that differ.
 
 use super::bed::*;
 use super::snapshot::LOSSES;
@@ -7,7 +7,7 @@ use sqlrep_disk::{Fault, Loss, SimulatedDisk};
 use sqlrep_replica::{CheckpointPolicy, Sink, Source};
 use std::collections::VecDeque;
 
-/// Bytes that a transfer takes at most beside images and their numbers: heads, hashes, runs.
+/// Maximum overhead of a transfer, in bytes, for headers, hashes and runs.
 const AROUND_BYTES: usize = 1000;
 
 fn opened(from: &Node, to: &Node) -> (Source, Sink) {
@@ -16,7 +16,8 @@ fn opened(from: &Node, to: &Node) -> (Source, Sink) {
     (source, sink)
 }
 
-/// A state of about a thousand pages in three chunks. A next entry, the second, has no keys, which would be chunks too.
+/// Returns a node with about a thousand pages, which fill three chunks. Its second entry will have
+/// no idempotency keys, which would add chunks.
 fn large(seed: u64) -> Node {
     let mut node = Node::new(seed);
     let rows = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 2000)
@@ -26,25 +27,29 @@ fn large(seed: u64) -> Node {
     node
 }
 
-/// Pages of `state` that `other` hasn't.
+/// Returns the number of pages of `state` that are missing or different in `other`.
 fn differing(state: &Node, other: &Node) -> usize {
     let (state, other) = (state.anchor_pages(), other.anchor_pages());
     let equal = state.iter().zip(&other).filter(|(one, two)| one == two);
     state.len() - equal.count()
 }
 
-/// Whether just `pages` pages of `from` went over.
+/// Asserts that exactly `pages` pages of `from` were transmitted.
 #[track_caller]
 fn brought(sent: &Sent, pages: usize, from: &Node) {
     let all = from.anchor_pages().len();
     assert_eq!(
         sent.spared,
         (all - pages) as u64,
-        "of {all}, {pages} differ"
+        "{pages} of {all} pages differ"
     );
     let images = pages * PAGE_BYTES as usize;
     let bounds = images..images + pages * 8 + all / 16 + AROUND_BYTES;
-    assert!(bounds.contains(&sent.bytes), "{} of {images}", sent.bytes);
+    assert!(
+        bounds.contains(&sent.bytes),
+        "sent {} bytes for {images} bytes of images",
+        sent.bytes
+    );
 }
 
 #[track_caller]
@@ -59,7 +64,8 @@ fn arrived(from: &Node, to: &Node) {
     shows(&to.crashed(Loss::Everything));
 }
 
-/// Rule 11: a follower whose database differs in a few pages is sent those, whether they are on disk or in memory.
+/// Rule 11: a follower whose database differs in a few pages is sent only those pages, whether they
+/// are on disk or in memory.
 #[test]
 fn a_follower_is_sent_the_pages_that_differ() {
     for durable in [false, true] {
@@ -72,14 +78,15 @@ fn a_follower_is_sent_the_pages_that_differ() {
             to.checkpoint();
         }
         let pages = differing(&from, &to);
-        assert!((4..20).contains(&pages), "{pages} differ");
+        assert!((4..20).contains(&pages), "{pages} pages differ");
         let sent = exchanged(&from, &to).unwrap();
         brought(&sent, pages, &from);
         arrived(&from, &to);
     }
 }
 
-/// Rule 11: so is one whose database is shorter, longer, empty, or has nothing in common.
+/// Rule 11: only differing pages are sent to a follower whose database is shorter, longer, empty or
+/// unrelated.
 #[test]
 fn a_follower_of_any_size_is_sent_the_pages_that_differ() {
     let stories = [
@@ -104,12 +111,12 @@ fn a_follower_of_any_size_is_sent_the_pages_that_differ() {
     arrived(&from, &to);
 }
 
-/// The base file of the live generation of a disk whose node was stopped, and a bit of page `page` in it flipped.
+/// Flips a bit of `page` in the live base file of a stopped node.
 fn rot(disk: &SimulatedDisk, page: u64) {
     let files = disk.list_all().into_iter();
     let bases: Vec<_> = files.filter(|file| file.ends_with("/main.db")).collect();
     let [base] = &bases[..] else {
-        panic!("one database: {bases:?}");
+        panic!("expected exactly one database: {bases:?}");
     };
     disk.flip(base, (page - 1) * u64::from(PAGE_BYTES) + 99, 1);
 }
@@ -122,9 +129,9 @@ fn restarted(node: &Node, rotten: Option<u64>) -> Node {
     Node::on(disk, CheckpointPolicy::default())
 }
 
-/// Rules 7 and 11: an own page that reads back wrong isn't offered, and so is sent.
+/// Rules 7 and 11: a corrupt local page is not offered, so the source sends it.
 #[test]
-fn a_rotten_page_is_not_offered() {
+fn corrupt_page_is_not_offered() {
     let (from, to) = (large(1), large(1));
     to.checkpoint();
     for page in [1, 8, 300] {
@@ -135,10 +142,10 @@ fn a_rotten_page_is_not_offered() {
     }
 }
 
-/// Rules 3, 7 and 11: a page that is another one when it is to be taken ends the transfer; nothing has changed, and the next
-/// one is sent it.
+/// Rules 3, 7 and 11: a local page that changes after being offered aborts the transfer. The
+/// database is unchanged, and the next transfer sends that page.
 #[test]
-fn a_page_that_changes_behind_its_offer_ends_the_transfer() {
+fn page_that_changes_after_its_offer_aborts_the_transfer() {
     let (from, to) = (large(1), large(1));
     to.checkpoint();
     let to = restarted(&to, None);
@@ -153,19 +160,20 @@ fn a_page_that_changes_behind_its_offer_ends_the_transfer() {
     });
     let error = error.unwrap_err();
     assert!(
-        error.contains("page 8 isn't here as it was offered"),
+        error.contains("local page 8 does not match an offered page"),
         "{error}"
     );
     drop(sink);
-    assert_eq!(to.disk.list_all(), before, "what was received is removed");
+    assert_eq!(to.disk.list_all(), before, "received data must be deleted");
     let sent = exchanged(&from, &to).unwrap();
     brought(&sent, 1, &from);
     arrived(&from, &to);
 }
 
-/// Rules 3 and 11: what wasn't offered isn't taken, and what was offered by another can't make another database of it.
+/// Rules 3 and 11: pages that were not offered are not copied, and another receiver's offer cannot
+/// produce a wrong database.
 #[test]
-fn pages_that_were_not_offered_are_not_taken() {
+fn pages_that_were_not_offered_are_not_copied() {
     let (from, to, mut third) = (large(1), Node::new(2), large(3));
     third.entry(2, "UPDATE t SET b = 'third' WHERE a > 50", true);
     third.close_writer();
@@ -178,26 +186,31 @@ fn pages_that_were_not_offered_are_not_taken() {
         let before = to.anchor_pages();
         let _offered = sink.offer();
         let error = fill(&mut sink, &chunks(&mut source)).unwrap_err();
-        let known = ["isn't here as it was offered", "its checksum is"];
+        let known = ["does not match an offered page", "its checksum is"];
         assert!(known.iter().any(|known| error.contains(known)), "{error}");
         to.replica.install(sink).unwrap_err();
         assert_eq!(to.anchor_pages(), before);
     }
 }
 
-/// A peer may offer anything.
+/// A peer can send arbitrary bytes as an offer.
 #[test]
-fn an_offer_that_is_none_is_refused() {
+fn malformed_offer_is_rejected() {
     let from = large(1);
     let mut source = from.replica.snapshot(Which::Newest).unwrap();
     let error = source.offered(b"nonsense").unwrap_err();
-    assert!(error.to_string().contains("an offer of pages"), "{error}");
-    assert_eq!(error.retry, sqlrep_env::Retry::Safe, "its sender is whole");
+    assert!(error.to_string().contains("invalid page offer"), "{error}");
+    assert_eq!(
+        error.retry,
+        sqlrep_env::Retry::Safe,
+        "the sender's state is intact"
+    );
 }
 
-/// Rule 11: a transfer that broke behind any chunk goes on there with what is at hand.
+/// Rule 11: a transfer that is interrupted after any chunk resumes there and still uses local
+/// pages.
 #[test]
-fn a_transfer_with_pages_at_hand_goes_on_behind_any_chunk() {
+fn transfer_with_local_pages_resumes_after_any_chunk() {
     let (mut from, to) = (large(1), large(2));
     from.entry(2, "UPDATE t SET b = 'new' WHERE a % 100 = 0", true);
     let (pages, mut places) = (differing(&from, &to), 0);
@@ -228,21 +241,22 @@ fn a_transfer_with_pages_at_hand_goes_on_behind_any_chunk() {
     assert!(places > 3, "{places} chunks");
 }
 
-/// A sink of `to` that took in so many chunks of `from`'s state.
+/// Returns a sink on `to` that has received the first `positions` chunks of `from`'s state.
 fn half(from: &Node, to: &Node, places: usize) -> Sink {
     let (mut source, mut sink) = opened(from, to);
     exchange(&mut source, &mut sink, |place| place < places).unwrap();
     sink
 }
 
-/// Chunks in which the pages of `node` go out, and the head.
+/// Returns the number of chunks in a snapshot of `node`, including the header.
 fn places(node: &Node) -> usize {
     chunks(&mut node.replica.snapshot(Which::Newest).unwrap()).len()
 }
 
-/// Rule 11: what an abandoned transfer brought isn't sent again, if it is the same in the new state.
+/// Rule 11: pages received by an abandoned transfer are not sent again if they are unchanged in the
+/// new state.
 #[test]
-fn what_an_abandoned_transfer_brought_is_not_sent_again() {
+fn pages_of_an_abandoned_transfer_are_not_resent() {
     let (old, mut from) = (large(1), large(1));
     from.entry(2, "UPDATE t SET b = 'new' WHERE a % 500 = 0", true);
     let pages = differing(&from, &old);
@@ -261,7 +275,11 @@ fn what_an_abandoned_transfer_brought_is_not_sent_again() {
             assert!(sent.spared > 400 * (behind as u64 - 1), "{sent:?}");
         }
         drop(sink);
-        assert_eq!(to.disk.list_all(), before, "both are removed");
+        assert_eq!(
+            to.disk.list_all(),
+            before,
+            "both partial transfers must be deleted"
+        );
     }
     let to = Node::new(2);
     let (mut source, mut sink) = opened(&from, &to);
@@ -277,10 +295,14 @@ fn what_an_abandoned_transfer_brought_is_not_sent_again() {
         .iter()
         .filter(|file| folders(file))
         .count();
-    assert_eq!(databases, 2, "the old one and the new: the half is removed");
+    assert_eq!(
+        databases, 2,
+        "only the old and the new database must remain"
+    );
 }
 
-/// Rules 7 and 11: pages of it that were damaged meanwhile are sent, and its other pages still aren't.
+/// Rules 7 and 11: corrupt pages of an abandoned transfer are sent again, but its intact pages are
+/// not.
 #[test]
 fn a_damaged_page_of_an_abandoned_transfer_is_sent() {
     let from = large(1);
@@ -300,9 +322,9 @@ fn a_damaged_page_of_an_abandoned_transfer_is_sent() {
     arrived(&from, &to);
 }
 
-/// Rule 11: of two transfers that were abandoned one behind the other, the one that came farther is worth more.
+/// Rule 11: of two consecutive abandoned transfers, the one that received more pages is kept.
 #[test]
-fn the_farthest_of_the_abandoned_transfers_is_kept() {
+fn longest_abandoned_transfer_is_kept() {
     let from = large(1);
     for (first, second) in [(2, 3), (3, 2), (3, 0)] {
         let to = Node::new(2);
@@ -312,14 +334,18 @@ fn the_farthest_of_the_abandoned_transfers_is_kept() {
         let (mut source, mut last) = opened(&from, &to);
         last.inherit(sink);
         let sent = exchange(&mut source, &mut last, |_| true).unwrap();
-        assert_eq!(sent.spared, 2 * 508, "behind {first} and {second}");
+        assert_eq!(
+            sent.spared,
+            2 * 508,
+            "abandoned after {first} and {second} chunks"
+        );
     }
 }
 
-/// Rules 3 and 11: whatever call of the disk fails, or is the last before the power is gone, while pages are taken from what
-/// is at hand: the old state or the new one is there.
+/// Rules 3 and 11: an I/O error or power loss at any disk call while local pages are copied leaves
+/// either the old or the new state.
 #[test]
-fn a_fault_at_every_call_of_an_exchange_leaves_one_of_the_two_states() {
+fn fault_at_any_call_of_an_exchange_leaves_old_or_new_state() {
     let mut from = Node::filled(1);
     from.entry(2, "UPDATE t SET b = 'new' WHERE a % 50 = 0", true);
     let old = Node::filled(1);
@@ -338,7 +364,7 @@ fn a_fault_at_every_call_of_an_exchange_leaves_one_of_the_two_states() {
             strike(&to.disk, nth);
             let done = exchanged(&from, &to).is_ok();
             if to.disk.injected() == 0 {
-                assert!(done, "it doesn't fail by itself");
+                assert!(done, "the transfer must succeed without a fault");
                 break;
             }
             for loss in LOSSES {
@@ -363,10 +389,10 @@ fn a_fault_at_every_call_of_an_exchange_leaves_one_of_the_two_states() {
     }
 }
 
-/// Rule 11: a database of many pages is offered part by part, as chunks are taken in; a source that is told of a part only when
-/// it waits for it leaves out the same, and is never told of two of them ahead.
+/// Rule 11: a large database is offered incrementally as chunks arrive. A source that receives each
+/// offer only when it needs it omits the same pages, and the sink never runs two offers ahead.
 #[test]
-fn a_database_is_offered_part_by_part() {
+fn large_database_is_offered_incrementally() {
     const PARTS: u64 = 3;
     let filled = |seed| {
         let mut node = Node::new(seed);
@@ -384,7 +410,9 @@ fn a_database_is_offered_part_by_part() {
     let (mut waiting, mut offers, mut bytes) = (VecDeque::from_iter(sink.offer()), 0, 0);
     loop {
         if offers == 0 || source.awaits_offer() {
-            let offer = waiting.pop_front().expect("what it awaits is told");
+            let offer = waiting
+                .pop_front()
+                .expect("the sink has produced the awaited offer");
             assert!(offer.len() <= 5 + 8 * 32_768 + 8, "{} bytes", offer.len());
             source.offered(&offer).unwrap();
             offers += u64::from(!offer.is_empty());
@@ -396,7 +424,10 @@ fn a_database_is_offered_part_by_part() {
         bytes += chunk.len();
         sink.write(&chunk).unwrap();
         waiting.extend(sink.offer());
-        assert!(waiting.len() <= 2, "the next one, and that it was the last");
+        assert!(
+            waiting.len() <= 2,
+            "at most the next offer and the end marker may be pending"
+        );
     }
     assert_eq!(offers, PARTS);
     let spared = source.spared_pages();
@@ -406,9 +437,9 @@ fn a_database_is_offered_part_by_part() {
     arrived(&from, &to);
 }
 
-/// The pin on the own database goes with the transfer.
+/// Completing a transfer releases the pin on the receiver's own database.
 #[test]
-fn nothing_stays_pinned_behind_a_transfer() {
+fn transfer_releases_its_pin() {
     let (from, to) = (large(1), large(2));
     let (mut source, mut sink) = opened(&from, &to);
     exchange(&mut source, &mut sink, |_| true).unwrap();

@@ -1,4 +1,5 @@
-//! One node: a disk, a replica on it, and the writer connection. Each `entry` is one of the log.
+//! The test fixture: a disk, a replica and a writer connection. Each call to `entry` simulates one
+//! log entry.
 
 use bytes::Bytes;
 use sqlrep_core::{
@@ -13,9 +14,9 @@ use sqlrep_vfs::{Connection, Kind};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Small pages make many of them.
+/// A small page size, so that small databases have many pages.
 pub(crate) const PAGE_BYTES: u32 = 512;
-/// A few pages, so that checkpoints take several steps of each kind.
+/// A slice of only a few pages, so that each checkpoint phase takes several steps.
 const SLICE_BYTES: usize = 8 * PAGE_BYTES as usize;
 
 pub(crate) struct Node {
@@ -32,7 +33,8 @@ pub(crate) fn id(index: u64) -> EntryId {
     }
 }
 
-/// Keys of an entry: more than one chunk of a snapshot holds; none at first.
+/// Returns the idempotency keys at `index`: none for the first two entries, and afterwards more
+/// than fit in one snapshot chunk.
 pub(crate) fn keys(index: u64) -> KeyTable {
     let pieces = move || {
         let piece = Bytes::from(format!("keys {index} ").repeat(60_000));
@@ -58,7 +60,7 @@ impl Node {
         Self::on(SimulatedDisk::new(seed), CheckpointPolicy::default())
     }
 
-    /// On threads and clocks of this machine, if `env` says so.
+    /// Creates a node in the given environment, which may use real threads and clocks.
     pub(crate) fn on_env(seed: u64, env: Env) -> Self {
         Self::with(SimulatedDisk::new(seed), env, CheckpointPolicy::default())
     }
@@ -82,7 +84,7 @@ impl Node {
         }
     }
 
-    /// The node after a loss of power.
+    /// Returns the node restarted after a power loss.
     pub(crate) fn crashed(&self, loss: Loss) -> Self {
         Self::on(self.disk.crash(loss), CheckpointPolicy::default())
     }
@@ -91,7 +93,7 @@ impl Node {
         self.replica.store()
     }
 
-    /// Runs SQL on the writer; what it commits is private until [`finish`](Self::finish).
+    /// Runs SQL on the writer. Its commits are private until [`finish`](Self::finish).
     pub(crate) fn run(&mut self, sql: &str) {
         let (store, env) = (self.replica.store(), &self.env);
         let kind = Kind::Writer {
@@ -110,7 +112,7 @@ impl Node {
         self.writer = None;
     }
 
-    /// Ends the entry at `index` behind what ran.
+    /// Finishes the entry at `index` with the SQL that has run so far.
     pub(crate) fn finish(&self, index: u64, anchor: bool) {
         self.replica
             .finish(Finished {
@@ -127,18 +129,18 @@ impl Node {
             .unwrap();
     }
 
-    /// One entry.
+    /// Applies `sql` as one entry.
     pub(crate) fn entry(&mut self, index: u64, sql: &str, anchor: bool) {
         self.run(sql);
         self.finish(index, anchor);
     }
 
-    /// A table with rows enough for a few dozen pages, as entry 1, an anchor.
+    /// Creates a node whose first entry, an anchor, fills a table of a few dozen pages.
     pub(crate) fn filled(seed: u64) -> Self {
         Self::new(seed).fill()
     }
 
-    /// The same with so much memory for versions.
+    /// Like [`filled`](Self::filled), with the given version memory limit.
     pub(crate) fn filled_with(seed: u64, version_bytes_max: u64) -> Self {
         let disk = SimulatedDisk::new(seed);
         let store = Store::open(Options {
@@ -161,7 +163,7 @@ impl Node {
         node
     }
 
-    /// What a reader sees now.
+    /// Runs a query on a new reader and returns its single value.
     pub(crate) fn one(&self, sql: &str) -> String {
         let reader = Connection::open(self.store(), &self.env, Kind::Reader).unwrap();
         let answer = reader
@@ -186,7 +188,7 @@ impl Node {
         made_durable(&self.replica, log_durable, now)
     }
 
-    /// The pages that the newest anchor shows, in order.
+    /// Returns the pages of the newest anchor in order.
     pub(crate) fn anchor_pages(&self) -> Vec<Vec<u8>> {
         let pin = self.store().pin_anchor(PinKind::Backup);
         let page = |number| {
@@ -198,7 +200,7 @@ impl Node {
         (1..=pin.end().pages.0).map(page).collect()
     }
 
-    /// The base file of the live generation.
+    /// Returns the content of the live generation's base file.
     pub(crate) fn base_file(&self) -> Vec<u8> {
         let generation = self.store().stats().generation;
         let files = self.disk.list_all();
@@ -215,7 +217,7 @@ impl Node {
     }
 }
 
-/// All steps of a checkpoint in a row.
+/// Runs a checkpoint to completion.
 pub(crate) fn made_durable(
     replica: &Replica,
     log_durable: EntryId,
@@ -228,7 +230,7 @@ pub(crate) fn made_durable(
     }
 }
 
-/// All chunks of a snapshot.
+/// Returns all remaining chunks of a snapshot.
 pub(crate) fn chunks(source: &mut Source) -> Vec<Vec<u8>> {
     let mut chunks = Vec::new();
     while let Some(chunk) = source.next().unwrap() {
@@ -237,7 +239,7 @@ pub(crate) fn chunks(source: &mut Source) -> Vec<Vec<u8>> {
     chunks
 }
 
-/// Gives a sink every chunk and completes it.
+/// Writes every chunk to `sink` and completes it.
 pub(crate) fn fill(sink: &mut Sink, chunks: &[Vec<u8>]) -> Result<(), String> {
     for chunk in chunks {
         sink.write(chunk).map_err(|error| error.to_string())?;
@@ -245,16 +247,16 @@ pub(crate) fn fill(sink: &mut Sink, chunks: &[Vec<u8>]) -> Result<(), String> {
     sink.complete().map_err(|error| error.to_string())
 }
 
-/// What went over of a snapshot whose receiver told what it has.
+/// Statistics of a transfer with offers.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sent {
     pub(crate) bytes: usize,
-    /// Pages left out.
+    /// Number of pages omitted.
     pub(crate) spared: u64,
 }
 
-/// Gives `sink` the chunks of `source` while `wanted`, which is told of their places, and tells `source` what `sink` has at
-/// hand, each as soon as it can be.
+/// Copies chunks from `source` to `sink` while `wanted` returns true for the chunk's index, and
+/// delivers the sink's offers to the source as early as possible.
 pub(crate) fn exchange(
     source: &mut Source,
     sink: &mut Sink,
@@ -266,7 +268,10 @@ pub(crate) fn exchange(
         while let Some(offer) = sink.offer() {
             source.offered(&offer).unwrap();
         }
-        assert!(!source.awaits_offer(), "the offer it awaits has come");
+        assert!(
+            !source.awaits_offer(),
+            "the awaited offer must have been delivered"
+        );
         let next = if wanted(place) {
             source.next()
         } else {
@@ -282,7 +287,7 @@ pub(crate) fn exchange(
     Ok(sent)
 }
 
-/// Sends `from`'s newest snapshot to `to`, which tells what it has.
+/// Sends `from`'s newest snapshot to `to`, with offers.
 pub(crate) fn exchanged(from: &Node, to: &Node) -> Result<Sent, String> {
     let mut source = from.replica.snapshot(sqlrep_core::Which::Newest).unwrap();
     let mut sink = to.replica.receive(source.end());
@@ -293,7 +298,7 @@ pub(crate) fn exchanged(from: &Node, to: &Node) -> Result<Sent, String> {
     Ok(sent)
 }
 
-/// Sends `from`'s newest snapshot to `to`.
+/// Sends `from`'s newest snapshot to `to`, without offers.
 pub(crate) fn transfer(from: &Node, to: &Node) -> Result<(), ReplicaError> {
     let mut source = from.replica.snapshot(sqlrep_core::Which::Newest).unwrap();
     let mut sink = to.replica.receive(source.end());

@@ -1,4 +1,4 @@
-//! The life of a version: private, an entry end, an anchor, durable.
+//! Tests of a version's lifecycle: private, entry end, anchor and durable.
 
 use super::bed::*;
 use sqlrep_core::{CheckpointStep, Which};
@@ -8,7 +8,7 @@ use sqlrep_replica::{CheckpointPolicy, entry_id};
 use std::io::Write;
 use std::time::Duration;
 
-/// Rule 4: what an entry has committed in SQLite is nobody's business before its end.
+/// Rule 4: SQLite commits within an entry are invisible until the entry is finished.
 #[test]
 fn a_version_is_private_until_its_entry_is_finished() {
     let mut node = Node::filled(1);
@@ -24,14 +24,14 @@ fn a_version_is_private_until_its_entry_is_finished() {
     assert_eq!(node.replica.applied().id, Some(id(2)));
 }
 
-/// Rules 4 and 5: a restart finds the newest anchor that was checkpointed, with the metadata of that very entry and not
-/// of a later one.
+/// Rules 4 and 5: a restart finds the newest checkpointed anchor, with the metadata of that entry
+/// rather than a later entry.
 #[test]
-fn a_restart_begins_at_the_checkpointed_anchor_with_its_own_side_state() {
+fn restart_begins_at_the_checkpointed_anchor_with_its_metadata() {
     for loss in [Loss::Nothing, Loss::Everything, Loss::Random { seed: 5 }] {
         let mut node = Node::filled(2);
         node.entry(2, "DELETE FROM t WHERE a > 50", true);
-        // Later ends, one of them without pages: neither may be checkpointed.
+        // Two later entries, one without pages. Neither may be checkpointed.
         node.entry(3, "INSERT INTO t VALUES (999, 'later')", false);
         node.finish(4, false);
         assert_eq!(node.checkpoint().id, Some(id(2)));
@@ -48,9 +48,9 @@ fn a_restart_begins_at_the_checkpointed_anchor_with_its_own_side_state() {
     }
 }
 
-/// Rule 5: an entry without pages moves the position and the metadata, over the same pages.
+/// Rule 5: an entry that changes no pages still advances the position and the metadata.
 #[test]
-fn an_entry_without_pages_has_an_end_of_its_own() {
+fn entry_without_pages_advances_the_position() {
     let node = Node::filled(3);
     let before = node.store().committed();
     node.finish(2, true);
@@ -69,9 +69,9 @@ fn an_entry_without_pages_has_an_end_of_its_own() {
     assert_eq!(again.rows(), "0/0");
 }
 
-/// Rule 10: replay time triggers a checkpoint, and a checkpoint takes it back.
+/// Rule 10: accumulated replay time triggers a checkpoint, which resets it.
 #[test]
-fn replay_time_gathers_until_a_checkpoint() {
+fn replay_time_accumulates_until_a_checkpoint() {
     let policy = CheckpointPolicy {
         replay_max: Duration::from_millis(3),
         ..CheckpointPolicy::default()
@@ -101,7 +101,8 @@ fn a_checkpoint_waits_for_the_log() {
     assert_eq!(node.crashed(Loss::Everything).rows(), "99/100");
 }
 
-/// Rule 15: two answers. What Raft is told before it runs is exactly the durable position; what is sent is the newest anchor.
+/// Rule 15: the snapshot reported to Raft at startup is exactly the durable position, whereas the
+/// snapshot sent to peers is the newest anchor.
 #[test]
 fn the_durable_snapshot_is_the_durable_position_and_the_newest_one_is_sent() {
     use sqlrep_core::SnapshotSource;
@@ -130,9 +131,10 @@ fn the_durable_snapshot_is_the_durable_position_and_the_newest_one_is_sent() {
     );
 }
 
-/// Rules 1 and 5: a power loss at every call of a checkpoint leaves the old end or the new one, each with its own metadata.
+/// Rules 1 and 5: a power loss at any call of a checkpoint leaves the old or the new entry end,
+/// each with its own metadata.
 #[test]
-fn a_crash_at_every_call_of_a_checkpoint_leaves_a_whole_end() {
+fn crash_at_any_call_of_a_checkpoint_leaves_a_consistent_state() {
     let (mut old, mut new) = (0, 0);
     for nth in 1.. {
         let mut node = Node::filled(7);
@@ -165,13 +167,13 @@ fn a_crash_at_every_call_of_a_checkpoint_leaves_a_whole_end() {
         assert_eq!(again.store().committed().position.map(entry_id), end.id);
         assert_eq!(again.one("PRAGMA integrity_check"), "ok");
     }
-    // eprintln! is hidden where the test passes.
+    // Write to stderr directly, because `eprintln!` is captured when the test passes.
     let mut terminal = std::io::stderr();
     writeln!(terminal, "checkpoint: {old} old states, {new} new").unwrap();
     assert!(old > 2 && new > 2, "{old} old, {new} new");
 }
 
-/// Operators see how many checkpoints were made, how long they took, what they wrote, and those that failed.
+/// The statistics report the number, duration and written bytes of checkpoints, and failures.
 #[test]
 fn checkpoints_are_counted_with_their_times_and_bytes() {
     let mut node = Node::filled(9);
@@ -180,7 +182,7 @@ fn checkpoints_are_counted_with_their_times_and_bytes() {
     assert_eq!((first.completed, first.failed), (1, 0));
     let pages = node.base_file().len() as u64 / u64::from(PAGE_BYTES);
     assert_eq!(first.pages, pages);
-    // Each page once in the journal and once in the base file.
+    // Each page is written once to the journal and once to the base file.
     assert!(first.bytes > 2 * pages * u64::from(PAGE_BYTES), "{first:?}");
     let times = node.replica.checkpoint_times();
     assert_eq!(times.counts.last(), Some(&1));
@@ -193,7 +195,8 @@ fn checkpoints_are_counted_with_their_times_and_bytes() {
     assert_eq!(node.replica.checkpoint_times(), times);
 }
 
-/// Rule 12: a checkpoint has all patience with the log while half of the version memory is free, and none once it is full.
+/// Rule 12: a checkpoint waits the maximum time for the log while half of the version memory is
+/// free, and does not wait once the memory is full.
 #[test]
 fn patience_of_a_checkpoint_follows_the_version_memory() {
     let policy = CheckpointPolicy::default();
@@ -205,10 +208,10 @@ fn patience_of_a_checkpoint_follows_the_version_memory() {
     }
 }
 
-/// Rule 12: between two steps entries end and readers read; who asks for a checkpoint now gets the newest end, also if
-/// an older one is under way.
+/// Rule 12: entries and reads proceed between checkpoint steps. A forced checkpoint covers the
+/// newest entry end, even if an older checkpoint is in progress.
 #[test]
-fn entries_end_between_the_steps_of_a_checkpoint() {
+fn entries_are_applied_between_checkpoint_steps() {
     let mut pauses = 0;
     loop {
         let mut node = Node::filled(10);

@@ -1,8 +1,6 @@
-//! A replica on a simulated disk, written by SQLite, without Raft: the tests play the log.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
+//! Tests of a replica that SQLite writes on a simulated disk. The tests supply the log entries
+//! instead of Raft.
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 mod at_hand;
 mod bed;

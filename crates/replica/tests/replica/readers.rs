@@ -1,4 +1,5 @@
-//! Readers alone and in a pool, beside a writer, failures and installs.
+//! Tests of single readers and the reader pool, with concurrent writes, failures and snapshot
+//! installs.
 
 use super::bed::*;
 use sqlrep_disk::{Fault, Operation};
@@ -27,7 +28,7 @@ fn text(text: &str) -> Value {
 
 type Answers<T> = Receiver<Result<T, ReplicaError>>;
 
-/// A query whose answer comes through a channel.
+/// Returns a query job and the channel that receives its result.
 fn job(sql: &str) -> (QueryJob, Answers<Reply>) {
     let (sender, receiver) = channel();
     let job = QueryJob {
@@ -52,14 +53,17 @@ fn pool(replica: &Replica, readers: usize) -> Readers {
     Readers::start(replica, &SqlSettings::default(), options).unwrap()
 }
 
-/// Where it runs is all that differs.
+/// An inline query returns the same results as a query on a worker.
 #[test]
-fn a_query_that_a_worker_found_short_is_run_at_once() {
+fn query_that_was_short_on_a_worker_runs_inline() {
     let mut node = Node::filled(1);
     let readers = pool(&node.replica, 1);
     let count = |sql: &str| readers.at_once(&Request::query(sql), &ReadLimits::default());
     let short = "SELECT count(*) FROM t";
-    assert!(count(short).is_none(), "nobody knows it yet");
+    assert!(
+        count(short).is_none(),
+        "the query is not yet known to be short"
+    );
     until_known(&readers, short);
     for index in 2..20 {
         let before = first(count(short).unwrap().unwrap());
@@ -75,7 +79,7 @@ fn a_query_that_a_worker_found_short_is_run_at_once() {
         request.statements[0].parameters = vec![last];
         request
     };
-    // Its text is known by a short one.
+    // A short run with a small parameter marks the SQL text as short.
     let (mut asked, answers) = job(long);
     asked.request = to(1);
     let _ticket = readers.query(asked).unwrap();
@@ -84,7 +88,7 @@ fn a_query_that_a_worker_found_short_is_run_at_once() {
         Value::Integer(1)
     );
     let none = readers.at_once(&to(10_000_000), &ReadLimits::default());
-    assert!(none.is_none(), "it was ended");
+    assert!(none.is_none(), "the long inline run must be interrupted");
     assert!(readers.at_once(&to(1), &ReadLimits::default()).is_none());
 }
 
@@ -133,7 +137,7 @@ fn inline_queries_occupy_no_more_threads_than_allowed() {
     });
 }
 
-/// The first run opens the connection, which takes longer.
+/// Repeats `sql` until it runs inline. The first run is slow because it opens the connection.
 fn until_known(readers: &Readers, sql: &str) {
     let known = |_: &u32| {
         ask(readers, sql).unwrap();
@@ -143,7 +147,7 @@ fn until_known(readers: &Readers, sql: &str) {
     assert!((0..1000).any(|time| known(&time)));
 }
 
-/// Rule 4: readers see entry ends only, and the newest one.
+/// Rule 4: readers see only entry ends, and always the newest.
 #[test]
 fn readers_see_the_newest_entry_end() {
     let mut node = Node::filled(1);
@@ -161,7 +165,7 @@ fn readers_see_the_newest_entry_end() {
         assert_eq!(
             ask(&readers, sql).unwrap(),
             count,
-            "its entry isn't finished"
+            "an unfinished entry must be invisible"
         );
         node.finish(index, index % 3 == 0);
         node.checkpoint();
@@ -169,7 +173,7 @@ fn readers_see_the_newest_entry_end() {
 }
 
 #[test]
-fn a_pool_knows_what_only_reads() {
+fn pool_detects_read_only_requests() {
     let node = Node::filled(2);
     let readers = pool(&node.replica, 1);
     for (sql, expected) in [
@@ -191,7 +195,8 @@ fn a_pool_knows_what_only_reads() {
     }
 }
 
-/// Two pages differ, but not in what SQLite tests its cache by: both databases have seen as many commits.
+/// The two databases have different pages but the same change counter, which is all that SQLite
+/// uses to validate its cache.
 #[test]
 fn a_reader_does_not_keep_pages_of_the_old_generation() {
     let fill = |seed, word: &str| {
@@ -227,9 +232,10 @@ fn a_reader_does_not_keep_pages_of_the_old_generation() {
     }
 }
 
-/// Rule 3: an install while readers run shows them the old state or the new one, whole, and never the old one again.
+/// Rule 3: readers that run during an install see the complete old or new state, and never the old
+/// state afterwards.
 #[test]
-fn readers_run_through_installs() {
+fn readers_see_a_consistent_state_during_installs() {
     let fill = |seed, word: &str| {
         let mut node = Node::on_env(seed, Env::real());
         let rows = format!(
@@ -274,9 +280,10 @@ fn readers_run_through_installs() {
     });
 }
 
-/// Rule 36: an error of this node is an error of the read, not an SQL error; the next read has a new connection.
+/// Rule 36: a local failure fails the read instead of becoming a SQL error, and the next read uses
+/// a new connection.
 #[test]
-fn a_read_that_failed_on_the_disk_is_an_error_and_the_next_one_is_well() {
+fn disk_error_fails_one_read_and_the_next_read_succeeds() {
     let node = Node::filled(7);
     node.checkpoint();
     let readers = pool(&node.replica, 1);
@@ -289,7 +296,7 @@ fn a_read_that_failed_on_the_disk_is_an_error_and_the_next_one_is_well() {
         }
         assert!(
             failed.is_err() || nth > 1,
-            "the first read of a new connection fails"
+            "the first disk read of a new connection must fail"
         );
         assert_eq!(
             ask(&readers, "SELECT count(*) FROM t").unwrap(),
@@ -298,7 +305,7 @@ fn a_read_that_failed_on_the_disk_is_an_error_and_the_next_one_is_well() {
     }
 }
 
-/// Starts workers that never run, so that queues fill.
+/// An executor whose workers never run, so that queues fill up.
 struct Asleep;
 
 impl Wake for Asleep {
@@ -327,7 +334,7 @@ fn asleep(queue_max: usize) -> Readers {
 }
 
 #[test]
-fn one_worker_is_woken_for_jobs_that_come_together() {
+fn burst_of_jobs_wakes_one_worker() {
     let readers = asleep(3);
     let waiting: Vec<_> = (0..3)
         .map(|_| readers.query(job("SELECT 1").0).unwrap())
@@ -337,7 +344,7 @@ fn one_worker_is_woken_for_jobs_that_come_together() {
 }
 
 #[test]
-fn a_worker_that_leaves_jobs_behind_wakes_the_next_one() {
+fn worker_wakes_another_if_jobs_remain() {
     const JOBS: usize = 4;
     let node = Node::on_env(9, Env::real());
     let readers = pool(&node.replica, JOBS);
@@ -367,7 +374,7 @@ fn a_worker_that_leaves_jobs_behind_wakes_the_next_one() {
 }
 
 #[test]
-fn a_full_queue_hands_the_job_back_at_once() {
+fn full_queue_returns_the_job_immediately() {
     let readers = asleep(3);
     let waiting: Vec<_> = (0..3)
         .map(|n| {
@@ -380,9 +387,12 @@ fn a_full_queue_hands_the_job_back_at_once() {
     assert_eq!(back.to_string(), "too many reads are waiting");
     assert_eq!(back.0.request, Request::query("SELECT 'back'"));
     drop(back);
-    assert!(answers.recv().is_err(), "nobody will answer it");
+    assert!(
+        answers.recv().is_err(),
+        "a rejected job must not be completed"
+    );
     assert_eq!(readers.queued(), 3);
-    // Dropped, the pool answers everyone who waits.
+    // Dropping the pool fails every queued job.
     drop(readers);
     for (_ticket, answers) in waiting {
         assert!(matches!(answers.recv().unwrap(), Err(ReplicaError::Closed)));
@@ -390,7 +400,7 @@ fn a_full_queue_hands_the_job_back_at_once() {
 }
 
 #[test]
-fn who_is_gone_holds_no_place_in_the_queue() {
+fn canceled_job_leaves_the_queue() {
     let readers = asleep(2);
     let (first, gone) = job("SELECT 1");
     let (second, waits) = job("SELECT 2");
@@ -398,15 +408,15 @@ fn who_is_gone_holds_no_place_in_the_queue() {
     let _second = readers.query(second).unwrap();
     assert!(readers.query(job("SELECT 3").0).is_err());
     drop(first);
-    assert!(gone.recv().is_err(), "nobody is told");
+    assert!(gone.recv().is_err(), "a canceled job must not be completed");
     assert_eq!(readers.queued(), 1);
     let _third = readers.query(job("SELECT 3").0).unwrap();
-    assert!(waits.try_recv().is_err(), "the other one waits on");
+    assert!(waits.try_recv().is_err(), "the other job must stay queued");
 }
 
-/// The only reader is lent to a query that never ends; once nobody waits for it, the next one is served.
+/// An endless query occupies the only reader. Once it is canceled, the next query runs.
 #[test]
-fn who_is_gone_holds_no_reader() {
+fn canceled_query_releases_its_reader() {
     let node = Node::on_env(11, Env::real());
     let readers = pool(&node.replica, 1);
     let endless =
@@ -416,7 +426,10 @@ fn who_is_gone_holds_no_reader() {
     let (next, answers) = job("SELECT 1");
     let _next = readers.query(next).unwrap();
     assert_eq!(readers.busy(), 1);
-    assert!(answers.try_recv().is_err(), "it waits for the reader");
+    assert!(
+        answers.try_recv().is_err(),
+        "the second query must wait for the reader"
+    );
     drop(ticket);
     assert_eq!(
         first(answers.recv_timeout(LONG).unwrap().unwrap()),
@@ -426,7 +439,7 @@ fn who_is_gone_holds_no_reader() {
 }
 
 #[test]
-fn closing_answers_who_waits_and_tells_when_all_connections_are_closed() {
+fn close_reports_when_all_connections_are_closed() {
     let node = Node::filled(9);
     let before = Arc::strong_count(node.store());
     let readers = pool(&node.replica, 3);
@@ -437,13 +450,13 @@ fn closing_answers_who_waits_and_tells_when_all_connections_are_closed() {
     assert_eq!(
         Arc::strong_count(node.store()),
         before,
-        "no connection of the readers is left"
+        "all reader connections must be closed"
     );
 }
 
-/// While one reader is at work the others serve, and the work ends with the pool.
+/// While one reader is busy, the others serve queries. Closing the pool interrupts the busy reader.
 #[test]
-fn a_long_query_holds_up_nobody_and_ends_with_the_pool() {
+fn long_query_blocks_no_others_and_is_interrupted_on_close() {
     let node = Node::on_env(10, Env::real());
     let readers = pool(&node.replica, 2);
     let endless =
@@ -456,7 +469,10 @@ fn a_long_query_holds_up_nobody_and_ends_with_the_pool() {
             Value::Integer(n)
         );
     }
-    assert!(ended.try_recv().is_err(), "it is still at work");
+    assert!(
+        ended.try_recv().is_err(),
+        "the long query must still be running"
+    );
     let (sender, closed) = channel();
     let sender = Mutex::new(sender);
     readers.close(move || sender.lock().unwrap().send(()).unwrap());

@@ -1,4 +1,4 @@
-//! A whole state on its way from one node to another.
+//! Tests of snapshot transfers between two nodes.
 
 use super::bed::*;
 use sqlrep_core::{CheckpointStep, EntryEnd, KeyTable, SnapshotSink, SnapshotSource, Which};
@@ -9,7 +9,7 @@ use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 #[test]
-fn a_snapshot_arrives_with_equal_pages_sums_and_side_state() {
+fn snapshot_transfers_pages_checksum_and_metadata() {
     let from = Node::filled(1);
     let to = Node::new(2);
     transfer(&from, &to).unwrap();
@@ -31,9 +31,10 @@ fn a_snapshot_arrives_with_equal_pages_sums_and_side_state() {
     assert_eq!(to.crashed(Loss::Everything).rows(), "100/100");
 }
 
-/// Rule 4: a snapshot shows the anchor it was opened on, whatever is written, checkpointed and vacuumed meanwhile.
+/// Rule 4: a snapshot contains the anchor at which it was opened, regardless of concurrent writes,
+/// checkpoints and VACUUMs.
 #[test]
-fn a_snapshot_under_way_is_not_disturbed() {
+fn snapshot_is_isolated_from_concurrent_writes() {
     let mut from = Node::filled(3);
     from.checkpoint();
     let (pages, end) = (from.anchor_pages(), from.replica.applied());
@@ -47,14 +48,14 @@ fn a_snapshot_under_way_is_not_disturbed() {
         from.entry(index, "UPDATE t SET b = b || 'x'; VACUUM", true);
         from.checkpoint();
     }
-    assert!(index > 2, "more than one chunk");
+    assert!(index > 2, "expected more than one chunk");
     sink.complete().unwrap();
     to.replica.install(sink).unwrap();
     assert_eq!((to.anchor_pages(), to.replica.applied()), (pages, end));
 }
 
 #[test]
-fn a_node_that_follows_on_after_an_install_stays_equal() {
+fn replicas_stay_equal_after_an_install() {
     let mut from = Node::filled(5);
     let mut to = Node::new(6);
     to.entry(
@@ -75,7 +76,7 @@ fn a_node_that_follows_on_after_an_install_stays_equal() {
     assert_eq!(to.base_file(), from.base_file());
 }
 
-/// Chunks of a small database: the head, then pages.
+/// Returns a node with a small database and its snapshot chunks: the header, then the pages.
 fn sent() -> (Node, Vec<Vec<u8>>) {
     let from = Node::filled(7);
     let mut source = from.replica.snapshot(Which::Newest).unwrap();
@@ -83,7 +84,8 @@ fn sent() -> (Node, Vec<Vec<u8>>) {
     (from, chunks)
 }
 
-/// What becomes of chunks that were tampered with on the way; the receiver's own state stays as it was.
+/// Returns the error caused by tampering with the chunks, and asserts that the receiver's state is
+/// unchanged.
 fn refused(tamper: impl FnOnce(&mut Vec<Vec<u8>>)) -> String {
     let (from, mut chunks) = sent();
     tamper(&mut chunks);
@@ -100,28 +102,30 @@ fn refused(tamper: impl FnOnce(&mut Vec<Vec<u8>>)) -> String {
     let not_whole = to.replica.install(sink).unwrap_err();
     assert_eq!(not_whole.retry(), Retry::Safe);
     assert_eq!(to.rows(), "1/7");
-    assert_eq!(to.disk.list_all(), before, "what was received is removed");
+    assert_eq!(to.disk.list_all(), before, "received data must be deleted");
     error
 }
 
-/// Rule 3: all or nothing. Every byte of every chunk is covered, and so is the order of the chunks.
+/// Rule 3: an install is atomic. Every byte of every chunk is validated, as is the order of the
+/// chunks.
 #[test]
-fn damaged_torn_missing_and_doubled_chunks_are_refused() {
+fn corrupt_truncated_missing_and_duplicate_chunks_are_rejected() {
     assert!(refused(|chunks| chunks[0][5] ^= 1).contains("hash"));
     assert!(refused(|chunks| chunks[1][300] ^= 0x80).contains("hash"));
     assert!(refused(|chunks| chunks[1].truncate(1000)).contains("hash"));
-    assert!(refused(|chunks| chunks[1].clear()).contains("without a hash"));
-    assert!(refused(|chunks| drop(chunks.remove(0))).contains("before its head"));
+    assert!(refused(|chunks| chunks[1].clear()).contains("too short to contain a hash"));
+    assert!(refused(|chunks| drop(chunks.remove(0))).contains("before the header"));
     assert!(refused(|chunks| drop(chunks.pop())).contains("pages came"));
-    assert!(refused(|chunks| chunks.insert(1, chunks[0].clone())).contains("two heads"));
+    assert!(refused(|chunks| chunks.insert(1, chunks[0].clone())).contains("second header"));
     assert!(refused(|chunks| chunks.push(chunks[1].clone())).contains("came where page"));
     assert!(refused(|chunks| chunks.truncate(1)).contains("0 of"));
-    assert!(refused(Vec::clear).contains("before its head"));
+    assert!(refused(Vec::clear).contains("before the header"));
 }
 
-/// Rules 5 and 29: the keys of the very end that is shown travel before its pages, and are durable with them.
+/// Rules 5 and 29: the idempotency keys of the snapshot's entry end are sent before its pages, and
+/// become durable with them.
 #[test]
-fn keys_arrive_whole_or_nothing_does() {
+fn keys_are_installed_atomically_with_the_pages() {
     let mut from = Node::filled(11);
     from.entry(5, "UPDATE t SET b = 'five' WHERE a = 1", true);
     let mut source = from.replica.snapshot(Which::Newest).unwrap();
@@ -149,32 +153,33 @@ fn keys_arrive_whole_or_nothing_does() {
         fewer.remove(place);
         received(&fewer).map(|_| ()).unwrap_err()
     };
-    assert!(without(1).contains("before its head or after its end"));
+    assert!(without(1).contains("before the header and key table or after the end"));
     assert!(
         received(&sent[..2])
             .map(|_| ())
             .unwrap_err()
-            .contains("before its pages")
+            .contains("before the first page")
     );
     let twice = [&sent[..5], &sent[1..]].concat();
     assert!(
         received(&twice)
             .map(|_| ())
             .unwrap_err()
-            .contains("where none belongs")
+            .contains("unexpected key table chunk")
     );
 }
 
-/// A state of several chunks, with keys, that goes on changing while it is sent.
+/// Returns a node whose snapshot has several chunks and a key table.
 fn long() -> Node {
     let mut from = Node::filled(11);
     from.entry(5, "UPDATE t SET b = 'five' || zeroblob(9000)", true);
     from
 }
 
-/// Rule 11: a source gives the chunks behind any place as before, whatever was written and checkpointed meanwhile.
+/// Rule 11: after seeking to any chunk, a source returns the same chunks as before, regardless of
+/// later writes and checkpoints.
 #[test]
-fn a_snapshot_goes_on_behind_any_chunk() {
+fn source_resumes_after_any_chunk() {
     let mut from = long();
     let mut source = from.replica.snapshot(Which::Newest).unwrap();
     let whole = chunks(&mut source);
@@ -184,13 +189,14 @@ fn a_snapshot_goes_on_behind_any_chunk() {
         from.entry(index, "UPDATE t SET b = b || 'x'; VACUUM", true);
         from.checkpoint();
         source.seek(place as u64).unwrap();
-        assert!(chunks(&mut source) == whole[place..], "behind {place}");
+        assert!(chunks(&mut source) == whole[place..], "after chunk {place}");
     }
 }
 
-/// Rules 3 and 11: what came is read back before it goes on, behind each chunk; it arrives whole, and until then nothing did.
+/// Rules 3 and 11: a sink that is interrupted after any chunk verifies its data and resumes.
+/// Nothing is visible until the whole snapshot is installed.
 #[test]
-fn a_sink_that_is_left_behind_any_chunk_goes_on() {
+fn sink_resumes_after_any_chunk() {
     let from = long();
     let mut source = from.replica.snapshot(Which::Newest).unwrap();
     let whole = chunks(&mut source);
@@ -213,9 +219,9 @@ fn a_sink_that_is_left_behind_any_chunk_goes_on() {
     }
 }
 
-/// Rules 7 and 11: damage in what was kept is found before anything is added to it.
+/// Rules 7 and 11: corruption in a partial transfer is detected before the transfer resumes.
 #[test]
-fn a_sink_that_was_damaged_meanwhile_does_not_go_on() {
+fn corrupt_sink_does_not_resume() {
     let from = long();
     let mut source = from.replica.snapshot(Which::Newest).unwrap();
     let whole = chunks(&mut source);
@@ -229,18 +235,18 @@ fn a_sink_that_was_damaged_meanwhile_does_not_go_on() {
     let files = to.disk.list_all().into_iter();
     let staged = files.filter(|file| file.ends_with("/main.db") && !before.contains(file));
     let [staged] = &staged.collect::<Vec<_>>()[..] else {
-        panic!("one database is under way");
+        panic!("expected exactly one staged database");
     };
     to.disk.flip(staged, 7 * u64::from(PAGE_BYTES) + 99, 1);
     let error = sink.verify().unwrap_err().to_string();
     assert!(error.contains("page 8 was written"), "{error}");
     drop(sink);
-    assert_eq!(to.disk.list_all(), before, "what was received is removed");
+    assert_eq!(to.disk.list_all(), before, "received data must be deleted");
 }
 
-/// Rule 5: a restart has the keys of the durable end, not of a later one.
+/// Rule 5: a restart restores the idempotency keys of the durable entry end, not of a later entry.
 #[test]
-fn a_restart_has_the_keys_of_its_end() {
+fn restart_restores_the_keys_of_the_durable_position() {
     let mut node = Node::filled(13);
     for index in 3..6 {
         node.entry(index, "UPDATE t SET b = b || 'x' WHERE a = 1", true);
@@ -258,9 +264,10 @@ fn a_restart_has_the_keys_of_its_end() {
     assert_eq!(kept, ["db/1/main.keys.4"]);
 }
 
-/// Rule 3: pages that are whole each, but not those that were announced, are refused by the sum over all.
+/// Rule 3: the database checksum rejects intact pages that belong to a different state than the
+/// header.
 #[test]
-fn pages_of_another_state_are_refused() {
+fn pages_of_another_state_are_rejected() {
     let other = Node::filled(9);
     let mut longer = Node::filled(9);
     longer.entry(2, "UPDATE t SET b = 'else' WHERE a = 1", true);
@@ -271,7 +278,7 @@ fn pages_of_another_state_are_refused() {
 }
 
 #[test]
-fn a_database_of_another_page_size_is_refused() {
+fn different_page_size_is_rejected() {
     let (from, chunks) = sent();
     let disk = SimulatedDisk::new(1);
     let store = open_store(&disk, 4096).unwrap();
@@ -282,9 +289,9 @@ fn a_database_of_another_page_size_is_refused() {
     assert!(error.contains("512 bytes"), "{error}");
 }
 
-/// Rule 7: a page that reads back wrong is never sent.
+/// Rule 7: a corrupt page is never sent.
 #[test]
-fn a_rotten_page_ends_the_snapshot() {
+fn corrupt_page_aborts_the_snapshot() {
     let node = Node::filled(10);
     node.checkpoint();
     let disk = node.disk.crash(Loss::Nothing);
@@ -299,7 +306,7 @@ fn a_rotten_page_ends_the_snapshot() {
     let error = loop {
         match source.next() {
             Ok(Some(chunk)) => pages += chunk.len() / (PAGE_BYTES as usize + 4),
-            Ok(None) => panic!("it was sent"),
+            Ok(None) => panic!("the corrupt page was sent"),
             Err(error) => break error,
         }
     };
@@ -307,10 +314,10 @@ fn a_rotten_page_ends_the_snapshot() {
     assert!(error.to_string().contains("page 8"), "{error}");
 }
 
-/// Rule 2: an install stops a checkpoint that is under way, whatever moment it comes at, and nothing of the
-/// checkpoint reaches the new generation.
+/// Rule 2: an install cancels a concurrent checkpoint at any point, and the checkpoint writes
+/// nothing to the new generation.
 #[test]
-fn an_install_and_checkpoints_at_once_end_in_the_installed_state() {
+fn install_concurrent_with_checkpoints_ends_in_the_installed_state() {
     let from = Node::filled(11);
     let mut source = from.replica.snapshot(Which::Newest).unwrap();
     let (end, chunks) = (source.end(), chunks(&mut source));
@@ -338,10 +345,10 @@ fn an_install_and_checkpoints_at_once_end_in_the_installed_state() {
     }
 }
 
-/// Rules 2 and 12: an install that comes between any two steps of a checkpoint ends it; the steps that follow find
-/// nothing to do, and a restart finds the installed state.
+/// Rules 2 and 12: an install between any two checkpoint steps cancels the checkpoint. Later steps
+/// do nothing, and a restart finds the installed state.
 #[test]
-fn an_install_between_two_steps_ends_the_checkpoint() {
+fn install_between_two_steps_cancels_the_checkpoint() {
     let (from, chunks) = sent();
     let (mut pauses, mut begun) = (0, 0);
     loop {
@@ -368,14 +375,15 @@ fn an_install_between_two_steps_ends_the_checkpoint() {
     }
     assert!(
         begun > 2 && pauses > begun + 2,
-        "{begun} of {pauses} behind the journal"
+        "{begun} of {pauses} pauses were after the journal phase"
     );
 }
 
 pub(crate) const LOSSES: [Loss; 3] = [Loss::Nothing, Loss::Everything, Loss::Random { seed: 1 }];
 
-/// Receives and installs while `strike` falls at each of the calls in turn. What the power leaves then is the old state or the
-/// new one; a node that a fault has only hindered goes on with one of them and installs the next time.
+/// Receives and installs a snapshot while `inject` causes a fault at each disk call in turn.
+/// Asserts that a power loss then leaves the old or the new state, and that the next install
+/// succeeds.
 fn one_of_the_two_states(story: &str, strike: impl Fn(&SimulatedDisk, u64)) {
     let (from, chunks) = sent();
     let (mut old, mut new) = (0, 0);
@@ -388,7 +396,7 @@ fn one_of_the_two_states(story: &str, strike: impl Fn(&SimulatedDisk, u64)) {
         let mut sink = to.replica.receive(from.replica.applied());
         let done = fill(&mut sink, &chunks).is_ok() && to.replica.install(sink).is_ok();
         if to.disk.injected() == 0 {
-            assert!(done, "it doesn't fail by itself");
+            assert!(done, "the install must succeed without a fault");
             break;
         }
         for loss in LOSSES {
@@ -406,7 +414,7 @@ fn one_of_the_two_states(story: &str, strike: impl Fn(&SimulatedDisk, u64)) {
         }
     }
     let states = old + new;
-    // eprintln! is hidden where the test passes.
+    // Write to stderr directly, because `eprintln!` is captured when the test passes.
     let mut terminal = std::io::stderr();
     writeln!(
         terminal,
@@ -416,15 +424,17 @@ fn one_of_the_two_states(story: &str, strike: impl Fn(&SimulatedDisk, u64)) {
     assert!(old > 15 && new > 2, "{old} old, {new} new");
 }
 
-/// Rule 3: a power loss at every call of receiving and installing, with each kind of loss.
+/// Rule 3: a power loss of any kind at any call of a transfer or install leaves the old or the new
+/// state.
 #[test]
-fn a_crash_at_every_call_of_an_install_leaves_one_of_the_two_states() {
+fn crash_at_any_call_of_an_install_leaves_old_or_new_state() {
     one_of_the_two_states("a power loss", |disk, nth| disk.crash_at(nth));
 }
 
-/// Rule 3: so does a call that fails, whether those behind it fail too or not.
+/// Rule 3: a failed disk call leaves the old or the new state, whether or not later calls also
+/// fail.
 #[test]
-fn a_call_of_an_install_that_fails_leaves_one_of_the_two_states() {
+fn failed_call_of_an_install_leaves_old_or_new_state() {
     one_of_the_two_states("a failed call", |disk, nth| disk.inject(Fault::io(nth)));
     one_of_the_two_states("a failing disk", |disk, nth| {
         disk.inject(Fault::io(nth).forever());
@@ -432,11 +442,11 @@ fn a_call_of_an_install_that_fails_leaves_one_of_the_two_states() {
     one_of_the_two_states("a full disk", |disk, nth| disk.inject(Fault::full(nth)));
 }
 
-/// Rule 7: whichever read of a snapshot's source fails, once or for ever, the transfer ends with that error: what was sent
-/// before are the chunks of the whole one, in their order, and installs nowhere. The node goes on, and is whole for the next
-/// transfer.
+/// Rule 7: if any read of the source fails, once or permanently, the transfer ends with that error.
+/// The chunks sent so far are a prefix of the full snapshot and cannot be installed. The node keeps
+/// running, and the next transfer succeeds.
 #[test]
-fn a_failed_read_ends_the_snapshot_and_not_the_node() {
+fn failed_read_aborts_the_snapshot_but_not_the_node() {
     let filled = Node::filled(14);
     filled.checkpoint();
     let whole = chunks(&mut filled.replica.snapshot(Which::Newest).unwrap());
@@ -463,10 +473,13 @@ fn a_failed_read_ends_the_snapshot_and_not_the_node() {
             if node.disk.injected() == 0 {
                 ended.unwrap();
                 assert_eq!(sent, whole);
-                assert!(nth > 20, "every page is read: {nth}");
+                assert!(
+                    nth > 20,
+                    "every page must be read, but there were only {nth} reads"
+                );
                 break;
             }
-            let error = ended.expect_err("the fault was met");
+            let error = ended.expect_err("the injected fault must fail the transfer");
             assert!(error.to_string().contains("db/"), "{error}");
             let to = Node::new(15);
             let mut sink = to.replica.receive(source.end());
@@ -480,14 +493,14 @@ fn a_failed_read_ends_the_snapshot_and_not_the_node() {
             states += 1;
         }
     }
-    // eprintln! is hidden where the test passes.
+    // Write to stderr directly, because `eprintln!` is captured when the test passes.
     let mut terminal = std::io::stderr();
     writeln!(terminal, "snapshot build: {states} states").unwrap();
 }
 
-/// Pins of the old generation go on reading it.
+/// A pin on the old generation stays readable after an install.
 #[test]
-fn who_reads_while_a_snapshot_is_installed_reads_on() {
+fn pinned_reader_survives_an_install() {
     let from = Node::filled(12);
     let mut to = Node::new(13);
     to.entry(
