@@ -1,13 +1,15 @@
-//! What a transaction of one row takes in the log of page mode, and how fast one core applies it.
+//! Measures the log space that a single-row transaction takes in page mode, and how fast one core
+//! applies it.
 //!
 //! ```text
 //! cargo run --release -p sqlrep-wal-sm --example page_set_bytes
 //! ```
 //!
-//! Plain SQLite runs the transactions on a temporary file, 64 to a set or one, as a leader coalesces them under load. Pages before and
-//! behind each set are compared, the changes encoded, decoded and applied to a copy, which ends byte-identical. A row has a
-//! payload of 100 bytes: half of them random, half the same in each row, or all random.
-#![allow(clippy::print_stdout, reason = "an example shows what it does")]
+//! Plain SQLite runs the transactions on a temporary file. A page set holds either one transaction
+//! or 64, as when a leader batches them under load. The pages before and after each set are
+//! compared, and the changes are encoded, decoded and applied to a copy, which must end up
+//! byte-identical. Each row has a 100-byte payload that is either half or fully random.
+#![allow(clippy::print_stdout, reason = "the example prints its results")]
 
 use rusqlite::Connection;
 use sqlrep_core::{NodeId, Term};
@@ -23,35 +25,35 @@ use std::time::Duration;
 
 type Answer<T> = Result<T, Box<dyn Error>>;
 
-/// What the transactions do.
+/// The workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Load {
     /// INSERT at the end of a table.
     Insert,
-    /// The same, with an index of 16 random bytes.
+    /// Like `Insert`, with an index on a key of 16 random bytes.
     InsertRandomIndex,
     /// UPDATE of the payload of a random row.
     Update,
 }
 
-/// How much of it there is.
+/// The size of the workload.
 #[derive(Clone, Copy)]
 pub(crate) struct Scale {
-    /// Rows in the table before.
+    /// Number of rows in the table before the measurement.
     pub(crate) rows: u32,
     pub(crate) sets: u32,
     pub(crate) transactions_per_set: u32,
-    /// Random bytes of the 100 of a payload.
+    /// Number of random bytes in the 100-byte payload.
     pub(crate) random_bytes: usize,
 }
 
-/// What came of it.
+/// The results of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Figures {
     pub(crate) transactions: u32,
     pub(crate) pages: usize,
     pub(crate) set_bytes: usize,
-    /// Sets in each encoding.
+    /// Number of page sets that used each encoding.
     pub(crate) encodings: [u32; 3],
     pub(crate) encode: Duration,
     pub(crate) apply: Duration,
@@ -75,7 +77,7 @@ fn ratio(part: usize, of: u32) -> f64 {
     u32::try_from(part).map_or(f64::INFINITY, f64::from) / f64::from(of)
 }
 
-/// A follower's pages and their hashes, as its store has them.
+/// A follower's pages and their hashes, standing in for its page store.
 #[derive(Clone, PartialEq)]
 struct Follower {
     page_size: PageSize,
@@ -96,7 +98,7 @@ impl Follower {
         &self.pages[page.get() as usize - 1]
     }
 
-    /// Takes over what a set gave.
+    /// Stores the pages that result from applying a page set.
     fn install(&mut self, change: Change, checksum: Checksum) {
         let zeros = (Image::new(), 0);
         self.pages.resize(change.count.0 as usize, zeros);
@@ -130,7 +132,7 @@ impl PageSource for Follower {
     }
 }
 
-/// Plain SQLite, and what its pages were when it was last looked at.
+/// A plain SQLite database, and a copy of its pages as of the last capture.
 struct Leader {
     /// Removed when the leader is dropped.
     _file: tempfile::TempPath,
@@ -188,7 +190,8 @@ impl Leader {
         Ok(())
     }
 
-    /// The pages that changed since the last look, and the head of a set that says so.
+    /// Returns the header and the changed pages of a page set that covers all changes since the
+    /// last capture.
     fn look(&mut self) -> Answer<(Head, BTreeMap<PageNumber, NewPage>)> {
         let bytes = self.connection.serialize("main")?;
         let size = self.seen.page_size.bytes() as usize;
@@ -218,7 +221,7 @@ impl Leader {
     fn head(&mut self, post: Checksum, count: PageCount) -> Head {
         let tail = |sequence| Tail {
             term: Term(7),
-            node: NodeId::new(1).expect("a small id"),
+            node: NodeId::new(1).expect("1 is a valid node ID"),
             epoch: 1,
             sequence,
         };
@@ -234,7 +237,8 @@ impl Leader {
     }
 }
 
-/// Runs a load, and applies its sets to a copy of the database that ends as equal as it began.
+/// Runs a workload, applies its page sets to a copy of the database, and checks that the copy
+/// equals the original.
 pub(crate) fn run(load: Load, scale: Scale, env: &Env) -> Answer<Figures> {
     let mut leader = Leader::new(scale, load)?;
     leader.look()?;

@@ -1,12 +1,12 @@
-//! The body of a command: one part of a page set, with the replicated state beside the pages behind the set.
+//! The body of a command: one part of a page set, and the replicated metadata after that set.
 //!
 //! | size | field |
 //! | ---: | --- |
-//! | 1 | format version, 2; 1 is statement mode's |
-//! | number | the stamp of the set's last request, milliseconds since the Unix epoch |
-//! | number | rowid of the last INSERT, zigzag |
-//! | number | rows of the last INSERT, UPDATE or DELETE |
-//! | rest | the part (module `page_set`) |
+//! | 1 | format version, 2; statement mode uses 1 |
+//! | varint | timestamp of the set's last request, in milliseconds since the Unix epoch |
+//! | varint | rowid of the last INSERT, zigzag-encoded |
+//! | varint | number of rows changed by the last INSERT, UPDATE or DELETE |
+//! | rest | the part (see the `page_set` module) |
 
 use crate::PageModeError;
 use crate::error::malformed;
@@ -17,7 +17,7 @@ use sqlrep_sql::Counters;
 
 const FORMAT: u8 = 2;
 
-/// A body, opened; the part shares its memory.
+/// A decoded command body. `part` shares the memory of the encoded body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Body {
     pub(crate) stamp: UnixMillis,
@@ -41,7 +41,7 @@ impl Body {
         let format = reader.byte()?;
         if format != FORMAT {
             return Err(malformed(format!(
-                "a body of format {format}; this release reads {FORMAT}"
+                "unsupported command format {format}; this release reads {FORMAT}"
             )));
         }
         Ok(Self {
@@ -55,7 +55,7 @@ impl Body {
     }
 }
 
-/// Small numbers of either sign to small numbers.
+/// Maps integers of small magnitude and either sign to small unsigned integers.
 fn zigzag(number: i64) -> u64 {
     ((number << 1) ^ (number >> 63)).cast_unsigned()
 }
@@ -69,9 +69,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The bytes of `docs/formats.md`, "Page mode's command".
+    /// Checks the encoding of a page mode command specified in `docs/formats.md`.
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let body = Body {
             stamp: UnixMillis(300),
             counters: Counters {
@@ -85,14 +85,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_comes_back(stamp: u64, last_insert_id: i64, rows_affected: u64, part: Vec<u8>) {
+        fn body_round_trips(stamp: u64, last_insert_id: i64, rows_affected: u64, part: Vec<u8>) {
             let counters = Counters { last_insert_id, rows_affected };
             let body = Body { stamp: UnixMillis(stamp), counters, part: part.into() };
             prop_assert_eq!(Body::decode(&body.encode()).unwrap(), body);
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes: Vec<u8>) {
             if let Ok(body) = Body::decode(&[&[FORMAT][..], &bytes].concat().into()) {
                 prop_assert!(body.part.len() < bytes.len());
             }

@@ -1,17 +1,18 @@
-//! The leader's side: executes requests at once, on the newest version that was finished here, and makes of what they
-//! changed one page set per entry.
+//! The leader's side of page mode. An epoch executes requests immediately on the newest local
+//! version, and turns their changes into one page set per log entry.
 //!
 //! ```text
-//!   committed ── sealed ── sealed ── sealed ── (request, request, …)      versions of the store
-//!                └─ in the log, no verdict yet ┘  └─ since the last seal: the next set
+//!   committed ── sealed ── sealed ── sealed ── (request, request, …)    versions in the store
+//!                └── proposed, undecided ──┘   └─ the next page set ─┘
 //! ```
 //!
-//! Abort is: the connection is closed, then every version above the committed one is dropped (safety rule 24: epochs).
-//! Dropping the epoch does that, in this order. Nothing less is safe: SQLite's cache and schema would survive a history that
-//! never was.
+//! Aborting closes the connection and then drops every version above the committed version (safety
+//! rule 24: epochs). Dropping the epoch does both, in that order. Anything less is unsafe, because
+//! SQLite's page cache and schema would retain changes that were never committed.
 //!
-//! Invariant: versions since the last seal are this epoch's requests and nothing else. There is one, open until the seal,
-//! unless a transaction is large: a page that many requests change has one image, the one that is sent.
+//! Invariant: the versions created since the last seal contain only this epoch's requests. Unless a
+//! transaction is large, there is just one such version, which stays open until the seal. A page
+//! that many requests change therefore has a single image, the image that is sent.
 
 use crate::body::Body;
 use crate::held::Lent;
@@ -27,23 +28,24 @@ use sqlrep_sql::{Counters, Reply, Request, Scene, Shared, SqlFailure, SqlSetting
 use sqlrep_store::{Delta, PageNumber, Version};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The state of a machine, shared with the epoch that lives.
+/// The state of a machine, shared with its current epoch.
 pub(crate) type SharedState = Arc<Mutex<State>>;
 
 pub(crate) fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What every epoch of a machine leads with.
+/// The configuration that all epochs of a machine share.
 #[derive(Clone)]
 pub(crate) struct Lead {
     pub(crate) replica: Arc<Replica>,
     pub(crate) settings: SqlSettings,
-    /// Images of one part of a set, in bytes.
+    /// Maximum total size in bytes of the page images in one part of a page set.
     pub(crate) part_image_bytes_max: usize,
 }
 
-/// A set of which parts are left to be made. Its pages stand in the store as long as the epoch lives.
+/// A page set with parts that are still to be encoded. Its pages stay in the store for as long as
+/// the epoch exists.
 struct Sealing {
     head: Head,
     delta: Delta,
@@ -51,40 +53,40 @@ struct Sealing {
     from: Version,
     stamp: UnixMillis,
     counters: Counters,
-    /// Parts made so far.
+    /// Number of parts encoded so far.
     made: usize,
 }
 
-/// One leadership.
+/// The leader's write state for one leadership in page mode.
 pub struct PageEpoch {
     id: EpochId,
     pub(crate) lead: Lead,
     state: SharedState,
     pub(crate) stop: Stop,
-    /// Opened for the first request.
+    /// The writer connection, opened by the first request.
     pub(crate) writer: Option<Writer>,
-    /// A client's own transaction, while it is open on the writer.
+    /// The interactive transaction that is open on the writer, if any.
     pub(crate) lent: Option<Lent>,
-    /// Behind the newest set sealed.
+    /// The tail after the most recently sealed page set.
     tail: Option<Tail>,
     pub(crate) version: Version,
-    /// Behind the newest request.
+    /// The timestamp after the most recent request.
     pub(crate) last_stamp: UnixMillis,
     pub(crate) counters: Counters,
-    /// Sets sealed so far.
+    /// Number of page sets sealed so far.
     sequence: u64,
-    /// Whether a request since the last seal has to be in a set.
+    /// Whether any request since the last seal must be included in a page set.
     pub(crate) taken: bool,
-    /// Requests run since the last seal.
+    /// Number of requests run since the last seal.
     gathered: usize,
     /// The seed of `random()` in the requests since the last seal.
     seed: u64,
-    /// The newest set, until all its parts are made.
+    /// The newest page set, until all of its parts are encoded.
     sealing: Option<Sealing>,
     pub(crate) ended: Option<EpochEnd>,
 }
 
-/// Ends the request that runs, and refuses all later ones.
+/// Interrupts the running request and causes all later requests to be rejected.
 pub(crate) struct Stopping(pub(crate) Stop);
 
 impl Interrupt for Stopping {
@@ -93,13 +95,14 @@ impl Interrupt for Stopping {
     }
 }
 
-/// The time of what runs next (safety rule 39: time stamps).
+/// Returns the timestamp for the next request and stores it in `last` (safety rule 39: time
+/// stamps).
 fn stamped(env: &Env, last: &mut UnixMillis) -> UnixMillis {
     *last = leader_stamp(env.clock.wall(), *last);
     *last
 }
 
-/// The time and a seed of its own for a statement of a client's transaction.
+/// Returns the timestamp and a fresh random seed for a statement of an interactive transaction.
 pub(crate) fn scene(env: &Env, last: &mut UnixMillis) -> Scene {
     Scene {
         now: stamped(env, last),
@@ -108,7 +111,7 @@ pub(crate) fn scene(env: &Env, last: &mut UnixMillis) -> Scene {
 }
 
 impl PageEpoch {
-    /// Begins on the applied end.
+    /// Starts an epoch at the last applied entry.
     pub(crate) fn begin(id: EpochId, lead: Lead, state: SharedState) -> (Self, Stopping) {
         let stop = Stop::default();
         let (side, version) = lock(&state).lead();
@@ -138,7 +141,8 @@ impl PageEpoch {
         (epoch, Stopping(stop))
     }
 
-    /// What every request of this epoch is refused with from now on.
+    /// Returns the error to reject requests with if the epoch has ended or is waiting for a
+    /// checkpoint.
     pub(crate) fn refusal(&mut self) -> Option<WriteError> {
         if self.ended.is_none() && self.stop.is_stopped() {
             self.ended = Some(EpochEnd::Interrupted);
@@ -150,7 +154,7 @@ impl PageEpoch {
         full.then_some(WriteError::Overloaded)
     }
 
-    /// The connection, opened if it isn't.
+    /// Returns the writer connection, opening it if necessary.
     pub(crate) fn writer(&mut self) -> Result<&mut Writer, SqlFailure> {
         Ok(match &mut self.writer {
             Some(writer) => writer,
@@ -163,7 +167,8 @@ impl PageEpoch {
         })
     }
 
-    /// The connection, for something that the next set is to hold; the first such thing since the last seal begins it.
+    /// Returns the writer connection for a request that belongs to the next page set. The first
+    /// call after a seal starts that set.
     pub(crate) fn gather(&mut self) -> Result<&mut Writer, SqlFailure> {
         if self.gathered == 0 {
             let memory_limit = self.lead.replica.sql_memory().write_limit();
@@ -177,17 +182,18 @@ impl PageEpoch {
         self.writer()
     }
 
-    /// Runs a request; its reply, and whether it changed anything.
+    /// Runs a request. Returns its reply and whether it changed anything.
     fn execute(&mut self, request: &Request) -> Result<(Reply, bool), SqlFailure> {
         self.gather()?;
         let scene = Scene {
             now: stamped(self.lead.replica.env(), &mut self.last_stamp),
             seed: request_seed(self.seed, self.gathered),
         };
-        let writer = self.writer.as_mut().expect("just opened");
+        let writer = self.writer.as_mut().expect("the writer was opened above");
         let before = self.counters;
         let reply = writer.run_marked(request, scene, &mut self.counters)?;
-        // Only this node runs it: the others take what came of it, which is nothing.
+        // An internal error cannot cause divergence here: only the leader runs the request, and the
+        // failed request changes no pages.
         if let Some(what) = writer.take_unforeseen() {
             self.lead.replica.failed_inside(&what);
         }
@@ -203,7 +209,7 @@ impl PageEpoch {
             return Step::Refused(error);
         }
         match self.execute(request) {
-            // An interrupt may look like an error of the statement's.
+            // An interrupt can look like an ordinary statement error, so discard the reply.
             Ok(_) if self.stop.is_stopped() => {
                 self.writer = None;
                 self.ended = Some(EpochEnd::Interrupted);
@@ -223,7 +229,8 @@ impl PageEpoch {
         Step::Executed { reply, key_reply }
     }
 
-    /// Runs the first of some requests in one transaction, if they may share one; and whether that changed anything.
+    /// Runs a prefix of `requests` in one shared transaction, if possible. Also returns whether
+    /// that changed anything.
     fn share(&mut self, requests: &[Request]) -> (Shared, bool) {
         if self.refusal().is_some() {
             return (Shared::Apart(1), false);
@@ -238,14 +245,14 @@ impl PageEpoch {
                 seed: request_seed(self.seed, self.gathered),
             }
         };
-        let writer = self.writer.as_mut().expect("just opened");
+        let writer = self.writer.as_mut().expect("the writer was opened above");
         let before = self.counters;
         let shared = writer.run_shared(requests, scene, &mut self.counters);
         let changed = writer.take_published().is_some() || self.counters != before;
         (shared, changed)
     }
 
-    /// The steps of the first of some requests, of one at least.
+    /// Runs a non-empty prefix of `requests` and returns the outcome of each request in it.
     fn steps(&mut self, requests: &[Request], keyed: &[bool]) -> Vec<Step<Reply>> {
         match self.share(requests) {
             (Shared::Done(replies), changed) => {
@@ -272,7 +279,8 @@ impl PageEpoch {
         }
     }
 
-    /// Fails, and what the client whose doing it was is told.
+    /// Ends the epoch because of `failure`, and returns the error for the client whose request
+    /// caused it.
     pub(crate) fn failed(&mut self, failure: SqlFailure) -> WriteError {
         let what = failure.to_string();
         self.fail(failure.into());
@@ -282,7 +290,7 @@ impl PageEpoch {
         }
     }
 
-    /// What ran since the last seal is given up with the epoch.
+    /// Ends the epoch, discarding everything that ran since the last seal.
     pub(crate) fn fail(&mut self, error: PageModeError) {
         self.writer = None;
         self.ended = Some(if self.stop.is_stopped() {
@@ -292,7 +300,7 @@ impl PageEpoch {
         });
     }
 
-    /// Begins the set of what changed since the last one: its first part.
+    /// Starts a page set with the changes since the last set, and returns its first part.
     fn set(&mut self) -> Result<Option<Sealed>, PageModeError> {
         let clock = self.lead.replica.env().clock.clone();
         let began = clock.now();
@@ -326,7 +334,7 @@ impl PageEpoch {
         lock(&self.state).sealed(SealedSet {
             tail,
             version,
-            // The others take as long.
+            // Assume that each remaining part takes as long as the first.
             took: clock.now().since(began) * parts,
         });
         self.sequence += 1;
@@ -334,7 +342,8 @@ impl PageEpoch {
         Ok(first)
     }
 
-    /// The next part of the set that is being sealed; none if the epoch was interrupted.
+    /// Encodes the next part of the current page set. Returns `None` if there is none or the epoch
+    /// was interrupted.
     fn part(&mut self) -> Result<Option<Sealed>, PageModeError> {
         let Some(mut sealing) = self.sealing.take() else {
             return Ok(None);
@@ -361,7 +370,7 @@ impl PageEpoch {
         Ok(Some(Sealed { body, parts_left }))
     }
 
-    /// Some of the changed pages, with what they were behind the last set.
+    /// Returns the new images of `pages`, together with their images after the previous page set.
     fn changed(
         &self,
         sealing: &Sealing,
@@ -408,7 +417,10 @@ impl Epoch for PageEpoch {
     }
 
     fn seal(&mut self) -> Option<Sealed> {
-        assert!(self.sealing.is_none(), "no set comes between parts");
+        assert!(
+            self.sealing.is_none(),
+            "cannot seal while the previous page set has parts left"
+        );
         self.gathered = 0;
         self.lead.replica.store().close_version();
         if !std::mem::take(&mut self.taken) {

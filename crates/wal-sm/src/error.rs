@@ -1,91 +1,96 @@
-//! What can go wrong with page mode on one node.
+//! Errors of page mode.
 
 use sqlrep_core::{MachineError, Retry};
 use sqlrep_replica::ReplicaError;
 use sqlrep_sql::SqlFailure;
 use sqlrep_store::{Checksum, PageNumber, PageSize, StoreError};
 
-/// Why this node can't follow. None of them is ever an answer to a client, and none of them refuses a set: that is decided
-/// by the log alone (safety rule 22: page set order).
+/// A local failure that prevents this node from applying the log. It is never returned as the
+/// result of a SQL statement, and never causes a page set to be rejected, which only the log
+/// decides (safety rule 22: page set order).
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PageModeError {
-    /// A committed page set that this release can't read.
-    #[error("a page set can't be read: {what}")]
+    /// A committed page set could not be decoded by this release.
+    #[error("failed to decode a page set: {what}")]
     Malformed {
-        /// What doesn't fit.
+        /// The reason why the page set is invalid.
         what: String,
     },
-    /// A page set of another database, or of another version of this one: this node or the leader differs.
+    /// The page set is based on a different database state than this node has. Either this node or
+    /// the leader has diverged.
     #[error(
-        "this node's database had checksum {ours} before the page set, the leader's had {recorded}"
+        "checksum mismatch before applying a page set: this node has {ours}, the leader had \
+         {recorded}"
     )]
     Base {
         /// This node's checksum.
         ours: Checksum,
-        /// The one in the set.
+        /// The checksum recorded in the page set.
         recorded: Checksum,
     },
-    /// The set, applied, gives another database than the leader's.
+    /// Applying the page set produced a different database than on the leader.
     #[error(
-        "this node's database has checksum {ours} after the page set, the leader's has {recorded}"
+        "checksum mismatch after applying a page set: this node has {ours}, the leader has \
+         {recorded}"
     )]
     Post {
         /// This node's checksum.
         ours: Checksum,
-        /// The one in the set.
+        /// The checksum recorded in the page set.
         recorded: Checksum,
     },
-    /// The set has pages of another size than the database.
-    #[error("a page set of pages of {} bytes; the database's have {}", found.bytes(), ours.bytes())]
+    /// The page set has a different page size than the database.
+    #[error("page set has a page size of {} bytes, but the database uses {}", found.bytes(), ours.bytes())]
     PageSize {
-        /// The set's.
+        /// The page size of the page set.
         found: PageSize,
-        /// The database's.
+        /// The page size of the database.
         ours: PageSize,
     },
-    /// The set changes the previous image of a page that wasn't there before it.
-    #[error("a page set names the previous image of page {page}, and there was none")]
+    /// The page set contains a delta for a page that did not exist before.
+    #[error("page set refers to the previous image of page {page}, which does not exist")]
     NoPrevious {
-        /// Which page.
+        /// The page number.
         page: PageNumber,
     },
-    /// The previous image isn't the one that this node recorded the hash of.
-    #[error("the previous image of page {page} has another hash than was recorded for it")]
+    /// The previous image of a page does not match the hash that this node recorded.
+    #[error("the previous image of page {page} does not match its recorded hash")]
     DamagedPrevious {
-        /// Which page.
+        /// The page number.
         page: PageNumber,
     },
-    /// The database grew, and the set doesn't hold all of the new pages.
-    #[error("a page set lets the database grow by {grown} pages and holds {held} of them")]
+    /// The page set grows the database but does not contain all of the new pages.
+    #[error("page set grows the database by {grown} pages but contains only {held} of them")]
     Growth {
-        /// Pages that are new, without the lock page.
+        /// Number of new pages, excluding the lock page.
         grown: u32,
-        /// Those of them that the set holds.
+        /// Number of new pages that the page set contains.
         held: u32,
     },
-    /// Parts of a split set that don't follow each other.
+    /// The parts of a split page set arrived out of order.
     #[error(
-        "part {found} of {parts} of a page set came, part {next} of another or the same set was due"
+        "received part {found} of {parts} of a page set, but expected part {next} of the set in \
+         progress"
     )]
     Parts {
-        /// Which part came.
+        /// The number of the part that was received.
         found: u32,
-        /// How many there are.
+        /// The total number of parts.
         parts: u32,
-        /// Which part was due.
+        /// The number of the part that was expected.
         next: u32,
     },
-    /// Replicated state beside the pages that this release can't read.
-    #[error("the state beside the pages can't be read: {what}")]
+    /// The replicated metadata could not be decoded by this release.
+    #[error("failed to decode page mode metadata: {what}")]
     Side {
-        /// What doesn't fit.
+        /// The reason why the metadata is invalid.
         what: String,
     },
-    /// The pages.
+    /// An error from the page store.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// SQLite failed in a way that says nothing about the statement.
+    /// SQLite failed for a reason unrelated to the statement.
     #[error(transparent)]
     Sql(#[from] SqlFailure),
     /// An error of the code that both modes share.
@@ -94,7 +99,8 @@ pub enum PageModeError {
 }
 
 impl PageModeError {
-    /// Whether the same call may be made again; only the store knows of what heals by itself.
+    /// Returns whether the operation can be retried. Only errors from lower layers can be
+    /// transient.
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {
@@ -105,7 +111,7 @@ impl PageModeError {
         }
     }
 
-    /// Whether a write or sync failed, so that the process has to stop.
+    /// Returns whether a write or sync failed, in which case the process must stop.
     #[must_use]
     pub fn is_final(&self) -> bool {
         match self {
@@ -124,7 +130,7 @@ impl From<PageModeError> for MachineError {
     }
 }
 
-/// Of a set that can't be read.
+/// Returns the error for a page set that cannot be decoded.
 pub(crate) fn malformed(what: impl Into<String>) -> PageModeError {
     PageModeError::Malformed { what: what.into() }
 }

@@ -1,12 +1,14 @@
-//! A client's own transaction on the leader's writer, over the newest version (safety rule 41: sessions).
+//! Interactive transactions, which run on the leader's writer on top of the newest version (safety
+//! rule 41: sessions).
 //!
 //! ```text
-//!   … sealed ── (begin ── statement ── statement ── commit) ── sealed      versions: one more, at commit
-//!                                └─ roll back, or anything that ends it: none
+//!   … sealed ── (begin ── statement ── statement ── commit) ── sealed    commit adds one version
+//!                               └─ rollback or any other end: no version
 //! ```
 //!
-//! Until its commit nothing of it is a version, so nothing of it can be in a set. Behind it the set holds this one
-//! transaction. It doesn't keep time: who may hold it, and how long, is decided above.
+//! An interactive transaction creates no version until it commits, so none of its changes can
+//! appear in a page set before then. After the commit, the next page set contains only this
+//! transaction. Admission and timeouts are handled by higher layers.
 
 use crate::epoch::{PageEpoch, Stopping, scene};
 use sqlrep_core::{Closing, EpochEnd, Interactive, Interrupt, Step, Stepped, WriteError};
@@ -15,10 +17,10 @@ use sqlrep_sql::{
 };
 use std::sync::Arc;
 
-/// The transaction that is open.
+/// An open interactive transaction.
 pub(crate) struct Lent {
     held: Held,
-    /// Ends it alone.
+    /// Interrupts this transaction without ending the epoch.
     stop: Stop,
 }
 
@@ -32,7 +34,10 @@ impl PageEpoch {
 
     fn run_lent(&mut self, lent: &mut Lent, request: &Request) -> Result<Drafted, SqlFailure> {
         let (env, last) = (self.lead.replica.env().clone(), &mut self.last_stamp);
-        let writer = self.writer.as_mut().expect("it is lent");
+        let writer = self
+            .writer
+            .as_mut()
+            .expect("an open transaction has a writer");
         let ran = lent.held.run(writer, request, || scene(&env, last));
         if let Some(what) = writer.take_unforeseen() {
             self.lead.replica.failed_inside(&what);
@@ -40,10 +45,13 @@ impl PageEpoch {
         ran
     }
 
-    /// Whether the database's counters or pages are others behind it.
+    /// Commits the transaction, and returns whether it changed the database's pages or counters.
     fn commit_lent(&mut self, lent: &mut Lent) -> Result<Result<bool, SqlError>, SqlFailure> {
         let before = self.counters;
-        let writer = self.writer.as_mut().expect("it is lent");
+        let writer = self
+            .writer
+            .as_mut()
+            .expect("an open transaction has a writer");
         let committed = lent.held.commit(writer, &mut self.counters)?;
         let changed = writer.take_published().is_some() || self.counters != before;
         Ok(committed.map(|()| changed))
@@ -52,19 +60,20 @@ impl PageEpoch {
     fn end_lent(&mut self, lent: Lent) -> Result<(), SqlFailure> {
         match &mut self.writer {
             Some(writer) => lent.held.roll_back(writer),
-            // Closed, and what was open with it.
+            // Closing the connection has already rolled back the transaction.
             None => Ok(()),
         }
     }
 
-    /// The epoch was told to end; whatever a statement gave then may be its doing.
+    /// Ends an interrupted epoch. The caller discards the statement's result, which the interrupt
+    /// may have caused.
     fn interrupted(&mut self) -> WriteError {
         self.writer = None;
         self.ended = Some(EpochEnd::Interrupted);
         WriteError::NotDone
     }
 
-    /// The client's own end isn't the epoch's.
+    /// Handles a failed statement. If only the transaction was interrupted, the epoch continues.
     fn stopped(&mut self, lent: Lent, failure: SqlFailure) -> WriteError {
         if !lent.stop.is_stopped() || self.stop.is_stopped() {
             return self.failed(failure);
@@ -82,7 +91,7 @@ fn failed(error: SqlError) -> Reply {
     }
 }
 
-/// What is answered to a commit that changed something.
+/// Returns the reply to a commit that changed the database.
 fn committed(counters: Counters) -> Reply {
     let written = Written {
         last_insert_id: counters.last_insert_id,

@@ -1,20 +1,30 @@
-//! Page mode: the leader executes, the log carries the pages that it changed, every other node copies them.
+//! Page mode: the leader executes SQL, the log carries the changed pages, and all other nodes copy
+//! those pages.
 //!
 //! ```text
-//!  leader: run on the newest finished version ─► capture pages at commit ─► coalesce ─► one page set per entry
-//!  every node: does the set continue the tail? ─► copy pages, or keep the own ones ─► entry end ─► held replies go out
+//!  leader:     execute ─► capture changed pages ─► coalesce into one page set per log entry
+//!  every node: check order ─► copy pages (the leader has them) ─► publish ─► release replies
 //! ```
 //!
-//! **Invariants**, beside the duties of `sqlrep_core::StateMachine`:
-//! 1. Whether a committed page set is accepted is a function of the log alone ([`Tail::accepts`]); checksums prove the
-//!    replicas equal afterwards and never decide (safety rule 22: page set order).
-//! 2. Anything computed on speculation, a SELECT or an error too, leaves the node only when its base is committed and
-//!    the leadership confirmed after it was computed (safety rule 25: confirmed replies).
-//! 3. Abort is: close the writer connection, drop versions above the committed one, new epoch. Nothing less.
-//! 4. Each page of a set names its base, the previous image, zeros or none; nothing is inferred from the size.
-//! 5. The tail of a split set moves with its last part only (safety rule 26: split page sets).
+//! # Invariants
 //!
-//! `examples/page_set_bytes.rs` prints what a transaction takes in the log, and how fast sets are applied.
+//! These hold in addition to the contract of `sqlrep_core::StateMachine`:
+//!
+//! 1. Whether a committed page set is accepted depends only on the log ([`Tail::accepts`]).
+//!    Checksums verify afterwards that the replicas are equal, but never affect that decision
+//!    (safety rule 22: page set order).
+//! 2. A speculative result, including a SELECT result or an error, is released only after its base
+//!    state is committed and leadership has been confirmed since it was computed (safety rule 25:
+//!    confirmed replies).
+//! 3. An abort always closes the writer connection, drops the versions above the committed version,
+//!    and starts a new epoch.
+//! 4. Each page in a set states its base explicitly: the previous image, zeros or none. The base is
+//!    never inferred from the database size.
+//! 5. A split page set advances the tail (the ID of the last accepted set) only with its last part
+//!    (safety rule 26: split page sets).
+//!
+//! `examples/page_set_bytes.rs` measures the log space per transaction and the rate at which page
+//! sets are applied.
 #![forbid(unsafe_code)]
 
 mod body;
@@ -40,7 +50,8 @@ pub use page_set::{
 pub use side::last_stamp;
 pub use tail::Tail;
 
-/// When an entry's body was made, by its leader's clock; none if it isn't this release's.
+/// Returns the leader's timestamp in an entry body, or `None` if this release cannot decode the
+/// body.
 #[must_use]
 pub fn stamp(body: &bytes::Bytes) -> Option<sqlrep_env::UnixMillis> {
     Some(body::Body::decode(body).ok()?.stamp)

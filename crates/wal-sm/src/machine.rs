@@ -1,4 +1,4 @@
-//! Page mode's part of the state machine.
+//! The state machine of page mode.
 
 use crate::epoch::{Lead, PageEpoch, SharedState, lock};
 use crate::side::Side;
@@ -10,7 +10,7 @@ use sqlrep_sql::{Reply, SqlSettings, Stop, Writer};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Page mode on one node.
+/// The page mode state machine of one node.
 pub struct PageMachine {
     replica: Arc<Replica>,
     lead: Mutex<Lead>,
@@ -21,27 +21,27 @@ pub struct PageMachine {
 }
 
 impl PageMachine {
-    /// On an open replica, at its durable position. `settings` are the cluster's.
+    /// Opens the state machine at the durable position of `replica`, with the cluster's `settings`.
     ///
     /// # Errors
     ///
-    /// State of another release, settings that SQLite doesn't take, or the store's. Damaged pages are none: this state is
-    /// distrusted then.
+    /// Fails if this release cannot decode the metadata, SQLite rejects the settings, or the store
+    /// fails. Corrupt pages are not an error: the state is marked as quarantined instead.
     pub fn open(replica: Arc<Replica>, settings: SqlSettings) -> Result<Arc<Self>, PageModeError> {
         Self::with_parts(replica, settings, PART_IMAGE_BYTES_MAX)
     }
 
-    /// The same with smaller parts of split sets.
+    /// Like [`open`](Self::open), with a custom size limit for the parts of a split page set.
     pub(crate) fn with_parts(
         replica: Arc<Replica>,
         settings: SqlSettings,
         part_image_bytes_max: usize,
     ) -> Result<Arc<Self>, PageModeError> {
         let side = Side::decode(&replica.mode_side())?;
-        // Settings that can't work are said now and not by the first leadership.
+        // Report invalid settings at startup rather than when this node first becomes the leader.
         let opened = Writer::lead(replica.store(), replica.env(), &settings, Stop::default());
         match opened.map(drop).map_err(ReplicaError::from) {
-            // The member is out of service from its first moment on, and repairs this.
+            // The node starts in quarantine and is then repaired from the leader.
             Err(error) if error.is_damage() => replica.distrust(&error.to_string())?,
             opened => opened?,
         }
@@ -59,7 +59,7 @@ impl PageMachine {
         }))
     }
 
-    /// Other settings, for epochs that begin from now on and for all that read.
+    /// Changes the SQL settings of all readers and of future epochs.
     pub fn set_settings(&self, settings: &SqlSettings) {
         self.lead().settings = settings.clone();
         self.replica.set_settings(settings);
@@ -77,13 +77,14 @@ impl PageMachine {
         result
     }
 
-    /// The pages and their readers.
+    /// Returns the replica that holds the pages.
     #[must_use]
     pub fn replica(&self) -> &Arc<Replica> {
         &self.replica
     }
 
-    /// How often a checksum in the log differed from this node's (safety rule 31: divergence). Zero on a healthy node.
+    /// Returns how many times a checksum in the log differed from this node's checksum (safety rule
+    /// 31: divergence). It is zero on a healthy node.
     #[must_use]
     pub fn checksum_mismatches(&self) -> u64 {
         Mode::checksum_mismatches(self)

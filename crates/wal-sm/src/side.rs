@@ -1,14 +1,14 @@
-//! Page mode's own replicated state beside the pages.
+//! Page mode's replicated metadata, which is stored alongside the pages.
 //!
 //! | offset | size | field, little-endian |
 //! | ---: | ---: | --- |
-//! | 0 | 1 | format version, 2; 1 is statement mode's |
-//! | 1 | 8 | last stamp, milliseconds since the Unix epoch |
-//! | 9 | 8 | rowid of the last INSERT of the database's writer |
-//! | 17 | 8 | rows of the last INSERT, UPDATE or DELETE |
-//! | 25 | 4 × 8 | the tail: term, node, epoch, sequence; missing before the first page set |
+//! | 0 | 1 | format version, 2; statement mode uses 1 |
+//! | 1 | 8 | last timestamp, in milliseconds since the Unix epoch |
+//! | 9 | 8 | rowid of the last INSERT on the database's writer |
+//! | 17 | 8 | number of rows changed by the last INSERT, UPDATE or DELETE |
+//! | 25 | 4 × 8 | the tail: term, node, epoch, sequence; absent before the first page set |
 //!
-//! Before the first entry there is none: the bytes are empty.
+//! The metadata is empty before the first entry.
 
 use crate::{PageModeError, Tail};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -18,7 +18,7 @@ use sqlrep_sql::Counters;
 
 const FORMAT: u8 = 2;
 
-/// What the next entry starts from.
+/// The replicated state, other than pages, that the next entry starts from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Side {
     pub(crate) last_stamp: UnixMillis,
@@ -48,7 +48,7 @@ impl Side {
             [] => return Ok(Self::default()),
             [FORMAT, rest @ ..] => rest,
             [format, ..] => {
-                let what = format!("format {format}; this release reads {FORMAT}");
+                let what = format!("unsupported format {format}; this release reads {FORMAT}");
                 return Err(PageModeError::Side { what });
             }
         };
@@ -58,7 +58,7 @@ impl Side {
             (3, []) => None,
             (7, []) => Some(tail([word(3), word(4), word(5), word(6)])?),
             _ => {
-                let what = format!("{} bytes", bytes.len());
+                let what = format!("invalid length of {} bytes", bytes.len());
                 return Err(PageModeError::Side { what });
             }
         };
@@ -85,11 +85,11 @@ fn tail([term, node, epoch, sequence]: [u64; 4]) -> Result<Tail, PageModeError> 
     })
 }
 
-/// The last stamp in a version's metadata of this mode.
+/// Returns the last timestamp recorded in a version's page mode metadata.
 ///
 /// # Errors
 ///
-/// State of another release.
+/// Fails if this release cannot decode the metadata.
 pub fn last_stamp(side: &[u8]) -> Result<UnixMillis, PageModeError> {
     Ok(Side::decode(side)?.last_stamp)
 }
@@ -99,9 +99,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The bytes of `docs/formats.md`, "Page mode's metadata".
+    /// Checks the encoding of page mode's metadata specified in `docs/formats.md`.
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let side = Side {
             last_stamp: UnixMillis(1),
             counters: Counters {
@@ -120,7 +120,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_comes_back(last_stamp: u64, last_insert_id: i64, rows_affected: u64, numbers: Option<[u32; 4]>) {
+        fn metadata_round_trips(last_stamp: u64, last_insert_id: i64, rows_affected: u64, numbers: Option<[u32; 4]>) {
             let tail = numbers.map(|numbers| tail(numbers.map(u64::from)).unwrap());
             let counters = Counters { last_insert_id, rows_affected };
             let side = Side { last_stamp: UnixMillis(last_stamp), counters, tail };
@@ -128,7 +128,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..70)) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..70)) {
             let bytes = [&[FORMAT][..], &bytes].concat();
             prop_assert_eq!(Side::decode(&bytes).is_ok_and(|side| side.encode() == bytes), [25, 57].contains(&bytes.len()) && Side::decode(&bytes).is_ok());
         }

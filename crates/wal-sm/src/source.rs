@@ -1,17 +1,18 @@
-//! The newest entry end of a store, as what page sets are applied to.
+//! Exposes a store's newest entry end as the [`PageSource`] that page sets are applied to.
 
 use crate::PageSource;
 use sqlrep_store::{Checksum, EntryEnd, Image, PageCount, PageNumber, PageSize, Store, StoreError};
 use std::sync::Arc;
 
-/// It stays readable while versions above it are made: nothing is finished meanwhile.
+/// The committed pages of a store. They stay readable while newer versions are created, because no
+/// entry is finished during that time.
 pub(crate) struct Before<'a> {
     store: &'a Store,
     end: Arc<EntryEnd>,
 }
 
 impl<'a> Before<'a> {
-    /// What is committed now.
+    /// Captures the currently committed state.
     pub(crate) fn of(store: &'a Store) -> Self {
         let end = store.committed();
         Self { store, end }

@@ -1,22 +1,29 @@
-//! What the log has made of this node: the decision on each page set, its pages, the parts of one that isn't complete.
+//! Applies committed page sets: decides whether each set is accepted, copies its pages, and tracks
+//! the parts of an incomplete set.
 //!
 //! ```text
-//!   prepare ─► does it continue the tail? ─no─► refused, on every node
+//!   prepare ─► does the set continue the tail? ─no─► rejected on every node
 //!                │ yes
-//!                ├─ made by the epoch that lives here ─► its version is there already
-//!                └─ made elsewhere, or by an epoch that ended ─► copied: one version per part, above the committed one
-//!   finish  ─► last part, or whole set: committed, the tail moves ─► replies go out
-//!              a part before the last: nothing is seen of it, and no such end is durable or sent
+//!                ├─ sealed by the current local epoch ─► its version already exists
+//!                └─ any other set ─► copied, one uncommitted version per part
+//!   finish  ─► last or only part: committed, the tail advances, replies are released
+//!              earlier part: invisible, and its entry end is not checkpointed or sent
 //! ```
 //!
-//! **Invariants.** 1. What a set does here is a function of the log: `side.tail` and `staged`'s place in its set follow from the
-//! entries since the newest anchor, and an anchor never lies behind a first part (safety rules 22 (page set order) and 26 (split
-//! page sets)). 2. Versions above the committed one belong to the set that is staged or prepared, or to the epoch that lives. 3.
-//! What `prepare` decides counts from `finish` on: the same entry may be prepared again.
+//! # Invariants
 //!
-//! A set that is refused is as a rule one behind a hole in its leader's pipeline, on every node alike. A node whose tail isn't that of
-//! the others refuses what they accept, and goes on at every index with a database that stands still; [`State::refused`] finds that
-//! out (safety rule 31: divergence).
+//! 1. The effect of a page set depends only on the log. The tail and the progress of the staged set
+//!    follow from the entries since the newest anchor, and an anchor never lies between two parts
+//!    of a set (safety rules 22 (page set order) and 26 (split page sets)).
+//! 2. Versions above the committed version belong to the staged or prepared set, or to the current
+//!    epoch.
+//! 3. The outcome of `prepare` takes effect only in `finish`, so the same entry may be prepared
+//!    again.
+//!
+//! A page set is normally rejected because an earlier proposal of its leader was lost, and then
+//! every node rejects it. A node whose tail has diverged, however, rejects sets that the others
+//! accept, so its applied index advances while its database stays unchanged.
+//! [`State::check_rejection`] detects this (safety rule 31: divergence).
 
 use crate::body::Body;
 use crate::error::malformed;
@@ -31,42 +38,43 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// So many sets of one epoch are never behind a hole: it ends the epoch, and only the few are in the log that were in flight then.
+/// Number of consecutive rejected sets of one epoch that indicates divergence. A lost proposal ends
+/// its epoch, so it can only cause the rejection of the few sets that were in flight.
 const REFUSED_MAX: u32 = 32;
 
-/// A set that the live epoch sealed, from its seal until it is finished.
+/// A page set that the current epoch has sealed and whose entry is not yet finished.
 pub(crate) struct SealedSet {
     pub(crate) tail: Tail,
     /// The database's version after the set.
     pub(crate) version: Version,
-    /// How long sealing it took: about as long as copying it takes a node that replays it.
+    /// Time spent sealing the set, which approximates the time to copy it during replay.
     pub(crate) took: Duration,
 }
 
-/// The parts of a set that came so far, while there are more.
+/// A split page set of which only some parts have been applied.
 #[derive(Clone)]
 struct Staged {
     head: Head,
-    /// The part that is due, and of how many.
+    /// The next expected part.
     due: Part,
     pages: Pages,
 }
 
-/// Where a set's pages come from.
+/// The origin of a page set's pages.
 #[derive(Clone)]
 enum Pages {
-    /// The versions of the epoch that made it, up to this one.
+    /// The local epoch created the pages. They are in its versions up to `version`.
     Own { version: Version, took: Duration },
-    /// Its parts, copied into versions up to this one.
+    /// The pages were copied from the set's parts into versions up to `version`.
     Copied {
         applying: Box<Applying>,
         version: Version,
     },
 }
 
-/// What an entry does at its end.
+/// The effect that an entry has when it is finished.
 enum Verdict {
-    /// It changes nothing, but a set that was staged is gone.
+    /// The set is rejected. The database is unchanged, and any staged set is discarded.
     Refused {
         head: Head,
         part: Part,
@@ -92,7 +100,7 @@ struct Prepared {
 }
 
 impl Prepared {
-    /// Whether it put pages into the store.
+    /// Returns whether preparing the entry copied pages into the store.
     fn copied(&self) -> bool {
         match &self.verdict {
             Verdict::Refused { .. } => false,
@@ -102,25 +110,26 @@ impl Prepared {
     }
 }
 
-/// The apply worker's value, which the epoch that lives here looks into.
+/// The state of the apply worker, which the current epoch also accesses.
 pub(crate) struct State {
     replica: Arc<Replica>,
-    /// Behind the applied end.
+    /// The metadata after the last applied entry.
     side: Side,
-    /// Sets of the epoch that lives, in order; none: none lives.
+    /// The sealed, unfinished sets of the current epoch in order, or `None` if there is no epoch.
     speculation: Option<VecDeque<SealedSet>>,
     staged: Option<Staged>,
     prepared: Option<Prepared>,
-    /// The epoch whose sets were refused last, by its term and number, and how many of them in a row.
+    /// The term and number of the epoch whose set was last rejected, and the number of its
+    /// consecutive rejected sets.
     refused: Option<((Term, u64), u32)>,
-    /// Checksums that differed.
+    /// Number of checksum mismatches.
     mismatches: u64,
-    /// The newest of them, until it is asked for.
+    /// The most recent mismatch, until it is taken.
     mismatch: Option<Mismatch>,
 }
 
 impl State {
-    /// Begins at the applied end.
+    /// Creates the state at the last applied entry.
     pub(crate) fn begin(replica: Arc<Replica>, side: Side) -> Self {
         Self {
             replica,
@@ -142,31 +151,37 @@ impl State {
         self.mismatch.take()
     }
 
-    /// An epoch begins: what it is to speculate on. Parts of a set that came before are those of an epoch that ended with all its
-    /// verdicts: the rest of them never comes.
+    /// Starts an epoch, and returns the metadata and version that it builds on. Any staged parts
+    /// are discarded: the outcome of all earlier proposals is known, so the remaining parts will
+    /// never arrive.
     pub(crate) fn lead(&mut self) -> (Side, Version) {
-        assert!(self.speculation.is_none(), "one epoch lives at a time");
+        assert!(
+            self.speculation.is_none(),
+            "only one epoch may exist at a time"
+        );
         (self.prepared, self.staged) = (None, None);
         self.store().abort();
         self.speculation = Some(VecDeque::new());
         (self.side, self.store().committed().version)
     }
 
-    /// The epoch that lives has sealed a set.
+    /// Records a page set that the current epoch has sealed.
     pub(crate) fn sealed(&mut self, set: SealedSet) {
         let sets = self.speculation.as_mut();
-        sets.expect("its epoch lives").push_back(set);
+        sets.expect("only the current epoch seals page sets")
+            .push_back(set);
     }
 
-    /// The epoch has ended and its connection is closed: what it made is dropped, but for a set that is being applied. Sets that
-    /// are still committed are copied, as on any node (safety rule 24: epochs).
+    /// Drops the versions of an ended epoch, except those of a set that is being applied. The
+    /// epoch's connection must be closed. Any of its sets that commit later are copied as on a
+    /// follower (safety rule 24: epochs).
     pub(crate) fn end_epoch(&mut self) {
         self.speculation = None;
         let keep = self.applying();
         self.store().abort_above(keep);
     }
 
-    /// The newest version of a set of which entries were applied.
+    /// Returns the newest version of the set that is being applied, or else the committed version.
     fn applying(&self) -> Version {
         let committed = self.store().committed().version;
         match (&self.prepared, &self.staged) {
@@ -184,14 +199,14 @@ impl State {
         self.replica.store()
     }
 
-    /// Drops the parts of a set that will never be complete.
+    /// Drops the parts of a set that will never be completed.
     fn discard(&mut self) {
         if self.staged.take().is_some() && self.speculation.is_none() {
             self.store().abort();
         }
     }
 
-    /// What comes of one page set, or of one part.
+    /// Prepares an entry that contains a page set or one part of it.
     pub(crate) fn prepare<R>(
         &mut self,
         command: &Committed<'_>,
@@ -227,7 +242,7 @@ impl State {
         })
     }
 
-    /// The same entry comes again, because its end couldn't be kept.
+    /// Undoes a previous `prepare` whose entry could not be finished and is being prepared again.
     fn undo(&mut self) {
         if self.prepared.take().is_some_and(|former| former.copied()) {
             let staged = self.staged.as_ref().map_or(Version(0), version_of);
@@ -235,14 +250,14 @@ impl State {
         }
     }
 
-    /// The set that is staged, if this is its next part.
+    /// Returns the staged set if `part` is its next part.
     fn continued(&self, head: &Head, part: Part, term: Term) -> Option<Staged> {
         let staged = self.staged.as_ref()?;
         let same = staged.head == *head && staged.due == part && head.tail.term == term;
         same.then(|| staged.clone())
     }
 
-    /// A set begins: whose pages are they?
+    /// Starts applying a set, using the local epoch's versions if that epoch sealed the set.
     fn first(&self, body: &Body, head: Head, part: Part) -> Result<Staged, PageModeError> {
         let front = self.speculation.as_ref().and_then(VecDeque::front);
         let pages = match front.filter(|set| set.tail == head.tail) {
@@ -253,7 +268,7 @@ impl State {
             None => {
                 if self.speculation.is_some() {
                     return Err(malformed(
-                        "a set of another epoch than the one that lives here",
+                        "the set does not belong to this node's current epoch",
                     ));
                 }
                 let set = PageSet::decode(&body.part)?;
@@ -271,7 +286,7 @@ impl State {
         })
     }
 
-    /// Takes over the part that is due.
+    /// Applies the next expected part.
     fn part(
         &self,
         body: &Body,
@@ -317,13 +332,14 @@ impl State {
             verdict = Some(Verdict::Part(staged));
         }
         Ok(Prepared {
-            verdict: verdict.expect("set in either case"),
+            verdict: verdict.expect("both branches set the outcome"),
             side,
             took,
         })
     }
 
-    /// Copies a part's pages into a version of its own; with the last one, whether the database differs from the leader's.
+    /// Copies the pages of a part into a new version. For the last part, also returns any checksum
+    /// mismatch with the leader.
     fn copy(
         &self,
         body: &Body,
@@ -338,7 +354,7 @@ impl State {
         let Ended { count, differs } = if is_last {
             applying.clone().end(&before)?
         } else {
-            // Parts ascend by page: what the database grows by up to here has come.
+            // Parts are ordered by page number, so all new pages up to `last` have arrived.
             let (count, differs) = (PageCount(held.0.max(last)), None);
             Ended { count, differs }
         };
@@ -354,8 +370,9 @@ impl State {
         }
     }
 
-    /// Makes an entry's end the applied one. Behind an entry without a page set nothing has changed, unless its term is
-    /// another one than that of the parts that came: the rest of them will be refused.
+    /// Marks an entry as applied. An entry without a page set changes nothing, unless its term is
+    /// newer than that of the staged set. That set is then discarded, because its remaining parts
+    /// will be rejected.
     pub(crate) fn finish(&mut self, end: EntryEnd) -> Result<(), PageModeError> {
         let term = end.id.map(|id| id.term);
         let before = self.replica.applied().id.map(|id| id.index);
@@ -401,16 +418,19 @@ impl State {
         Ok(())
     }
 
-    /// A set is complete.
+    /// Removes a completed set from the local epoch's queue if that epoch sealed it.
     fn ended(&mut self, own: bool) {
         if let (true, Some(sets)) = (own, &mut self.speculation) {
             sets.pop_front();
         }
     }
 
-    /// A set was refused that was made in the term of its entry. An epoch begins behind everything that was accepted before, so its
-    /// first set follows the tail of all nodes; and behind a hole come few. Where it is otherwise tails differ, and with the
-    /// sets that count databases do.
+    /// Checks whether the rejection of a set that was committed in its own term indicates
+    /// divergence.
+    ///
+    /// An epoch starts after all previously accepted sets, so its first set must continue every
+    /// node's tail, and a lost proposal causes only a few rejections. Any other rejection means
+    /// that this node's tail, and therefore its database, differs from the leader's.
     fn refused(&mut self, head: &Head, part: Part, around: (Option<LogIndex>, Option<LogIndex>)) {
         let Tail {
             term,
@@ -439,7 +459,7 @@ impl State {
         self.differs(Some(differs), around);
     }
 
-    /// Tells of a database that isn't the leader's, before an entry or behind it.
+    /// Records a checksum mismatch with the leader, either before or after an entry.
     fn differs(
         &mut self,
         differs: Option<PageModeError>,
@@ -460,11 +480,14 @@ impl State {
         }
     }
 
-    /// Switches to a complete snapshot. The epoch was dropped before.
+    /// Replaces the state with a completely received snapshot. The epoch must already be dropped.
     pub(crate) fn install(&mut self, sink: Sink) -> Result<(), PageModeError> {
-        assert!(self.speculation.is_none(), "no epoch lives");
+        assert!(
+            self.speculation.is_none(),
+            "cannot install a snapshot during an epoch"
+        );
         let side = Side::decode(sink.mode_side())?;
-        // The versions of a set under way go with the database that they stand in.
+        // The versions of a partly applied set are dropped together with the old database.
         self.replica.install(sink)?;
         (self.prepared, self.staged, self.refused) = (None, None, None);
         self.side = side;

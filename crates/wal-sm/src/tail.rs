@@ -1,25 +1,29 @@
-//! Who made a page set, and which one it follows.
+//! Page set identifiers, and the rule that decides whether a page set is accepted.
 
 use sqlrep_core::{NodeId, Term};
 
-/// Names the last accepted page set; replicated state beside the pages. A set names its predecessor, so a hole in a
-/// pipeline of proposals is seen by every node alike. Epochs are unique within one process and term only, which is why
-/// a leader never resumes its leadership after a restart (safety rule 19: no restored leader).
+/// Identifies a page set. The identifier of the last accepted set is stored in the replicated
+/// metadata.
+///
+/// Each set names its predecessor, so every node detects a lost proposal in the same way. Epoch
+/// numbers are unique only within one process and term, which is why a leader never resumes its
+/// leadership after a restart (safety rule 19: no restored leader).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tail {
-    /// Term of the leader that made it.
+    /// The term of the leader that created the set.
     pub term: Term,
-    /// That leader; for messages, since a term has one leader.
+    /// The leader that created the set. It is only informational, since a term has one leader.
     pub node: NodeId,
-    /// Epoch of the writer.
+    /// The leader's epoch number.
     pub epoch: u64,
-    /// Number of the set within the epoch.
+    /// The sequence number of the set within the epoch.
     pub sequence: u64,
 }
 
 impl Tail {
-    /// Whether a set that follows `predecessor` and was committed in `committed_in` continues this tail.
-    /// `made_in` is the term in which the set's leader made it. A function of the log alone.
+    /// Returns whether a page set is accepted: its `predecessor` must equal `tail`, and it must
+    /// have been committed in the term in which it was created (`made_in`). This depends only on
+    /// the log.
     #[must_use]
     pub fn accepts(
         tail: Option<Self>,
@@ -44,34 +48,35 @@ mod tests {
         }
     }
 
-    /// Rule 22: a page set is accepted iff it names the tail as its predecessor and its term is that of its entry.
+    /// Rule 22: a page set is accepted if and only if its predecessor is the tail and its term is
+    /// the term of its entry.
     #[test]
-    fn a_set_continues_the_tail_or_is_refused() {
+    fn set_is_accepted_only_if_it_continues_the_tail() {
         let (one, two) = (tail(3, 1, 1), tail(3, 1, 2));
         assert!(
             Tail::accepts(None, None, Term(3), Term(3)),
-            "the first set of all"
+            "the very first set"
         );
         assert!(Tail::accepts(Some(one), Some(one), Term(3), Term(3)));
         assert!(
             !Tail::accepts(Some(one), Some(two), Term(3), Term(3)),
-            "a hole before it"
+            "an earlier set was lost"
         );
         assert!(
             !Tail::accepts(Some(two), Some(one), Term(3), Term(3)),
-            "it comes twice"
+            "duplicate set"
         );
         assert!(
             !Tail::accepts(Some(one), None, Term(3), Term(3)),
-            "it knows of no set"
+            "no predecessor although a tail exists"
         );
         assert!(
             !Tail::accepts(Some(one), Some(one), Term(3), Term(4)),
-            "carried into another term"
+            "committed in a later term"
         );
         assert!(
             !Tail::accepts(Some(one), Some(tail(3, 2, 1)), Term(3), Term(3)),
-            "another epoch"
+            "predecessor from another epoch"
         );
     }
 }

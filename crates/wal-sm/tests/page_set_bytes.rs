@@ -1,11 +1,9 @@
-//! The example's own loads, small: copies end byte-identical, and a transaction takes what it should.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
+//! Runs the example's workloads at a small scale, and checks that copies are byte-identical and
+//! page sets are compact.
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 #[path = "../examples/page_set_bytes.rs"]
-#[allow(dead_code, reason = "the example's table isn't printed here")]
+#[allow(dead_code, reason = "the test does not print the example's table")]
 mod page_set_bytes;
 
 use page_set_bytes::{Load, Scale, run};
@@ -23,7 +21,7 @@ fn bytes(load: Load) -> f64 {
     figures.bytes_per_transaction()
 }
 
-/// A quarter to a half above what it took on a table of this size.
+/// The limits are 25% to 50% above the sizes measured on a table of this size.
 #[test]
 fn a_transaction_of_one_row_takes_few_bytes() {
     let (insert, update) = (bytes(Load::Insert), bytes(Load::Update));

@@ -1,13 +1,15 @@
-//! From the changes of a set to images, and the proof that they are the leader's.
+//! Reconstructs page images from the changes in a page set, and verifies that they match the
+//! leader's.
 //!
 //! ```text
-//!  Tail::accepts: the log decides ─► begin: base checksum ─► part, part … : each base is what the set says ─► end: growth, post checksum
+//!  Tail::accepts ─► begin (base checksum) ─► each part (page bases) ─► end (growth, post checksum)
 //! ```
 //!
-//! Nothing here decides whether a set counts: every error, and every checksum that differs, says that this node, or the leader,
-//! differs (safety rules 22 (page set order) and 31 (divergence)). Where only checksums differ the images are what every other
-//! node has too that differs from the leader alike, and the judge finds who is wrong. The caller shows nothing of the images
-//! before [`Applying::end`] has answered.
+//! This module never decides whether a set is accepted. Every error and checksum mismatch means
+//! that either this node or the leader has diverged (safety rules 22 (page set order) and 31
+//! (divergence)). After a mere checksum mismatch the images are still used: all nodes with the same
+//! prior state compute the same images, and the divergence check determines which node is wrong.
+//! The caller must not expose the images before [`PageSetApplier::end`] has returned.
 
 use super::{Base, Head, PageChange, PageSet, Part, page_bytes};
 use crate::PageModeError;
@@ -16,62 +18,66 @@ use sqlrep_store::{
 };
 use std::collections::BTreeMap;
 
-/// The database that a set is applied to, as it is before the set, for as long as the set is applied.
+/// The database that a page set is applied to. It must keep presenting the state before the set
+/// until the whole set is applied.
 pub trait PageSource {
-    /// Bytes of a page.
+    /// Returns the page size.
     fn page_size(&self) -> PageSize;
 
-    /// Pages of the database.
+    /// Returns the number of pages in the database.
     fn count(&self) -> PageCount;
 
-    /// Checksum of the database.
+    /// Returns the database checksum.
     fn checksum(&self) -> Checksum;
 
-    /// A page within it that isn't the lock page.
+    /// Returns the image of `page`, which is within the database and is not the lock page.
     ///
     /// # Errors
     ///
-    /// The store's.
+    /// Returns the store's error.
     fn image(&self, page: PageNumber) -> Result<Image, StoreError>;
 
-    /// The hash recorded for such a page, which is a part of the checksum; no look at the image.
+    /// Returns the recorded hash of `page`, which is part of the database checksum, without reading
+    /// its image.
     ///
     /// # Errors
     ///
-    /// The store's.
+    /// Returns the store's error.
     fn hash(&self, page: PageNumber) -> Result<u64, StoreError>;
 }
 
-/// A set that was applied whole.
+/// The result of applying all parts of a page set.
 #[derive(Debug)]
 pub struct Ended {
-    /// The database's size.
+    /// The new size of the database in pages.
     pub count: PageCount,
-    /// [`PageModeError::Base`] or [`PageModeError::Post`] if the database isn't the leader's.
+    /// [`PageModeError::Base`] or [`PageModeError::Post`] if the database differs from the
+    /// leader's.
     pub differs: Option<PageModeError>,
 }
 
-/// A set that is being applied, part by part. It holds no images, so a set of any size takes the same memory.
+/// Applies a page set part by part. It keeps no images, so its memory use does not depend on the
+/// size of the set.
 #[derive(Clone, Debug)]
 pub struct Applying {
     head: Head,
-    /// Checksum of the database before it.
+    /// The database checksum before the set.
     base: Checksum,
     parts: u32,
-    /// The part that is due.
+    /// The number of the next expected part.
     next: u32,
     last: Option<PageNumber>,
-    /// Pages that came and weren't there before.
+    /// Number of pages received so far that are beyond the previous end of the database.
     new_pages: u32,
     checksum: Checksum,
 }
 
 impl Applying {
-    /// Begins with the head of a set, any part of it.
+    /// Starts applying a page set, given any of its parts.
     ///
     /// # Errors
     ///
-    /// Another page size than the database's.
+    /// Fails if the set's page size differs from the database's.
     pub fn begin(set: &PageSet, source: &impl PageSource) -> Result<Self, PageModeError> {
         let (head, base) = (set.head, source.checksum());
         let (found, size) = (head.page_size, source.page_size());
@@ -89,12 +95,13 @@ impl Applying {
         })
     }
 
-    /// The new images of the next part's pages.
+    /// Applies the next part and returns the new images of its pages.
     ///
     /// # Errors
     ///
-    /// Another part than the one that is due, a base that isn't there or isn't what was recorded for it, a change that doesn't fit
-    /// its base, or the store's. The set can't go on after any of them.
+    /// Fails if the part is out of order, a base page is missing or does not match its recorded
+    /// hash, a change is invalid for its base, or the store fails. The set cannot be continued
+    /// after an error.
     pub fn part(
         &mut self,
         set: &PageSet,
@@ -153,7 +160,8 @@ impl Applying {
         Ok(image)
     }
 
-    /// New pages follow each other: a part that claims a far one would make this node fill up to it.
+    /// Checks that new pages are contiguous. Otherwise a part could name a distant page and make
+    /// this node allocate all pages up to it.
     fn check_next(&self, page: PageNumber, source: &impl PageSource) -> Result<(), PageModeError> {
         let (before, lock) = (source.count(), self.head.page_size.lock_page());
         let has_lock = u32::from(lock < page && !before.contains(lock));
@@ -166,11 +174,11 @@ impl Applying {
         }
     }
 
-    /// Ends the set.
+    /// Finishes the page set and compares the checksums.
     ///
     /// # Errors
     ///
-    /// Parts or new pages that didn't come, or the store's.
+    /// Fails if parts or new pages are missing, or if the store fails.
     pub fn end(mut self, source: &impl PageSource) -> Result<Ended, PageModeError> {
         if u64::from(self.next) != u64::from(self.parts) + 1 {
             return Err(PageModeError::Parts {
@@ -195,13 +203,13 @@ impl Applying {
         (ours != recorded).then_some(PageModeError::Post { ours, recorded })
     }
 
-    /// What the set says besides its changes.
+    /// Returns the header of the set.
     #[must_use]
     pub fn head(&self) -> &Head {
         &self.head
     }
 
-    /// The part that is due, and how many there are.
+    /// Returns the next expected part.
     #[must_use]
     pub fn due(&self) -> Part {
         Part {
@@ -210,7 +218,8 @@ impl Applying {
         }
     }
 
-    /// Pages that SQLite never wrote are in the set all the same, as zeros.
+    /// Checks that the set contains every new page. Pages that SQLite never wrote are included as
+    /// zeros.
     fn check_growth(&self, before: PageCount) -> Result<(), PageModeError> {
         let (lock, after) = (self.head.page_size.lock_page(), self.head.count);
         let has_lock = u32::from(after.contains(lock) && !before.contains(lock));
@@ -234,7 +243,7 @@ impl Applying {
     }
 }
 
-/// The image before the set, if it is the one whose hash stands in the checksum.
+/// Returns the image of `page` before the set, after verifying it against its recorded hash.
 fn previous_of(page: PageNumber, source: &impl PageSource) -> Result<Image, PageModeError> {
     if !source.count().contains(page) || page == source.page_size().lock_page() {
         return Err(PageModeError::NoPrevious { page });
@@ -248,11 +257,13 @@ fn previous_of(page: PageNumber, source: &impl PageSource) -> Result<Image, Page
     }
 }
 
-/// Applies a set of one part: what it does to the database, and it is the leader's.
+/// Applies a single-part page set, verifies the result against the leader's checksums, and returns
+/// the change to the database.
 ///
 /// # Errors
 ///
-/// Those of [`Applying`]; [`PageModeError::Parts`] for a part of a larger set; checksums that differ.
+/// Returns the errors of [`PageSetApplier`], [`PageModeError::Parts`] if the set has several parts,
+/// or a checksum mismatch.
 pub fn apply(set: &PageSet, source: &impl PageSource) -> Result<Change, PageModeError> {
     let mut applying = Applying::begin(set, source)?;
     let pages = applying.part(set, source)?;

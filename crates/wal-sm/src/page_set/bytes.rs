@@ -1,8 +1,9 @@
-//! Numbers of variable length, and a reader that never reads beyond what it was given.
+//! Variable-length integers (varints) and a bounds-checked byte reader.
 //!
-//! A number is LEB128: seven bits a byte, the lowest first, the top bit set in all bytes but the last. The shortest form is
-//! the only one. It isn't the encoding of the other formats, whose numbers from 251 on take three bytes: offsets
-//! within a page are mostly between 128 and 16383.
+//! Varints use LEB128: seven bits per byte, least significant first, with the top bit set in all
+//! bytes but the last. Only the shortest form is valid. The other formats use bincode's varints,
+//! which take three bytes from 251 upward. LEB128 is shorter here, because offsets within a page
+//! are mostly between 128 and 16383.
 
 use crate::PageModeError;
 use crate::error::malformed;
@@ -15,12 +16,15 @@ pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     out.push(number.to_le_bytes()[0]);
 }
 
-/// Appends a length or a place within a set.
+/// Appends a length or an offset as a varint.
 pub(crate) fn put_length(out: &mut Vec<u8>, length: usize) {
-    put_number(out, u64::try_from(length).expect("a length fits 64 bits"));
+    put_number(
+        out,
+        u64::try_from(length).expect("a length fits in 64 bits"),
+    );
 }
 
-/// Reads from the front.
+/// A cursor over a byte slice.
 #[derive(Clone, Copy)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
@@ -31,7 +35,7 @@ impl<'a> Reader<'a> {
         Self { rest: bytes }
     }
 
-    /// The bytes that weren't read yet.
+    /// Returns the unread bytes.
     pub(crate) fn rest(&self) -> &'a [u8] {
         self.rest
     }
@@ -60,35 +64,35 @@ impl<'a> Reader<'a> {
             let byte = self.byte()?;
             let bits = u64::from(byte & 0x7f);
             if bits << shift >> shift != bits {
-                return Err(malformed("a number above 64 bits"));
+                return Err(malformed("varint exceeds 64 bits"));
             }
             number |= bits << shift;
             if byte == 0 && shift > 0 {
-                return Err(malformed("a number in a longer form than it needs"));
+                return Err(malformed("varint is not in its shortest form"));
             }
             if byte < 0x80 {
                 return Ok(number);
             }
         }
-        Err(malformed("a number above 64 bits"))
+        Err(malformed("varint exceeds 64 bits"))
     }
 
     pub(crate) fn small(&mut self) -> Result<u32, PageModeError> {
         let number = self.number()?;
-        u32::try_from(number).map_err(|_| malformed(format!("{number} is above 32 bits")))
+        u32::try_from(number).map_err(|_| malformed(format!("value {number} exceeds 32 bits")))
     }
 
-    /// A length that is at most `max`.
+    /// Reads a length, which must not exceed `max`.
     pub(crate) fn length(&mut self, max: usize) -> Result<usize, PageModeError> {
         let number = self.number()?;
         let length = usize::try_from(number).ok().filter(|it| *it <= max);
-        length.ok_or_else(|| malformed(format!("a length of {number}, at most {max} can be")))
+        length.ok_or_else(|| malformed(format!("length {number} exceeds the limit of {max}")))
     }
 }
 
 #[cold]
 fn cut() -> PageModeError {
-    malformed("it ends too early")
+    malformed("unexpected end of input")
 }
 
 #[cfg(test)]
@@ -97,7 +101,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_number_has_one_form() {
+    fn invalid_varints_are_rejected() {
         for bad in [
             &[0x80, 0][..],
             &[0xff; 10],
@@ -111,7 +115,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_number_comes_back(number: u64, shift in 0..64) {
+        fn varints_round_trip(number: u64, shift in 0..64) {
             let number = number >> shift;
             let mut out = Vec::new();
             put_number(&mut out, number);

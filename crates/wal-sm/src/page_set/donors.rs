@@ -1,29 +1,34 @@
-//! Where a rewritten page took its bytes from. When a B-tree page is split, SQLite spreads its cells anew over it and its
-//! neighbours: what is new in one page was in another one before. Such pages are few, but without this they are most of the bytes of
-//! inserts into a random index.
+//! Finds *donors*: other pages that previously held the bytes of a rewritten page.
 //!
-//! Old images are sampled: of all their windows of 8 bytes those that a hash selects, about one in 16, wherever they
-//! stand. The page that has most of a new image's samples is its first donor. Samples that push each other out, or
-//! lie, cost bytes and nothing else: the set says which donors were taken.
+//! When SQLite splits a B-tree page, it redistributes the cells over that page and its siblings, so
+//! the new content of one page was previously in another. Such pages are rare, but without donors
+//! they account for most of the log bytes of inserts into a random index.
+//!
+//! Old images are sampled by content: a hash selects about one in 16 of their 8-byte windows,
+//! regardless of offset. The page that shares the most samples with a new image is its best donor.
+//! Evicted samples and hash collisions only make the encoding larger, because the page set records
+//! which donors were used.
 
 use super::{NewPage, Old};
 use sqlrep_store::PageNumber;
 
-/// Donors of one page.
+/// Maximum number of donors for one page.
 pub(super) const DONORS_MAX: usize = 3;
 
-/// Pages whose images before the set stand in front of a page's own in its dictionary, in this order.
+/// The pages whose previous images precede a page's own previous image in its compression
+/// dictionary, in this order.
 pub(super) type Donors = [Option<PageNumber>; DONORS_MAX];
 
-/// A donor has at least so many of a page's samples.
+/// Minimum number of samples that a donor must share with a page.
 const SAMPLES_MIN: u32 = 4;
 
-/// How far a block of lz4 reaches back.
+/// Size of the LZ4 match window.
 const REACH_BYTES: usize = 1 << 16;
 
 const SLOT_BITS: u32 = 13;
 
-/// Donors for each of `pages`; only those at the places `rewritten` give and take.
+/// Returns the donors for each of `pages`. Only the pages at the indexes in `rewritten` can be
+/// donors or have donors.
 pub(super) fn find(
     page_bytes: usize,
     pages: &[(PageNumber, &NewPage)],
@@ -43,7 +48,7 @@ pub(super) fn find(
         let mut found = samples.sources(&change.new, &olds);
         found.retain(|(donor, _)| *donor != page);
         found.truncate(room.min(DONORS_MAX));
-        // The best one last: lz4 finds again best what it saw last.
+        // Put the best donor last, because LZ4 prefers the most recent occurrence of a match.
         for (place, (donor, _)) in found.iter().rev().enumerate() {
             donors[*at][place] = Some(*donor);
         }
@@ -58,7 +63,7 @@ fn old((page, change): (PageNumber, &NewPage)) -> Option<(PageNumber, &[u8])> {
     }
 }
 
-/// Hashes of the selected windows of an image; a hash's top four bits are zero.
+/// Returns the hashes of an image's sampled windows: those whose top four bits are zero.
 fn selected(image: &[u8]) -> impl Iterator<Item = u64> {
     let words = image
         .array_windows::<8>()
@@ -69,7 +74,8 @@ fn selected(image: &[u8]) -> impl Iterator<Item = u64> {
         .filter(|hash| hash >> 60 == 0)
 }
 
-/// Which old image has a window; the last one that had a window of the same slot.
+/// A hash table from a sampled window to the old image that contains it. On a collision, the last
+/// image wins.
 struct Samples {
     slots: Vec<(u64, usize)>,
 }
@@ -85,7 +91,7 @@ impl Samples {
         Self { slots }
     }
 
-    /// The old images that have many of `image`'s windows, most first.
+    /// Returns the old images that share enough samples with `image`, best first.
     fn sources(&self, image: &[u8], olds: &[(PageNumber, &[u8])]) -> Vec<(PageNumber, u32)> {
         let mut counts = vec![0; olds.len()];
         for hash in selected(image) {
@@ -101,7 +107,7 @@ impl Samples {
 
 fn slot(hash: u64) -> usize {
     let bits = hash >> (60 - SLOT_BITS);
-    usize::try_from(bits).expect("a slot's number has few bits")
+    usize::try_from(bits).expect("a slot index has only 13 bits")
 }
 
 #[cfg(test)]
@@ -113,7 +119,7 @@ mod tests {
         PageNumber::new(page).unwrap()
     }
 
-    /// Bytes as cells with random keys are: none like another.
+    /// Returns pseudorandom bytes without repetition, like cells with random keys.
     fn noise(seed: u64) -> Vec<u8> {
         let words =
             (0..128u64).map(|at| ((seed << 32) + at + 1).wrapping_mul(0xd6e8_feb8_6659_fd93));
@@ -123,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_split_page_is_the_donor_of_its_new_neighbour_and_not_its_own() {
+    fn split_page_is_a_donor_for_its_new_sibling_but_not_itself() {
         let new = |old: Old, new: Vec<u8>| NewPage {
             old,
             new: Image::from(new),
@@ -143,7 +149,7 @@ mod tests {
         assert_eq!(
             find(65536, &pages, &[0, 1, 2])[2],
             none,
-            "out of lz4's reach"
+            "the donor is outside the LZ4 window"
         );
         assert_eq!(
             find(1024, &pages, &[0, 2]),

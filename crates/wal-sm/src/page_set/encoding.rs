@@ -1,16 +1,24 @@
-//! The changes of one part in three encodings. The module `write` chooses one, `read` reads them all.
+//! The three encodings of the changes in a part. The `write` module chooses an encoding, and the
+//! `read` module decodes all of them.
 //!
-//! Each change begins with one number: bits 0 and 1 are the base (0 previous image, 1 zeros, 2 whole image), the rest is how many pages
-//! lie between it and the change before (before the first: page 0, which doesn't exist). Then:
+//! Each change starts with a varint. Bits 0 and 1 give the base (0: previous image, 1: zeros, 2:
+//! whole image). The remaining bits give the number of pages skipped since the previous change, or
+//! since the nonexistent page 0 for the first change. The rest depends on the encoding:
 //!
-//! | encoding | a change | good for |
-//! | ---: | --- | --- |
-//! | 0 runs | whole image: it; else its runs (module `runs`) | rows that are added or changed in place |
-//! | 1 packed runs | a number, the length of the changes in encoding 0; then they, as one block of lz4 | text |
-//! | 2 blocks | a number, 4 × n + d; d donors, a page number each; n bytes. n is 0: as in encoding 0, of a base that isn't a whole image. n is the page size: the image as it is. Else a block of lz4 that makes the image; its dictionary is the donors' images before the set, then the previous image if that is the base | bytes that moved, as in an index that takes a key in the middle of a page, or splits one (module `donors`) |
+//! - **0, runs.** The image if the base is a whole image, and otherwise the page's runs (see the
+//!   `runs` module). Suits rows that are appended or updated in place.
+//! - **1, compressed runs.** A varint with the length of all changes in encoding 0, followed by
+//!   those changes as one LZ4 block. Suits text.
+//! - **2, blocks.** A varint 4 × n + d, then the page numbers of d donors, then n bytes. If n is 0,
+//!   runs follow as in encoding 0, and the base must not be a whole image. If n is the page size,
+//!   the bytes are the image. Otherwise they are an LZ4 block that decompresses to the image. Its
+//!   dictionary is the donors' previous images, followed by the page's previous image if that is
+//!   the base. Suits bytes that moved, as when an index inserts a key in the middle of a page or
+//!   splits a page (see the `donors` module).
 //!
-//! A block of lz4 reaches back 65,535 bytes, which is why each page has a block and a dictionary of its own. With pages of 65,536
-//! bytes it just misses the same place of the previous image; runs win there.
+//! An LZ4 match reaches back at most 65,535 bytes, which is why each page has its own block and
+//! dictionary. With 65,536-byte pages, the same offset in the previous image is just out of reach,
+//! so runs are smaller.
 
 use super::Base;
 use super::bytes::{Reader, put_number};
@@ -22,7 +30,7 @@ use lz4_flex::block::decompress_into_with_dict;
 use sqlrep_store::{Image, PageNumber};
 use std::borrow::Cow;
 
-/// How the changes of a part are written.
+/// The encoding of the changes in a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Encoding {
     Runs,
@@ -44,18 +52,18 @@ impl Encoding {
             0 => Ok(Self::Runs),
             1 => Ok(Self::PackedRuns),
             2 => Ok(Self::Blocks),
-            other => Err(malformed(format!("encoding {other}"))),
+            other => Err(malformed(format!("unknown encoding {other}"))),
         }
     }
 }
 
-/// A change as it came.
+/// A parsed change that has not yet been applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Delta {
     Image(Image),
-    /// Runs, looked through.
+    /// Runs whose bounds have been validated.
     Runs(Image),
-    /// A block of lz4, not yet looked into: that takes its dictionary.
+    /// An LZ4 block. It is not validated until it is applied, because that needs its dictionary.
     Block {
         block: Image,
         donors: Donors,
@@ -63,7 +71,7 @@ pub(super) enum Delta {
 }
 
 impl Delta {
-    /// Pages whose images before the set it takes besides its base.
+    /// Returns the pages, other than its base, whose previous images this change needs.
     pub(super) fn donors(&self) -> impl Iterator<Item = PageNumber> {
         let donors = match self {
             Self::Block { donors, .. } => *donors,
@@ -72,7 +80,8 @@ impl Delta {
         donors.into_iter().flatten()
     }
 
-    /// The image that it makes of its base (none: zeros, or a whole image) and its donors' images.
+    /// Builds the new image from the base and the donors' images. `base` is `None` if the base is
+    /// zeros or a whole image.
     pub(super) fn image(
         &self,
         base: Option<&[u8]>,
@@ -80,7 +89,8 @@ impl Delta {
         page_bytes: usize,
     ) -> Result<Image, PageModeError> {
         match self {
-            // A copy: a slice would keep the whole entry in memory for as long as this page lives.
+            // Copy the image: a slice would keep the whole entry in memory for as long as the page
+            // exists.
             Self::Image(image) => Ok(Image::copy_from_slice(image)),
             Self::Runs(bytes) => {
                 let mut image = base.map_or_else(|| vec![0; page_bytes], <[u8]>::to_vec);
@@ -98,7 +108,7 @@ impl Delta {
     }
 }
 
-/// What a block's matches reach back into; its end stands right before the image.
+/// Builds the LZ4 dictionary of a block, which logically precedes the image.
 pub(super) fn dictionary<'a>(
     donors: impl ExactSizeIterator<Item = &'a [u8]>,
     previous: Option<&'a [u8]>,
@@ -111,7 +121,7 @@ pub(super) fn dictionary<'a>(
     Cow::Owned(images.concat())
 }
 
-/// Whether a block made what it had to.
+/// Checks that a block decompressed to exactly `bytes` bytes.
 pub(super) fn filled(
     made: Result<usize, lz4_flex::block::DecompressError>,
     bytes: usize,
@@ -119,13 +129,13 @@ pub(super) fn filled(
     match made {
         Ok(made) if made == bytes => Ok(()),
         Ok(made) => Err(malformed(format!(
-            "a block of {made} instead of {bytes} bytes"
+            "block decompresses to {made} bytes, expected {bytes}"
         ))),
         Err(error) => Err(malformed(error.to_string())),
     }
 }
 
-/// Where the last change was, to write and read numbers and bases of ascending pages.
+/// Encodes and decodes the page number and base of each change, relative to the previous change.
 #[derive(Default)]
 pub(super) struct Places {
     before: u32,
@@ -152,11 +162,11 @@ impl Places {
             0 => Base::Previous,
             1 => Base::Zeros,
             2 => Base::Whole,
-            _ => return Err(malformed("a change without a base")),
+            _ => return Err(malformed("change has an invalid base")),
         };
         let page = u64::from(self.before) + 1 + (number >> 2);
         let page = u32::try_from(page).ok().and_then(PageNumber::new);
-        let page = page.ok_or_else(|| malformed("a page number above 32 bits"))?;
+        let page = page.ok_or_else(|| malformed("page number exceeds 32 bits"))?;
         self.before = page.get();
         Ok((page, base))
     }

@@ -1,29 +1,32 @@
-//! What one entry of page mode carries: the pages that its transactions changed, as changes of named bases.
+//! Page sets, the payload of a page mode entry: the pages that its transactions changed, each
+//! encoded as a delta against an explicit base.
 //!
 //! | size | field |
 //! | ---: | --- |
 //! | 1 | format version, 1 |
-//! | 1 | encoding of the changes, 0 to 2 (module `encoding`) |
-//! | 1 | page size, as the power of two: 9 to 16 |
-//! | number | which part of the set this is, counted from 1 |
-//! | number | parts of the set |
-//! | 1 | 1 if a predecessor follows, else 0 |
-//! | 4 numbers | the predecessor: term, node, epoch, sequence |
-//! | 4 numbers | the set itself: the same. Its term is the one it was made in |
-//! | 8 | checksum of the whole database before the set |
-//! | 8 | checksum of the whole database after it |
-//! | number | pages of the database after it |
-//! | number | changes in this part |
-//! | n | the changes, ascending by page |
-//! | 8 | xxh3 over everything before |
+//! | 1 | encoding of the changes, 0 to 2 (see the `encoding` module) |
+//! | 1 | base-2 logarithm of the page size: 9 to 16 |
+//! | varint | number of this part, starting at 1 |
+//! | varint | total number of parts |
+//! | 1 | 1 if a predecessor follows, otherwise 0 |
+//! | 4 varints | the predecessor: term, node, epoch, sequence |
+//! | 4 varints | this set: the term in which it was created, node, epoch, sequence |
+//! | 8 | database checksum before the set |
+//! | 8 | database checksum after the set |
+//! | varint | number of pages in the database after the set |
+//! | varint | number of changes in this part |
+//! | n | the changes, in ascending page order |
+//! | 8 | xxh3 of all preceding bytes |
 //!
-//! A number is of variable length (module `bytes`). Nothing is longer than [`PART_BYTES_MAX`], and the images of one part
-//! take at most [`PART_IMAGE_BYTES_MAX`], whatever their encoding saves: so nobody who reads a part needs more memory
-//! than that, and a part whose pages don't get smaller is still a part. Larger sets are split ([`encode`]); every
-//! part has the same head but for its number, a page is in one part only, and parts ascend by page.
+//! Varints are defined in the `bytes` module. An encoded part is at most [`PART_BYTES_MAX`] long,
+//! and its decoded images total at most [`PART_IMAGE_BYTES_MAX`], however well they compress. This
+//! bounds the memory needed to decode a part, and guarantees that incompressible pages still fit.
+//! [`encode`] splits larger sets. All parts have the same header except for the part number, each
+//! page is in exactly one part, and parts are in ascending page order.
 //!
-//! **Invariant.** What a set does to a page is written in the set: previous image, zeros or nothing as its base. A page that was
-//! dropped and made again within one set has zeros as its base although the database before had an image of it.
+//! **Invariant.** The set states the base of each page explicitly: the previous image, zeros or
+//! none. A page that was truncated and recreated within one set has zeros as its base, even though
+//! the database had an image of it before the set.
 
 mod apply;
 pub(crate) mod bytes;
@@ -48,61 +51,64 @@ use xxhash_rust::xxh3::xxh3_64;
 const FORMAT: u8 = 1;
 const HASH_BYTES: usize = 8;
 
-/// Images of the pages of one part, in bytes; the largest request that travels alone has the same bound.
+/// Maximum total size in bytes of the page images in one part. The largest unsplit request has the
+/// same limit.
 pub const PART_IMAGE_BYTES_MAX: usize = 8 << 20;
 
-/// A part as bytes: all its images as they are, with 5 bytes for each page's number and base, and the head.
+/// Maximum size of an encoded part: its uncompressed images, 5 bytes per page for the page number
+/// and base, and the header.
 pub const PART_BYTES_MAX: usize = PART_IMAGE_BYTES_MAX + 5 * (PART_IMAGE_BYTES_MAX / 512) + 256;
 
-/// What a change starts from. Written with each change, never inferred.
+/// The image that a change is applied to. It is encoded with each change and never inferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Base {
     /// The page's image before the set.
     Previous,
     /// A page of zeros.
     Zeros,
-    /// Nothing: the change is the image.
+    /// No base: the change contains the whole image.
     Whole,
 }
 
-/// Everything that a set says but its changes.
+/// The header of a page set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
-    /// The set that it follows; none for the first of a database.
+    /// The preceding page set, or `None` for the first set of a database.
     pub predecessor: Option<Tail>,
-    /// The set itself: what is the tail once it is accepted. The term is that in which its leader made it.
+    /// The identifier of this set, which becomes the tail once the set is accepted. Its term is the
+    /// term in which the leader created the set.
     pub tail: Tail,
-    /// Bytes of a page.
+    /// The page size.
     pub page_size: PageSize,
-    /// The whole database before it.
+    /// The database checksum before the set.
     pub base: Checksum,
-    /// The whole database after it.
+    /// The database checksum after the set.
     pub post: Checksum,
-    /// The database's size after it.
+    /// Number of pages in the database after the set.
     pub count: PageCount,
 }
 
-/// Which of how many.
+/// The position of a part within its page set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// Counted from 1.
+    /// The part number, starting at 1.
     pub number: u32,
-    /// How many there are, from 1.
+    /// The total number of parts, at least 1.
     pub of: u32,
 }
 
-/// What a leader knows of a changed page from before the set.
+/// The previous content of a changed page, as known to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Old {
-    /// Its image in the database before the set.
+    /// The page's image before the set.
     Image(Image),
-    /// It is new, or was dropped in between: it starts from zeros.
+    /// The page is new, or was truncated and recreated, so it starts from zeros.
     Zeros,
-    /// Nothing that is at hand.
+    /// The previous image is not available.
     Unknown,
 }
 
-/// A changed page, as a leader hands it in.
+/// A changed page, as passed to [`encode`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewPage {
     /// The image that the change starts from.
@@ -111,7 +117,7 @@ pub struct NewPage {
     pub new: Image,
 }
 
-/// One changed page of a set that was read.
+/// A changed page in a decoded page set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PageChange {
     page: PageNumber,
@@ -120,21 +126,22 @@ pub struct PageChange {
 }
 
 impl PageChange {
-    /// Which page.
+    /// Returns the page number.
     #[must_use]
     pub fn page(&self) -> PageNumber {
         self.page
     }
 
-    /// The image that the change starts from.
+    /// Returns the image that the change is applied to.
     #[must_use]
     pub fn base(&self) -> Base {
         self.base
     }
 }
 
-/// A set, or a part of one, that was read: its form is sound, and its pages lie within the database. Whether it continues the
-/// tail ([`Tail::accepts`]) and fits the database ([`Applying`]) is asked afterwards, in this order.
+/// A decoded page set, or one part of it. It is well-formed, and its pages lie within the database
+/// size that it declares. The caller must then check that it continues the tail ([`Tail::accepts`])
+/// and matches the database ([`PageSetApplier`]), in that order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PageSet {
     head: Head,
@@ -143,35 +150,36 @@ pub struct PageSet {
 }
 
 impl PageSet {
-    /// Everything but the changes.
+    /// Returns the header.
     #[must_use]
     pub fn head(&self) -> &Head {
         &self.head
     }
 
-    /// The term in which its leader made it.
+    /// Returns the term in which the leader created the set.
     #[must_use]
     pub fn made_in(&self) -> Term {
         self.head.tail.term
     }
 
-    /// Which part of the set this is.
+    /// Returns the position of this part within the set.
     #[must_use]
     pub fn part(&self) -> Part {
         self.part
     }
 
-    /// The changes, ascending by page.
+    /// Returns the changes in ascending page order.
     #[must_use]
     pub fn changes(&self) -> &[PageChange] {
         &self.changes
     }
 
-    /// Which set it is, and which part of it, without a look at its changes: what the node needs that made it.
+    /// Decodes only the header and part number, which is all that the node that created the set
+    /// needs.
     ///
     /// # Errors
     ///
-    /// As [`decode`](Self::decode).
+    /// See [`decode`](Self::decode).
     pub fn head_of(set: &[u8]) -> Result<(Head, Part), PageModeError> {
         let mut reader = Reader::new(sealed(set)?);
         check_format(reader.byte()?)?;
@@ -179,12 +187,14 @@ impl PageSet {
         take_head(&mut reader)
     }
 
-    /// Reads what [`encode`] wrote, on this node or another. Allocates for the changes that the bytes hold, at most
-    /// for [`PART_IMAGE_BYTES_MAX`] of pages, and for their unpacked runs, at most [`PART_BYTES_MAX`].
+    /// Decodes a part produced by [`encode`] on any node. Allocations are bounded by the changes
+    /// actually present: at most [`PART_IMAGE_BYTES_MAX`] worth of pages, and at most
+    /// [`PART_BYTES_MAX`] of decompressed runs.
     ///
     /// # Errors
     ///
-    /// [`PageModeError::Malformed`] for bytes that no release wrote, or that a later one did.
+    /// Returns [`PageModeError::Malformed`] if the input is invalid or was written by a newer
+    /// release.
     pub fn decode(set: &Image) -> Result<Self, PageModeError> {
         let mut reader = Reader::new(sealed(set)?);
         check_format(reader.byte()?)?;
@@ -206,50 +216,50 @@ fn check_format(format: u8) -> Result<(), PageModeError> {
         Ok(())
     } else {
         Err(malformed(format!(
-            "format {format}; this release reads {FORMAT}"
+            "unsupported format {format}; this release reads {FORMAT}"
         )))
     }
 }
 
-/// The bytes before the hash, if it is theirs.
+/// Verifies the trailing hash and returns the bytes before it.
 fn sealed(set: &[u8]) -> Result<&[u8], PageModeError> {
     if set.len() > PART_BYTES_MAX {
         return Err(malformed(format!(
-            "{} bytes, at most {PART_BYTES_MAX} can be",
+            "part of {} bytes exceeds the limit of {PART_BYTES_MAX}",
             set.len()
         )));
     }
     let (bytes, hash) = set
         .split_last_chunk::<HASH_BYTES>()
-        .ok_or_else(|| malformed("it ends too early"))?;
+        .ok_or_else(|| malformed("unexpected end of input"))?;
     if xxh3_64(bytes) == u64::from_le_bytes(*hash) {
         Ok(bytes)
     } else {
-        Err(malformed("another hash than it was written with"))
+        Err(malformed("hash mismatch"))
     }
 }
 
-/// Pages of one part, at most.
+/// Returns the maximum number of pages in one part.
 fn pages_max(size: PageSize) -> usize {
     PART_IMAGE_BYTES_MAX / page_bytes(size)
 }
 
 fn page_bytes(size: PageSize) -> usize {
-    usize::try_from(size.bytes()).expect("a page size fits a usize")
+    usize::try_from(size.bytes()).expect("a page size fits in a usize")
 }
 
 fn take_head(reader: &mut Reader<'_>) -> Result<(Head, Part), PageModeError> {
     let size = reader.byte()?;
     let page_size = 1u32.checked_shl(u32::from(size)).and_then(PageSize::new);
-    let page_size = page_size.ok_or_else(|| malformed(format!("2^{size} bytes for a page")))?;
+    let page_size = page_size.ok_or_else(|| malformed(format!("invalid page size 2^{size}")))?;
     let (number, of) = (reader.small()?, reader.small()?);
     if number == 0 || number > of {
-        return Err(malformed(format!("part {number} of {of}")));
+        return Err(malformed(format!("invalid part {number} of {of}")));
     }
     let predecessor = match reader.byte()? {
         0 => None,
         1 => Some(take_tail(reader)?),
-        other => return Err(malformed(format!("{other} predecessors"))),
+        other => return Err(malformed(format!("invalid predecessor flag {other}"))),
     };
     let head = Head {
         predecessor,
@@ -289,13 +299,14 @@ fn put_head(out: &mut Vec<u8>, encoding: Encoding, head: &Head, part: Part) {
     put_number(out, head.count.0.into());
 }
 
-/// A set as the values of its entries, one for each part, in order; one part if the images take at most
-/// [`PART_IMAGE_BYTES_MAX`]. Each part has the shorter one of the encodings that [`ENCODE_BYTES_MAX`] allows to try. The
-/// bytes depend on the arguments alone.
+/// Encodes a page set and returns one entry payload per part, in order. There is a single part if
+/// the images total at most [`PART_IMAGE_BYTES_MAX`]. Each part uses the shortest encoding that can
+/// be tried within [`ENCODE_BYTES_MAX`]. The output is deterministic.
 ///
 /// # Panics
 ///
-/// If an image isn't one page long, or a page lies beyond the database or is the lock page: no transaction changes such a page.
+/// Panics if an image is not exactly one page long, or if a page is beyond the end of the database
+/// or is the lock page. No transaction changes such a page.
 #[must_use]
 pub fn encode(head: &Head, pages: &BTreeMap<PageNumber, NewPage>) -> Vec<Image> {
     let pages: Vec<(PageNumber, &NewPage)> = pages.iter().map(|(page, new)| (*page, new)).collect();
@@ -304,15 +315,19 @@ pub fn encode(head: &Head, pages: &BTreeMap<PageNumber, NewPage>) -> Vec<Image> 
     parts.into_iter().map(part).collect()
 }
 
-/// What each part of a set holds, in order: images of at most `image_bytes_max` bytes, a page at least; one part at least.
+/// Splits `pages` into parts of at most `image_bytes_max` bytes of images, but at least one page
+/// each. Returns a single empty part if there are no pages.
 pub(crate) fn parts<T>(pages: &[T], size: PageSize, image_bytes_max: usize) -> Vec<(Part, &[T])> {
-    assert!(image_bytes_max <= PART_IMAGE_BYTES_MAX, "readers' bound");
+    assert!(
+        image_bytes_max <= PART_IMAGE_BYTES_MAX,
+        "parts must not exceed the limit that decoders enforce"
+    );
     let pages_max = (image_bytes_max / page_bytes(size)).max(1);
     let mut parts: Vec<&[T]> = pages.chunks(pages_max).collect();
     if parts.is_empty() {
         parts.push(&[]);
     }
-    let of = u32::try_from(parts.len()).expect("fewer parts than pages");
+    let of = u32::try_from(parts.len()).expect("the number of parts fits in 32 bits");
     let numbered = (1..).zip(parts);
     numbered
         .map(|(number, pages)| (Part { number, of }, pages))
@@ -322,7 +337,7 @@ pub(crate) fn parts<T>(pages: &[T], size: PageSize, image_bytes_max: usize) -> V
 fn check(head: &Head, page: PageNumber, change: &NewPage) {
     assert!(
         head.count.contains(page) && page != head.page_size.lock_page(),
-        "page {page} can be written"
+        "page {page} is beyond the database or is the lock page"
     );
     let old = match &change.old {
         Old::Image(image) => Some(image),
@@ -332,12 +347,12 @@ fn check(head: &Head, page: PageNumber, change: &NewPage) {
         assert_eq!(
             image.len(),
             page_bytes(head.page_size),
-            "an image is a page long"
+            "an image must be exactly one page long"
         );
     }
 }
 
-/// One part of a set as the value of its entry; panics as [`encode`] does.
+/// Encodes one part as an entry payload. Panics under the same conditions as [`encode`].
 pub(crate) fn encode_part(head: &Head, part: Part, pages: &[(PageNumber, &NewPage)]) -> Image {
     for (page, change) in pages {
         check(head, *page, change);
@@ -351,7 +366,7 @@ pub(crate) fn encode_part(head: &Head, part: Part, pages: &[(PageNumber, &NewPag
     out.extend(hash.to_le_bytes());
     assert!(
         out.len() <= PART_BYTES_MAX,
-        "no encoding is longer than the images"
+        "the encoded part exceeds its uncompressed size limit"
     );
     out.into()
 }

@@ -1,4 +1,4 @@
-//! Reads the changes of a part: bounded by what the bytes hold, and none of it believed.
+//! Decodes the changes of a part. The input is untrusted, and allocations are bounded by its size.
 
 use super::bytes::Reader;
 use super::donors::{DONORS_MAX, Donors};
@@ -10,10 +10,10 @@ use crate::error::malformed;
 use lz4_flex::block::decompress_into;
 use sqlrep_store::{Image, PageNumber};
 
-/// lz4 makes at most so many bytes of one.
+/// Maximum expansion ratio of LZ4 decompression.
 const LZ4_GROWTH_MAX: usize = 255;
 
-/// Reads the changes of a part.
+/// Decodes the changes of a part.
 pub(super) fn decode(
     encoding: Encoding,
     head: &Head,
@@ -30,7 +30,7 @@ pub(super) fn decode(
     };
     if changes > body.len() {
         return Err(malformed(format!(
-            "{changes} changes in {} bytes",
+            "cannot fit {changes} changes in {} bytes",
             body.len()
         )));
     }
@@ -40,7 +40,10 @@ pub(super) fn decode(
     for _ in 0..changes {
         let (page, base) = places.take(&mut reader)?;
         if !head.count.contains(page) || page == head.page_size.lock_page() {
-            return Err(malformed(format!("page {page} of {}", head.count.0)));
+            return Err(malformed(format!(
+                "invalid page {page} in a database of {} pages",
+                head.count.0
+            )));
         }
         let delta = delta(&mut reader, &body, base, page_bytes(head.page_size))?;
         list.push(PageChange { page, base, delta });
@@ -48,7 +51,7 @@ pub(super) fn decode(
     if reader.rest().is_empty() {
         Ok(list)
     } else {
-        Err(malformed("bytes behind the last change"))
+        Err(malformed("trailing bytes after the last change"))
     }
 }
 
@@ -58,7 +61,7 @@ fn unpacked(body: &[u8]) -> Result<Image, PageModeError> {
     let block = reader.rest();
     if length > block.len().saturating_mul(LZ4_GROWTH_MAX) {
         return Err(malformed(format!(
-            "{length} bytes in a block of {}",
+            "cannot fit {length} bytes in a block of {} compressed bytes",
             block.len()
         )));
     }
@@ -93,13 +96,13 @@ fn take_block(
     let mut donors = Donors::default();
     for donor in donors.iter_mut().take(count) {
         let page = PageNumber::new(reader.small()?);
-        *donor = Some(page.ok_or_else(|| malformed("page 0 as a donor"))?);
+        *donor = Some(page.ok_or_else(|| malformed("invalid donor page 0"))?);
     }
     if (length == 0 || length == page_bytes) && count > 0 {
-        return Err(malformed("donors of a change that needs none"));
+        return Err(malformed("uncompressed change has donors"));
     }
     match (length, base) {
-        (0, Base::Whole) => Err(malformed("a whole image of no bytes")),
+        (0, Base::Whole) => Err(malformed("whole-image change is empty")),
         (0, _) => take_runs(reader, body, base, page_bytes),
         _ => {
             let block = body.slice_ref(reader.bytes(length)?);

@@ -1,22 +1,23 @@
-//! Which bytes of a page changed: runs of new bytes against a base.
+//! Encodes the changed bytes of a page as runs of new bytes against a base.
 //!
 //! | size | field |
 //! | ---: | --- |
-//! | number | length of the run, from 1; 0 ends the list |
-//! | number | bytes since the end of the run before (from the page's begin for the first) that stay |
+//! | varint | length of the run, at least 1; 0 ends the list |
+//! | varint | number of unchanged bytes since the previous run or the start of the page |
 //! | length | the new bytes |
 
 use super::bytes::{Reader, put_length};
 use crate::PageModeError;
 use crate::error::malformed;
 
-/// So many equal bytes end a run: fewer cost less inside it than the two numbers of another one.
+/// Number of consecutive unchanged bytes that ends a run. Including fewer bytes in the run is
+/// cheaper than the two varints of a new run.
 const EQUAL_BYTES_MIN: usize = 3;
 
-/// Compared at once.
+/// Number of bytes compared at a time.
 const STRIDE: usize = 32;
 
-/// Appends the runs that make `new` of `old`; both are one page long.
+/// Appends the runs that transform `old` into `new`. Both are one page long.
 pub(super) fn put(out: &mut Vec<u8>, old: &[u8], new: &[u8]) {
     let mut end = 0;
     while let Some(start) = next_difference(old, new, end) {
@@ -38,7 +39,8 @@ fn next_difference(old: &[u8], new: &[u8], from: usize) -> Option<usize> {
     Some(from + equal + within)
 }
 
-/// Behind the last different byte before [`EQUAL_BYTES_MIN`] equal ones or the end of the page.
+/// Returns the end of the run at `start`: the offset after the last changed byte that precedes
+/// [`EQUAL_BYTES_MIN`] unchanged bytes or the end of the page.
 fn run_end(old: &[u8], new: &[u8], start: usize) -> usize {
     let mut end = start + 1;
     for at in start + 1..new.len() {
@@ -51,7 +53,7 @@ fn run_end(old: &[u8], new: &[u8], start: usize) -> usize {
     end
 }
 
-/// The runs of one page, in order.
+/// A decoder for the runs of one page.
 pub(super) struct Runs<'a, 'b> {
     reader: &'b mut Reader<'a>,
     page_bytes: usize,
@@ -67,7 +69,7 @@ impl<'a, 'b> Runs<'a, 'b> {
         }
     }
 
-    /// Where the next run begins, and its bytes; none behind the last.
+    /// Returns the offset and bytes of the next run, or `None` after the last run.
     pub(super) fn next(&mut self) -> Result<Option<(usize, &'a [u8])>, PageModeError> {
         let left = self.page_bytes - self.end;
         let length = self.reader.length(left)?;
@@ -79,14 +81,14 @@ impl<'a, 'b> Runs<'a, 'b> {
         Ok(Some((start, self.reader.bytes(length)?)))
     }
 
-    /// Reads to the end of the list.
+    /// Validates and skips the remaining runs.
     pub(super) fn skip(mut self) -> Result<(), PageModeError> {
         while self.next()?.is_some() {}
         Ok(())
     }
 }
 
-/// Makes the new image in place of the base.
+/// Applies `runs` to the base image in place.
 pub(super) fn apply(runs: &[u8], image: &mut [u8]) -> Result<(), PageModeError> {
     let mut reader = Reader::new(runs);
     let mut list = Runs::new(&mut reader, image.len());
@@ -96,7 +98,7 @@ pub(super) fn apply(runs: &[u8], image: &mut [u8]) -> Result<(), PageModeError> 
     if reader.rest().is_empty() {
         Ok(())
     } else {
-        Err(malformed("bytes behind the last run of a page"))
+        Err(malformed("trailing bytes after the last run of a page"))
     }
 }
 
@@ -112,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_equal_stretch_stays_in_its_run_and_a_longer_one_ends_it() {
+    fn only_a_long_unchanged_gap_ends_a_run() {
         assert_eq!(runs(b"aaaaaaaa", b"aaaaaaaa"), [0]);
         assert_eq!(runs(b"aaaaaaaa", b"baabaaaa"), b"\x04\0baab\0");
         assert_eq!(runs(b"aaaaaaaa", b"baaabaaa"), b"\x01\0b\x01\x03b\0");
@@ -120,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_beyond_the_page_is_refused() {
+    fn run_beyond_the_page_is_rejected() {
         for bad in [
             &b"\x09\0bbbbbbbbb\0"[..],
             b"\x01\x08b\0",
@@ -135,7 +137,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_page_comes_back(
+        fn page_round_trips(
             old in proptest::collection::vec(0..3u8, 512),
             changes in proptest::collection::vec((0..512usize, any::<u8>()), 0..80),
         ) {

@@ -1,4 +1,4 @@
-//! Page sets there and back, and whatever else comes instead of one.
+//! Tests of page set round trips and of invalid input.
 
 use super::*;
 use proptest::prelude::*;
@@ -6,7 +6,8 @@ use sqlrep_store::{StoreError, page_hash};
 
 const SIZES: [u32; 8] = [512, 1024, 2048, 4096, 8192, 16384, 32768, 65536];
 
-/// A database in memory: pages that aren't here are zeros. Its checksum is kept by difference, as a store does.
+/// An in-memory database in which missing pages are zeros. Its checksum is updated incrementally,
+/// as in the store.
 #[derive(Clone, Debug)]
 struct Database {
     page_size: PageSize,
@@ -30,7 +31,7 @@ impl Database {
         self.pages.get(&page).cloned().unwrap_or_else(zeros)
     }
 
-    /// The database with other pages and another size. Pages that are new and not given are zeros.
+    /// Returns a copy with the given pages and size. New pages that are not given are zeros.
     fn changed(&self, pages: &BTreeMap<PageNumber, Image>, count: PageCount) -> Self {
         let mut next = self.clone();
         next.count = count;
@@ -109,7 +110,7 @@ fn new_page(old: Old, new: impl Into<Image>) -> NewPage {
     }
 }
 
-/// A set, and what it is about.
+/// The pages of a set, with the database before and after it.
 #[derive(Clone, Debug)]
 struct Case {
     before: Database,
@@ -128,7 +129,7 @@ impl Case {
         }
     }
 
-    /// A database of 4 pages of 512 bytes; page 2 changes, 5 and 6 are new.
+    /// Returns a case with 4 pages of 512 bytes, in which page 2 changes and pages 5 and 6 are new.
     fn small() -> Self {
         let before = Database::new(512, 4);
         let old: Image = (0..512u32).map(|at| at.to_le_bytes()[0]).collect();
@@ -167,7 +168,8 @@ impl Case {
         assert!(change.pages == self.images(), "the images differ");
     }
 
-    /// The set in each encoding, whichever the leader would take; the last time with donors sought for every page.
+    /// Encodes the set in every encoding, regardless of size. The last result searches donors for
+    /// every page.
     fn in_all_encodings(&self) -> [Image; 4] {
         let bytes = page_bytes(self.before.page_size);
         let pages: Vec<_> = self.pages.iter().map(|(page, new)| (*page, new)).collect();
@@ -200,7 +202,8 @@ fn hashed(mut bytes: Vec<u8>) -> Image {
     bytes.into()
 }
 
-/// How a page comes to be what it is; bytes are drawn from a small generator, so that cases shrink.
+/// Generates the new content of a page. The bytes come from a small seeded generator, so that
+/// failing cases shrink well.
 fn contents(kind: u8, seed: u64, old: &[u8]) -> Vec<u8> {
     let mut word = seed | 1;
     let mut draw = || {
@@ -224,7 +227,8 @@ fn contents(kind: u8, seed: u64, old: &[u8]) -> Vec<u8> {
     new
 }
 
-/// Growth, shrinking and neither; page 1 or not; databases around the lock page where that is near.
+/// Generates cases that grow, shrink or keep the database size, with and without page 1, including
+/// sizes near the lock page.
 fn cases() -> impl Strategy<Value = Case> {
     let page = (0..6u8, 0..3u8, any::<u64>(), 0..10u32);
     let pages = proptest::collection::vec(page, 0..10);
@@ -268,7 +272,7 @@ fn cases() -> impl Strategy<Value = Case> {
 
 proptest! {
     #[test]
-    fn a_set_comes_back_in_every_encoding(case in cases()) {
+    fn set_round_trips_in_every_encoding(case in cases()) {
         let chosen = case.one();
         case.assert_applies(&chosen);
         for other in case.in_all_encodings() {
@@ -279,7 +283,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_read_without_a_panic(
+    fn decoding_arbitrary_bytes_does_not_panic(
         bytes in proptest::collection::vec(any::<u8>(), 0..300), encoding in 0..4u8, size in 8..18u8,
     ) {
         let case = Case::small();
@@ -292,9 +296,9 @@ proptest! {
         }
     }
 
-    /// The changes alone are what a fuzzer of whole sets seldom reaches.
+    /// Fuzzes the changes after a valid header, which fuzzing whole sets rarely reaches.
     #[test]
-    fn any_changes_are_read_without_a_panic(
+    fn decoding_arbitrary_changes_does_not_panic(
         changes in proptest::collection::vec(any::<u8>(), 0..600), encoding in 0..3u8,
     ) {
         let case = Case::small();
@@ -304,8 +308,8 @@ proptest! {
         }
     }
 
-    /// Whatever became of its bytes under a right hash, a set gives the leader's database or an error: it may name
-    /// another page that stays as it is.
+    /// A mutated set with a valid hash produces either an error or the leader's database. The
+    /// latter is possible because a mutation may name another page and leave it unchanged.
     #[test]
     fn a_mutated_set_gives_an_error_or_the_same_database(
         case in cases(), which in 0..4usize, at in any::<prop::sample::Index>(), with: u8, cut in 0..4usize,
@@ -329,7 +333,7 @@ proptest! {
     }
 
     #[test]
-    fn one_flipped_bit_is_noticed(at in any::<prop::sample::Index>(), bit in 0..8u8) {
+    fn flipped_bit_is_detected(at in any::<prop::sample::Index>(), bit in 0..8u8) {
         let mut bytes = Case::small().one().to_vec();
         let place = at.index(bytes.len());
         bytes[place] ^= 1 << bit;
@@ -337,10 +341,10 @@ proptest! {
     }
 }
 
-/// The bytes of `docs/formats.md`, "Page sets": what any release reads. What lz4 makes of the same pages may
-/// change with its library, so the packed forms are read here and only the runs are also written.
+/// Checks the page set encoding specified in `docs/formats.md`. LZ4 output may change with the
+/// library version, so the compressed encodings are only decoded here, while runs are also encoded.
 #[test]
-fn the_bytes_stay_what_they_are() {
+fn encoding_is_stable() {
     let case = Case::small();
     let start = |encoding: u8| {
         let tails = b"\x01\x03\xc8\x01\x01\xab\x02\x03\xc8\x01\x01\xac\x02";
@@ -373,9 +377,9 @@ fn the_bytes_stay_what_they_are() {
     case.assert_applies(&hashed([start(2), blocks].concat()));
 }
 
-/// The same for a page whose bytes stood in another one.
+/// Checks the encoding of a page whose bytes come from a donor.
 #[test]
-fn the_bytes_of_a_donor_stay_what_they_are() {
+fn donor_encoding_is_stable() {
     let before = Case::small().before;
     let donor = before.page(number(2));
     let pages = [(number(5), new_page(Old::Zeros, donor))].into();
@@ -394,9 +398,10 @@ fn the_bytes_of_a_donor_stay_what_they_are() {
     assert!(matches!(error, PageModeError::NoPrevious { page } if page == number(5)));
 }
 
-/// A set that no node can read would put every node out of service: the longest is within the bound of readers.
+/// An undecodable set would put every node out of service, so the largest possible part must be
+/// within the decoder's limit.
 #[test]
-fn pages_that_do_not_get_smaller_fill_a_part_and_no_more() {
+fn incompressible_pages_fit_in_a_part() {
     for size in [512, 65536] {
         let pages = u32::try_from(PART_IMAGE_BYTES_MAX).unwrap() / size;
         let before = Database::new(size, 2 * pages + 2);
@@ -425,7 +430,7 @@ fn pages_that_do_not_get_smaller_fill_a_part_and_no_more() {
     }
 }
 
-/// Three parts, the second of which is not first.
+/// Returns a case whose page set has three parts.
 fn split() -> (Case, Vec<PageSet>) {
     let before = Database::new(65536, 100);
     let page = |at: u32| {
@@ -475,9 +480,10 @@ fn parts_out_of_order_or_missing_are_an_error() {
     assert!(is_parts(apply(&parts[0], &case.before).unwrap_err()));
 }
 
-/// Rule 31: a database that isn't the leader's is told as a difference, by both checksums.
+/// Rule 31: a database that differs from the leader's is reported as a mismatch, both before and
+/// after the set.
 #[test]
-fn another_database_is_an_error() {
+fn different_database_is_a_mismatch() {
     let case = Case::small();
     let set = PageSet::decode(&case.one()).unwrap();
     let other = case
@@ -499,7 +505,7 @@ fn another_database_is_an_error() {
     ));
 }
 
-/// A database whose pages changed beneath their recorded hashes.
+/// A database whose pages no longer match their recorded hashes.
 struct Rotten(Database);
 
 impl PageSource for Rotten {
@@ -527,7 +533,7 @@ impl PageSource for Rotten {
 }
 
 #[test]
-fn a_base_that_is_not_what_the_set_says_is_an_error() {
+fn corrupt_or_missing_base_is_an_error() {
     let case = Case::small();
     let set = PageSet::decode(&case.one()).unwrap();
     let rotten = apply(&set, &Rotten(case.before.clone())).unwrap_err();
@@ -541,9 +547,9 @@ fn a_base_that_is_not_what_the_set_says_is_an_error() {
     assert!(matches!(missing, PageModeError::NoPrevious { page } if page == number(5)));
 }
 
-/// SQLite doesn't write every page that a growing file gets; the set has them all.
+/// SQLite does not write every new page of a growing file, but the set must contain them all.
 #[test]
-fn a_new_page_that_the_set_lacks_is_an_error() {
+fn missing_new_page_is_an_error() {
     let mut case = Case::small();
     case.pages.remove(&number(5));
     let set = PageSet::decode(&case.one()).unwrap();
@@ -551,9 +557,9 @@ fn a_new_page_that_the_set_lacks_is_an_error() {
     assert!(matches!(error, PageModeError::Growth { grown: 2, held: 1 }));
 }
 
-/// Dropped and made again between two entries: the database before has an image, and the set doesn't mean it.
+/// A page that is truncated and recreated within one set must not use its old image as the base.
 #[test]
-fn a_page_made_again_starts_from_zeros() {
+fn recreated_page_starts_from_zeros() {
     let before = Database::new(512, 3);
     let before = before.changed(&[(number(3), vec![9; 512].into())].into(), before.count);
     let mut new = vec![0; 512];
@@ -569,9 +575,9 @@ fn a_page_made_again_starts_from_zeros() {
     }
 }
 
-/// An index that takes keys in the middle of its pages is written as blocks; a row at the end of a page as runs.
+/// Index inserts in the middle of a page are encoded as blocks, and appended rows as runs.
 #[test]
-fn the_shorter_encoding_is_taken() {
+fn shortest_encoding_is_chosen() {
     let encoding = |case: &Case| case.one()[1];
     assert_eq!(encoding(&Case::small()), Encoding::PackedRuns.id());
     let before = Database::new(4096, 2);
@@ -589,9 +595,9 @@ fn the_shorter_encoding_is_taken() {
     assert_eq!(with(appended), Encoding::Runs.id());
 }
 
-/// What a set claims is compared with what it can hold before anything is made for it.
+/// Declared lengths are checked against the input size before anything is allocated.
 #[test]
-fn claims_beyond_what_the_bytes_hold_are_refused() {
+fn lengths_beyond_the_input_are_rejected() {
     let case = Case::small();
     let packed = |claim: usize, block: &[u8]| {
         let mut changes = Vec::new();
@@ -601,10 +607,13 @@ fn claims_beyond_what_the_bytes_hold_are_refused() {
             .unwrap_err()
             .to_string()
     };
-    assert!(packed(PART_BYTES_MAX + 1, &[0; 9]).contains("at most 8"));
+    assert!(packed(PART_BYTES_MAX + 1, &[0; 9]).contains("exceeds the limit of 8"));
     assert!(packed(PART_BYTES_MAX, &[0; 9]).contains("in a block of 9"));
     let many = Case::new(Database::new(65536, 1), BTreeMap::new(), 1);
-    for (claim, refusal) in [(129, "at most 128 can be"), (128, "128 changes in 0 bytes")] {
+    for (claim, refusal) in [
+        (129, "exceeds the limit of 128"),
+        (128, "128 changes in 0 bytes"),
+    ] {
         let mut out = Vec::new();
         put_head(
             &mut out,
@@ -617,11 +626,11 @@ fn claims_beyond_what_the_bytes_hold_are_refused() {
         assert!(error.contains(refusal), "{error}");
     }
     let long = PageSet::decode(&vec![0; PART_BYTES_MAX + 1].into()).unwrap_err();
-    assert!(long.to_string().contains("at most 8"));
+    assert!(long.to_string().contains("exceeds the limit of 8"));
 }
 
 #[test]
-fn heads_that_cannot_be_are_refused() {
+fn invalid_headers_are_rejected() {
     let good = Case::small().one();
     let with = |at: usize, byte: u8| {
         let mut bytes = good[..good.len() - HASH_BYTES].to_vec();
@@ -630,10 +639,10 @@ fn heads_that_cannot_be_are_refused() {
     };
     assert!(with(0, 2).contains("format 2; this release reads 1"));
     assert!(with(1, 3).contains("encoding 3"));
-    assert!(with(2, 8).contains("2^8 bytes for a page"));
-    assert!(with(2, 17).contains("2^17 bytes for a page"));
-    assert!(with(2, 200).contains("2^200 bytes for a page"));
+    assert!(with(2, 8).contains("invalid page size 2^8"));
+    assert!(with(2, 17).contains("invalid page size 2^17"));
+    assert!(with(2, 200).contains("invalid page size 2^200"));
     assert!(with(3, 0).contains("part 0 of 1"));
     assert!(with(3, 2).contains("part 2 of 1"));
-    assert!(with(5, 2).contains("2 predecessors"));
+    assert!(with(5, 2).contains("invalid predecessor flag 2"));
 }

@@ -1,4 +1,4 @@
-//! What a leader makes of changed pages: the shortest of the encodings that it may try.
+//! Encodes changed pages on the leader, choosing the shortest encoding within a work budget.
 
 use super::bytes::{put_length, put_number};
 use super::donors::{self, DONORS_MAX, Donors};
@@ -10,21 +10,24 @@ use sqlrep_store::PageNumber;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Bytes of images and runs that a leader reads for one part beyond finding its runs, which reads every image once: about 20 ms
-/// of one core. What would read more isn't tried. Bytes are counted, not time, so that the same pages give the same set.
+/// Maximum number of bytes of images and runs that the leader reads to compress one part, in
+/// addition to the single pass that finds the runs. This takes about 20 ms on one core. An encoding
+/// that would read more is not tried. The budget counts bytes rather than time, so that encoding is
+/// deterministic.
 pub const ENCODE_BYTES_MAX: usize = 16 << 20;
 
-/// Blocks are tried if they read at most so many bytes of images for each byte of runs: below one byte in so many
-/// changed there is little left to save, and it is all the work of a set of small updates.
+/// The block encoding is tried only if it reads at most this many image bytes per byte of runs.
+/// Sparser changes leave little to save, and compressing them would dominate the cost of small
+/// updates.
 const BLOCK_BYTES_PER_RUN_BYTE: usize = 48;
 
-/// Runs of at most so many bytes are kept: a block would hardly be shorter.
+/// Runs up to this size are kept as they are, because a block would hardly be shorter.
 const SMALL_RUNS_BYTES: usize = 32;
 
-/// A page is rewritten if its runs take at least this part of it.
+/// A page counts as rewritten if its runs take at least the page size divided by this number.
 const REWRITTEN_PART: usize = 8;
 
-/// The shortest encoding of those that may be tried; the first of equals.
+/// Returns the shortest of the encodings that are tried, preferring the earlier encoding on a tie.
 pub(super) fn encode(page_bytes: usize, pages: &[(PageNumber, &NewPage)]) -> (Encoding, Vec<u8>) {
     let runs = put_runs(page_bytes, pages);
     let block_bytes = block_bytes(page_bytes, pages, &runs);
@@ -53,8 +56,8 @@ pub(super) fn encode(page_bytes: usize, pages: &[(PageNumber, &NewPage)]) -> (En
         })
 }
 
-/// What [`put_blocks`] reads at most: both images of a page whose runs aren't small, and of a rewritten page both again for
-/// its donors, and them.
+/// Returns the maximum number of bytes that [`put_blocks`] reads: the old and new image of each
+/// page with large runs, and for each rewritten page both images again, plus its donors.
 fn block_bytes(page_bytes: usize, pages: &[(PageNumber, &NewPage)], runs: &RunList) -> usize {
     let tried = |delta: &Range<usize>| delta.len() > SMALL_RUNS_BYTES;
     let tried = pages
@@ -75,14 +78,15 @@ fn old(change: &NewPage) -> Option<&[u8]> {
 }
 
 pub(super) struct RunList {
-    /// In encoding 0.
+    /// The changes in encoding 0.
     pub(super) bytes: Vec<u8>,
-    /// Where in them each page's runs are, or its image: those are one page long, and runs are shorter.
+    /// The range of each page's runs or whole image in `bytes`. An image is exactly one page long,
+    /// whereas runs are shorter.
     deltas: Vec<Range<usize>>,
 }
 
 impl RunList {
-    /// The places of the pages that have little in common with what they were.
+    /// Returns the indexes of the pages that differ substantially from their previous content.
     pub(super) fn rewritten(&self, page_bytes: usize) -> Vec<usize> {
         let deltas = self.deltas.iter().enumerate();
         let rewritten = deltas.filter(|(_, delta)| delta.len() >= page_bytes / REWRITTEN_PART);
@@ -124,7 +128,8 @@ pub(super) fn put_packed(runs: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Each page as a block, as runs or as its image, whichever is shortest. Donors are sought for the pages at the places `rewritten`.
+/// Encodes each page as a block, as runs or as its image, whichever is shortest. Searches donors
+/// for the pages at the indexes in `rewritten`.
 pub(super) fn put_blocks(
     page_bytes: usize,
     pages: &[(PageNumber, &NewPage)],
@@ -166,7 +171,7 @@ pub(super) fn put_blocks(
 
 fn compressed<'a>(image: &[u8], dictionary: &[u8], room: &'a mut [u8]) -> &'a [u8] {
     let made = compress_into_with_dict(image, room, dictionary);
-    &room[..made.expect("there is room for what doesn't get smaller")]
+    &room[..made.expect("the buffer is large enough for incompressible input")]
 }
 
 fn put_block(out: &mut Vec<u8>, block: &[u8], donors: Donors) {

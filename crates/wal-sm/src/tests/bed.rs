@@ -1,4 +1,4 @@
-//! One machine on a simulated disk, and what it says.
+//! The test fixture: one state machine on a simulated disk.
 
 use crate::{PageEpoch, PageMachine};
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use sqlrep_sql::{Outcome, ReadLimits, Reply, Request, SqlSettings, Value};
 use sqlrep_store::{Options, PageNumber, PinKind, Store};
 use std::sync::Arc;
 
-/// What stands in the log.
+/// The payload of a log entry.
 #[derive(Clone, Debug)]
 pub(super) enum Payload {
     Blank,
@@ -22,7 +22,7 @@ pub(super) enum Payload {
 
 pub(super) type Entry = (EntryId, Payload);
 
-/// Parts of split sets are this small here: 8 pages.
+/// The part size of split page sets in these tests: 8 pages.
 pub(super) const PART_BYTES: usize = 8 * 4096;
 
 pub(super) struct Bed {
@@ -57,7 +57,8 @@ impl Bed {
         }
     }
 
-    /// The node after a loss of power. No epoch may live: its process is gone.
+    /// Returns the node restarted after a power loss. The caller must have dropped its epoch, as a
+    /// crash would.
     pub(super) fn crashed(&self, loss: Loss) -> Self {
         Self::on(self.node.into(), self.disk.crash(loss), self.env.clone())
     }
@@ -70,7 +71,7 @@ impl Bed {
         })
     }
 
-    /// Does what comes before an entry's end.
+    /// Prepares an entry without finishing it.
     pub(super) fn prepare(&self, id: EntryId, body: &Bytes) -> Applied<Reply> {
         let command = Committed {
             id,
@@ -98,7 +99,7 @@ impl Bed {
         applied
     }
 
-    /// How many entries are applied.
+    /// Returns the number of applied entries.
     pub(super) fn applied(&self) -> usize {
         let index = self.machine.applied().id.map_or(0, |id| id.index.0);
         usize::try_from(index).unwrap()
@@ -110,7 +111,7 @@ impl Bed {
             .unwrap();
     }
 
-    /// Takes over `from`'s newest snapshot, if it has one that is newer.
+    /// Installs `from`'s newest snapshot if it is ahead of this node.
     pub(super) fn install(&self, from: &Self) {
         let Some(mut source) = from.machine.snapshot(Which::Newest).unwrap() else {
             return;
@@ -130,7 +131,7 @@ impl Bed {
         self.machine.replica().store().committed().checksum.0
     }
 
-    /// Every page of the applied end.
+    /// Returns all pages as of the last applied entry.
     pub(super) fn pages(&self) -> Vec<Vec<u8>> {
         let store = self.machine.replica().store();
         let pin = store.pin(PinKind::Backup);
@@ -143,7 +144,7 @@ impl Bed {
         (1..=pin.end().pages.0).map(page).collect()
     }
 
-    /// The rows that a reader sees, or SQLite's error.
+    /// Returns the rows that a reader sees, or SQLite's error.
     pub(super) fn rows(&self, sql: &str) -> Result<Vec<Vec<Value>>, String> {
         let mut reader = self.machine.replica().reader(&SqlSettings::default());
         let reply = reader.run(&Request::query(sql), &ReadLimits::default());
@@ -154,7 +155,7 @@ impl Bed {
         }
     }
 
-    /// The first column of the rows, as whole numbers.
+    /// Returns the first column of the rows as integers.
     pub(super) fn numbers(&self, sql: &str) -> Vec<i64> {
         let number = |row: Vec<Value>| match row[..] {
             [Value::Integer(number), ..] => number,
@@ -165,7 +166,7 @@ impl Bed {
     }
 }
 
-/// Runs a statement; it has to change something and not fail.
+/// Runs a statement that must succeed and change something.
 pub(super) fn change(epoch: &mut PageEpoch, sql: &str) -> Reply {
     match epoch.run(Request::execute(sql)) {
         Step::Executed { reply, .. } => {
@@ -177,20 +178,24 @@ pub(super) fn change(epoch: &mut PageEpoch, sql: &str) -> Reply {
     }
 }
 
-/// The one command of what ran since the last one.
+/// Seals the pending requests into a page set that must have a single part.
 pub(super) fn seal(epoch: &mut PageEpoch) -> Payload {
     let mut parts = parts(epoch);
-    assert_eq!(parts.len(), 1, "one command");
+    assert_eq!(parts.len(), 1, "expected a single part");
     Payload::Set(parts.remove(0))
 }
 
-/// All parts of what ran since the last set, while the epoch goes on.
+/// Seals the pending requests and returns all parts of the page set.
 pub(super) fn parts(epoch: &mut PageEpoch) -> Vec<Bytes> {
     let mut parts = Vec::new();
     let mut next = epoch.seal();
     while let Some(Sealed { body, parts_left }) = next {
         parts.push(body);
-        next = (parts_left > 0).then(|| epoch.next_part().expect("it goes on"));
+        next = (parts_left > 0).then(|| {
+            epoch
+                .next_part()
+                .expect("the epoch must produce the remaining parts")
+        });
     }
     parts
 }

@@ -1,4 +1,4 @@
-//! A client's own transaction on the leader's writer, step by step.
+//! Tests of interactive transactions on the leader's writer.
 
 use super::bed::{Bed, Entry, Payload, change, id, seal};
 use super::scenes::{IDS, equal, pair};
@@ -10,7 +10,7 @@ use sqlrep_sql::{Outcome, Reply, Request};
 use std::sync::Arc;
 
 fn begin(epoch: &mut PageEpoch) -> Arc<dyn Interrupt> {
-    assert!(epoch.seal().is_none(), "nothing else was taken in");
+    assert!(epoch.seal().is_none(), "no other request may be pending");
     epoch.begin(None).unwrap()
 }
 
@@ -18,7 +18,7 @@ fn step(epoch: &mut PageEpoch, sql: &str) -> Stepped<Reply> {
     epoch.step(Request::execute(sql)).unwrap()
 }
 
-/// A statement that succeeds and leaves the transaction open.
+/// Runs a statement that must succeed and leave the transaction open.
 fn done(epoch: &mut PageEpoch, sql: &str) {
     let Stepped { reply, open } = step(epoch, sql);
     let failed = |outcome: &Outcome| matches!(outcome, Outcome::Failed(_));
@@ -28,7 +28,7 @@ fn done(epoch: &mut PageEpoch, sql: &str) {
     );
 }
 
-/// A statement that fails; whether the transaction is still open.
+/// Runs a statement that must fail. Returns whether the transaction is still open.
 fn fails(epoch: &mut PageEpoch, sql: &str) -> bool {
     let Stepped { reply, open } = step(epoch, sql);
     assert!(
@@ -51,9 +51,10 @@ fn both(leader: &Bed, follower: &Bed, entry: &Entry) {
     }
 }
 
-/// Rule 41: it begins behind what is in flight, is one set of its own, and readers see nothing of it before that is committed.
+/// Rule 41: a transaction starts after the sets in flight, gets its own page set, and is invisible
+/// to readers until that set is committed.
 #[test]
-fn a_commit_is_one_set_behind_those_in_flight() {
+fn commit_is_one_set_after_those_in_flight() {
     let (leader, follower, mut epoch) = pair();
     change(&mut epoch, "INSERT INTO t VALUES (1, 'in flight')");
     let before = (id(1, 3), seal(&mut epoch));
@@ -64,7 +65,7 @@ fn a_commit_is_one_set_behind_those_in_flight() {
     done(&mut epoch, "DELETE FROM t");
     done(&mut epoch, "ROLLBACK TO a");
     let Closing::Open(reply) = epoch.commit() else {
-        panic!("a savepoint is open");
+        panic!("the commit must fail while a savepoint is open");
     };
     assert!(
         matches!(reply.outcomes[..], [Outcome::Failed(_)]),
@@ -82,9 +83,9 @@ fn a_commit_is_one_set_behind_those_in_flight() {
     equal(&leader, &follower);
 }
 
-/// Rule 25: what is taken back was never there: no version, no set, no schema that is remembered, no time or counter that differs.
+/// Rule 25: a rollback leaves no trace: no version, page set, cached schema, timestamp or counter.
 #[test]
-fn what_is_taken_back_leaves_nothing() {
+fn rollback_leaves_no_trace() {
     let (leader, follower, mut epoch) = pair();
     let before = leader.machine.replica().store().newest();
     for end in ["roll back", "fails", "nothing", "gone"] {
@@ -99,7 +100,7 @@ fn what_is_taken_back_leaves_nothing() {
                 done(&mut epoch, "INSERT INTO t VALUES (1, 1)");
                 assert!(
                     fails(&mut epoch, "INSERT INTO t VALUES (1, 2)"),
-                    "as in SQLite"
+                    "the transaction must stay open, as in SQLite"
                 );
                 assert!(!fails(
                     &mut epoch,
@@ -123,7 +124,7 @@ fn what_is_taken_back_leaves_nothing() {
             }
         }
         assert!(epoch.seal().is_none(), "{end}");
-        assert!(epoch.ended().is_none(), "{end}: the epoch goes on");
+        assert!(epoch.ended().is_none(), "{end}: the epoch must continue");
         let over = epoch.step(Request::execute("DELETE FROM t"));
         assert_eq!(over, Err(WriteError::NotDone), "{end}");
         assert_eq!(leader.machine.replica().store().newest(), before, "{end}");
@@ -135,9 +136,9 @@ fn what_is_taken_back_leaves_nothing() {
     equal(&leader, &follower);
 }
 
-/// Rule 41: a reader becomes the writer on its own version or not at all.
+/// Rule 41: a reader can be upgraded to the writer only if its version is still the newest.
 #[test]
-fn it_begins_on_no_other_version_than_the_one_asked_for() {
+fn begin_fails_if_the_base_version_is_outdated() {
     let (leader, _follower, mut epoch) = pair();
     let pinned = leader.machine.replica().store().committed().version.0;
     epoch.begin(Some(pinned)).unwrap();
@@ -149,9 +150,10 @@ fn it_begins_on_no_other_version_than_the_one_asked_for() {
     change(&mut epoch, "INSERT INTO t VALUES (2, 2)");
 }
 
-/// Rule 24: the epoch ends with a transaction open: nothing of it stays, and the next epoch begins without it.
+/// Rule 24: if the epoch ends while a transaction is open, the transaction is rolled back and the
+/// next epoch does not see it.
 #[test]
-fn an_abort_takes_it_back() {
+fn abort_rolls_back_the_open_transaction() {
     let (leader, follower, mut epoch) = pair();
     begin(&mut epoch);
     done(&mut epoch, "INSERT INTO t VALUES (1, 1)");
@@ -179,9 +181,10 @@ fn an_abort_takes_it_back() {
     equal(&leader, &follower);
 }
 
-/// Rule 38: it counts from zero, and what it set last is what the database repeats behind it.
+/// Rule 38: a transaction's counters start at zero, and become the database's counters when it
+/// commits.
 #[test]
-fn its_counters_are_its_own_until_it_commits() {
+fn counters_are_private_until_commit() {
     let (_leader, _follower, mut epoch) = pair();
     change(&mut epoch, "INSERT INTO t VALUES (5, 5), (6, 6)");
     let _set = seal(&mut epoch);
@@ -209,7 +212,7 @@ fn its_counters_are_its_own_until_it_commits() {
     begin(&mut epoch);
     done(&mut epoch, "UPDATE t SET x = 0");
     let Closing::Over(Step::Executed { reply, .. }) = epoch.commit() else {
-        panic!("it changed something");
+        panic!("the commit must report a change");
     };
     let [Outcome::Written(written)] = &reply.outcomes[..] else {
         panic!("{reply:?}");

@@ -1,4 +1,4 @@
-//! Machines of page mode without Raft: the test is the log.
+//! Tests of page mode state machines. The tests supply the log entries instead of Raft.
 
 mod bed;
 mod held;

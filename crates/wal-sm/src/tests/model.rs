@@ -1,5 +1,6 @@
-//! Three machines and a log, at random: leaders come and go, pipelines have holes, sets are split and cut short, nodes lose
-//! power, take over snapshots and begin anew. The model says which sets count and what every node shows at every entry.
+//! A randomized model test with three state machines and one log. Leaders change, proposals are
+//! lost, page sets are split and abandoned, and nodes crash, install snapshots and restart epochs.
+//! The model predicts which sets are accepted and what every node contains after every entry.
 
 use super::bed::{Bed, Entry, Payload, id};
 use crate::body::Body;
@@ -12,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 const NODES: usize = 3;
 
-/// What a request inserts into `t`, by its number.
+/// The IDs of rows inserted into `t`. Each request inserts its own sequence number.
 type Ids = Vec<i64>;
 
 struct Leadership {
@@ -23,18 +24,19 @@ struct Leadership {
     open: Ids,
 }
 
-/// A set that was sealed: the part that comes into the log next; the others are made when that is there.
+/// A sealed set and its next part to be appended. Each later part is encoded once the previous part
+/// is in the log.
 struct Pending {
     term: u64,
     epoch: u64,
     next: Sealed,
 }
 
-/// What the log makes of every node.
+/// The state that every node must have after an entry.
 #[derive(Clone, Default)]
 struct Expected {
     tail: Option<Tail>,
-    /// The set that is under way, and the part that is due.
+    /// The partly applied set and its next expected part.
     staged: Option<(Tail, u32)>,
     ids: Ids,
 }
@@ -47,9 +49,9 @@ struct World {
     next: i64,
     leadership: Option<Leadership>,
     pending: VecDeque<Pending>,
-    /// What each set holds, by its own tail.
+    /// The IDs that each set inserts, keyed by the set's identifier.
     sets: BTreeMap<(u64, u64, u64), Ids>,
-    /// Behind each entry.
+    /// The expected state after each entry.
     expected: Vec<Expected>,
     refused: u32,
     parted: u32,
@@ -76,7 +78,7 @@ impl World {
         }
     }
 
-    /// Appends an entry, and works out what it means by the rule alone.
+    /// Appends an entry and computes its expected effect from the acceptance rule alone.
     fn append(&mut self, term: u64, payload: Payload) {
         let mut next = self.expected.last().unwrap().clone();
         if next.staged.is_some_and(|(tail, _)| tail.term.0 < term) {
@@ -111,7 +113,7 @@ impl World {
         self.expected.push(next);
     }
 
-    /// Applies the next entry on a node, and looks at what it shows.
+    /// Applies the next entry on a node and checks the result against the model.
     fn apply(&mut self, node: usize) {
         let at = self.beds[node].applied();
         let Some(entry) = self.log.get(at).cloned() else {
@@ -131,7 +133,9 @@ impl World {
                 assert_eq!(before.tail, after.tail);
                 assert!(after.staged.is_none());
             }
-            Some(Applied::Replies(_)) => panic!("nothing is executed here"),
+            Some(Applied::Replies(_)) => {
+                panic!("page mode must not execute requests while applying")
+            }
         }
         self.look(node, at + 1);
     }
@@ -148,7 +152,7 @@ impl World {
         }
     }
 
-    /// A node wins: whatever its log holds is applied, its blank entry last, then it leads.
+    /// Elects `node`, which appends a blank entry, applies its whole log and then starts an epoch.
     fn elect(&mut self, node: usize) {
         self.leadership = None;
         self.term += 1;
@@ -157,8 +161,8 @@ impl World {
         self.lead(node);
     }
 
-    /// A new epoch of the same term, which begins when all verdicts are known (the proposer's duty): what is under way is
-    /// committed, or never will be.
+    /// Starts a new epoch in the same term. As the proposer guarantees, the outcome of all earlier
+    /// proposals is known first: each is either committed or never will be.
     fn lead(&mut self, node: usize) {
         while self.epochs.is_multiple_of(2) && !self.pending.is_empty() {
             self.commit();
@@ -243,14 +247,15 @@ impl World {
         self.pending.push_back(Pending { term, epoch, next });
     }
 
-    /// Whether the leader's newest set isn't whole yet: nothing else is asked of it.
+    /// Returns whether the leader's newest set has parts left to encode. The leader accepts no
+    /// other work until it is complete.
     fn is_split(&self) -> bool {
         let newest = self.pending.back();
         let split = newest.is_some_and(|set| set.epoch == self.epochs && set.next.parts_left > 0);
         split && self.leadership.is_some()
     }
 
-    /// The next part comes into the log, unless a later leader's entries stand there already.
+    /// Appends the next pending part, unless the log already contains entries of a later term.
     fn commit(&mut self) {
         let newest = self.log.last().map_or(0, |(id, _)| id.term.0);
         self.pending.retain(|pending| pending.term >= newest);
@@ -258,7 +263,7 @@ impl World {
             return;
         };
         let (term, part) = (pending.term, pending.next.clone());
-        // An epoch that has ended makes no further parts.
+        // An epoch that has ended encodes no further parts.
         let led = self.leadership.as_mut();
         let led = led.filter(|_| pending.epoch == self.epochs && part.parts_left > 0);
         match led.map(|led| led.epoch.next_part().unwrap()) {
@@ -268,7 +273,8 @@ impl World {
         self.append(term, Payload::Set(part.body));
     }
 
-    /// Raft refuses the next proposal, or all of a set from a part on; what was proposed behind it keeps its own verdict.
+    /// Drops the next proposal and the rest of its set, as if Raft had rejected it. Later proposals
+    /// may still commit.
     fn lose(&mut self) {
         if self.pending.pop_front().is_some() {
             self.leadership = None;
@@ -302,7 +308,7 @@ impl World {
             88..=90 => self.elect(node),
             91..=92 => self.leadership = None,
             93..=94 => {
-                // The same leader begins anew.
+                // The same leader starts a new epoch.
                 if let Some(led) = self.leadership.take() {
                     drop(led.epoch);
                     self.lead(led.node);
@@ -314,7 +320,7 @@ impl World {
         }
     }
 
-    /// Everybody comes to the end of the log, and all are equal.
+    /// Applies the whole log on all nodes and asserts that they are equal.
     fn end(&mut self) {
         self.elect(0);
         self.run(0);
@@ -328,7 +334,7 @@ impl World {
         }
         let first = self.beds[0].pages();
         for bed in &self.beds {
-            assert!(bed.pages() == first, "equal byte for byte");
+            assert!(bed.pages() == first, "the databases must be byte-identical");
             assert_eq!(bed.machine.checksum_mismatches(), 0);
             assert_eq!(
                 bed.rows("PRAGMA integrity_check").unwrap(),
@@ -338,9 +344,9 @@ impl World {
     }
 }
 
-/// One of the nodes.
+/// Maps a random number to a node index.
 fn place(draw: u64) -> usize {
-    usize::try_from(draw % NODES as u64).expect("there are three")
+    usize::try_from(draw % NODES as u64).expect("a node index is below 3")
 }
 
 fn story(steps: &[(u8, u64)]) -> World {
@@ -359,17 +365,18 @@ fn story(steps: &[(u8, u64)]) -> World {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
-    /// Rules 22 to 26: with leaders that change, aborts at every point, split sets, lost proposals, crashes and snapshots, every
-    /// node shows a committed prefix at every entry, and all end equal.
+    /// Rules 22 to 26: despite leader changes, aborts at any point, split sets, lost proposals,
+    /// crashes and snapshots, every node contains a committed prefix after every entry, and all
+    /// nodes end up equal.
     #[test]
-    fn nodes_follow_the_log_and_nothing_else(steps in proptest::collection::vec((0u8..100, any::<u64>()), 60..160)) {
+    fn nodes_match_the_model(steps in proptest::collection::vec((0u8..100, any::<u64>()), 60..160)) {
         story(&steps);
     }
 }
 
-/// The stories do hold refusals and split sets.
+/// Checks that the random scenarios actually include rejected and split sets.
 #[test]
-fn refusals_and_parts_do_happen() {
+fn scenarios_include_rejections_and_split_sets() {
     use sqlrep_env::{Entropy, SimulatedEntropy};
     let entropy = SimulatedEntropy::new(7);
     let (mut refused, mut parted) = (0, 0);
@@ -383,6 +390,6 @@ fn refusals_and_parts_do_happen() {
     }
     assert!(
         refused >= 5 && parted >= 10,
-        "{refused} refused, {parted} parts"
+        "{refused} rejected sets, {parted} parts"
     );
 }

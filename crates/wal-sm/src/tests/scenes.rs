@@ -1,4 +1,4 @@
-//! Speculation, abort, fencing and split sets, step by step.
+//! Tests of speculative execution, aborts, fencing and split page sets.
 
 use super::bed::{Bed, Entry, Payload, change, id, parts, seal};
 use crate::side::Side;
@@ -14,7 +14,8 @@ use std::time::Duration;
 const TABLE: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, x)";
 pub(super) const IDS: &str = "SELECT id FROM t ORDER BY id";
 
-/// A leader and a follower behind a blank entry of term 1 and a set with the table; the epoch goes on.
+/// Returns a leader, a follower and the leader's epoch. Both nodes have applied a blank entry of
+/// term 1 and a page set that creates the table.
 pub(super) fn pair() -> (Bed, Bed, crate::PageEpoch) {
     let (leader, follower) = (Bed::new(1), Bed::new(2));
     let blank = (id(1, 1), Payload::Blank);
@@ -30,16 +31,20 @@ pub(super) fn pair() -> (Bed, Bed, crate::PageEpoch) {
 
 pub(super) fn equal(one: &Bed, two: &Bed) {
     assert_eq!(one.checksum(), two.checksum());
-    assert!(one.pages() == two.pages(), "equal byte for byte");
+    assert!(
+        one.pages() == two.pages(),
+        "the databases must be byte-identical"
+    );
     assert_eq!(
         one.machine.checksum_mismatches() + two.machine.checksum_mismatches(),
         0
     );
 }
 
-/// Rule 4: the writer sees what it finished, readers see what is committed; entries in flight don't stop it.
+/// Rule 4: the writer sees its own uncommitted changes and is not blocked by entries in flight,
+/// while readers see only committed entries.
 #[test]
-fn the_writer_runs_ahead_and_readers_see_committed_ends_only() {
+fn writer_runs_ahead_and_readers_see_only_committed_entries() {
     let (leader, follower, mut epoch) = pair();
     change(&mut epoch, "INSERT INTO t VALUES (1, random())");
     let one = (id(1, 3), seal(&mut epoch));
@@ -78,12 +83,12 @@ fn requests_of_one_entry_are_one_set() {
     follower.apply(&entry);
     assert_eq!(follower.numbers(IDS).len(), 50);
     equal(&leader, &follower);
-    assert!(epoch.seal().is_none(), "nothing came since");
+    assert!(epoch.seal().is_none(), "no request ran since the last seal");
 }
 
-/// Rule 22: a hole in the pipeline refuses what follows it, on every node alike.
+/// Rule 22: after a lost proposal, every node rejects the sets that depend on it.
 #[test]
-fn a_set_behind_a_hole_is_refused_everywhere() {
+fn set_after_a_lost_proposal_is_rejected_everywhere() {
     let (leader, follower, mut epoch) = pair();
     change(&mut epoch, "INSERT INTO t VALUES (1, 1)");
     let _lost = seal(&mut epoch);
@@ -104,7 +109,7 @@ fn a_set_behind_a_hole_is_refused_everywhere() {
     equal(&leader, &follower);
 }
 
-/// Rule 24: sets of an ended epoch that commit all the same are taken over as a follower does.
+/// Rule 24: sets that commit after their epoch has ended are copied as on a follower.
 #[test]
 fn a_leader_copies_its_own_sets_once_their_epoch_has_ended() {
     let (leader, follower, mut epoch) = pair();
@@ -114,13 +119,17 @@ fn a_leader_copies_its_own_sets_once_their_epoch_has_ended() {
     drop(epoch);
     assert!(matches!(leader.apply(&one), Some(Applied::Accepted)));
     follower.apply(&one);
-    assert_eq!(leader.numbers(IDS), [1], "what wasn't proposed never was");
+    assert_eq!(
+        leader.numbers(IDS),
+        [1],
+        "a change that was not proposed must be discarded"
+    );
     equal(&leader, &follower);
 }
 
-/// Rule 24: an epoch that ends between the two calls of an entry leaves that entry alone.
+/// Rule 24: ending an epoch between `prepare` and `finish` does not affect the entry being applied.
 #[test]
-fn an_abort_beside_an_entry_that_is_being_applied_keeps_it() {
+fn abort_keeps_the_entry_being_applied() {
     let (leader, follower, mut epoch) = pair();
     change(&mut epoch, "INSERT INTO t VALUES (1, 1)");
     let Payload::Set(body) = seal(&mut epoch) else {
@@ -135,9 +144,10 @@ fn an_abort_beside_an_entry_that_is_being_applied_keeps_it() {
     equal(&leader, &follower);
 }
 
-/// Rule 24: with an equal change counter and an equal schema cookie SQLite's cache would survive; a new connection can't.
+/// Rule 24: SQLite's cache would survive an abort if the change counter and schema cookie were
+/// equal, so the connection must be reopened.
 #[test]
-fn an_aborted_table_of_the_same_shape_isn_t_remembered() {
+fn aborted_schema_change_is_not_cached() {
     let (leader, follower, mut epoch) = pair();
     change(&mut epoch, "CREATE TABLE later (aborted)");
     change(&mut epoch, "INSERT INTO later VALUES ('aborted')");
@@ -158,15 +168,15 @@ fn an_aborted_table_of_the_same_shape_isn_t_remembered() {
     leader.apply(&(id(3, 5), Payload::Blank));
     let (mut again, _) = leader.lead(3, 2);
     let Step::Answered(reply) = again.run(Request::query("SELECT won FROM later")) else {
-        panic!("a read");
+        panic!("expected the reply to a read");
     };
     let won = vec![vec![Value::Text("won".to_owned())]];
     assert!(matches!(&reply.outcomes[..], [Outcome::Rows(rows)] if rows.values == won));
 }
 
-/// Rule 24: an abort doesn't wait for the SQL that runs.
+/// Rule 24: an abort does not wait for running SQL.
 #[test]
-fn an_interrupted_epoch_refuses_everything_and_proposes_nothing() {
+fn interrupted_epoch_rejects_requests_and_proposes_nothing() {
     let (leader, _follower, mut epoch) = pair();
     drop(epoch);
     let stop;
@@ -183,7 +193,7 @@ fn an_interrupted_epoch_refuses_everything_and_proposes_nothing() {
     assert_eq!(leader.numbers(IDS), []);
 }
 
-/// Rule 24: a running statement ends soon.
+/// Rule 24: a running statement is interrupted promptly.
 #[test]
 fn an_endless_statement_is_interrupted_from_another_thread() {
     let (leader, _follower, epoch) = pair();
@@ -207,7 +217,7 @@ fn an_endless_statement_is_interrupted_from_another_thread() {
     assert!(matches!(ended, Some(EpochEnd::Interrupted)));
 }
 
-/// A set of several parts, by a leader whose epoch goes on.
+/// Returns the entries of a page set with several parts, starting at index `first`.
 fn split(epoch: &mut crate::PageEpoch, first: u64) -> Vec<Entry> {
     change(epoch, "INSERT INTO t VALUES (7, randomblob(150000))");
     let bodies = parts(epoch);
@@ -216,9 +226,10 @@ fn split(epoch: &mut crate::PageEpoch, first: u64) -> Vec<Entry> {
     (first..).zip(bodies).map(entry).collect()
 }
 
-/// Rule 26: a split set becomes visible at once, with its last part; no position lies between its parts.
+/// Rule 26: a split set becomes visible atomically with its last part, and no durable position lies
+/// between its parts.
 #[test]
-fn a_split_set_is_seen_at_once() {
+fn split_set_becomes_visible_atomically() {
     let (leader, follower, mut epoch) = pair();
     let parts = split(&mut epoch, 3);
     let (last, before) = parts.split_last().unwrap();
@@ -227,7 +238,11 @@ fn a_split_set_is_seen_at_once() {
             assert!(matches!(node.apply(part), Some(Applied::Part)));
             assert_eq!(node.numbers(IDS), []);
             node.checkpoint();
-            assert_eq!(node.machine.durable().id, Some(id(1, 2)), "below part 1");
+            assert_eq!(
+                node.machine.durable().id,
+                Some(id(1, 2)),
+                "the durable position must precede part 1"
+            );
         }
     }
     for node in [&leader, &follower] {
@@ -257,10 +272,10 @@ fn an_entry_without_pages_may_come_between_two_parts() {
     equal(&leader, &follower);
 }
 
-/// Rule 26: where the leader is lost between two parts, the parts are forgotten on all nodes alike, and the next leader's set is
-/// the first part's successor.
+/// Rule 26: if the leader is lost between two parts, all nodes discard the parts, and the next
+/// leader's set takes the place of the incomplete set.
 #[test]
-fn parts_without_their_last_one_are_discarded() {
+fn incomplete_split_set_is_discarded() {
     let (leader, follower, mut epoch) = pair();
     let parts = split(&mut epoch, 3);
     for node in [&leader, &follower] {
@@ -284,7 +299,8 @@ fn parts_without_their_last_one_are_discarded() {
     equal(&leader, &follower);
 }
 
-/// Rule 26: an epoch that ends between two parts of its own set, which are proposed already, doesn't lose the first ones.
+/// Rule 26: if an epoch ends between two already proposed parts of its own set, the earlier parts
+/// are kept.
 #[test]
 fn a_split_set_outlives_its_epoch() {
     let (leader, follower, mut epoch) = pair();
@@ -302,9 +318,10 @@ fn a_split_set_outlives_its_epoch() {
     equal(&leader, &follower);
 }
 
-/// Rule 31: a follower whose database differs copies all the same, says so, and lets the judge decide.
+/// Rule 31: a diverged follower still copies the set, and reports the mismatch for the divergence
+/// check to resolve.
 #[test]
-fn a_database_that_differs_is_a_mismatch_and_no_refusal() {
+fn diverged_database_reports_a_mismatch_but_accepts_the_set() {
     let (leader, follower, mut epoch) = pair();
     let replica = follower.machine.replica();
     let second = PageNumber::new(2).unwrap();
@@ -334,7 +351,10 @@ fn a_database_that_differs_is_a_mismatch_and_no_refusal() {
         assert!(matches!(node.apply(&set), Some(Applied::Accepted)));
         assert_eq!(node.numbers(IDS), [1]);
     }
-    let told = follower.machine.mismatch().expect("it differs");
+    let told = follower
+        .machine
+        .mismatch()
+        .expect("the follower must report a mismatch");
     let recorded = replica.store().checksum_at(4).unwrap();
     assert_eq!(told.index, LogIndex(3));
     assert_ne!(told.ours, told.recorded);
@@ -343,7 +363,8 @@ fn a_database_that_differs_is_a_mismatch_and_no_refusal() {
     assert_ne!(recorded.0, leader.checksum());
 }
 
-/// Pages that go to the freelist in the transaction that added them are never written by SQLite, and are pages all the same.
+/// SQLite never writes pages that are added and freed in the same transaction, but they are still
+/// part of the database.
 #[test]
 fn pages_that_were_never_written_are_in_the_set() {
     let (leader, follower, mut epoch) = pair();
@@ -369,11 +390,11 @@ fn pages_that_were_never_written_are_in_the_set() {
     let zeros = pages
         .iter()
         .filter(|page| page.iter().all(|byte| *byte == 0));
-    assert!(zeros.count() > 10, "no page grew unwritten");
+    assert!(zeros.count() > 10, "expected unwritten pages");
     equal(&leader, &follower);
 }
 
-/// A pair whose follower has the leader's pages, and names another set as the last that counted.
+/// Returns a pair whose follower has the leader's pages but a different tail.
 fn pair_of_two_tails() -> (Bed, Bed, crate::PageEpoch) {
     let (leader, follower, epoch) = pair();
     leader.apply(&(id(1, 3), Payload::Blank));
@@ -397,10 +418,10 @@ fn pair_of_two_tails() -> (Bed, Bed, crate::PageEpoch) {
     (leader, follower, epoch)
 }
 
-/// Rule 31: a node that refuses what the others accept stands still at every index: it says so with the first set of an epoch,
-/// which no hole can be before.
+/// Rule 31: a node that rejects what the others accept stops changing. It reports a mismatch on the
+/// first set of an epoch, which cannot follow a lost proposal.
 #[test]
-fn a_tail_that_differs_is_a_mismatch_with_the_first_set_of_an_epoch() {
+fn diverged_tail_is_detected_on_the_first_set_of_an_epoch() {
     let (leader, follower, epoch) = pair_of_two_tails();
     drop(epoch);
     let (mut epoch, _) = leader.lead(1, 2);
@@ -408,7 +429,10 @@ fn a_tail_that_differs_is_a_mismatch_with_the_first_set_of_an_epoch() {
     let set = (id(1, 4), seal(&mut epoch));
     assert!(matches!(leader.apply(&set), Some(Applied::Accepted)));
     assert!(matches!(follower.apply(&set), Some(Applied::Refused)));
-    let told = follower.machine.mismatch().expect("it stands still");
+    let told = follower
+        .machine
+        .mismatch()
+        .expect("the follower must report a mismatch");
     let (ours, recorded) = (follower.checksum(), leader.checksum());
     let index = LogIndex(4);
     assert_eq!(
@@ -422,9 +446,10 @@ fn a_tail_that_differs_is_a_mismatch_with_the_first_set_of_an_epoch() {
     assert_eq!(leader.machine.mismatch(), None);
 }
 
-/// Rule 31: and where the epoch goes on, when more is refused than was ever in flight.
+/// Rule 31: within an epoch, a diverged tail is reported once more sets are rejected than could
+/// have been in flight.
 #[test]
-fn a_tail_that_differs_is_a_mismatch_before_long() {
+fn diverged_tail_is_detected_after_many_rejections() {
     let (leader, follower, mut epoch) = pair_of_two_tails();
     let mut told = None;
     for index in 4..100 {
@@ -437,15 +462,15 @@ fn a_tail_that_differs_is_a_mismatch_before_long() {
             break;
         }
     }
-    let told = told.expect("it stands still");
+    let told = told.expect("the follower must report a mismatch");
     assert_eq!(told.ours, follower.checksum());
     assert!((20..50).contains(&told.index.0), "{told:?}");
     assert_eq!(leader.machine.mismatch(), None);
 }
 
-/// Rule 38: what HTTP replies repeat is replicated, also where no page changed.
+/// Rule 38: the counters reported in HTTP responses are replicated, even if no page changed.
 #[test]
-fn the_writers_counters_move_with_the_leadership() {
+fn writer_counters_survive_a_leader_change() {
     let (leader, follower, mut epoch) = pair();
     change(&mut epoch, "INSERT INTO t VALUES (41, 1), (42, 2)");
     change(&mut epoch, "UPDATE t SET x = 0 WHERE id > 99");
@@ -462,9 +487,9 @@ fn the_writers_counters_move_with_the_leadership() {
     assert_eq!((written.last_insert_id, written.rows_affected), (42, 0));
 }
 
-/// What differs from node to node, or from run to run, is free to: one node executes.
+/// SQL may be nondeterministic in page mode, because only one node executes it.
 #[test]
-fn sql_needs_no_determinism() {
+fn nondeterministic_sql_is_replicated() {
     let (leader, follower, mut epoch) = pair();
     for sql in [
         "INSERT INTO t VALUES (1, sqlite_version())",

@@ -1,4 +1,4 @@
-//! Requests that gathered, and share a transaction on the leader's writer.
+//! Tests of batched requests that share a transaction on the leader's writer.
 
 use super::bed::{change, id, seal};
 use super::scenes::{IDS, equal, pair};
@@ -14,9 +14,9 @@ fn run_all(epoch: &mut PageEpoch, texts: &[&str], keyed: &[bool]) -> Vec<Step<Re
     epoch.run_all(requests.collect(), keyed)
 }
 
-/// Rule 44.
+/// Rule 44: batched requests share one commit unless one of them fails.
 #[test]
-fn they_are_one_commit_unless_one_is_refused() {
+fn requests_share_one_commit_unless_one_fails() {
     let (leader, follower, mut epoch) = pair();
     let row = "INSERT INTO t (x) VALUES (random())";
     let twice = "INSERT OR ROLLBACK INTO t VALUES (1, 1)";
@@ -42,9 +42,9 @@ fn they_are_one_commit_unless_one_is_refused() {
     }
 }
 
-/// Rule 29: a key needs its entry all the same.
+/// Rule 29: a request with an idempotency key needs a log entry even if it changes nothing.
 #[test]
-fn those_that_change_nothing_need_no_set() {
+fn requests_without_changes_need_a_set_only_with_a_key() {
     let (_leader, _follower, mut epoch) = pair();
     let steps = run_all(&mut epoch, &[NOTHING; 2], &[false; 2]);
     assert!(matches!(steps[..], [Step::Answered(_), Step::Answered(_)]));
@@ -56,9 +56,9 @@ fn those_that_change_nothing_need_no_set() {
     assert!(key_reply.is_some() && epoch.seal().is_some());
 }
 
-/// Rule 36: the others may be sent again.
+/// Rule 36: only the request that hit a disk error fails. The other requests can be retried.
 #[test]
-fn a_failure_of_the_disk_is_told_to_the_one_that_met_it() {
+fn disk_error_is_reported_to_the_affected_request() {
     let (leader, _follower, mut epoch) = pair();
     change(&mut epoch, "CREATE TABLE cold AS SELECT zeroblob(9) a");
     leader.apply(&(id(1, 3), seal(&mut epoch)));
