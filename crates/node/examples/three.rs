@@ -1,14 +1,14 @@
-//! Three nodes in one process: `cargo run -p sqlrep-node --example three`.
+//! Runs three nodes in one process: `cargo run -p sqlrep-node --example three`.
 //!
-//! The first forms a cluster, the others join it; every node takes writes and reads. The first stops in order and hands
-//! leadership over; the second goes on with the third.
+//! The first node forms a cluster and the others join it. Every node accepts writes and reads. The
+//! first node then shuts down gracefully and transfers leadership, and the other two continue.
 
 use sqlrep_node::{Mode, Node};
 use sqlrep_sql::{Outcome, Reply, Request};
 use std::error::Error;
 use std::path::Path;
 
-/// What can go wrong ends the example.
+/// Any error, which ends the example.
 pub(crate) type Anything = Box<dyn Error + Send + Sync>;
 
 async fn start(folder: &Path, name: &str, join: &[&str]) -> Result<Node, Anything> {
@@ -28,7 +28,7 @@ fn rows(reply: &Reply) -> usize {
     }
 }
 
-/// Runs the story in `folder` and returns the rows that the last two nodes show.
+/// Runs the example in `directory`, and returns the row counts seen by the last two nodes.
 pub(crate) async fn three(folder: &Path) -> Result<(usize, usize), Anything> {
     let first = start(folder, "one", &[]).await?;
     let second = start(folder, "two", &[first.raft_address()]).await?;
@@ -60,9 +60,9 @@ pub(crate) async fn three(folder: &Path) -> Result<(usize, usize), Anything> {
 async fn main() -> Result<(), Anything> {
     let folder = tempfile::tempdir()?;
     let (strict, local) = Box::pin(three(folder.path())).await?;
-    #[allow(clippy::print_stdout, reason = "an example shows something")]
+    #[allow(clippy::print_stdout, reason = "the example prints its result")]
     {
-        println!("the third shows {strict} rows, the second {local}");
+        println!("the third node has {strict} rows, and the second has {local}");
     }
     Ok(())
 }

@@ -1,7 +1,9 @@
-//! An interactive transaction on an embedded node: `cargo run -p sqlrep-node --example transaction`.
+//! Runs an interactive transaction on an embedded node:
+//! `cargo run -p sqlrep-node --example transaction`.
 //!
-//! Money goes from one account to another if there is enough. What was read may change before the COMMIT: then it is a
-//! conflict, nothing was done, and the whole transaction is run again.
+//! The transaction transfers money between two accounts if the balance is sufficient. If the data
+//! that it read changes before the COMMIT, the COMMIT fails with a conflict and has no effect, and
+//! the whole transaction is retried.
 
 use sqlrep_core::WriteError;
 use sqlrep_node::{Mode, Node, NodeOptions};
@@ -10,7 +12,7 @@ use sqlrep_sql::{Begin, Outcome, Reply, Request, Value};
 use std::error::Error;
 use std::path::Path;
 
-/// What can go wrong ends the example.
+/// Any error, which ends the example.
 pub(crate) type Anything = Box<dyn Error + Send + Sync>;
 
 fn integer(reply: &Reply) -> i64 {
@@ -23,7 +25,7 @@ fn integer(reply: &Reply) -> i64 {
     }
 }
 
-/// One attempt; how often this session was disturbed is up to the caller.
+/// Attempts the transfer once. If `disturb` is set, a concurrent write causes a conflict.
 async fn transfer(node: &Node, amount: i64, disturb: bool) -> Result<bool, SessionError> {
     let mut session = node.begin(SessionOptions::new(Begin::Deferred)).await?;
     let balance = Request::execute("SELECT balance FROM account WHERE id = 1");
@@ -43,7 +45,8 @@ async fn transfer(node: &Node, amount: i64, disturb: bool) -> Result<bool, Sessi
     Ok(true)
 }
 
-/// Runs the story in `folder`; conflicts met, and what the second account holds.
+/// Runs the example in `directory`. Returns the number of conflicts and the second account's
+/// balance.
 pub(crate) async fn transaction(folder: &Path) -> Result<(u32, i64), Anything> {
     let mut options = NodeOptions::new(folder);
     options.mode = Some(Mode::Statement);
@@ -73,9 +76,9 @@ pub(crate) async fn transaction(folder: &Path) -> Result<(u32, i64), Anything> {
 async fn main() -> Result<(), Anything> {
     let folder = tempfile::tempdir()?;
     let (conflicts, balance) = Box::pin(transaction(folder.path())).await?;
-    #[allow(clippy::print_stdout, reason = "an example shows something")]
+    #[allow(clippy::print_stdout, reason = "the example prints its result")]
     {
-        println!("after {conflicts} conflict the second account holds {balance}");
+        println!("after {conflicts} conflict, the second account's balance is {balance}");
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `service::Admin`: how this node is, and who belongs to the cluster.
+//! The node's implementation of [`Admin`]: status, metrics, health and membership changes.
 
 use crate::advertised::{self, AdvertisedAddresses};
 use crate::backup::Shared;
@@ -31,7 +31,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What doesn't change while a node runs, and the parts that its status is read from.
+/// The node's immutable properties, and handles to the components that its status is read from.
 pub(crate) struct Facts {
     pub(crate) node: NodeId,
     pub(crate) directory: DirectoryId,
@@ -47,15 +47,16 @@ pub(crate) struct Facts {
     pub(crate) replica: Arc<Replica>,
     pub(crate) log: Arc<RaftLog>,
     pub(crate) replay: Replay,
-    /// None if the node was given links that aren't sockets.
+    /// `None` if the application supplied its own transport.
     pub(crate) tcp: Option<Arc<TcpTransport>>,
-    /// How often this node's checksum differed from the one that an entry carries (safety rule 31: divergence).
+    /// Returns how many times this node's checksum differed from the checksum in a log entry
+    /// (safety rule 31: divergence).
     pub(crate) mismatches: Arc<dyn Fn() -> u64 + Send + Sync>,
-    /// None without a mirror.
+    /// `None` if no mirror is configured.
     pub(crate) mirror: Option<Arc<Shown>>,
-    /// None without a continuous backup.
+    /// `None` if no continuous backup is configured.
     pub(crate) backup: Option<Arc<Shared>>,
-    /// `None` without scheduled uploads.
+    /// `None` if no scheduled uploads are configured.
     pub(crate) auto_backup: tokio::sync::watch::Sender<Option<AutoBackupStatus>>,
     pub(crate) started: Moment,
     pub(crate) started_wall: UnixMillis,
@@ -120,13 +121,13 @@ impl Facts {
 }
 
 impl Front {
-    /// Asks a member who it is to clients.
+    /// Requests a member's client address and release.
     async fn describe(&self, node: NodeId, wait_max: Duration) -> Result<Description, String> {
         let answer = peer::ask(&self.member, node, &Ask::Describe, wait_max).await;
         match answer.map_err(|error| error.to_string())? {
             peer::Answer::Describe(description) => Ok(description),
             peer::Answer::Refused(what) => Err(what),
-            _ => Err("it answered another question".to_owned()),
+            _ => Err("the node sent an unexpected response".to_owned()),
         }
     }
 
@@ -166,7 +167,7 @@ impl Front {
         }
     }
 
-    /// A member as Raft's membership has it, without asking it.
+    /// Returns a member's status from the Raft membership, without contacting the member.
     fn listed(node: NodeId, status: &MemberStatus, leader: Option<NodeId>) -> NodeStatus {
         NodeStatus {
             id: node.name(),
@@ -190,7 +191,7 @@ impl Front {
         let links = self.facts.links();
         #[allow(
             clippy::cast_precision_loss,
-            reason = "a gauge of more than 2^53 is still a good gauge"
+            reason = "gauges may lose precision above 2^53"
         )]
         let number = |value: u64| value as f64;
         let count = |value: &AtomicU64| number(value.load(Ordering::Relaxed));
@@ -275,7 +276,7 @@ impl Front {
     fn session_metrics(&self) -> impl Iterator<Item = (String, f64)> {
         #[allow(
             clippy::cast_precision_loss,
-            reason = "a count of more than 2^53 is still a good count"
+            reason = "counters may lose precision above 2^53"
         )]
         let number = |value: u64| value as f64;
         let counts = self.sessions.counts();
@@ -305,7 +306,7 @@ impl Front {
     }
 }
 
-/// What was counted, in Prometheus' unit.
+/// Converts latency counts into a histogram in seconds, as Prometheus expects.
 fn histogram(read: LatencyCounts) -> Histogram {
     Histogram {
         bounds_seconds: read.bounds.iter().map(Duration::as_secs_f64).collect(),
@@ -314,7 +315,7 @@ fn histogram(read: LatencyCounts) -> Histogram {
     }
 }
 
-/// The member that people call `name`.
+/// Returns the Raft ID of the member with the user-visible ID `name`.
 fn called(members: &BTreeMap<NodeId, MemberStatus>, name: NodeId) -> Option<NodeId> {
     let is_it = |node: &&NodeId| node.name() == name.name();
     members.keys().find(is_it).copied()
@@ -410,7 +411,7 @@ impl Admin for Front {
         } else {
             None
         };
-        // The waits above may have been long.
+        // Read the status again, because the waits above may have been long.
         let status = self.member.status();
         let database = self.probe_database(sync.is_some(), wait_max).await;
         Health {
@@ -427,7 +428,7 @@ impl Admin for Front {
         let leader = status.leader?;
         let member = status.members.get(&leader)?;
         let probed = self.probed(leader, member, Some(leader), wait_max).await;
-        // Its advertised address stands in the membership, whether it answers now or not.
+        // The membership records the leader's advertised address even if it is unreachable.
         let http_address = probed
             .http_address
             .clone()
@@ -476,7 +477,7 @@ impl Admin for Front {
 
     async fn remove(&self, node: NodeId, wait_max: Duration) -> Result<(), AdminError> {
         let members = self.member.status().members;
-        // One that this node hasn't heard of may be a member all the same.
+        // A node that is unknown here may still be a member, so let the leader decide.
         let node = called(&members, node).unwrap_or(node);
         self.member.remove(node, wait_max).await.map_err(refused)
     }
@@ -528,7 +529,7 @@ impl Admin for Front {
         if let Some(fixed) = differences.iter().find(|differs| differs.is_fixed()) {
             let (name, stands) = (&fixed.name, &fixed.stands);
             return Err(AdminError::Refused(format!(
-                "{name} is {stands} for as long as the cluster lives"
+                "{name} is {stands} and cannot be changed after the cluster is formed"
             )));
         }
         let to = changed.encode().into();

@@ -1,9 +1,9 @@
-//! The cluster settings that this node runs with, as its parts share them: limits change while it runs.
+//! The current cluster settings, shared by the node's components. Limits can change at run time.
 
 use crate::stored_settings::StoredSettings;
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// Clones share one value.
+/// A handle to the current cluster settings. All clones share one value.
 #[derive(Clone)]
 pub(crate) struct Agreed(Arc<RwLock<Arc<StoredSettings>>>);
 

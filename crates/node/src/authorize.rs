@@ -1,13 +1,14 @@
-//! Authorization of read replicas: which of them may write or change the cluster.
+//! Authorization of read replicas that forward writes or cluster changes.
 //!
-//! A node checks its own clients and then forwards their requests under its own id. Voters are
-//! trusted to do so. Any other node has to present a *voucher* with one of:
+//! A node authorizes its own clients and then forwards their requests under its own ID. Voters are
+//! trusted to do so. Any other node must present a *voucher* that contains one of:
 //!
-//! - a proof that it checks its clients by the same rules as the receiver ([`Door::verify`]);
-//! - a pass that would admit it as a voter ([`Door::admits`]).
+//! - a proof that it authorizes its clients by the same rules as the receiver
+//!   ([`JoinAuthorizer::verify`]);
+//! - credentials that would let it join as a voter ([`JoinAuthorizer::admits`]).
 //!
-//! The voucher is checked for each request and nothing is remembered, so a new leader, a restart or
-//! a changed users file needs no special handling.
+//! The voucher is checked for each request and nothing is cached, so a new leader, a restart or a
+//! changed users file needs no special handling.
 
 use crate::peer::{self, Answer, Ask};
 use crate::{Door, rules};
@@ -20,7 +21,7 @@ use std::sync::Arc;
 #[derive(Default, Serialize, Deserialize)]
 struct Voucher {
     proof: Vec<u8>,
-    /// Empty unless a read replica calls a voter.
+    /// The node's join credentials. Empty unless a read replica calls a voter.
     pass: Vec<u8>,
 }
 
@@ -28,7 +29,7 @@ struct Voucher {
 pub(crate) struct Authorizer {
     pub(crate) node: NodeId,
     pub(crate) door: Arc<dyn Door>,
-    /// `None` without handshakes; all members are then assumed to run this release.
+    /// `None` if the transport has no handshakes. All members are then assumed to run this release.
     pub(crate) tcp: Option<Arc<TcpTransport>>,
 }
 
@@ -54,7 +55,7 @@ impl Authorizer {
 
     /// See [`sqlrep_core::PeerService::authorize`].
     pub(crate) async fn authorize(&self, from: NodeId, voucher: &[u8]) -> Result<(), String> {
-        // A missing or malformed voucher proves nothing, but the door may be open to everybody.
+        // A missing or malformed voucher proves nothing, but the authorizer may admit every node.
         let Voucher { proof, pass } = peer::decode(voucher).unwrap_or_default();
         if self.door.verify(self.node, &proof) || self.door.admits(&pass, true).await.is_ok() {
             return Ok(());
@@ -67,7 +68,7 @@ impl Authorizer {
         ))
     }
 
-    /// The response that rejects `ask`, if it needs an authorization that `from` doesn't have.
+    /// Returns the response that rejects `request` if it needs an authorization that `from` lacks.
     pub(crate) async fn rejection(
         &self,
         from: NodeId,
@@ -137,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_read_replica_needs_the_same_users_or_the_pass_of_a_voter() {
+    async fn read_replica_needs_the_same_users_or_voter_credentials() {
         let leader = authorizer(1, "strict", "");
         for (users, pass, to, with_pass, is_authorized) in [
             ("strict", "read-only", 1, true, true),
@@ -168,9 +169,9 @@ mod tests {
         }
     }
 
-    /// The bytes of `docs/formats.md`, "Vouchers".
+    /// Checks the voucher encoding specified in `docs/formats.md`.
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let voucher = authorizer(7, "u", "p").voucher(node(1), true);
         assert_eq!(voucher[..], *b"\x01\x07u for 1\x01p");
     }

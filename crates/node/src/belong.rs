@@ -1,4 +1,4 @@
-//! Entering a cluster, and following who belongs to it.
+//! Joins or forms a cluster, and watches its membership and settings.
 
 use crate::Failure;
 use crate::identity::Keeper;
@@ -12,29 +12,30 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// What couldn't be noted on disk is tried again this often.
+/// Interval between attempts to update the identity file.
 const NOTE_AGAIN: Duration = Duration::from_secs(1);
 
-/// Follows the cluster that a node belongs to.
+/// Applies changes of the cluster's ID, members and settings to this node.
 pub(crate) struct Follower {
     pub(crate) belongs: watch::Receiver<Arc<Cluster>>,
     pub(crate) tcp: Option<Arc<TcpTransport>>,
     pub(crate) keeper: Keeper,
-    /// The cluster's name as it stands in the data directory; zero: none yet.
+    /// The cluster ID stored in the data directory, or zero if there is none yet.
     pub(crate) noted: ClusterId,
-    /// What stands in the data directory.
+    /// The settings stored in the data directory.
     pub(crate) settings: StoredSettings,
-    /// Whether the cluster has two voters.
+    /// Whether the cluster has exactly two voters.
     pub(crate) is_pair: bool,
-    /// Why the process has to end, if so.
+    /// Reports a failure that requires the process to exit.
     pub(crate) failed: watch::Sender<Option<Failure>>,
 }
 
 impl Follower {
-    /// Tells the transport who belongs, has the cluster's name kept in the data directory, and sees to it that this node
-    /// runs with the cluster's settings. It ends with the member.
+    /// Passes membership changes to the transport, stores the cluster ID in the data directory, and
+    /// checks that this node is compatible with the cluster's settings. Returns when Raft stops.
     pub(crate) async fn run(mut self) {
-        // Until the log is replayed a survivor's state has the name that its cluster had before (`recovery::alone`).
+        // After `recover --new-cluster`, the state has the old cluster ID until the log is
+        // replayed.
         let mut known = self.belongs.borrow().id;
         loop {
             let cluster = self.belongs.borrow_and_update().clone();
@@ -61,7 +62,7 @@ impl Follower {
         }
     }
 
-    /// Once each time that it comes to be so.
+    /// Logs a warning each time the number of voters becomes two.
     fn warn(&mut self, cluster: &Cluster) {
         let votes = |member: &&ClusterMember| member.voter;
         let is_pair = cluster.members.values().filter(votes).count() == 2;
@@ -81,7 +82,8 @@ impl Follower {
         }
     }
 
-    /// The cluster's settings. None, and the node ends, if it can't run with them: it would differ from the others (safety rule 36:
+    /// Returns the cluster's settings. If they are incompatible with this node's, reports a fatal
+    /// failure and returns `None`, because the node would otherwise diverge (safety rule 36:
     /// replies and failures).
     fn compare(&self, cluster: &Cluster) -> Option<StoredSettings> {
         let theirs = StoredSettings::decode(&cluster.settings);
@@ -96,7 +98,7 @@ impl Follower {
     }
 }
 
-/// Forms a cluster or joins one, and says how it went.
+/// Forms or joins a cluster, and publishes the outcome in `state`.
 pub(crate) async fn enter(
     member: Member,
     plan: BootstrapPlan,
@@ -106,14 +108,15 @@ pub(crate) async fn enter(
     let entered = Box::pin(member.enter(plan)).await;
     state.send_replace(match entered {
         Ok(how) => {
-            tracing::info!(?how, "this node belongs to a cluster");
+            tracing::info!(?how, "this node is a cluster member");
             Entering::Entered
         }
         Err(error) => Entering::Refused(by_name(&settings, &error)),
     });
 }
 
-/// Why this node isn't let in; `core` can't read settings, so a difference in them is named here.
+/// Describes why this node failed to join. `core` treats settings as opaque, so a differing setting
+/// is identified here.
 fn by_name(settings: &StoredSettings, error: &MemberError) -> String {
     let named = match error {
         MemberError::Disagrees {

@@ -1,60 +1,68 @@
-//! The way to a node in one expression: [`Node::builder`], what differs from the defaults, [`NodeBuilder::start`].
+//! A builder for starting a node in one expression, from [`Node::builder`] to
+//! [`NodeBuilder::start`].
 //!
-//! It holds nothing of its own: [`NodeOptions`] are what it builds, and [`NodeBuilder::with`] reaches those that have no
-//! method here. A program that keeps its settings as a value fills [`NodeOptions`] and calls [`Node::start`].
+//! The builder only wraps [`NodeOptions`]. [`NodeBuilder::with`] sets the options that have no
+//! method of their own. Applications can also fill in [`NodeOptions`] directly and call
+//! [`Node::start`].
 
 use crate::{Mode, Node, NodeError, NodeOptions, Profile};
 use sqlrep_core::NodeId;
 use sqlrep_sql::Value;
 use std::path::PathBuf;
 
-/// A node to be started. By default: alone, on loopback with free ports.
+/// Configures and starts a node. The default is a single node that listens on a free loopback port.
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until it is started"]
 pub struct NodeBuilder(NodeOptions);
 
 impl Node {
-    /// A node whose data is in `directory`: alone and on loopback until told otherwise.
+    /// Returns a builder for a node that stores its data in `directory`. The default is a single
+    /// node on loopback.
     pub fn builder(directory: impl Into<PathBuf>) -> NodeBuilder {
         NodeBuilder(NodeOptions::new(directory))
     }
 }
 
 impl NodeBuilder {
-    /// The cluster's mode. An empty directory needs one; others hold it.
+    /// Sets the replication mode. It is required for an empty data directory, which then stores it.
     pub fn mode(self, mode: Mode) -> Self {
         self.with(|options| options.mode = Some(mode))
     }
 
-    /// This node, instead of one that is drawn and kept.
+    /// Sets the node ID. By default, a random ID is generated and stored in the data directory.
     pub fn node_id(self, node: NodeId) -> Self {
         self.with(|options| options.node_id = Some(node))
     }
 
-    /// `host:port` to listen on for the other nodes.
+    /// Sets the `host:port` on which to listen for other nodes.
     pub fn raft_address(self, address: impl Into<String>) -> Self {
         self.with(|options| options.raft_address = address.into())
     }
 
-    /// Raft addresses of members to join, the own one may be among them.
+    /// Sets the Raft addresses of the members to join. They may include this node's own address.
     pub fn join(self, addresses: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.with(|options| options.join = addresses.into_iter().map(Into::into).collect())
     }
 
-    /// Forms a cluster of this many nodes once all addresses of [`join`](Self::join) are reached and empty.
+    /// Forms a cluster of this many nodes once all nodes in [`join`](Self::join) are reachable and
+    /// empty.
     pub fn bootstrap_expect(self, nodes: u32) -> Self {
         self.with(|options| options.bootstrap_expect = Some(nodes))
     }
 
-    /// A read replica: it has no vote.
+    /// Makes the node a read replica, which does not vote.
     pub fn non_voter(self) -> Self {
         self.with(|options| options.voter = false)
     }
 
-    /// Adds a scalar function to SQL, on every connection of this node: `call` is given the arguments, as many as
-    /// `arguments` says (none: any number), from any thread. Its error, or a panic, is the error of the statement that called it; it
-    /// can't be interrupted. Page mode alone, where it may count, draw or ask a clock. Register the same ones on every node: a
-    /// leader without one answers `no such function`.
+    /// Registers a scalar SQL function on every connection of this node.
+    ///
+    /// The function takes `arguments` arguments, or any number if that is `None`. `call` may run on
+    /// any thread and cannot be interrupted. If it returns an error or panics, the calling
+    /// statement fails.
+    ///
+    /// Functions are supported only in page mode, where they need not be deterministic. Register
+    /// the same functions on every node: a leader that lacks one returns `no such function`.
     ///
     /// ```
     /// use sqlrep_node::{Mode, Node};
@@ -64,7 +72,7 @@ impl NodeBuilder {
     ///     .mode(Mode::Page)
     ///     .function("shout", Some(1), |arguments| match arguments {
     ///         [Value::Text(text)] => Ok(Value::Text(text.to_uppercase())),
-    ///         _ => Err("shout takes a text".to_owned()),
+    ///         _ => Err("shout expects a text argument".to_owned()),
     ///     });
     /// ```
     pub fn function(
@@ -76,28 +84,28 @@ impl NodeBuilder {
         self.with(|options| options.functions.add(name, arguments, call))
     }
 
-    /// Times that suit the machine.
+    /// Sets the timing profile, which determines the heartbeat and election timeouts.
     pub fn profile(self, profile: Profile) -> Self {
         self.with(|options| options.profile = profile)
     }
 
-    /// Changes any of the options.
+    /// Applies an arbitrary change to the options.
     pub fn with(mut self, change: impl FnOnce(&mut NodeOptions)) -> Self {
         change(&mut self.0);
         self
     }
 
-    /// What the node would be started with.
+    /// Returns the options that the node would be started with.
     #[must_use]
     pub fn options(&self) -> &NodeOptions {
         &self.0
     }
 
-    /// [`Node::start`] with these options.
+    /// Starts the node. See [`Node::start`].
     ///
     /// # Errors
     ///
-    /// Every [`NodeError`].
+    /// See [`NodeError`].
     pub async fn start(self) -> Result<Node, NodeError> {
         Box::pin(Node::start(self.0)).await
     }
@@ -108,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_reaches_the_options_and_the_rest_stays_default() {
+    fn builder_sets_the_given_options_and_keeps_other_defaults() {
         let built = Node::builder("x")
             .mode(Mode::Statement)
             .node_id(NodeId::new(7).unwrap())

@@ -1,4 +1,4 @@
-//! Why a node can't start or had to stop.
+//! Errors that prevent a node from starting or force it to stop.
 
 use sqlrep_core::{MemberError, Retry, StorageError, TransportError};
 use sqlrep_disk::DiskError;
@@ -6,66 +6,69 @@ use sqlrep_raft_log::LogError;
 use sqlrep_store::StoreError;
 use std::io;
 
-/// What an embedder or an operator is told. Each says what to do, or what was found where.
+/// An error from starting or checking a node. Each message says what was found or what to do.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
-    /// Options that contradict each other or what the data directory holds.
+    /// The options contradict each other or the contents of the data directory.
     #[error("{what}")]
     Refused {
-        /// What, and what to do.
+        /// The problem and how to fix it.
         what: String,
     },
-    /// An address can't be listened on.
-    #[error("can't listen on {address}: {source}; choose another address or stop what uses it")]
+    /// The node failed to listen on an address.
+    #[error(
+        "failed to listen on {address}: {source}; choose another address or stop the process \
+         that is using it"
+    )]
     Listen {
-        /// As given.
+        /// The address as configured.
         address: String,
-        /// What the network said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The data directory.
+    /// An I/O error in the data directory.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The data directory or a file in it may not be written, or not even read, by this process.
+    /// The process lacks permission to read or write the data directory or a file in it.
     #[error(
-        "the data directory {directory} can't be used: {source}; give it to the user that runs sqlrep, mount it \
-         writable, or choose another --data-dir"
+        "cannot access the data directory {directory}: {source}; make it owned by the user that \
+         runs sqlrep, mount it writable, or choose another --data-dir"
     )]
     Denied {
-        /// As the operator named it.
+        /// The directory as configured.
         directory: String,
-        /// What was tried, and what the machine said.
+        /// The failed operation and the operating system's error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The page store, or SQLite on it.
-    #[error("the database of this node can't be opened: {source}")]
+    /// The page store or SQLite failed to open the database.
+    #[error("failed to open this node's database: {source}")]
     Database {
-        /// What was found.
+        /// The underlying error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The log.
-    #[error("the log of this node can't be opened: {source}")]
+    /// The Raft log could not be opened.
+    #[error("failed to open this node's Raft log: {source}")]
     Log {
-        /// What was found.
+        /// The underlying error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The file `identity` is damaged or from another release.
-    #[error("the file identity of the data directory can't be used: {what}")]
+    /// The `identity` file is missing, corrupt or from an incompatible release.
+    #[error("invalid identity file in the data directory: {what}")]
     Identity {
-        /// What doesn't fit.
+        /// The reason why the file is invalid.
         what: String,
     },
-    /// Raft.
+    /// An error from Raft.
     #[error(transparent)]
     Member(#[from] MemberError),
-    /// The network between nodes.
+    /// An error from the transport between nodes.
     #[error(transparent)]
     Transport(#[from] TransportError),
 }
 
 impl NodeError {
-    /// Whether the same may be tried again.
+    /// Returns whether the operation can be retried.
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {
@@ -81,7 +84,7 @@ impl NodeError {
         }
     }
 
-    /// Whether the machine said that this process may not.
+    /// Returns whether the cause is a permission error or a read-only file system.
     pub(crate) fn is_denied(&self) -> bool {
         self.causes().any(|error| {
             let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
@@ -92,7 +95,8 @@ impl NodeError {
         })
     }
 
-    /// Whether files of the data directory are whole and not for this node: of another node, format or page size.
+    /// Returns whether the data directory's files are intact but incompatible: they belong to
+    /// another node, or have another format or page size.
     #[must_use]
     pub fn is_foreign(&self) -> bool {
         self.causes().any(|error| {
@@ -108,7 +112,7 @@ impl NodeError {
         })
     }
 
-    /// Whether the machine failed to read or write a file of log or database.
+    /// Returns whether the cause is an I/O error on a log or database file.
     #[must_use]
     pub fn is_disk_failure(&self) -> bool {
         self.causes().any(|error| {
@@ -126,7 +130,7 @@ impl NodeError {
         std::iter::successors(Some(first), |error| error.source())
     }
 
-    /// Damage or a failure of the database.
+    /// Wraps a database failure or corruption error.
     pub(crate) fn database(source: impl std::error::Error + Send + Sync + 'static) -> Self {
         Self::Database {
             source: Box::new(source),
@@ -138,17 +142,17 @@ impl NodeError {
     }
 }
 
-/// Why a running node has to end its process.
+/// A fatal failure of a running node. The process must exit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Failure {
-    /// A write or sync failed: nothing written since can be trusted.
+    /// A write or sync failed, so nothing written since can be trusted.
     Disk(String),
-    /// Bytes that were durable read back wrong.
+    /// Durable data was found to be corrupt.
     Corrupt(String),
-    /// Raft stopped by itself.
+    /// Raft stopped unexpectedly.
     Raft(String),
-    /// This node runs with other settings than its cluster agreed on.
+    /// This node's settings are incompatible with the cluster's.
     Settings(String),
 }
 
@@ -166,10 +170,10 @@ mod tests {
     use super::*;
     use sqlrep_disk::Operation;
 
-    /// A log of another format ended a node with the code for corruption, and so did a disk that can't be read: a
-    /// supervisor called somebody to replace the disk of a healthy node.
+    /// An incompatible format or an I/O error must not be classified as corruption. The exit code
+    /// for corruption tells operators to replace the node's data.
     #[test]
-    fn what_is_foreign_and_what_the_machine_failed_at_are_told_from_damage() {
+    fn foreign_files_and_io_errors_are_distinguished_from_corruption() {
         let format = LogError::Format {
             file: "log/1.seg".to_owned(),
             found: 2,

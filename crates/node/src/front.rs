@@ -1,14 +1,17 @@
-//! `service::Database` over a member and its readers, whatever the mode.
+//! The node's implementation of [`Database`] for both modes.
 //!
 //! ```text
-//!   execute ─► Member::write ─────────────► reply            (forwarded by core where another node leads)
+//!   execute ─► Member::write ─────────────► reply     (core forwards it to the leader)
 //!   query   ─► Member::permit ─► reader ─► recheck ─► rows
-//!                 └ not the leader, weak ─► leader's node ─► rows
+//!                 └ weak read on a follower ─► leader ─► rows
 //! ```
 //!
-//! Invariant 1: a reader is used only under a permit that was given after the query came.
-//! Invariant 2: rows of level weak leave only if the lease still stood after they were computed; else they are computed
-//! again as linearizable (safety rule 42: leases).
+//! # Invariants
+//!
+//! 1. A query runs only under a read permit that was granted after the query arrived.
+//! 2. The result of a weak read is returned only if the leader's lease is still valid after the
+//!    query has run. Otherwise the query runs again as a linearizable read (safety rule 42:
+//!    leases).
 
 use crate::agreed::Agreed;
 use crate::files::Loading;
@@ -32,16 +35,16 @@ use std::time::Duration;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
 
-/// How long a write waits that doesn't say.
+/// Default timeout for a write.
 pub const WRITE_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// How long a query's SQL runs at most if it doesn't say: a reader connection isn't lent for ever.
+/// Default and maximum run time of a query, so that no query occupies a reader indefinitely.
 pub const QUERY_RUN_MAX: Duration = Duration::from_secs(60);
 
-/// How long a forwarded query waits for the leader's answer beyond its own limits.
+/// Extra time that a forwarded query waits for the leader's response, beyond its own timeouts.
 const FORWARD_GRACE: Duration = Duration::from_secs(1);
 
-/// How long a query waits for its permit if it doesn't say.
+/// Default timeout for a query to obtain its read permit.
 pub const QUERY_WAIT_MAX: Duration = Duration::from_secs(10);
 
 thread_local! {
@@ -61,35 +64,35 @@ fn inline_max() -> usize {
     }
 }
 
-/// What clients of this node are served by.
+/// Serves the client requests of this node.
 pub(crate) struct Front {
     pub(crate) member: Member,
     pub(crate) readers: Readers,
     pub(crate) env: Env,
     pub(crate) agreed: Agreed,
     pub(crate) facts: crate::admin::Facts,
-    /// Held while a database is loaded through this node.
+    /// The state of a database load through this node.
     pub(crate) loading: Loading,
     pub(crate) probes: Probes,
-    /// Those that live here.
+    /// The sessions that run on this node.
     pub(crate) sessions: Arc<Registry>,
     pub(crate) ground: Arc<Ground>,
-    /// Acknowledged writes, forwarded ones too.
+    /// Latency of acknowledged writes, including forwarded writes.
     pub(crate) writes: Latency,
-    /// Answered queries.
+    /// Latency of completed queries.
     pub(crate) queries: Latency,
 }
 
-/// Who may run a short query.
+/// The thread on which a short query may run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum By {
-    /// Whoever asks, on a thread that serves clients.
+    /// The caller's thread, which must be a thread that serves clients.
     Caller,
-    /// A worker: the caller's thread is Raft's.
+    /// Always a worker, because the caller runs on the Raft thread.
     Worker,
 }
 
-/// Where a query goes that this node may not answer.
+/// The result of requesting a read permit: run the query here, or forward it to the leader.
 enum Permitted {
     Here(ReadPermit),
     At(NodeId),
@@ -106,7 +109,8 @@ impl Front {
         }
     }
 
-    /// Runs a query on this node; `At` if only another one may.
+    /// Runs a query on this node. The inner `Err` holds the leader's ID if only the leader may run
+    /// it.
     pub(crate) async fn query_here(
         &self,
         request: &Request,
@@ -153,11 +157,11 @@ impl Front {
             request: request.clone(),
             limits,
             done: Box::new(move |outcome| {
-                // A client that is gone doesn't want its rows.
+                // The send fails only if the client has disconnected.
                 sender.send(outcome).ok();
             }),
         };
-        // Dropped with this future: a client that is gone holds neither place nor reader.
+        // Dropping this future drops the ticket, which frees the queue slot or the reader.
         let queued = self.readers.query(job);
         let _ticket = queued.map_err(|_| ReadError::Overloaded)?;
         match receiver.await {
@@ -167,7 +171,7 @@ impl Front {
         }
     }
 
-    /// Has the leader's node run a query.
+    /// Forwards a query to the leader.
     async fn forward(
         &self,
         leader: NodeId,
@@ -185,22 +189,22 @@ impl Front {
         let wait_max = run_max + permit_max + FORWARD_GRACE;
         let answer = peer::ask(&self.member, leader, &ask, wait_max).await;
         let answer = answer.map_err(|error| match error {
-            // It is gone, and there is no other one yet.
+            // The leader is unreachable, and no new leader is known yet.
             AskError::Unreachable { .. } => ReadError::NotLeader { leader: None },
             error => ReadError::Failed {
-                what: format!("the leader {leader} didn't answer: {error}"),
+                what: format!("the leader {leader} did not respond: {error}"),
             },
         })?;
         match answer {
             peer::Answer::Query(outcome) => outcome,
             peer::Answer::Refused(what) => Err(ReadError::Failed { what }),
             _ => Err(ReadError::Failed {
-                what: "the leader answered another question".to_owned(),
+                what: "the leader sent an unexpected response".to_owned(),
             }),
         }
     }
 
-    /// The raft address of another node that served.
+    /// Returns the Raft address of `node`, or `None` if it is this node or not a member.
     pub(crate) fn address(&self, node: NodeId) -> Option<String> {
         if node == self.facts.node {
             return None;
@@ -211,8 +215,9 @@ impl Front {
     }
 }
 
-/// A reader's failure. Pages that read back wrong, or not at all, take this node out of service: the next query might
-/// meet one that looks right (safety rule 7: page hashes).
+/// Converts a reader's failure into a read error. Corrupt or unreadable pages take this node out of
+/// service, because a later query might read a bad page that looks valid (safety rule 7: page
+/// hashes).
 pub(crate) fn unread(member: &Member, error: ReplicaError) -> ReadError {
     let what = error.to_string();
     if error.is_damage() {
@@ -282,11 +287,11 @@ impl Database for Front {
         let job = ReadOnlyJob {
             request: request.clone(),
             done: Box::new(move |read_only| {
-                // A client that is gone doesn't want to know.
+                // The send fails only if the client has disconnected.
                 sender.send(read_only).ok();
             }),
         };
-        // What can't be asked goes the way of a write, which is right for both.
+        // If the request cannot be classified, treat it as a write. That path also handles reads.
         match self.readers.is_read_only(job) {
             Ok(_ticket) => matches!(receiver.await, Ok(Ok(true))),
             Err(_) => false,

@@ -1,4 +1,4 @@
-//! The file `identity`: whose data directory this is.
+//! The `identity` file, which records the node and cluster that a data directory belongs to.
 //!
 //! ```text
 //!   sqlrep identity 1
@@ -12,12 +12,20 @@
 //!   checksum 0011223344556677
 //! ```
 //!
-//! `directory` is drawn when the directory is made, so that an emptied disk is told from the one that the cluster knows. A
-//! copied directory has it too: it is refused beside its original, and can't be told from it in its place. `cluster` is zero until the node belongs to one. `proposed` is the name that this node
-//! gives a cluster if it is the one to form it. `name` is there if the node was given one; earlier releases pass over it. The checksum is xxh3 over all lines before it.
+//! - `name` is present if the node was given a name. Earlier releases ignore it.
+//! - `directory` is generated randomly when the directory is created, so that the cluster can
+//!   distinguish a wiped disk from the original. A copied directory has the same ID. The copy is
+//!   rejected while the original is running, but is indistinguishable if it replaces the original.
+//! - `cluster` is zero until the node belongs to a cluster.
+//! - `proposed` is the ID that this node gives to a cluster that it forms.
+//! - `checksum` is the xxh3 hash of all preceding lines.
 //!
-//! Invariant 1: the file is replaced whole: written aside, synced, renamed, the folder synced.
-//! Invariant 2: node, directory and mode never change once the file is there, and of the settings only limits do.
+//! # Invariants
+//!
+//! 1. The file is replaced atomically: a temporary file is written, synced and renamed, and then
+//!    the directory is synced.
+//! 2. The node, directory and mode never change once the file exists. Among the settings, only
+//!    limits change.
 
 use crate::replace::replace;
 use crate::stored_settings::StoredSettings;
@@ -33,10 +41,10 @@ use xxhash_rust::xxh3::xxh3_64;
 const FILE: &str = "identity";
 const FORMAT: &str = "sqlrep identity 1";
 
-/// A larger file is none of ours.
+/// Maximum size of a valid identity file.
 const BYTES_MAX: u64 = 64 << 10;
 
-/// What the file says.
+/// The contents of the identity file.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Identity {
     pub(crate) node: NodeId,
@@ -48,7 +56,7 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// Reads it; none in a new data directory.
+    /// Reads the identity file. Returns `None` for a new data directory.
     pub(crate) fn load(disk: &dyn Disk) -> Result<Option<Self>, NodeError> {
         let file = match disk.open(FILE, OpenMode::Existing) {
             Ok(file) => file,
@@ -57,14 +65,14 @@ impl Identity {
         };
         let size = file.size()?;
         if size > BYTES_MAX {
-            return Err(damaged(format!("it has {size} bytes")));
+            return Err(damaged(format!("the file is too large ({size} bytes)")));
         }
-        let mut bytes = vec![0; usize::try_from(size).expect("just bounded")];
+        let mut bytes = vec![0; usize::try_from(size).expect("the size was checked above")];
         file.read_exact_at(0, &mut bytes)?;
         Self::decode(&bytes).map(Some)
     }
 
-    /// Writes it durably (invariant 1).
+    /// Writes the identity file durably (invariant 1).
     pub(crate) fn save(&self, disk: &dyn Disk) -> Result<(), NodeError> {
         replace(disk, FILE, self.encode().as_bytes())
     }
@@ -83,18 +91,19 @@ impl Identity {
             self.proposed
         );
         let checksum = xxh3_64(text.as_bytes());
-        writeln!(text, "checksum {checksum:016x}").expect("a string takes any text");
+        writeln!(text, "checksum {checksum:016x}").expect("writing to a String cannot fail");
         text
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, NodeError> {
-        let text = std::str::from_utf8(bytes).map_err(|_| damaged("it is no text"))?;
+        let text =
+            std::str::from_utf8(bytes).map_err(|_| damaged("the file is not valid UTF-8"))?;
         match text.lines().next() {
             Some(FORMAT) => {}
             first => {
                 let first = first.unwrap_or_default();
                 return Err(damaged(format!(
-                    "it begins with {first:?}; this release reads {FORMAT:?}"
+                    "the file begins with {first:?}, but this release reads {FORMAT:?}"
                 )));
             }
         }
@@ -103,11 +112,11 @@ impl Identity {
         let node = field(text, "node")?;
         let node = node.parse().ok().and_then(NodeId::new);
         if let Ok(name) = field(text, "name") {
-            // None of ours: the node is shown by its number.
+            // Register the name for display. If it is invalid, the node is shown by its number.
             NodeId::named(name).ok();
         }
         Ok(Self {
-            node: node.ok_or_else(|| damaged("its node id is no number below 2^63"))?,
+            node: node.ok_or_else(|| damaged("the node ID is not a number below 2^63"))?,
             directory: DirectoryId(number("directory")?),
             mode: field(text, "mode")?.parse()?,
             cluster: ClusterId(number("cluster")?),
@@ -117,10 +126,11 @@ impl Identity {
     }
 }
 
-/// Writes what a running node learns, on a worker of its own.
+/// Updates the identity file of a running node on a dedicated worker.
 pub(crate) struct Keeper(Actor<(Arc<dyn Disk>, Identity)>);
 
-/// A node learns its cluster's name once, and other limits now and then.
+/// Capacity of the worker's queue. Updates are rare: the cluster ID is set once, and limits change
+/// occasionally.
 const NOTES_MAX: usize = 4;
 
 impl Keeper {
@@ -133,7 +143,7 @@ impl Keeper {
         ))
     }
 
-    /// Notes the cluster's name and settings; false if it couldn't be, the file is as it was then.
+    /// Stores the cluster ID and settings. Returns `false` on failure, leaving the file unchanged.
     pub(crate) async fn note(&self, cluster: ClusterId, settings: StoredSettings) -> bool {
         let (sender, receiver) = oneshot::channel();
         let queued = self.0.send(move |(disk, identity)| {
@@ -146,10 +156,11 @@ impl Keeper {
             match &saved {
                 Ok(()) => *identity = named,
                 Err(error) => {
-                    tracing::error!(%error, "the cluster's name and settings can't be written to the data directory yet");
+                    tracing::error!(%error, "failed to write the cluster ID and settings to the data directory; \
+                         retrying");
                 }
             }
-            // Whoever asked may have stopped.
+            // The send fails only if the caller has stopped waiting.
             sender.send(saved.is_ok()).ok();
         });
         queued.is_ok() && receiver.await.unwrap_or(false)
@@ -163,23 +174,24 @@ fn damaged(what: impl Into<String>) -> NodeError {
 fn field<'a>(text: &'a str, name: &str) -> Result<&'a str, NodeError> {
     let value = |line: &'a str| line.strip_prefix(name)?.strip_prefix(' ');
     let found = text.lines().find_map(value);
-    found.ok_or_else(|| damaged(format!("it has no line {name}")))
+    found.ok_or_else(|| damaged(format!("the {name} line is missing")))
 }
 
 fn hex(digits: &str, name: &str) -> Result<u64, NodeError> {
-    u64::from_str_radix(digits, 16).map_err(|_| damaged(format!("its {name} is no hex number")))
+    u64::from_str_radix(digits, 16)
+        .map_err(|_| damaged(format!("the {name} value is not a hexadecimal number")))
 }
 
 fn check_sum(text: &str) -> Result<(), NodeError> {
     let end = text.rfind("checksum ");
-    let end = end.ok_or_else(|| damaged("it has no checksum"))?;
+    let end = end.ok_or_else(|| damaged("the checksum line is missing"))?;
     let written = hex(field(&text[end..], "checksum")?, "checksum")?;
     if written == xxh3_64(&text.as_bytes()[..end]) {
         Ok(())
     } else {
         Err(damaged(
-            "its checksum differs from its content; restore it from a backup, or empty the \
-             directory and start the node again: it joins its cluster anew",
+            "checksum mismatch; restore the file from a backup, or empty the directory and \
+             restart the node so that it rejoins its cluster",
         ))
     }
 }
@@ -202,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn it_comes_back_and_another_format_is_named() {
+    fn identity_round_trips_and_an_unknown_format_is_reported() {
         let disk = SimulatedDisk::new(1);
         assert_eq!(Identity::load(&disk).unwrap(), None);
         identity().save(&disk).unwrap();
@@ -221,8 +233,8 @@ mod tests {
         Loss::Random { seed: 2 },
     ];
 
-    /// Saves another identity over the old one while `strike` falls at each of its calls; whatever the power takes then, the
-    /// old file or the new one is there, whole, and can be replaced.
+    /// Overwrites the identity while `inject` causes a fault at each disk call in turn. Asserts
+    /// that any power loss then leaves the complete old or new file, which can still be replaced.
     fn one_of_both(strike: impl Fn(&SimulatedDisk, u64)) {
         let old = identity();
         let new = Identity {
@@ -235,7 +247,11 @@ mod tests {
             let before = disk.calls();
             strike(&disk, call);
             let saved = new.save(&disk).is_ok();
-            assert_eq!(saved, disk.injected() == 0, "no error is ignored");
+            assert_eq!(
+                saved,
+                disk.injected() == 0,
+                "every injected error must be reported"
+            );
             if saved {
                 assert!(call > 6 && disk.calls() - before < call);
                 break;
@@ -251,20 +267,21 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_leaves_one_of_both() {
+    fn crash_leaves_the_old_or_new_file() {
         one_of_both(|disk, call| disk.crash_at(call));
     }
 
     #[test]
-    fn a_call_that_fails_once_or_for_ever_leaves_one_of_both() {
+    fn io_error_leaves_the_old_or_new_file() {
         one_of_both(|disk, call| disk.inject(Fault::io(call)));
         one_of_both(|disk, call| disk.inject(Fault::io(call).forever()));
         one_of_both(|disk, call| disk.inject(Fault::full(call)));
     }
 
-    /// A file that can't be read isn't one that isn't there: a node that took it so would begin anew.
+    /// An unreadable file must not be treated as missing, or the node would start with a new
+    /// identity.
     #[test]
-    fn a_load_whose_call_fails_is_an_error() {
+    fn io_error_during_load_is_reported() {
         for call in 1.. {
             let disk = SimulatedDisk::new(call);
             identity().save(&disk).unwrap();
@@ -281,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_stands_in_a_line_of_its_own() {
+    fn node_name_is_stored_on_its_own_line() {
         let node = NodeId::named("db 0, left").unwrap();
         let named = Identity { node, ..identity() };
         let text = named.encode();
@@ -290,9 +307,9 @@ mod tests {
         assert_eq!(Identity::decode(text.as_bytes()).unwrap(), named);
     }
 
-    /// The bytes of `docs/formats.md`, "`identity`".
+    /// Checks the identity file format specified in `docs/formats.md`.
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let limits = [
             ("request_bytes_max", 8 << 20),
             ("value_bytes_max", 16 << 20),
@@ -327,7 +344,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_flipped_byte_is_found(at in 0usize..2000, bits in 1u8..) {
+        fn flipped_byte_is_detected(at in 0usize..2000, bits in 1u8..) {
             let mut bytes = identity().encode().into_bytes();
             let at = at % (bytes.len() - 1);
             bytes[at] ^= bits;
@@ -335,7 +352,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             prop_assert!(Identity::decode(&bytes).is_err());
         }
     }

@@ -1,10 +1,13 @@
-//! Leaving the cluster at a stop: what this node holds is the others', and the next start joins anew.
+//! Empties the data directory after the node has left its cluster, so that the next start joins as
+//! a new member.
 //!
-//! Invariant: the directory is emptied only behind a synced mark, `left`, which goes last: whatever ends this half way, the next start ends
-//! it. The mark is made only once the cluster goes on without this node.
+//! Invariant: files are deleted only after the marker file `left` has been synced, and the marker
+//! is deleted last. If the cleanup is interrupted, the next start completes it. The marker is
+//! created only after the cluster has removed this node.
 //!
-//! No member calls a node that has left. So a node that has no addresses to join keeps those of the
-//! remaining members in the file `rejoin`: otherwise its next start would form a second cluster.
+//! No member contacts a node that has left. A node without join addresses therefore saves the
+//! addresses of the remaining members in the file `rejoin`. Otherwise its next start would form a
+//! second cluster.
 
 use crate::NodeError;
 use crate::replace::replace;
@@ -13,24 +16,24 @@ use sqlrep_disk::{Disk, DiskError, OpenMode};
 
 const MARK: &str = "left";
 
-/// Everything of a node but its lock.
+/// All files and directories of a node, except its lock file and the `rejoin` file.
 const FILES: [&str; 4] = ["identity", "identity.new", "applying", "passed-over"];
 const FOLDERS: [&str; 3] = ["log", "db", "tmp"];
 
-/// Raft addresses of the cluster that the node has left, one per line.
+/// The file with the Raft addresses of the cluster that the node has left, one per line.
 const REJOIN: &str = "rejoin";
 
-/// Enough for the largest cluster with the longest addresses.
+/// Maximum size of the `rejoin` file: enough for the largest cluster with the longest addresses.
 const REJOIN_BYTES_MAX: u64 = 256 << 10;
 
-/// Stores the addresses through which the next start rejoins. Must come before [`empty`].
+/// Stores the addresses through which the next start rejoins. Must be called before [`empty`].
 pub(crate) fn save_members(disk: &dyn Disk, addresses: &[String]) -> Result<(), NodeError> {
     let lines: String = addresses.iter().flat_map(|one| [one, "\n"]).collect();
     replace(disk, REJOIN, lines.as_bytes())
 }
 
-/// The addresses of the cluster that the node has left; empty if it hasn't left one. They are
-/// deleted once the node belongs to a `cluster` again.
+/// Returns the addresses of the cluster that the node has left, or an empty list if it has not left
+/// one. The addresses are deleted once the node belongs to a `cluster` again.
 pub(crate) fn former_members(
     disk: &dyn Disk,
     cluster: ClusterId,
@@ -65,7 +68,7 @@ pub(crate) fn empty(disk: &dyn Disk) -> Result<(), NodeError> {
     finish(disk)
 }
 
-/// Ends what was begun before a start.
+/// Completes an interrupted cleanup, if the marker file exists.
 pub(crate) fn finish(disk: &dyn Disk) -> Result<(), NodeError> {
     match disk.open(MARK, OpenMode::Existing) {
         Ok(_) => {}
@@ -84,7 +87,7 @@ pub(crate) fn finish(disk: &dyn Disk) -> Result<(), NodeError> {
     Ok(())
 }
 
-/// Removes a folder with all that is in it.
+/// Removes a directory recursively.
 fn clear(disk: &dyn Disk, folder: &str) -> Result<(), DiskError> {
     let names = match disk.list(folder) {
         Ok(names) => names,
@@ -137,11 +140,15 @@ mod tests {
     }
 
     #[test]
-    fn an_emptied_directory_is_as_new_whatever_ends_it_half_way() {
+    fn interrupted_cleanup_deletes_everything_or_nothing() {
         for call in 1.. {
             let disk = filled();
             finish(&disk).unwrap();
-            assert_eq!(disk.list("").unwrap().len(), 3, "nobody has left");
+            assert_eq!(
+                disk.list("").unwrap().len(),
+                3,
+                "nothing may be deleted without the marker"
+            );
             disk.inject(Fault::io(call));
             let done = empty(&disk);
             if disk.injected() == 0 {

@@ -1,6 +1,7 @@
-//! A sqlrep node to embed: it assembles disk, log, page store, Raft and a mode, and serves `sqlrep_service`.
+//! An embeddable sqlrep node. It assembles the disk, Raft log, page store, Raft and a replication
+//! mode, and implements the traits of `sqlrep_service`.
 //!
-//! Three nodes in one process:
+//! This example runs three nodes in one process:
 //!
 //! ```
 //! use sqlrep_node::{Mode, Node};
@@ -22,10 +23,12 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Embedders pin openraft, bincode and libm as this workspace does and link one `libsqlite3-sys`; it needs no flags. Starting checks the engine and
-//! names what is missing. `'localtime'` in SQL goes by a cluster setting; what the program does with SQLite itself keeps the machine's.
+//! Embedders must pin openraft, bincode and libm to the same versions as this workspace, and link a
+//! single `libsqlite3-sys`, which needs no special build flags. At startup, the node checks the
+//! SQLite build and reports any missing feature. `'localtime'` in replicated SQL follows a cluster
+//! setting, while the application's own SQLite connections keep the host's time zone.
 //!
-//! It doesn't do: flags, HTTP, signals, logs.
+//! This crate does not parse flags, serve HTTP, handle signals or configure logging.
 #![forbid(unsafe_code)]
 
 mod admin;
@@ -69,5 +72,5 @@ pub use settings::{ClusterSettings, Difference};
 pub use sqlrep_replica::CheckpointPolicy;
 pub use sqlrep_transport_tcp::LinkTls;
 
-/// This release, as `/status` and other nodes see it.
+/// The version of this release, as reported by `/status` and to other nodes.
 pub const RELEASE: &str = concat!("v", env!("CARGO_PKG_VERSION"));

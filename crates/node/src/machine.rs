@@ -1,4 +1,5 @@
-//! The mode's state machine, chosen when the data directory is opened: everything above asks this one.
+//! A state machine that dispatches to the cluster's replication mode, which is selected when the
+//! data directory is opened. Higher layers use only this type.
 
 use crate::agreed::Agreed;
 use crate::stored_settings::StoredSettings;
@@ -14,28 +15,28 @@ use sqlrep_statement_sm::{StatementEpoch, StatementMachine};
 use sqlrep_wal_sm::{PageEpoch, PageMachine};
 use std::sync::Arc;
 
-/// A member of a cluster of either mode.
+/// A cluster member in either mode.
 pub(crate) type Member = sqlrep_core::Member<Machine>;
 
-/// Runs the cluster's mode under its settings.
+/// The state machine of the cluster's mode, together with the cluster settings.
 pub(crate) struct Machine {
     pub(crate) kind: Kind,
     agreed: Agreed,
 }
 
-/// One of both modes.
+/// The state machine of one mode.
 pub(crate) enum Kind {
     Statement(Arc<StatementMachine>),
     Page(Arc<PageMachine>),
 }
 
-/// Of the same mode as the machine.
+/// An epoch of the machine's mode.
 pub(crate) enum ModeEpoch {
     Statement(StatementEpoch),
     Page(Box<PageEpoch>),
 }
 
-/// Asks whichever it is.
+/// Evaluates an expression for whichever mode is active.
 macro_rules! either {
     ($value:expr, $it:ident => $answer:expr) => {
         match $value {
@@ -52,11 +53,11 @@ macro_rules! either {
 }
 
 impl Machine {
-    /// The machine of `mode` on an open replica.
+    /// Opens the state machine of `mode` on `replica`.
     ///
     /// # Errors
     ///
-    /// The mode's.
+    /// Returns the error of that mode.
     pub(crate) fn open(
         mode: Mode,
         replica: Arc<Replica>,
@@ -74,11 +75,11 @@ impl Machine {
     }
 }
 
-/// The last stamp of a version, which its mode keeps beside the pages.
+/// Returns the last timestamp recorded in a version's mode metadata.
 ///
 /// # Errors
 ///
-/// The mode's: state of another release.
+/// Fails if this release cannot decode the metadata.
 pub(crate) fn last_stamp(mode: Mode, side: &[u8]) -> Result<UnixMillis, MachineError> {
     Ok(match mode {
         Mode::Statement => sqlrep_statement_sm::last_stamp(side)?,
@@ -155,7 +156,7 @@ impl sqlrep_replica::Mode for Machine {
         either!(kind of self, it => it.set_settings(&settings.sql));
         let memory = sqlrep_replica::Mode::replica(self).sql_memory();
         memory.configure(settings.write_memory_bytes_max);
-        // What can't change is judged where the node belongs (`belong`).
+        // The membership watcher reports a conflict in an immutable setting.
         if self.agreed.get().allows(&settings) {
             self.agreed.set(settings);
         }

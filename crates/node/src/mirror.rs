@@ -1,12 +1,15 @@
-//! `--mirror`: a plain SQLite file that follows what this node has applied, for programs that read it themselves.
+//! Implements `--mirror`: an ordinary SQLite file that follows this node's applied state, for
+//! applications that read it directly.
 //!
 //! ```text
-//!   an entry is applied ─► follow ─► Keeper, on a thread of its own: pages that differ between two pins ─► Mirror::update
+//!   entry applied ─► follow ─► MirrorWorker (diffs two pins on its own thread) ─► Mirror::update
 //! ```
 //!
-//! Invariant 1: nothing waits for the mirror. The pin that it holds is ended like any reader's when memory runs out; the whole file is
-//! compared then.
-//! Invariant 2: from when this node doesn't trust its state, the mirror stays as it is until that is repaired.
+//! # Invariants
+//!
+//! 1. Nothing waits for the mirror. Its pin is revoked like any reader's when memory runs out, and
+//!    the next update then compares the whole file.
+//! 2. While this node is quarantined, the mirror is not updated.
 
 use crate::machine::Member;
 use sqlrep_core::ClusterId;
@@ -19,13 +22,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Entries that are applied within this time behind an update come together in the next one.
+/// Minimum interval between updates. Entries applied within it are batched into one update.
 const GATHER: Duration = Duration::from_millis(20);
 
-/// Until a mirror that can't be written is tried again.
+/// Interval between attempts to update a failing mirror.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What a mirror shows, for operators.
+/// The status of the mirror, for metrics.
 #[derive(Default)]
 pub(crate) struct Shown {
     index: AtomicU64,
@@ -33,7 +36,7 @@ pub(crate) struct Shown {
 }
 
 impl Shown {
-    /// Series by name.
+    /// Returns the metric values by name.
     pub(crate) fn metrics(&self) -> [(&'static str, u64); 2] {
         [
             ("mirror_applied_index", self.index.load(Ordering::Relaxed)),
@@ -45,11 +48,11 @@ impl Shown {
     }
 }
 
-/// A pinned entry end, as a mirror reads it.
+/// Exposes a pinned entry end as the source of a mirror.
 struct Pinned<'a>(&'a Pin);
 
 fn number(page: u32) -> Result<PageNumber, SourceError> {
-    PageNumber::new(page).ok_or_else(|| "pages count from 1".into())
+    PageNumber::new(page).ok_or_else(|| "page numbers start at 1".into())
 }
 
 impl Source for Pinned<'_> {
@@ -67,34 +70,34 @@ impl Source for Pinned<'_> {
     }
 }
 
-/// Owns the file.
+/// The worker that owns the mirror file.
 struct Keeper {
     path: PathBuf,
     store: Arc<Store>,
     shown: Arc<Shown>,
-    /// The open mirror, and what it shows.
+    /// The open mirror, and a pin on the state that it contains.
     mirror: Option<(Mirror, Option<Pin>)>,
     /// The last failure that was logged.
     failed: Option<String>,
 }
 
 impl Keeper {
-    /// Makes the mirror show what is applied. Answers whether it does.
+    /// Updates the mirror to the applied state. Returns whether that succeeded.
     fn catch_up(&mut self, cluster: ClusterId) -> bool {
         let updated = self.update(cluster);
         self.shown.fails.store(updated.is_err(), Ordering::Relaxed);
         let path = self.path.display();
         let Err(error) = updated else {
             if self.failed.take().is_some() {
-                tracing::warn!(%path, "the mirror shows the newest state again");
+                tracing::warn!(%path, "the mirror is up to date again");
             }
             return true;
         };
-        // What it shows is compared when it is opened again.
+        // Reopening the mirror compares all of its pages.
         self.mirror = None;
         let why = error.to_string();
         if self.failed.as_ref() != Some(&why) {
-            tracing::warn!(%path, error = %why, "the mirror stays behind; it is tried again each second");
+            tracing::warn!(%path, error = %why, "failed to update the mirror; retrying every second");
             self.failed = Some(why);
         }
         false
@@ -116,7 +119,7 @@ impl Keeper {
                 changed.map(|pages| pages.into_iter().map(PageNumber::get).collect());
             if mirror.update(&Pinned(&newest), changed.as_deref())? {
                 let path = self.path.display();
-                tracing::warn!(%path, "another program wrote to the mirror; what it wrote is gone");
+                tracing::warn!(%path, "another process wrote to the mirror; its changes were overwritten");
             }
         }
         let index = newest.end().position.map_or(0, |position| position.index);
@@ -126,7 +129,7 @@ impl Keeper {
     }
 }
 
-/// Keeps a mirror for as long as it runs.
+/// Keeps the mirror at `path` up to date until the node stops.
 pub(crate) async fn follow(
     member: Member,
     store: Arc<Store>,
@@ -163,7 +166,7 @@ pub(crate) async fn follow(
 async fn caught_up(keeper: &Actor<Keeper>, cluster: ClusterId) -> bool {
     let (sender, receiver) = oneshot::channel();
     let queued = keeper.send(move |keeper| {
-        // Nobody waits for it once the node stops.
+        // The send fails only if the node is stopping.
         sender.send(keeper.catch_up(cluster)).ok();
     });
     queued.is_ok() && receiver.await.unwrap_or(false)

@@ -1,15 +1,19 @@
-//! A running node: its parts, its background tasks, its end.
+//! A running node: its components, background tasks and shutdown.
 //!
 //! ```text
-//!   open (data directory) ─► Member::start ─► enter: form a cluster or join one ─► serve
-//!   stop: admit nothing ─► drain ─► hand over ─► Raft ends ─► checkpoint ─► log closed ─► lock released
+//!   start: open the data directory ─► Member::start ─► form or join a cluster ─► serve
+//!   stop:  drain ─► transfer leadership ─► stop Raft ─► checkpoint ─► close the log ─► unlock
 //! ```
 //!
-//! Invariant 1: the lock of the data directory is released last.
-//! Invariant 2: a failure that makes what is written untrustworthy is told by [`Node::failed`] and never healed by going on.
+//! # Invariants
 //!
-//! The body of an async function is compiled in every crate that awaits it, with all that it awaits. So what leads into Raft is behind functions
-//! that return a boxed future: it is compiled once, here.
+//! 1. The lock on the data directory is released last.
+//! 2. A failure that makes written data untrustworthy is reported by [`Node::failed`]. The node
+//!    never tries to continue after it.
+//!
+//! The body of an async function, including everything that it awaits, is compiled in every crate
+//! that awaits it. Calls into Raft are therefore wrapped in functions that return a boxed future,
+//! so that they are compiled only once, in this crate.
 
 use crate::backup::Running;
 use crate::front::Front;
@@ -35,22 +39,24 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
-/// How long a leader that stops may take to store what the backup lacks.
+/// Maximum time that a stopping leader spends uploading its remaining changes to the backup.
 const BACKUP_MAX: Duration = Duration::from_secs(5);
 
-/// How a node's entering a cluster stands.
+/// The progress of a node in forming or joining a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entering {
-    /// Under way.
+    /// The node is still forming or joining a cluster.
     Waiting,
     /// The node belongs to a cluster.
     Entered,
-    /// The node can't belong to one as things are.
+    /// The node cannot join a cluster, for the given reason.
     Refused(String),
 }
 
-/// A running node. Dropping it without [`stop`](Self::stop) ends it like a crash: its threads end soon behind it, and until then no other node
-/// of this process may have its directory.
+/// A running node.
+///
+/// Dropping it without calling [`stop`](Self::stop) is equivalent to a crash. Its threads exit
+/// shortly afterwards, and until then no other node in this process may use its data directory.
 pub struct Node {
     pub(crate) front: Arc<Front>,
     pub(crate) machine: Arc<Machine>,
@@ -58,59 +64,60 @@ pub struct Node {
     pub(crate) log: Arc<RaftLog>,
     pub(crate) env: Env,
     pub(crate) entering: watch::Receiver<Entering>,
-    /// Of the log, and of what the cluster agreed on.
+    /// Fatal failures of the log, and of the cluster settings check.
     pub(crate) failed: [watch::Receiver<Option<Failure>>; 2],
     pub(crate) raft_address: String,
     pub(crate) tasks: JoinSet<()>,
     pub(crate) backup: Option<Running>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) lock: Box<dyn Send + Sync>,
-    /// Whether its stop empties the data directory.
+    /// Whether the node has left its cluster, so that stopping empties the data directory.
     pub(crate) left: AtomicBool,
-    /// Whether its options would have it form a new cluster on an empty directory.
+    /// Whether the node's options would make it form a new cluster on an empty directory.
     pub(crate) forms_alone: bool,
 }
 
 impl Node {
-    /// Opens the data directory and starts. It begins to enter a cluster, which goes on in the background:
-    /// [`entered`](Self::entered) waits for it. Opening syncs files and blocks this task for that long.
+    /// Opens the data directory and starts the node. Forming or joining a cluster continues in the
+    /// background; [`entered`](Self::entered) waits for it. Opening the directory syncs files,
+    /// which blocks the calling task.
     ///
     /// # Errors
     ///
-    /// Every [`NodeError`].
+    /// See [`NodeError`].
     pub async fn start(options: NodeOptions) -> Result<Self, NodeError> {
         crate::start::start(options).await
     }
 
-    /// Reading and writing.
+    /// Returns the interface for reads and writes.
     #[must_use]
     pub fn database(&self) -> Arc<dyn Database> {
         self.front.clone()
     }
 
-    /// Status, members, health.
+    /// Returns the interface for status, membership and health checks.
     #[must_use]
     pub fn admin(&self) -> Arc<dyn Admin> {
         self.front.clone()
     }
 
-    /// This node, as people call it.
+    /// Returns this node's user-visible ID.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.front.facts.node.name()
     }
 
-    /// `host:port` under which the other nodes reach it.
+    /// Returns the `host:port` at which other nodes reach this node.
     #[must_use]
     pub fn raft_address(&self) -> &str {
         &self.raft_address
     }
 
-    /// Waits until it belongs to a cluster.
+    /// Waits until the node has formed or joined a cluster.
     ///
     /// # Errors
     ///
-    /// [`NodeError::Refused`] with what is in the way.
+    /// Returns [`NodeError::Refused`] with the reason if the node cannot join.
     pub async fn entered(&self) -> Result<(), NodeError> {
         let mut entering = self.entering.clone();
         let decided = entering.wait_for(|now| *now != Entering::Waiting).await;
@@ -121,11 +128,11 @@ impl Node {
         }
     }
 
-    /// Waits until writes and linearizable reads are served here.
+    /// Waits until this node can serve writes and linearizable reads.
     ///
     /// # Errors
     ///
-    /// As [`entered`](Self::entered), or nobody leads within `wait_max`.
+    /// Fails like [`entered`](Self::entered), or if the node is not ready within `wait_max`.
     pub async fn ready(&self, wait_max: Duration) -> Result<(), NodeError> {
         let serve = async {
             self.entered().await?;
@@ -142,20 +149,21 @@ impl Node {
             .unwrap_or_else(|_| Err(NodeError::refused(format!("not ready after {wait_max:?}"))))
     }
 
-    /// Replicates a request; see [`Database::execute`].
+    /// Executes and replicates a write request.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// See [`Database::execute`].
     pub async fn execute(&self, request: Request) -> Result<Answer, WriteError> {
         self.front.execute(request, WriteOptions::default()).await
     }
 
-    /// Replicates a request under a key: sent again with it, by any node, it is done once and answered alike.
+    /// Executes a write request with an idempotency key. If the request is sent again with the same
+    /// key, through any node, it is not executed again and returns the same response.
     ///
     /// # Errors
     ///
-    /// As [`execute`](Self::execute).
+    /// See [`Database::execute`].
     pub async fn execute_once(
         &self,
         request: Request,
@@ -168,11 +176,11 @@ impl Node {
         self.front.execute(request, options).await
     }
 
-    /// Opens an interactive transaction; see [`Database::begin`].
+    /// Opens an interactive transaction.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// See [`Database::begin`].
     pub async fn begin(&self, options: SessionOptions) -> Result<Box<dyn Session>, SessionError> {
         self.begun(options).await
     }
@@ -184,11 +192,11 @@ impl Node {
         Box::pin(self.front.session(options))
     }
 
-    /// Runs a query; see [`Database::query`].
+    /// Runs a query.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// See [`Database::query`].
     pub async fn query(
         &self,
         request: Request,
@@ -197,19 +205,20 @@ impl Node {
         self.front.query(request, options).await
     }
 
-    /// How it is.
+    /// Returns the status of this node.
     #[must_use]
     pub fn status(&self) -> Status {
         self.front.status()
     }
 
-    /// A reader for the caller's own thread: no task, no queue, a committed prefix of this node (level none).
+    /// Returns a reader that runs queries directly on the caller's thread. It sees this node's
+    /// committed state, which may be stale (consistency level `none`).
     #[must_use]
     pub fn reader(&self) -> LocalReader {
         self.replica.reader(&self.front.agreed.get().sql)
     }
 
-    /// Returns when the process has to end, with why (invariant 2).
+    /// Waits for a fatal failure, after which the process must exit.
     pub async fn failed(&self) -> Failure {
         let [log, settings] = self.failed.clone();
         tokio::select! {
@@ -227,8 +236,9 @@ impl Node {
         Box::pin(self.front.member.failed())
     }
 
-    /// Takes back what sessions hold open, hands leadership over and ends Raft: writes and strict reads go to the other nodes from here on. A front may still
-    /// answer clients; [`stop`](Self::stop) comes next.
+    /// Rolls back open sessions, transfers leadership and stops Raft. From then on, other nodes
+    /// must serve writes and consistent reads, but protocol servers may still respond to their
+    /// clients. Call [`stop`](Self::stop) next.
     pub async fn retire(&self) {
         self.retired().await;
     }
@@ -242,13 +252,19 @@ impl Node {
         })
     }
 
-    /// Leaves the cluster before a stop, which then empties the data directory: a later start joins as a new member. False, and nothing
-    /// has changed, if it can't within `wait_max`: the last voter stays, and so does one without which too few would answer.
+    /// Removes this node from the cluster. A subsequent [`stop`](Self::stop) empties the data
+    /// directory, so that a later start joins as a new member.
+    ///
+    /// Returns `false` if the node could not leave within `wait_max`, in which case it remains a
+    /// member. The last voter cannot leave, nor can a voter whose removal would leave no reachable
+    /// majority.
     pub async fn leave(&self, wait_max: Duration) -> bool {
         let node = self.front.facts.node;
         match self.removed(node, wait_max).await {
             Ok(()) => self.left.store(true, Ordering::Release),
-            Err(error) => tracing::warn!(%node, %error, "this node stays a member"),
+            Err(error) => {
+                tracing::warn!(%node, %error, "failed to leave the cluster; this node remains a member")
+            }
         }
         self.left.load(Ordering::Acquire)
     }
@@ -257,8 +273,8 @@ impl Node {
         Box::pin(self.front.member.remove(node, wait_max))
     }
 
-    /// Stops in order: admits nothing more, hands leadership over, ends Raft, writes a checkpoint, closes the log,
-    /// releases the data directory.
+    /// Shuts down gracefully: stops accepting requests, transfers leadership, stops Raft, writes a
+    /// checkpoint, closes the log and unlocks the data directory.
     pub async fn stop(mut self) {
         self.retire().await;
         let trusted = self.front.member.status().out_of_service.is_none();
@@ -271,18 +287,18 @@ impl Node {
         let (sender, receiver) = oneshot::channel();
         let last = Actor::start(&*self.env.executor, "stop", 1, ());
         let queued = last.send(move |()| {
-            // A state that isn't trusted isn't made durable (safety rule 16: repair below Raft).
+            // Never checkpoint a quarantined state (safety rule 16: repair below Raft).
             if trusted
                 && let Some(durable) = log.durable()
                 && let Err(error) = machine.checkpoint(durable, true)
             {
-                tracing::warn!(%error, "no checkpoint at the end; the next start replays the log");
+                tracing::warn!(%error, "failed to checkpoint at shutdown; the next start will replay the log");
             }
             log.close(Box::new(move || {
                 sender.send(()).ok();
             }));
         });
-        assert_eq!(queued, Ok(()), "the worker was just started");
+        assert_eq!(queued, Ok(()), "the queue of a new worker cannot be full");
         receiver.await.ok();
         if self.left.load(Ordering::Acquire)
             && let Err(error) = self.empty_directory()
@@ -303,7 +319,7 @@ impl Node {
     }
 }
 
-/// Waits for a failure; for ever if whoever would tell has ended without one.
+/// Waits for a failure. Never returns if the sender is dropped without reporting one.
 async fn told(mut heard: watch::Receiver<Option<Failure>>) -> Failure {
     match heard.wait_for(Option::is_some).await.as_deref() {
         Ok(Some(failure)) => failure.clone(),

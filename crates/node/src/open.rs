@@ -1,7 +1,9 @@
-//! From options to the parts of a node: what the data directory holds is read, compared and completed.
+//! Opens a data directory: reads its contents, checks them against the options, and creates
+//! whatever is missing.
 //!
-//! Order matters: the lock comes first, the identity before anything that it decides, the store before the log
-//! (a log that is ahead of the store is replayed, the other way round is refused by `core`).
+//! The order matters. The lock is taken first, the identity is read before anything that depends on
+//! it, and the store is opened before the log. A log that is ahead of the store is replayed,
+//! whereas `core` rejects a store that is ahead of the log.
 
 use crate::agreed::Agreed;
 use crate::identity::Identity;
@@ -19,25 +21,26 @@ use sqlrep_vfs::Engine;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Folders of a data directory.
+/// The subdirectories of a data directory.
 const FOLDERS: [&str; 3] = ["log", "db", "tmp"];
 
-/// What the log holds behind the base file: a restart applies it again once it is known to be committed.
+/// The part of the log after the last checkpoint. A restart replays it once it is known to be
+/// committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Replay {
     pub(crate) entries: u64,
-    /// Bytes of the frames that are replayed.
+    /// Size in bytes of the frames to replay.
     pub(crate) bytes: u64,
 }
 
-/// A data directory, opened.
+/// An open data directory.
 pub(crate) struct Opened {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) env: Env,
-    /// Held for life.
+    /// The directory lock, held until the node stops.
     pub(crate) lock: Box<dyn Send + Sync>,
     pub(crate) identity: Identity,
-    /// The settings in it, as long as the cluster has no others.
+    /// The current cluster settings, initially those in `identity`.
     pub(crate) agreed: Agreed,
     pub(crate) engine: Engine,
     pub(crate) store: Arc<Store>,
@@ -45,11 +48,11 @@ pub(crate) struct Opened {
     pub(crate) replica: Arc<Replica>,
     pub(crate) machine: Arc<Machine>,
     pub(crate) replay: Replay,
-    /// What the log said when it failed.
+    /// Reports a fatal failure of the log.
     pub(crate) failed: watch::Receiver<Option<Failure>>,
 }
 
-/// Opens all of it. What this process may not do is told as such, wherever it was met.
+/// Opens the data directory. A permission error at any step is reported as [`NodeError::Denied`].
 pub(crate) fn open(options: &NodeOptions) -> Result<Opened, NodeError> {
     let denied = |error: NodeError| match error.is_denied() {
         true => NodeError::Denied {
@@ -133,7 +136,7 @@ fn surroundings(options: &NodeOptions) -> Result<(Arc<dyn Disk>, Env), NodeError
     }
 }
 
-/// What the directory says, or a new one, compared with what the options say.
+/// Loads the identity and checks it against the options, or creates a new identity.
 fn identity(options: &NodeOptions, disk: &dyn Disk, env: &Env) -> Result<Identity, NodeError> {
     match Identity::load(disk)? {
         Some(identity) => {
@@ -149,7 +152,8 @@ fn identity(options: &NodeOptions, disk: &dyn Disk, env: &Env) -> Result<Identit
     }
 }
 
-/// A directory without `identity` that has our other files was damaged or half deleted.
+/// Fails if a directory without an `identity` file contains log or database files, which means that
+/// it is damaged or was partly deleted.
 pub(crate) fn untouched(disk: &dyn Disk) -> Result<(), NodeError> {
     for folder in ["log", "db"] {
         let held = match disk.list(folder) {
@@ -160,8 +164,9 @@ pub(crate) fn untouched(disk: &dyn Disk) -> Result<(), NodeError> {
         if held {
             return Err(NodeError::Identity {
                 what: format!(
-                    "it is missing, but {folder}/ holds data; restore it from a backup, or empty the \
-                     directory and start the node again: it joins its cluster anew"
+                    "the file is missing, but {folder}/ contains data; restore the file from a \
+                     backup, or empty the directory and restart the node so that it rejoins its \
+                     cluster"
                 ),
             });
         }
@@ -169,7 +174,8 @@ pub(crate) fn untouched(disk: &dyn Disk) -> Result<(), NodeError> {
     Ok(())
 }
 
-/// Names that are drawn have up to eight digits.
+/// Upper bound of generated node IDs, which have at most eight digits so that they are easy to
+/// type.
 const NAMES_DRAWN: u64 = 100_000_000;
 
 fn drawn(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError> {
@@ -177,11 +183,11 @@ fn drawn(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError> {
         NodeError::refused("a new data directory needs --mode=statement or --mode=page")
     })?;
     let settings = StoredSettings::default().with(&options.cluster_settings)?;
-    // Above zero, since zero means none; names are drawn short enough to be typed.
+    // Generated IDs must be nonzero, because zero means "none".
     let drawn = || env.entropy.next() | 1;
-    let name = NodeId::new(drawn() % NAMES_DRAWN).expect("far below 2^63");
+    let name = NodeId::new(drawn() % NAMES_DRAWN).expect("the ID is far below 2^63");
     let name = options.node_id.unwrap_or(name);
-    // Links that a program brings were made for the id that it gave.
+    // A transport supplied by the application is bound to the exact ID that it configured.
     let network = options.surroundings.as_ref().map(|own| &own.network);
     let has_links = matches!(network, Some(Net::Links(_)));
     Ok(Identity {
@@ -212,7 +218,8 @@ fn agrees(options: &NodeOptions, identity: &Identity) -> Result<(), NodeError> {
         && asked != identity.mode
     {
         return Err(NodeError::refused(format!(
-            "this data directory is of mode {}, not {asked}; a cluster keeps its mode",
+            "this data directory uses {} mode, not {asked}; the mode of a cluster cannot be \
+             changed",
             identity.mode
         )));
     }
@@ -229,7 +236,8 @@ fn agrees(options: &NodeOptions, identity: &Identity) -> Result<(), NodeError> {
             )));
         }
         tracing::warn!(
-            "the cluster's {name} is {stands}, not {asked} as this node was started with; sqlrep settings {name}={asked} changes it"
+            "the cluster's {name} is {stands}, but this node was started with {asked}; run \
+             `sqlrep settings {name}={asked}` to change it"
         );
     }
     Ok(())
@@ -279,8 +287,11 @@ fn log(
     Ok((log, failed))
 }
 
-/// A member has voted: without that vote it could vote again, and what it had acknowledged counts as stored here (safety rule 6:
-/// two slots). A database with entries was written by a member, and only a member knows its cluster's name.
+/// Fails if the directory belongs to a cluster member but its log is missing.
+///
+/// Without its vote, the node could vote twice in one term, and the cluster would count on entries
+/// that it acknowledged but no longer has (safety rule 6: two slots). A database with applied
+/// entries, or a stored cluster ID, proves that the node was a member.
 fn remembers(
     log: &dyn LogStore,
     machine: &impl StateMachine,
@@ -290,7 +301,7 @@ fn remembers(
         return Ok(());
     }
     let proof = match machine.durable().id {
-        Some(held) => format!("db/ holds the entries up to {}", held.index),
+        Some(held) => format!("db/ contains entries up to {}", held.index),
         None if identity.cluster.0 != 0 => {
             let Identity { node, cluster, .. } = identity;
             format!("this is node {node} of cluster {cluster}")
@@ -299,8 +310,8 @@ fn remembers(
     };
     Err(NodeError::Log {
         source: format!(
-            "log/ is empty, and {proof}: the log and this node's vote are lost; empty the directory and start the node again: it \
-             joins its cluster anew"
+            "log/ is empty, but {proof}: the log and this node's vote are lost; empty the \
+             directory and restart the node so that it rejoins its cluster"
         )
         .into(),
     })

@@ -1,4 +1,4 @@
-//! What a node is started with.
+//! The options that a node is started with.
 
 use crate::{ContinuousBackup, NodeError};
 use async_trait::async_trait;
@@ -15,12 +15,12 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How changes travel: a property of the cluster.
+/// The replication mode, which is the same on all nodes of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// The log carries SQL, every node executes it.
+    /// The log contains SQL statements, which every node executes.
     Statement,
-    /// The log carries changed pages, the leader executes.
+    /// The leader executes SQL, and the log contains the changed pages.
     Page,
 }
 
@@ -41,21 +41,22 @@ impl FromStr for Mode {
             "statement" => Ok(Self::Statement),
             "page" => Ok(Self::Page),
             other => Err(NodeError::refused(format!(
-                "{other:?} is no mode; they are statement and page"
+                "invalid mode {other:?}: expected statement or page"
             ))),
         }
     }
 }
 
-/// Times that suit a machine.
+/// A set of heartbeat and election timeouts for a type of deployment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Profile {
-    /// Machines that share a disk or a network with others: writes go on about 1.5 s after a leader is lost.
+    /// For hosts that share their disk or network with other workloads. Failover takes about 1.5 s.
     #[default]
     Standard,
-    /// Quiet machines with fast disks: within 0.5 s.
+    /// For dedicated hosts with fast disks. Failover takes up to 0.5 s.
     Fast,
-    /// Up to 150 ms for a round trip between the nodes, or 200 ms for a sync: within 4 s.
+    /// For round-trip times of up to 150 ms between nodes, or disk syncs of up to 200 ms. Failover
+    /// takes up to 4 s.
     Wide,
 }
 
@@ -69,24 +70,25 @@ impl Profile {
     }
 }
 
-/// A network that isn't this machine's.
+/// A custom network that replaces the host's TCP stack.
 #[derive(Clone)]
 pub enum Net {
-    /// Links as they are, without handshake. The node's id is the one that it is given, and never that of another data directory.
+    /// A complete transport, used without a handshake. The node uses exactly the configured ID,
+    /// which must never be reused for another data directory.
     Links(Arc<dyn Transport>),
-    /// Sockets; the node's own handshake and frames run on them.
+    /// Custom sockets, over which the node runs its own handshake and framing.
     Sockets(Arc<dyn Sockets>),
 }
 
-/// Where a node's disk, time and network come from, if not from this machine: for simulations, and for several
-/// nodes in one process without sockets.
+/// A replacement for the host's disk, network and clock. It is used for simulations, and for
+/// running several nodes in one process without sockets.
 #[derive(Clone)]
 pub struct Surroundings {
     /// The data directory.
     pub disk: Arc<dyn Disk>,
-    /// Towards the other nodes.
+    /// The network to the other nodes.
     pub network: Net,
-    /// Time, randomness, threads.
+    /// The clock, entropy source and executor.
     pub env: Env,
 }
 
@@ -96,46 +98,51 @@ impl fmt::Debug for Surroundings {
     }
 }
 
-/// Judges nodes that want to join, where certificates don't.
+/// Authenticates and authorizes nodes that want to join the cluster, where certificates are not
+/// used for that.
 #[async_trait]
 pub trait Door: fmt::Debug + Send + Sync {
-    /// What this node shows when it joins a cluster. Empty: nothing.
+    /// Returns the credentials that this node presents when it joins a cluster. They may be empty.
     fn pass(&self) -> Vec<u8>;
 
-    /// Whether a node that shows this may join, as a voter or a read replica. The error is told to it.
+    /// Checks whether a node with the credentials `pass` may join as a voter or as a read replica.
+    /// The error message is sent to that node.
     async fn admits(&self, pass: &[u8], voter: bool) -> Result<(), String>;
 
-    /// A proof for the node `to` that this node authorizes its clients by the same rules. A read
-    /// replica may forward writes and changes of the cluster only with such a proof, or with a pass
-    /// that admits a voter. The proof must be useless at any other node. Default: none.
+    /// Returns a proof for the node `to` that this node authorizes its clients by the same rules. A
+    /// read replica may forward writes and cluster changes only with such a proof, or with
+    /// credentials that admit a voter. The proof must be useless at any other node. The default
+    /// implementation returns no proof.
     fn prove(&self, to: NodeId) -> Vec<u8> {
         let _ = to;
         Vec::new()
     }
 
-    /// Whether `proof` is a valid [proof](Self::prove) for this node, whose id is `own`.
+    /// Returns whether `proof` is a valid [proof](Self::prove) for this node, whose ID is `own`.
     fn verify(&self, own: NodeId, proof: &[u8]) -> bool {
         let _ = (own, proof);
         false
     }
 }
 
-/// Everything a node is started with. The same options start and restart it.
+/// The configuration of a node. The same options can be used for the first start and for restarts.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct NodeOptions {
     /// The data directory.
     pub directory: PathBuf,
-    /// The cluster's mode; none: what the directory holds.
+    /// The replication mode. `None` uses the mode stored in the data directory.
     pub mode: Option<Mode>,
-    /// What people call this node, a number or [`NodeId::named`]; none: what the directory holds, else drawn. It stays when the disk is
-    /// replaced.
+    /// The user-visible node ID: a number, or a name from [`NodeId::named`]. It can be reused after
+    /// the disk is replaced. `None` uses the ID stored in the data directory, or generates a random
+    /// ID.
     pub node_id: Option<NodeId>,
-    /// `host:port` to listen on for the other nodes.
+    /// The `host:port` on which to listen for other nodes.
     pub raft_address: String,
-    /// `host:port` under which the others reach it; none: as listened on.
+    /// The `host:port` at which other nodes reach this node. `None` uses the listening address.
     pub raft_advertised: Option<String>,
-    /// `host:port` under which clients reach this node: what `/nodes` and redirects show.
+    /// The `host:port` at which HTTP clients reach this node, as shown by `/nodes` and in
+    /// redirects.
     pub http_advertised: String,
     /// The `host:port` at which this node serves each additional client protocol, by protocol
     /// name. Any member can look these up with [`sqlrep_service::Admin::advertised_address`].
@@ -144,97 +151,119 @@ pub struct NodeOptions {
     /// `advertised` takes precedence.
     #[deprecated(note = "add an entry for \"dqlite\" to `advertised`")]
     pub dqlite_advertised: Option<String>,
-    /// Raft addresses of members to join, the own one may be among them.
+    /// The Raft addresses of the members to join. They may include this node's own address.
     pub join: Vec<String>,
-    /// Form a cluster of this many nodes once all of `join` are reached and empty.
+    /// Forms a cluster of this many nodes once all nodes in `join` are reachable and empty.
     pub bootstrap_expect: Option<u32>,
-    /// False: a read replica.
+    /// Whether the node joins as a voter rather than as a read replica.
     pub voter: bool,
-    /// The leader removes a voter that hasn't answered for this long. None, the default: never.
+    /// Time after which the leader removes an unresponsive voter. The default, `None`, never
+    /// removes it.
     pub reap_voter_after: Option<Duration>,
-    /// The same for a read replica.
+    /// Time after which the leader removes an unresponsive read replica. The default, `None`, never
+    /// removes it.
     pub reap_learner_after: Option<Duration>,
-    /// Cluster settings by name; what isn't named is as the cluster has it, or its default.
+    /// Cluster settings by name. Omitted settings keep the cluster's value or their default.
     pub cluster_settings: BTreeMap<String, String>,
-    /// Times.
+    /// The heartbeat and election timeouts.
     pub profile: Profile,
-    /// Bytes of page images in memory. Default 128 MiB.
+    /// Memory limit in bytes for page images. Defaults to 128 MiB.
     pub version_bytes_max: u64,
-    /// Bytes that a transaction holds in memory, its journal and temporary files included; more goes to scratch files. Default
-    /// 32 MiB.
+    /// Memory limit in bytes for one transaction, including its journal and temporary files.
+    /// Anything above it spills to scratch files. Defaults to 32 MiB.
     pub transaction_bytes_max: u64,
-    /// Bytes of the newest entries of the log that are kept in memory, for followers that read them. Default 8 MiB.
+    /// Size in bytes of the cache of recent log entries, from which followers are served. Defaults
+    /// to 8 MiB.
     pub log_cache_bytes_max: usize,
-    /// Bytes of writes that wait on the leader to be proposed; a larger one goes alone. Default 32 MiB.
+    /// Maximum total size in bytes of the writes queued on the leader. A larger write is admitted
+    /// on its own. Defaults to 32 MiB.
     pub queue_bytes_max: usize,
-    /// Bytes of calls to other nodes, and of one other node's calls, that are under way; a larger one goes alone. Default 32 MiB.
+    /// Maximum total size in bytes of in-flight requests to other nodes, and of those from each
+    /// other node. A larger request is admitted on its own. Defaults to 32 MiB.
     pub client_bytes_max: usize,
-    /// Bytes of rows that all queries gather at the same time. Default 64 MiB, what one may answer.
+    /// Maximum total size in bytes of the rows buffered by all concurrent queries. Defaults to 64
+    /// MiB, the maximum result size of one query.
     pub read_bytes_max: u64,
-    /// Bytes that SQLite may allocate for all queries and sessions together. A write may use as
-    /// much again, unless another member has less or the cluster setting `write_memory_bytes_max`
-    /// is set. Default 1 GiB.
+    /// Memory limit in bytes for SQLite across all queries and sessions. A write may use the same
+    /// amount in addition, unless another member has less or the cluster setting
+    /// `write_memory_bytes_max` is set. Defaults to 1 GiB.
     pub sql_memory_bytes_max: u64,
-    /// Bytes of page images in the spill file. Default 4 GiB.
+    /// Maximum size in bytes of the spill file for page images. Defaults to 4 GiB.
     pub spill_bytes_max: u64,
-    /// Reader connections. Default 4.
+    /// Number of reader connections. Defaults to 4.
     pub readers: usize,
-    /// Queries that wait for a reader; one more is refused at once. Default 4,096.
+    /// Maximum number of queries waiting for a reader. Further queries are rejected immediately.
+    /// Defaults to 4,096.
     pub read_queue_max: usize,
-    /// Writes that wait on the leader to be proposed; one more is refused at once. Default 16,384.
+    /// Maximum number of writes queued on the leader. Further writes are rejected immediately.
+    /// Defaults to 16,384.
     pub queue_requests_max: usize,
-    /// Requests that the leader puts into one entry of the log, at most. Default 4,096; 1 switches group commit off.
+    /// Maximum number of requests that the leader batches into one log entry. Defaults to 4,096. A
+    /// value of 1 disables group commit.
     pub gather_requests_max: usize,
-    /// Entries of the leader that wait to be applied, at most. Default 3: one is applied, one synced, one gathered.
+    /// Maximum number of entries that the leader has proposed but not yet applied. Defaults to 3,
+    /// so that applying, syncing and batching can overlap.
     pub in_flight_entries_max: usize,
-    /// So many entries stay in the log behind what is durable, for nodes that were away; one that needs older
-    /// ones is sent a snapshot. Default 100,000.
+    /// Number of already checkpointed entries that the log retains for lagging nodes. A node that
+    /// needs older entries is sent a snapshot. Defaults to 100,000.
     pub log_retention_entries: u64,
-    /// And so many bytes of them; whichever is less. Default 64 MiB.
+    /// Maximum size in bytes of the retained entries. The lower of the two retention limits
+    /// applies. Defaults to 64 MiB.
     pub log_retention_bytes: u64,
-    /// So many bytes of it can a node hold that is slow or takes in a snapshot; then it is cut off and sent a new one
-    /// (safety rule 17: log retention). Never less than what stays anyway. Default 1 GiB.
+    /// Maximum size in bytes of the log that is retained for a node that is slow or is receiving a
+    /// snapshot. Beyond it, the log is purged and the node is sent a new snapshot (safety rule 17:
+    /// log retention). Values below `log_retention_bytes` are raised to it. Defaults to 1 GiB.
     pub log_retention_max_bytes: u64,
-    /// The newest rules by which this node lets SQL of statement mode be run. Default: the newest. While an older one stands here
-    /// at any member, the whole cluster keeps to those, and its members can go back to the release that had them.
+    /// The newest version of statement mode's execution rules that this node allows. Defaults to
+    /// the newest version. While any member is limited to an older version, the whole cluster uses
+    /// that version, so its members can be downgraded to a release that supports it.
     pub rules_max: Rules,
-    /// Length of a segment file of the log. Default 64 MiB.
+    /// Size in bytes of a log segment file. Defaults to 64 MiB.
     pub log_segment_bytes: u64,
-    /// When the state is written into the database file.
+    /// The thresholds at which the state is checkpointed to the database file.
     pub checkpoint: CheckpointPolicy,
-    /// Functions of the program's own, on every connection of the node. Page mode alone: in statement mode every node would have
-    /// to compute the same, which can't be checked.
+    /// Application-defined SQL functions, registered on every connection of the node. They are
+    /// supported only in page mode. In statement mode every node would have to compute the same
+    /// results, which cannot be verified.
     pub functions: Functions,
-    /// How long a node tries to enter a cluster before it gives up. Default ten years: as long as it takes.
+    /// Timeout for forming or joining a cluster. Defaults to ten years, which is effectively
+    /// unlimited.
     pub enter_wait_max: Duration,
-    /// Before a node with an empty directory forms a cluster by itself, it waits this long for
-    /// calls from a cluster that it belonged to, and then rejoins that cluster or refuses to start.
-    /// Default 1.5 s. There is no wait on port 0 or with [`Net::Links`].
+    /// Time that a node with an empty directory waits before it forms a cluster by itself. If a
+    /// cluster that it belonged to contacts it during that time, it rejoins that cluster or refuses
+    /// to start. Defaults to 1.5 s. There is no wait on port 0 or with [`Net::Links`].
     pub rejoin_wait: Duration,
-    /// Each sync of this machine's disk lasts at least this long: shows on a fast disk how a cluster behaves on a slow
-    /// one. None, the default: as long as it takes.
+    /// Minimum duration of each disk sync, for simulating a slow disk on a fast one. The default,
+    /// `None`, adds no delay.
     pub sync_floor: Option<Duration>,
-    /// TLS towards the other nodes. None, the default: in the clear, and whoever reaches the port is believed.
+    /// TLS for connections between nodes. With the default, `None`, traffic is unencrypted and
+    /// peers are not authenticated.
     pub tls: Option<LinkTls>,
-    /// Who may join the cluster, and as who this node does. None, the default: whoever reaches the port for nodes.
+    /// Authorizes joining nodes and supplies this node's own credentials. With the default, `None`,
+    /// any node that can reach the Raft port may join.
     pub door: Option<Arc<dyn Door>>,
-    /// An ordinary SQLite file that follows what this node has applied, for other programs to read. None, the default: there is none.
+    /// The path of an ordinary SQLite file that follows this node's applied state, for other
+    /// applications to read. Defaults to `None`.
     pub mirror: Option<PathBuf>,
-    /// The cluster's copy outside of it, which whoever leads keeps up to date. None, the default: there is none.
+    /// The cluster's continuous backup, which the leader keeps up to date. Defaults to `None`.
     pub backup: Option<ContinuousBackup>,
-    /// Owners whose backup this cluster may replace at the destination of `backup`. Default: none.
+    /// The owners whose backup this cluster may replace at the destination of `backup`. Empty by
+    /// default.
     pub backup_takeover: Vec<sqlrep_backup::Owner>,
-    /// Takes the place of this machine's clock, where there are no `surroundings`. Default none.
+    /// A replacement for the host's clock. It is ignored if `surroundings` is set. Defaults to
+    /// `None`.
     pub clock: Option<Arc<dyn Clock>>,
-    /// None: this machine.
+    /// A replacement for the host's disk, network and clock. Defaults to `None`.
     pub surroundings: Option<Surroundings>,
-    /// With `surroundings`: the host directory under which their disk stores `tmp/scratch-*`. Loads
-    /// of files or long texts fail without it, because SQLite opens these files by path.
+    /// The host directory under which the disk of `surroundings` stores `tmp/scratch-*`. If
+    /// `surroundings` is set, loading a file or a long SQL script fails without it, because SQLite
+    /// opens these files by path.
     pub scratch_directory: Option<PathBuf>,
 }
 
 impl NodeOptions {
-    /// A lone node on loopback with free ports, its data in `directory`.
+    /// Returns the options for a single node that stores its data in `directory` and listens on a
+    /// free loopback port.
     #[must_use]
     pub fn new(directory: impl Into<PathBuf>) -> Self {
         let settings = Settings::default();
@@ -289,7 +318,8 @@ impl NodeOptions {
         }
     }
 
-    /// What the member is tuned by. What a snapshot on its way holds is never less than what stays anyway.
+    /// Returns the settings for `core`. The retention limit for lagging nodes is at least the
+    /// normal retention size.
     pub(crate) fn settings(&self) -> Settings {
         let mut settings = self.profile.settings();
         let ms = |time: Option<Duration>| {
@@ -314,34 +344,36 @@ impl NodeOptions {
         settings
     }
 
-    /// Whether a cluster may know this node's address from an earlier run, and call it there.
+    /// Returns whether a cluster could know this node's address from an earlier run and contact it
+    /// there.
     fn can_be_called(&self) -> bool {
         let network = self.surroundings.as_ref().map(|own| &own.network);
         let address = self.raft_advertised.as_ref().unwrap_or(&self.raft_address);
         !matches!(network, Some(Net::Links(_))) && !address.ends_with(":0")
     }
 
-    /// Whether this node forms a cluster by itself if its directory is empty.
+    /// Returns whether this node forms a cluster by itself if its directory is empty.
     pub(crate) fn forms_alone(&self) -> bool {
         self.join.is_empty() || self.bootstrap_expect == Some(1)
     }
 
-    /// Whether what is registered suits the mode.
+    /// Checks that the registered SQL functions are supported in `mode`.
     pub(crate) fn check_functions(&self, mode: Mode) -> Result<(), NodeError> {
         match self.functions.first() {
             Some(name) if mode == Mode::Statement => Err(NodeError::refused(format!(
-                "the function {name} can't be registered in statement mode: every node executes each write there and would \
-                 have to get the same from it, which sqlrep can't check; use page mode, where the leader alone executes"
+                "the function {name} can't be registered in statement mode: every node executes \
+                 each write, and sqlrep cannot verify that the function returns the same result \
+                 on all of them; use page mode, where only the leader executes writes"
             ))),
             _ => Ok(()),
         }
     }
 
-    /// Whether these contradict each other, as far as that can be told without looking at the machine.
+    /// Checks the options for contradictions, without accessing the disk or the network.
     ///
     /// # Errors
     ///
-    /// What is wrong and what to do.
+    /// Returns a message that describes the problem and how to fix it.
     pub fn check(&self) -> Result<(), NodeError> {
         let functions = self.functions.check();
         functions.map_err(|failure| NodeError::refused(failure.to_string()))?;
@@ -350,7 +382,7 @@ impl NodeOptions {
         let mut seen = BTreeSet::new();
         if let Some(twice) = self.join.iter().find(|address| !seen.insert(*address)) {
             return Err(NodeError::refused(format!(
-                "{twice} stands twice in --join; name each node once"
+                "{twice} appears twice in --join; list each node once"
             )));
         }
         self.check_founding().map_err(NodeError::refused)
@@ -363,19 +395,21 @@ impl NodeOptions {
         let named = self.join.len();
         if named == 0 {
             return Err(format!(
-                "--bootstrap-expect {expect} needs --join; name the Raft addresses of all {expect} nodes"
+                "--bootstrap-expect {expect} needs --join; list the Raft addresses of all \
+                 {expect} nodes"
             ));
         }
         let one_for_all = named == 1 && expect > 1 && is_name(&self.join[0]);
         if usize::try_from(expect) != Ok(named) && !one_for_all {
             return Err(format!(
-                "--bootstrap-expect is {expect}, but --join names {named}; name all {expect} nodes, this one too, or \
-                 one name that leads to all"
+                "--bootstrap-expect is {expect}, but --join lists {named}; list all {expect} \
+                 nodes including this one, or one DNS name that resolves to all of them"
             ));
         }
         if !self.voter {
             return Err(
-                "--non-voter contradicts --bootstrap-expect: founding nodes vote; drop one of the two"
+                "--non-voter conflicts with --bootstrap-expect, because the initial members must \
+                 be voters; remove one of the two flags"
                     .to_owned(),
             );
         }
@@ -387,9 +421,9 @@ impl NodeOptions {
 mod tests {
     use super::*;
 
-    /// Rule 17: how much of the log stays is the operator's to say, and never more than what is held for a snapshot.
+    /// Rule 17: log retention is configurable, and the limit for lagging nodes is never below it.
     #[test]
-    fn retention_reaches_the_member() {
+    fn retention_options_are_passed_to_core() {
         let standard = NodeOptions::new("x");
         assert_eq!(standard.settings(), Settings::default());
         let long = NodeOptions {
@@ -414,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_are_refused_by_name() {
+    fn conflicting_options_are_rejected_by_name() {
         let options = |join: &[&str], expect, voter| NodeOptions {
             join: join.iter().map(|one| (*one).to_owned()).collect(),
             bootstrap_expect: expect,
@@ -430,8 +464,8 @@ mod tests {
                 .is_ok()
         );
         assert!(options(&["a:1"], None, false).check().is_ok());
-        assert!(text(options(&["10.0.0.1:1"], Some(3), true)).contains("names 1"));
-        assert!(text(options(&["a:1", "b:1"], Some(3), true)).contains("names 2"));
+        assert!(text(options(&["10.0.0.1:1"], Some(3), true)).contains("lists 1"));
+        assert!(text(options(&["a:1", "b:1"], Some(3), true)).contains("lists 2"));
         assert!(options(&["a:1"], Some(3), true).check().is_ok());
     }
 }

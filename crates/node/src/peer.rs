@@ -1,7 +1,8 @@
-//! What nodes ask each other beside Raft: a query that only the leader may answer, and how a node is reached.
+//! Requests between nodes outside of Raft: forwarded queries, sessions, loads, backup status and
+//! address lookups.
 //!
-//! `core` carries these as opaque bytes on its client lane: a format byte, then bincode's variable-length encoding,
-//! bounded when it is read.
+//! `core` carries these messages as opaque bytes on its client lane. Each consists of a format byte
+//! and bincode's variable-length encoding, and decoding is bounded.
 
 use crate::files::{LoadStep, Stepped};
 use crate::machine::Member;
@@ -14,19 +15,19 @@ use sqlrep_service::{BackupStatus, SessionError, SessionId, SessionOptions};
 use sqlrep_sql::{Reply, Request};
 use std::time::Duration;
 
-/// A question.
+/// A request to another node.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Ask {
-    /// Run this where you lead.
+    /// Runs a query on the leader.
     Query {
         request: Request,
         level: ReadLevel,
         bound: ReadBound,
         run_max: Option<Duration>,
     },
-    /// Who are you to clients?
+    /// Requests the node's HTTP address and release.
     Describe,
-    /// For a session of yours.
+    /// Calls a session that runs on the receiving node.
     Session {
         session: SessionId,
         call: SessionCall,
@@ -34,9 +35,9 @@ pub(crate) enum Ask {
     Open {
         options: SessionOptions,
     },
-    /// A step of a database on its way into the log, where you lead.
+    /// Performs one step of a database load on the leader.
     Load(LoadStep),
-    /// Wait until the backup has this where you lead, and tell how it stands.
+    /// Waits on the leader until the backup contains `index`, and returns the backup status.
     BackedUp {
         index: LogIndex,
         in_a_hurry: bool,
@@ -55,7 +56,7 @@ pub(crate) enum Ask {
 pub(crate) enum Answer {
     Query(Result<(Reply, Option<EntryId>), ReadError>),
     Describe(Description),
-    /// The question wasn't understood.
+    /// The node could not decode or serve the request.
     Refused(String),
     Session(Result<Told, SessionError>),
     Loaded(Stepped),
@@ -64,17 +65,18 @@ pub(crate) enum Answer {
     Address(Option<String>),
 }
 
-/// A node as clients see it.
+/// A node's HTTP address and release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Description {
     pub(crate) http_address: String,
     pub(crate) release: String,
 }
 
-/// What a node says to every question before it is complete, and once it stops. Nodes know it by these words.
+/// The response to every request while a node is starting or stopping. This text must not change,
+/// because nodes of all releases match on it.
 pub(crate) const NOT_SERVING: &str = "the node is starting or stopping";
 
-/// Asks a member, and reads what it says.
+/// Sends a request to a member and decodes the response.
 pub(crate) async fn ask(
     member: &Member,
     node: NodeId,
@@ -85,7 +87,8 @@ pub(crate) async fn ask(
     answered(node, &answer)
 }
 
-/// A node that doesn't serve did nothing, as one that is out of reach.
+/// Decodes a response. A node that is starting or stopping did not execute the request, so it
+/// counts as unreachable.
 pub(crate) fn answered(node: NodeId, answer: &[u8]) -> Result<Answer, AskError> {
     match decode(answer) {
         Ok(Answer::Refused(cause)) if cause == NOT_SERVING => {
@@ -93,7 +96,7 @@ pub(crate) fn answered(node: NodeId, answer: &[u8]) -> Result<Answer, AskError> 
         }
         Ok(answer) => Ok(answer),
         Err(what) => {
-            tracing::warn!(%node, %what, "an answer can't be read");
+            tracing::warn!(%node, %what, "failed to decode a peer's response");
             Err(AskError::Mismatch { node })
         }
     }
@@ -103,7 +106,7 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Bytes {
     codec::encode(value)
 }
 
-/// Reads a value back; the error says what doesn't fit.
+/// Decodes a message. The error describes why it is invalid.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     codec::decode::<_, { Lane::Client.frame_bytes_max() }>(bytes)
 }
@@ -117,7 +120,7 @@ mod tests {
     use sqlrep_sql::{Begin, SqlError};
 
     #[test]
-    fn a_question_and_an_answer_come_back() {
+    fn request_and_response_round_trip() {
         let ask = Ask::Query {
             request: Request::query("SELECT 1"),
             level: ReadLevel::Weak,
@@ -130,9 +133,9 @@ mod tests {
         assert!(decode::<Ask>(&[2, 1]).unwrap_err().contains("format 2"));
     }
 
-    /// The bytes of `docs/formats.md`, "What nodes ask each other".
+    /// Checks the encoding of peer requests and responses specified in `docs/formats.md`.
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let levels = [
             ReadLevel::None,
             ReadLevel::Weak,
@@ -276,7 +279,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let mut framed = vec![1];
             framed.extend(bytes);
             let read = decode::<Ask>(&framed).is_ok() || decode::<Answer>(&framed).is_ok();

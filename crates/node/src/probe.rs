@@ -19,17 +19,17 @@ use tokio::time::{Instant, timeout};
 /// Maximum time that a health check waits for a current result.
 const WAIT_MAX: Duration = Duration::from_millis(15);
 
-/// A probe query that takes this long makes the node unready: the disk doesn't respond.
+/// A probe query that takes this long makes the node unready, because its disk is unresponsive.
 const QUERY_MAX: Duration = Duration::from_secs(10);
 
 /// A leader counts as alive if its last message is at most this old: two heartbeat intervals of the
 /// slowest profile.
 const CONTACT_AGE_MAX: Duration = Duration::from_millis(500);
 
-/// The state of a node's checks.
+/// The state of a node's readiness checks.
 #[derive(Default)]
 pub(crate) struct Probes {
-    /// Started by the first check.
+    /// The worker for probe queries, started by the first check.
     reader: OnceLock<Actor<LocalReader>>,
     database: Arc<Check>,
     /// The check of the most recent leader.
@@ -127,8 +127,8 @@ impl Front {
         }
     }
 
-    /// Checks that `leader` responds. `contact` is the age of the leader's last Raft message: if
-    /// the leader has fallen silent, the check waits up to `wait_max` for a current result.
+    /// Checks that `leader` responds. `contact` is the age of the leader's last Raft message. If
+    /// that message is old, the check waits up to `wait_max` for a current result.
     pub(crate) async fn probe_leader(
         &self,
         leader: NodeId,

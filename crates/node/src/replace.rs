@@ -1,9 +1,9 @@
-//! Replacing a small file whole: after a crash there is the old one or the new one.
+//! Atomic replacement of a small file: a crash leaves either the old or the new content.
 
 use crate::NodeError;
 use sqlrep_disk::{Disk, OpenMode};
 
-/// Writes `bytes` aside, syncs them, and renames them over `name`, which needn't exist.
+/// Writes `bytes` to a temporary file, syncs it, and renames it to `name`, which need not exist.
 pub(crate) fn replace(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), NodeError> {
     let aside = format!("{name}.new");
     disk.remove(&aside)?;

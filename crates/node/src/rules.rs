@@ -1,7 +1,9 @@
-//! Which rules of SQL a cluster may use: those that all its members know. So a cluster is upgraded node by node.
+//! Negotiates features between releases, so that a cluster can be upgraded one node at a time. A
+//! cluster uses only the SQL execution rules that all of its members support.
 //!
-//! A node tells its newest ones in the handshake, behind its release: `v0.1.0+rules.2`. A release that tells none knows the first. A
-//! member that wasn't heard of since the start counts as one of those, unless newer rules stand in the log already.
+//! A node announces its newest rules in the handshake, as a suffix of its release:
+//! `v0.1.0+rules.2`. A release without that suffix supports only version 1. So does a member that
+//! has not connected since this node started, unless the log already contains newer rules.
 
 use crate::RELEASE;
 use crate::front::Front;
@@ -13,13 +15,13 @@ use std::sync::Arc;
 
 const MARK: &str = "+rules.";
 
-/// Told by releases that know a database and settings which come through the log.
+/// Announced by releases that support database loads and settings changes through the log.
 const LOADS: &str = "+loads";
 
 /// Announced by releases that accept a voucher on the client lane.
 const VOUCHERS: &str = "+vouchers";
 
-/// What this node tells the others of its release.
+/// Returns the release string that this node announces in the handshake.
 pub(crate) fn told(newest: Rules, sql_memory_bytes: u64) -> String {
     let memory = crate::sql_memory::announce(sql_memory_bytes);
     format!(
@@ -28,26 +30,29 @@ pub(crate) fn told(newest: Rules, sql_memory_bytes: u64) -> String {
     )
 }
 
-/// The newest rules of a node that told this release, none for the first one; a later one's numbers include ours.
+/// Returns the newest rules that both this node and `release` support, or `None` if `release`
+/// announces no rules.
 fn of(release: &str) -> Option<Rules> {
     let (_, number) = release.split_once(MARK)?;
     let number: u8 = number.parse().ok()?;
     Rules::numbered(number.min(Rules::default().number()))
 }
 
-/// Whether a node of this release stays in service behind such an entry.
+/// Returns whether a node of this release can apply load and settings entries.
 fn loads(release: &str) -> bool {
     release.contains(LOADS)
 }
 
-/// Whether a node of this release accepts a voucher. An earlier one would close the connection.
+/// Returns whether a node of this release accepts a voucher. An earlier release would close the
+/// connection.
 pub(crate) fn reads_vouchers(release: &str) -> bool {
     release.contains(VOUCHERS)
 }
 
 impl Front {
-    /// Whether `node` understands forwarded batches of writes and named COMMITs, which came with
-    /// version 5. Without handshakes, all members are assumed to run this release.
+    /// Returns whether `node` supports forwarded write batches and named COMMITs, which were added
+    /// with version 5 of the rules. Without handshakes, all members are assumed to run this
+    /// release.
     pub(crate) fn knows_version_5(&self, node: NodeId) -> bool {
         self.facts.tcp.as_ref().is_none_or(|tcp| {
             let release = tcp.release_of(node);
@@ -55,8 +60,9 @@ impl Front {
         })
     }
 
-    /// A member of an earlier release would be out of service behind an entry with `what`. One that wasn't heard of since the start is
-    /// taken for an equal.
+    /// Fails if a member runs an earlier release, which an entry containing `what` would put out of
+    /// service. A member that has not connected since this node started is assumed to run this
+    /// release.
     pub(crate) fn all_take(&self, what: &str) -> Result<(), String> {
         let Some(tcp) = &self.facts.tcp else {
             return Ok(());
@@ -69,14 +75,15 @@ impl Front {
         match cluster.members.keys().find(is_old) {
             None => Ok(()),
             Some(node) => Err(format!(
-                "node {node} runs an earlier release, which can't take {what} through the log: upgrade it first"
+                "node {node} runs an earlier release that cannot replicate {what} through the \
+                 log; upgrade it first"
             )),
         }
     }
 }
 
-/// Has the machine ask for the members' rules whenever it leads. Where links come without a handshake nothing is known of the others,
-/// who are then taken for equals.
+/// Lets the state machine look up the rules that all members support whenever this node is the
+/// leader. Without handshakes, all members are assumed to run this release.
 pub(crate) fn follow(
     machine: &Machine,
     own: Rules,
@@ -106,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_release_tells_its_rules_and_a_later_one_knows_ours() {
+    fn rules_are_parsed_from_the_release_and_capped_at_ours() {
         for (release, rules) in [
             ("v0.1.0", None),
             ("v0.1.0+rules.1", Some(Rules::V1)),

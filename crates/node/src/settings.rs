@@ -1,11 +1,13 @@
-//! Cluster settings: what has to be equal on every node, because replicas would differ otherwise.
+//! Cluster settings: values that must be equal on all nodes, because the replicas would otherwise
+//! diverge.
 //!
-//! They are agreed on when a cluster is formed, kept in its log and in each node's file `identity`, and shown by
-//! `/status`. Limits are changed by an entry of the log; a node that is started with another value of anything else is refused by the
-//! setting's name. As bytes they are a JSON
-//! object, so that an operator can read them and a newer release can name what an older one doesn't know.
+//! The settings are chosen when the cluster is formed, stored in its log and in each node's
+//! `identity` file, and shown by `/status`. Limits can be changed later through a log entry. All
+//! other settings are immutable, and a node that is started with a different value is rejected with
+//! an error that names the setting. The settings are encoded as a JSON object, so that operators
+//! can read them and newer releases can add keys.
 //!
-//! It doesn't hold what may differ between nodes: addresses, timeouts, sizes of queues.
+//! Per-node options, such as addresses, timeouts and queue sizes, are not cluster settings.
 
 use crate::NodeError;
 use serde::{Deserialize, Serialize};
@@ -14,26 +16,30 @@ use sqlrep_core::KeyLimits;
 use sqlrep_sql::SqlSettings;
 use std::collections::BTreeMap;
 
-/// Everything that is equal on every node of a cluster.
+/// The settings that are equal on all nodes of a cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ClusterSettings {
-    /// Bytes of a database page: a power of two, 512 to 65536. Larger pages suit larger rows.
+    /// The database page size in bytes: a power of two from 512 to 65536. Larger pages suit larger
+    /// rows.
     pub page_bytes: u32,
-    /// The largest request in bytes, text and values: 64 MB as a literal have 128. More takes that much more memory on every node.
+    /// Maximum size in bytes of a request's SQL text and parameters. A 64 MB blob takes 128 MB as a
+    /// hexadecimal literal. Raising the limit increases memory use on every node accordingly.
     pub request_bytes_max: u64,
-    /// So many entries at least an idempotency key is kept; more lets clients retry later.
+    /// Minimum number of log entries for which an idempotency key is kept. A higher value lets
+    /// clients retry later.
     #[serde(default = "key_retention_entries")]
     pub key_retention_entries: u64,
-    /// And longer, as long as all keys with their replies take no more than so many bytes. Where the entries of the
-    /// retention have keys for four times as many, further ones are refused for the time being.
+    /// Size budget in bytes for idempotency keys and their replies. Keys are kept beyond the
+    /// retention period while they fit. If the keys within the retention period take four times
+    /// this size, new keys are temporarily rejected.
     #[serde(default = "key_table_bytes")]
     pub key_table_bytes: u64,
-    /// What SQL may do.
+    /// The settings and limits for SQL execution.
     #[serde(flatten)]
     pub sql: SqlSettings,
 }
 
-/// Of a cluster that was formed before there were keys, too.
+/// Returns the default, which also applies to clusters formed before idempotency keys existed.
 fn key_retention_entries() -> u64 {
     KeyLimits::default().retention_entries
 }
@@ -54,7 +60,7 @@ impl Default for ClusterSettings {
     }
 }
 
-/// What a cluster keeps for life; every other setting is a limit, which may change.
+/// The settings that are immutable once a cluster is formed. All others are changeable limits.
 const FIXED: [&str; 6] = [
     "foreign_keys",
     "key_retention_entries",
@@ -64,19 +70,19 @@ const FIXED: [&str; 6] = [
     "recursive_triggers",
 ];
 
-/// A setting whose values differ.
+/// A setting whose requested value differs from the cluster's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// Which.
+    /// The name of the setting.
     pub name: String,
-    /// The value asked for.
+    /// The requested value.
     pub asked: String,
-    /// The value that stands.
+    /// The cluster's current value.
     pub stands: String,
 }
 
 impl Difference {
-    /// Whether it is of a setting that a cluster keeps for life.
+    /// Returns whether the setting is immutable once a cluster is formed.
     #[must_use]
     pub fn is_fixed(&self) -> bool {
         FIXED.contains(&self.name.as_str())
@@ -86,16 +92,16 @@ impl Difference {
 impl ClusterSettings {
     fn object(&self) -> Map<String, Value> {
         let Ok(Value::Object(mut object)) = serde_json::to_value(self) else {
-            unreachable!("a struct of numbers, switches and texts is a JSON object")
+            unreachable!("a struct of numbers, booleans and strings serializes to a JSON object")
         };
-        // It isn't written where it is the default.
+        // Serialization omits `local_time` if it has its default value.
         object
             .entry("local_time")
             .or_insert_with(|| self.sql.local_time.to_string().into());
         object
     }
 
-    /// Names and values, for operators.
+    /// Returns all settings as names and displayable values.
     #[must_use]
     pub fn describe(&self) -> BTreeMap<String, String> {
         let shown = |(name, value): (String, Value)| match value {
@@ -105,16 +111,16 @@ impl ClusterSettings {
         self.object().into_iter().map(shown).collect()
     }
 
-    /// The same with some values replaced, by name.
+    /// Returns a copy with the named settings replaced.
     ///
     /// # Errors
     ///
-    /// A name that is no setting, or a value that it can't have.
+    /// Fails if a name is unknown or a value is invalid.
     pub fn with(&self, values: &BTreeMap<String, String>) -> Result<Self, NodeError> {
         let mut object = self.object();
         for (name, text) in values {
             let known: Vec<&String> = object.keys().collect();
-            let names = || format!("{name} is no cluster setting; they are {known:?}");
+            let names = || format!("unknown cluster setting {name}; the settings are {known:?}");
             if !object.contains_key(name) {
                 return Err(NodeError::refused(names()));
             }
@@ -122,7 +128,7 @@ impl ClusterSettings {
                 Some(Value::String(_)) => text.clone().into(),
                 _ => serde_json::from_str(text).map_err(|_| {
                     NodeError::refused(format!(
-                        "{name} can't be {text:?}: give a number, true or false"
+                        "invalid {name} {text:?}: expected a number, true or false"
                     ))
                 })?,
             };
@@ -135,27 +141,29 @@ impl ClusterSettings {
 
     fn from_object(object: Map<String, Value>) -> Result<Self, NodeError> {
         serde_json::from_value(Value::Object(object))
-            .map_err(|error| NodeError::refused(format!("cluster settings: {error}")))
+            .map_err(|error| NodeError::refused(format!("invalid cluster settings: {error}")))
     }
 
     pub(crate) fn check(&self) -> Result<(), NodeError> {
         if sqlrep_store::PageSize::new(self.page_bytes).is_none() {
             let what = format!(
-                "page_bytes can't be {}: it is a power of two, 512 to 65536",
+                "invalid page_bytes {}: expected a power of two from 512 to 65536",
                 self.page_bytes
             );
             return Err(NodeError::refused(what));
         }
         let bytes = self.request_bytes_max;
         if !(1024..=256 << 20).contains(&bytes) {
-            let what =
-                format!("request_bytes_max can't be {bytes}: it lies between 1024 and 268435456");
+            let what = format!(
+                "invalid request_bytes_max {bytes}: expected a value from 1024 to 268435456"
+            );
             return Err(NodeError::refused(what));
         }
         let bytes = self.key_table_bytes;
         if !(64 << 10..=256 << 20).contains(&bytes) {
-            let what =
-                format!("key_table_bytes can't be {bytes}: it lies between 65536 and 268435456");
+            let what = format!(
+                "invalid key_table_bytes {bytes}: expected a value from 65536 to 268435456"
+            );
             return Err(NodeError::refused(what));
         }
         self.sql
@@ -163,7 +171,7 @@ impl ClusterSettings {
             .map_err(|error| NodeError::refused(error.to_string()))
     }
 
-    /// How long idempotency keys are kept.
+    /// Returns the retention limits for idempotency keys.
     #[must_use]
     pub fn keys(&self) -> KeyLimits {
         KeyLimits {
@@ -172,30 +180,31 @@ impl ClusterSettings {
         }
     }
 
-    /// The settings as JSON.
+    /// Encodes the settings as JSON.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("numbers and switches have a JSON form")
+        serde_json::to_vec(self).expect("numbers, booleans and strings serialize to JSON")
     }
 
-    /// Reads them back.
+    /// Decodes settings from JSON.
     ///
     /// # Errors
     ///
-    /// Bytes that are no settings of this release.
+    /// Fails if the input does not contain valid settings for this release.
     pub fn decode(bytes: &[u8]) -> Result<Self, NodeError> {
         let settings: Self = serde_json::from_slice(bytes)
-            .map_err(|error| NodeError::refused(format!("cluster settings: {error}")))?;
+            .map_err(|error| NodeError::refused(format!("invalid cluster settings: {error}")))?;
         settings.check()?;
         Ok(settings)
     }
 
-    /// Whether a node that runs with these may run with `others`: they differ in limits alone.
+    /// Returns whether a node with these settings is compatible with `others`, meaning that they
+    /// differ only in limits.
     pub(crate) fn allows(&self, others: &Self) -> bool {
         !self.differences(others).iter().any(Difference::is_fixed)
     }
 
-    /// What differs where `stands` is what the cluster has.
+    /// Returns the settings that differ from the cluster's `current` settings.
     #[must_use]
     pub fn differences(&self, stands: &Self) -> Vec<Difference> {
         differences(self.describe(), &stands.describe())
@@ -229,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_replaced_by_name_and_come_back_from_bytes() {
+    fn values_are_replaced_by_name_and_round_trip() {
         let standard = ClusterSettings::default();
         let changed = standard.with(&values("page_bytes", "8192")).unwrap();
         assert_eq!(changed.page_bytes, 8192);
@@ -244,9 +253,10 @@ mod tests {
         assert_eq!(names, ["foreign_keys", "page_bytes"]);
     }
 
-    /// A cluster that was formed before there was the setting has UTC, and a node of then reads what is written for UTC.
+    /// A cluster formed before this setting existed uses UTC, and its nodes must be able to read
+    /// the encoding of UTC.
     #[test]
-    fn local_time_is_a_text_and_isn_t_written_where_it_is_utc() {
+    fn local_time_is_a_string_and_is_omitted_for_utc() {
         let standard = ClusterSettings::default();
         let written = String::from_utf8(standard.encode()).unwrap();
         assert!(!written.contains("local_time"), "{written}");
@@ -274,12 +284,12 @@ mod tests {
             what.contains("page_bytes of the node at a:1 is 8192"),
             "{what}"
         );
-        assert!(what.contains("runs with 4096"), "{what}");
-        assert!(told(b"{}").unwrap().contains("can't be read"));
+        assert!(what.contains("uses 4096"), "{what}");
+        assert!(told(b"{}").unwrap().contains("failed to decode"));
     }
 
     #[test]
-    fn what_cannot_be_is_refused_by_name() {
+    fn invalid_values_are_rejected_by_name() {
         for (name, value) in [
             ("page_bytes", "4097"),
             ("page_size", "4096"),
@@ -300,7 +310,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             prop_assert!(ClusterSettings::decode(&bytes).is_err());
         }
     }

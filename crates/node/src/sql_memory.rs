@@ -1,8 +1,8 @@
-//! Finds the smallest SQL memory among the members, which limits writes unless the cluster setting
-//! `write_memory_bytes_max` is set.
+//! Finds the smallest SQL memory budget among the members. It limits writes unless the cluster
+//! setting `write_memory_bytes_max` is set.
 //!
-//! A node announces its SQL memory in the handshake, as part of its release:
-//! `v0.1.0+loads+memory.33554432+rules.5`. Members that announce none are ignored.
+//! A node announces its budget in the handshake, as part of its release string:
+//! `v0.1.0+loads+memory.33554432+rules.5`. Members that announce no budget are ignored.
 
 use crate::machine::Member;
 use sqlrep_replica::Replica;
@@ -45,7 +45,7 @@ mod tests {
     fn the_announcement_is_read_from_the_release() {
         let release = crate::rules::told(Rules::V5, 32 << 20);
         assert_eq!(parse(&release), Some(32 << 20));
-        // Earlier releases parse everything after this mark as a number.
+        // Earlier releases parse everything after `+rules.` as a number, so it must come last.
         assert!(release.ends_with("+rules.5"), "{release}");
         for release in ["v0.1.0", "v0.1.0+loads+rules.4", "v0.1.0+memory.x"] {
             assert_eq!(parse(release), None, "{release}");

@@ -1,4 +1,5 @@
-//! From an opened data directory to a running node: member, readers, front, and the tasks beside them.
+//! Starts a node on an open data directory: the Raft member, readers, client service and background
+//! tasks.
 
 use crate::admin::Facts;
 use crate::advertised::AdvertisedAddresses;
@@ -33,16 +34,16 @@ use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// Answers other nodes once the node is complete.
+/// Handles requests from other nodes once this node has fully started.
 #[derive(Default)]
 struct Desk {
     front: OnceLock<Weak<Front>>,
-    /// `None` without a door: every node may do everything.
+    /// `None` if no join authorizer is configured, in which case every node is authorized.
     authorizer: Option<Authorizer>,
 }
 
 impl Desk {
-    /// Responds to `ask`. `voucher` is `Some` if `from` isn't a voter.
+    /// Responds to `request`. `voucher` is `Some` if `from` is not a voter.
     async fn respond(&self, from: NodeId, voucher: Option<Bytes>, ask: Bytes) -> peer::Answer {
         let Some(front) = self.front.get().and_then(Weak::upgrade) else {
             return peer::Answer::Refused(peer::NOT_SERVING.to_owned());
@@ -137,7 +138,7 @@ async fn answer(front: &Front, ask: Ask) -> peer::Answer {
         } => {
             let here = front.query_here(&request, level, bound, run_max, By::Worker);
             let here = here.await;
-            // Not forwarded again: the asking node looks for the leader anew.
+            // Do not forward the query again. The requesting node looks up the new leader itself.
             let elsewhere = |leader| ReadError::NotLeader {
                 leader: Some(leader),
             };
@@ -146,15 +147,15 @@ async fn answer(front: &Front, ask: Ask) -> peer::Answer {
     }
 }
 
-/// How other nodes are reached, and how they reach this one.
+/// The transport to other nodes, and this node's own addresses.
 struct Network {
-    /// None if the options bring a network of their own.
+    /// `None` if the application supplied its own transport.
     tcp: Option<Arc<TcpTransport>>,
     transport: Arc<dyn Transport>,
     peer: Peer,
 }
 
-/// Opens and starts everything; see [`Node::start`]. `node.rs` says why it is no async function.
+/// Implements [`Node::start`]. The `node` module explains why this returns a boxed future.
 pub(crate) fn start(options: NodeOptions) -> BoxFuture<'static, Result<Node, NodeError>> {
     Box::pin(started(options))
 }
@@ -163,7 +164,7 @@ async fn started(options: NodeOptions) -> Result<Node, NodeError> {
     let opened = open(&options)?;
     let network = network(&options, &opened).await?;
     let plan = plan(&options, &opened, &network.peer)?;
-    // Before anything is applied, so that it misses nothing.
+    // Create the tracker before any entry is applied, so that it misses no change.
     let tracker = options
         .backup
         .is_some()
@@ -189,11 +190,12 @@ async fn started(options: NodeOptions) -> Result<Node, NodeError> {
     let front = Arc::new(front(&options, &opened, &network, member)?);
     desk.front
         .set(Arc::downgrade(&front))
-        .expect("set once, right here");
+        .expect("the service is set only here");
     Ok(run(&options, opened, network, plan, front, tracker))
 }
 
-/// Why a member can't start. Raft tells as text what its storage told; a log that failed tells itself.
+/// Returns the root cause of a failure to start Raft. Raft reduces storage errors to text, so the
+/// log's own error is preferred.
 fn cause(opened: &Opened, error: MemberError) -> NodeError {
     match opened.log.failed() {
         Some(failed) => NodeError::Log {
@@ -402,7 +404,7 @@ fn plan(options: &NodeOptions, opened: &Opened, peer: &Peer) -> Result<Bootstrap
     Ok(plan)
 }
 
-/// Real sockets, unless the options bring a network of their own.
+/// Sets up the transport: TCP, unless the options supply a custom network.
 async fn network(options: &NodeOptions, opened: &Opened) -> Result<Network, NodeError> {
     let surrounding = options.surroundings.as_ref().map(|own| &own.network);
     let (tcp, transport, listened) = if let Some(Net::Links(links)) = surrounding {
@@ -456,7 +458,7 @@ async fn listen(
     };
     let listener = sockets.listen(address).await.map_err(refused)?;
     let tcp = TcpTransport::on(sockets, listener, identity, limits);
-    // The members aren't known before the log is read; the cluster's name is, from the first start on.
+    // The cluster ID is known from the identity file, but the members only once the log is read.
     tcp.belongs_to(opened.identity.cluster, BTreeMap::new());
     Ok(tcp)
 }
@@ -467,14 +469,14 @@ mod tests {
     use sqlrep_core::AskError;
 
     #[tokio::test]
-    async fn a_node_that_does_not_serve_yet_counts_as_out_of_reach() {
+    async fn starting_node_counts_as_unreachable() {
         let node = NodeId::new(2).unwrap();
         let said = Desk::default()
             .call(node, peer::encode(&Ask::Describe))
             .await;
         let error = peer::answered(node, &said).unwrap_err();
         assert!(matches!(error, AskError::Unreachable { .. }), "{error}");
-        // It is asked again, or another one is; what can't be read may have been done.
+        // That is safe to retry, whereas an undecodable response may mean that the request ran.
         assert_eq!(error.retry(), sqlrep_core::Retry::Safe);
         let error = peer::answered(node, &[2, 1]).unwrap_err();
         assert_eq!(error, AskError::Mismatch { node });

@@ -18,7 +18,8 @@ const WRITE_MEMORY: &str = "write_memory_bytes_max";
 pub(crate) struct StoredSettings {
     #[serde(flatten)]
     base: ClusterSettings,
-    /// The memory that SQLite may use for one write. 0 selects what the smallest member can afford.
+    /// The memory that SQLite may use for one write. 0 selects the smallest budget among the
+    /// members.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) write_memory_bytes_max: u64,
 }
@@ -62,7 +63,7 @@ impl StoredSettings {
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, NodeError> {
         let settings: Self = serde_json::from_slice(bytes)
-            .map_err(|error| NodeError::refused(format!("cluster settings: {error}")))?;
+            .map_err(|error| NodeError::refused(format!("invalid cluster settings: {error}")))?;
         settings.base.check()?;
         Ok(settings)
     }
@@ -72,13 +73,14 @@ impl StoredSettings {
         differences(self.describe(), &current.describe())
     }
 
-    /// Describes how the encoded settings of `owner` differ from these, if they do.
+    /// Describes how the encoded settings of `owner` differ from these settings, if they do.
     pub(crate) fn disagreement(&self, owner: &str, theirs: &[u8]) -> Option<String> {
         let differences = match Self::decode(theirs) {
             Ok(theirs) => self.differences(&theirs),
             Err(error) => {
                 return Some(format!(
-                    "the settings of {owner} can't be read, is it of a newer release? {error}"
+                    "failed to decode the settings of {owner}, which may run a newer release: \
+                     {error}"
                 ));
             }
         };
@@ -86,8 +88,8 @@ impl StoredSettings {
         let fixed = differences.iter().find(|one| one.is_fixed());
         let first = fixed.or(differences.first())?;
         Some(format!(
-            "the cluster setting {} of {owner} is {}, this node runs with {}: settings are fixed \
-             when a cluster is formed, start this node with the same",
+            "the cluster setting {} of {owner} is {}, but this node uses {}; settings are fixed \
+             when a cluster is formed, so start this node with the same value",
             first.name, first.stands, first.asked
         ))
     }

@@ -1,5 +1,5 @@
-//! The node's side of a write: limits that are checked before it is proposed, and new attempts for
-//! a request with an idempotency key that its log entry had no capacity for.
+//! The node's part of the write path. It checks limits before a write is proposed, and retries a
+//! request with an idempotency key if its log entry had no capacity left to start it.
 
 use crate::front::{Front, WRITE_WAIT_MAX};
 use sqlrep_core::{IdempotencyKey, Route, WriteError, Written};
@@ -48,9 +48,9 @@ impl Front {
         Ok(self.answer_of(written))
     }
 
-    /// The cluster records "not started" under the key like any other reply, so only an attempt
-    /// under another key can succeed. A client's retry follows the same chain of keys, and ends at
-    /// the attempt that ran.
+    /// Retries a keyed write until it has started. The cluster records "not started" under the key
+    /// like any other reply, so only an attempt with another key can succeed. A client's retry
+    /// follows the same chain of keys and ends at the attempt that ran.
     async fn write_until_started(
         &self,
         request: &Request,
@@ -70,7 +70,8 @@ impl Front {
             }
             let waited = self.env.clock.now().since(since);
             left = wait_max.saturating_sub(waited);
-            // After a recorded reply, the next key may belong to an attempt that ran.
+            // After a replayed reply, continue despite the timeout: the next key may belong to an
+            // attempt that ran.
             if left.is_zero() && !written.replayed {
                 return Ok(written);
             }

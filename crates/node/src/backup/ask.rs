@@ -1,4 +1,4 @@
-//! How clients of this node wait for the backup, whichever node leads.
+//! Lets clients of this node wait for the continuous backup, whichever node is the leader.
 
 use super::{LISTEN, Shared};
 use crate::front::Front;
@@ -8,11 +8,11 @@ use sqlrep_service::{AdminError, BackupStatus, NO_BACKUP};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Between two questions to a leader that has just changed.
+/// Interval between status requests, for example after a leader change.
 const AGAIN: Duration = Duration::from_millis(50);
 
 impl Front {
-    /// Answers another node. Who doesn't lead has nothing to wait for.
+    /// Handles another node's request for the backup status. Only the leader waits for `index`.
     pub(crate) async fn backed_up_here(
         &self,
         index: LogIndex,
@@ -31,7 +31,8 @@ impl Front {
         Answer::BackedUp(shared.stored(index, in_a_hurry, wait_max).await)
     }
 
-    /// Has a leader that stops store what it has applied: after a stop of the whole cluster nobody knows any more what changed last.
+    /// Waits for a stopping leader to upload everything that it has applied. Changed pages are
+    /// tracked only in memory, so they would be unknown after a shutdown of the whole cluster.
     pub(crate) async fn complete_backup(&self, wait_max: Duration) {
         let applied = self.member.status().applied.map(|applied| applied.index);
         if let (Some(shared), Some(applied)) = (&self.facts.backup, applied)
@@ -42,7 +43,7 @@ impl Front {
         }
     }
 
-    /// Waits until the backup has `index`.
+    /// Waits until the backup contains the log entry at `index`.
     pub(crate) async fn await_backup(
         &self,
         index: LogIndex,
@@ -89,7 +90,7 @@ impl Front {
         match peer::ask(&self.member, leader, &ask, wait_max + AGAIN).await {
             Ok(Answer::BackedUp(status)) => Ok(status),
             Ok(Answer::Refused(why)) => Err(AdminError::Refused(why)),
-            // It is gone, or late; there is another look if there is time.
+            // The leader is unreachable or slow. The caller retries if time remains.
             _ => Ok(shared.stored(index, true, Duration::ZERO).await),
         }
     }

@@ -13,8 +13,8 @@ use tokio::time::sleep;
 /// Timeout for a confirmation by a majority.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A leader without contact to a majority for this long stops renewing the lease, which would
-/// otherwise lock out a survivor of its cluster.
+/// A leader that has had no contact with a majority for this long stops renewing the lease. The
+/// lease would otherwise lock out a cluster recovered from a surviving node.
 const QUORUM_AGE_MAX: Duration = Duration::from_secs(20);
 
 /// Confirms with a majority that this node is the leader, and returns its term. On success the node
@@ -47,7 +47,7 @@ async fn confirm(
     let term = member.status().term;
     let permit = Box::pin(member.permit(level, bound)).await;
     permit.map_err(|error| failure(&error))?;
-    // Followers are granted permits too.
+    // Followers are also granted permits, so check the role separately.
     let status = member.status();
     if status.role != Role::Leader || status.term != term {
         return Err(failure(&"this node is no longer the leader"));
@@ -89,8 +89,8 @@ pub(super) async fn publish_takeover(member: Member, store: Arc<dyn Store>, owne
 }
 
 impl Keeper {
-    /// Checks that `cluster` may write to a destination of this provenance. Returns the grant that
-    /// applies if the destination still belongs to a predecessor.
+    /// Checks that `cluster` may write to a destination with this provenance. Returns the
+    /// applicable grant if the destination still belongs to a predecessor.
     pub(super) async fn authorize(
         &self,
         cluster: ClusterId,
@@ -113,7 +113,8 @@ impl Keeper {
         if is_survivor || self.takeover.contains(&predecessor) || grant.is_stored(store).await? {
             return Ok(Some(grant));
         }
-        // The newest state was restored to a file and loaded. Only memory records that.
+        // The backup's newest state was restored to a file and loaded into this cluster. That is
+        // known only in memory, so store a grant.
         let stamp = provenance.stamp;
         if stamp.is_some_and(|(_, stamp)| self.tracker.had_checksum(stamp.checksum)) {
             grant.store(store).await?;

@@ -1,31 +1,33 @@
-//! Which pages have changed, by the log index behind which they did: exactly for the last changes, and the coarser the longer ago.
+//! Records which pages changed at which log index. Recent changes are recorded exactly, and older
+//! changes with decreasing resolution.
 //!
-//! Invariant: what is told has every page that changed, and nothing from more than half as many changes again. It takes memory for a few
-//! sets of pages, however many changes there were.
+//! Invariant: the result of a lookup contains every page that changed in the requested range, and
+//! covers at most 50% more changes than requested. Memory use is a small number of page bitmaps,
+//! however many changes there were.
 
 use roaring::RoaringBitmap;
 use std::collections::VecDeque;
 
-/// Of so many sets that are made of equally many changes, the two oldest become one.
+/// Number of spans of equal rank at which the two oldest are merged.
 const ALIKE: usize = 4;
 
 struct Span {
-    /// The index behind the last change.
+    /// The log index of the span's last change.
     to: u64,
     pages: RoaringBitmap,
-    /// How often it was merged.
+    /// Number of times the span has been merged.
     rank: u32,
 }
 
-/// The changes behind one index.
+/// The pages that changed after a log index.
 pub(super) struct Changes {
     from: u64,
-    /// Oldest first, so that ranks never ascend.
+    /// The spans from oldest to newest, and therefore in non-increasing order of rank.
     spans: VecDeque<Span>,
 }
 
 impl Changes {
-    /// None so far.
+    /// Creates an empty history that starts after index `from`.
     pub(super) fn behind(from: u64) -> Self {
         Self {
             from,
@@ -33,7 +35,7 @@ impl Changes {
         }
     }
 
-    /// Notes what changed between the last index and `to`.
+    /// Records the pages that changed between the previous index and `to`.
     pub(super) fn add(&mut self, to: u64, pages: RoaringBitmap) {
         if pages.is_empty() {
             return;
@@ -55,7 +57,8 @@ impl Changes {
         }
     }
 
-    /// The pages that changed behind `index`, perhaps with some from before it; none if that isn't known.
+    /// Returns the pages that changed after `index`, possibly with some that changed earlier.
+    /// Returns `None` if `index` predates the history.
     pub(super) fn since(&self, index: u64) -> Option<RoaringBitmap> {
         let newer = self.spans.iter().filter(|span| span.to > index);
         (index >= self.from)
@@ -69,9 +72,10 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Each change is of a page of its own, so that the answer tells which changes it has.
+        /// Each change touches a different page, so the result shows exactly which changes it
+        /// covers.
         #[test]
-        fn what_changed_is_told_whole_and_little_more(count in 1..3000u32, ago in 0..3000u32) {
+        fn result_covers_all_requested_changes_and_few_others(count in 1..3000u32, ago in 0..3000u32) {
             let ago = ago.min(count);
             let mut changes = Changes::behind(7);
             for change in 1..=count {
@@ -85,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_before_the_first_change_is_not_known() {
+    fn changes_before_the_history_are_unknown() {
         let changes = Changes::behind(7);
         assert_eq!(changes.since(6), None);
         assert_eq!(changes.since(7), Some(RoaringBitmap::new()));

@@ -1,11 +1,13 @@
-//! The replica as the leader writes it: each file is named by indexes of the log.
+//! The chain of backup files that the leader writes. Each file is named after a range of log
+//! indexes.
 //!
-//! Invariant: a file says which pages the log changed in a range of its entries, and how they are behind the last one. That is the same on
-//! every node, so a deposed leader's late file fits those of its successor, whichever is there first.
+//! Invariant: a file contains the pages that a range of log entries changed, as of the last entry
+//! in that range. This content is the same on every node, so a late file from a deposed leader is
+//! compatible with its successor's files, whichever is stored first.
 //!
-//! A history that isn't provably this cluster's is never extended. Instead a snapshot is stored with
-//! a TXID above every existing one. The TXID of that snapshot has no file in level 0, so neither a
-//! restore nor compaction can combine files from both sides of the snapshot.
+//! A history that isn't provably this cluster's is never extended. Instead, a snapshot is stored
+//! with a TXID above every existing one. The TXID of that snapshot has no file in level 0, so
+//! neither a restore nor compaction can combine files from both sides of the snapshot.
 
 use super::tracker::{Ancestry, Pages, Tracker, index};
 use sqlrep_backup::{BackupError, Owner, PageSize, Provenance, Stamp, Txid, Writer};
@@ -13,20 +15,20 @@ use sqlrep_core::{ClusterId, LogIndex};
 use sqlrep_store::Pin;
 use std::sync::Arc;
 
-/// What is stored of one cluster.
+/// The backup chain of one cluster.
 #[derive(Clone)]
 pub(super) struct Copy {
     writer: Writer,
     cluster: ClusterId,
-    /// The transaction behind which this cluster's log begins.
+    /// The offset from this cluster's log indexes to TXIDs.
     offset: u64,
-    /// The last log entry that is stored with all before it.
+    /// The log index up to which the backup is complete.
     index: Option<u64>,
 }
 
 impl Copy {
-    /// Continues at a destination. The caller has confirmed its leadership since it inspected the
-    /// destination.
+    /// Resumes the chain at a destination. The caller must have confirmed its leadership after it
+    /// inspected the destination.
     pub(super) fn resume(
         writer: Writer,
         cluster: ClusterId,
@@ -44,8 +46,9 @@ impl Copy {
                     Ancestry::Diverged => {
                         tracing::warn!(
                             index = stamp.index,
-                            "the backup contains a state that this cluster's log doesn't, as after \
-                             a rollback of the data directory; storing a new snapshot"
+                            "the backup contains a state that is not in this cluster's log, \
+                             possibly because the data directory was rolled back; storing a new \
+                             snapshot"
                         );
                         (newest, None)
                     }
@@ -62,7 +65,8 @@ impl Copy {
         }
     }
 
-    /// Returns `None` until the destination has a state of this cluster that can be extended.
+    /// Returns the backed-up log index, or `None` until the destination has a state of this cluster
+    /// that can be extended.
     pub(super) fn index(&self) -> Option<LogIndex> {
         self.index.map(LogIndex)
     }
@@ -89,8 +93,8 @@ impl Copy {
             && tracker.ancestry(stamp) != Ancestry::Diverged
     }
 
-    /// Returns `false` if another history has superseded this one at the destination. Missing files
-    /// are left to the monitor.
+    /// Returns `false` if another history has superseded this chain at the destination. Missing
+    /// files are detected separately, by the monitor.
     pub(super) fn matches(&self, provenance: &Provenance, tracker: &Tracker) -> bool {
         match provenance.stamp {
             Some((txid, stamp)) if txid < self.newest() => stamp.cluster == self.cluster.0,
@@ -99,7 +103,7 @@ impl Copy {
         }
     }
 
-    /// Stores what has changed since the last time. Answers whether there was anything.
+    /// Uploads the changes since the last upload. Returns whether a file was stored.
     pub(super) async fn bring_up(
         &mut self,
         tracker: &Tracker,
@@ -131,7 +135,7 @@ impl Copy {
         Ok(any)
     }
 
-    /// Stores the whole database.
+    /// Uploads a snapshot of the whole database.
     pub(super) async fn put_whole(
         &mut self,
         tracker: &Tracker,

@@ -1,4 +1,5 @@
-//! The ancestry of a cluster, which is encoded in its id.
+//! The ancestry of a cluster, which is encoded in its ID. A *survivor* is a cluster created from a
+//! node of another cluster with `sqlrep recover --new-cluster`.
 //!
 //! ```text
 //!   bits 63–32  family      random; a survivor keeps it
@@ -7,7 +8,7 @@
 //!   bit 0       legacy      set by releases that didn't mark their uploads; a survivor keeps it
 //! ```
 //!
-//! The id is replicated and opaque to earlier releases, so every member knows the ancestry, even in
+//! The ID is replicated and opaque to earlier releases, so every member knows the ancestry, even in
 //! a mixed-version cluster and after all original nodes have been replaced.
 
 use sqlrep_core::ClusterId;

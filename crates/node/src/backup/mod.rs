@@ -1,20 +1,25 @@
-//! `--backup`: the cluster keeps a copy of itself outside of it, from which any minute comes back.
+//! Implements `--backup`: a continuous backup of the cluster to external storage, for point-in-time
+//! recovery.
 //!
 //! ```text
-//!   every node:  an entry is applied ─► Tracker: which pages changed behind which index
-//!   the leader:  Copy: pages changed behind the last stored index ─► a file      beside it, one at a time: merging, snapshots, Prover
-//!   the others:  ask the leader how far it is
+//!   every node:  entry applied ─► Tracker records which pages changed at which index
+//!   the leader:  BackupChain uploads the pages changed since the last backed-up index
+//!                and runs one background job at a time: compaction, snapshot or verification
+//!   followers:   poll the leader for the backup status
 //! ```
 //!
-//! Invariant 1: nothing in the cluster waits for the place, and an outage takes no disk: once it is back, what has changed meanwhile is
-//! stored in one file.
-//! Invariant 2: from when a node doesn't trust its state, it stores nothing of it.
-//! Invariant 3: changes are appended only to a state that this cluster had, as proven by its checksum.
-//! Otherwise a snapshot starts a new chain, and only a leader that a majority has confirmed stores it.
-//! Invariant 4: nothing is written to or deleted from another owner's destination without permission.
-//! Invariant 5: while the chain is known to be broken, no log entry is reported as backed up.
+//! # Invariants
 //!
-//! All of it runs on a thread of its own.
+//! 1. The cluster never waits for the destination, and an outage uses no local disk space. After an
+//!    outage, all changes made during it are stored in one file.
+//! 2. A node uploads nothing while it is quarantined or suspected of divergence.
+//! 3. Changes are appended only to a state that this cluster had, as proven by its checksum.
+//!    Otherwise a snapshot starts a new chain, and only a leader that a majority has confirmed
+//!    stores it.
+//! 4. Nothing is written to or deleted from another owner's destination without permission.
+//! 5. While the chain is known to be broken, no log entry is reported as backed up.
+//!
+//! All backup work runs on a dedicated thread.
 
 mod ask;
 mod authority;
@@ -43,33 +48,33 @@ use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-/// Entries that are applied within this time are looked at together.
+/// Minimum interval between polls for changes. Entries applied within it are processed together.
 const GATHER: Duration = Duration::from_millis(50);
 
-/// Between two attempts at a place that fails.
+/// Minimum and maximum backoff between attempts when the destination fails.
 const AGAIN_MIN: Duration = Duration::from_millis(100);
 const AGAIN_MAX: Duration = Duration::from_secs(10);
 
-/// How long a follower's question waits for news.
+/// Maximum time that the leader holds a follower's status request while waiting for progress.
 const LISTEN: Duration = Duration::from_secs(30);
 
-/// How long an answer may take beyond that.
+/// Extra time that a follower allows for the response to a status request.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Where a cluster's copy is, and how it is kept. The same on all nodes.
+/// The destination and schedule of a continuous backup. It must be the same on all nodes.
 #[derive(Clone, Debug)]
 pub struct ContinuousBackup {
-    /// The place, in Litestream's layout.
+    /// The destination, which uses Litestream's layout.
     pub store: Arc<dyn Store>,
-    /// The shortest time between two uploads; the first one after a quiet time doesn't wait.
+    /// Minimum interval between uploads. The first upload after an idle period starts immediately.
     pub interval: Duration,
-    /// When files are merged and removed, and how often the whole database is stored.
+    /// The schedule for compaction, retention and full snapshots.
     pub levels: Levels,
-    /// How often the newest state is read back and compared. None: never.
+    /// Interval at which the newest state is read back and verified. `None` disables verification.
     pub prove: Option<Duration>,
 }
 
-/// Follows the cluster, and uploads while this node leads.
+/// Tracks the cluster's changes, and uploads them while this node is the leader.
 pub(crate) struct Keeper {
     pub(crate) member: Member,
     pub(crate) backup: ContinuousBackup,
@@ -80,14 +85,14 @@ pub(crate) struct Keeper {
     pub(crate) env: Env,
 }
 
-/// The thread of a keeper. Dropping it ends that soon.
+/// A handle to the backup thread. Dropping it stops the thread shortly afterwards.
 pub(crate) struct Running {
     stop: oneshot::Sender<()>,
     ended: oneshot::Receiver<()>,
 }
 
 impl Running {
-    /// Starts the thread.
+    /// Starts the backup thread.
     pub(crate) fn start(keeper: Keeper) -> Self {
         let (stop, stopped) = oneshot::channel();
         let (end, ended) = oneshot::channel();
@@ -111,16 +116,16 @@ impl Running {
                         _ = keeper.run() => {}
                     }
                 }),
-                Err(error) => tracing::error!(%error, "there is no backup: no thread can be had"),
+                Err(error) => tracing::error!(%error, "failed to start the backup runtime; this node will not upload backups"),
             }
-            // Nobody waits for it if the node was dropped.
+            // The receiver is gone if the node was dropped.
             end.send(()).ok();
         });
-        assert_eq!(queued, Ok(()), "the worker was just started");
+        assert_eq!(queued, Ok(()), "the queue of a new worker cannot be full");
         Self { stop, ended }
     }
 
-    /// Ends it, and waits until nothing of the node is read any more.
+    /// Stops the backup, and waits until it no longer reads the node's data.
     pub(crate) async fn end(self) {
         drop(self.stop);
         self.ended.await.ok();
@@ -158,7 +163,7 @@ impl Keeper {
         }
     }
 
-    /// Returns once this node leads: its first entry is applied then.
+    /// Waits until this node is the leader and has applied the first entry of its term.
     async fn elected(&self) {
         let mut applied = self.member.applied();
         while self.member.leadership().is_err() {
@@ -168,18 +173,18 @@ impl Keeper {
         }
     }
 
-    /// Learns from the leader how far the backup is.
+    /// Polls the leader once for the backup status.
     async fn listen(&self) {
         let Ok(leader) = self.member.leader(LISTEN).await else {
             return;
         };
         if leader == self.member.status().node {
-            // It has just been elected.
+            // This node has just been elected.
             return sleep(GATHER).await;
         }
         let next = self.shared.index().map_or(1, |index| index.0 + 1);
         let ask = Ask::BackedUp {
-            // What failed may be well by now.
+            // After a failure, request the status immediately, because the failure may be resolved.
             index: LogIndex(if self.shared.is_failing() { 0 } else { next }),
             in_a_hurry: false,
             wait_max: LISTEN,
@@ -193,7 +198,10 @@ impl Keeper {
                 self.shared.change(|own| *own = status);
                 return sleep(if is_news { GATHER } else { GRACE }).await;
             }
-            Ok(_) => format!("the leader, node {}, has no --backup", leader.name()),
+            Ok(_) => format!(
+                "the leader, node {}, was started without --backup",
+                leader.name()
+            ),
             Err(error) => error.to_string(),
         };
         self.shared.change(|status| status.failing = Some(failing));
@@ -201,7 +209,7 @@ impl Keeper {
     }
 }
 
-/// Has the tracker look whenever something was applied, so that it never holds an old state for long.
+/// Updates the tracker whenever entries are applied, so that it never pins an old state for long.
 async fn follow(member: Member, tracker: Arc<Tracker>, shared: Arc<Shared>, clock: Arc<dyn Clock>) {
     let mut applied = member.applied();
     while applied.changed().await.is_ok() {

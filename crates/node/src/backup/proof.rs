@@ -1,4 +1,5 @@
-//! Proves that the backup restores: its newest state is read back from the place and compared with what the cluster had.
+//! Verifies that the backup can be restored, by reading its newest state from the destination and
+//! comparing it with the cluster's checksum.
 //!
 //! A damaged or missing file is reported to the upload loop, which stores a new snapshot.
 
@@ -15,10 +16,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Beside the levels: whoever leads next knows when the last proof was.
+/// The file at the destination that records the last verification for the next leader.
 const NOTE: &str = "sqlrep-proof.json";
 
-/// A proof that fails is tried again after this time, or earlier if proofs are made more often.
+/// Delay before a failed verification is retried, unless the verification interval is shorter.
 const PROVE_AGAIN: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,13 +28,13 @@ struct Proven {
     unix_ms: u64,
 }
 
-/// The last proof; none if there was none, or somebody else's note is there.
+/// Returns the last recorded verification, or `None` if the record is missing or unrecognized.
 async fn last(store: &dyn Store) -> Result<Option<Proven>, BackupError> {
     let note = store.note(NOTE).await?;
     Ok(note.and_then(|text| serde_json::from_slice(&text).ok()))
 }
 
-/// What a proof needs.
+/// A job that verifies the backup once.
 pub(super) struct Prover {
     pub(super) store: Arc<dyn Store>,
     pub(super) clock: Arc<dyn Clock>,
@@ -47,7 +48,7 @@ impl Prover {
     pub(super) async fn run(self) {
         let mut proof = self.prove().await;
         if proof.as_ref().is_err_and(is_damage) {
-            // Not everything that is read wrong was stored wrong.
+            // Read the backup again, in case the corruption happened in transit.
             proof = self.prove().await;
         }
         match proof {
@@ -98,19 +99,19 @@ impl Prover {
         let unix_ms = self.clock.wall().0;
         let proven = Proven { index, unix_ms };
         told(&self.shared, proven);
-        let note = serde_json::to_vec(&proven).expect("two numbers");
+        let note = serde_json::to_vec(&proven).expect("two integers serialize to JSON");
         if let Err(error) = self.store.set_note(NOTE, Some(note.into())).await {
-            tracing::warn!(%error, "the next leader won't know of the backup's proof");
+            tracing::warn!(%error, "failed to record the backup verification at the destination");
         }
     }
 }
 
-/// Another look won't help.
+/// Returns whether the error indicates damage rather than a transient failure.
 fn is_damage(why: &Unproven) -> bool {
     why.error.retry() != Retry::Safe
 }
 
-/// Tells everybody who asks.
+/// Publishes a successful verification in the backup status.
 fn told(shared: &Shared, proven: Proven) {
     shared.change(|status| {
         status.proven_index = Some(LogIndex(proven.index));
@@ -118,10 +119,10 @@ fn told(shared: &Shared, proven: Proven) {
     });
 }
 
-/// When the next proof is due.
+/// Schedules verifications.
 pub(super) struct Proofs {
     tried: Option<Moment>,
-    /// Whether the last job was a proof: then it is the levels' turn.
+    /// Whether the last job was a verification, in which case compaction or a snapshot goes next.
     had_its_turn: bool,
 }
 

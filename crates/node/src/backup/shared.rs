@@ -1,4 +1,4 @@
-//! How far the backup is, as this node knows it, and the wish to have it further.
+//! This node's view of the backup status, and requests for an immediate upload.
 
 use sqlrep_backup::FileId;
 use sqlrep_core::LogIndex;
@@ -10,11 +10,11 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-/// What this node has applied and the backup may lack.
+/// The applied state, from which the backup's lag is computed.
 #[derive(Default)]
 struct Applied {
     last: Option<LogIndex>,
-    /// When the first entry was applied that is missing, in milliseconds since 1970.
+    /// The Unix time in milliseconds at which the oldest entry not yet backed up was applied.
     missing_unix_ms: u64,
 }
 
@@ -26,7 +26,7 @@ pub(super) struct PendingRepair {
     pub(super) file: Option<FileId>,
 }
 
-/// Between the task that uploads and everybody who asks.
+/// The state shared between the upload task and the callers that wait for it or report on it.
 pub(crate) struct Shared {
     status: watch::Sender<BackupStatus>,
     applied: Mutex<Applied>,
@@ -52,11 +52,11 @@ impl Shared {
     }
 
     fn applied(&self) -> MutexGuard<'_, Applied> {
-        // Two numbers are whole whoever panicked.
+        // A panic cannot leave these two numbers in an invalid state.
         self.applied.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes what was applied.
+    /// Records the last applied index.
     pub(super) fn follows(&self, last: Option<LogIndex>, now_unix_ms: u64) {
         let mut applied = self.applied();
         if self.index() >= applied.last {
@@ -73,13 +73,13 @@ impl Shared {
         status
     }
 
-    /// Series by name.
+    /// Returns the metric values by name.
     pub(crate) fn metrics(&self, now_unix_ms: u64) -> impl Iterator<Item = (String, f64)> {
         let status = self.status(now_unix_ms);
         let since = |then: u64| Duration::from_millis(now_unix_ms.saturating_sub(then));
         #[allow(
             clippy::cast_precision_loss,
-            reason = "a gauge of more than 2^53 is still a good gauge"
+            reason = "gauges may lose precision above 2^53"
         )]
         let number = |value: u64| value as f64;
         let seconds = |time: Duration| time.as_secs_f64();
@@ -149,7 +149,7 @@ impl Shared {
         self.urgent.notify_one();
     }
 
-    /// Publishes the index that the destination has, unless the destination is known to be damaged.
+    /// Publishes the backed-up index, unless the destination is known to be damaged.
     pub(super) fn report_progress(&self, index: Option<LogIndex>, stored_unix_ms: Option<u64>) {
         self.has_owned.fetch_or(index.is_some(), Ordering::Relaxed);
         let damage = self.lock_damage();
@@ -165,7 +165,7 @@ impl Shared {
         });
     }
 
-    /// Changes what is known, and wakes those who wait if that makes a difference.
+    /// Modifies the status, and wakes waiters if it changed.
     pub(super) fn change(&self, change: impl FnOnce(&mut BackupStatus)) {
         self.status.send_if_modified(|status| {
             let before = status.clone();
@@ -174,8 +174,8 @@ impl Shared {
         });
     }
 
-    /// Waits until `index` is stored, for `wait_max` at most. Who is in a hurry has the next upload begin at once; who isn't hears of
-    /// failures too.
+    /// Waits up to `wait_max` until `index` is backed up, and returns the status. An `urgent` call
+    /// triggers an immediate upload. Any other call also returns early if the backup is failing.
     pub(crate) async fn stored(
         &self,
         index: LogIndex,
@@ -189,12 +189,12 @@ impl Shared {
         if in_a_hurry && !is_news(&known.borrow()) {
             self.urgent.notify_one();
         }
-        // Late or not, what is known then is the answer.
+        // Return the current status even after a timeout.
         timeout(wait_max, known.wait_for(is_news)).await.ok();
         self.status.borrow().clone()
     }
 
-    /// Returns once somebody is in a hurry.
+    /// Waits until an immediate upload is requested.
     pub(super) async fn hurried(&self) {
         self.urgent.notified().await;
     }

@@ -1,4 +1,5 @@
-//! Follows which pages change on this node, so that whoever comes to lead can go on with the backup of the one before.
+//! Tracks which pages change on this node, so that any node that becomes the leader can continue
+//! its predecessor's backup incrementally.
 
 use super::changes::Changes;
 use roaring::RoaringBitmap;
@@ -11,14 +12,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// Maximum number of milestones.
 const MILESTONES_MAX: usize = 64;
 
-/// The store keeps the checksums of this many recent entries.
+/// Number of recent entries whose checksums the store keeps.
 const STORE_CHECKSUMS: u64 = 4096;
 
 struct Seen {
     changes: Changes,
     state: Arc<Pin>,
-    /// Log index and checksum of states that a destination is likely to hold, oldest first. They
-    /// outlast the store's own checksums, which a long outage would otherwise displace.
+    /// The log index and checksum of states that the destination is likely to contain, oldest
+    /// first. They are kept longer than the store's own checksums, which a long outage would
+    /// displace.
     milestones: VecDeque<(u64, u64)>,
 }
 
@@ -36,7 +38,8 @@ impl Seen {
 /// The relation between a stored state and this node's history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ancestry {
-    /// This node had the same database at this log index, which isn't below the stamp's.
+    /// This node had the same database at the given log index, which is at or after the stamp's
+    /// index.
     Equal(u64),
     /// This node had another database at the stamp's index, or hasn't reached that index.
     Diverged,
@@ -44,19 +47,19 @@ pub(super) enum Ancestry {
     Unknown,
 }
 
-/// Shared by the task that follows and the one that uploads.
+/// Tracks changed pages. It is shared by the tracking task and the upload task.
 pub(crate) struct Tracker {
     store: Arc<Store>,
     seen: Mutex<Seen>,
 }
 
-/// The last log entry of a state.
+/// Returns the last log index applied to `state`.
 pub(super) fn index(state: &Pin) -> u64 {
     state.end().position.map_or(0, |position| position.index)
 }
 
 impl Tracker {
-    /// Knows what changes from now on.
+    /// Starts tracking changes from the current state.
     pub(crate) fn new(store: Arc<Store>) -> Self {
         let state = Arc::new(store.pin(PinKind::Backup));
         let changes = Changes::behind(index(&state));
@@ -70,7 +73,7 @@ impl Tracker {
     }
 
     fn seen(&self) -> MutexGuard<'_, Seen> {
-        // Nothing under this lock can panic in between.
+        // Nothing that runs under this lock can panic.
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -118,7 +121,8 @@ impl Tracker {
         state.end().checksum.0 == checksum || self.seen().milestones.iter().any(is_equal)
     }
 
-    /// The newest state, and the pages of it that changed behind the log entry `from`; none if that isn't known.
+    /// Returns the newest state, and the pages that changed after log index `from` if they are
+    /// known.
     pub(super) fn since(&self, from: Option<u64>) -> (Arc<Pin>, Option<RoaringBitmap>) {
         let mut seen = self.seen();
         let newest = Arc::new(self.store.pin(PinKind::Backup));
@@ -127,7 +131,7 @@ impl Tracker {
                 let pages = pages.into_iter().map(PageNumber::get).collect();
                 seen.changes.add(index(&newest), pages);
             }
-            // Another database has taken its place, or a reader of the last state held too much.
+            // The database was replaced, or the previous pin was revoked to free memory.
             None => {
                 let now = index(&newest);
                 seen.changes = Changes::behind(now);
@@ -149,7 +153,7 @@ impl Tracker {
     }
 }
 
-/// Pages of one state.
+/// Supplies the pages of a pinned state to the backup writer.
 pub(super) struct Pages {
     state: Arc<Pin>,
     size: PageSize,
@@ -157,7 +161,7 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    /// These.
+    /// Selects the given pages.
     pub(super) fn some(state: Arc<Pin>, size: PageSize, pages: RoaringBitmap) -> Box<Self> {
         let numbers = Box::new(pages.into_iter());
         Box::new(Self {
@@ -167,7 +171,7 @@ impl Pages {
         })
     }
 
-    /// All.
+    /// Selects all pages.
     pub(super) fn all(state: Arc<Pin>, size: PageSize) -> Box<Self> {
         let (numbers, lock_page) = (1..=state.end().pages.0, state.page_size().lock_page());
         let numbers = Box::new(numbers.filter(move |page| *page != lock_page.get()));
@@ -192,7 +196,7 @@ impl PageSource for Pages {
         let Some(number) = self.numbers.next() else {
             return Ok(None);
         };
-        let at = PageNumber::new(number).ok_or("pages count from 1")?;
+        let at = PageNumber::new(number).ok_or("page numbers start at 1")?;
         self.state.read(at, 0, page)?;
         Ok(Some(number))
     }

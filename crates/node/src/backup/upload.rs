@@ -40,10 +40,10 @@ impl Keeper {
 
     async fn acquire_and_upload(&self, backoff: &mut Duration) -> Result<Infallible, BackupError> {
         let (store, clock) = (&self.backup.store, &self.env.clock);
-        // A survivor's new id is in the log, so the id is final only once the log is applied.
+        // The ID of a recovered cluster is in its log, so it is final only once the log is applied.
         confirm_leadership(&self.member, ReadLevel::Linearizable).await?;
         let cluster = cluster_id(&self.member).await;
-        // Even the lease is a write to the destination.
+        // Authorize first, because even taking the lease writes to the destination.
         self.authorize(cluster, &Provenance::read(store).await?)
             .await?;
         let lease = Lease::take(store.clone(), clock.clone(), format!("cluster {cluster}")).await?;
@@ -55,7 +55,7 @@ impl Keeper {
         }
     }
 
-    /// Inspects the destination and decides how to continue there.
+    /// Inspects the destination and decides how to continue the backup chain.
     async fn open(&self, cluster: ClusterId) -> Result<(Copy, Option<Grant>), BackupError> {
         let store = &self.backup.store;
         let writer = Writer::resume(store.clone()).await?;
@@ -115,7 +115,7 @@ impl Keeper {
                 self.audit(&copy).await?;
             }
             self.monitor(&mut upkeep, &copy);
-            // Retention must not touch a backup that this cluster hasn't continued.
+            // Retention must not delete files of a chain that this cluster hasn't continued.
             if copy.index().is_some() {
                 self.maintain(&mut upkeep, &copy, &mut proofs).await;
             }

@@ -1,13 +1,15 @@
-//! What to do about what a check has found.
+//! Recommended actions for the findings of a check.
 
 use super::{Part, Report, Verdict};
 
-const REPLACE: &str =
-    "if other nodes have the data, empty this directory and start the node again: it joins anew";
-const RESTORE: &str = "if this is all there is, copy the directory first, then load the newest backup into a new cluster";
+const REPLACE: &str = "if other nodes have the data, empty this directory and restart the node so that it rejoins \
+     the cluster";
+const RESTORE: &str = "if this is the only copy of the data, copy the directory first, then load the newest backup \
+     into a new cluster";
 
 impl Report {
-    /// Each thing once, in the order in which it helps. Nothing where a start is enough.
+    /// Returns the recommended actions in order, without duplicates. The list is empty if the node
+    /// can simply be started.
     #[must_use]
     pub fn advice(&self) -> Vec<&'static str> {
         let mut all: Vec<&'static str> = Vec::new();
@@ -23,14 +25,18 @@ impl Report {
 fn of_part(part: &Part) -> &'static [&'static str] {
     match (part.verdict, part.page) {
         (Verdict::Ok | Verdict::Note, _) => &[],
-        (Verdict::Unknown, _) => &["let this user read the directory's files, and check again"],
+        (Verdict::Unknown, _) => {
+            &["give this user read access to the directory's files, and run the check again"]
+        }
         (Verdict::Damaged, Some(_)) => &[
-            "start the node beside the others: it takes damaged pages over from the leader",
+            "start the node while the other nodes are running; it will fetch the damaged pages \
+             from the leader",
             RESTORE,
         ],
-        (Verdict::Damaged, None) if part.part == "distrusted" => {
-            &["start the node beside the others: it takes over the leader's state"]
-        }
+        (Verdict::Damaged, None) if part.part == "distrusted" => &[
+            "start the node while the other nodes are running; it will fetch the leader's \
+                 state",
+        ],
         (Verdict::Damaged, None) => &[REPLACE, RESTORE],
     }
 }
@@ -40,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_thing_is_told_once_and_a_sound_directory_needs_nothing() {
+    fn advice_is_deduplicated_and_empty_for_a_healthy_directory() {
         let part = |part: &str, verdict, page| Part {
             part: part.to_owned(),
             verdict,

@@ -1,15 +1,19 @@
-//! Checking a data directory offline: everything a start would read, and every page; nothing is changed.
+//! Offline check of a data directory. It reads everything that startup would read, plus every
+//! database page, and modifies nothing.
 //!
 //! ```text
-//!   lock ─► identity ─► vote, log ─► database: position, journal, sums, every page ─► damaged pages by table and index
-//!                                                                        └─► all right: PRAGMA integrity_check
+//!   lock ─► identity ─► vote, log ─► database: position, journal, page hashes, pages
+//!                                      ├─► damaged pages: the owning table or index
+//!                                      └─► no damage: PRAGMA integrity_check
 //! ```
 //!
-//! The code is that of a start, on an overlay that keeps its writes in memory. A finding doesn't end the check: whatever
-//! doesn't depend on it is looked at too. The report is data; how it is shown is the caller's.
+//! The check runs the normal startup code on an overlay that keeps all writes in memory. It
+//! continues after a finding with everything that does not depend on the damaged part. The caller
+//! formats the report.
 //!
-//! It doesn't do: repairing, comparing with other nodes (`sqlrep_core::Member::compare`), finding rot in the log's very last
-//! batch, which looks like a torn tail.
+//! The check does not repair anything or compare with other nodes (see
+//! `sqlrep_core::Member::compare`). It cannot detect corruption in the last batch of the log, which
+//! is indistinguishable from a torn tail.
 
 mod advice;
 mod owners;
@@ -25,50 +29,50 @@ use sqlrep_vfs::{Connection, Kind};
 use std::path::Path;
 use std::sync::Arc;
 
-/// What a check may keep in memory: mainly the pages of a checkpoint that a crash cut short.
+/// Memory limit of the overlay, which mainly holds the pages of an interrupted checkpoint.
 const OVERLAY_BYTES_MAX: u64 = 1 << 30;
 
-/// Lines of SQLite's own check that are told.
+/// Maximum number of lines reported from `PRAGMA integrity_check`.
 const INTEGRITY_LINES_MAX: usize = 100;
 
-/// What is to be said of a part.
+/// The result of checking one part of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Verdict {
-    /// As it should be.
+    /// The part is intact.
     Ok,
-    /// As a crash or rot leaves it, and a start works with it.
+    /// The part shows the effects of a crash or of corruption, but the node can start normally.
     Note,
-    /// Damaged, missing or not to be trusted.
+    /// The part is damaged, missing or quarantined.
     Damaged,
-    /// It couldn't be looked at.
+    /// The part could not be checked.
     Unknown,
 }
 
-/// One part of a data directory.
+/// The finding for one part of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Part {
-    /// Which: `identity`, `log`, `page 7`.
+    /// The name of the part, such as `identity`, `log` or `page 7`.
     pub part: String,
-    /// How it is.
+    /// The result of the check.
     pub verdict: Verdict,
-    /// What was found.
+    /// A description of the finding.
     pub text: String,
-    /// Number of a damaged page.
+    /// The page number, if the part is a damaged page.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub page: Option<u32>,
 }
 
-/// Everything that was found, in the order in which a start would read it.
+/// All findings, in the order in which startup reads the parts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Report {
-    /// The parts.
+    /// The findings.
     pub parts: Vec<Part>,
 }
 
 impl Report {
-    /// The worst of all parts; a part that couldn't be looked at is worse than a note and better than damage.
+    /// Returns the most severe result of all parts. `Unknown` ranks between `Note` and `Damaged`.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         let any = |verdict| self.parts.iter().any(|part| part.verdict == verdict);
@@ -89,11 +93,12 @@ impl Report {
     }
 }
 
-/// Checks the data directory at `directory`. Blocks while it reads all of it.
+/// Checks the data directory at `directory`. Blocks until all of it has been read.
 ///
 /// # Errors
 ///
-/// There is no such directory, it isn't one of ours, or a node runs on it. Damage is no error but a finding.
+/// Fails if the directory does not exist, is not a sqlrep data directory, or is in use by a node.
+/// Damage is reported as a finding rather than as an error.
 pub fn check(directory: &Path) -> Result<Report, NodeError> {
     let real = RealDisk::read_only(directory)?;
     let overlay = OverlayDisk::new(Arc::new(real), OVERLAY_BYTES_MAX);
@@ -116,7 +121,7 @@ pub fn check(directory: &Path) -> Result<Report, NodeError> {
     Ok(report)
 }
 
-/// Whose directory it is; none if that can't be read.
+/// Checks the identity file, and returns the identity if it is readable.
 fn identity(
     disk: &dyn Disk,
     directory: &Path,
@@ -126,7 +131,7 @@ fn identity(
         Ok(Some(identity)) => {
             let (node, cluster, mode) = (identity.node, identity.cluster, identity.mode);
             let cluster = match cluster.0 {
-                0 => "of no cluster yet".to_owned(),
+                0 => "not yet in a cluster".to_owned(),
                 _ => format!("cluster {cluster}"),
             };
             let text = format!("node {node}, {cluster}, mode {mode}");
@@ -137,8 +142,8 @@ fn identity(
             let Err(error) = crate::open::untouched(disk) else {
                 let shown = directory.display();
                 return Err(NodeError::refused(format!(
-                    "{shown} is no data directory of sqlrep: it has no file identity; give the folder that a node has as \
-                     --data-dir"
+                    "{shown} is not a sqlrep data directory: it has no identity file; specify \
+                     the directory that the node uses as --data-dir"
                 )));
             };
             report.say("identity", Verdict::Damaged, error.to_string());
@@ -152,7 +157,7 @@ fn identity(
     }
 }
 
-/// Whether the machine kept it from being read, so that nothing is known of it.
+/// Returns whether the error prevented reading, and therefore says nothing about the data.
 fn is_unreadable(error: &DiskError) -> bool {
     match error {
         DiskError::Overlay { .. } => true,
@@ -169,14 +174,14 @@ fn judged(unreadable: bool) -> Verdict {
     }
 }
 
-/// The vote and every frame of the log; none if something is wrong with either.
+/// Checks the vote and every frame of the log. Returns `None` if either has an error.
 fn log(
     disk: &dyn Disk,
     identity: Option<&Identity>,
     report: &mut Report,
 ) -> Option<(LogFound, VoteFound)> {
     let Some(identity) = identity else {
-        let text = "not looked at: its checksums need what the file identity says";
+        let text = "not checked: verifying its checksums requires the identity file";
         report.say("log", Verdict::Unknown, text);
         return None;
     };
@@ -210,7 +215,8 @@ fn say_vote(found: &VoteFound, report: &mut Report) {
         },
     };
     if found.single {
-        let text = format!("{text}; one of its two copies isn't whole, a start writes it again");
+        let text =
+            format!("{text}; one of its two copies is damaged and will be rewritten at startup");
         report.say("vote", Verdict::Note, text);
     } else {
         report.say("vote", Verdict::Ok, text);
@@ -222,18 +228,18 @@ fn say_log(found: &LogFound, report: &mut Report) {
         (Some(first), Some(last)) => {
             format!("entries {first} to {}, term {}", last.index, last.term)
         }
-        (None, Some(last)) => format!("everything up to entry {} is purged", last.index),
+        (None, Some(last)) => format!("all entries up to {} are purged", last.index),
         (_, None) => "no entries".to_owned(),
     };
     let mut text = format!("{entries}; {} segments", found.segments);
     if found.torn_bytes > 0 {
         let torn = found.torn_bytes;
-        text += &format!("; a torn tail of {torn} bytes, as a crash leaves it, ends it");
+        text += &format!("; ends in a torn tail of {torn} bytes, which is normal after a crash");
     }
     report.say("log", Verdict::Ok, text);
 }
 
-/// What is to be said of the database beside its pages.
+/// Reports the findings about the database other than its pages.
 fn database(found: &Inspection, report: &mut Report) {
     let at = match found.position {
         Some(position) => format!("entry {}, term {}", position.index, position.term),
@@ -246,16 +252,16 @@ fn database(found: &Inspection, report: &mut Report) {
             report.say("database", Verdict::Ok, text);
         }
         (None, _) if found.errors.is_empty() => {
-            report.say("database", Verdict::Ok, "none yet");
+            report.say("database", Verdict::Ok, "not created yet");
         }
         _ => {}
     }
     if found.journal {
-        let text = "a checkpoint was cut short; a start finishes it";
+        let text = "a checkpoint was interrupted and will be completed at startup";
         report.say("checkpoint", Verdict::Ok, text);
     }
     for file in &found.single {
-        let text = format!("one of the two copies in {file} isn't whole; the other counts");
+        let text = format!("one of the two copies in {file} is damaged; the other copy is used");
         report.say("database", Verdict::Note, text);
     }
     for error in &found.errors {
@@ -264,13 +270,14 @@ fn database(found: &Inspection, report: &mut Report) {
     }
     if let Some(why) = &found.distrusted {
         let text = format!(
-            "it was found to differ from the other replicas: {why}; in a cluster the node takes over the leader's state"
+            "quarantined because it diverged from the other nodes: {why}; in a cluster, the node \
+             will fetch the leader's state"
         );
         report.say("distrusted", Verdict::Damaged, text);
     }
 }
 
-/// Whether log and database belong together: what the one doesn't hold, the other must.
+/// Checks that the log and the database are consistent: together they must cover every entry.
 fn together(
     (log, vote): &(LogFound, VoteFound),
     found: &Inspection,
@@ -285,13 +292,14 @@ fn together(
     let last = log.last.map_or(0, |id| id.index.0);
     let (verdict, text) = if held > 0 && vote.vote.is_none() {
         let text = format!(
-            "log/ is empty, and the database holds the entries up to {held}: the log and this node's vote are lost; \
-             empty the directory and start the node again: it joins its cluster anew"
+            "log/ is empty, but the database contains entries up to {held}: the log and this \
+             node's vote are lost; empty the directory and restart the node so that it rejoins \
+             its cluster"
         );
         (Verdict::Damaged, text)
     } else if belongs && vote.vote.is_none() {
-        let text = "log/ is empty, and the node belongs to a cluster: the log and this node's vote are lost; empty the \
-                    directory and start the node again: it joins its cluster anew";
+        let text = "log/ is empty, but the node belongs to a cluster: the log and this node's vote are \
+             lost; empty the directory and restart the node so that it rejoins its cluster";
         (Verdict::Damaged, text.to_owned())
     } else if purged > held {
         let text = format!(
@@ -301,32 +309,35 @@ fn together(
         (Verdict::Damaged, text)
     } else if last < held && found.generation == Some(1) {
         let text = format!(
-            "the log ends at entry {last}, the database was written at {held}: its end is lost"
+            "the log ends at entry {last}, but the database was written at entry {held}: the end \
+             of the log is lost"
         );
         (Verdict::Damaged, text)
     } else if last < held {
         let text = format!(
-            "the log ends at entry {last}, the database is at {held}, as after a state that came from the leader"
+            "the log ends at entry {last} and the database is at entry {held}, which is normal \
+             after a snapshot from the leader"
         );
         (Verdict::Note, text)
     } else {
-        let text = format!("{} entries of the log are applied at a start", last - held);
+        let text = format!("{} log entries will be replayed at startup", last - held);
         (Verdict::Ok, text)
     };
     report.say("log and database", verdict, text);
 }
 
-/// Every page by itself, the damaged ones with what they belong to.
+/// Reports the page hash verification, and the table or index of each damaged page.
 fn pages(disk: &dyn Disk, directory: &Path, found: &Inspection, report: &mut Report) {
     let Some(generation) = found.generation.filter(|_| found.page_size.is_some()) else {
         return;
     };
     if found.whole {
-        let text = format!("all {} read back as they were written", found.pages.0);
+        let text = format!("all {} pages match their hashes", found.pages.0);
         return report.say("pages", Verdict::Ok, text);
     }
     if found.damaged.is_empty() {
-        let text = "together they don't have the database's checksum; which of them is wrong can't be told";
+        let text = "the pages do not match the database checksum, but the damaged pages cannot be \
+             identified";
         return report.say("pages", judged(!found.errors.is_empty()), text);
     }
     let owners = owners::owners(disk, directory, generation, found);
@@ -341,7 +352,8 @@ fn pages(disk: &dyn Disk, directory: &Path, found: &Inspection, report: &mut Rep
     }
 }
 
-/// SQLite's own check, through the store's own reader: pages that are what was written must make sense too.
+/// Runs SQLite's integrity check through the page store, because pages with valid hashes can still
+/// be logically inconsistent.
 fn integrity(options: Options, report: &mut Report) -> Result<(), NodeError> {
     let store = Store::open(options).map_err(NodeError::database)?;
     let lines = integrity_lines(&store).unwrap_or_else(|error| vec![error]);
@@ -349,7 +361,7 @@ fn integrity(options: Options, report: &mut Report) -> Result<(), NodeError> {
         report.say(
             "integrity",
             Verdict::Ok,
-            "PRAGMA integrity_check finds nothing",
+            "PRAGMA integrity_check found no problems",
         );
     }
     for line in lines.iter().filter(|line| *line != "ok") {

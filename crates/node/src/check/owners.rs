@@ -1,8 +1,9 @@
-//! Which table or index a damaged page belongs to.
+//! Finds the table or index that a damaged page belongs to.
 //!
-//! SQLite itself walks the trees, by its virtual table `dbstat`, on the file as it stands: read-only and immutable, so it
-//! takes no lock and makes no file. Damage can end a walk, so each tree is walked by itself and a page that isn't met
-//! stays unknown. It is a help for whoever has to decide what is lost; nothing else rests on it.
+//! SQLite walks the B-trees through its `dbstat` virtual table. The file is opened read-only and
+//! immutable, so SQLite takes no lock and creates no file. Damage can abort a walk, so each tree is
+//! walked separately, and the owner of a page that is never reached remains unknown. The result
+//! only helps operators assess what was lost; nothing else depends on it.
 
 use sqlrep_disk::{Disk, File, OpenMode};
 use sqlrep_store::{Inspection, PageNumber};
@@ -11,13 +12,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::path::Path;
 
-/// What a page belongs to, by its number.
+/// A description of each page's owner, by page number.
 type Owners = BTreeMap<u32, String>;
 
-/// Where page 1 names the first page of the freelist (<https://sqlite.org/fileformat2.html>, section 1.3).
+/// Offset in page 1 of the first freelist trunk page number (<https://sqlite.org/fileformat2.html>,
+/// section 1.3).
 const FREELIST_AT: u64 = 32;
 
-/// Owners of the damaged pages, as far as they can be told.
+/// Returns the owners of the damaged pages, where they can be determined.
 pub(super) fn owners(
     disk: &dyn Disk,
     directory: &Path,
@@ -26,11 +28,12 @@ pub(super) fn owners(
 ) -> Owners {
     let damaged: BTreeSet<u32> = found.damaged.iter().map(|page| page.get()).collect();
     let mut owners = Owners::new();
-    // Half a checkpoint in the file: what it says of pages may be of before and after.
+    // After an interrupted checkpoint, the file mixes old and new pages and cannot be walked
+    // reliably.
     if !found.journal {
         let path = format!("db/{generation}/main.db");
         freelist(disk, &path, found, &damaged, &mut owners);
-        // A walk that fails leaves what it has told.
+        // If the walk fails, keep the owners found so far.
         trees(&directory.join(path), &damaged, &mut owners).ok();
     }
     if damaged.contains(&1) {
@@ -54,13 +57,13 @@ fn trees(path: &Path, damaged: &BTreeSet<u32>, owners: &mut Owners) -> Result<()
         if damaged.contains(&root) {
             owners.insert(root, owner.clone());
         }
-        // The next tree may be whole.
+        // Ignore errors, because the next tree may be intact.
         walk(&sqlite, &name, &owner, damaged, owners).ok();
     }
     Ok(())
 }
 
-/// Notes the damaged pages of one tree, up to where it can't be followed.
+/// Records the damaged pages of one B-tree, as far as the tree can be followed.
 fn walk(
     sqlite: &Connection,
     name: &str,
@@ -79,9 +82,9 @@ fn walk(
     Ok(())
 }
 
-/// A URI that lets SQLite read a file without locks and without looking for a journal.
+/// Returns a URI that makes SQLite read a file without locking it or looking for a journal.
 fn immutable(path: &Path) -> String {
-    // A folder that has no absolute name is opened by the one that it has.
+    // Fall back to the relative path if it cannot be made absolute.
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let mut uri = "file:".to_owned();
     for byte in path.as_os_str().as_encoded_bytes() {
@@ -89,13 +92,13 @@ fn immutable(path: &Path) -> String {
             b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'/' | b'.' | b'-' | b'_' => {
                 uri.push(char::from(*byte));
             }
-            other => write!(uri, "%{other:02X}").expect("a String takes any text"),
+            other => write!(uri, "%{other:02X}").expect("writing to a String cannot fail"),
         }
     }
     uri + "?mode=ro&immutable=1"
 }
 
-/// Notes the damaged pages of the freelist; a damaged page of it isn't followed.
+/// Records the damaged pages on the freelist. Stops at a damaged trunk page.
 fn freelist(
     disk: &dyn Disk,
     path: &str,
@@ -133,7 +136,7 @@ fn freelist(
     }
 }
 
-/// Four bytes as SQLite writes numbers; none if they can't be read.
+/// Reads a big-endian 32-bit integer, or returns `None` if the read fails.
 fn word(file: &dyn File, at: u64) -> Option<u32> {
     let mut bytes = [0; 4];
     file.read_exact_at(at, &mut bytes).ok()?;

@@ -1,4 +1,4 @@
-//! One committed state as a file: the pages as they are, or what SQLite makes of them.
+//! Streams one committed state of the database as a SQLite file, a vacuumed copy or a SQL dump.
 
 use super::scratch::{Scratch, ScratchRoom};
 use super::{failed, fit, of_replica, of_script};
@@ -15,15 +15,16 @@ use sqlrep_sql::Functions;
 use std::io::{self, Write};
 use tokio::sync::mpsc;
 
-/// Pieces that wait for whoever reads them.
+/// Maximum number of chunks buffered for the consumer.
 const PIECES_MAX: usize = 4;
 
-/// Bytes of a piece.
+/// Size of a chunk in bytes.
 const PIECE_BYTES: usize = 256 << 10;
 
 type Piece = Result<Bytes, String>;
 
-/// What a worker writes. An empty piece is the end of the whole file: without it something broke.
+/// The stream of chunks that the worker produces. An empty chunk marks the end of the file, so a
+/// stream that closes without it is incomplete.
 struct Written(mpsc::Receiver<Piece>);
 
 #[async_trait]
@@ -32,12 +33,12 @@ impl Pieces for Written {
         match self.0.recv().await {
             Some(Ok(end)) if end.is_empty() => Ok(None),
             Some(piece) => piece.map(Some),
-            None => Err("the backup broke off".to_owned()),
+            None => Err("the backup stream ended unexpectedly".to_owned()),
         }
     }
 }
 
-/// The worker's side.
+/// The worker's end of the stream.
 struct Out {
     to: mpsc::Sender<Piece>,
     gathered: Vec<u8>,
@@ -48,7 +49,7 @@ impl Out {
         let gone = |_| {
             io::Error::new(
                 io::ErrorKind::BrokenPipe,
-                "nobody reads the backup any more",
+                "the client stopped reading the backup",
             )
         };
         self.to.blocking_send(piece).map_err(gone)
@@ -75,7 +76,7 @@ impl Write for Out {
     }
 }
 
-/// What is backed up, and with what.
+/// The state to back up, and the resources and options for doing so.
 struct Job {
     image: DatabaseImage,
     scratch: ScratchRoom,
@@ -113,7 +114,7 @@ impl Front {
         let worker = Actor::start(&*self.env.executor, "backup", 1, ());
         let gathered = Vec::with_capacity(PIECE_BYTES);
         let queued = worker.send(move |()| job.run(Out { to, gathered }));
-        queued.map_err(|_| failed("the backup can't begin"))?;
+        queued.map_err(|_| failed("failed to start the backup"))?;
         let pieces = Box::new(Written(pieces));
         Ok(Backup {
             index,
@@ -137,11 +138,11 @@ impl Job {
         let last = match done {
             Ok(()) => Ok(Bytes::new()),
             Err(error) => {
-                tracing::warn!(%error, "a backup broke off");
+                tracing::warn!(%error, "failed to stream a backup");
                 Err(error.to_string())
             }
         };
-        // Whoever reads it may be gone.
+        // The send fails only if the consumer has disconnected.
         out.give(last).ok();
     }
 
@@ -172,7 +173,7 @@ impl Job {
         Ok(())
     }
 
-    /// The state as a file of its own, so that it isn't pinned for as long as somebody reads slowly.
+    /// Copies the state to a scratch file, so that a slow consumer does not keep it pinned.
     fn scratch(&mut self) -> Result<Scratch, FileError> {
         let file = self.scratch.file()?;
         self.copy(&mut file.cursor())?;

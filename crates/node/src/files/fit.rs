@@ -1,5 +1,6 @@
-//! What SQLite does with a file of people before it is the cluster's: it takes in a journal that was left, looks for damage, and
-//! writes it anew where pages or characters are others than the cluster's.
+//! Validates and converts an uploaded SQLite file before it becomes the cluster's database. SQLite
+//! recovers any leftover journal, checks for corruption, and rewrites the file if its page size or
+//! text encoding differs from the cluster's.
 
 use super::scratch::{Scratch, ScratchRoom};
 use super::{failed, of_script};
@@ -10,18 +11,18 @@ use sqlrep_vfs::rusqlite::types::{ToSqlOutput, ValueRef};
 use sqlrep_vfs::rusqlite::{self, Connection, ErrorCode, OpenFlags};
 use std::io::{BufReader, BufWriter, Write};
 
-/// What a SQLite file begins with.
+/// The magic string at the start of a SQLite file.
 pub(super) const MAGIC: &[u8] = b"SQLite format 3\0";
 
-/// Bytes that text is read or written by.
+/// Buffer size for reading and writing SQL text.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// A connection to an ordinary file, with the functions that a schema may name.
+/// Opens a scratch file with plain SQLite, and registers the functions that its schema may use.
 pub(super) fn open(file: &Scratch, functions: &Functions) -> Result<Connection, FileError> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
     let opened = Connection::open_with_flags(file.path()?, flags).and_then(|sqlite| {
         sqlrep_vfs::add_math_functions(&sqlite)?;
-        // It is thrown away if this process ends.
+        // Syncs are unnecessary, because scratch files are discarded when the process exits.
         sqlite.pragma_update(None, "synchronous", "OFF")?;
         Ok(sqlite)
     });
@@ -34,10 +35,11 @@ pub(super) fn open(file: &Scratch, functions: &Functions) -> Result<Connection, 
 }
 
 fn wrong(error: &rusqlite::Error) -> FileError {
-    FileError::Input(format!("the SQLite file can't be used: {error}"))
+    FileError::Input(format!("invalid SQLite file: {error}"))
 }
 
-/// Makes of a SQLite file one with the cluster's pages, in UTF-8, whole in itself.
+/// Validates a SQLite file, and converts it to a self-contained UTF-8 database with the cluster's
+/// page size.
 pub(super) fn fit(
     file: Scratch,
     scratch: &ScratchRoom,
@@ -103,7 +105,7 @@ pub(super) fn check_rowids(sqlite: &Connection, mode: Mode) -> Result<(), FileEr
 }
 
 fn table_with_largest_rowid(sqlite: &Connection) -> rusqlite::Result<Option<String>> {
-    // Each table with a name for its rowid that no column hides.
+    // Select each table, with an alias for its rowid that no column shadows.
     let mut tables = sqlite.prepare(
         "SELECT t.name, min(alias.column1)
          FROM main.sqlite_schema AS t, (VALUES ('rowid'), ('_rowid_'), ('oid')) AS alias
@@ -113,7 +115,8 @@ fn table_with_largest_rowid(sqlite: &Connection) -> rusqlite::Result<Option<Stri
     )?;
     for found in tables.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))? {
         let (table, rowid): (String, String) = found?;
-        // WITHOUT ROWID has none, and AUTOINCREMENT fails instead of picking one at random.
+        // A WITHOUT ROWID table has no rowid, and AUTOINCREMENT fails instead of picking a random
+        // rowid.
         let (main, name) = (Some("main"), table.as_str());
         if !sqlite.column_exists(main, name, &rowid)?
             || sqlite.column_metadata(main, name, &rowid)?.4
@@ -129,9 +132,9 @@ fn table_with_largest_rowid(sqlite: &Connection) -> rusqlite::Result<Option<Stri
     Ok(None)
 }
 
-/// The first damage that SQLite finds.
+/// Returns the first corruption that `PRAGMA quick_check` finds, if any.
 fn checked(sqlite: &Connection) -> rusqlite::Result<Option<String>> {
-    // Takes in a write-ahead log, and has the file's head name none.
+    // Checkpoint any WAL, and clear WAL mode in the file header.
     sqlite.pragma_update_and_check(None, "journal_mode", "DELETE", |_| Ok(()))?;
     let found: String = sqlite.query_row("PRAGMA quick_check(1)", [], |row| row.get(0))?;
     Ok((found != "ok").then_some(found))
@@ -141,7 +144,7 @@ fn closed(sqlite: Connection) -> Result<(), FileError> {
     sqlite.close().map_err(|(_, error)| failed(error))
 }
 
-/// The way from one encoding to another is SQL text.
+/// Converts a database to UTF-8 by dumping it as SQL and loading the dump.
 fn translated(
     sqlite: &Connection,
     scratch: &ScratchRoom,
@@ -172,8 +175,8 @@ pub(super) fn run(
         .map_err(of_script)
 }
 
-/// Fixes the page size and encoding of a database without a schema, so that the pragmas of a
-/// script on this connection can't change them. A database with a schema has them fixed already.
+/// Fixes the page size and encoding of a database without a schema, so that the pragmas of a script
+/// on this connection can't change them. Both are already fixed in a database with a schema.
 pub(super) fn fix_format(sqlite: &Connection, scratch: &ScratchRoom) -> Result<(), FileError> {
     let fix = || {
         sqlite.pragma_update(None, "page_size", scratch.page_bytes())?;

@@ -1,14 +1,17 @@
-//! One upload: kept in a scratch file until all of it is there, then made a database that replaces the cluster's.
+//! Loads an upload. It is buffered in a scratch file until it is complete, and then handled
+//! according to its content:
 //!
-//! | what comes | what becomes of it |
+//! | content | handling |
 //! | --- | --- |
-//! | a SQLite file, packed by gzip or not | it replaces the database |
-//! | SQL text that fits into a request (module `request`) | one transaction, as if a client had sent it |
-//! | other SQL text | it is run on a copy of the database, which replaces it if nothing was written meanwhile |
+//! | a SQLite file, optionally gzipped | replaces the database |
+//! | SQL text that fits in a request (see `request`) | runs as one ordinary transaction |
+//! | other SQL text | runs on a copy, which replaces the database unless it was written meanwhile |
 //!
-//! Invariant 1: the run on a copy defines what a text does. A request is used only where its success
-//! has the same result, and a text whose request failed is run on a copy, which reports the error.
-//! Invariant 2: a text is run on a copy only if its request certainly changed nothing.
+//! # Invariants
+//!
+//! 1. Running a script on a copy defines its semantics. A request is used only if its success has
+//!    the same result. If the request fails, the script is run on a copy, which reports the error.
+//! 2. A script is run on a copy only if its request certainly changed nothing.
 
 use super::scratch::{Scratch, ScratchRoom};
 use super::{failed, fit, of_replica, of_store, request};
@@ -27,20 +30,21 @@ use tokio::sync::oneshot;
 /// Maximum size of the SQL that is loaded as a request, which every node holds in memory.
 const REQUEST_BYTES_MAX: u64 = 16 << 20;
 
-/// Bytes of an upload that are written at once: a client's pieces may be too small to be worth a switch of threads.
+/// Number of bytes of an upload that are buffered for one write. A client's chunks may be too small
+/// to justify a thread switch.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// What has come.
+/// The data received so far.
 struct Upload {
     file: Scratch,
     bytes: u64,
     scratch: ScratchRoom,
 }
 
-/// What replaces the database.
+/// A database that is ready to replace the cluster's database.
 struct Ready {
     chunks: DatabaseChunks,
-    /// Checksum of the state that it was made of; none for a file of its own.
+    /// The checksum of the state that it was derived from, or `None` for an uploaded SQLite file.
     base: Option<u64>,
     statements: Option<u64>,
 }
@@ -101,7 +105,7 @@ impl Front {
         })
     }
 
-    /// Replaces the database with a compacted copy of itself, unless it is written meanwhile.
+    /// Replaces the database with a compacted copy of itself, unless it is written in the meantime.
     pub(super) async fn replace_with_compacted_copy(&self) -> Result<(), FileError> {
         let _turn = self.loading.turn.try_lock().map_err(|_| FileError::Busy)?;
         let (scratch, replica) = (self.facts.scratch.clone(), self.facts.replica.clone());
@@ -120,7 +124,8 @@ impl Front {
         Box::pin(self.replicate(chunks, base)).await.map(drop)
     }
 
-    /// Text is run on what this node has, which has to be what was acknowledged by now.
+    /// Waits until this node has applied all acknowledged writes, because a script runs on a copy
+    /// of its local state.
     async fn caught_up(&self) -> Result<(), FileError> {
         let bound = ReadBound {
             wait_max: Some(crate::QUERY_WAIT_MAX),
@@ -158,7 +163,7 @@ fn committed_at(result: Result<Answer, WriteError>) -> Result<Option<EntryId>, F
             if reply.outcomes.iter().any(is_failure) {
                 return Ok(None);
             }
-            let missing = || FileError::Unknown("the response names no log entry".to_owned());
+            let missing = || FileError::Unknown("the response contains no log index".to_owned());
             entry.map(Some).ok_or_else(missing)
         }
         // The limits of a request don't apply to a copy.
@@ -208,7 +213,7 @@ impl Upload {
         Ok(())
     }
 
-    /// Whether it is a SQLite file; a packed one is unpacked.
+    /// Returns whether the upload is a SQLite file, and decompresses it if it is a gzipped one.
     fn is_file(&mut self) -> Result<bool, FileError> {
         let mut plain = Vec::new();
         let begin = self.file.cursor().take(MAGIC_BYTES).read_to_end(&mut plain);
@@ -219,7 +224,7 @@ impl Upload {
         let mut packed = Vec::new();
         let unpacked = MultiGzDecoder::new(self.file.cursor());
         let begin = unpacked.take(MAGIC_BYTES).read_to_end(&mut packed);
-        // What isn't packed is text, whose reader says what is wrong with it.
+        // Anything else is treated as SQL text, whose parser reports any errors.
         if begin.is_err() || packed != fit::MAGIC {
             return Ok(false);
         }
@@ -227,7 +232,7 @@ impl Upload {
         let from = BufReader::new(self.file.cursor());
         let copied = io::copy(&mut MultiGzDecoder::new(from), &mut plain.cursor());
         copied.map_err(|error| {
-            let what = format!("the file is packed by gzip and can't be unpacked: {error}");
+            let what = format!("failed to decompress the gzip file: {error}");
             FileError::Input(what)
         })?;
         self.file = plain;
@@ -280,13 +285,13 @@ impl Ready {
     }
 }
 
-/// Checksum of a database without pages.
+/// The checksum of a database without pages.
 const EMPTY: u64 = 0;
 
-/// Bytes that tell a SQLite file.
+/// Number of bytes needed to recognize a SQLite file.
 const MAGIC_BYTES: u64 = fit::MAGIC.len() as u64;
 
-/// The thread that an upload lives on.
+/// The worker thread that owns an upload.
 struct Worker(Actor<Option<Upload>>);
 
 impl Worker {
@@ -298,17 +303,25 @@ impl Worker {
         &self,
         job: impl FnOnce(&mut Upload) -> Result<T, FileError> + Send + 'static,
     ) -> Result<T, FileError> {
-        self.on(|upload| job(upload.as_mut().expect("it is there until its end")))
-            .await
+        self.on(|upload| {
+            job(upload
+                .as_mut()
+                .expect("the upload exists until the final call"))
+        })
+        .await
     }
 
-    /// The last call.
+    /// Runs a final job that consumes the upload.
     async fn end<T: Send + 'static>(
         self,
         job: impl FnOnce(Upload) -> Result<T, FileError> + Send + 'static,
     ) -> Result<T, FileError> {
-        self.on(|upload| job(upload.take().expect("it is there until its end")))
-            .await
+        self.on(|upload| {
+            job(upload
+                .take()
+                .expect("the upload exists until the final call"))
+        })
+        .await
     }
 
     async fn on<T: Send + 'static>(
@@ -317,12 +330,12 @@ impl Worker {
     ) -> Result<T, FileError> {
         let (sender, receiver) = oneshot::channel();
         let queued = self.0.send(move |upload| {
-            // Whoever asked may be gone.
+            // The send fails only if the caller has stopped waiting.
             sender.send(job(upload)).ok();
         });
-        queued.map_err(|_| failed("the upload is busy"))?;
+        queued.map_err(|_| failed("the upload worker is busy"))?;
         let done = receiver.await;
-        done.unwrap_or_else(|_| Err(failed("the node stops")))
+        done.unwrap_or_else(|_| Err(failed("the node is stopping")))
     }
 }
 

@@ -1,22 +1,24 @@
-//! Whole databases in and out.
+//! Backups and loads of the whole database.
 //!
 //! ```text
-//!   backup:  pinned state ─► as it is, or through SQLite (SQL text, VACUUM) ─► pieces, with an end that says so
-//!   load:    upload ─► scratch file ─► SQLite makes of it what the cluster takes ─► parts ─► the log ─► live on all nodes
+//!   backup: pinned state ─► raw pages, SQL dump or VACUUM ─► chunks with an end marker
+//!   load:   upload ─► scratch file ─► validation ─► parts ─► log ─► installed on all nodes
 //! ```
 //!
-//! | part | owns |
+//! | module | responsibility |
 //! | --- | --- |
-//! | `backup` | one committed state as a file |
-//! | `load` | one upload at a time, and what of it is SQL |
-//! | `request` | the conversion of SQL text into one request |
+//! | `backup` | streaming one committed state as a file |
+//! | `load` | receiving one upload at a time, and running SQL scripts |
+//! | `request` | converting SQL text into one request |
 //! | `vacuum` | VACUUM that preserves rowids |
-//! | `fit` | what SQLite does with files of people |
-//! | `scratch` | the files in between |
-//! | `replicate` | the way of a file into the log, whoever leads |
+//! | `validate` | validating and converting uploaded files with SQLite |
+//! | `scratch` | temporary files |
+//! | `replicate` | sending a file through the leader's log |
 //!
-//! Invariant 1: what people send is opened by SQLite as a file of its own, in `tmp/`, and never as the database.
-//! Invariant 2: nothing of a load is seen before all of it is in place, on any node.
+//! # Invariants
+//!
+//! 1. SQLite opens an upload only as a separate file in `tmp/`, never as the live database.
+//! 2. No node exposes any part of a load until all of it is installed.
 
 mod backup;
 mod fit;
@@ -39,10 +41,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// How long a load tries to get into the log.
+/// Timeout for replicating a load through the log, including retries.
 const REPLICATE_MAX: Duration = Duration::from_secs(600);
 
-/// A database that is loaded through this node, one at a time, and how far it is, in pages.
+/// Serializes the loads through this node, and tracks the current load's progress in pages.
 #[derive(Debug, Default)]
 pub(crate) struct Loading {
     turn: Mutex<()>,

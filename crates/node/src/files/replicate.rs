@@ -1,5 +1,5 @@
-//! The way of a database file into the log: parts in order to whoever leads, again where an answer is lost, anew where another leader
-//! can't go on.
+//! Replicates a database file through the log. Its parts are sent to the leader in order. A step is
+//! retried if its response is lost, and the load restarts if a new leader cannot continue it.
 //!
 //! Invariant: once the last step may have been committed, the load never starts over and is never
 //! reported as failed. A second replacement would discard the writes that followed the first.
@@ -17,19 +17,20 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// Bytes of a part: enough that its sync counts little, few enough that what others write waits hardly longer behind it.
+/// Size of a part in bytes: large enough to amortize its sync, and small enough to barely delay
+/// concurrent writes.
 const PART_BYTES: usize = 2 << 20;
 
-/// A leader that doesn't answer for so long is asked again, or another one is.
+/// Timeout for one step, after which it is sent again to the current leader.
 const STEP_MAX: Duration = Duration::from_secs(30);
 
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// How often a leader that doesn't know a load is asked again after an unknown outcome. It may
-/// still be applying the entries of its predecessor.
+/// Maximum number of retries after an unknown outcome if the leader does not know the load. The
+/// leader may still be applying the entries of its predecessor.
 const RECHECKS_MAX: u32 = 40;
 
-/// What the leader is asked for.
+/// A step of a load, as sent to the leader.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum LoadStep {
     Part {
@@ -44,13 +45,13 @@ pub(crate) enum LoadStep {
     },
 }
 
-/// What it says: the entry behind which the database is there, at the end.
+/// The result of a step. For the last step, it contains the entry that replaced the database.
 pub(crate) type Stepped = Result<Option<EntryId>, WriteError>;
 
-/// A step that succeeded. The last step has the entry that replaced the database.
+/// A successful step. For the last step, it contains the entry that replaced the database.
 struct Done(Option<EntryId>);
 
-/// What is to be done about an error of a step.
+/// How to continue after a failed step.
 #[derive(Debug, PartialEq, Eq)]
 enum Next {
     Again,
@@ -61,7 +62,8 @@ enum Next {
 /// The failed attempts of one step.
 #[derive(Default)]
 struct Attempts {
-    /// Only the last step changes the database, and a part can be repeated freely.
+    /// Whether this is the last step. Only that step changes the database, so parts can be retried
+    /// freely.
     is_last: bool,
     /// The error of an attempt that may have replaced the database, or may still do so.
     unknown: Option<WriteError>,
@@ -71,15 +73,16 @@ struct Attempts {
 impl Attempts {
     /// Records a failed attempt and decides how to continue.
     fn record(&mut self, error: &WriteError, is_overdue: bool) -> Next {
-        // A node that stops may have proposed the entry already.
+        // A stopping node may have proposed the entry already.
         if self.is_last && (error.retry() == Retry::Ambiguous || *error == WriteError::Stopped) {
             self.unknown = Some(error.clone());
         }
         match error {
-            // The log decided this for the load, so it holds for every attempt.
+            // A conflict is decided in the log, so it applies to every attempt.
             WriteError::Conflict => Next::Over(FileError::Conflict),
             WriteError::Failed { .. } if self.unknown.is_none() => Next::Anew,
-            // A leader that restarted, or saw another load since, has forgotten how this one ended.
+            // A leader that has restarted or seen another load since has forgotten the outcome of
+            // this load.
             WriteError::Failed { .. } if self.rechecks < RECHECKS_MAX => {
                 self.rechecks += 1;
                 Next::Again
@@ -103,7 +106,7 @@ impl Attempts {
 fn of_response(response: Result<peer::Answer, AskError>, is_last: bool) -> Stepped {
     let unknown = |cause: String| Err(WriteError::Unknown { cause });
     match response {
-        // Unlike this node's own stop, that of the leader doesn't end the load.
+        // Unlike a shutdown of this node, a shutdown of the leader doesn't end the load.
         Ok(peer::Answer::Loaded(Err(WriteError::Stopped))) => {
             unknown("the leader stopped".to_owned())
         }
@@ -125,7 +128,7 @@ impl LoadStep {
 }
 
 impl Front {
-    /// A step, where this node leads.
+    /// Performs a step on this node, which must be the leader.
     pub(crate) async fn load_here(&self, step: LoadStep) -> Stepped {
         let member = &self.member;
         match step {
@@ -160,7 +163,7 @@ impl Front {
             .unwrap_or_else(late)
     }
 
-    /// Repeats a step until it is done. Returns `None` if the load has to start over.
+    /// Retries a step until it succeeds. Returns `None` if the load has to start over.
     async fn step(&self, step: &LoadStep, until: Instant) -> Result<Option<Done>, FileError> {
         let mut attempts = Attempts {
             is_last: step.is_last(),
@@ -182,8 +185,9 @@ impl Front {
         }
     }
 
-    /// Puts a database in the place of the cluster's, on all nodes. With `base` it is made of the state with that checksum, and counts
-    /// only while nothing else is written.
+    /// Replaces the cluster's database on all nodes. If `base` is set, the new database was derived
+    /// from the state with that checksum, and the load fails if anything else is written in the
+    /// meantime.
     pub(super) async fn replicate(
         &self,
         chunks: DatabaseChunks,
@@ -199,9 +203,11 @@ impl Front {
             match attempt? {
                 Some(at) => return Ok(at),
                 None if Instant::now() >= until => {
-                    return Err(failed("other loads came between again and again"));
+                    return Err(failed(
+                        "the load timed out because other loads repeatedly interrupted it",
+                    ));
                 }
-                None => tracing::info!("a load begins anew"),
+                None => tracing::info!("restarting an interrupted load"),
             }
         }
     }
@@ -229,7 +235,7 @@ impl Front {
                 chunks: part.chunks,
                 base,
             };
-            // The next one is read meanwhile.
+            // Read the next part while this part is being replicated.
             let (stepped, next) = tokio::join!(self.step(&step, until), on(reader, Part::next));
             if stepped?.is_none() {
                 return Ok(None);
@@ -239,16 +245,16 @@ impl Front {
         let Some(Done(at)) = self.step(&LoadStep::End { load, parts }, until).await? else {
             return Ok(None);
         };
-        let missing = || FileError::Unknown("the response names no log entry".to_owned());
+        let missing = || FileError::Unknown("the response contains no log index".to_owned());
         at.map(Some).ok_or_else(missing)
     }
 }
 
-/// What is sent at once.
+/// The chunks that are sent in one step.
 struct Part {
-    /// None at the end.
+    /// Empty at the end of the file.
     chunks: Vec<Bytes>,
-    /// Pages of the database, and those before this part.
+    /// The total number of pages, and the number of pages before this part.
     pages: u32,
     before: u32,
 }
@@ -271,18 +277,18 @@ impl Part {
     }
 }
 
-/// Does something on the worker that reads the file.
+/// Runs `job` on the worker that reads the file.
 async fn on<T: Send + 'static>(
     reader: &Actor<DatabaseChunks>,
     job: impl FnOnce(&mut DatabaseChunks) -> Result<T, ReplicaError> + Send + 'static,
 ) -> Result<T, FileError> {
     let (sender, receiver) = oneshot::channel();
     let queued = reader.send(move |chunks| {
-        // Whoever asked may be gone.
+        // The send fails only if the caller has stopped waiting.
         sender.send(job(chunks)).ok();
     });
-    queued.map_err(|_| failed("the file is read already"))?;
-    let done = receiver.await.map_err(|_| failed("the node stops"))?;
+    queued.map_err(|_| failed("the load's file reader is busy"))?;
+    let done = receiver.await.map_err(|_| failed("the node is stopping"))?;
     done.map_err(of_replica)
 }
 
@@ -302,7 +308,7 @@ mod tests {
         WriteError::Failed { what }
     }
 
-    /// Responses after which the step may have been executed.
+    /// Returns the responses after which the step may have been executed.
     fn lost_responses() -> [Result<peer::Answer, AskError>; 4] {
         let (node, cause) = (NodeId::new(2).unwrap(), "reset".to_owned());
         let waited = STEP_MAX;

@@ -2,16 +2,18 @@
 //! the text as a script on a copy of the database (`sqlrep_script::run`).
 //!
 //! A request is cheaper than a copy and doesn't conflict with concurrent writes, but it treats
-//! BEGIN, COMMIT and `PRAGMA foreign_keys` differently. So these statements are evaluated here, by
-//! SQLite's rules, and left out. Text that is in any doubt is not converted.
+//! BEGIN, COMMIT and `PRAGMA foreign_keys` differently. These statements are therefore evaluated
+//! here, by SQLite's rules, and omitted from the request. Text is not converted if there is any
+//! doubt.
 
 use sqlrep_script::Script;
 use sqlrep_sql::{Request, Statement, tokens};
 use std::io::Read;
 
-/// Statements are joined into texts of about this size, each of which has a single result. That
-/// keeps the reply small enough to be stored for a retry after a leader change, and the request
-/// below `statements_max`. Longer texts would be slow: SQLite copies the rest for each statement.
+/// Statements are joined into groups of about this many bytes, each of which has a single result.
+/// That keeps the reply small enough to be stored for a retry after a leader change, and the
+/// request below `statements_max`. Larger groups would be slow, because SQLite copies the remaining
+/// text for each statement.
 const GROUP_BYTES: usize = 16 << 10;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -34,7 +36,7 @@ pub(super) fn convert(text: impl Read, enforced: bool, bytes_max: u64) -> Option
     let (mut count, mut bytes, mut in_transaction) = (0, 0, false);
     // A savepoint outside of BEGIN starts a transaction too, whose end isn't tracked here.
     let mut had_savepoint = false;
-    // The current setting, and the one under which all statements so far ran.
+    // The current setting, and the setting under which all statements so far have run.
     let (mut foreign_keys, mut used) = (enforced, None);
     for statement in Script::new(text) {
         let sql = statement.ok()?.sql;
@@ -55,7 +57,8 @@ pub(super) fn convert(text: impl Read, enforced: bool, bytes_max: u64) -> Option
             // SQLite ignores this pragma inside a transaction.
             Kind::ForeignKeys(_) if in_transaction => {}
             Kind::ForeignKeys(on) => foreign_keys = on,
-            // It would discard violations that SQLite rejects at the text's COMMIT.
+            // Omit this pragma: it would discard violations that SQLite rejects at the script's
+            // COMMIT.
             Kind::DeferForeignKeys(false) if !in_transaction => {}
             // A transactional request has one setting for all of its statements.
             Kind::Other | Kind::Savepoint if *used.get_or_insert(foreign_keys) != foreign_keys => {
@@ -66,7 +69,7 @@ pub(super) fn convert(text: impl Read, enforced: bool, bytes_max: u64) -> Option
             }
         }
     }
-    // Without its COMMIT the text was truncated.
+    // A missing COMMIT means that the text was truncated.
     if in_transaction || groups.is_empty() {
         return None;
     }
@@ -81,7 +84,8 @@ pub(super) fn convert(text: impl Read, enforced: bool, bytes_max: u64) -> Option
     Some((request, count))
 }
 
-/// Only the last statement of a script can lack its semicolon.
+/// Appends `sql` to the last group or starts a new group. No separator is needed, because only the
+/// last statement of a script can lack its semicolon.
 fn append(groups: &mut Vec<Statement>, sql: String) {
     match groups.last_mut() {
         Some(group) if group.sql.len() + sql.len() <= GROUP_BYTES => group.sql.push_str(&sql),
@@ -97,7 +101,7 @@ fn classify(sql: &str) -> Option<Kind> {
     if !keywords.iter().any(|word| word.eq_ignore_ascii_case(first)) {
         return Some(Kind::Other);
     }
-    // More tokens than the longest pattern below has.
+    // Eight tokens are more than the longest pattern below.
     let words = tokens(sql).take_while(|token| *token != ";").take(8);
     let words: Vec<String> = words.map(str::to_ascii_lowercase).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();

@@ -1,4 +1,5 @@
-//! Files in `tmp/` that both this program and SQLite work on: ours goes through the node's disk, SQLite opens them by their path.
+//! Scratch files in `tmp/`, which this crate accesses through the node's disk and SQLite opens by
+//! path.
 
 use super::{failed, of_store};
 use sqlrep_service::FileError;
@@ -7,15 +8,15 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Where new ones are made.
+/// Creates scratch files.
 #[derive(Clone)]
 pub(crate) struct ScratchRoom {
     pub(crate) store: Arc<Store>,
-    /// The data directory; none if SQLite can't open files there.
+    /// The data directory, or `None` if SQLite can't open files there.
     pub(crate) directory: Option<PathBuf>,
 }
 
-/// One such file, gone with its owner.
+/// A scratch file, which is deleted when dropped.
 pub(super) struct Scratch {
     pub(super) file: ScratchFile,
     /// `None` on a simulated disk.
@@ -42,14 +43,14 @@ impl Scratch {
         path.ok_or_else(|| failed("SQLite can't open files on a simulated disk"))
     }
 
-    /// Reads or writes it from its begin on.
+    /// Returns a cursor at the start of the file.
     pub(super) fn cursor(&self) -> Cursor<'_> {
         let (file, at) = (&self.file, 0);
         Cursor { file, at }
     }
 }
 
-/// A place in a file.
+/// A position in a scratch file, for sequential reads and writes.
 pub(super) struct Cursor<'a> {
     file: &'a ScratchFile,
     at: u64,

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Longer text is run on a copy.
+/// The request size limit in these tests. Longer text is run on a copy.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 struct Upload(Option<Bytes>);
@@ -267,7 +267,7 @@ fn run_in_sqlite(enabled: bool, script: &str) -> (bool, Vec<String>) {
     (true, rows(&sqlite, &FAMILY_CONTENTS))
 }
 
-/// The script as it is, and padded beyond the request limit.
+/// Returns the script unchanged, and padded beyond the request limit.
 fn short_and_long(script: &str) -> [String; 2] {
     ["", &"x".repeat(REQUEST_BYTES_MAX)].map(|padding| format!("SELECT '{padding}';\n{script}"))
 }

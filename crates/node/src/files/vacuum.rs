@@ -1,7 +1,8 @@
-//! VACUUM on the server's own initiative, which must not change anything that a client can see.
+//! VACUUM initiated by the server, which must not change anything that a client can see.
 //!
 //! SQLite's VACUUM renumbers the rows of a table that has neither a primary key nor an index. A
-//! database with such a table is compacted on a copy instead, which a concurrent write discards.
+//! database with such a table is compacted on a copy instead. A concurrent write causes that copy
+//! to be discarded.
 
 use super::failed;
 use crate::Node;

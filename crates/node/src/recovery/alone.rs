@@ -1,9 +1,11 @@
-//! A survivor goes on without its cluster: a majority is lost for good, and this directory is the best that is left.
+//! Recovery from a permanent loss of quorum: turns the most up-to-date surviving node into a new
+//! single-node cluster.
 //!
-//! Its log gets two entries behind its last one (`sqlrep_core::alone`), then its file `identity` the new name of the cluster. Ended between
-//! the two, the next start goes on all the same, and learns the name from its log.
+//! Two entries are appended to the node's log, and then the new cluster ID is written to its
+//! `identity` file. If the process is interrupted in between, the next start still succeeds and
+//! reads the ID from the log.
 //!
-//! rqlite's `raft/peers.json` asks for the same at a start, if it names this node alone.
+//! rqlite's `raft/peers.json` triggers the same recovery at startup if it lists only this node.
 
 use super::{Stopped, open_log, wait};
 use crate::identity::Identity;
@@ -24,35 +26,37 @@ const PEERS: &str = "raft/peers.json";
 const PEERS_DONE: &str = "raft/peers.info";
 const PEERS_BYTES_MAX: u64 = 1 << 20;
 
-/// What a survivor goes on with.
+/// The result of recovering a surviving node as a new cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Survivor {
-    /// The node.
+    /// The ID of the node.
     pub node: NodeId,
-    /// Its cluster's name until now, and from now on.
+    /// The old and the new cluster ID.
     pub clusters: [ClusterId; 2],
-    /// The last entry that it has. What was acknowledged behind it is lost.
+    /// The last entry in the node's log. Any acknowledged writes after it are lost.
     pub last: Option<EntryId>,
-    /// When the newest request that it has was written, by its leader's clock; none if nothing was.
+    /// The leader's timestamp of the newest write that the node has, or `None` if it has none.
     pub written: Option<UnixMillis>,
 }
 
-/// Makes a cluster of its own of the node in `directory`, which doesn't run. All that stands in its log counts from then on.
+/// Turns the stopped node in `directory` into a new single-node cluster. Every entry in its log
+/// becomes committed.
 ///
 /// # Errors
 ///
-/// The directory isn't one of ours or belongs to no cluster, a node runs on it, or its log can't be read or written.
+/// Fails if the directory is not a sqlrep data directory, belongs to no cluster or is in use, or if
+/// its log cannot be read or written.
 pub fn survive(directory: &Path) -> Result<Survivor, NodeError> {
-    // Refused before anything is written.
+    // Validate the directory read-only before anything is written.
     drop(Stopped::at(directory)?);
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(directory)?);
     let _lock = disk.lock()?;
     let identity = Identity::load(&*disk)?;
-    let identity = identity.ok_or_else(|| NodeError::refused("the file identity is gone"))?;
+    let identity = identity.ok_or_else(|| NodeError::refused("the identity file is missing"))?;
     survived(&disk, &identity, &Env::real()).map(|(survivor, _)| survivor)
 }
 
-/// The same if rqlite's file asks for it, with the identity as it is then.
+/// Performs the recovery if `raft/peers.json` requests it. Returns the resulting identity.
 pub(crate) fn asked(
     disk: &Arc<dyn Disk>,
     identity: Identity,
@@ -65,16 +69,18 @@ pub(crate) fn asked(
     };
     let bytes = file.size()?;
     if bytes > PEERS_BYTES_MAX {
-        return Err(NodeError::refused(format!("{PEERS} has {bytes} bytes")));
+        return Err(NodeError::refused(format!(
+            "{PEERS} is too large ({bytes} bytes)"
+        )));
     }
-    let mut text = vec![0; usize::try_from(bytes).expect("just bounded")];
+    let mut text = vec![0; usize::try_from(bytes).expect("the size was checked above")];
     file.read_exact_at(0, &mut text)?;
     only_this(&text, identity.node).map_err(NodeError::refused)?;
     let (survivor, identity) = survived(disk, &identity, env)?;
     disk.rename(PEERS, PEERS_DONE)?;
     disk.sync_dir("raft")?;
     let last = survivor.last.map_or(LogIndex(0), |last| last.index);
-    tracing::warn!(node = %survivor.node, %last, "raft/peers.json: this node goes on as a cluster of its own");
+    tracing::warn!(node = %survivor.node, %last, "found raft/peers.json; recovered this node as a new single-node cluster");
     Ok(identity)
 }
 
@@ -85,7 +91,8 @@ struct Member {
     non_voter: bool,
 }
 
-/// Several survivors may hold different ends of the log: whose counts is for people to say.
+/// Checks that the file lists only this node. Several survivors may have different logs, and the
+/// operator must decide which log to keep.
 fn only_this(text: &[u8], node: NodeId) -> Result<(), String> {
     let members: Vec<Member> =
         serde_json::from_slice(text).map_err(|error| format!("{PEERS}: {error}"))?;
@@ -93,8 +100,10 @@ fn only_this(text: &[u8], node: NodeId) -> Result<(), String> {
     match &members[..] {
         [one] if one.id == name && !one.non_voter => Ok(()),
         _ => Err(format!(
-            "{PEERS} has to name this node alone, as a voter: [{{\"id\":\"{name}\",\"address\":\"…\"}}]. Do so on the node whose log is the \
-             longest (sqlrep check tells), and start the others with empty data directories: they join it"
+            "{PEERS} must list only this node, as a voter: \
+             [{{\"id\":\"{name}\",\"address\":\"…\"}}]. Create the file on the node with the \
+             longest log (see `sqlrep check`), and start the other nodes with empty data \
+             directories so that they join it"
         )),
     }
 }
@@ -105,7 +114,8 @@ fn survived(
     env: &Env,
 ) -> Result<(Survivor, Identity), NodeError> {
     if identity.cluster.0 == 0 {
-        let what = "this node belongs to no cluster yet: start it as the first of a new one";
+        let what =
+            "this node does not belong to a cluster yet; start it normally to form a new cluster";
         return Err(NodeError::refused(what));
     }
     let node = identity.node;
@@ -136,15 +146,16 @@ fn survived(
     Ok((survivor, identity))
 }
 
-/// What stands in a directory.
+/// Information about the node found in its data directory.
 struct Held {
-    /// When the newest request was written.
+    /// The timestamp of the newest write.
     written: Option<UnixMillis>,
-    /// Where the node is, as its cluster knew it last.
+    /// The node's addresses in the most recent membership.
     peer: Peer,
 }
 
-/// Looks through what the log has behind the database, newest first, then at the database.
+/// Searches the log entries after the last checkpoint, newest first, and then the database
+/// metadata.
 fn held(log: &RaftLog, identity: &Identity, disk: &Arc<dyn Disk>) -> Result<Held, NodeError> {
     let (node, mode) = (identity.node, identity.mode);
     let store = Store::open(Options::new(disk.clone())).map_err(NodeError::database)?;
@@ -174,7 +185,7 @@ fn held(log: &RaftLog, identity: &Identity, disk: &Arc<dyn Disk>) -> Result<Held
     let peer = peer.or_else(|| place_at(&durable.side.core, node));
     Ok(Held {
         written: written.or_else(|| (stamp.0 > 0).then_some(stamp)),
-        peer: peer.ok_or_else(|| NodeError::refused("this node is no member of its cluster"))?,
+        peer: peer.ok_or_else(|| NodeError::refused("this node is not a member of its cluster"))?,
     })
 }
 
@@ -183,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peers_have_to_be_this_node_alone() {
+    fn peers_file_must_list_only_this_node() {
         let node = NodeId::new(7).unwrap();
         let judged = |text: &str| only_this(text.as_bytes(), node);
         let own = r#"{"id":"7","address":"10.1.0.1:4002","non_voter":false}"#;
@@ -194,7 +205,7 @@ mod tests {
             r#"[{"id":"8"}]"#,
             r#"[{"id":"7","non_voter":true}]"#,
         ] {
-            assert!(judged(text).unwrap_err().contains("name this node alone"));
+            assert!(judged(text).unwrap_err().contains("list only this node"));
         }
         assert!(judged("{").unwrap_err().contains("raft/peers.json: "));
     }

@@ -1,4 +1,4 @@
-//! The file `applying`: which entry a start was replaying when its process ended.
+//! The `applying` file, which records the entry that was being replayed when the process exited.
 //!
 //! ```text
 //!   sqlrep applying 1
@@ -6,8 +6,8 @@
 //!   term  00000000000000000003
 //! ```
 //!
-//! It is written before each entry that the log held at the start, and removed behind the last one. It isn't synced: it has to outlive
-//! the process, not the machine.
+//! The file is written before each entry that was in the log at startup, and removed after the last
+//! such entry. It is not synced, because it only has to survive a process crash, not a power loss.
 
 use crate::NodeError;
 use sqlrep_core::{EntryId, LogIndex, Term};
@@ -18,16 +18,16 @@ const FILE: &str = "applying";
 const FORMAT: &str = "sqlrep applying 1";
 const BYTES: usize = 72;
 
-/// Notes entries as long as there are some to replay.
+/// Records each entry before it is replayed.
 pub(super) struct Applying {
     disk: Arc<dyn Disk>,
     last: Option<EntryId>,
-    /// None: nothing is noted any more.
+    /// The open file, or `None` once recording has stopped.
     file: Mutex<Option<Arc<dyn File>>>,
 }
 
 impl Applying {
-    /// Notes those behind `durable`, up to `last`.
+    /// Starts recording the entries after `durable`, up to `last`.
     pub(super) fn until(
         disk: Arc<dyn Disk>,
         last: Option<EntryId>,
@@ -45,7 +45,7 @@ impl Applying {
         applying
     }
 
-    /// `id` is applied next.
+    /// Records that entry `id` is about to be applied.
     pub(super) fn begins(&self, id: EntryId) {
         let file = self
             .file
@@ -63,16 +63,17 @@ impl Applying {
         }
     }
 
-    /// A note is of use to people only: without it a node runs as well.
+    /// Stores the file handle. An error is only logged, because the file is purely diagnostic.
     fn hold(&self, file: Result<Option<Arc<dyn File>>, DiskError>) {
         let file = file.unwrap_or_else(|error| {
-            tracing::warn!(%error, "the entry being replayed can't be recorded");
+            tracing::warn!(%error, "failed to record the entry being replayed");
             None
         });
         *self.file.lock().unwrap_or_else(PoisonError::into_inner) = file;
     }
 
-    /// What the process before this one was replaying; none if it came through, or its note can't be read.
+    /// Returns the entry that the previous process was replaying, or `None` if its replay completed
+    /// or the file is malformed.
     pub(super) fn left(disk: &dyn Disk) -> Result<Option<EntryId>, NodeError> {
         let file = match disk.open(FILE, OpenMode::Existing) {
             Ok(file) => file,
@@ -115,9 +116,9 @@ mod tests {
         }
     }
 
-    /// `docs/formats.md`, "`applying`".
+    /// Checks the `applying` file format specified in `docs/formats.md`.
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let text = "sqlrep applying 1\nindex 00000000000000004711\nterm  00000000000000000003\n";
         assert_eq!(encode(id(4711)), text);
         assert_eq!(text.len(), BYTES);
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_replayed_is_noted() {
+    fn only_replayed_entries_are_recorded() {
         let disk = SimulatedDisk::new(1);
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let left = || Applying::left(&disk).unwrap();
@@ -143,7 +144,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
             let behind = [FORMAT.as_bytes(), &bytes].concat();
             prop_assert!(decode(&bytes).is_none() && decode(&behind).is_none());
         }

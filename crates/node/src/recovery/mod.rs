@@ -1,15 +1,17 @@
-//! The ways out of what a cluster can't heal: a majority that is lost for good (`alone`), and an entry of the log that ends the process
-//! which executes it, and so every start.
+//! Manual recovery from two failures that a cluster cannot repair by itself: a permanent loss of
+//! quorum, and a log entry that crashes the process on every start.
 //!
 //! ```text
-//!   start ─► replays the log ─► notes each entry before it runs it (applying) ─► ends there, again and again
-//!   named ─► which entry that was, and what it holds
-//!   pass_over ─► a decision in the data directory (passed) ─► start ─► nothing of the entry is done, replicas are compared
+//!   startup         ─► records each entry before replaying it ─► crashes on the same entry
+//!   crashing_entry  ─► reports that entry and its requests
+//!   skip_entry      ─► records the decision ─► the next start skips it and compares replicas
 //! ```
 //!
-//! It is meant to be decided alike on all nodes. Where it isn't, the comparison finds out, and who is alone takes over the leader's state.
+//! An entry should be skipped on all nodes. Otherwise the checksum comparison detects the
+//! difference, and a node in the minority is repaired from the leader.
 //!
-//! It doesn't do: passing over what page mode replicates, since later pages build on it; deciding by itself.
+//! Entries are never skipped automatically. Page mode entries cannot be skipped at all, because
+//! later entries build on their pages.
 
 mod alone;
 mod applying;
@@ -32,23 +34,25 @@ use sqlrep_store::{Options, Store};
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 
-/// What a look at the log may keep in memory of its repair.
+/// Memory limit of the overlay that absorbs the repairs made while opening the log read-only.
 const OVERLAY_BYTES_MAX: u64 = 1 << 30;
 
-/// An entry of the log.
+/// A log entry that is suspected of crashing the node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Suspect {
-    /// Term and index.
+    /// The term and index of the entry.
     pub id: EntryId,
-    /// What clients asked for in it.
+    /// The client requests in the entry.
     pub requests: Vec<Request>,
 }
 
-/// The entry during which the last start ended that replayed the log; none if it came through.
+/// Returns the entry that the last start was replaying when it exited, or `None` if its replay
+/// completed.
 ///
 /// # Errors
 ///
-/// The directory isn't one of ours, a node runs on it, or its log can't be read.
+/// Fails if the directory is not a sqlrep data directory or is in use, or if its log cannot be
+/// read.
 pub fn named(directory: &Path) -> Result<Option<Suspect>, NodeError> {
     let stopped = Stopped::at(directory)?;
     let Some(id) = Applying::left(&*stopped.disk)? else {
@@ -58,17 +62,18 @@ pub fn named(directory: &Path) -> Result<Option<Suspect>, NodeError> {
     Ok(Some(Suspect { id, requests }))
 }
 
-/// Writes the decision down: from the next start on nothing of the entry at `index` is done on this node. To be done on all nodes alike,
-/// before any of them is started again.
+/// Records that this node must skip the entry at `index` from its next start on. Call this on all
+/// nodes before restarting any of them.
 ///
 /// # Errors
 ///
-/// As [`named`]; there is nothing at `index` that could be passed over.
+/// Fails like [`crashing_entry`], or if there is no entry at `index` that can be skipped.
 pub fn pass_over(directory: &Path, index: LogIndex) -> Result<Suspect, NodeError> {
     let stopped = Stopped::at(directory)?;
     if stopped.identity.mode == Mode::Page {
         return Err(NodeError::refused(
-            "in page mode no entry is executed, and later ones build on its pages: it can't be passed over; restore a backup",
+            "entries cannot be skipped in page mode, because they execute no SQL and later \
+             entries build on their pages; restore a backup instead",
         ));
     }
     let found = stopped.entry(index)?;
@@ -80,7 +85,8 @@ pub fn pass_over(directory: &Path, index: LogIndex) -> Result<Suspect, NodeError
         .is_some_and(|held| held.index >= index.0)
     {
         return Err(NodeError::refused(format!(
-            "the database of this node has entry {index} already; where it came through, it needn't be passed over"
+            "this node's database already contains entry {index}; an entry that was applied \
+             successfully does not need to be skipped"
         )));
     }
     drop((store, stopped));
@@ -90,7 +96,8 @@ pub fn pass_over(directory: &Path, index: LogIndex) -> Result<Suspect, NodeError
     Ok(Suspect { id, requests })
 }
 
-/// Has the machine follow what was decided, and notes what it replays. `last` is the newest entry that the log held when it was opened.
+/// Makes the state machine skip the recorded entries, and record each entry that it replays. `last`
+/// is the newest entry that was in the log when it was opened.
 pub(crate) fn follow(
     disk: &Arc<dyn Disk>,
     machine: &Machine,
@@ -101,7 +108,8 @@ pub(crate) fn follow(
     };
     let passed = Passed::load(&**disk)?;
     if let Some(id) = Applying::left(&**disk)? {
-        tracing::warn!(entry = %id.index, "the last start ended while it applied this entry; if every start does, see sqlrep recover");
+        tracing::warn!(entry = %id.index, "the previous start exited while applying this entry; if this happens on every \
+             start, see `sqlrep recover`");
     }
     let applying = Applying::until(disk.clone(), last, machine.durable().id);
     statement.ask_before_each(move |id| {
@@ -111,7 +119,7 @@ pub(crate) fn follow(
     Ok(())
 }
 
-/// A data directory on which no node runs; what is done with it stays in memory.
+/// The data directory of a stopped node. All writes to it are kept in memory.
 struct Stopped {
     disk: Arc<dyn Disk>,
     identity: Identity,
@@ -126,7 +134,7 @@ impl Stopped {
         let identity = Identity::load(&overlay)?.ok_or_else(|| {
             let shown = directory.display();
             NodeError::refused(format!(
-                "{shown} is no data directory of sqlrep: it has no file identity"
+                "{shown} is not a sqlrep data directory: it has no identity file"
             ))
         })?;
         Ok(Self {
@@ -150,7 +158,7 @@ impl Stopped {
     }
 }
 
-/// The log of a node that doesn't run.
+/// Opens the log of a stopped node.
 fn open_log(
     disk: &Arc<dyn Disk>,
     identity: &Identity,
@@ -167,14 +175,14 @@ fn open_log(
     })
 }
 
-/// Has a log do something, and waits for it.
+/// Runs an asynchronous log operation and blocks until it completes.
 fn wait<T: Send + 'static>(ask: impl FnOnce(Done<T>)) -> Result<T, NodeError> {
     let (sender, receiver) = mpsc::channel();
     ask(Box::new(move |done| {
         // The receiver waits below.
         sender.send(done).ok();
     }));
-    let done = receiver.recv().expect("a log answers every call");
+    let done = receiver.recv().expect("the log completes every operation");
     done.map_err(|source| NodeError::Log {
         source: Box::new(source),
     })
@@ -184,7 +192,7 @@ fn requests(entry: &Entry) -> Result<Vec<Request>, NodeError> {
     let index = entry.id.index;
     let body = entry.payload.requests().ok_or_else(|| {
         NodeError::refused(format!(
-            "entry {index} holds no requests; it can't be passed over"
+            "entry {index} contains no requests and cannot be skipped"
         ))
     })?;
     sqlrep_statement_sm::requests(&body).map_err(|source| NodeError::Log {

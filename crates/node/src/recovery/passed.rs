@@ -1,11 +1,12 @@
-//! The file `passed-over`: entries of which nothing is done on this node, because somebody decided so.
+//! The `passed-over` file, which lists the log entries that an operator has told this node to skip.
 //!
 //! ```text
 //!   sqlrep passed-over 1
 //!   index 4711 term 3
 //! ```
 //!
-//! Invariant: it is replaced whole, and nothing is ever taken out: the log may still hold the entry.
+//! Invariant: the file is replaced atomically, and lines are never removed, because the log may
+//! still contain their entries.
 
 use crate::NodeError;
 use crate::replace::replace;
@@ -16,7 +17,7 @@ use std::collections::BTreeSet;
 const FILE: &str = "passed-over";
 const FORMAT: &str = "sqlrep passed-over 1";
 
-/// Nobody decides so often.
+/// Maximum size of the file, far above any realistic number of skipped entries.
 const BYTES_MAX: u64 = 64 << 10;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,9 +32,9 @@ impl Passed {
         };
         let size = file.size()?;
         if size > BYTES_MAX {
-            return Err(unreadable(&format!("it has {size} bytes")));
+            return Err(unreadable(&format!("the file is too large ({size} bytes)")));
         }
-        let mut bytes = vec![0; usize::try_from(size).expect("just bounded")];
+        let mut bytes = vec![0; usize::try_from(size).expect("the size was checked above")];
         file.read_exact_at(0, &mut bytes)?;
         Self::decode(&bytes)
     }
@@ -58,14 +59,15 @@ impl Passed {
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, NodeError> {
-        let text = std::str::from_utf8(bytes).map_err(|_| unreadable("it is no text"))?;
+        let text =
+            std::str::from_utf8(bytes).map_err(|_| unreadable("the file is not valid UTF-8"))?;
         let mut lines = text.lines();
         match lines.next() {
             Some(FORMAT) => {}
             first => {
                 let first = first.unwrap_or_default();
                 return Err(unreadable(&format!(
-                    "it begins with {first:?}; this release reads {FORMAT:?}"
+                    "the file begins with {first:?}, but this release reads {FORMAT:?}"
                 )));
             }
         }
@@ -76,17 +78,17 @@ impl Passed {
                 term: Term(term.parse().ok()?),
             })
         };
-        let entry = |line| {
-            entry(line).ok_or_else(|| unreadable(&format!("its line {line:?} names no entry")))
-        };
+        let entry = |line| entry(line).ok_or_else(|| unreadable(&format!("invalid line {line:?}")));
         lines.map(entry).collect::<Result<_, _>>().map(Self)
     }
 }
 
-/// Without it the node would do what it was told to pass over.
+/// Returns the error for an invalid file. The node must not start, or it would apply the entries
+/// that it was told to skip.
 fn unreadable(what: &str) -> NodeError {
     NodeError::refused(format!(
-        "the file {FILE} in the data directory can't be read: {what}; copy that of another node"
+        "failed to read the file {FILE} in the data directory: {what}; copy the file from \
+         another node"
     ))
 }
 
@@ -103,9 +105,9 @@ mod tests {
         }
     }
 
-    /// `docs/formats.md`, "`passed-over`".
+    /// Checks the `passed-over` file format specified in `docs/formats.md`.
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn encoding_is_stable() {
         let disk = SimulatedDisk::new(1);
         let none = Passed::load(&disk).unwrap();
         none.add(id(4711, 3)).add(id(9, 1)).save(&disk).unwrap();
@@ -117,7 +119,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_without_a_panic(text in "(index |term |[0-9 \n]|\\PC){0,20}") {
+        fn decoding_arbitrary_text_does_not_panic(text in "(index |term |[0-9 \n]|\\PC){0,20}") {
             let decided = Passed::decode(format!("{FORMAT}\n{text}").as_bytes());
             if let Ok(passed) = decided {
                 prop_assert_eq!(Passed::decode(passed.encode().as_bytes()).unwrap(), passed);

@@ -1,14 +1,15 @@
-//! A transaction that writes and keeps nobody waiting: every one in statement mode, and those of page mode that are opened as private
-//! (safety rule 41: sessions).
+//! Optimistic write transactions, which never block other writers. They are used for all write
+//! transactions in statement mode, and for private sessions in page mode (safety rule 41:
+//! sessions).
 //!
 //! ```text
-//!   first statement (immediate: at once) ─► pin a version, open a private writer over it
-//!   statement ─► runs there; kept with its scene and the digest of its answer
-//!   commit    ─► one request with all of it through the log ─► whoever executes replays: the same again, or a conflict
+//!   begin     ─► pin a version and open a private writer on it (deferred: at the first statement)
+//!   statement ─► runs privately; its text, time, seed and result digest are recorded
+//!   commit    ─► all statements are replayed as one request: same results, or a conflict
 //! ```
 //!
-//! It takes no place in any line of writers, and no leadership has to last: whatever leader proposes the COMMIT, the replay
-//! decides.
+//! The transaction does not enter the write queue before it commits, and it survives leader
+//! changes: the replay decides the outcome, whichever leader proposes the COMMIT.
 
 use super::ground::{Ground, Version};
 use super::transaction::{Ran, Transaction};
@@ -29,10 +30,10 @@ pub(super) struct Drafting {
 }
 
 enum State {
-    /// No statement came yet.
+    /// No statement has run yet.
     Deferred,
     Open(Box<Open>),
-    /// It is with a worker, or over.
+    /// A worker is using the transaction, or the transaction has ended.
     Away,
 }
 
@@ -42,7 +43,7 @@ struct Open {
     version: Version,
 }
 
-/// Stops a statement that nobody waits for any more.
+/// Interrupts the running statement when its caller stops waiting.
 struct Stop(InterruptHandle);
 
 impl Drop for Stop {
@@ -51,7 +52,7 @@ impl Drop for Stop {
     }
 }
 
-/// How the private COMMIT went.
+/// The outcome of the COMMIT on the private writer.
 enum Private {
     Nothing,
     Proposal(Box<Request>),
@@ -69,7 +70,7 @@ impl Drafting {
         }
     }
 
-    /// Begins at once.
+    /// Begins the transaction immediately.
     pub(super) async fn immediate(
         ground: Arc<Ground>,
         options: SessionOptions,
@@ -82,20 +83,21 @@ impl Drafting {
         })
     }
 
-    /// Opens what is deferred. An error leaves it deferred.
+    /// Takes the open transaction, beginning it if it was deferred. After an error it is still
+    /// deferred.
     async fn opened(&mut self) -> Result<Box<Open>, SessionError> {
         if let State::Deferred = self.state {
             return open(&self.ground, &self.options).await;
         }
         match std::mem::replace(&mut self.state, State::Away) {
             State::Open(open) => Ok(open),
-            State::Deferred | State::Away => {
-                Err(over(End::Failed("its connection is lost".to_owned())))
-            }
+            State::Deferred | State::Away => Err(over(End::Failed(
+                "the transaction's connection was lost".to_owned(),
+            ))),
         }
     }
 
-    /// What is kept has to be one request at the end.
+    /// Checks that the recorded statements and `request` still fit in a single request.
     fn check(&self, draft: &Draft, request: &Request) -> Result<(), SessionError> {
         let wide = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         let settings = self.ground.agreed.get();
@@ -137,7 +139,7 @@ async fn open(ground: &Ground, options: &SessionOptions) -> Result<Box<Open>, Se
     }))
 }
 
-/// Through the log; the replay decides.
+/// Commits through the log, where the replay decides the outcome.
 async fn propose(
     ground: &Ground,
     request: Request,

@@ -1,4 +1,5 @@
-//! What transactions of a node stand on: its member, its pages, and workers for what blocks.
+//! The resources that a node's transactions share: the Raft member, the replica, and workers for
+//! blocking calls.
 
 use crate::agreed::Agreed;
 use crate::machine::Member;
@@ -12,28 +13,29 @@ use sqlrep_store::{Pin, PinKind};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// Workers that run what sessions do. A statement of one holds up the others only when all are at work.
+/// Number of workers that run session statements. One session delays others only if all workers are
+/// busy.
 const WORKERS: usize = 4;
 
-/// Jobs that may wait for them: each session has one at most, and one more that nobody waits for any longer.
+/// Capacity of the job queue. Each session has at most one live job and one abandoned job.
 const JOBS_MAX: usize = 2 * super::SESSIONS_MAX;
 
-/// Shared by the transactions of a node.
+/// The resources shared by all transactions of a node.
 pub(crate) struct Ground {
     pub(crate) member: Member,
     pub(crate) replica: Arc<Replica>,
     pub(crate) env: Env,
     pub(crate) agreed: Agreed,
     pub(crate) mode: Mode,
-    /// Of the rows that queries and sessions read.
+    /// The memory budget for the rows that queries and sessions read.
     pub(crate) read_room: Arc<Room>,
     pool: Pool,
 }
 
-/// A version that a transaction stands on.
+/// The pinned version that a transaction reads from.
 pub(super) struct Version {
     pub(super) pin: Arc<Pin>,
-    /// Which database of this node it belongs to: an install makes another one.
+    /// The generation of the pinned database. Installing a snapshot creates a new generation.
     generation: u64,
 }
 
@@ -65,7 +67,7 @@ impl Ground {
         }
     }
 
-    /// Pins the newest version, under a permit for it.
+    /// Obtains a read permit and pins the newest version.
     pub(super) async fn pin(&self, options: &SessionOptions) -> Result<Version, ReadError> {
         let (level, bound) = (options.level, options.bound);
         let mut permit = match self.member.permit(level, bound).await {
@@ -85,7 +87,7 @@ impl Ground {
         }
     }
 
-    /// A node that doesn't trust its state shows nothing more of it.
+    /// Fails if this node is quarantined, in which case it must not expose its state any further.
     pub(super) async fn trusted(&self) -> Result<(), SessionError> {
         let asked = self.member.permit(ReadLevel::None, ReadBound::default());
         match asked.await {
@@ -94,7 +96,8 @@ impl Ground {
         }
     }
 
-    /// Runs `job` on a worker. What it owns is lost if the future is dropped, or no worker takes it.
+    /// Runs `job` on a worker. Its captured values are dropped if the future is dropped or the
+    /// queue is full.
     pub(super) async fn on_worker<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,
@@ -102,20 +105,21 @@ impl Ground {
         let (sender, receiver) = oneshot::channel();
         let sent = self.pool.send(move || {
             if !sender.is_closed() {
-                // Nobody waits: what comes back is dropped here.
+                // If the caller has stopped waiting, the result is dropped here.
                 drop(sender.send(job()));
             }
         });
         let lost = |what: &str| SessionError::Ended(End::Failed(what.to_owned()));
-        sent.map_err(|_| lost("too many statements of sessions are waiting"))?;
+        sent.map_err(|_| lost("too many session statements are queued"))?;
         receiver.await.map_err(|_| lost("the node is stopping"))
     }
 
-    /// What a failure of this node means for a session, and for the node (safety rule 7: page hashes).
+    /// Converts a local failure into the error that ends the session, and takes the node out of
+    /// service if its pages are corrupt (safety rule 7: page hashes).
     pub(super) fn failed(&self, version: &Version, failure: SqlFailure) -> SessionError {
         let error = ReplicaError::from(failure);
         let end = SessionError::Ended(End::Failed(error.to_string()));
-        // Pages of a database that an install has replaced tell nothing about the one that serves.
+        // An error in a database that has since been replaced says nothing about the live database.
         if self.replica.store().generation() != version.generation {
             return end;
         }
@@ -124,12 +128,12 @@ impl Ground {
     }
 }
 
-/// Whether only the leader could read at this level.
+/// Returns whether reads at this level can be served only by the leader.
 fn local(level: ReadLevel) -> bool {
     matches!(level, ReadLevel::Weak | ReadLevel::Auto)
 }
 
-/// How long one call of a read may run.
+/// Returns the deadline for a read that starts now.
 pub(super) fn run_until(env: &Env) -> sqlrep_env::Moment {
     env.clock.now().after(QUERY_RUN_MAX)
 }

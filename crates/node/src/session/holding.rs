@@ -1,16 +1,18 @@
-//! Page mode's transaction that may write, on the leader (safety rule 41: sessions).
+//! Locking write transactions in page mode, which run on the leader (safety rule 41: sessions).
 //!
 //! ```text
-//!   deferred ─► reads: a reader at a pinned version ─┐ first write, or savepoint
-//!   immediate ───────────────────────────────────────┴─► waits in line for the writer ─► has it, until it is over
-//!                                                             statement ─► runs on the newest version
-//!                                                             commit    ─► its pages are the next entry
+//!   deferred ─► reads a pinned version ─┐ first write or savepoint
+//!   immediate ──────────────────────────┴─► queues for the writer ─► holds it until the end
+//!                                             statement ─► runs on the newest version
+//!                                             commit    ─► its pages become the next entry
 //! ```
 //!
-//! A reader becomes the writer only if its version is the newest: else what it was shown would be another state than what it
-//! writes on. While it has the writer nothing else is written; so there is no conflict at COMMIT.
+//! A reading transaction is upgraded only if its version is still the newest, because it would
+//! otherwise write to a different state than it has read. Nothing else is written while it holds
+//! the writer, so its COMMIT cannot conflict.
 //!
-//! Invariant: it ends with the leadership that it began in, also where that is won again.
+//! Invariant: the transaction ends when the leadership that it began in ends, even if the same node
+//! is reelected.
 
 use super::ground::Ground;
 use super::reading::{IsTooMuch, Reading};
@@ -30,7 +32,8 @@ pub(super) struct Holding {
     options: SessionOptions,
     leadership: Leadership<Machine>,
     state: State,
-    /// Switches of foreign keys that came before anything else: they are for what is written.
+    /// `PRAGMA foreign_keys` statements that preceded all others. They are run before the first
+    /// write.
     switches: Vec<Statement>,
 }
 
@@ -44,7 +47,7 @@ enum State {
 const NEEDS_WRITER: IsTooMuch = Reader::needs_writer;
 
 impl Holding {
-    /// Begins as a reader.
+    /// Begins a transaction that only reads until its first write.
     pub(super) fn deferred(
         ground: Arc<Ground>,
         options: SessionOptions,
@@ -59,7 +62,7 @@ impl Holding {
         })
     }
 
-    /// Begins as the writer, after its wait in line.
+    /// Begins a transaction after waiting for the writer.
     pub(super) async fn immediate(
         ground: Arc<Ground>,
         options: SessionOptions,
@@ -71,7 +74,8 @@ impl Holding {
         Ok(begun)
     }
 
-    /// Reads if that is enough. Else it needs the writer, on the version with this number if it was shown one.
+    /// Runs `request` on a reader if possible. Otherwise the inner `Err` means that it needs the
+    /// writer, and holds the version that the transaction has read, if any.
     async fn read(&mut self, request: &Request) -> Result<Result<Ran, Option<u64>>, SessionError> {
         match &mut self.state {
             State::Writing(_) => Ok(Err(None)),
@@ -90,7 +94,8 @@ impl Holding {
         }
     }
 
-    /// Waits in line for the writer. An error leaves the transaction a reader, unless it says that it is over.
+    /// Waits for the writer. After an error the transaction can still read, unless the error ends
+    /// it.
     async fn reserved(&mut self, base: Option<u64>) -> Result<Reserved<Machine>, SessionError> {
         let reserved = self.ground.member.reserve(base, WRITER_WAIT_MAX).await;
         reserved.map_err(|error| match error {
@@ -99,14 +104,14 @@ impl Holding {
         })
     }
 
-    /// Where the log stands, for a transaction that did nothing.
+    /// Returns the last applied index, for a transaction that ran no statement.
     fn index(&self) -> LogIndex {
         let applied = self.ground.replica.applied().id;
         applied.map_or(LogIndex(0), |id| id.index)
     }
 }
 
-/// Why a transaction is over that has lost the writer.
+/// Returns the reason why a transaction ended when it lost the writer.
 fn lost(error: WriteError) -> End {
     match error {
         WriteError::NotLeader { .. } | WriteError::NotDone => End::LeaderChanged,
@@ -115,7 +120,7 @@ fn lost(error: WriteError) -> End {
     }
 }
 
-/// A refusal that only says that the leadership is over.
+/// Converts a write error into a session error. A loss of leadership ends the session.
 fn of(error: WriteError) -> SessionError {
     match error {
         WriteError::NotLeader { .. } | WriteError::NotDone => {
@@ -128,7 +133,7 @@ fn of(error: WriteError) -> SessionError {
 fn refused(reply: Reply) -> SessionError {
     match reply.outcomes.into_iter().next() {
         Some(Outcome::Failed(error)) => SessionError::Open(error),
-        _ => SessionError::Ended(End::Failed("its COMMIT gave no answer".to_owned())),
+        _ => SessionError::Ended(End::Failed("the COMMIT returned no result".to_owned())),
     }
 }
 
@@ -157,14 +162,15 @@ impl Transaction for Holding {
             self.state = State::Writing(Box::new(self.reserved(base).await?));
         }
         let State::Writing(writer) = &mut self.state else {
-            let what = "its writer is lost".to_owned();
+            let what = "the transaction lost the writer".to_owned();
             return Err(SessionError::Ended(End::Failed(what)));
         };
         let switches = self.switches.len();
         request.statements.splice(..0, self.switches.drain(..));
         let ran = writer.run(request).await;
         let Stepped { mut reply, open } = ran.map_err(|error| SessionError::Ended(lost(error)))?;
-        // One that is refused is the answer to what counts on it.
+        // Hide the results of the deferred pragmas, unless one failed: its error is then the
+        // response.
         let is_done = |one: &Outcome| !matches!(one, Outcome::Failed(_));
         let done = reply
             .outcomes

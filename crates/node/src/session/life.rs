@@ -1,4 +1,4 @@
-//! One session's task: takes calls in order, and ends the transaction when its time is over.
+//! The task of one session, which runs calls in order and ends the transaction when it times out.
 
 use super::once::Once;
 use super::transaction::{Ran, Transaction, end_of};
@@ -9,33 +9,33 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-/// Calls of one session that may wait for the one that runs: a client sends one at a time.
+/// Maximum number of queued calls per session. A client normally sends one call at a time.
 pub(super) const CALLS_MAX: usize = 4;
 
 type Sender<T> = oneshot::Sender<Result<T, SessionError>>;
 
-/// A call of a session's client.
+/// A call from the session's client.
 pub(super) enum Call {
     Run(Request, Option<CallNumber>, Sender<Reply>),
     Commit(Option<IdempotencyKey>, Sender<Committed>),
     Rollback(Sender<()>),
 }
 
-/// Tells the last caller.
+/// Sends the response to the session's last call.
 pub(super) type Parting = Box<dyn FnOnce() + Send>;
 
-/// A session while it is open.
+/// The state of an open session.
 pub(super) struct Life {
     pub(super) transaction: Box<dyn Transaction>,
     pub(super) calls: mpsc::Receiver<Call>,
     pub(super) once: Once,
-    /// Becomes true, or loses its sender, when the node stops.
+    /// Becomes true, or is closed, when the node stops.
     pub(super) stopping: watch::Receiver<bool>,
     pub(super) idle_max: Duration,
     pub(super) until: Instant,
 }
 
-/// A client that is gone isn't told.
+/// Returns a closure that sends `what`. It does nothing if the client has disconnected.
 fn tell<T: Send + 'static>(to: Sender<T>, what: Result<T, SessionError>) -> Parting {
     Box::new(move || drop(to.send(what)))
 }
@@ -44,7 +44,7 @@ fn nobody() -> Parting {
     Box::new(|| ())
 }
 
-/// Waits until the session is over whatever it does.
+/// Waits until the node stops or the session reaches its total timeout.
 async fn cut(stopping: &mut watch::Receiver<bool>, until: Instant) -> End {
     tokio::select! {
         biased;
@@ -54,7 +54,8 @@ async fn cut(stopping: &mut watch::Receiver<bool>, until: Instant) -> End {
 }
 
 impl Life {
-    /// Lives to the end; what the last caller is to be told comes with it.
+    /// Runs the session until it ends. Returns the reason, and a closure that responds to the last
+    /// call.
     pub(super) async fn live(&mut self) -> (End, Parting) {
         loop {
             let call = match self.next().await {

@@ -1,18 +1,22 @@
-//! Interactive transactions: who has one, how long it may last, what runs it.
+//! Interactive transactions (sessions): their routing, timeouts and execution.
 //!
 //! ```text
-//!   name ─► the node that owns it ─► Registry ─► a task per session (Life) ─► Transaction: the mode's own
-//!                                      │             idle, total, stop            ├ Reading: a reader at a pinned version
-//!                                      └ ended: why, for a while                  ├ Drafting: writes of its own
-//!                                                                                  └ Holding: page mode's writer, on the leader
+//!   session ID ─► owning node ─► Registry ─► SessionTask ─► Transaction
+//!                                                            ├ ReadTransaction
+//!                                                            ├ OptimisticTransaction
+//!                                                            └ LockingTransaction
 //! ```
 //!
-//! The task owns its transaction: calls reach it one after the other through a short queue. What SQLite does happens on
-//! the workers of [`Ground`], never on the reactor.
+//! The registry finds a session's task, and remembers for a while why a session ended. The task
+//! owns the transaction and enforces the idle and total timeouts. Calls reach it one at a time
+//! through a short queue. SQLite runs on the workers of [`SessionContext`], never on the async
+//! runtime.
 //!
-//! Invariant 1: once a session is over, nothing that is sent to it runs, and every call is told why.
-//! Invariant 2: a COMMIT that has begun is never taken back by a deadline: its outcome is what is told.
-//! Invariant 3: the end of a session is known to the registry before its last caller hears of it.
+//! # Invariants
+//!
+//! 1. Once a session has ended, no further call runs, and every call fails with the reason.
+//! 2. A timeout never cancels a COMMIT that has begun. Its actual outcome is returned.
+//! 3. The registry records the end of a session before the last caller receives its response.
 
 mod drafting;
 mod ground;
@@ -29,5 +33,5 @@ pub(crate) use ground::Ground;
 pub(crate) use registry::Registry;
 pub(crate) use serve::{Manner, SessionCall, Told};
 
-/// Sessions that a node has open at once.
+/// Maximum number of sessions that a node has open at the same time.
 pub const SESSIONS_MAX: usize = 256;

@@ -1,13 +1,14 @@
-//! Answers of a session's numbered calls, for a client that didn't get one and calls again.
+//! Deduplicates a session's numbered calls, so that a client can retry after a lost response.
 //!
-//! Invariant: a call with a number runs once. One whose answer isn't kept is refused, not run again.
+//! Invariant: a numbered call runs at most once. If its result was not kept, a retry fails instead
+//! of running it again.
 
 use sqlrep_service::{CALLS_BYTES_MAX, CallNumber, SessionError};
 use sqlrep_sql::{Outcome, Reply, Value};
 
 type Answer = Result<Reply, SessionError>;
 
-/// Those of the last turn.
+/// The results of the calls in the client's most recent request (its *turn*).
 #[derive(Default)]
 pub(super) struct Once {
     last: Option<CallNumber>,
@@ -15,7 +16,7 @@ pub(super) struct Once {
     bytes: usize,
 }
 
-/// Bytes of the answer in memory.
+/// Returns the memory size of a result in bytes.
 fn size_bytes(answer: &Answer) -> usize {
     let Ok(reply) = answer else {
         return size_of::<Answer>();
@@ -40,7 +41,7 @@ fn size_bytes(answer: &Answer) -> usize {
 }
 
 impl Once {
-    /// What the call gave, if it was made before.
+    /// Returns the result of call `number` if it was made before.
     pub(super) fn known(&self, number: CallNumber) -> Option<Answer> {
         let last = self.last.filter(|last| number <= *last)?;
         let same = |(call, _): &&(u32, Answer)| number.turn == last.turn && *call == number.call;
@@ -77,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_known_until_one_of_a_higher_turn() {
+    fn result_is_kept_until_the_next_turn() {
         let mut once = Once::default();
         let number = |turn, call| CallNumber { turn, call };
         assert_eq!(once.known(number(0, 0)), None);

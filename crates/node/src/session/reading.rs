@@ -1,5 +1,5 @@
-//! A transaction that only reads, in both modes: one version, pinned at its begin. It never waits for writers. Page mode's
-//! deferred transaction is one, too, until its first write.
+//! Read-only transactions in both modes. They read one version, pinned when they begin, and never
+//! wait for writers. A deferred locking transaction also runs this way until its first write.
 
 use super::ground::{Ground, Version, run_until};
 use super::transaction::{Ran, Transaction};
@@ -12,11 +12,11 @@ use std::sync::Arc;
 pub(super) struct Reading {
     ground: Arc<Ground>,
     version: Version,
-    /// None while it is with a worker.
+    /// `None` while a worker is using the reader.
     reader: Option<Reader>,
 }
 
-/// Stops a read that nobody waits for any more.
+/// Cancels the running read when its caller stops waiting.
 struct Stop(Cancel);
 
 impl Drop for Stop {
@@ -49,14 +49,14 @@ impl Reading {
     }
 }
 
-/// Tells whether a reader isn't enough for a request.
+/// A predicate that returns whether a request needs the writer.
 pub(super) type IsTooMuch = fn(&mut Reader, &Request) -> Result<bool, SqlFailure>;
 
 fn writes(reader: &mut Reader, request: &Request) -> Result<bool, SqlFailure> {
     reader.is_read_only(request).map(|reads| !reads)
 }
 
-/// None: a reader isn't enough.
+/// Runs `request` on `reader`, or returns `None` if it needs the writer.
 fn read(
     reader: &mut Reader,
     request: &Request,
@@ -70,14 +70,18 @@ fn read(
 }
 
 impl Reading {
-    /// Runs a request unless a reader isn't enough for it: then nothing of it, and none is the answer.
+    /// Runs a request. If it needs the writer, runs none of it and returns `None`.
     pub(super) async fn attempt(
         &mut self,
         request: Request,
         is_too_much: IsTooMuch,
     ) -> Result<Option<Ran>, SessionError> {
         self.ground.trusted().await?;
-        let lost = || SessionError::Ended(End::Failed("its reader is lost".to_owned()));
+        let lost = || {
+            SessionError::Ended(End::Failed(
+                "the transaction's reader connection was lost".to_owned(),
+            ))
+        };
         let mut reader = self.reader.take().ok_or_else(lost)?;
         let limits = ReadLimits {
             run_until: Some(run_until(&self.ground.env)),
@@ -99,7 +103,7 @@ impl Reading {
         }
     }
 
-    /// Which version it reads, as the store counts them.
+    /// Returns the store's number of the pinned version.
     pub(super) fn version(&self) -> u64 {
         self.version.pin.end().version.0
     }

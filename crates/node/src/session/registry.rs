@@ -1,7 +1,10 @@
-//! The sessions of this node: those that are open, and why others are over.
+//! The registry of this node's open sessions, and of the reasons why recent sessions ended.
 //!
-//! Invariant 1: at most [`SESSIONS_MAX`] are open or being opened. Invariant 2: an end is remembered for
-//! [`ENDED_KEPT_FOR`], as long as no more than [`ENDED_KEPT_MAX`] came after it.
+//! # Invariants
+//!
+//! 1. At most [`SESSIONS_MAX`] sessions are open or being opened.
+//! 2. The reason why a session ended is kept for [`ENDED_KEPT_FOR`], unless [`ENDED_KEPT_MAX`]
+//!    further sessions end first.
 
 use super::SESSIONS_MAX;
 use super::life::{CALLS_MAX, Call, Life};
@@ -17,26 +20,27 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-/// How long an end is remembered.
+/// Retention time for the reason why a session ended.
 const ENDED_KEPT_FOR: Duration = Duration::from_secs(600);
 
-/// How many ends are.
+/// Maximum number of ended sessions that are remembered.
 const ENDED_KEPT_MAX: usize = 4096;
 
-/// Figures for operators.
+/// Session counters for metrics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) open: usize,
     pub(crate) opened: u64,
-    /// By [`End::word`].
+    /// Number of ended sessions by reason ([`End::word`]).
     pub(crate) ended: BTreeMap<&'static str, u64>,
 }
 
 #[derive(Default)]
 struct State {
-    /// None: its user is gone, it ends behind the calls that wait.
+    /// The call queue of each open session. `None` marks an abandoned session, which ends after its
+    /// queued calls.
     open: BTreeMap<SessionId, Option<mpsc::Sender<Call>>>,
-    /// Places taken by sessions that are being opened.
+    /// Number of slots reserved for sessions that are being opened.
     opening: usize,
     ended: BTreeMap<SessionId, End>,
     order: VecDeque<(Moment, SessionId)>,
@@ -62,13 +66,13 @@ pub(crate) struct Registry {
     owner: NodeId,
     env: Env,
     state: Mutex<State>,
-    /// Whether the node stops.
+    /// Whether the node is stopping.
     stopping: watch::Sender<bool>,
-    /// How many are open.
+    /// Number of open sessions.
     count: watch::Sender<usize>,
 }
 
-/// Room for a session that is being opened.
+/// A slot reserved for a session that is being opened.
 pub(super) struct Place(Arc<Registry>);
 
 impl Drop for Place {
@@ -77,7 +81,7 @@ impl Drop for Place {
     }
 }
 
-/// Keeps a session's end, also where its task is dropped.
+/// Records the end of a session when dropped, even if the session's task is canceled.
 struct Entry {
     registry: Weak<Registry>,
     id: SessionId,
@@ -121,7 +125,7 @@ impl Registry {
         Ok(Place(self.clone()))
     }
 
-    /// Begins a session's life.
+    /// Starts the task of a new session in a reserved slot.
     pub(super) fn fill(
         self: &Arc<Self>,
         place: Place,
@@ -151,11 +155,11 @@ impl Registry {
             self.count.send_replace(state.open.len());
         }
         drop(place);
-        tracing::debug!(session = %id, begin = ?options.begin, "a session is open");
+        tracing::debug!(session = %id, begin = ?options.begin, "session opened");
         tokio::spawn(async move {
             let (end, parting) = life.live().await;
             entry.end = end;
-            // First the end is known, then the last caller hears of it, then those that wait behind.
+            // Record the end first, then respond to the last call, and then fail the queued calls.
             drop(entry);
             parting();
             drop(life);
@@ -165,8 +169,10 @@ impl Registry {
 
     fn ended(&self, id: SessionId, end: End) {
         match &end {
-            End::RolledBack | End::Committed(_) => tracing::debug!(session = %id, %end, "over"),
-            end => tracing::info!(session = %id, %end, "a session ended"),
+            End::RolledBack | End::Committed(_) => {
+                tracing::debug!(session = %id, %end, "session ended")
+            }
+            end => tracing::info!(session = %id, %end, "session ended"),
         }
         let now = self.env.clock.now();
         let mut state = self.state();
@@ -178,7 +184,7 @@ impl Registry {
         self.count.send_replace(state.open.len());
     }
 
-    /// Why there is no such session.
+    /// Returns the error for a session that is not open.
     fn gone(&self, id: SessionId) -> SessionError {
         let now = self.env.clock.now();
         let mut state = self.state();
@@ -206,7 +212,7 @@ impl Registry {
         receiver.await.unwrap_or_else(|_| Err(self.gone(id)))
     }
 
-    /// With a number: once, however often it is called.
+    /// Runs a request. A numbered call runs only once, however often it is retried.
     pub(super) async fn run(
         &self,
         id: SessionId,
@@ -224,7 +230,7 @@ impl Registry {
         self.ask(id, |to| Call::Commit(key, to)).await
     }
 
-    /// What is taken back already is no error.
+    /// Rolls back a session. Succeeds if the session has already ended without committing.
     pub(super) async fn rollback(&self, id: SessionId) -> Result<(), SessionError> {
         match self.ask(id, Call::Rollback).await {
             Err(SessionError::Ended(end))
@@ -236,22 +242,22 @@ impl Registry {
         }
     }
 
-    /// Its only user is gone: takes it back without waiting.
+    /// Rolls back a session whose only client has disconnected, without waiting.
     pub(super) fn abandon(&self, id: SessionId) {
         if let Some(line) = self.state().open.get_mut(&id) {
             *line = None;
         }
     }
 
-    /// Takes back all that aren't committing, and opens no more.
+    /// Rolls back all sessions that are not committing, and rejects new sessions.
     pub(crate) fn stop(&self) {
         self.stopping.send_replace(true);
     }
 
-    /// Waits until none is open.
+    /// Waits until no session is open.
     pub(crate) async fn emptied(&self) {
         let mut count = self.count.subscribe();
-        // The sender is a field of this value.
+        // This cannot fail, because `self` owns the sender.
         count.wait_for(|count| *count == 0).await.ok();
     }
 

@@ -1,5 +1,5 @@
-//! Sessions by name, on whatever node they live. One that is to hold the writer lives on the leader: whoever is asked for it has it opened
-//! there.
+//! Routes session calls to the node that owns the session. A session that may lock the writer is
+//! opened on the leader, whichever node receives the request.
 
 use super::Registry;
 use super::drafting::Drafting;
@@ -23,13 +23,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long an answer of a session's node is waited for beyond the time that the session has itself.
+/// Extra time to wait for a response from a session's node, beyond the session's own timeout.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Between two nodes that are asked for a session as the leader.
+/// Delay before retrying to open a session on the leader.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
-/// A call for a session of another node.
+/// A call to a session on another node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum SessionCall {
     Run(Request),
@@ -40,17 +40,17 @@ pub(crate) enum SessionCall {
     CommitNamed(CommitName),
 }
 
-/// How a session that may write comes to it.
+/// The concurrency control of a session that may write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Manner {
-    /// On a copy of its own, until its COMMIT.
+    /// The session writes to a private copy until it commits.
     Private,
-    /// It has the leader's writer.
+    /// The session locks the leader's writer.
     Holding,
 }
 
 impl Manner {
-    /// Where a session doesn't ask for one.
+    /// Returns the default for `mode`.
     pub(crate) fn of(mode: Mode) -> Self {
         match mode {
             Mode::Statement => Self::Private,
@@ -59,7 +59,7 @@ impl Manner {
     }
 }
 
-/// The answer to a call of a session.
+/// The response to a session call.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Told {
     Ran(Reply),
@@ -68,7 +68,7 @@ pub(crate) enum Told {
     Opened(SessionId),
 }
 
-/// Sessions of all nodes, as this node reaches them.
+/// Sends calls to local and remote sessions.
 pub(super) struct Reach {
     node: NodeId,
     member: Member,
@@ -86,7 +86,7 @@ impl Clone for Reach {
 }
 
 impl Registry {
-    /// Makes a call here.
+    /// Runs a call on a local session.
     pub(crate) async fn call(
         &self,
         session: SessionId,
@@ -113,7 +113,7 @@ impl Registry {
 }
 
 impl Front {
-    /// The transaction for these options.
+    /// Begins the type of transaction that the options select.
     async fn transaction(
         &self,
         options: &SessionOptions,
@@ -148,7 +148,7 @@ impl Front {
         Ok(self.sessions.fill(place, transaction, &options))
     }
 
-    /// Opens one on the leader, whoever that is; waits for one as a write does.
+    /// Opens a session on the leader. Like a write, it waits for a leader to be elected.
     async fn open_there(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
         let until = Instant::now() + WRITER_WAIT_MAX;
         loop {
@@ -162,7 +162,7 @@ impl Front {
                 Err(SessionError::Write(WriteError::NotLeader { .. } | WriteError::NotDone))
                     if Instant::now() < until =>
                 {
-                    // Whoever was asked has lost it, or hasn't heard of it yet.
+                    // The node is no longer the leader, or does not know yet that it is.
                     tokio::time::sleep(LOOK_AGAIN).await;
                 }
                 opened => return opened,
@@ -170,7 +170,7 @@ impl Front {
         }
     }
 
-    /// Nobody has heard of this session.
+    /// Rolls back a session whose ID never reached its client.
     pub(crate) fn abandon(&self, session: SessionId) {
         self.reach().abandon(session);
     }
@@ -194,9 +194,10 @@ impl Reach {
         match self.ask(leader, &Ask::Open { options }, wait_max).await {
             Ok(Told::Opened(session)) => Ok(session),
             Ok(other) => Err(strange(other)),
-            // Nothing was opened: it is gone, or doesn't serve yet. Somebody else may lead soon.
+            // Nothing was opened: the node is down or still starting. Another leader may be elected
+            // soon.
             Err(SessionError::Unreachable(_)) => Err(WriteError::NotLeader { leader: None }.into()),
-            // One that was opened all the same does nothing, and idles to its end.
+            // If the session was opened anyway, it has no effect and ends at its idle timeout.
             Err(SessionError::Write(WriteError::Unknown { cause })) => {
                 Err(SessionError::Unreachable(cause))
             }
@@ -209,7 +210,7 @@ impl Reach {
         match asked.map_err(unanswered)? {
             peer::Answer::Session(outcome) => outcome,
             peer::Answer::Refused(what) => Err(SessionError::Unreachable(what)),
-            _ => Err(unknown("the session's node answered another question")),
+            _ => Err(unknown("the session's node sent an unexpected response")),
         }
     }
 
@@ -224,7 +225,7 @@ impl Reach {
         }
         let wait_max = match call {
             SessionCall::Run(_) | SessionCall::RunOnce(..) => SESSION_MAX,
-            // A statement may run out its time before it.
+            // The call may be queued behind a statement that runs until the session's timeout.
             SessionCall::Commit
             | SessionCall::CommitOnce
             | SessionCall::CommitNamed(_)
@@ -283,7 +284,8 @@ impl Reach {
         }
     }
 
-    /// Its only user is gone. A session of another node that doesn't hear of it ends when it has idled for long enough.
+    /// Rolls back a session whose only client has disconnected. If the rollback does not reach a
+    /// remote session, that session ends at its idle timeout.
     pub(super) fn abandon(&self, session: SessionId) {
         if session.owner() == self.node {
             return self.registry.abandon(session);
@@ -292,7 +294,7 @@ impl Reach {
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
                 let told = reach.rollback(session).await;
-                tracing::debug!(%session, ?told, "its user is gone");
+                tracing::debug!(%session, ?told, "attempted to roll back an abandoned session");
             });
         }
     }
@@ -303,7 +305,7 @@ fn unknown(cause: &str) -> SessionError {
     WriteError::Unknown { cause }.into()
 }
 
-/// What a call without an answer means.
+/// Converts a failed peer request into a session error.
 fn unanswered(error: AskError) -> SessionError {
     match error {
         AskError::Unreachable { .. } => SessionError::Unreachable(error.to_string()),
@@ -317,7 +319,7 @@ fn unanswered(error: AskError) -> SessionError {
 }
 
 fn strange(_: Told) -> SessionError {
-    unknown("the session's node answered another call")
+    unknown("the session's node sent a response of the wrong type")
 }
 
 #[async_trait]
@@ -374,7 +376,7 @@ impl Sessions for Front {
 }
 
 impl Front {
-    /// A session for one user of this process.
+    /// Opens a session for a single in-process client.
     pub(crate) async fn session(
         &self,
         options: SessionOptions,
@@ -385,7 +387,7 @@ impl Front {
     }
 }
 
-/// A session in the hand of its only user.
+/// The exclusive handle of a session. Dropping it rolls the session back.
 struct Handle {
     reach: Reach,
     id: SessionId,

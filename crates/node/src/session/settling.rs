@@ -1,9 +1,9 @@
-//! What became of a COMMIT whose answer is lost, or whose node is.
+//! Determines the outcome of a COMMIT after its response or its node was lost.
 //!
-//! The entry that commits carries an idempotency key, so the log has the answer: a request without
-//! effect is written under the same key. If it succeeds, the transaction was not committed and never
-//! will be, because its key is taken. Otherwise the COMMIT is in the log, and its stored reply shows
-//! whether it succeeded or had a conflict.
+//! The entry that commits carries an idempotency key, so the log can answer this: a request without
+//! effect is written under the same key. If that succeeds, the transaction was not committed and
+//! never will be, because its key is taken. Otherwise the COMMIT is in the log, and its stored
+//! reply shows whether it succeeded or had a conflict.
 
 use crate::WRITE_WAIT_MAX;
 use crate::machine::Member;
@@ -11,7 +11,7 @@ use sqlrep_core::{IdempotencyKey, LogIndex, ReadError, Retry, Route, WriteError}
 use sqlrep_service::{CommitName, Committed, End, FoundCommit, SessionError, SessionId};
 use sqlrep_sql::{Request, Statement};
 
-/// What the log has under the key of a COMMIT.
+/// The outcome recorded under the idempotency key of a COMMIT.
 enum Recorded {
     Nothing,
     Committed(LogIndex),
@@ -39,19 +39,22 @@ pub(super) async fn find_commit(member: &Member, name: u128) -> Result<FoundComm
     }
 }
 
-/// The idempotency key of a named COMMIT.
+/// Returns the idempotency key of a named COMMIT. Keys are replicated, so their format must not
+/// change.
 pub(super) fn key_of(CommitName { name, attempt }: CommitName) -> IdempotencyKey {
     let name = format!("commit {name:032x}.{attempt}");
-    IdempotencyKey::new(&name).expect("it has at most 50 printable characters")
+    IdempotencyKey::new(&name).expect("the key has at most 50 printable characters")
 }
 
-/// What a session's COMMIT is known by in the log.
+/// Returns the idempotency key of a session's unnamed COMMIT. Keys are replicated, so their format
+/// must not change.
 pub(super) fn name_of(session: SessionId) -> IdempotencyKey {
     let name = format!("commit {}", session.token());
     IdempotencyKey::new(&name).expect("a token has at most 53 printable characters")
 }
 
-/// Whether a COMMIT that came to this may have been done, by this call or an earlier one.
+/// Returns whether a COMMIT that failed with `error` may have taken effect, in this call or an
+/// earlier one.
 pub(super) const fn is_unsettled(error: &SessionError) -> bool {
     matches!(error, SessionError::NotFound | SessionError::Unreachable(_))
         || is_key_taken(error)
@@ -66,7 +69,8 @@ const fn is_key_taken(error: &SessionError) -> bool {
     )
 }
 
-/// Finds out; `lost` is what is told of a transaction that isn't committed.
+/// Determines the outcome of the COMMIT with `key`. `lost` is the original error, which is returned
+/// if it was definite and the transaction did not commit.
 pub(super) async fn settle(
     member: &Member,
     session: SessionId,
@@ -82,16 +86,18 @@ pub(super) async fn settle(
         Err(WriteError::KeyReused) => match recorded(member, &key).await {
             Ok(Recorded::Committed(at)) => End::Committed(Some(at)),
             Ok(Recorded::Failed) => End::Refused(WriteError::Conflict),
-            Ok(Recorded::Nothing) => End::Unknown("its record has expired".to_owned()),
+            Ok(Recorded::Nothing) => {
+                End::Unknown("the record of the COMMIT has expired".to_owned())
+            }
             Err(error) => End::Unknown(error.to_string()),
         },
         Err(error) => End::Unknown(error.to_string()),
         Ok(_) if is_key_taken(&lost) || matches!(lost.retry(), Retry::Ambiguous) => {
-            End::Failed("its COMMIT was lost on its way".to_owned())
+            End::Failed("the COMMIT was lost in transit".to_owned())
         }
         Ok(_) => return Err(lost),
     };
-    tracing::info!(%session, %end, "a COMMIT without an answer");
+    tracing::info!(%session, %end, "looked up the outcome of a COMMIT whose response was lost");
     Err(SessionError::Ended(end))
 }
 
@@ -101,13 +107,13 @@ mod tests {
     use sqlrep_core::NodeId;
 
     #[test]
-    fn the_longest_name_is_a_key() {
+    fn longest_session_id_fits_in_a_key() {
         let longest = SessionId::new(NodeId::MAX, u128::MAX);
         assert!(name_of(longest) != name_of(SessionId::new(NodeId::MAX, 0)));
     }
 
     #[test]
-    fn only_what_may_have_been_done_is_asked_for() {
+    fn only_uncertain_outcomes_are_resolved() {
         let cause = String::new();
         for (error, unsettled) in [
             (SessionError::NotFound, true),

@@ -1,35 +1,39 @@
-//! What a mode brings for a session: the seam between the session's life and how its statements run.
+//! The interface between a session's task and the type of transaction that runs its statements.
 
 use async_trait::async_trait;
 use sqlrep_core::{IdempotencyKey, Retry, WriteError};
 use sqlrep_service::{Committed, End, SessionError};
 use sqlrep_sql::{Reply, Request};
 
-/// What running statements gave.
+/// The result of running a request in a transaction.
 pub(super) struct Ran {
     pub(super) reply: Reply,
-    /// Why the transaction is over with this reply; none: it goes on.
+    /// The reason why the transaction ended with this reply, or `None` if it is still open.
     pub(super) over: Option<End>,
 }
 
-/// One transaction, used by one task. A call whose future is dropped stops what it runs; the transaction is dropped then too.
+/// A transaction, owned by one task. Dropping the future of a call interrupts its statement, and
+/// the transaction is then dropped too.
 ///
-/// Dropping it takes it back, at latest when what runs has stopped.
+/// Dropping a transaction rolls it back, at the latest when its running statement has stopped.
 #[async_trait]
 pub(super) trait Transaction: Send {
     /// Runs statements. Only [`SessionError::Ended`] ends the transaction.
     async fn run(&mut self, request: Request) -> Result<Ran, SessionError>;
 
-    /// Commits; what it wrote is known by the `key` from then on. Only [`SessionError::Open`] leaves it open.
+    /// Commits the transaction, recording `key` as its idempotency key. Only [`SessionError::Open`]
+    /// leaves the transaction open.
     async fn commit(&mut self, key: Option<IdempotencyKey>) -> Result<Committed, SessionError>;
 
-    /// Waits until it can't go on, whatever its client does, and tells why. For ever, where it stands on nothing that ends.
+    /// Waits until an external event, such as a leader change, ends the transaction, and returns
+    /// the reason. By default this never happens.
     async fn lost(&mut self) -> End {
         std::future::pending().await
     }
 }
 
-/// What a COMMIT means for its transaction; none: it is still open.
+/// Returns how the result of a COMMIT ends its transaction, or `None` if the transaction is still
+/// open.
 pub(super) fn end_of(committed: &Result<Committed, SessionError>) -> Option<End> {
     Some(match committed {
         Ok(done) => End::Committed(done.wrote.then_some(done.at)),
@@ -49,9 +53,9 @@ mod tests {
     use super::*;
     use sqlrep_core::{LogIndex, ReadError};
 
-    /// What may have happened is never remembered as refused.
+    /// A COMMIT that may have taken effect is never recorded as rejected.
     #[test]
-    fn the_end_tells_what_is_known() {
+    fn commit_result_maps_to_the_correct_end() {
         let at = LogIndex(3);
         let committed = |wrote| end_of(&Ok(Committed { at, wrote }));
         assert_eq!(committed(true), Some(End::Committed(Some(at))));

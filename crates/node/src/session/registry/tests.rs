@@ -1,4 +1,4 @@
-//! Sessions of one node on a paused clock: how they end, and what is known of them afterwards.
+//! Tests on a paused clock of how sessions end, and of what is remembered afterwards.
 
 use super::super::transaction::Ran;
 use super::*;
@@ -7,7 +7,8 @@ use sqlrep_core::LogIndex;
 use sqlrep_sql::Begin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Statements that take as long as their text says, in milliseconds; a COMMIT takes `commit`.
+/// A transaction whose statements sleep for the number of milliseconds in their text, and whose
+/// COMMIT sleeps for `commit`.
 struct Slow {
     commit: Duration,
     running: Arc<AtomicUsize>,
@@ -76,7 +77,8 @@ fn ended<T>(end: End) -> Result<T, SessionError> {
     Err(SessionError::Ended(end))
 }
 
-/// Rule 41: the total deadline stops what runs, and whoever waits behind it is told the same.
+/// Rule 41: the total timeout interrupts the running statement, and queued calls get the same
+/// error.
 #[tokio::test(start_paused = true)]
 async fn the_total_deadline_stops_a_statement() {
     let bed = Bed::new();
@@ -89,9 +91,9 @@ async fn the_total_deadline_stops_a_statement() {
     assert_eq!(bed.run(id, 1).await, ended(End::Total));
 }
 
-/// Rule 41: a client that says something in time keeps its session, up to the total.
+/// Rule 41: a client that keeps sending calls keeps its session until the total timeout.
 #[tokio::test(start_paused = true)]
-async fn each_call_begins_the_idle_time_anew() {
+async fn each_call_resets_the_idle_timeout() {
     let bed = Bed::new();
     let (kept, left) = (bed.open(), bed.open());
     for _ in 0..5 {
@@ -104,9 +106,10 @@ async fn each_call_begins_the_idle_time_anew() {
     assert_eq!(counts.ended["idle"], 1);
 }
 
-/// Rule 41: a COMMIT under way is taken back by no deadline and by no stop: its own outcome is told.
+/// Rule 41: neither a timeout nor a shutdown cancels a COMMIT in progress. Its actual outcome is
+/// returned.
 #[tokio::test(start_paused = true)]
-async fn a_commit_that_has_begun_is_not_cut() {
+async fn commit_in_progress_is_not_canceled() {
     let bed = Bed::new();
     let id = bed.open();
     let registry = bed.registry.clone();
@@ -122,7 +125,7 @@ async fn a_commit_that_has_begun_is_not_cut() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_line_of_calls_answers_at_once_and_the_session_goes_on() {
+async fn full_call_queue_rejects_calls_but_keeps_the_session() {
     let bed = Bed::new();
     let id = bed.open();
     let calls = (0..CALLS_MAX + 3).map(|_| bed.run(id, 10));
@@ -136,7 +139,7 @@ async fn a_full_line_of_calls_answers_at_once_and_the_session_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn places_are_bounded_while_sessions_are_being_opened_too() {
+async fn session_limit_includes_sessions_being_opened() {
     let bed = Bed::new();
     let mut places: Vec<_> = (0..SESSIONS_MAX)
         .map(|_| bed.registry.reserve().unwrap())
@@ -171,9 +174,10 @@ async fn only_the_newest_ends_are_remembered() {
     );
 }
 
-/// A runtime of clients that ends before the node does takes its sessions along; the node doesn't wait for them for ever.
+/// If the clients' runtime shuts down before the node, its sessions end, so the node does not wait
+/// for them forever.
 #[test]
-fn a_runtime_that_is_gone_ends_its_sessions() {
+fn dropping_the_runtime_ends_its_sessions() {
     let bed = Bed::new();
     let runtime = || {
         tokio::runtime::Builder::new_current_thread()
