@@ -72,7 +72,7 @@ impl NodeBuilder {
     ///     .mode(Mode::Page)
     ///     .function("shout", Some(1), |arguments| match arguments {
     ///         [Value::Text(text)] => Ok(Value::Text(text.to_uppercase())),
-    ///         _ => Err("shout expects a text argument".to_owned()),
+    ///         _ => Err("shout takes a text".to_owned()),
     ///     });
     /// ```
     pub fn function(
