@@ -25,7 +25,7 @@
 #![forbid(unsafe_code)]
 
 mod error;
-mod mark;
+mod marker;
 mod mirror;
 mod page_one;
 mod wal;

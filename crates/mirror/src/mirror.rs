@@ -3,8 +3,8 @@
 //! Invariant: this module closes its own handles of FILE and FILE-shm after SQLite has closed its
 //! handles, because closing any handle of a file releases all of the process's locks on that file.
 
-use crate::wal::{self, Frames, Head, beside};
-use crate::{MirrorError, SourceError, mark, page_one};
+use crate::wal::{self, IndexHeader, WalTransaction, with_suffix};
+use crate::{MirrorError, SourceError, marker, page_one};
 use rusqlite::{Connection, OpenFlags};
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -44,7 +44,7 @@ pub trait Source {
 pub struct Mirror {
     /// Runs checkpoints, and keeps the file open so that SQLite does not delete the WAL when the
     /// last reader disconnects.
-    keeper: Connection,
+    connection: Connection,
     file: File,
     log: File,
     index: File,
@@ -58,7 +58,7 @@ pub struct Mirror {
     /// Number of WAL frames at which the next checkpoint is attempted.
     checkpoint_at: u32,
     /// The marker file, kept open to hold its lock.
-    _mark: File,
+    _marker: File,
 }
 
 impl Mirror {
@@ -68,17 +68,17 @@ impl Mirror {
     ///
     /// See [`MirrorError`].
     pub fn open(path: &Path, cluster: &str, page_bytes: u32) -> Result<Self, MirrorError> {
-        let mark = mark::take(path, cluster)?;
-        mark::create_private(path)?;
-        let keeper = Connection::open(path)?;
-        keeper.busy_timeout(READERS_WAIT_MAX)?;
-        keeper.pragma_update(None, "page_size", page_bytes)?;
+        let marker = marker::claim(path, cluster)?;
+        marker::create_private(path)?;
+        let connection = Connection::open(path)?;
+        connection.busy_timeout(READERS_WAIT_MAX)?;
+        connection.pragma_update(None, "page_size", page_bytes)?;
         let foreign = |what: String| MirrorError::Foreign {
             path: path.to_owned(),
             what,
         };
         let journal: String =
-            keeper.pragma_update_and_check(None, "journal_mode", "wal", |row| row.get(0))?;
+            connection.pragma_update_and_check(None, "journal_mode", "wal", |row| row.get(0))?;
         if journal != "wal" {
             return Err(foreign(
                 "is on a file system that does not support SQLite's WAL mode, such as a network \
@@ -87,15 +87,15 @@ impl Mirror {
             ));
         }
         // Reading the database makes SQLite open the WAL and its index.
-        let has: u32 = keeper.pragma_query_value(None, "page_size", |row| row.get(0))?;
-        keeper.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
+        let has: u32 = connection.pragma_query_value(None, "page_size", |row| row.get(0))?;
+        connection.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
         if has != page_bytes {
             return Err(foreign(format!(
                 "has a page size of {has} bytes, but the database uses {page_bytes}"
             )));
         }
         let open = |suffix: &str| {
-            let path = beside(path, suffix);
+            let path = with_suffix(path, suffix);
             let file = File::options().read(true).write(true).open(&path);
             file.map_err(|source| MirrorError::File { path, source })
         };
@@ -103,13 +103,13 @@ impl Mirror {
             file: open("")?,
             log: open("-wal")?,
             index: open("-shm")?,
-            keeper,
+            connection,
             path: path.to_owned(),
             page_bytes: page_bytes as usize,
             change: None,
             cookies: (0, 0),
             checkpoint_at: CHECKPOINT_FRAMES,
-            _mark: mark,
+            _marker: marker,
         })
     }
 
@@ -127,34 +127,35 @@ impl Mirror {
         source: &dyn Source,
         changed: Option<&[u32]>,
     ) -> Result<bool, MirrorError> {
-        self.check_place()?;
-        self.make_room()?;
+        self.check_path()?;
+        self.checkpoint_if_needed()?;
         let writer = self.lock()?;
-        let head = Head::read(&self.index).map_err(|error| self.failed("-shm", error))?;
-        let meddled = self.change.is_some_and(|change| change != head.change);
-        let known = self.change.take().is_some() && !meddled;
-        let differ = match changed.filter(|_| known) {
-            Some(changed) => Differ::Known(changed),
-            None => Differ::Compare(self.in_log(&head)?),
+        let header = IndexHeader::read(&self.index).map_err(|error| self.failed("-shm", error))?;
+        let had_foreign_write = self.change.is_some_and(|change| change != header.change);
+        let known = self.change.take().is_some() && !had_foreign_write;
+        let to_write = match changed.filter(|_| known) {
+            Some(changed) => PagesToWrite::Known(changed),
+            None => PagesToWrite::Compare(self.pages_in_wal(&header)?),
         };
         if !known {
             // Change the schema cookie, so that readers discard any schema that they have cached.
-            let shown = writer.pragma_query_value(None, "schema_version", |row| row.get(0))?;
-            self.cookies = (0, shown);
+            let mirror_cookie =
+                writer.pragma_query_value(None, "schema_version", |row| row.get(0))?;
+            self.cookies = (0, mirror_cookie);
         }
         let salt = self
-            .keeper
+            .connection
             .query_row("SELECT randomblob(8)", [], |row| row.get(0))?;
-        let mut frames = self.begin(head, salt)?;
-        let cookies = self.fill(&mut frames, source, &differ, !known)?;
+        let mut frames = self.begin(header, salt)?;
+        let cookies = self.fill(&mut frames, source, &to_write, !known)?;
         let failed = |error| self.failed("-wal", error);
-        frames.place().map_err(failed)?;
-        let head = frames.show().map_err(failed)?;
+        frames.write_index().map_err(failed)?;
+        let header = frames.commit().map_err(failed)?;
         self.cookies = cookies;
-        self.change = Some(head.change);
+        self.change = Some(header.change);
         // This connection wrote nothing; the rollback only releases the write lock.
         writer.execute_batch("ROLLBACK")?;
-        Ok(meddled)
+        Ok(had_foreign_write)
     }
 
     /// Acquires SQLite's write lock on a new connection. A reused connection would cache pages that
@@ -167,12 +168,12 @@ impl Mirror {
     }
 
     /// Checks that the mirror's path still refers to the open file.
-    fn check_place(&self) -> Result<(), MirrorError> {
-        let place = |there: &std::fs::Metadata| (there.dev(), there.ino());
+    fn check_path(&self) -> Result<(), MirrorError> {
+        let file_id = |metadata: &std::fs::Metadata| (metadata.dev(), metadata.ino());
         let own = self.file.metadata();
         let own = own.map_err(|error| self.failed("", error))?;
         match std::fs::metadata(&self.path) {
-            Ok(there) if place(&there) == place(&own) => Ok(()),
+            Ok(metadata) if file_id(&metadata) == file_id(&own) => Ok(()),
             _ => Err(MirrorError::Replaced {
                 path: self.path.clone(),
             }),
@@ -181,29 +182,29 @@ impl Mirror {
 
     /// Checkpoints and truncates the WAL if it is long. As with any SQLite database, the WAL keeps
     /// growing while readers block the checkpoint.
-    fn make_room(&mut self) -> Result<(), MirrorError> {
-        let head = Head::read(&self.index).map_err(|error| self.failed("-shm", error))?;
-        if head.frames < self.checkpoint_at {
+    fn checkpoint_if_needed(&mut self) -> Result<(), MirrorError> {
+        let header = IndexHeader::read(&self.index).map_err(|error| self.failed("-shm", error))?;
+        if header.frames < self.checkpoint_at {
             return Ok(());
         }
         let empty = |row: &rusqlite::Row<'_>| Ok(row.get::<_, i64>(0)? == 0);
         let emptied = self
-            .keeper
+            .connection
             .query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], empty)?;
-        self.checkpoint_at = if emptied { 0 } else { head.frames } + CHECKPOINT_FRAMES;
+        self.checkpoint_at = if emptied { 0 } else { header.frames } + CHECKPOINT_FRAMES;
         Ok(())
     }
 
     /// Returns the pages that have a frame in the WAL. FILE may hold outdated images of these
     /// pages.
-    fn in_log(&self, head: &Head) -> Result<BTreeSet<u32>, MirrorError> {
-        let pages = wal::pages_in(&self.index, head);
+    fn pages_in_wal(&self, header: &IndexHeader) -> Result<BTreeSet<u32>, MirrorError> {
+        let pages = wal::pages_in(&self.index, header);
         let pages = pages.map_err(|error| self.failed("-shm", error))?;
         Ok(pages.into_iter().collect())
     }
 
-    fn begin(&self, head: Head, salt: [u8; 8]) -> Result<Frames<'_>, MirrorError> {
-        let frames = Frames::begin(&self.log, &self.index, head, self.page_bytes, salt);
+    fn begin(&self, header: IndexHeader, salt: [u8; 8]) -> Result<WalTransaction<'_>, MirrorError> {
+        let frames = WalTransaction::begin(&self.log, &self.index, header, self.page_bytes, salt);
         frames.map_err(|error| self.failed("-wal", error))
     }
 
@@ -211,9 +212,9 @@ impl Mirror {
     /// of the database and the mirror.
     fn fill(
         &self,
-        frames: &mut Frames<'_>,
+        frames: &mut WalTransaction<'_>,
         source: &dyn Source,
-        differ: &Differ<'_>,
+        to_write: &PagesToWrite<'_>,
         new_schema: bool,
     ) -> Result<(u32, u32), MirrorError> {
         let failed = |error| self.failed("-wal", error);
@@ -223,8 +224,8 @@ impl Mirror {
             read.map_err(|source| MirrorError::Source { source })
         };
         let pages = source.pages();
-        for page in differ.pages(pages) {
-            if differ.holds(page, source, &self.file, &mut image)? {
+        for page in to_write.pages(pages) {
+            if to_write.is_current(page, source, &self.file, &mut image)? {
                 continue;
             }
             read(page, &mut image)?;
@@ -235,32 +236,32 @@ impl Mirror {
         } else {
             read(1, &mut image)?;
         }
-        let (theirs, mut shown) = self.cookies;
+        let (source_cookie, mut mirror_cookie) = self.cookies;
         let cookie = page_one::cookie(&image);
-        if new_schema || cookie != theirs {
-            shown = shown.wrapping_add(1);
+        if new_schema || cookie != source_cookie {
+            mirror_cookie = mirror_cookie.wrapping_add(1);
         }
-        page_one::adapt(&mut image, pages.max(1), shown);
+        page_one::adapt(&mut image, pages.max(1), mirror_cookie);
         frames.put(1, &image, pages.max(1)).map_err(failed)?;
-        Ok((cookie, shown))
+        Ok((cookie, mirror_cookie))
     }
 
     fn failed(&self, suffix: &str, source: io::Error) -> MirrorError {
         MirrorError::File {
-            path: beside(&self.path, suffix),
+            path: with_suffix(&self.path, suffix),
             source,
         }
     }
 }
 
 /// The pages that an update must write, in addition to page 1.
-enum Differ<'a> {
+enum PagesToWrite<'a> {
     Known(&'a [u32]),
     /// All pages that differ in FILE, and the given pages, which have a frame in the WAL.
     Compare(BTreeSet<u32>),
 }
 
-impl Differ<'_> {
+impl PagesToWrite<'_> {
     fn pages(&self, count: u32) -> Box<dyn Iterator<Item = u32> + '_> {
         match self {
             Self::Known(pages) => {
@@ -272,19 +273,19 @@ impl Differ<'_> {
     }
 
     /// Returns whether the mirror already has the current content of `page`. Overwrites `image`.
-    fn holds(
+    fn is_current(
         &self,
         page: u32,
         source: &dyn Source,
         file: &File,
         image: &mut [u8],
     ) -> Result<bool, MirrorError> {
-        let Self::Compare(in_log) = self else {
+        let Self::Compare(pages_in_wal) = self else {
             return Ok(false);
         };
         let at = u64::from(page - 1) * image.len() as u64;
         // A page that cannot be read is treated as different and rewritten.
-        if in_log.contains(&page) || file.read_exact_at(image, at).is_err() {
+        if pages_in_wal.contains(&page) || file.read_exact_at(image, at).is_err() {
             return Ok(false);
         }
         let equals = source.equals(page, image);
@@ -321,8 +322,8 @@ mod tests {
 
     fn rows(database: &Connection) -> i64 {
         let check = "SELECT integrity_check FROM pragma_integrity_check";
-        let sound: String = database.query_row(check, [], |row| row.get(0)).unwrap();
-        assert_eq!(sound, "ok");
+        let result: String = database.query_row(check, [], |row| row.get(0)).unwrap();
+        assert_eq!(result, "ok");
         let count = "SELECT count(*) FROM t";
         database.query_row(count, [], |row| row.get(0)).unwrap()
     }
@@ -331,10 +332,10 @@ mod tests {
     #[test]
     fn crash_between_any_two_steps_leaves_a_consistent_state() {
         for steps in 0..=3 {
-            let folder = tempfile::tempdir().unwrap();
+            let directory = tempfile::tempdir().unwrap();
             let (own, path) = (
-                folder.path().join("own.db"),
-                folder.path().join("mirror.db"),
+                directory.path().join("own.db"),
+                directory.path().join("mirror.db"),
             );
             let database = Connection::open(&own).unwrap();
             let write = |sql: &str| {
@@ -349,22 +350,22 @@ mod tests {
 
             let after = write("INSERT INTO t VALUES (zeroblob(90000))");
             let writer = mirror.lock().unwrap();
-            let head = Head::read(&mirror.index).unwrap();
-            let differ = Differ::Compare(mirror.in_log(&head).unwrap());
-            let mut frames = mirror.begin(head, [7; 8]).unwrap();
+            let header = IndexHeader::read(&mirror.index).unwrap();
+            let to_write = PagesToWrite::Compare(mirror.pages_in_wal(&header).unwrap());
+            let mut frames = mirror.begin(header, [7; 8]).unwrap();
             if steps > 0 {
-                mirror.fill(&mut frames, &after, &differ, true).unwrap();
+                mirror.fill(&mut frames, &after, &to_write, true).unwrap();
             }
             if steps > 1 {
-                frames.place().unwrap();
+                frames.write_index().unwrap();
             }
             if steps > 2 {
-                frames.show().unwrap();
+                frames.commit().unwrap();
             }
             // Copy the database and its WAL without the index, which SQLite rebuilds.
-            let copy = folder.path().join("copy.db");
+            let copy = directory.path().join("copy.db");
             std::fs::copy(&path, &copy).unwrap();
-            std::fs::copy(beside(&path, "-wal"), beside(&copy, "-wal")).unwrap();
+            std::fs::copy(with_suffix(&path, "-wal"), with_suffix(&copy, "-wal")).unwrap();
             let recovered = rows(&Connection::open(&copy).unwrap());
             assert_eq!(recovered, if steps > 1 { 2 } else { 1 });
             drop(writer);

@@ -59,26 +59,26 @@ impl Source for Pages {
 }
 
 /// A database and its mirror.
-struct Scene {
-    folder: TempDir,
+struct Fixture {
+    directory: TempDir,
     /// Incremented whenever the database is replaced. Used as its file name.
     number: u32,
     database: Connection,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let database = Self::database(folder.path(), 0);
+        let directory = tempfile::tempdir().unwrap();
+        let database = Self::database(directory.path(), 0);
         Self {
-            folder,
+            directory,
             number: 0,
             database,
         }
     }
 
-    fn database(folder: &Path, number: u32) -> Connection {
-        let database = Connection::open(folder.join(number.to_string())).unwrap();
+    fn database(directory: &Path, number: u32) -> Connection {
+        let database = Connection::open(directory.join(number.to_string())).unwrap();
         let begin = format!(
             "PRAGMA page_size={PAGE_BYTES}; CREATE TABLE t (id INTEGER PRIMARY KEY, n, x{number});
              INSERT INTO t VALUES (1, 100, 'x'), (2, 0, 'y')"
@@ -89,15 +89,15 @@ impl Scene {
 
     fn replace(&mut self) {
         self.number += 1;
-        self.database = Self::database(self.folder.path(), self.number);
+        self.database = Self::database(self.directory.path(), self.number);
     }
 
     fn pages(&self) -> Pages {
-        Pages::of(&self.folder.path().join(self.number.to_string()))
+        Pages::of(&self.directory.path().join(self.number.to_string()))
     }
 
     fn path(&self) -> PathBuf {
-        self.folder.path().join("mirror.db")
+        self.directory.path().join("mirror.db")
     }
 
     fn open(&self) -> Mirror {
@@ -138,7 +138,7 @@ fn content(database: &Connection) -> Vec<String> {
     rows
 }
 
-fn is_whole(reader: &Connection) {
+fn assert_consistent(reader: &Connection) {
     let found: String = reader
         .query_row("PRAGMA integrity_check", [], |row| row.get(0))
         .unwrap();
@@ -159,9 +159,9 @@ enum Step {
     Replace,
     Restart,
     /// The update fails after this number of page reads.
-    Cut(usize),
+    FailAfter(usize),
     /// Another connection writes to the mirror.
-    Meddle,
+    ForeignWrite,
     /// A slow reader starts a read transaction, or ends the one that it has open.
     Hold,
 }
@@ -175,28 +175,28 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (0u8..4).prop_map(Step::Table),
         1 => Just(Step::Replace),
         1 => Just(Step::Restart),
-        2 => (0usize..40).prop_map(Step::Cut),
-        1 => Just(Step::Meddle),
+        2 => (0usize..40).prop_map(Step::FailAfter),
+        1 => Just(Step::ForeignWrite),
         2 => Just(Step::Hold),
     ]
 }
 
-fn change(scene: &mut Scene, step: &Step) {
+fn change(fixture: &mut Fixture, step: &Step) {
     match step {
-        Step::Move(by) => scene.sql(&format!(
+        Step::Move(by) => fixture.sql(&format!(
             "BEGIN; UPDATE t SET n = n - {by} WHERE id = 1; UPDATE t SET n = n + {by} WHERE id = 2; COMMIT"
         )),
-        Step::Grow(rows) => scene.grow(*rows),
-        Step::Shrink => scene.sql("DELETE FROM t WHERE id > 2 AND id % 3 > 0; VACUUM"),
-        Step::Vacuum => scene.sql("VACUUM"),
-        Step::Table(name) => scene.sql(&format!(
+        Step::Grow(rows) => fixture.grow(*rows),
+        Step::Shrink => fixture.sql("DELETE FROM t WHERE id > 2 AND id % 3 > 0; VACUUM"),
+        Step::Vacuum => fixture.sql("VACUUM"),
+        Step::Table(name) => fixture.sql(&format!(
             "CREATE TABLE IF NOT EXISTS s{name} (a, b); INSERT INTO s{name} VALUES ({name}, 1);
              DROP TABLE IF EXISTS s{}",
             (name + 1) % 4
         )),
-        Step::Replace => scene.replace(),
-        Step::Cut(_) => scene.sql("UPDATE t SET n = n; INSERT INTO t VALUES (NULL, 0, zeroblob(9000))"),
-        Step::Restart | Step::Meddle | Step::Hold => {}
+        Step::Replace => fixture.replace(),
+        Step::FailAfter(_) => fixture.sql("UPDATE t SET n = n; INSERT INTO t VALUES (NULL, 0, zeroblob(9000))"),
+        Step::Restart | Step::ForeignWrite | Step::Hold => {}
     }
 }
 
@@ -204,37 +204,39 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(8) })]
 
     #[test]
-    fn readers_always_see_the_last_successful_update(steps in proptest::collection::vec(step(), 1..25)) {
-        let mut scene = Scene::new();
-        let mut mirror = scene.open();
-        let mut last = scene.pages();
+    fn readers_always_see_the_last_successful_update(
+        steps in proptest::collection::vec(step(), 1..25),
+    ) {
+        let mut fixture = Fixture::new();
+        let mut mirror = fixture.open();
+        let mut last = fixture.pages();
         prop_assert!(!mirror.update(&last, None).unwrap());
-        let reader = Connection::open(scene.path()).unwrap();
-        let slow = Connection::open(scene.path()).unwrap();
+        let reader = Connection::open(fixture.path()).unwrap();
+        let slow = Connection::open(fixture.path()).unwrap();
         let mut held: Option<Vec<String>> = None;
         for step in steps {
             let before = content(&reader);
-            change(&mut scene, &step);
-            let next = scene.pages();
+            change(&mut fixture, &step);
+            let next = fixture.pages();
             let mut changed = Some(next.changed_since(&last));
             match step {
                 Step::Replace => changed = None,
                 Step::Restart => {
                     drop(mirror);
-                    mirror = scene.open();
+                    mirror = fixture.open();
                 }
-                Step::Cut(reads) => {
+                Step::FailAfter(reads) => {
                     next.reads_left.set(reads);
                     if let Err(error) = mirror.update(&next, changed.as_deref()) {
                         prop_assert!(matches!(error, MirrorError::Source { .. }), "{error}");
                         prop_assert_eq!(content(&reader), before);
-                        is_whole(&reader);
+                        assert_consistent(&reader);
                     }
                     next.reads_left.set(usize::MAX);
                     drop(mirror);
-                    mirror = scene.open();
+                    mirror = fixture.open();
                 }
-                Step::Meddle => reader.execute_batch("CREATE TABLE own (a); UPDATE t SET n = 7").unwrap(),
+                Step::ForeignWrite => reader.execute_batch("CREATE TABLE own (a); UPDATE t SET n = 7").unwrap(),
                 Step::Hold if held.is_some() => {
                     held = None;
                     slow.execute_batch("COMMIT").unwrap();
@@ -245,10 +247,10 @@ proptest! {
                 }
                 _ => {}
             }
-            let meddled = mirror.update(&next, changed.as_deref()).unwrap();
-            prop_assert_eq!(meddled, matches!(step, Step::Meddle));
-            prop_assert_eq!(content(&reader), content(&scene.database));
-            is_whole(&reader);
+            let had_foreign_write = mirror.update(&next, changed.as_deref()).unwrap();
+            prop_assert_eq!(had_foreign_write, matches!(step, Step::ForeignWrite));
+            prop_assert_eq!(content(&reader), content(&fixture.database));
+            assert_consistent(&reader);
             if let Some(held) = &held {
                 prop_assert_eq!(&content(&slow), held, "an open read transaction must keep its snapshot");
             }
@@ -256,91 +258,91 @@ proptest! {
         }
         // Once all connections are closed, the mirror is an ordinary database without a WAL.
         drop((mirror, reader, slow));
-        prop_assert!(!scene.folder.path().join("mirror.db-wal").exists());
-        is_whole(&Connection::open(scene.path()).unwrap());
+        prop_assert!(!fixture.directory.path().join("mirror.db-wal").exists());
+        assert_consistent(&Connection::open(fixture.path()).unwrap());
     }
 }
 
 #[test]
 fn long_wal_is_checkpointed() {
-    let scene = Scene::new();
-    let mut mirror = scene.open();
-    let mut last = scene.pages();
+    let fixture = Fixture::new();
+    let mut mirror = fixture.open();
+    let mut last = fixture.pages();
     mirror.update(&last, None).unwrap();
     for _ in 0..1500 {
-        scene.sql("UPDATE t SET n = n");
-        let next = scene.pages();
+        fixture.sql("UPDATE t SET n = n");
+        let next = fixture.pages();
         mirror
             .update(&next, Some(&next.changed_since(&last)))
             .unwrap();
         last = next;
     }
-    let log = std::fs::metadata(scene.folder.path().join("mirror.db-wal")).unwrap();
+    let log = std::fs::metadata(fixture.directory.path().join("mirror.db-wal")).unwrap();
     assert!(log.len() < 1100 * 1100, "{} bytes", log.len());
 }
 
 #[test]
 fn update_can_span_several_index_blocks() {
-    let scene = Scene::new();
-    let mut mirror = scene.open();
+    let fixture = Fixture::new();
+    let mut mirror = fixture.open();
     for rows in [10_000, 20_000] {
-        scene.grow(rows);
-        mirror.update(&scene.pages(), None).unwrap();
-        let reader = Connection::open(scene.path()).unwrap();
-        is_whole(&reader);
-        assert_eq!(content(&reader), content(&scene.database));
+        fixture.grow(rows);
+        mirror.update(&fixture.pages(), None).unwrap();
+        let reader = Connection::open(fixture.path()).unwrap();
+        assert_consistent(&reader);
+        assert_eq!(content(&reader), content(&fixture.database));
     }
 }
 
 #[test]
 fn foreign_file_is_not_modified() {
-    let scene = Scene::new();
-    let refused = |path: &Path, cluster: &str| {
+    let fixture = Fixture::new();
+    let rejection = |path: &Path, cluster: &str| {
         let before = std::fs::read(path).unwrap();
         let error = Mirror::open(path, cluster, PAGE_BYTES).err().unwrap();
         assert_eq!(std::fs::read(path).unwrap(), before);
         error.to_string()
     };
-    let own = scene.folder.path().join("0");
-    assert!(refused(&own, "cluster").contains("is not a mirror"));
-    let text = scene.folder.path().join("text");
+    let own = fixture.directory.path().join("0");
+    assert!(rejection(&own, "cluster").contains("is not a mirror"));
+    let text = fixture.directory.path().join("text");
     std::fs::write(&text, "my notes").unwrap();
-    assert!(refused(&text, "cluster").contains("is not a mirror"));
-    let mut mirror = scene.open();
-    mirror.update(&scene.pages(), None).unwrap();
-    let taken = Mirror::open(&scene.path(), "cluster", PAGE_BYTES);
+    assert!(rejection(&text, "cluster").contains("is not a mirror"));
+    let mut mirror = fixture.open();
+    mirror.update(&fixture.pages(), None).unwrap();
+    let taken = Mirror::open(&fixture.path(), "cluster", PAGE_BYTES);
     assert!(matches!(taken.err().unwrap(), MirrorError::Taken { .. }));
     drop(mirror);
-    assert!(refused(&scene.path(), "other").contains("another cluster"));
-    let missing = scene.folder.path().join("none/mirror.db");
+    assert!(rejection(&fixture.path(), "other").contains("another cluster"));
+    let missing = fixture.directory.path().join("none/mirror.db");
     let error = Mirror::open(&missing, "cluster", PAGE_BYTES).err().unwrap();
     assert!(error.to_string().contains("none/mirror.db"), "{error}");
 }
 
 #[test]
 fn removed_mirror_is_recreated() {
-    let scene = Scene::new();
-    let mut mirror = scene.open();
-    mirror.update(&scene.pages(), None).unwrap();
-    std::fs::remove_file(scene.path()).unwrap();
-    let error = mirror.update(&scene.pages(), None).unwrap_err();
+    let fixture = Fixture::new();
+    let mut mirror = fixture.open();
+    mirror.update(&fixture.pages(), None).unwrap();
+    std::fs::remove_file(fixture.path()).unwrap();
+    let error = mirror.update(&fixture.pages(), None).unwrap_err();
     assert!(matches!(error, MirrorError::Replaced { .. }), "{error}");
     drop(mirror);
-    scene.open().update(&scene.pages(), None).unwrap();
-    is_whole(&Connection::open(scene.path()).unwrap());
+    fixture.open().update(&fixture.pages(), None).unwrap();
+    assert_consistent(&Connection::open(fixture.path()).unwrap());
 }
 
 #[test]
 fn empty_source_produces_a_valid_database() {
-    let scene = Scene::new();
-    let mut mirror = scene.open();
-    mirror.update(&scene.pages(), None).unwrap();
+    let fixture = Fixture::new();
+    let mut mirror = fixture.open();
+    mirror.update(&fixture.pages(), None).unwrap();
     let nothing = Pages {
         bytes: Vec::new(),
         reads_left: Cell::new(0),
     };
     mirror.update(&nothing, None).unwrap();
-    let reader = Connection::open(scene.path()).unwrap();
+    let reader = Connection::open(fixture.path()).unwrap();
     assert!(content(&reader).is_empty());
     drop(mirror);
     reader.execute_batch("CREATE TABLE t (a)").unwrap();
@@ -350,16 +352,16 @@ fn empty_source_produces_a_valid_database() {
 fn a_new_mirror_is_private_and_an_existing_file_keeps_its_permissions() {
     use std::os::unix::fs::PermissionsExt;
     for prepared in [None, Some(0o640)] {
-        let scene = Scene::new();
+        let fixture = Fixture::new();
         if let Some(mode) = prepared {
-            let file = std::fs::File::create(scene.path()).unwrap();
+            let file = std::fs::File::create(fixture.path()).unwrap();
             file.set_permissions(PermissionsExt::from_mode(mode))
                 .unwrap();
         }
-        let mut mirror = scene.open();
-        mirror.update(&scene.pages(), None).unwrap();
+        let mut mirror = fixture.open();
+        mirror.update(&fixture.pages(), None).unwrap();
         for suffix in ["", "-wal", "-shm"] {
-            let path = format!("{}{suffix}", scene.path().display());
+            let path = format!("{}{suffix}", fixture.path().display());
             let mode = std::fs::metadata(path).unwrap().permissions().mode();
             assert_eq!(mode & 0o777, prepared.unwrap_or(0o600), "{suffix}");
         }

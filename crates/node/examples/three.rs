@@ -11,8 +11,8 @@ use std::path::Path;
 /// Any error, which ends the example.
 pub(crate) type Anything = Box<dyn Error + Send + Sync>;
 
-async fn start(folder: &Path, name: &str, join: &[&str]) -> Result<Node, Anything> {
-    let node = Node::builder(folder.join(name))
+async fn start(directory: &Path, name: &str, join: &[&str]) -> Result<Node, Anything> {
+    let node = Node::builder(directory.join(name))
         .mode(Mode::Statement)
         .join(join.iter().copied())
         .start();
@@ -29,10 +29,10 @@ fn rows(reply: &Reply) -> usize {
 }
 
 /// Runs the example in `directory`, and returns the row counts seen by the last two nodes.
-pub(crate) async fn three(folder: &Path) -> Result<(usize, usize), Anything> {
-    let first = start(folder, "one", &[]).await?;
-    let second = start(folder, "two", &[first.raft_address()]).await?;
-    let third = start(folder, "three", &[first.raft_address()]).await?;
+pub(crate) async fn three(directory: &Path) -> Result<(usize, usize), Anything> {
+    let first = start(directory, "one", &[]).await?;
+    let second = start(directory, "two", &[first.raft_address()]).await?;
+    let third = start(directory, "three", &[first.raft_address()]).await?;
     second
         .execute(Request::execute("CREATE TABLE t (x)"))
         .await?;
@@ -45,7 +45,7 @@ pub(crate) async fn three(folder: &Path) -> Result<(usize, usize), Anything> {
         .execute(Request::execute("INSERT INTO t VALUES (4)"))
         .await?;
     let all = Request::query("SELECT x FROM t");
-    let strict = third
+    let linearizable = third
         .query(all.clone(), sqlrep_service::QueryOptions::linearizable())
         .await?;
     let local = second
@@ -53,16 +53,16 @@ pub(crate) async fn three(folder: &Path) -> Result<(usize, usize), Anything> {
         .run(&all, &sqlrep_sql::ReadLimits::default())?;
     Box::pin(third.stop()).await;
     Box::pin(second.stop()).await;
-    Ok((rows(&strict.reply), rows(&local)))
+    Ok((rows(&linearizable.reply), rows(&local)))
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Anything> {
-    let folder = tempfile::tempdir()?;
-    let (strict, local) = Box::pin(three(folder.path())).await?;
+    let directory = tempfile::tempdir()?;
+    let (linearizable, local) = Box::pin(three(directory.path())).await?;
     #[allow(clippy::print_stdout, reason = "the example prints its result")]
     {
-        println!("the third node has {strict} rows, and the second has {local}");
+        println!("the third node has {linearizable} rows, and the second has {local}");
     }
     Ok(())
 }

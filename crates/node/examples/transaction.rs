@@ -47,8 +47,8 @@ async fn transfer(node: &Node, amount: i64, disturb: bool) -> Result<bool, Sessi
 
 /// Runs the example in `directory`. Returns the number of conflicts and the second account's
 /// balance.
-pub(crate) async fn transaction(folder: &Path) -> Result<(u32, i64), Anything> {
-    let mut options = NodeOptions::new(folder);
+pub(crate) async fn transaction(directory: &Path) -> Result<(u32, i64), Anything> {
+    let mut options = NodeOptions::new(directory);
     options.mode = Some(Mode::Statement);
     let node = Box::pin(Node::start(options)).await?;
     node.entered().await?;
@@ -67,15 +67,15 @@ pub(crate) async fn transaction(folder: &Path) -> Result<(u32, i64), Anything> {
         }
     }
     let balance = Request::query("SELECT balance FROM account WHERE id = 2");
-    let shown = node.query(balance, QueryOptions::linearizable()).await?;
+    let response = node.query(balance, QueryOptions::linearizable()).await?;
     Box::pin(node.stop()).await;
-    Ok((conflicts, integer(&shown.reply)))
+    Ok((conflicts, integer(&response.reply)))
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Anything> {
-    let folder = tempfile::tempdir()?;
-    let (conflicts, balance) = Box::pin(transaction(folder.path())).await?;
+    let directory = tempfile::tempdir()?;
+    let (conflicts, balance) = Box::pin(transaction(directory.path())).await?;
     #[allow(clippy::print_stdout, reason = "the example prints its result")]
     {
         println!("after {conflicts} conflict, the second account's balance is {balance}");

@@ -1,12 +1,12 @@
 //! The node's implementation of [`Admin`]: status, metrics, health and membership changes.
 
 use crate::advertised::{self, AdvertisedAddresses};
-use crate::backup::Shared;
-use crate::files::ScratchRoom;
-use crate::front::Front;
-use crate::mirror::Shown;
+use crate::backup::BackupState;
+use crate::files::ScratchSpace;
+use crate::mirror::MirrorStatus;
 use crate::open::Replay;
-use crate::peer::{self, Ask, Description};
+use crate::peer::{self, Description, PeerRequest, PeerResponse};
+use crate::service::NodeService;
 use crate::stored_settings::StoredSettings;
 use crate::{Mode, NodeError};
 use async_trait::async_trait;
@@ -20,7 +20,7 @@ use sqlrep_replica::Replica;
 use sqlrep_service::{
     Admin, AdminError, AutoBackupStatus, Backup, BackupOptions, FileError, Health, Histogram,
     LoadOptions, Loaded, LogStatus, NodeStatus, NodeTls, Pieces, RENAMED_METRICS,
-    Role as ShownRole, SqliteStatus, Status,
+    Role as ServiceRole, SqliteStatus, Status,
 };
 use sqlrep_store::Store;
 use sqlrep_transport_tcp::TcpTransport;
@@ -32,11 +32,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The node's immutable properties, and handles to the components that its status is read from.
-pub(crate) struct Facts {
+pub(crate) struct NodeInfo {
     pub(crate) node: NodeId,
     pub(crate) directory: DirectoryId,
     pub(crate) directory_path: String,
-    pub(crate) scratch: ScratchRoom,
+    pub(crate) scratch: ScratchSpace,
     pub(crate) mode: Mode,
     pub(crate) description: Description,
     pub(crate) advertised: AdvertisedAddresses,
@@ -53,30 +53,30 @@ pub(crate) struct Facts {
     /// (safety rule 31: divergence).
     pub(crate) mismatches: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// `None` if no mirror is configured.
-    pub(crate) mirror: Option<Arc<Shown>>,
+    pub(crate) mirror: Option<Arc<MirrorStatus>>,
     /// `None` if no continuous backup is configured.
-    pub(crate) backup: Option<Arc<Shared>>,
+    pub(crate) backup: Option<Arc<BackupState>>,
     /// `None` if no scheduled uploads are configured.
     pub(crate) auto_backup: tokio::sync::watch::Sender<Option<AutoBackupStatus>>,
     pub(crate) started: Moment,
     pub(crate) started_wall: UnixMillis,
 }
 
-fn shown(role: Role) -> ShownRole {
+fn service_role(role: Role) -> ServiceRole {
     match role {
-        Role::Leader => ShownRole::Leader,
-        Role::Follower => ShownRole::Follower,
-        Role::Candidate => ShownRole::Candidate,
-        Role::Learner => ShownRole::Learner,
-        Role::Stopped => ShownRole::Shutdown,
+        Role::Leader => ServiceRole::Leader,
+        Role::Follower => ServiceRole::Follower,
+        Role::Candidate => ServiceRole::Candidate,
+        Role::Learner => ServiceRole::Learner,
+        Role::Stopped => ServiceRole::Shutdown,
     }
 }
 
-impl Facts {
+impl NodeInfo {
     fn sqlite(&self, readers: (usize, usize)) -> SqliteStatus {
         let (stats, end) = (self.store.stats(), self.store.committed());
         let (durable, page_bytes) = (self.store.durable(), self.store.page_size().bytes());
-        let behind = durable.position.map(|position| LogIndex(position.index));
+        let durable_index = durable.position.map(|position| LogIndex(position.index));
         let pragmas = |of: fn(&(&str, &str, &str)) -> String| {
             PRAGMAS
                 .iter()
@@ -92,7 +92,7 @@ impl Facts {
             checksum: end.checksum.0,
             path: format!("{}/db/{}/main.db", self.directory_path, stats.generation),
             file_bytes: u64::from(durable.pages.0) * u64::from(page_bytes),
-            log_bytes_behind: self.log.bytes_behind(behind),
+            log_bytes_behind: self.log.bytes_behind(durable_index),
             readers,
             reading_pragmas: pragmas(|one| one.1.to_owned()),
             writing_pragmas: pragmas(|one| one.2.to_owned()),
@@ -120,18 +120,18 @@ impl Facts {
     }
 }
 
-impl Front {
+impl NodeService {
     /// Requests a member's client address and release.
     async fn describe(&self, node: NodeId, wait_max: Duration) -> Result<Description, String> {
-        let answer = peer::ask(&self.member, node, &Ask::Describe, wait_max).await;
-        match answer.map_err(|error| error.to_string())? {
-            peer::Answer::Describe(description) => Ok(description),
-            peer::Answer::Refused(what) => Err(what),
+        let response = peer::call(&self.member, node, &PeerRequest::Describe, wait_max).await;
+        match response.map_err(|error| error.to_string())? {
+            PeerResponse::Describe(description) => Ok(description),
+            PeerResponse::Rejected(what) => Err(what),
             _ => Err("the node sent an unexpected response".to_owned()),
         }
     }
 
-    async fn probed(
+    async fn probe_member(
         &self,
         node: NodeId,
         status: &MemberStatus,
@@ -139,8 +139,8 @@ impl Front {
         wait_max: Duration,
     ) -> NodeStatus {
         let leads = leader == Some(node);
-        if node == self.facts.node {
-            return self.facts.own(leads, status.voter);
+        if node == self.info.node {
+            return self.info.own(leads, status.voter);
         }
         let since = Instant::now();
         let described = self.describe(node, wait_max).await;
@@ -168,7 +168,11 @@ impl Front {
     }
 
     /// Returns a member's status from the Raft membership, without contacting the member.
-    fn listed(node: NodeId, status: &MemberStatus, leader: Option<NodeId>) -> NodeStatus {
+    fn membership_status(
+        node: NodeId,
+        status: &MemberStatus,
+        leader: Option<NodeId>,
+    ) -> NodeStatus {
         NodeStatus {
             id: node.name(),
             raft_address: status.peer.raft.clone(),
@@ -184,11 +188,11 @@ impl Front {
     }
 
     fn metrics(&self, status: &sqlrep_core::Status) -> BTreeMap<String, f64> {
-        let (store, log) = (self.facts.store.stats(), self.facts.log.stats());
-        let due = self.facts.store.checkpoint_due();
-        let made = self.facts.replica.checkpoints();
+        let (store, log) = (self.info.store.stats(), self.info.log.stats());
+        let due = self.info.store.checkpoint_due();
+        let checkpoints = self.info.replica.checkpoints();
         let counts = status.counts;
-        let links = self.facts.links();
+        let links = self.info.links();
         #[allow(
             clippy::cast_precision_loss,
             reason = "gauges may lose precision above 2^53"
@@ -216,17 +220,17 @@ impl Front {
                 ("store_pages", number(u64::from(store.pages))),
                 ("checkpoint_due_bytes", number(due.image_bytes)),
                 ("checkpoint_due_entries", number(due.entries)),
-                ("checkpoints_total", number(made.completed)),
-                ("checkpoint_failures_total", number(made.failed)),
-                ("checkpoint_pages_total", number(made.pages)),
-                ("checkpoint_bytes_written_total", number(made.bytes)),
+                ("checkpoints_total", number(checkpoints.completed)),
+                ("checkpoint_failures_total", number(checkpoints.failed)),
+                ("checkpoint_pages_total", number(checkpoints.pages)),
+                ("checkpoint_bytes_written_total", number(checkpoints.bytes)),
                 (
                     "checksum_mismatches_total",
-                    number((self.facts.mismatches)()),
+                    number((self.info.mismatches)()),
                 ),
                 (
                     "internal_errors_total",
-                    number(self.facts.replica.failures_inside()),
+                    number(self.info.replica.internal_error_count()),
                 ),
                 ("divergence_checks_total", number(counts.trials)),
                 ("state_repairs_total", number(counts.repairs)),
@@ -245,8 +249,8 @@ impl Front {
                 ("log_bytes", number(log.file_bytes)),
                 ("log_syncs_total", number(log.syncs)),
                 ("log_written_bytes_total", number(log.bytes_written)),
-                ("replayed_entries", number(self.facts.replay.entries)),
-                ("replayed_bytes", number(self.facts.replay.bytes)),
+                ("replayed_entries", number(self.info.replay.entries)),
+                ("replayed_bytes", number(self.info.replay.bytes)),
                 ("log_entries_total", number(log.entries_appended)),
                 ("load_pages", count(&self.loading.pages)),
                 ("load_replicated_pages", count(&self.loading.replicated)),
@@ -259,9 +263,9 @@ impl Front {
             .into_iter()
             .chain(self.session_metrics()),
         );
-        let mirror = self.facts.mirror.iter().flat_map(|shown| shown.metrics());
+        let mirror = self.info.mirror.iter().flat_map(|status| status.metrics());
         metrics.extend(mirror.map(|(name, value)| (name.to_owned(), number(value))));
-        let backup = self.facts.backup.iter();
+        let backup = self.info.backup.iter();
         metrics.extend(backup.flat_map(|shared| shared.metrics(self.env.clock.wall().0)));
         if let Some(uploads) = self.auto_backup_status() {
             let failing = flag(uploads.failing.is_some());
@@ -293,13 +297,13 @@ impl Front {
     }
 
     fn histograms(&self) -> BTreeMap<String, Histogram> {
-        let facts = &self.facts;
+        let info = &self.info;
         BTreeMap::from(
             [
                 ("write_seconds", self.writes.read()),
                 ("query_seconds", self.queries.read()),
-                ("log_sync_seconds", facts.log.sync_times()),
-                ("checkpoint_seconds", facts.replica.checkpoint_times()),
+                ("log_sync_seconds", info.log.sync_times()),
+                ("checkpoint_seconds", info.replica.checkpoint_times()),
             ]
             .map(|(name, read)| (name.to_owned(), histogram(read))),
         )
@@ -316,12 +320,12 @@ fn histogram(read: LatencyCounts) -> Histogram {
 }
 
 /// Returns the Raft ID of the member with the user-visible ID `name`.
-fn called(members: &BTreeMap<NodeId, MemberStatus>, name: NodeId) -> Option<NodeId> {
+fn find_member(members: &BTreeMap<NodeId, MemberStatus>, name: NodeId) -> Option<NodeId> {
     let is_it = |node: &&NodeId| node.name() == name.name();
     members.keys().find(is_it).copied()
 }
 
-fn refused(error: MemberError) -> AdminError {
+fn admin_error(error: MemberError) -> AdminError {
     match error {
         MemberError::NotLeader { .. } => AdminError::NoLeader,
         MemberError::Timeout { waited } => AdminError::Timeout(waited),
@@ -330,26 +334,26 @@ fn refused(error: MemberError) -> AdminError {
 }
 
 #[async_trait]
-impl Admin for Front {
+impl Admin for NodeService {
     fn status(&self) -> Status {
-        let (status, facts) = (self.member.status(), &self.facts);
+        let (status, info) = (self.member.status(), &self.info);
         let leads = status.role == Role::Leader;
-        let voter = status.members.get(&facts.node).is_some_and(|own| own.voter);
+        let voter = status.members.get(&info.node).is_some_and(|own| own.voter);
         let members: Vec<NodeStatus> = status
             .members
             .iter()
-            .map(|(node, member)| Self::listed(*node, member, status.leader))
+            .map(|(node, member)| Self::membership_status(*node, member, status.leader))
             .collect();
         let leader = members.iter().find(|member| member.leader).cloned();
         Status {
-            node: facts.node.name(),
-            directory: facts.directory,
+            node: info.node.name(),
+            directory: info.directory,
             cluster: status.cluster,
-            mode: facts.mode.to_string(),
-            raft_address: facts.raft_address.clone(),
-            http_address: facts.description.http_address.clone(),
-            node_tls: facts.node_tls,
-            role: shown(status.role),
+            mode: info.mode.to_string(),
+            raft_address: info.raft_address.clone(),
+            http_address: info.description.http_address.clone(),
+            node_tls: info.node_tls,
+            role: service_role(status.role),
             voter,
             term: status.term,
             leader,
@@ -368,21 +372,21 @@ impl Admin for Front {
                 durable: status.durable,
                 purged: status.purged,
                 unapplied: status.unapplied,
-                bytes: facts.log.stats().file_bytes,
+                bytes: info.log.stats().file_bytes,
             },
-            sqlite: facts.sqlite((self.readers.count(), self.readers.busy())),
-            settings: self.agreed.get().describe(),
+            sqlite: info.sqlite((self.readers.count(), self.readers.busy())),
+            settings: self.shared_settings.get().describe(),
             metrics: self.metrics(&status),
             histograms: self.histograms(),
-            started_unix_ms: facts.started_wall.0,
-            uptime: self.env.clock.now().since(facts.started),
-            directory_path: facts.directory_path.clone(),
-            backup: (facts.backup.as_ref()).map(|shared| shared.status(self.env.clock.wall().0)),
+            started_unix_ms: info.started_wall.0,
+            uptime: self.env.clock.now().since(info.started),
+            directory_path: info.directory_path.clone(),
+            backup: (info.backup.as_ref()).map(|shared| shared.status(self.env.clock.wall().0)),
         }
     }
 
-    fn role(&self) -> ShownRole {
-        shown(self.member.role())
+    fn role(&self) -> ServiceRole {
+        service_role(self.member.role())
     }
 
     fn cluster(&self) -> ClusterId {
@@ -394,7 +398,7 @@ impl Admin for Front {
         let probes = status
             .members
             .iter()
-            .map(|(node, member)| self.probed(*node, member, status.leader, wait_max));
+            .map(|(node, member)| self.probe_member(*node, member, status.leader, wait_max));
         join_all(probes).await
     }
 
@@ -402,7 +406,7 @@ impl Admin for Front {
         let status = self.member.status();
         let leader_contact = match status.leader {
             None => Err("leader does not exist".to_owned()),
-            Some(leader) if leader == self.facts.node => Ok(()),
+            Some(leader) if leader == self.info.node => Ok(()),
             Some(leader) => self.probe_leader(leader, status.contact, wait_max).await,
         };
         let sync = if sync {
@@ -427,7 +431,9 @@ impl Admin for Front {
         let status = self.member.status();
         let leader = status.leader?;
         let member = status.members.get(&leader)?;
-        let probed = self.probed(leader, member, Some(leader), wait_max).await;
+        let probed = self
+            .probe_member(leader, member, Some(leader), wait_max)
+            .await;
         // The membership records the leader's advertised address even if it is unreachable.
         let http_address = probed
             .http_address
@@ -454,14 +460,15 @@ impl Admin for Front {
         protocol: &str,
         wait_max: Duration,
     ) -> Result<Option<String>, AdminError> {
-        if node.name() == self.facts.node.name() {
-            return Ok(self.facts.advertised.get(protocol));
+        if node.name() == self.info.node.name() {
+            return Ok(self.info.advertised.get(protocol));
         }
         let unknown = || AdminError::UnknownNode(node.to_string());
-        let node = called(&self.member.status().members, node).ok_or_else(unknown)?;
-        let answer = peer::ask(&self.member, node, &advertised::request(protocol), wait_max).await;
-        match answer.map_err(|error| AdminError::Refused(error.to_string()))? {
-            peer::Answer::Address(address) => Ok(address),
+        let node = find_member(&self.member.status().members, node).ok_or_else(unknown)?;
+        let response =
+            peer::call(&self.member, node, &advertised::request(protocol), wait_max).await;
+        match response.map_err(|error| AdminError::Refused(error.to_string()))? {
+            PeerResponse::Address(address) => Ok(address),
             // An older release rejects the request, and does not serve the protocol either.
             _ => Ok(None),
         }
@@ -478,8 +485,8 @@ impl Admin for Front {
     async fn remove(&self, node: NodeId, wait_max: Duration) -> Result<(), AdminError> {
         let members = self.member.status().members;
         // A node that is unknown here may still be a member, so let the leader decide.
-        let node = called(&members, node).unwrap_or(node);
-        self.member.remove(node, wait_max).await.map_err(refused)
+        let node = find_member(&members, node).unwrap_or(node);
+        self.member.remove(node, wait_max).await.map_err(admin_error)
     }
 
     async fn set_vote(
@@ -489,9 +496,9 @@ impl Admin for Front {
         wait_max: Duration,
     ) -> Result<(), AdminError> {
         let unknown = || AdminError::UnknownNode(node.to_string());
-        let node = called(&self.member.status().members, node).ok_or_else(unknown)?;
+        let node = find_member(&self.member.status().members, node).ok_or_else(unknown)?;
         let changed = self.member.set_vote(node, votes, wait_max).await;
-        changed.map_err(refused)
+        changed.map_err(admin_error)
     }
 
     async fn step_down(&self, to: Option<NodeId>, wait_max: Duration) -> Result<(), AdminError> {
@@ -499,19 +506,19 @@ impl Admin for Front {
         let to = match to {
             Some(name) => {
                 let unknown = || AdminError::UnknownNode(name.to_string());
-                Some(called(&status.members, name).ok_or_else(unknown)?)
+                Some(find_member(&status.members, name).ok_or_else(unknown)?)
             }
             None => None,
         };
         if to.is_some() && status.leader == to {
             return Err(AdminError::AlreadyLeader);
         }
-        self.member.transfer(to, wait_max).await.map_err(refused)
+        self.member.transfer(to, wait_max).await.map_err(admin_error)
     }
 
     async fn checkpoint(&self) -> Result<bool, AdminError> {
         let before = self.member.status().durable;
-        let now = self.member.checkpoint(true).await.map_err(refused)?;
+        let now = self.member.checkpoint(true).await.map_err(admin_error)?;
         Ok(now != before)
     }
 
@@ -520,11 +527,12 @@ impl Admin for Front {
         values: BTreeMap<String, String>,
         wait_max: Duration,
     ) -> Result<BTreeMap<String, String>, AdminError> {
-        self.all_take("settings").map_err(AdminError::Refused)?;
+        self.check_members_support("settings")
+            .map_err(AdminError::Refused)?;
         let from = self.member.status().settings;
-        let wrong = |error: NodeError| AdminError::Refused(error.to_string());
-        let current = StoredSettings::decode(&from).map_err(wrong)?;
-        let changed = current.with(&values).map_err(wrong)?;
+        let rejected = |error: NodeError| AdminError::Refused(error.to_string());
+        let current = StoredSettings::decode(&from).map_err(rejected)?;
+        let changed = current.with(&values).map_err(rejected)?;
         let differences = changed.differences(&current);
         if let Some(fixed) = differences.iter().find(|differs| differs.is_fixed()) {
             let (name, stands) = (&fixed.name, &fixed.stands);
@@ -534,20 +542,20 @@ impl Admin for Front {
         }
         let to = changed.encode().into();
         let done = self.member.change_settings(from, to, wait_max).await;
-        done.map_err(refused)?;
+        done.map_err(admin_error)?;
         Ok(changed.describe())
     }
 
     async fn backup(&self, options: BackupOptions) -> Result<Backup, FileError> {
-        self.backed_up(options).await
+        self.stream_backup(options).await
     }
 
     fn auto_backup_status(&self) -> Option<AutoBackupStatus> {
-        self.facts.auto_backup.borrow().clone()
+        self.info.auto_backup.borrow().clone()
     }
 
     fn backed_up_index(&self) -> Option<LogIndex> {
-        self.facts.backup.as_ref()?.index()
+        self.info.backup.as_ref()?.index()
     }
 
     async fn backed_up(&self, index: LogIndex, wait_max: Duration) -> Result<(), AdminError> {
@@ -555,6 +563,6 @@ impl Admin for Front {
     }
 
     async fn load(&self, file: Box<dyn Pieces>, options: LoadOptions) -> Result<Loaded, FileError> {
-        Box::pin(self.loaded(file, options)).await
+        Box::pin(self.load_upload(file, options)).await
     }
 }

@@ -5,10 +5,10 @@
 //! request is therefore always used for that protocol, so that mixed clusters work.
 
 use crate::NodeOptions;
-use crate::peer::{Answer, Ask};
+use crate::peer::{PeerRequest, PeerResponse};
 use std::collections::BTreeMap;
 
-/// The protocol whose address is requested with [`Ask::LegacyAddress`].
+/// The protocol whose address is requested with [`PeerRequest::LegacyAddress`].
 pub(crate) const LEGACY_PROTOCOL: &str = "dqlite";
 
 /// The addresses that this node advertises, by protocol name.
@@ -30,22 +30,22 @@ impl AdvertisedAddresses {
         self.0.get(protocol).cloned()
     }
 
-    /// Returns the response to [`Ask::Address`].
-    pub(crate) fn respond(&self, protocol: &str) -> Answer {
-        Answer::Address(self.get(protocol))
+    /// Returns the response to [`PeerRequest::Address`].
+    pub(crate) fn respond(&self, protocol: &str) -> PeerResponse {
+        PeerResponse::Address(self.get(protocol))
     }
 
-    /// Returns the response to [`Ask::LegacyAddress`].
-    pub(crate) fn respond_legacy(&self) -> Answer {
+    /// Returns the response to [`PeerRequest::LegacyAddress`].
+    pub(crate) fn respond_legacy(&self) -> PeerResponse {
         self.respond(LEGACY_PROTOCOL)
     }
 }
 
 /// Returns the peer request for the address of `protocol`.
-pub(crate) fn request(protocol: &str) -> Ask {
+pub(crate) fn request(protocol: &str) -> PeerRequest {
     match protocol {
-        LEGACY_PROTOCOL => Ask::LegacyAddress,
-        _ => Ask::Address {
+        LEGACY_PROTOCOL => PeerRequest::LegacyAddress,
+        _ => PeerRequest::Address {
             protocol: protocol.to_owned(),
         },
     }
@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn dqlite_address_is_exchanged_in_the_format_of_older_releases() {
         assert_eq!(encode(&request("dqlite"))[..], [1, 6]);
-        assert_eq!(decode(&[1, 6]), Ok(Ask::LegacyAddress));
+        assert_eq!(decode(&[1, 6]), Ok(PeerRequest::LegacyAddress));
 
         let mut options = NodeOptions::new("unused");
         let response = |options: &_| encode(&AdvertisedAddresses::new(options).respond_legacy());

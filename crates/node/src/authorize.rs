@@ -10,8 +10,8 @@
 //! The voucher is checked for each request and nothing is cached, so a new leader, a restart or a
 //! changed users file needs no special handling.
 
-use crate::peer::{self, Answer, Ask};
-use crate::{Door, rules};
+use crate::peer::{self, PeerRequest, PeerResponse};
+use crate::{JoinAuthorizer, rules};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sqlrep_core::{NodeId, WriteError};
@@ -28,7 +28,7 @@ struct Voucher {
 /// Issues this node's vouchers and checks those of other nodes.
 pub(crate) struct Authorizer {
     pub(crate) node: NodeId,
-    pub(crate) door: Arc<dyn Door>,
+    pub(crate) door: Arc<dyn JoinAuthorizer>,
     /// `None` if the transport has no handshakes. All members are then assumed to run this release.
     pub(crate) tcp: Option<Arc<TcpTransport>>,
 }
@@ -73,16 +73,18 @@ impl Authorizer {
         &self,
         from: NodeId,
         voucher: &[u8],
-        ask: &Ask,
-    ) -> Option<Answer> {
-        let reject: fn(WriteError) -> Answer = match ask {
-            Ask::Open { .. } | Ask::Session { .. } => |error| Answer::Session(Err(error.into())),
-            Ask::Load(_) => |error| Answer::Loaded(Err(error)),
-            Ask::Query { .. }
-            | Ask::Describe
-            | Ask::BackedUp { .. }
-            | Ask::LegacyAddress
-            | Ask::Address { .. } => return None,
+        request: &PeerRequest,
+    ) -> Option<PeerResponse> {
+        let reject: fn(WriteError) -> PeerResponse = match request {
+            PeerRequest::Open { .. } | PeerRequest::Session { .. } => {
+                |error| PeerResponse::Session(Err(error.into()))
+            }
+            PeerRequest::Load(_) => |error| PeerResponse::Loaded(Err(error)),
+            PeerRequest::Query { .. }
+            | PeerRequest::Describe
+            | PeerRequest::BackedUp { .. }
+            | PeerRequest::LegacyAddress
+            | PeerRequest::Address { .. } => return None,
         };
         let what = self.authorize(from, voucher).await.err()?;
         Some(reject(WriteError::Unsupported { what }))
@@ -99,13 +101,13 @@ mod tests {
     use sqlrep_sql::Begin;
 
     #[derive(Debug)]
-    struct TestDoor {
+    struct TestAuthorizer {
         users: &'static str,
         pass: &'static str,
     }
 
     #[async_trait]
-    impl Door for TestDoor {
+    impl JoinAuthorizer for TestAuthorizer {
         fn pass(&self) -> Vec<u8> {
             self.pass.into()
         }
@@ -132,7 +134,7 @@ mod tests {
     fn authorizer(id: u64, users: &'static str, pass: &'static str) -> Authorizer {
         Authorizer {
             node: node(id),
-            door: Arc::new(TestDoor { users, pass }),
+            door: Arc::new(TestAuthorizer { users, pass }),
             tcp: None,
         }
     }
@@ -158,14 +160,14 @@ mod tests {
         let leader = authorizer(1, "strict", "");
         let options = SessionOptions::new(Begin::Immediate);
         let (session, call) = (SessionId::new(node(1), 3), SessionCall::Commit);
-        for (ask, is_rejected) in [
-            (Ask::Open { options }, true),
-            (Ask::Session { session, call }, true),
-            (Ask::Load(LoadStep::End { load: 1, parts: 1 }), true),
-            (Ask::Describe, false),
+        for (request, is_rejected) in [
+            (PeerRequest::Open { options }, true),
+            (PeerRequest::Session { session, call }, true),
+            (PeerRequest::Load(LoadStep::End { load: 1, parts: 1 }), true),
+            (PeerRequest::Describe, false),
         ] {
-            let rejection = leader.rejection(node(7), b"", &ask).await;
-            assert_eq!(rejection.is_some(), is_rejected, "{ask:?}");
+            let rejection = leader.rejection(node(7), b"", &request).await;
+            assert_eq!(rejection.is_some(), is_rejected, "{request:?}");
         }
     }
 

@@ -127,24 +127,24 @@ impl Identity {
 }
 
 /// Updates the identity file of a running node on a dedicated worker.
-pub(crate) struct Keeper(Actor<(Arc<dyn Disk>, Identity)>);
+pub(crate) struct IdentityWriter(Actor<(Arc<dyn Disk>, Identity)>);
 
 /// Capacity of the worker's queue. Updates are rare: the cluster ID is set once, and limits change
 /// occasionally.
-const NOTES_MAX: usize = 4;
+const UPDATES_MAX: usize = 4;
 
-impl Keeper {
+impl IdentityWriter {
     pub(crate) fn start(executor: &dyn Executor, disk: Arc<dyn Disk>, identity: Identity) -> Self {
         Self(Actor::start(
             executor,
             "identity",
-            NOTES_MAX,
+            UPDATES_MAX,
             (disk, identity),
         ))
     }
 
     /// Stores the cluster ID and settings. Returns `false` on failure, leaving the file unchanged.
-    pub(crate) async fn note(&self, cluster: ClusterId, settings: StoredSettings) -> bool {
+    pub(crate) async fn store(&self, cluster: ClusterId, settings: StoredSettings) -> bool {
         let (sender, receiver) = oneshot::channel();
         let queued = self.0.send(move |(disk, identity)| {
             let named = Identity {
@@ -235,7 +235,7 @@ mod tests {
 
     /// Overwrites the identity while `inject` causes a fault at each disk call in turn. Asserts
     /// that any power loss then leaves the complete old or new file, which can still be replaced.
-    fn one_of_both(strike: impl Fn(&SimulatedDisk, u64)) {
+    fn assert_old_or_new_file(inject: impl Fn(&SimulatedDisk, u64)) {
         let old = identity();
         let new = Identity {
             cluster: ClusterId(5),
@@ -245,7 +245,7 @@ mod tests {
             let disk = SimulatedDisk::new(call);
             old.save(&disk).unwrap();
             let before = disk.calls();
-            strike(&disk, call);
+            inject(&disk, call);
             let saved = new.save(&disk).is_ok();
             assert_eq!(
                 saved,
@@ -268,14 +268,14 @@ mod tests {
 
     #[test]
     fn crash_leaves_the_old_or_new_file() {
-        one_of_both(|disk, call| disk.crash_at(call));
+        assert_old_or_new_file(|disk, call| disk.crash_at(call));
     }
 
     #[test]
     fn io_error_leaves_the_old_or_new_file() {
-        one_of_both(|disk, call| disk.inject(Fault::io(call)));
-        one_of_both(|disk, call| disk.inject(Fault::io(call).forever()));
-        one_of_both(|disk, call| disk.inject(Fault::full(call)));
+        assert_old_or_new_file(|disk, call| disk.inject(Fault::io(call)));
+        assert_old_or_new_file(|disk, call| disk.inject(Fault::io(call).forever()));
+        assert_old_or_new_file(|disk, call| disk.inject(Fault::full(call)));
     }
 
     /// An unreadable file must not be treated as missing, or the node would start with a new

@@ -18,7 +18,7 @@ const MARK: &str = "left";
 
 /// All files and directories of a node, except its lock file and the `rejoin` file.
 const FILES: [&str; 4] = ["identity", "identity.new", "applying", "passed-over"];
-const FOLDERS: [&str; 3] = ["log", "db", "tmp"];
+const DIRECTORIES: [&str; 3] = ["log", "db", "tmp"];
 
 /// The file with the Raft addresses of the cluster that the node has left, one per line.
 const REJOIN: &str = "rejoin";
@@ -78,8 +78,8 @@ pub(crate) fn finish(disk: &dyn Disk) -> Result<(), NodeError> {
     for file in FILES {
         disk.remove(file)?;
     }
-    for folder in FOLDERS {
-        clear(disk, folder)?;
+    for directory in DIRECTORIES {
+        clear(disk, directory)?;
     }
     disk.sync_dir("")?;
     disk.remove(MARK)?;
@@ -88,21 +88,21 @@ pub(crate) fn finish(disk: &dyn Disk) -> Result<(), NodeError> {
 }
 
 /// Removes a directory recursively.
-fn clear(disk: &dyn Disk, folder: &str) -> Result<(), DiskError> {
-    let names = match disk.list(folder) {
+fn clear(disk: &dyn Disk, directory: &str) -> Result<(), DiskError> {
+    let names = match disk.list(directory) {
         Ok(names) => names,
         Err(DiskError::NotFound { .. }) => return Ok(()),
         Err(error) => return Err(error),
     };
     for name in names {
-        let path = format!("{folder}/{name}");
+        let path = format!("{directory}/{name}");
         if disk.list(&path).is_ok() {
             clear(disk, &path)?;
         } else {
             disk.remove(&path)?;
         }
     }
-    disk.remove_dir(folder)
+    disk.remove_dir(directory)
 }
 
 #[cfg(test)]
@@ -112,11 +112,11 @@ mod tests {
 
     fn filled() -> SimulatedDisk {
         let disk = SimulatedDisk::new(1);
-        for folder in ["log", "db", "db/generation-1"] {
-            disk.create_dir(folder).unwrap();
-            let file = format!("{folder}/file");
+        for directory in ["log", "db", "db/generation-1"] {
+            disk.create_dir(directory).unwrap();
+            let file = format!("{directory}/file");
             disk.open(&file, OpenMode::New).unwrap().sync().unwrap();
-            disk.sync_dir(folder).unwrap();
+            disk.sync_dir(directory).unwrap();
         }
         disk.open("identity", OpenMode::New)
             .unwrap()

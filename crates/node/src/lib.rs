@@ -33,18 +33,17 @@
 
 mod admin;
 mod advertised;
-mod agreed;
 mod authorize;
 mod backup;
-mod belong;
 mod builder;
 pub mod check;
+mod deprecated;
 mod error;
 mod files;
-mod front;
 mod identity;
 mod leave;
 mod machine;
+mod membership_watcher;
 mod mirror;
 mod node;
 mod open;
@@ -54,8 +53,10 @@ mod probe;
 pub mod recovery;
 mod replace;
 mod rules;
+mod service;
 mod session;
 mod settings;
+mod shared_settings;
 mod sql_memory;
 mod start;
 mod stored_settings;
@@ -63,10 +64,14 @@ mod writes;
 
 pub use backup::{ContinuousBackup, Lineage};
 pub use builder::NodeBuilder;
+#[allow(deprecated, reason = "the old names stay exported")]
+pub use deprecated::{Entering, Surroundings};
 pub use error::{Failure, NodeError};
-pub use front::{QUERY_RUN_MAX, QUERY_WAIT_MAX, WRITE_WAIT_MAX};
-pub use node::{Entering, Node};
-pub use options::{Door, Mode, Net, NodeOptions, Profile, Surroundings};
+pub use node::{JoinState, Node};
+#[doc(hidden)]
+pub use options::JoinAuthorizer as Door;
+pub use options::{JoinAuthorizer, Mode, Net, NodeOptions, Platform, Profile};
+pub use service::{QUERY_RUN_MAX, QUERY_WAIT_MAX, WRITE_WAIT_MAX};
 pub use session::SESSIONS_MAX;
 pub use settings::{ClusterSettings, Difference};
 pub use sqlrep_replica::CheckpointPolicy;

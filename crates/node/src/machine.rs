@@ -1,7 +1,7 @@
 //! A state machine that dispatches to the cluster's replication mode, which is selected when the
 //! data directory is opened. Higher layers use only this type.
 
-use crate::agreed::Agreed;
+use crate::shared_settings::SharedSettings;
 use crate::stored_settings::StoredSettings;
 use crate::{Mode, NodeError};
 use sqlrep_core::{
@@ -21,7 +21,7 @@ pub(crate) type Member = sqlrep_core::Member<Machine>;
 /// The state machine of the cluster's mode, together with the cluster settings.
 pub(crate) struct Machine {
     pub(crate) kind: Kind,
-    agreed: Agreed,
+    shared_settings: SharedSettings,
 }
 
 /// The state machine of one mode.
@@ -38,16 +38,16 @@ pub(crate) enum ModeEpoch {
 
 /// Evaluates an expression for whichever mode is active.
 macro_rules! either {
-    ($value:expr, $it:ident => $answer:expr) => {
+    ($value:expr, $it:ident => $body:expr) => {
         match $value {
-            Self::Statement($it) => $answer,
-            Self::Page($it) => $answer,
+            Self::Statement($it) => $body,
+            Self::Page($it) => $body,
         }
     };
-    (kind of $value:expr, $it:ident => $answer:expr) => {
+    (kind of $value:expr, $it:ident => $body:expr) => {
         match &$value.kind {
-            Kind::Statement($it) => $answer,
-            Kind::Page($it) => $answer,
+            Kind::Statement($it) => $body,
+            Kind::Page($it) => $body,
         }
     };
 }
@@ -61,17 +61,20 @@ impl Machine {
     pub(crate) fn open(
         mode: Mode,
         replica: Arc<Replica>,
-        agreed: Agreed,
+        shared_settings: SharedSettings,
     ) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
-        let settings = agreed.get().sql.clone();
+        let settings = shared_settings.get().sql.clone();
         replica
             .sql_memory()
-            .configure(agreed.get().write_memory_bytes_max);
+            .configure(shared_settings.get().write_memory_bytes_max);
         let kind = match mode {
             Mode::Statement => Kind::Statement(StatementMachine::open(replica, settings)?),
             Mode::Page => Kind::Page(PageMachine::open(replica, settings)?),
         };
-        Ok(Self { kind, agreed })
+        Ok(Self {
+            kind,
+            shared_settings,
+        })
     }
 }
 
@@ -80,10 +83,10 @@ impl Machine {
 /// # Errors
 ///
 /// Fails if this release cannot decode the metadata.
-pub(crate) fn last_stamp(mode: Mode, side: &[u8]) -> Result<UnixMillis, MachineError> {
+pub(crate) fn last_stamp(mode: Mode, metadata: &[u8]) -> Result<UnixMillis, MachineError> {
     Ok(match mode {
-        Mode::Statement => sqlrep_statement_sm::last_stamp(side)?,
-        Mode::Page => sqlrep_wal_sm::last_stamp(side)?,
+        Mode::Statement => sqlrep_statement_sm::last_stamp(metadata)?,
+        Mode::Page => sqlrep_wal_sm::last_stamp(metadata)?,
     })
 }
 
@@ -147,7 +150,7 @@ impl sqlrep_replica::Mode for Machine {
 
     fn takes(&self, settings: &[u8]) -> bool {
         let theirs = StoredSettings::decode(settings);
-        theirs.is_ok_and(|theirs| self.agreed.get().allows(&theirs))
+        theirs.is_ok_and(|theirs| self.shared_settings.get().allows(&theirs))
     }
 
     fn configure(&self, settings: &[u8]) -> Result<(), MachineError> {
@@ -157,8 +160,8 @@ impl sqlrep_replica::Mode for Machine {
         let memory = sqlrep_replica::Mode::replica(self).sql_memory();
         memory.configure(settings.write_memory_bytes_max);
         // The membership watcher reports a conflict in an immutable setting.
-        if self.agreed.get().allows(&settings) {
-            self.agreed.set(settings);
+        if self.shared_settings.get().allows(&settings) {
+            self.shared_settings.set(settings);
         }
         Ok(())
     }

@@ -23,19 +23,19 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Minimum interval between updates. Entries applied within it are batched into one update.
-const GATHER: Duration = Duration::from_millis(20);
+const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Interval between attempts to update a failing mirror.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The status of the mirror, for metrics.
 #[derive(Default)]
-pub(crate) struct Shown {
+pub(crate) struct MirrorStatus {
     index: AtomicU64,
     fails: AtomicBool,
 }
 
-impl Shown {
+impl MirrorStatus {
     /// Returns the metric values by name.
     pub(crate) fn metrics(&self) -> [(&'static str, u64); 2] {
         [
@@ -71,21 +71,21 @@ impl Source for Pinned<'_> {
 }
 
 /// The worker that owns the mirror file.
-struct Keeper {
+struct MirrorWorker {
     path: PathBuf,
     store: Arc<Store>,
-    shown: Arc<Shown>,
+    status: Arc<MirrorStatus>,
     /// The open mirror, and a pin on the state that it contains.
     mirror: Option<(Mirror, Option<Pin>)>,
     /// The last failure that was logged.
     failed: Option<String>,
 }
 
-impl Keeper {
+impl MirrorWorker {
     /// Updates the mirror to the applied state. Returns whether that succeeded.
     fn catch_up(&mut self, cluster: ClusterId) -> bool {
         let updated = self.update(cluster);
-        self.shown.fails.store(updated.is_err(), Ordering::Relaxed);
+        self.status.fails.store(updated.is_err(), Ordering::Relaxed);
         let path = self.path.display();
         let Err(error) = updated else {
             if self.failed.take().is_some() {
@@ -105,7 +105,7 @@ impl Keeper {
 
     fn update(&mut self, cluster: ClusterId) -> Result<(), MirrorError> {
         let page_bytes = self.store.page_size().bytes();
-        let (mut mirror, shown) = match self.mirror.take() {
+        let (mut mirror, previous) = match self.mirror.take() {
             Some(open) => open,
             None => (
                 Mirror::open(&self.path, &cluster.to_string(), page_bytes)?,
@@ -113,7 +113,7 @@ impl Keeper {
             ),
         };
         let newest = self.store.pin(PinKind::Sql);
-        let changed = shown.and_then(|shown| newest.changed_since(&shown));
+        let changed = previous.and_then(|previous| newest.changed_since(&previous));
         if changed.as_ref().is_none_or(|changed| !changed.is_empty()) {
             let changed: Option<Vec<u32>> =
                 changed.map(|pages| pages.into_iter().map(PageNumber::get).collect());
@@ -123,7 +123,7 @@ impl Keeper {
             }
         }
         let index = newest.end().position.map_or(0, |position| position.index);
-        self.shown.index.store(index, Ordering::Relaxed);
+        self.status.index.store(index, Ordering::Relaxed);
         self.mirror = Some((mirror, Some(newest)));
         Ok(())
     }
@@ -134,28 +134,28 @@ pub(crate) async fn follow(
     member: Member,
     store: Arc<Store>,
     path: PathBuf,
-    shown: Arc<Shown>,
+    status: Arc<MirrorStatus>,
     executor: Arc<dyn Executor>,
 ) {
-    let keeper = Keeper {
+    let worker = MirrorWorker {
         path,
         store,
-        shown,
+        status,
         mirror: None,
         failed: None,
     };
-    let keeper = Actor::start(&*executor, "mirror", 1, keeper);
+    let worker = Actor::start(&*executor, "mirror", 1, worker);
     let mut applied = member.applied();
     loop {
         applied.borrow_and_update();
         let cluster = member.cluster();
         if cluster != ClusterId(0) {
             let is_trusted = member.status().out_of_service.is_none();
-            if !(is_trusted && caught_up(&keeper, cluster).await) {
+            if !(is_trusted && run_update(&worker, cluster).await) {
                 tokio::time::sleep(RETRY).await;
                 continue;
             }
-            tokio::time::sleep(GATHER).await;
+            tokio::time::sleep(BATCH_INTERVAL).await;
         }
         if applied.changed().await.is_err() {
             return;
@@ -163,11 +163,11 @@ pub(crate) async fn follow(
     }
 }
 
-async fn caught_up(keeper: &Actor<Keeper>, cluster: ClusterId) -> bool {
+async fn run_update(worker: &Actor<MirrorWorker>, cluster: ClusterId) -> bool {
     let (sender, receiver) = oneshot::channel();
-    let queued = keeper.send(move |keeper| {
+    let queued = worker.send(move |worker| {
         // The send fails only if the node is stopping.
-        sender.send(keeper.catch_up(cluster)).ok();
+        sender.send(worker.catch_up(cluster)).ok();
     });
     queued.is_ok() && receiver.await.unwrap_or(false)
 }

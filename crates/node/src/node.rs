@@ -15,9 +15,9 @@
 //! that awaits it. Calls into Raft are therefore wrapped in functions that return a boxed future,
 //! so that they are compiled only once, in this crate.
 
-use crate::backup::Running;
-use crate::front::Front;
+use crate::backup::BackupThread;
 use crate::machine::Machine;
+use crate::service::NodeService;
 use crate::{Failure, NodeError, NodeOptions, leave};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use sqlrep_core::{
@@ -44,7 +44,7 @@ const BACKUP_MAX: Duration = Duration::from_secs(5);
 
 /// The progress of a node in forming or joining a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Entering {
+pub enum JoinState {
     /// The node is still forming or joining a cluster.
     Waiting,
     /// The node belongs to a cluster.
@@ -58,17 +58,17 @@ pub enum Entering {
 /// Dropping it without calling [`stop`](Self::stop) is equivalent to a crash. Its threads exit
 /// shortly afterwards, and until then no other node in this process may use its data directory.
 pub struct Node {
-    pub(crate) front: Arc<Front>,
+    pub(crate) service: Arc<NodeService>,
     pub(crate) machine: Arc<Machine>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) log: Arc<RaftLog>,
     pub(crate) env: Env,
-    pub(crate) entering: watch::Receiver<Entering>,
+    pub(crate) join_state: watch::Receiver<JoinState>,
     /// Fatal failures of the log, and of the cluster settings check.
     pub(crate) failed: [watch::Receiver<Option<Failure>>; 2],
     pub(crate) raft_address: String,
     pub(crate) tasks: JoinSet<()>,
-    pub(crate) backup: Option<Running>,
+    pub(crate) backup: Option<BackupThread>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) lock: Box<dyn Send + Sync>,
     /// Whether the node has left its cluster, so that stopping empties the data directory.
@@ -92,19 +92,19 @@ impl Node {
     /// Returns the interface for reads and writes.
     #[must_use]
     pub fn database(&self) -> Arc<dyn Database> {
-        self.front.clone()
+        self.service.clone()
     }
 
     /// Returns the interface for status, membership and health checks.
     #[must_use]
     pub fn admin(&self) -> Arc<dyn Admin> {
-        self.front.clone()
+        self.service.clone()
     }
 
     /// Returns this node's user-visible ID.
     #[must_use]
     pub fn id(&self) -> NodeId {
-        self.front.facts.node.name()
+        self.service.info.node.name()
     }
 
     /// Returns the `host:port` at which other nodes reach this node.
@@ -119,10 +119,10 @@ impl Node {
     ///
     /// Returns [`NodeError::Refused`] with the reason if the node cannot join.
     pub async fn entered(&self) -> Result<(), NodeError> {
-        let mut entering = self.entering.clone();
-        let decided = entering.wait_for(|now| *now != Entering::Waiting).await;
+        let mut join_state = self.join_state.clone();
+        let decided = join_state.wait_for(|now| *now != JoinState::Waiting).await;
         match decided.as_deref() {
-            Ok(Entering::Refused(what)) => Err(NodeError::refused(what.clone())),
+            Ok(JoinState::Refused(what)) => Err(NodeError::refused(what.clone())),
             Ok(_) => Ok(()),
             Err(_) => Err(NodeError::refused("the node has stopped")),
         }
@@ -137,7 +137,7 @@ impl Node {
         let serve = async {
             self.entered().await?;
             loop {
-                let health = self.front.health(true, wait_max).await;
+                let health = self.service.health(true, wait_max).await;
                 if health.store && health.sync == Some(Ok(())) {
                     return Ok(());
                 }
@@ -155,7 +155,7 @@ impl Node {
     ///
     /// See [`Database::execute`].
     pub async fn execute(&self, request: Request) -> Result<Answer, WriteError> {
-        self.front.execute(request, WriteOptions::default()).await
+        self.service.execute(request, WriteOptions::default()).await
     }
 
     /// Executes a write request with an idempotency key. If the request is sent again with the same
@@ -173,7 +173,7 @@ impl Node {
             key: Some(key),
             ..WriteOptions::default()
         };
-        self.front.execute(request, options).await
+        self.service.execute(request, options).await
     }
 
     /// Opens an interactive transaction.
@@ -182,14 +182,14 @@ impl Node {
     ///
     /// See [`Database::begin`].
     pub async fn begin(&self, options: SessionOptions) -> Result<Box<dyn Session>, SessionError> {
-        self.begun(options).await
+        self.begin_boxed(options).await
     }
 
-    fn begun(
+    fn begin_boxed(
         &self,
         options: SessionOptions,
     ) -> BoxFuture<'_, Result<Box<dyn Session>, SessionError>> {
-        Box::pin(self.front.session(options))
+        Box::pin(self.service.session(options))
     }
 
     /// Runs a query.
@@ -202,20 +202,20 @@ impl Node {
         request: Request,
         options: QueryOptions,
     ) -> Result<Answer, ReadError> {
-        self.front.query(request, options).await
+        self.service.query(request, options).await
     }
 
     /// Returns the status of this node.
     #[must_use]
     pub fn status(&self) -> Status {
-        self.front.status()
+        self.service.status()
     }
 
     /// Returns a reader that runs queries directly on the caller's thread. It sees this node's
     /// committed state, which may be stale (consistency level `none`).
     #[must_use]
     pub fn reader(&self) -> LocalReader {
-        self.replica.reader(&self.front.agreed.get().sql)
+        self.replica.reader(&self.service.shared_settings.get().sql)
     }
 
     /// Waits for a fatal failure, after which the process must exit.
@@ -223,8 +223,8 @@ impl Node {
         let [log, settings] = self.failed.clone();
         tokio::select! {
             biased;
-            failure = told(log) => failure,
-            failure = told(settings) => failure,
+            failure = wait_for_failure(log) => failure,
+            failure = wait_for_failure(settings) => failure,
             error = self.member_failed() => match error {
                 MemberError::Machine(error) => Failure::Disk(error.to_string()),
                 other => Failure::Raft(other.to_string()),
@@ -233,22 +233,22 @@ impl Node {
     }
 
     fn member_failed(&self) -> LocalBoxFuture<'_, MemberError> {
-        Box::pin(self.front.member.failed())
+        Box::pin(self.service.member.failed())
     }
 
     /// Rolls back open sessions, transfers leadership and stops Raft. From then on, other nodes
     /// must serve writes and consistent reads, but protocol servers may still respond to their
     /// clients. Call [`stop`](Self::stop) next.
     pub async fn retire(&self) {
-        self.retired().await;
+        self.retire_boxed().await;
     }
 
-    fn retired(&self) -> BoxFuture<'_, ()> {
+    fn retire_boxed(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            self.front.sessions.stop();
-            self.front.complete_backup(BACKUP_MAX).await;
-            self.front.member.stop().await;
-            self.front.sessions.emptied().await;
+            self.service.sessions.stop();
+            self.service.complete_backup(BACKUP_MAX).await;
+            self.service.member.stop().await;
+            self.service.sessions.wait_until_empty().await;
         })
     }
 
@@ -259,8 +259,8 @@ impl Node {
     /// member. The last voter cannot leave, nor can a voter whose removal would leave no reachable
     /// majority.
     pub async fn leave(&self, wait_max: Duration) -> bool {
-        let node = self.front.facts.node;
-        match self.removed(node, wait_max).await {
+        let node = self.service.info.node;
+        match self.remove_boxed(node, wait_max).await {
             Ok(()) => self.left.store(true, Ordering::Release),
             Err(error) => {
                 tracing::warn!(%node, %error, "failed to leave the cluster; this node remains a member")
@@ -269,15 +269,19 @@ impl Node {
         self.left.load(Ordering::Acquire)
     }
 
-    fn removed(&self, node: NodeId, wait_max: Duration) -> BoxFuture<'_, Result<(), MemberError>> {
-        Box::pin(self.front.member.remove(node, wait_max))
+    fn remove_boxed(
+        &self,
+        node: NodeId,
+        wait_max: Duration,
+    ) -> BoxFuture<'_, Result<(), MemberError>> {
+        Box::pin(self.service.member.remove(node, wait_max))
     }
 
     /// Shuts down gracefully: stops accepting requests, transfers leadership, stops Raft, writes a
     /// checkpoint, closes the log and unlocks the data directory.
     pub async fn stop(mut self) {
         self.retire().await;
-        let trusted = self.front.member.status().out_of_service.is_none();
+        let trusted = self.service.member.status().out_of_service.is_none();
         if let Some(backup) = self.backup.take() {
             backup.end().await;
         }
@@ -310,8 +314,8 @@ impl Node {
 
     fn empty_directory(&self) -> Result<(), NodeError> {
         if self.forms_alone {
-            let mut members = self.front.member.membership().borrow().members.clone();
-            members.remove(&self.front.facts.node);
+            let mut members = self.service.member.membership().borrow().members.clone();
+            members.remove(&self.service.info.node);
             let addresses: BTreeSet<_> = members.into_values().map(|one| one.peer.raft).collect();
             leave::save_members(&*self.disk, &Vec::from_iter(addresses))?;
         }
@@ -320,8 +324,8 @@ impl Node {
 }
 
 /// Waits for a failure. Never returns if the sender is dropped without reporting one.
-async fn told(mut heard: watch::Receiver<Option<Failure>>) -> Failure {
-    match heard.wait_for(Option::is_some).await.as_deref() {
+async fn wait_for_failure(mut failures: watch::Receiver<Option<Failure>>) -> Failure {
+    match failures.wait_for(Option::is_some).await.as_deref() {
         Ok(Some(failure)) => failure.clone(),
         _ => std::future::pending().await,
     }

@@ -5,10 +5,10 @@
 //! it, and the store is opened before the log. A log that is ahead of the store is replayed,
 //! whereas `core` rejects a store that is ahead of the log.
 
-use crate::agreed::Agreed;
 use crate::identity::Identity;
 use crate::machine::Machine;
-use crate::options::{Net, Surroundings};
+use crate::options::{Net, Platform};
+use crate::shared_settings::SharedSettings;
 use crate::stored_settings::StoredSettings;
 use crate::{Difference, Failure, NodeError, NodeOptions, leave, recovery};
 use sqlrep_core::{ClusterId, DirectoryId, EntryId, LogStore, NodeId, StateMachine};
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The subdirectories of a data directory.
-const FOLDERS: [&str; 3] = ["log", "db", "tmp"];
+const DIRECTORIES: [&str; 3] = ["log", "db", "tmp"];
 
 /// The part of the log after the last checkpoint. A restart replays it once it is known to be
 /// committed.
@@ -41,7 +41,7 @@ pub(crate) struct Opened {
     pub(crate) lock: Box<dyn Send + Sync>,
     pub(crate) identity: Identity,
     /// The current cluster settings, initially those in `identity`.
-    pub(crate) agreed: Agreed,
+    pub(crate) shared_settings: SharedSettings,
     pub(crate) engine: Engine,
     pub(crate) store: Arc<Store>,
     pub(crate) log: Arc<RaftLog>,
@@ -61,20 +61,20 @@ pub(crate) fn open(options: &NodeOptions) -> Result<Opened, NodeError> {
         },
         false => error,
     };
-    opened(options).map_err(denied)
+    open_directory(options).map_err(denied)
 }
 
-fn opened(options: &NodeOptions) -> Result<Opened, NodeError> {
+fn open_directory(options: &NodeOptions) -> Result<Opened, NodeError> {
     options.check()?;
     let engine = sqlrep_vfs::check_engine().map_err(NodeError::database)?;
-    let (disk, env) = surroundings(options)?;
+    let (disk, env) = platform(options)?;
     let lock = disk.lock()?;
     leave::finish(&*disk)?;
     let identity = identity(options, &*disk, &env)?;
-    let identity = recovery::asked(&disk, identity, &env)?;
+    let identity = recovery::recover_if_requested(&disk, identity, &env)?;
     options.check_functions(identity.mode)?;
-    for folder in FOLDERS {
-        disk.create_dir(folder)?;
+    for directory in DIRECTORIES {
+        disk.create_dir(directory)?;
     }
     disk.sync_dir("")?;
     let store = store(options, &disk, &identity)?;
@@ -82,10 +82,10 @@ fn opened(options: &NodeOptions) -> Result<Opened, NodeError> {
     let replica = Replica::new(store.clone(), env.clone(), options.checkpoint);
     let replica = replica.with_sql_memory(options.sql_memory_bytes_max);
     let replica = Arc::new(replica.with_functions(options.functions.clone()));
-    let agreed = Agreed::new(identity.settings.clone());
-    let machine = Machine::open(identity.mode, replica.clone(), agreed.clone());
+    let shared_settings = SharedSettings::new(identity.settings.clone());
+    let machine = Machine::open(identity.mode, replica.clone(), shared_settings.clone());
     let machine = Arc::new(machine.map_err(|source| NodeError::Database { source })?);
-    remembers(&*log, &*machine, &identity)?;
+    check_log_present(&*log, &*machine, &identity)?;
     recovery::follow(&disk, &machine, log.state().last)?;
     let replay = replay(&log, &*machine);
     Ok(Opened {
@@ -93,7 +93,7 @@ fn opened(options: &NodeOptions) -> Result<Opened, NodeError> {
         env,
         lock,
         identity,
-        agreed,
+        shared_settings,
         engine,
         store,
         log,
@@ -119,9 +119,9 @@ fn replay(log: &RaftLog, machine: &impl StateMachine) -> Replay {
     replay
 }
 
-fn surroundings(options: &NodeOptions) -> Result<(Arc<dyn Disk>, Env), NodeError> {
+fn platform(options: &NodeOptions) -> Result<(Arc<dyn Disk>, Env), NodeError> {
     match &options.surroundings {
-        Some(Surroundings { disk, env, .. }) => Ok((disk.clone(), env.clone())),
+        Some(Platform { disk, env, .. }) => Ok((disk.clone(), env.clone())),
         None => {
             let (disk, mut env) = (Arc::new(RealDisk::open(&options.directory)?), Env::real());
             env.clock = options.clock.clone().unwrap_or(env.clock);
@@ -140,12 +140,12 @@ fn surroundings(options: &NodeOptions) -> Result<(Arc<dyn Disk>, Env), NodeError
 fn identity(options: &NodeOptions, disk: &dyn Disk, env: &Env) -> Result<Identity, NodeError> {
     match Identity::load(disk)? {
         Some(identity) => {
-            agrees(options, &identity)?;
+            check_options(options, &identity)?;
             Ok(identity)
         }
         None => {
-            let identity = drawn(options, env)?;
-            untouched(disk)?;
+            let identity = new_identity(options, env)?;
+            check_no_data(disk)?;
             identity.save(disk)?;
             Ok(identity)
         }
@@ -154,9 +154,9 @@ fn identity(options: &NodeOptions, disk: &dyn Disk, env: &Env) -> Result<Identit
 
 /// Fails if a directory without an `identity` file contains log or database files, which means that
 /// it is damaged or was partly deleted.
-pub(crate) fn untouched(disk: &dyn Disk) -> Result<(), NodeError> {
-    for folder in ["log", "db"] {
-        let held = match disk.list(folder) {
+pub(crate) fn check_no_data(disk: &dyn Disk) -> Result<(), NodeError> {
+    for directory in ["log", "db"] {
+        let held = match disk.list(directory) {
             Ok(names) => !names.is_empty(),
             Err(DiskError::NotFound { .. }) => false,
             Err(error) => return Err(error.into()),
@@ -164,7 +164,7 @@ pub(crate) fn untouched(disk: &dyn Disk) -> Result<(), NodeError> {
         if held {
             return Err(NodeError::Identity {
                 what: format!(
-                    "the file is missing, but {folder}/ contains data; restore the file from a \
+                    "the file is missing, but {directory}/ contains data; restore the file from a \
                      backup, or empty the directory and restart the node so that it rejoins its \
                      cluster"
                 ),
@@ -176,16 +176,16 @@ pub(crate) fn untouched(disk: &dyn Disk) -> Result<(), NodeError> {
 
 /// Upper bound of generated node IDs, which have at most eight digits so that they are easy to
 /// type.
-const NAMES_DRAWN: u64 = 100_000_000;
+const GENERATED_ID_LIMIT: u64 = 100_000_000;
 
-fn drawn(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError> {
+fn new_identity(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError> {
     let mode = options.mode.ok_or_else(|| {
         NodeError::refused("a new data directory needs --mode=statement or --mode=page")
     })?;
     let settings = StoredSettings::default().with(&options.cluster_settings)?;
     // Generated IDs must be nonzero, because zero means "none".
-    let drawn = || env.entropy.next() | 1;
-    let name = NodeId::new(drawn() % NAMES_DRAWN).expect("the ID is far below 2^63");
+    let random = || env.entropy.next() | 1;
+    let name = NodeId::new(random() % GENERATED_ID_LIMIT).expect("the ID is far below 2^63");
     let name = options.node_id.unwrap_or(name);
     // A transport supplied by the application is bound to the exact ID that it configured.
     let network = options.surroundings.as_ref().map(|own| &own.network);
@@ -194,17 +194,17 @@ fn drawn(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError> {
         node: if has_links {
             name
         } else {
-            name.of_directory(drawn())
+            name.of_directory(random())
         },
-        directory: DirectoryId(drawn()),
+        directory: DirectoryId(random()),
         mode,
         cluster: ClusterId(0),
-        proposed: crate::Lineage::new_cluster(drawn()),
+        proposed: crate::Lineage::new_cluster(random()),
         settings,
     })
 }
 
-fn agrees(options: &NodeOptions, identity: &Identity) -> Result<(), NodeError> {
+fn check_options(options: &NodeOptions, identity: &Identity) -> Result<(), NodeError> {
     if let Some(asked) = options.node_id
         && asked.name() != identity.node.name()
     {
@@ -292,7 +292,7 @@ fn log(
 /// Without its vote, the node could vote twice in one term, and the cluster would count on entries
 /// that it acknowledged but no longer has (safety rule 6: two slots). A database with applied
 /// entries, or a stored cluster ID, proves that the node was a member.
-fn remembers(
+fn check_log_present(
     log: &dyn LogStore,
     machine: &impl StateMachine,
     identity: &Identity,
@@ -300,7 +300,7 @@ fn remembers(
     if log.state().vote.is_some() {
         return Ok(());
     }
-    let proof = match machine.durable().id {
+    let evidence = match machine.durable().id {
         Some(held) => format!("db/ contains entries up to {}", held.index),
         None if identity.cluster.0 != 0 => {
             let Identity { node, cluster, .. } = identity;
@@ -310,7 +310,7 @@ fn remembers(
     };
     Err(NodeError::Log {
         source: format!(
-            "log/ is empty, but {proof}: the log and this node's vote are lost; empty the \
+            "log/ is empty, but {evidence}: the log and this node's vote are lost; empty the \
              directory and restart the node so that it rejoins its cluster"
         )
         .into(),

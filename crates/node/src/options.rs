@@ -83,7 +83,7 @@ pub enum Net {
 /// A replacement for the host's disk, network and clock. It is used for simulations, and for
 /// running several nodes in one process without sockets.
 #[derive(Clone)]
-pub struct Surroundings {
+pub struct Platform {
     /// The data directory.
     pub disk: Arc<dyn Disk>,
     /// The network to the other nodes.
@@ -92,16 +92,16 @@ pub struct Surroundings {
     pub env: Env,
 }
 
-impl fmt::Debug for Surroundings {
+impl fmt::Debug for Platform {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Surroundings")
+        f.write_str("Platform")
     }
 }
 
 /// Authenticates and authorizes nodes that want to join the cluster, where certificates are not
 /// used for that.
 #[async_trait]
-pub trait Door: fmt::Debug + Send + Sync {
+pub trait JoinAuthorizer: fmt::Debug + Send + Sync {
     /// Returns the credentials that this node presents when it joins a cluster. They may be empty.
     fn pass(&self) -> Vec<u8>;
 
@@ -241,7 +241,7 @@ pub struct NodeOptions {
     pub tls: Option<LinkTls>,
     /// Authorizes joining nodes and supplies this node's own credentials. With the default, `None`,
     /// any node that can reach the Raft port may join.
-    pub door: Option<Arc<dyn Door>>,
+    pub door: Option<Arc<dyn JoinAuthorizer>>,
     /// The path of an ordinary SQLite file that follows this node's applied state, for other
     /// applications to read. Defaults to `None`.
     pub mirror: Option<PathBuf>,
@@ -254,7 +254,7 @@ pub struct NodeOptions {
     /// `None`.
     pub clock: Option<Arc<dyn Clock>>,
     /// A replacement for the host's disk, network and clock. Defaults to `None`.
-    pub surroundings: Option<Surroundings>,
+    pub surroundings: Option<Platform>,
     /// The host directory under which the disk of `surroundings` stores `tmp/scratch-*`. If
     /// `surroundings` is set, loading a file or a long SQL script fails without it, because SQLite
     /// opens these files by path.
@@ -385,10 +385,10 @@ impl NodeOptions {
                 "{twice} appears twice in --join; list each node once"
             )));
         }
-        self.check_founding().map_err(NodeError::refused)
+        self.check_bootstrap().map_err(NodeError::refused)
     }
 
-    fn check_founding(&self) -> Result<(), String> {
+    fn check_bootstrap(&self) -> Result<(), String> {
         let Some(expect) = self.bootstrap_expect else {
             return Ok(());
         };

@@ -4,9 +4,9 @@
 //! `core` carries these messages as opaque bytes on its client lane. Each consists of a format byte
 //! and bincode's variable-length encoding, and decoding is bounded.
 
-use crate::files::{LoadStep, Stepped};
+use crate::files::{LoadStep, StepResult};
 use crate::machine::Member;
-use crate::session::{SessionCall, Told};
+use crate::session::{SessionCall, SessionResponse};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sqlrep_core::{AskError, EntryId, Lane, LogIndex, NodeId, ReadBound, ReadError, ReadLevel};
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// A request to another node.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Ask {
+pub(crate) enum PeerRequest {
     /// Runs a query on the leader.
     Query {
         request: Request,
@@ -40,7 +40,7 @@ pub(crate) enum Ask {
     /// Waits on the leader until the backup contains `index`, and returns the backup status.
     BackedUp {
         index: LogIndex,
-        in_a_hurry: bool,
+        urgent: bool,
         wait_max: Duration,
     },
     /// Requests the address of the one protocol that older releases advertise. See
@@ -53,15 +53,15 @@ pub(crate) enum Ask {
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Answer {
+pub(crate) enum PeerResponse {
     Query(Result<(Reply, Option<EntryId>), ReadError>),
     Describe(Description),
     /// The node could not decode or serve the request.
-    Refused(String),
-    Session(Result<Told, SessionError>),
-    Loaded(Stepped),
+    Rejected(String),
+    Session(Result<SessionResponse, SessionError>),
+    Loaded(StepResult),
     BackedUp(BackupStatus),
-    /// The response to both [`Ask::LegacyAddress`] and [`Ask::Address`].
+    /// The response to both [`PeerRequest::LegacyAddress`] and [`PeerRequest::Address`].
     Address(Option<String>),
 }
 
@@ -77,24 +77,24 @@ pub(crate) struct Description {
 pub(crate) const NOT_SERVING: &str = "the node is starting or stopping";
 
 /// Sends a request to a member and decodes the response.
-pub(crate) async fn ask(
+pub(crate) async fn call(
     member: &Member,
     node: NodeId,
-    ask: &Ask,
+    request: &PeerRequest,
     wait_max: Duration,
-) -> Result<Answer, AskError> {
-    let answer = member.ask(node, encode(ask), wait_max).await?;
-    answered(node, &answer)
+) -> Result<PeerResponse, AskError> {
+    let response = member.ask(node, encode(request), wait_max).await?;
+    decode_response(node, &response)
 }
 
 /// Decodes a response. A node that is starting or stopping did not execute the request, so it
 /// counts as unreachable.
-pub(crate) fn answered(node: NodeId, answer: &[u8]) -> Result<Answer, AskError> {
-    match decode(answer) {
-        Ok(Answer::Refused(cause)) if cause == NOT_SERVING => {
+pub(crate) fn decode_response(node: NodeId, response: &[u8]) -> Result<PeerResponse, AskError> {
+    match decode(response) {
+        Ok(PeerResponse::Rejected(cause)) if cause == NOT_SERVING => {
             Err(AskError::Unreachable { node, cause })
         }
-        Ok(answer) => Ok(answer),
+        Ok(response) => Ok(response),
         Err(what) => {
             tracing::warn!(%node, %what, "failed to decode a peer's response");
             Err(AskError::Mismatch { node })
@@ -121,16 +121,20 @@ mod tests {
 
     #[test]
     fn request_and_response_round_trip() {
-        let ask = Ask::Query {
+        let request = PeerRequest::Query {
             request: Request::query("SELECT 1"),
             level: ReadLevel::Weak,
             bound: ReadBound::default(),
             run_max: Some(Duration::from_secs(1)),
         };
-        assert_eq!(decode::<Ask>(&encode(&ask)), Ok(ask));
-        let answer = Answer::Query(Err(ReadError::Stale));
-        assert_eq!(decode::<Answer>(&encode(&answer)), Ok(answer));
-        assert!(decode::<Ask>(&[2, 1]).unwrap_err().contains("format 2"));
+        assert_eq!(decode::<PeerRequest>(&encode(&request)), Ok(request));
+        let response = PeerResponse::Query(Err(ReadError::Stale));
+        assert_eq!(decode::<PeerResponse>(&encode(&response)), Ok(response));
+        assert!(
+            decode::<PeerRequest>(&[2, 1])
+                .unwrap_err()
+                .contains("format 2")
+        );
     }
 
     /// Checks the encoding of peer requests and responses specified in `docs/formats.md`.
@@ -150,34 +154,37 @@ mod tests {
                 at_least: Some((ClusterId(3), LogIndex(4))),
                 wait_max: None,
             };
-            let ask = Ask::Query {
+            let request = PeerRequest::Query {
                 request: Request::default(),
                 level,
                 bound,
                 run_max: Some(Duration::new(5, 6)),
             };
             let expected = [1, 0, 0, 0, 0, 0, 0, number, 1, 1, 2, 1, 1, 3, 4, 0, 1, 5, 6];
-            assert_eq!(encode(&ask)[..], expected);
+            assert_eq!(encode(&request)[..], expected);
         }
-        assert_eq!(encode(&Ask::Describe)[..], [1, 1]);
-        let backed_up = Ask::BackedUp {
+        assert_eq!(encode(&PeerRequest::Describe)[..], [1, 1]);
+        let backed_up = PeerRequest::BackedUp {
             index: LogIndex(5),
-            in_a_hurry: true,
+            urgent: true,
             wait_max: Duration::new(6, 7),
         };
         assert_eq!(encode(&backed_up)[..], [1, 5, 5, 1, 6, 7]);
-        let answer = Answer::BackedUp(BackupStatus {
+        let response = PeerResponse::BackedUp(BackupStatus {
             place: "x".to_owned(),
             index: Some(LogIndex(5)),
             ..BackupStatus::default()
         });
         let expected = [1, 5, 1, b'x', 1, 5, 0, 0, 0, 0, 0];
-        assert_eq!(encode(&answer)[..], expected);
-        assert_eq!(encode(&Ask::LegacyAddress)[..], [1, 6]);
+        assert_eq!(encode(&response)[..], expected);
+        assert_eq!(encode(&PeerRequest::LegacyAddress)[..], [1, 6]);
         let protocol = "pg".to_owned();
-        assert_eq!(encode(&Ask::Address { protocol })[..], *b"\x01\x07\x02pg");
-        let answer = Answer::Address(Some("a:1".to_owned()));
-        assert_eq!(encode(&answer)[..], *b"\x01\x06\x01\x03a:1");
+        assert_eq!(
+            encode(&PeerRequest::Address { protocol })[..],
+            *b"\x01\x07\x02pg"
+        );
+        let response = PeerResponse::Address(Some("a:1".to_owned()));
+        assert_eq!(encode(&response)[..], *b"\x01\x06\x01\x03a:1");
         let session = SessionId::new(NodeId::new(2).unwrap(), 3);
         for (call, expected) in [
             (
@@ -192,7 +199,10 @@ mod tests {
             ),
             (SessionCall::CommitOnce, &[1, 2, 2, 3, 4]),
         ] {
-            assert_eq!(encode(&Ask::Session { session, call })[..], *expected);
+            assert_eq!(
+                encode(&PeerRequest::Session { session, call })[..],
+                *expected
+            );
         }
         let begins = [Begin::Deferred, Begin::Immediate, Begin::Read];
         for (number, begin) in (0..).zip(begins) {
@@ -202,17 +212,23 @@ mod tests {
                 ..SessionOptions::new(begin)
             };
             let expected = [1, 3, number, 2, 0, 0, 0, 0, 5, 6, 7, 8];
-            assert_eq!(encode(&Ask::Open { options })[..], expected);
+            assert_eq!(encode(&PeerRequest::Open { options })[..], expected);
         }
         let at = LogIndex(5);
-        let committed = Told::Committed(Committed { at, wrote: true });
-        for (told, expected) in [
-            (Ok(Told::Ran(Reply::default())), &[1, 3, 0, 0, 0][..]),
+        let committed = SessionResponse::Committed(Committed { at, wrote: true });
+        for (session_response, expected) in [
+            (
+                Ok(SessionResponse::Ran(Reply::default())),
+                &[1, 3, 0, 0, 0][..],
+            ),
             (Ok(committed), &[1, 3, 0, 1, 5, 1]),
-            (Ok(Told::RolledBack), &[1, 3, 0, 2]),
-            (Ok(Told::Opened(session)), &[1, 3, 0, 3, 2, 3]),
+            (Ok(SessionResponse::RolledBack), &[1, 3, 0, 2]),
+            (Ok(SessionResponse::Opened(session)), &[1, 3, 0, 3, 2, 3]),
         ] {
-            assert_eq!(encode(&Answer::Session(told))[..], *expected);
+            assert_eq!(
+                encode(&PeerResponse::Session(session_response))[..],
+                *expected
+            );
         }
         let text = || "x".to_owned();
         let conflict = WriteError::Conflict;
@@ -255,12 +271,12 @@ mod tests {
         ];
         for (error, expected) in errors {
             let bytes = [&[1, 3, 1], expected].concat();
-            assert_eq!(encode(&Answer::Session(Err(error)))[..], bytes);
+            assert_eq!(encode(&PeerResponse::Session(Err(error)))[..], bytes);
         }
-        let replied = Answer::Query(Ok((Reply::default(), None)));
+        let replied = PeerResponse::Query(Ok((Reply::default(), None)));
         assert_eq!(encode(&replied)[..], [1, 0, 0, 0, 0]);
         assert_eq!(
-            encode(&Answer::Query(Err(ReadError::Stale)))[..],
+            encode(&PeerResponse::Query(Err(ReadError::Stale)))[..],
             [1, 0, 1, 1]
         );
         let description = Description {
@@ -268,11 +284,11 @@ mod tests {
             release: "0".to_owned(),
         };
         assert_eq!(
-            encode(&Answer::Describe(description))[..],
+            encode(&PeerResponse::Describe(description))[..],
             *b"\x01\x01\x03a:1\x010"
         );
         assert_eq!(
-            encode(&Answer::Refused("x".to_owned()))[..],
+            encode(&PeerResponse::Rejected("x".to_owned()))[..],
             *b"\x01\x02\x01x"
         );
     }
@@ -282,7 +298,7 @@ mod tests {
         fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let mut framed = vec![1];
             framed.extend(bytes);
-            let read = decode::<Ask>(&framed).is_ok() || decode::<Answer>(&framed).is_ok();
+            let read = decode::<PeerRequest>(&framed).is_ok() || decode::<PeerResponse>(&framed).is_ok();
             prop_assert!(!read || framed.len() > 1);
         }
     }

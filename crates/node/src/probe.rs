@@ -5,8 +5,8 @@
 //! check runs in the background, and if it takes longer than [`WAIT_MAX`] the caller gets the result
 //! of the previous check.
 
-use crate::front::{Front, unread};
-use crate::peer::{self, Ask};
+use crate::peer::{self, PeerRequest, PeerResponse};
+use crate::service::{NodeService, handle_read_failure};
 use sqlrep_core::{AskError, NodeId};
 use sqlrep_env::Actor;
 use sqlrep_replica::LocalReader;
@@ -89,7 +89,7 @@ impl Check {
     }
 }
 
-impl Front {
+impl NodeService {
     /// Checks that the database can be read. With `sync`, waits up to `wait_max` for a current result.
     pub(crate) async fn probe_database(
         &self,
@@ -97,7 +97,7 @@ impl Front {
         wait_max: Duration,
     ) -> Result<(), String> {
         let reader = self.probes.reader.get_or_init(|| {
-            let reader = self.facts.replica.reader(&self.agreed.get().sql);
+            let reader = self.info.replica.reader(&self.shared_settings.get().sql);
             Actor::start(&*self.env.executor, "probe", 1, reader)
         });
         let (reader, member) = (reader.clone(), self.member.clone());
@@ -110,7 +110,7 @@ impl Front {
             });
             queued.map_err(|_| "the previous probe query hasn't finished")?;
             let result = receiver.await.map_err(|_| "the node is stopping")?;
-            let to_text = |error| unread(&member, error).to_string();
+            let to_text = |error| handle_read_failure(&member, error).to_string();
             result.map(drop).map_err(to_text)
         });
         let wait_max = if sync {
@@ -138,10 +138,10 @@ impl Front {
         let check = self.probes.leader_check(leader);
         let member = self.member.clone();
         check.start(async move {
-            match peer::ask(&member, leader, &Ask::Describe, wait_max).await {
+            match peer::call(&member, leader, &PeerRequest::Describe, wait_max).await {
                 // An overloaded link is busy with forwarded statements, not broken.
-                Ok(peer::Answer::Describe(_)) | Err(AskError::Overloaded { .. }) => Ok(()),
-                Ok(peer::Answer::Refused(reason)) => Err(reason),
+                Ok(PeerResponse::Describe(_)) | Err(AskError::Overloaded { .. }) => Ok(()),
+                Ok(PeerResponse::Rejected(reason)) => Err(reason),
                 Ok(_) => Err("the leader sent an unexpected response".to_owned()),
                 Err(error) => Err(error.to_string()),
             }

@@ -5,12 +5,12 @@ use sqlrep_disk::{Disk, OpenMode};
 
 /// Writes `bytes` to a temporary file, syncs it, and renames it to `name`, which need not exist.
 pub(crate) fn replace(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), NodeError> {
-    let aside = format!("{name}.new");
-    disk.remove(&aside)?;
-    let file = disk.open(&aside, OpenMode::New)?;
+    let temporary = format!("{name}.new");
+    disk.remove(&temporary)?;
+    let file = disk.open(&temporary, OpenMode::New)?;
     file.write_at(0, bytes)?;
     file.sync()?;
-    disk.rename(&aside, name)?;
+    disk.rename(&temporary, name)?;
     disk.sync_dir("")?;
     Ok(())
 }

@@ -6,8 +6,8 @@
 //! has not connected since this node started, unless the log already contains newer rules.
 
 use crate::RELEASE;
-use crate::front::Front;
 use crate::machine::{Kind, Machine, Member};
+use crate::service::NodeService;
 use sqlrep_core::NodeId;
 use sqlrep_sql::Rules;
 use sqlrep_transport_tcp::TcpTransport;
@@ -22,7 +22,7 @@ const LOADS: &str = "+loads";
 const VOUCHERS: &str = "+vouchers";
 
 /// Returns the release string that this node announces in the handshake.
-pub(crate) fn told(newest: Rules, sql_memory_bytes: u64) -> String {
+pub(crate) fn release_string(newest: Rules, sql_memory_bytes: u64) -> String {
     let memory = crate::sql_memory::announce(sql_memory_bytes);
     format!(
         "{RELEASE}{LOADS}{VOUCHERS}{memory}{MARK}{}",
@@ -32,14 +32,14 @@ pub(crate) fn told(newest: Rules, sql_memory_bytes: u64) -> String {
 
 /// Returns the newest rules that both this node and `release` support, or `None` if `release`
 /// announces no rules.
-fn of(release: &str) -> Option<Rules> {
+fn parse_rules(release: &str) -> Option<Rules> {
     let (_, number) = release.split_once(MARK)?;
     let number: u8 = number.parse().ok()?;
     Rules::numbered(number.min(Rules::default().number()))
 }
 
 /// Returns whether a node of this release can apply load and settings entries.
-fn loads(release: &str) -> bool {
+fn supports_loads(release: &str) -> bool {
     release.contains(LOADS)
 }
 
@@ -49,28 +49,28 @@ pub(crate) fn reads_vouchers(release: &str) -> bool {
     release.contains(VOUCHERS)
 }
 
-impl Front {
+impl NodeService {
     /// Returns whether `node` supports forwarded write batches and named COMMITs, which were added
     /// with version 5 of the rules. Without handshakes, all members are assumed to run this
     /// release.
-    pub(crate) fn knows_version_5(&self, node: NodeId) -> bool {
-        self.facts.tcp.as_ref().is_none_or(|tcp| {
+    pub(crate) fn supports_version_5(&self, node: NodeId) -> bool {
+        self.info.tcp.as_ref().is_none_or(|tcp| {
             let release = tcp.release_of(node);
-            release.and_then(|release| of(&release)) >= Some(Rules::V5)
+            release.and_then(|release| parse_rules(&release)) >= Some(Rules::V5)
         })
     }
 
     /// Fails if a member runs an earlier release, which an entry containing `what` would put out of
     /// service. A member that has not connected since this node started is assumed to run this
     /// release.
-    pub(crate) fn all_take(&self, what: &str) -> Result<(), String> {
-        let Some(tcp) = &self.facts.tcp else {
+    pub(crate) fn check_members_support(&self, what: &str) -> Result<(), String> {
+        let Some(tcp) = &self.info.tcp else {
             return Ok(());
         };
         let cluster = self.member.membership().borrow().clone();
         let is_old = |node: &&NodeId| {
             let release = tcp.release_of(**node);
-            **node != self.facts.node && release.is_some_and(|release| !loads(&release))
+            **node != self.info.node && release.is_some_and(|release| !supports_loads(&release))
         };
         match cluster.members.keys().find(is_old) {
             None => Ok(()),
@@ -102,7 +102,7 @@ pub(crate) fn follow(
         let others = cluster.members.keys().filter(|node| **node != this);
         let mut known = own;
         for node in others {
-            known = known.min(of(&tcp.release_of(*node)?)?);
+            known = known.min(parse_rules(&tcp.release_of(*node)?)?);
         }
         Some(known)
     });
@@ -122,10 +122,13 @@ mod tests {
             ("v0.1.0+rules.x", None),
             ("v0.1.0+rules.0", None),
         ] {
-            assert_eq!(of(release), rules, "{release}");
+            assert_eq!(parse_rules(release), rules, "{release}");
         }
-        assert_eq!(of(&told(Rules::V2, 1)), Some(Rules::V2));
-        assert!(reads_vouchers(&told(Rules::V1, 1)) && !reads_vouchers("v0.1.0+loads+rules.4"));
-        assert!(loads(&told(Rules::V1, 1)) && !loads("v0.1.0+rules.2"));
+        assert_eq!(parse_rules(&release_string(Rules::V2, 1)), Some(Rules::V2));
+        assert!(
+            reads_vouchers(&release_string(Rules::V1, 1))
+                && !reads_vouchers("v0.1.0+loads+rules.4")
+        );
+        assert!(supports_loads(&release_string(Rules::V1, 1)) && !supports_loads("v0.1.0+rules.2"));
     }
 }

@@ -104,11 +104,11 @@ impl ClusterSettings {
     /// Returns all settings as names and displayable values.
     #[must_use]
     pub fn describe(&self) -> BTreeMap<String, String> {
-        let shown = |(name, value): (String, Value)| match value {
+        let display = |(name, value): (String, Value)| match value {
             Value::String(text) => (name, text),
             value => (name, value.to_string()),
         };
-        self.object().into_iter().map(shown).collect()
+        self.object().into_iter().map(display).collect()
     }
 
     /// Returns a copy with the named settings replaced.
@@ -206,8 +206,8 @@ impl ClusterSettings {
 
     /// Returns the settings that differ from the cluster's `current` settings.
     #[must_use]
-    pub fn differences(&self, stands: &Self) -> Vec<Difference> {
-        differences(self.describe(), &stands.describe())
+    pub fn differences(&self, current: &Self) -> Vec<Difference> {
+        differences(self.describe(), &current.describe())
     }
 }
 
@@ -267,25 +267,28 @@ mod tests {
         let changed = standard.with(&values("local_time", zone)).unwrap();
         assert_eq!(ClusterSettings::decode(&changed.encode()).unwrap(), changed);
         let stored = StoredSettings::decode(&changed.encode()).unwrap();
-        let told = stored.disagreement("the cluster", &standard.encode());
-        let told = told.unwrap();
-        assert!(told.contains("local_time of the cluster is UTC"), "{told}");
-        assert!(told.contains(zone), "{told}");
+        let message = stored.disagreement("the cluster", &standard.encode());
+        let message = message.unwrap();
+        assert!(
+            message.contains("local_time of the cluster is UTC"),
+            "{message}"
+        );
+        assert!(message.contains(zone), "{message}");
     }
 
     #[test]
     fn a_disagreement_names_the_setting_and_both_values() {
         let own = StoredSettings::default();
-        let told = |theirs: &[u8]| own.disagreement("the node at a:1", theirs);
-        assert_eq!(told(&own.encode()), None);
+        let message = |theirs: &[u8]| own.disagreement("the node at a:1", theirs);
+        assert_eq!(message(&own.encode()), None);
         let theirs = own.with(&values("page_bytes", "8192")).unwrap();
-        let what = told(&theirs.encode()).unwrap();
+        let what = message(&theirs.encode()).unwrap();
         assert!(
             what.contains("page_bytes of the node at a:1 is 8192"),
             "{what}"
         );
         assert!(what.contains("uses 4096"), "{what}");
-        assert!(told(b"{}").unwrap().contains("failed to decode"));
+        assert!(message(b"{}").unwrap().contains("failed to decode"));
     }
 
     #[test]

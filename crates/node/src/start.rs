@@ -1,22 +1,22 @@
 //! Starts a node on an open data directory: the Raft member, readers, client service and background
 //! tasks.
 
-use crate::admin::Facts;
+use crate::admin::NodeInfo;
 use crate::advertised::AdvertisedAddresses;
 use crate::authorize::Authorizer;
-use crate::backup::{self, Running, Shared, Tracker};
-use crate::belong::{Follower, enter};
-use crate::files::{Loading, ScratchRoom};
-use crate::front::{By, Front};
-use crate::identity::Keeper;
+use crate::backup::{self, BackupState, BackupThread, Tracker};
+use crate::files::{Loading, ScratchSpace};
+use crate::identity::IdentityWriter;
 use crate::machine::{Machine, Member};
-use crate::mirror::{self, Shown};
-use crate::node::{Entering, Node};
+use crate::membership_watcher::{MembershipWatcher, join_cluster};
+use crate::mirror::{self, MirrorStatus};
+use crate::node::{JoinState, Node};
 use crate::open::{Opened, open};
 use crate::options::Net;
-use crate::peer::{self, Ask, Description};
+use crate::peer::{self, Description, PeerRequest, PeerResponse};
 use crate::probe::Probes;
-use crate::session::{Ground, Manner, Registry, Told};
+use crate::service::{NodeService, RunOn};
+use crate::session::{Concurrency, Registry, SessionContext, SessionResponse};
 use crate::{NodeError, NodeOptions, leave, rules};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -36,39 +36,39 @@ use tokio::task::JoinSet;
 
 /// Handles requests from other nodes once this node has fully started.
 #[derive(Default)]
-struct Desk {
-    front: OnceLock<Weak<Front>>,
+struct PeerHandler {
+    service: OnceLock<Weak<NodeService>>,
     /// `None` if no join authorizer is configured, in which case every node is authorized.
     authorizer: Option<Authorizer>,
 }
 
-impl Desk {
+impl PeerHandler {
     /// Responds to `request`. `voucher` is `Some` if `from` is not a voter.
-    async fn respond(&self, from: NodeId, voucher: Option<Bytes>, ask: Bytes) -> peer::Answer {
-        let Some(front) = self.front.get().and_then(Weak::upgrade) else {
-            return peer::Answer::Refused(peer::NOT_SERVING.to_owned());
+    async fn respond(&self, from: NodeId, voucher: Option<Bytes>, request: Bytes) -> PeerResponse {
+        let Some(service) = self.service.get().and_then(Weak::upgrade) else {
+            return PeerResponse::Rejected(peer::NOT_SERVING.to_owned());
         };
-        let ask = match peer::decode(&ask) {
-            Ok(ask) => ask,
-            Err(what) => return peer::Answer::Refused(what),
+        let request = match peer::decode(&request) {
+            Ok(request) => request,
+            Err(what) => return PeerResponse::Rejected(what),
         };
         if let (Some(authorizer), Some(voucher)) = (&self.authorizer, voucher)
-            && let Some(rejection) = authorizer.rejection(from, &voucher, &ask).await
+            && let Some(rejection) = authorizer.rejection(from, &voucher, &request).await
         {
             return rejection;
         }
-        answer(&front, ask).await
+        dispatch(&service, request).await
     }
 }
 
 #[async_trait]
-impl PeerService for Desk {
-    async fn call(&self, from: NodeId, ask: Bytes) -> Bytes {
-        peer::encode(&self.respond(from, None, ask).await)
+impl PeerService for PeerHandler {
+    async fn call(&self, from: NodeId, request: Bytes) -> Bytes {
+        peer::encode(&self.respond(from, None, request).await)
     }
 
-    async fn call_from_non_voter(&self, from: NodeId, voucher: Bytes, ask: Bytes) -> Bytes {
-        peer::encode(&self.respond(from, Some(voucher), ask).await)
+    async fn call_from_non_voter(&self, from: NodeId, voucher: Bytes, request: Bytes) -> Bytes {
+        peer::encode(&self.respond(from, Some(voucher), request).await)
     }
 
     fn pass(&self) -> Bytes {
@@ -98,51 +98,53 @@ impl PeerService for Desk {
         }
     }
 
-    async fn unclaimed(&self, from: NodeId, answer: Bytes) {
-        let Ok(peer::Answer::Session(Ok(Told::Opened(session)))) = peer::decode(&answer) else {
+    async fn unclaimed(&self, from: NodeId, response: Bytes) {
+        let Ok(PeerResponse::Session(Ok(SessionResponse::Opened(session)))) =
+            peer::decode(&response)
+        else {
             return;
         };
-        if let Some(front) = self.front.get().and_then(Weak::upgrade)
+        if let Some(service) = self.service.get().and_then(Weak::upgrade)
             && session.owner() == from
         {
-            front.abandon(session);
+            service.abandon(session);
         }
     }
 }
 
-async fn answer(front: &Front, ask: Ask) -> peer::Answer {
-    match ask {
-        Ask::Describe => peer::Answer::Describe(front.facts.description.clone()),
-        Ask::Session { session, call } => {
-            peer::Answer::Session(front.sessions.call(session, call).await)
+async fn dispatch(service: &NodeService, request: PeerRequest) -> PeerResponse {
+    match request {
+        PeerRequest::Describe => PeerResponse::Describe(service.info.description.clone()),
+        PeerRequest::Session { session, call } => {
+            PeerResponse::Session(service.sessions.call(session, call).await)
         }
-        Ask::Open { options } => {
-            let opened = front
-                .open_here(&options, Manner::of(front.ground.mode))
+        PeerRequest::Open { options } => {
+            let opened = service
+                .open_locally(&options, Concurrency::of(service.context.mode))
                 .await;
-            peer::Answer::Session(opened.map(Told::Opened))
+            PeerResponse::Session(opened.map(SessionResponse::Opened))
         }
-        Ask::LegacyAddress => front.facts.advertised.respond_legacy(),
-        Ask::Address { protocol } => front.facts.advertised.respond(&protocol),
-        Ask::Load(step) => peer::Answer::Loaded(front.load_here(step).await),
-        Ask::BackedUp {
+        PeerRequest::LegacyAddress => service.info.advertised.respond_legacy(),
+        PeerRequest::Address { protocol } => service.info.advertised.respond(&protocol),
+        PeerRequest::Load(step) => PeerResponse::Loaded(service.load_locally(step).await),
+        PeerRequest::BackedUp {
             index,
-            in_a_hurry,
+            urgent,
             wait_max,
-        } => front.backed_up_here(index, in_a_hurry, wait_max).await,
-        Ask::Query {
+        } => service.serve_backup_status(index, urgent, wait_max).await,
+        PeerRequest::Query {
             request,
             level,
             bound,
             run_max,
         } => {
-            let here = front.query_here(&request, level, bound, run_max, By::Worker);
+            let here = service.query_locally(&request, level, bound, run_max, RunOn::Worker);
             let here = here.await;
             // Do not forward the query again. The requesting node looks up the new leader itself.
             let elsewhere = |leader| ReadError::NotLeader {
                 leader: Some(leader),
             };
-            peer::Answer::Query(here.and_then(|outcome| outcome.map_err(elsewhere)))
+            PeerResponse::Query(here.and_then(|outcome| outcome.map_err(elsewhere)))
         }
     }
 }
@@ -157,10 +159,10 @@ struct Network {
 
 /// Implements [`Node::start`]. The `node` module explains why this returns a boxed future.
 pub(crate) fn start(options: NodeOptions) -> BoxFuture<'static, Result<Node, NodeError>> {
-    Box::pin(started(options))
+    Box::pin(start_node(options))
 }
 
-async fn started(options: NodeOptions) -> Result<Node, NodeError> {
+async fn start_node(options: NodeOptions) -> Result<Node, NodeError> {
     let opened = open(&options)?;
     let network = network(&options, &opened).await?;
     let plan = plan(&options, &opened, &network.peer)?;
@@ -169,15 +171,15 @@ async fn started(options: NodeOptions) -> Result<Node, NodeError> {
         .backup
         .is_some()
         .then(|| Tracker::new(opened.store.clone()));
-    let desk = Arc::new(Desk {
-        front: OnceLock::new(),
+    let handler = Arc::new(PeerHandler {
+        service: OnceLock::new(),
         authorizer: options.door.clone().map(|door| Authorizer {
             node: opened.identity.node,
             door,
             tcp: network.tcp.clone(),
         }),
     });
-    let parts = parts(&options, &opened, &network, desk.clone());
+    let parts = parts(&options, &opened, &network, handler.clone());
     let member = Box::pin(Member::start(parts)).await;
     let member = member.map_err(|error| cause(&opened, error))?;
     rules::follow(
@@ -187,11 +189,12 @@ async fn started(options: NodeOptions) -> Result<Node, NodeError> {
         network.tcp.as_ref(),
     );
     crate::sql_memory::follow(&opened.replica, &member, network.tcp.as_ref());
-    let front = Arc::new(front(&options, &opened, &network, member)?);
-    desk.front
-        .set(Arc::downgrade(&front))
+    let service = Arc::new(build_service(&options, &opened, &network, member)?);
+    handler
+        .service
+        .set(Arc::downgrade(&service))
         .expect("the service is set only here");
-    Ok(run(&options, opened, network, plan, front, tracker))
+    Ok(run(&options, opened, network, plan, service, tracker))
 }
 
 /// Returns the root cause of a failure to start Raft. Raft reduces storage errors to text, so the
@@ -229,36 +232,36 @@ fn parts(
     }
 }
 
-fn front(
+fn build_service(
     options: &NodeOptions,
     opened: &Opened,
     network: &Network,
     member: Member,
-) -> Result<Front, NodeError> {
-    let agreed = opened.agreed.clone();
+) -> Result<NodeService, NodeError> {
+    let shared_settings = opened.shared_settings.clone();
     let pool = ReaderOptions {
         readers: options.readers,
         queue_max: options.read_queue_max,
     };
-    let readers =
-        Readers::start(&opened.replica, &agreed.get().sql, pool).map_err(NodeError::database)?;
+    let readers = Readers::start(&opened.replica, &shared_settings.get().sql, pool)
+        .map_err(NodeError::database)?;
     let (replica, env) = (opened.replica.clone(), opened.env.clone());
-    let ground = Ground::new(
+    let context = SessionContext::new(
         member.clone(),
         replica,
         env,
-        agreed.clone(),
+        shared_settings.clone(),
         opened.identity.mode,
         Room::new(usize::try_from(options.read_bytes_max).unwrap_or(usize::MAX)),
     );
-    Ok(Front {
+    Ok(NodeService {
         member,
         readers,
         sessions: Registry::new(opened.identity.node, opened.env.clone()),
-        ground: Arc::new(ground),
+        context: Arc::new(context),
         env: opened.env.clone(),
-        agreed,
-        facts: facts(options, opened, network),
+        shared_settings,
+        info: node_info(options, opened, network),
         loading: Loading::default(),
         probes: Probes::default(),
         writes: Latency::default(),
@@ -266,13 +269,13 @@ fn front(
     })
 }
 
-fn facts(options: &NodeOptions, opened: &Opened, network: &Network) -> Facts {
+fn node_info(options: &NodeOptions, opened: &Opened, network: &Network) -> NodeInfo {
     let (identity, peer) = (&opened.identity, &network.peer);
-    Facts {
+    NodeInfo {
         node: identity.node,
         directory: identity.directory,
         directory_path: options.directory.display().to_string(),
-        scratch: ScratchRoom {
+        scratch: ScratchSpace {
             store: opened.store.clone(),
             directory: match options.surroundings {
                 None => Some(options.directory.clone()),
@@ -299,11 +302,11 @@ fn facts(options: &NodeOptions, opened: &Opened, network: &Network) -> Facts {
             let machine = opened.machine.clone();
             Arc::new(move || sqlrep_replica::Mode::checksum_mismatches(&*machine))
         },
-        mirror: options.mirror.is_some().then(Arc::<Shown>::default),
+        mirror: options.mirror.is_some().then(Arc::<MirrorStatus>::default),
         backup: options
             .backup
             .as_ref()
-            .map(|backup| Arc::new(Shared::new(backup.store.name()))),
+            .map(|backup| Arc::new(BackupState::new(backup.store.name()))),
         auto_backup: watch::Sender::new(None),
         started: opened.env.clock.now(),
         started_wall: opened.env.clock.wall(),
@@ -315,7 +318,7 @@ fn run(
     opened: Opened,
     network: Network,
     plan: BootstrapPlan,
-    front: Arc<Front>,
+    service: Arc<NodeService>,
     tracker: Option<Tracker>,
 ) -> Node {
     let Opened {
@@ -329,29 +332,35 @@ fn run(
         failed,
         ..
     } = opened;
-    let (member, mut tasks) = (front.member.clone(), JoinSet::new());
+    let (member, mut tasks) = (service.member.clone(), JoinSet::new());
     let settings = identity.settings.clone();
-    let (unfit, unfit_heard) = watch::channel(None);
-    let follower = Follower {
-        belongs: member.membership(),
+    let (settings_failure, settings_failed) = watch::channel(None);
+    let watcher = MembershipWatcher {
+        membership: member.membership(),
         tcp: network.tcp,
-        noted: identity.cluster,
+        stored_id: identity.cluster,
         settings: settings.clone(),
-        keeper: Keeper::start(&*env.executor, disk.clone(), identity),
-        is_pair: false,
-        failed: unfit,
+        identity_writer: IdentityWriter::start(&*env.executor, disk.clone(), identity),
+        has_two_voters: false,
+        failed: settings_failure,
     };
-    tasks.spawn(follower.run());
-    if let (Some(path), Some(shown)) = (&options.mirror, &front.facts.mirror) {
+    tasks.spawn(watcher.run());
+    if let (Some(path), Some(status)) = (&options.mirror, &service.info.mirror) {
         let (store, executor) = (replica.store().clone(), env.executor.clone());
-        let (member, shown) = (member.clone(), shown.clone());
-        tasks.spawn(mirror::follow(member, store, path.clone(), shown, executor));
+        let (member, status) = (member.clone(), status.clone());
+        tasks.spawn(mirror::follow(
+            member,
+            store,
+            path.clone(),
+            status,
+            executor,
+        ));
     }
     let backup = (options.backup.clone())
-        .zip(front.facts.backup.clone())
+        .zip(service.info.backup.clone())
         .zip(tracker)
         .map(|((backup, shared), tracker)| {
-            Running::start(backup::Keeper {
+            BackupThread::start(backup::BackupManager {
                 member: member.clone(),
                 backup,
                 takeover: options.backup_takeover.clone(),
@@ -360,16 +369,16 @@ fn run(
                 env: env.clone(),
             })
         });
-    let (sender, entering) = watch::channel(Entering::Waiting);
-    tasks.spawn(enter(member, plan, settings, sender));
+    let (sender, join_state) = watch::channel(JoinState::Waiting);
+    tasks.spawn(join_cluster(member, plan, settings, sender));
     Node {
-        front,
+        service,
         machine,
         replica,
         log,
         env,
-        entering,
-        failed: [failed, unfit_heard],
+        join_state,
+        failed: [failed, settings_failed],
         raft_address: network.peer.raft,
         tasks,
         backup,
@@ -406,11 +415,11 @@ fn plan(options: &NodeOptions, opened: &Opened, peer: &Peer) -> Result<Bootstrap
 
 /// Sets up the transport: TCP, unless the options supply a custom network.
 async fn network(options: &NodeOptions, opened: &Opened) -> Result<Network, NodeError> {
-    let surrounding = options.surroundings.as_ref().map(|own| &own.network);
-    let (tcp, transport, listened) = if let Some(Net::Links(links)) = surrounding {
+    let custom_network = options.surroundings.as_ref().map(|own| &own.network);
+    let (tcp, transport, listened) = if let Some(Net::Links(links)) = custom_network {
         (None, links.clone(), options.raft_address.clone())
     } else {
-        let tcp = listen(options, opened, surrounding).await?;
+        let tcp = listen(options, opened, custom_network).await?;
         let address = tcp.local_addr().to_string();
         (Some(tcp.clone()), tcp as Arc<dyn Transport>, address)
     };
@@ -438,13 +447,13 @@ async fn listen(
         mode: opened.identity.mode.to_string(),
         engine: opened.engine.source_id.clone(),
         engine_digest: opened.engine.fingerprint,
-        release: rules::told(options.rules_max, options.sql_memory_bytes_max),
+        release: rules::release_string(options.rules_max, options.sql_memory_bytes_max),
     };
     let (address, limits) = (
         &options.raft_address,
         sqlrep_transport_tcp::Options::default(),
     );
-    let refused = |source| NodeError::Listen {
+    let listen_error = |source| NodeError::Listen {
         address: address.clone(),
         source,
     };
@@ -456,7 +465,7 @@ async fn listen(
         Some(tls) => Arc::new(Encrypted::over(sockets, tls.clone())),
         None => sockets,
     };
-    let listener = sockets.listen(address).await.map_err(refused)?;
+    let listener = sockets.listen(address).await.map_err(listen_error)?;
     let tcp = TcpTransport::on(sockets, listener, identity, limits);
     // The cluster ID is known from the identity file, but the members only once the log is read.
     tcp.belongs_to(opened.identity.cluster, BTreeMap::new());
@@ -471,14 +480,14 @@ mod tests {
     #[tokio::test]
     async fn starting_node_counts_as_unreachable() {
         let node = NodeId::new(2).unwrap();
-        let said = Desk::default()
-            .call(node, peer::encode(&Ask::Describe))
+        let response = PeerHandler::default()
+            .call(node, peer::encode(&PeerRequest::Describe))
             .await;
-        let error = peer::answered(node, &said).unwrap_err();
+        let error = peer::decode_response(node, &response).unwrap_err();
         assert!(matches!(error, AskError::Unreachable { .. }), "{error}");
         // That is safe to retry, whereas an undecodable response may mean that the request ran.
         assert_eq!(error.retry(), sqlrep_core::Retry::Safe);
-        let error = peer::answered(node, &[2, 1]).unwrap_err();
+        let error = peer::decode_response(node, &[2, 1]).unwrap_err();
         assert_eq!(error, AskError::Mismatch { node });
     }
 }

@@ -1,16 +1,16 @@
 //! The node's part of the write path. It checks limits before a write is proposed, and retries a
 //! request with an idempotency key if its log entry had no capacity left to start it.
 
-use crate::front::{Front, WRITE_WAIT_MAX};
+use crate::service::{NodeService, WRITE_WAIT_MAX};
 use sqlrep_core::{IdempotencyKey, Route, WriteError, Written};
 use sqlrep_service::{Answer, Executed, WriteOptions};
 use sqlrep_sql::{Reply, Request};
 use std::time::Duration;
 
-impl Front {
+impl NodeService {
     pub(crate) fn check_size(&self, request: &Request) -> Result<(), WriteError> {
         let bytes = u64::try_from(request.size_bytes()).unwrap_or(u64::MAX);
-        let limit_bytes = self.agreed.get().request_bytes_max;
+        let limit_bytes = self.shared_settings.get().request_bytes_max;
         if bytes > limit_bytes {
             return Err(WriteError::TooLarge { bytes, limit_bytes });
         }
@@ -20,7 +20,7 @@ impl Front {
     pub(crate) fn check_statement_count(&self, request: &Request) -> Result<(), WriteError> {
         let (count, max) = (
             request.statements.len(),
-            self.agreed.get().sql.statements_max,
+            self.shared_settings.get().sql.statements_max,
         );
         if count as u64 <= u64::from(max) {
             return Ok(());
@@ -45,7 +45,7 @@ impl Front {
             None => self.member.write(request, Route::Forward, wait_max).await?,
         };
         self.writes.observe(self.env.clock.now().since(since));
-        Ok(self.answer_of(written))
+        Ok(self.to_response(written))
     }
 
     /// Retries a keyed write until it has started. The cluster records "not started" under the key
@@ -96,14 +96,14 @@ impl Front {
             .map(|(request, _)| request.is_transaction())
             .collect();
         let since = self.env.clock.now();
-        let accepts_batches = |leader| self.knows_version_5(leader);
+        let accepts_batches = |leader| self.supports_version_5(leader);
         let results = self
             .member
             .write_batch(writes, accepts_batches, WRITE_WAIT_MAX)
             .await;
         let latency = self.env.clock.now().since(since);
         let executed = |(result, transaction): (Result<_, WriteError>, bool)| {
-            let answer = self.answer_of(result?);
+            let answer = self.to_response(result?);
             self.writes.observe(latency);
             Ok(Executed::new(answer, transaction))
         };
@@ -114,7 +114,7 @@ impl Front {
             .collect()
     }
 
-    fn answer_of(&self, written: Written<Reply>) -> Answer {
+    fn to_response(&self, written: Written<Reply>) -> Answer {
         Answer {
             reply: written.reply,
             entry: Some(written.at),

@@ -69,13 +69,13 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(crate) const CHUNK_BYTES_MAX: usize = 256 << 10;
 
 const FORMAT: u8 = 1;
-const HEAD: u8 = 0;
+const HEADER: u8 = 0;
 const PAGES: u8 = 1;
-const HEAD_WITH_TABLE: u8 = 2;
+const HEADER_WITH_TABLE: u8 = 2;
 const TABLE: u8 = 3;
 const RUNS: u8 = 4;
-const PACKED: u8 = 5;
-const HEAD_BYTES: usize = 20;
+const COMPRESSED: u8 = 5;
+const HEADER_BYTES: usize = 20;
 const HASH_BYTES: usize = 8;
 
 /// Maximum size of the part of the key table that fits in one chunk.
@@ -86,7 +86,7 @@ pub(crate) const TABLE_BYTES_MAX: u64 = 2 << 30;
 
 /// The header of a snapshot, which precedes its pages.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct Header {
     pub(crate) page_size: PageSize,
     pub(crate) pages: PageCount,
     pub(crate) checksum: Checksum,
@@ -99,7 +99,7 @@ pub(crate) struct Head {
 /// A decoded chunk.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Chunk<'a> {
-    Head(Head),
+    Header(Header),
     /// A part of the key table.
     Table(&'a [u8]),
     /// Page numbers, each followed by a full image. Parsed by [`parse_pages`].
@@ -107,7 +107,7 @@ pub(crate) enum Chunk<'a> {
     /// Runs of omitted and transmitted pages. Parsed by [`parse_runs`].
     Runs(&'a [u8]),
     /// The body of `Pages` in compressed form. See [`decompress`].
-    Packed(&'a [u8]),
+    Compressed(&'a [u8]),
 }
 
 /// A run of consecutive pages: first those that the receiver already has, then those whose images
@@ -115,18 +115,18 @@ pub(crate) enum Chunk<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Run {
     first: u32,
-    at_hand: u16,
+    local: u16,
     sent: u16,
 }
 
 impl Run {
     fn end(&self) -> u32 {
-        self.first + u32::from(self.at_hand) + u32::from(self.sent)
+        self.first + u32::from(self.local) + u32::from(self.sent)
     }
 
-    fn take_in(&mut self, is_at_hand: bool) {
-        let count = if is_at_hand {
-            &mut self.at_hand
+    fn push(&mut self, is_local: bool) {
+        let count = if is_local {
+            &mut self.local
         } else {
             &mut self.sent
         };
@@ -134,13 +134,13 @@ impl Run {
     }
 
     /// Returns the pages of the run that the receiver already has.
-    pub(crate) fn at_hand(&self) -> impl Iterator<Item = PageNumber> + use<> {
-        numbers(self.first, self.first + u32::from(self.at_hand))
+    pub(crate) fn local(&self) -> impl Iterator<Item = PageNumber> + use<> {
+        numbers(self.first, self.first + u32::from(self.local))
     }
 
     /// Returns the pages of the run whose images are sent.
     pub(crate) fn sent(&self) -> impl Iterator<Item = PageNumber> + use<> {
-        numbers(self.first + u32::from(self.at_hand), self.end())
+        numbers(self.first + u32::from(self.local), self.end())
     }
 }
 
@@ -152,19 +152,15 @@ fn numbers(from: u32, end: u32) -> impl Iterator<Item = PageNumber> + use<> {
 /// the receiver already has.
 pub(crate) fn runs(pages: impl Iterator<Item = (PageNumber, bool)>) -> Vec<Run> {
     let mut runs: Vec<Run> = Vec::new();
-    for (page, is_at_hand) in pages {
+    for (page, is_local) in pages {
         let first = page.get();
         match runs.last_mut() {
-            Some(run) if run.end() == first && !(is_at_hand && run.sent > 0) => {
-                run.take_in(is_at_hand);
+            Some(run) if run.end() == first && !(is_local && run.sent > 0) => {
+                run.push(is_local);
             }
             _ => {
-                let (at_hand, sent) = (is_at_hand.into(), (!is_at_hand).into());
-                runs.push(Run {
-                    first,
-                    at_hand,
-                    sent,
-                });
+                let (local, sent) = (is_local.into(), (!is_local).into());
+                runs.push(Run { first, local, sent });
             }
         }
     }
@@ -173,19 +169,23 @@ pub(crate) fn runs(pages: impl Iterator<Item = (PageNumber, bool)>) -> Vec<Run> 
 
 /// Encodes a header chunk. The mode's metadata is a few dozen bytes in both modes; an assertion
 /// checks that it fits.
-pub(crate) fn encode_head(head: &Head) -> Bytes {
-    let mut out = BytesMut::with_capacity(HEAD_BYTES + 8 + head.mode.len() + HASH_BYTES);
-    let with_table = head.table_bytes > 0;
+pub(crate) fn encode_header(header: &Header) -> Bytes {
+    let mut out = BytesMut::with_capacity(HEADER_BYTES + 8 + header.mode.len() + HASH_BYTES);
+    let with_table = header.table_bytes > 0;
     out.put_u8(FORMAT);
-    out.put_u8(if with_table { HEAD_WITH_TABLE } else { HEAD });
+    out.put_u8(if with_table {
+        HEADER_WITH_TABLE
+    } else {
+        HEADER
+    });
     out.put_u16_le(0);
-    out.put_u32_le(head.page_size.bytes());
-    out.put_u32_le(head.pages.0);
-    out.put_u64_le(head.checksum.0);
+    out.put_u32_le(header.page_size.bytes());
+    out.put_u32_le(header.pages.0);
+    out.put_u64_le(header.checksum.0);
     if with_table {
-        out.put_u64_le(head.table_bytes);
+        out.put_u64_le(header.table_bytes);
     }
-    out.put_slice(&head.mode);
+    out.put_slice(&header.mode);
     seal(out)
 }
 
@@ -212,7 +212,7 @@ pub(crate) fn begin_pages() -> BytesMut {
 
 /// Compresses and seals a chunk of pages. The chunk stays uncompressed if compression does not
 /// shrink it.
-pub(crate) fn packed(pages: BytesMut) -> Bytes {
+pub(crate) fn compress(pages: BytesMut) -> Bytes {
     let body = &pages[2..];
     let block = lz4_flex::block::compress(body);
     if block.len() + 4 >= body.len() {
@@ -220,14 +220,14 @@ pub(crate) fn packed(pages: BytesMut) -> Bytes {
     }
     let mut out = BytesMut::with_capacity(6 + block.len() + HASH_BYTES);
     out.put_u8(FORMAT);
-    out.put_u8(PACKED);
+    out.put_u8(COMPRESSED);
     out.put_u32_le(u32::try_from(body.len()).expect("the size of a chunk fits in 32 bits"));
     out.put_slice(&block);
     seal(out)
 }
 
 /// Decompresses the body of a compressed chunk.
-pub(crate) fn unpacked(body: &[u8]) -> Result<Vec<u8>, String> {
+pub(crate) fn decompress(body: &[u8]) -> Result<Vec<u8>, String> {
     let (length, block) = body
         .split_first_chunk()
         .ok_or("compressed chunk is truncated")?;
@@ -255,7 +255,7 @@ pub(crate) fn begin_runs() -> BytesMut {
 /// Appends the header of a run.
 pub(crate) fn put_run(out: &mut BytesMut, run: &Run) {
     out.put_u32_le(run.first);
-    out.put_u16_le(run.at_hand);
+    out.put_u16_le(run.local);
     out.put_u16_le(run.sent);
 }
 
@@ -286,12 +286,12 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Chunk<'_>, String> {
         return Err("chunk hash mismatch".to_owned());
     }
     match body {
-        [FORMAT, HEAD, rest @ ..] => decode_head(rest, false).map(Chunk::Head),
-        [FORMAT, HEAD_WITH_TABLE, rest @ ..] => decode_head(rest, true).map(Chunk::Head),
+        [FORMAT, HEADER, rest @ ..] => decode_header(rest, false).map(Chunk::Header),
+        [FORMAT, HEADER_WITH_TABLE, rest @ ..] => decode_header(rest, true).map(Chunk::Header),
         [FORMAT, TABLE, part @ ..] => Ok(Chunk::Table(part)),
         [FORMAT, RUNS, body @ ..] => Ok(Chunk::Runs(body)),
         [FORMAT, PAGES, rest @ ..] => Ok(Chunk::Pages(rest)),
-        [FORMAT, PACKED, rest @ ..] => Ok(Chunk::Packed(rest)),
+        [FORMAT, COMPRESSED, rest @ ..] => Ok(Chunk::Compressed(rest)),
         [FORMAT, kind, ..] => Err(format!("unknown chunk kind {kind}")),
         [format, ..] => Err(format!(
             "unsupported snapshot format {format}; this release reads {FORMAT}"
@@ -300,7 +300,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Chunk<'_>, String> {
     }
 }
 
-fn decode_head(rest: &[u8], with_table: bool) -> Result<Head, String> {
+fn decode_header(rest: &[u8], with_table: bool) -> Result<Header, String> {
     let short = || "snapshot header is truncated".to_owned();
     let (database, rest) = rest.split_first_chunk::<2>().ok_or_else(short)?;
     let (page_bytes, rest) = rest.split_first_chunk::<4>().ok_or_else(short)?;
@@ -318,7 +318,7 @@ fn decode_head(rest: &[u8], with_table: bool) -> Result<Head, String> {
         ));
     }
     let page_bytes = u32::from_le_bytes(*page_bytes);
-    Ok(Head {
+    Ok(Header {
         page_size: PageSize::new(page_bytes).ok_or(format!("invalid page size {page_bytes}"))?,
         pages: PageCount(u32::from_le_bytes(*pages)),
         checksum: Checksum(u64::from_le_bytes(*checksum)),
@@ -328,7 +328,7 @@ fn decode_head(rest: &[u8], with_table: bool) -> Result<Head, String> {
 }
 
 /// Splits the body of a chunk into page numbers and images.
-pub(crate) fn pages_of(
+pub(crate) fn parse_pages(
     body: &[u8],
     page_size: PageSize,
 ) -> Result<impl Iterator<Item = Result<(PageNumber, &[u8]), String>>, String> {
@@ -352,18 +352,21 @@ pub(crate) fn pages_of(
 }
 
 /// Splits the body of a chunk into runs, each with its images.
-pub(crate) fn runs_of(mut body: &[u8], page_size: PageSize) -> Result<Vec<(Run, &[u8])>, String> {
+pub(crate) fn parse_runs(
+    mut body: &[u8],
+    page_size: PageSize,
+) -> Result<Vec<(Run, &[u8])>, String> {
     let (mut runs, mut pages_left, mut next) = (Vec::new(), pages_max(page_size), 1);
     while !body.is_empty() {
-        let (run, rest) = run_of(body).ok_or("page run is truncated or out of range")?;
-        let pages = usize::from(run.at_hand) + usize::from(run.sent);
+        let (run, rest) = parse_run_header(body).ok_or("page run is truncated or out of range")?;
+        let pages = usize::from(run.local) + usize::from(run.sent);
         let bytes = usize::from(run.sent) * page_size.bytes() as usize;
         if pages == 0 || pages > pages_left || run.first < next || bytes > rest.len() {
             return Err(format!("invalid page run: {run:?}"));
         }
-        let (images, behind) = rest.split_at(bytes);
+        let (images, remaining) = rest.split_at(bytes);
         runs.push((run, images));
-        (pages_left, next, body) = (pages_left - pages, run.end(), behind);
+        (pages_left, next, body) = (pages_left - pages, run.end(), remaining);
     }
     if runs.is_empty() {
         return Err("chunk contains no page runs".to_owned());
@@ -372,16 +375,16 @@ pub(crate) fn runs_of(mut body: &[u8], page_size: PageSize) -> Result<Vec<(Run, 
 }
 
 /// Parses the header of a run. Returns `None` if it is truncated or its page numbers overflow.
-fn run_of(bytes: &[u8]) -> Option<(Run, &[u8])> {
+fn parse_run_header(bytes: &[u8]) -> Option<(Run, &[u8])> {
     let (first, bytes) = bytes.split_first_chunk()?;
-    let (at_hand, bytes) = bytes.split_first_chunk()?;
+    let (local, bytes) = bytes.split_first_chunk()?;
     let (sent, bytes) = bytes.split_first_chunk()?;
     let run = Run {
         first: u32::from_le_bytes(*first),
-        at_hand: u16::from_le_bytes(*at_hand),
+        local: u16::from_le_bytes(*local),
         sent: u16::from_le_bytes(*sent),
     };
-    let pages = u32::from(run.at_hand) + u32::from(run.sent);
+    let pages = u32::from(run.local) + u32::from(run.sent);
     run.first.checked_add(pages).map(|_| (run, bytes))
 }
 
@@ -390,8 +393,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn head(mode: Vec<u8>, table_bytes: u64) -> Head {
-        Head {
+    fn header(mode: Vec<u8>, table_bytes: u64) -> Header {
+        Header {
             page_size: PageSize::new(4096).unwrap(),
             pages: PageCount(7),
             checksum: Checksum(0x0123_4567_89ab_cdef),
@@ -421,7 +424,10 @@ mod tests {
         let Chunk::Pages(body) = decode(&sealed).unwrap() else {
             panic!("expected a chunk of pages")
         };
-        let pages: Vec<_> = pages_of(body, size).unwrap().map(Result::unwrap).collect();
+        let pages: Vec<_> = parse_pages(body, size)
+            .unwrap()
+            .map(Result::unwrap)
+            .collect();
         assert_eq!(pages.len(), 3);
         assert!(
             pages
@@ -430,12 +436,8 @@ mod tests {
         );
     }
 
-    fn run((first, at_hand, sent): (u32, u16, u16)) -> Run {
-        Run {
-            first,
-            at_hand,
-            sent,
-        }
+    fn run((first, local, sent): (u32, u16, u16)) -> Run {
+        Run { first, local, sent }
     }
 
     /// Builds a chunk of runs with zero-filled images and a valid hash.
@@ -452,7 +454,7 @@ mod tests {
 
     fn read_runs(chunk: &[u8]) -> Result<Vec<(Run, &[u8])>, String> {
         match decode(chunk)? {
-            Chunk::Runs(body) => runs_of(body, PageSize::new(512).unwrap()),
+            Chunk::Runs(body) => parse_runs(body, PageSize::new(512).unwrap()),
             other => Err(format!("{other:?}")),
         }
     }
@@ -470,13 +472,12 @@ mod tests {
             (7, true),
             (8, false),
         ];
-        let pages =
-            flags.map(|(number, is_at_hand)| (PageNumber::new(number).unwrap(), is_at_hand));
+        let pages = flags.map(|(number, is_local)| (PageNumber::new(number).unwrap(), is_local));
         let expected = [(1, 2, 2), (5, 1, 0), (7, 1, 1)].map(run);
         assert_eq!(runs(pages.into_iter()), expected);
         let of =
             |pages: Vec<PageNumber>| pages.into_iter().map(PageNumber::get).collect::<Vec<_>>();
-        assert_eq!(of(expected[0].at_hand().collect()), [1, 2]);
+        assert_eq!(of(expected[0].local().collect()), [1, 2]);
         assert_eq!(of(expected[0].sent().collect()), [3, 4]);
     }
 
@@ -484,30 +485,42 @@ mod tests {
     #[test]
     fn invalid_runs_are_rejected() {
         let most = u16::try_from(pages_max(PageSize::new(512).unwrap())).unwrap();
-        let refused = |runs: &[(u32, u16, u16)]| {
-            let refused = read_runs(&of_runs(runs)).unwrap_err();
-            refused.split(':').next().unwrap().to_owned()
+        let rejection = |runs: &[(u32, u16, u16)]| {
+            let rejection = read_runs(&of_runs(runs)).unwrap_err();
+            rejection.split(':').next().unwrap().to_owned()
         };
-        let never = "invalid page run";
-        assert_eq!(refused(&[(5, 2, 1), (7, 1, 0)]), never, "overlapping runs");
-        assert_eq!(refused(&[(5, 2, 0), (1, 1, 0)]), never, "descending runs");
-        assert_eq!(refused(&[(0, 1, 0)]), never, "there is no page 0");
-        assert_eq!(refused(&[(1, 0, 0)]), never, "empty run");
-        assert_eq!(refused(&[(1, most, 1)]), never, "too many pages in one run");
+        let invalid = "invalid page run";
         assert_eq!(
-            refused(&[(1, most, 0), (9999, 1, 0)]),
-            never,
+            rejection(&[(5, 2, 1), (7, 1, 0)]),
+            invalid,
+            "overlapping runs"
+        );
+        assert_eq!(
+            rejection(&[(5, 2, 0), (1, 1, 0)]),
+            invalid,
+            "descending runs"
+        );
+        assert_eq!(rejection(&[(0, 1, 0)]), invalid, "there is no page 0");
+        assert_eq!(rejection(&[(1, 0, 0)]), invalid, "empty run");
+        assert_eq!(
+            rejection(&[(1, most, 1)]),
+            invalid,
+            "too many pages in one run"
+        );
+        assert_eq!(
+            rejection(&[(1, most, 0), (9999, 1, 0)]),
+            invalid,
             "too many pages in total"
         );
         assert_eq!(
-            refused(&[(u32::MAX, 1, 0)]),
+            rejection(&[(u32::MAX, 1, 0)]),
             "page run is truncated or out of range"
         );
-        assert_eq!(refused(&[]), "chunk contains no page runs");
+        assert_eq!(rejection(&[]), "chunk contains no page runs");
         let mut cut = begin_runs();
         put_run(&mut cut, &run((1, 1, 1)));
         cut.put_bytes(0, 511);
-        assert!(read_runs(&seal(cut)).unwrap_err().starts_with(never));
+        assert!(read_runs(&seal(cut)).unwrap_err().starts_with(invalid));
         assert_eq!(read_runs(&of_runs(&[(1, most, 0)])).unwrap().len(), 1);
     }
 
@@ -517,7 +530,7 @@ mod tests {
         let mut expected =
             b"\x01\0\0\0\0\x10\0\0\x07\0\0\0\xef\xcd\xab\x89\x67\x45\x23\x01mode".to_vec();
         expected.extend(0xe0fc_f91c_5a1b_ac49u64.to_le_bytes());
-        assert_eq!(encode_head(&head(b"mode".to_vec(), 0)), expected);
+        assert_eq!(encode_header(&header(b"mode".to_vec(), 0)), expected);
         let mut pages = begin_pages();
         pages.put_u32_le(5);
         pages.put_bytes(0xab, 512);
@@ -534,14 +547,14 @@ mod tests {
     proptest! {
         #[test]
         fn header_round_trips(mode in proptest::collection::vec(any::<u8>(), 0..200), table_bytes in 0u64..3) {
-            let head = head(mode, table_bytes);
-            let bytes = encode_head(&head);
-            prop_assert_eq!(decode(&bytes), Ok(Chunk::Head(head)));
+            let header = header(mode, table_bytes);
+            let bytes = encode_header(&header);
+            prop_assert_eq!(decode(&bytes), Ok(Chunk::Header(header)));
         }
 
         #[test]
         fn flipped_byte_is_detected(at in 0usize..48, bits in 1u8..) {
-            let mut bytes = encode_head(&head(vec![1; 20], 0)).to_vec();
+            let mut bytes = encode_header(&header(vec![1; 20], 0)).to_vec();
             let at = at % bytes.len();
             bytes[at] ^= bits;
             prop_assert!(decode(&bytes).is_err());
@@ -554,7 +567,7 @@ mod tests {
             sealed.put_u64_le(hash);
             let sealed = sealed.freeze();
             if let Ok(Chunk::Pages(body)) = decode(&sealed)
-                && let Ok(pages) = pages_of(body, PageSize::new(512).unwrap())
+                && let Ok(pages) = parse_pages(body, PageSize::new(512).unwrap())
             {
                 prop_assert!(pages.count() <= 1);
             }
@@ -566,7 +579,7 @@ mod tests {
             sealed.put_slice(&body);
             let sealed = seal(sealed);
             if let Ok(runs) = read_runs(&sealed) {
-                let pages = |run: &Run| run.at_hand().count() + run.sent().count();
+                let pages = |run: &Run| run.local().count() + run.sent().count();
                 let pages: usize = runs.iter().map(|(run, _)| pages(run)).sum();
                 prop_assert!(pages <= pages_max(PageSize::new(512).unwrap()));
             }
@@ -585,11 +598,11 @@ mod tests {
                     out.put_bytes(page.get().to_le_bytes()[0], 512);
                 }
             }
-            prop_assume!(pages.iter().any(|(_, is_at_hand)| *is_at_hand));
+            prop_assume!(pages.iter().any(|(_, is_local)| *is_local));
             let sealed = seal(out);
             let mut back = Vec::new();
             for (run, images) in read_runs(&sealed).unwrap() {
-                back.extend(run.at_hand().map(|page| (page, true)));
+                back.extend(run.local().map(|page| (page, true)));
                 for (page, image) in run.sent().zip(images.chunks_exact(512)) {
                     prop_assert!(image.iter().all(|byte| *byte == page.get().to_le_bytes()[0]));
                     back.push((page, false));

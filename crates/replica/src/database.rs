@@ -10,7 +10,7 @@
 //! An input file must have this database's page size, no `-wal` file, and all of its pages. The
 //! caller ensures this by preparing the file with SQLite.
 
-use crate::chunk::{self, Head};
+use crate::chunk::{self, Header};
 use crate::{ReplicaError, entry_end};
 use bytes::{BufMut, Bytes, BytesMut};
 use sqlrep_core::EntryEnd;
@@ -20,7 +20,7 @@ use sqlrep_store::{
 use std::sync::Arc;
 
 /// Size in bytes of each chunk of a [`DatabaseImage`].
-const PIECE_BYTES: u32 = 256 << 10;
+const CHUNK_BYTES: u32 = 256 << 10;
 
 /// Streams a committed state as a SQLite file. The state is pinned, so streaming does not block
 /// writers.
@@ -64,22 +64,22 @@ impl DatabaseImage {
     /// # Errors
     ///
     /// Fails if a page is corrupt or unreadable, or if the pin was revoked to free memory.
-    pub fn next_piece(&mut self) -> Result<Option<Bytes>, ReplicaError> {
+    pub fn next_chunk(&mut self) -> Result<Option<Bytes>, ReplicaError> {
         let (size, pages) = (self.store.page_size(), self.pin.end().pages);
-        let end = self.next.saturating_add(PIECE_BYTES / size.bytes());
+        let end = self.next.saturating_add(CHUNK_BYTES / size.bytes());
         let numbers = self.next..end.min(pages.0.saturating_add(1));
         if numbers.is_empty() {
             return Ok(None);
         }
         self.next = numbers.end;
-        let mut piece = vec![0; numbers.len() * size.bytes() as usize];
-        let images = piece.chunks_exact_mut(size.bytes() as usize);
+        let mut bytes = vec![0; numbers.len() * size.bytes() as usize];
+        let images = bytes.chunks_exact_mut(size.bytes() as usize);
         for (page, image) in numbers.filter_map(PageNumber::new).zip(images) {
             if page != size.lock_page() {
                 self.pin.read(page, 0, image)?;
             }
         }
-        Ok(Some(piece.into()))
+        Ok(Some(bytes.into()))
     }
 }
 
@@ -113,11 +113,11 @@ impl DatabaseChunks {
             checksum: Checksum(0),
             next: None,
         };
-        chunks.checksum = chunks.summed()?;
+        chunks.checksum = chunks.compute_checksum()?;
         Ok(chunks)
     }
 
-    fn summed(&self) -> Result<Checksum, ReplicaError> {
+    fn compute_checksum(&self) -> Result<Checksum, ReplicaError> {
         let (mut checksum, mut image) = (Checksum(0), self.blank());
         for page in self.from(1) {
             self.read(page, &mut image)?;
@@ -156,7 +156,7 @@ impl DatabaseChunks {
     pub fn next_chunk(&mut self) -> Result<Option<Bytes>, ReplicaError> {
         let Some(first) = self.next else {
             self.next = Some(1);
-            return Ok(Some(chunk::encode_head(&Head {
+            return Ok(Some(chunk::encode_header(&Header {
                 page_size: self.page_size,
                 pages: self.pages,
                 checksum: self.checksum,
@@ -178,7 +178,7 @@ impl DatabaseChunks {
             out.put_u32_le(page.get());
             out.put_slice(&image);
         }
-        Ok(Some(chunk::packed(out)))
+        Ok(Some(chunk::compress(out)))
     }
 
     /// Restarts from the first chunk.

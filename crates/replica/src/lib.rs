@@ -22,30 +22,34 @@
 //! is the leader.
 #![forbid(unsafe_code)]
 
-mod at_hand;
-mod at_once;
+mod checkpoint_stats;
 mod chunk;
 pub mod codec;
 mod database;
+mod deprecated;
 mod error;
-mod made;
+mod execution_context;
+mod inline_read;
+mod local_pages;
 pub mod messages;
 mod mode;
 mod offer;
 mod policy;
 mod reader;
+mod reader_settings;
 mod readers;
 mod replica;
-mod scenes;
 mod seed;
-mod settled;
 mod snapshot;
 mod sql_memory;
 mod stamp;
 
+pub use checkpoint_stats::Checkpoints;
 pub use database::{DatabaseChunks, DatabaseImage};
+#[allow(deprecated, reason = "the old names stay exported")]
+pub use deprecated::Scenes;
 pub use error::ReplicaError;
-pub use made::Checkpoints;
+pub use execution_context::ContextGenerator;
 pub use mode::Mode;
 pub use policy::{CheckpointPolicy, Memory, Pressure};
 pub use reader::LocalReader;
@@ -53,7 +57,6 @@ pub use readers::{
     QueryJob, ReadDone, ReadOnlyJob, ReadTicket, ReaderOptions, Readers, ReadersFull,
 };
 pub use replica::{Finished, Replica};
-pub use scenes::Scenes;
 pub use seed::request_seed;
 pub use snapshot::{Sink, Source};
 pub use sql_memory::{SQL_MEMORY_BYTES_DEFAULT, SQL_MEMORY_BYTES_MIN, SqlMemory};

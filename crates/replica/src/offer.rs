@@ -66,15 +66,15 @@ impl Offered {
 
     /// Returns the offered hash of `page`, or `None` if the page is missing or not covered.
     pub(crate) fn hash(&self, page: PageNumber) -> Option<u64> {
-        let place = page.get().checked_sub(self.first)?;
-        let hash = self.hashes.get(place as usize).copied();
+        let position = page.get().checked_sub(self.first)?;
+        let hash = self.hashes.get(position as usize).copied();
         hash.filter(|hash| *hash != 0)
     }
 
     /// Drops the hashes before page `next` and appends `more`. Fails if `more` is not contiguous or
     /// exceeds the limit.
     pub(crate) fn extend(&mut self, more: Self, next: u32) -> Result<(), String> {
-        self.pass(next);
+        self.drop_before(next);
         if self.hashes.is_empty() {
             *self = more;
             return Ok(());
@@ -90,7 +90,7 @@ impl Offered {
         Ok(())
     }
 
-    fn pass(&mut self, next: u32) {
+    fn drop_before(&mut self, next: u32) {
         let passed = next.saturating_sub(self.first) as usize;
         self.hashes.drain(..passed.min(self.hashes.len()));
         self.first = self.first.max(next);
@@ -157,14 +157,21 @@ mod tests {
     #[test]
     fn hashes_are_looked_up_by_page() {
         let mut offered = Offered::of(5, [50, 0, 70]);
-        let told = |offered: &Offered| (4..9).map(|at| offered.hash(page(at))).collect::<Vec<_>>();
-        assert_eq!(told(&offered), [None, Some(50), None, Some(70), None]);
+        let offered_hash =
+            |offered: &Offered| (4..9).map(|at| offered.hash(page(at))).collect::<Vec<_>>();
+        assert_eq!(
+            offered_hash(&offered),
+            [None, Some(50), None, Some(70), None]
+        );
         assert_eq!(
             (offered.left(1), offered.left(6), offered.left(9)),
             (3, 2, 0)
         );
         offered.extend(Offered::of(8, [80]), 6).unwrap();
-        assert_eq!(told(&offered), [None, None, None, Some(70), Some(80)]);
+        assert_eq!(
+            offered_hash(&offered),
+            [None, None, None, Some(70), Some(80)]
+        );
         let gap = offered.extend(Offered::of(10, [1]), 6).unwrap_err();
         assert_eq!(gap, "offer starts at page 10, expected page 9");
         offered.extend(Offered::of(20, [1]), 9).unwrap();
@@ -196,24 +203,27 @@ mod tests {
 
     #[test]
     fn invalid_offers_are_rejected() {
-        let refused = |body: &[u8]| Offered::decode(&sealed(body.to_vec())).unwrap_err();
+        let rejection = |body: &[u8]| Offered::decode(&sealed(body.to_vec())).unwrap_err();
         let of = |first: u32, hashes: usize| {
             [&[FORMAT][..], &first.to_le_bytes(), &vec![7; hashes * 8]].concat()
         };
-        assert_eq!(refused(&[]), "offer is empty");
+        assert_eq!(rejection(&[]), "offer is empty");
         assert_eq!(
-            refused(&[9, 1]),
+            rejection(&[9, 1]),
             "unsupported format 9; this release reads 1"
         );
-        assert_eq!(refused(&[FORMAT, 1]), "offer is truncated");
-        assert_eq!(refused(&of(1, 0)), "invalid offer length of 13 bytes");
-        assert_eq!(refused(&of(0, 1)), "invalid first page 0");
-        assert_eq!(refused(&of(u32::MAX, 1)), "invalid first page 4294967295");
+        assert_eq!(rejection(&[FORMAT, 1]), "offer is truncated");
+        assert_eq!(rejection(&of(1, 0)), "invalid offer length of 13 bytes");
+        assert_eq!(rejection(&of(0, 1)), "invalid first page 0");
+        assert_eq!(rejection(&of(u32::MAX, 1)), "invalid first page 4294967295");
         assert_eq!(
-            refused(&of(1, HASHES_MAX + 1)),
+            rejection(&of(1, HASHES_MAX + 1)),
             "invalid offer length of 262165 bytes"
         );
-        assert_eq!(refused(&of(1, 1)[..12]), "invalid offer length of 20 bytes");
+        assert_eq!(
+            rejection(&of(1, 1)[..12]),
+            "invalid offer length of 20 bytes"
+        );
         assert_eq!(
             Offered::decode(&[1, 2]).unwrap_err(),
             "offer is too short to contain a hash"

@@ -6,7 +6,7 @@
 //! connection is never reused across generations.
 
 use crate::ReplicaError;
-use crate::settled::Followed;
+use crate::reader_settings::ReaderSettings;
 use sqlrep_env::Env;
 use sqlrep_sql::{Functions, ReadLimits, Reader, Reply, Request, SqlFailure, SqlSettings};
 use sqlrep_store::Store;
@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub struct LocalReader {
     store: Arc<Store>,
     env: Env,
-    settings: Followed,
+    settings: ReaderSettings,
     functions: Functions,
     pool: Arc<MemoryPool>,
     open: Option<Open>,
@@ -52,7 +52,7 @@ impl LocalReader {
     pub(crate) fn new(
         store: &Arc<Store>,
         env: &Env,
-        settings: Followed,
+        settings: ReaderSettings,
         functions: &Functions,
         pool: &Arc<MemoryPool>,
     ) -> Self {
@@ -102,7 +102,9 @@ impl LocalReader {
     ) -> Result<T, ReplicaError> {
         loop {
             let generation = self.store.generation();
-            let outcome = self.opened(generation).and_then(|reader| Ok(act(reader)?));
+            let outcome = self
+                .connection(generation)
+                .and_then(|reader| Ok(act(reader)?));
             let same = self.store.generation() == generation;
             if outcome.is_err() || !same {
                 self.open = None;
@@ -113,7 +115,7 @@ impl LocalReader {
         }
     }
 
-    fn opened(&mut self, generation: u64) -> Result<&mut Reader, ReplicaError> {
+    fn connection(&mut self, generation: u64) -> Result<&mut Reader, ReplicaError> {
         let settings = self.settings.current();
         self.open.take_if(|open| {
             open.generation != generation || !Arc::ptr_eq(&open.settings, &settings)

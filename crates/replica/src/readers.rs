@@ -23,7 +23,7 @@
 //!
 //! Read consistency levels, waiting for a log index and choosing limits are left to the caller.
 
-use crate::at_once::{AtOnce, Short};
+use crate::inline_read::{InlineReaders, ShortQueries};
 use crate::reader::Stop;
 use crate::{LocalReader, Replica, ReplicaError};
 use sqlrep_env::Actor;
@@ -119,7 +119,7 @@ enum Job {
 }
 
 impl Job {
-    fn run(self, reader: &mut LocalReader, short: &Short) {
+    fn run(self, reader: &mut LocalReader, short: &ShortQueries) {
         match self {
             Self::Query(job) => {
                 let run = || reader.run(&job.request, &job.limits);
@@ -129,7 +129,7 @@ impl Job {
         }
     }
 
-    fn refuse(self) {
+    fn reject(self) {
         match self {
             Self::Query(job) => (job.done)(Err(ReplicaError::Closed)),
             Self::ReadOnly(job) => (job.done)(Err(ReplicaError::Closed)),
@@ -150,7 +150,7 @@ struct State {
 
 impl State {
     /// Selects the worker to wake for the queued jobs, if one is needed (invariant 1).
-    fn wakes(&mut self) -> Option<usize> {
+    fn select_worker(&mut self) -> Option<usize> {
         if self.woken || self.jobs.is_empty() {
             return None;
         }
@@ -163,7 +163,7 @@ impl State {
 struct Queue {
     state: Mutex<State>,
     jobs_max: usize,
-    short: Arc<Short>,
+    short: Arc<ShortQueries>,
 }
 
 type Workers = [Actor<LocalReader>];
@@ -173,12 +173,12 @@ pub struct Readers {
     queue: Arc<Queue>,
     workers: Arc<Workers>,
     stops: Vec<Arc<Stop>>,
-    at_once: AtOnce,
+    inline: InlineReaders,
 }
 
 /// Capacity of a worker's mailbox: the current wake-up, plus one sent while that wake-up was
 /// finishing.
-const LOOKS_MAX: usize = 2;
+const WAKEUPS_MAX: usize = 2;
 
 impl Queue {
     fn state(&self) -> MutexGuard<'_, State> {
@@ -197,7 +197,7 @@ impl Queue {
             state.idle.push(worker);
             return None;
         };
-        Some((job, state.wakes()))
+        Some((job, state.select_worker()))
     }
 }
 
@@ -248,44 +248,44 @@ impl Readers {
             let reader = replica.reader(settings);
             stops.push(reader.stop());
             let executor = &*replica.env().executor;
-            workers.push(Actor::start(executor, "reader", LOOKS_MAX, reader));
+            workers.push(Actor::start(executor, "reader", WAKEUPS_MAX, reader));
         }
-        let at_once = AtOnce::new(replica, settings, readers);
+        let inline = InlineReaders::new(replica, settings, readers);
         let queue = Arc::new(Queue {
             state: Mutex::new(state),
             jobs_max: options.queue_max,
-            short: at_once.short.clone(),
+            short: inline.short.clone(),
         });
         Ok(Self {
             queue,
             workers: workers.into(),
             stops,
-            at_once,
+            inline,
         })
     }
 
     /// Runs a read-only request on the calling thread if it is known to finish within about 0.1 ms.
     /// Returns `None` if the request must be [queued](Self::query) instead.
     #[must_use]
-    pub fn at_once(
+    pub fn run_inline(
         &self,
         request: &Request,
         limits: &ReadLimits,
     ) -> Option<Result<Reply, ReplicaError>> {
-        self.at_once_limited(request, limits, usize::MAX)
+        self.run_inline_limited(request, limits, usize::MAX)
     }
 
     /// Like [`run_inline`](Self::run_inline), but at most `concurrency_max` such calls run a query
     /// at the same time; the others return `None`. A query that is usually short can block its
     /// thread for seconds in a single step of SQLite.
     #[must_use]
-    pub fn at_once_limited(
+    pub fn run_inline_limited(
         &self,
         request: &Request,
         limits: &ReadLimits,
         concurrency_max: usize,
     ) -> Option<Result<Reply, ReplicaError>> {
-        self.at_once.run(request, limits, concurrency_max)
+        self.inline.run(request, limits, concurrency_max)
     }
 
     /// Queues a read-only request.
@@ -327,11 +327,11 @@ impl Readers {
         };
         if state.closed {
             drop(state);
-            job.refuse();
+            job.reject();
             return Ok(ticket);
         }
         state.jobs.insert(ticket.number, job);
-        let woken = state.wakes();
+        let woken = state.select_worker();
         drop(state);
         if let Some(worker) = woken {
             wake(&self.queue, &self.workers, worker);
@@ -361,7 +361,7 @@ impl Readers {
     /// `closed` once every connection is closed.
     pub fn close(self, closed: impl FnOnce() + Send + 'static) {
         self.end();
-        self.at_once.close();
+        self.inline.close();
         let last = Arc::new(Mutex::new((self.workers.len(), Some(closed))));
         for worker in self.workers.iter() {
             let last = last.clone();
@@ -383,7 +383,7 @@ impl Readers {
             state.closed = true;
             std::mem::take(&mut state.jobs)
         };
-        jobs.into_values().for_each(Job::refuse);
+        jobs.into_values().for_each(Job::reject);
         self.stops.iter().for_each(|stop| stop.interrupt());
     }
 }

@@ -1,7 +1,7 @@
 //! Applied entries, checkpoints and snapshot installs of one database.
 
-use crate::made::Made;
-use crate::settled::Settled;
+use crate::checkpoint_stats::CheckpointStats;
+use crate::reader_settings::SharedSettings;
 use crate::sql_memory::{SQL_MEMORY_BYTES_DEFAULT, SqlMemory};
 use crate::{
     CheckpointPolicy, Checkpoints, DatabaseImage, LocalReader, Memory, Pressure, ReplicaError,
@@ -37,22 +37,22 @@ pub struct Replica {
     store: Arc<Store>,
     env: Env,
     policy: CheckpointPolicy,
-    gathered: Mutex<Gathered>,
+    accumulated: Mutex<Accumulated>,
     /// The checkpoint in progress. This lock is held while writing the base file, either by a
     /// checkpoint step or by an install, which cancels the checkpoint (invariant 2).
-    base: Mutex<Option<UnderWay>>,
-    made: Made,
+    base: Mutex<Option<RunningCheckpoint>>,
+    checkpoint_stats: CheckpointStats,
     functions: Functions,
     sql_memory: SqlMemory,
-    unforeseen: AtomicU64,
+    internal_errors: AtomicU64,
     /// Whether a replacement database is being loaded through the log. No entry end is an anchor
     /// during a load.
     staged: AtomicBool,
-    settings: Settled,
+    settings: SharedSettings,
 }
 
 /// The state of a checkpoint between two steps.
-struct UnderWay {
+struct RunningCheckpoint {
     checkpoint: Checkpoint,
     began: Moment,
     /// The replay time that had accumulated when the checkpoint began. Completing the checkpoint
@@ -61,7 +61,7 @@ struct UnderWay {
 }
 
 /// Checkpoint triggers accumulated since the durable position.
-struct Gathered {
+struct Accumulated {
     replay: Duration,
     last_checkpoint: Moment,
 }
@@ -70,7 +70,7 @@ impl Replica {
     /// Creates a replica at the durable position of an open store.
     #[must_use]
     pub fn new(store: Arc<Store>, env: Env, policy: CheckpointPolicy) -> Self {
-        let gathered = Gathered {
+        let accumulated = Accumulated {
             replay: Duration::ZERO,
             last_checkpoint: env.clock.now(),
         };
@@ -78,14 +78,14 @@ impl Replica {
             store,
             env,
             policy,
-            gathered: Mutex::new(gathered),
+            accumulated: Mutex::new(accumulated),
             base: Mutex::new(None),
-            made: Made::default(),
+            checkpoint_stats: CheckpointStats::default(),
             functions: Functions::default(),
             sql_memory: SqlMemory::new(SQL_MEMORY_BYTES_DEFAULT),
-            unforeseen: AtomicU64::new(0),
+            internal_errors: AtomicU64::new(0),
             staged: AtomicBool::new(false),
-            settings: Settled::default(),
+            settings: SharedSettings::default(),
         }
     }
 
@@ -95,18 +95,18 @@ impl Replica {
     }
 
     /// Logs and counts an internal error that occurred while a client's statement was running.
-    pub fn failed_inside(&self, what: &str) {
+    pub fn record_internal_error(&self, what: &str) {
         tracing::error!(
             what,
             "a statement failed with an internal error and had no effect"
         );
-        self.unforeseen.fetch_add(1, Ordering::Relaxed);
+        self.internal_errors.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns the number of statements that failed with an internal error.
     #[must_use]
-    pub fn failures_inside(&self) -> u64 {
-        self.unforeseen.load(Ordering::Relaxed)
+    pub fn internal_error_count(&self) -> u64 {
+        self.internal_errors.load(Ordering::Relaxed)
     }
 
     /// Registers application-defined SQL functions on all of the replica's connections.
@@ -183,12 +183,14 @@ impl Replica {
             side,
             anchor,
         })?;
-        self.gathered().replay += finished.took;
+        self.accumulated().replay += finished.took;
         Ok(())
     }
 
-    fn gathered(&self) -> MutexGuard<'_, Gathered> {
-        self.gathered.lock().unwrap_or_else(PoisonError::into_inner)
+    fn accumulated(&self) -> MutexGuard<'_, Accumulated> {
+        self.accumulated
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the state after the last applied entry.
@@ -206,7 +208,7 @@ impl Replica {
     /// Returns the mode's metadata after the last applied entry. It is empty before the first
     /// entry.
     #[must_use]
-    pub fn mode_side(&self) -> Bytes {
+    pub fn mode_metadata(&self) -> Bytes {
         self.store.committed().side.mode.clone()
     }
 
@@ -230,17 +232,17 @@ impl Replica {
         if base.is_none() {
             *base = self.begin(log_durable, now);
         }
-        let Some(under_way) = &mut *base else {
+        let Some(running) = &mut *base else {
             drop(base);
             return Ok(match !now && self.store.reclaim_step()? {
                 true => self.more(),
                 false => CheckpointStep::Done(self.durable()),
             });
         };
-        match self.step(&mut under_way.checkpoint) {
+        match self.step(&mut running.checkpoint) {
             Ok(Progress::More) => Ok(self.more()),
             Ok(Progress::Done(_)) => {
-                self.completed(base.take().expect("a checkpoint is in progress"));
+                self.finish_checkpoint(base.take().expect("a checkpoint is in progress"));
                 // The completed checkpoint may predate entries that the caller wants to be durable.
                 Ok(if now {
                     self.more()
@@ -250,23 +252,23 @@ impl Replica {
             }
             Err(error) => {
                 *base = None;
-                self.made.failed();
+                self.checkpoint_stats.record_failed();
                 Err(error.into())
             }
         }
     }
 
-    fn base(&self) -> MutexGuard<'_, Option<UnderWay>> {
+    fn base(&self) -> MutexGuard<'_, Option<RunningCheckpoint>> {
         self.base.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn begin(&self, log_durable: EntryId, now: bool) -> Option<UnderWay> {
+    fn begin(&self, log_durable: EntryId, now: bool) -> Option<RunningCheckpoint> {
         if !now && !self.store.hold() && !self.policy.due(&self.pressure()) {
             return None;
         }
-        let replay = self.gathered().replay;
+        let replay = self.accumulated().replay;
         let checkpoint = self.store.begin_checkpoint(Some(position(log_durable)))?;
-        Some(UnderWay {
+        Some(RunningCheckpoint {
             checkpoint,
             began: self.env.clock.now(),
             replay,
@@ -276,7 +278,8 @@ impl Replica {
     fn step(&self, checkpoint: &mut Checkpoint) -> Result<Progress, StoreError> {
         let before = checkpoint.written();
         let step = checkpoint.step();
-        self.made.wrote(before, checkpoint.written());
+        self.checkpoint_stats
+            .record_writes(before, checkpoint.written());
         step
     }
 
@@ -288,24 +291,24 @@ impl Replica {
         CheckpointStep::More { patience }
     }
 
-    fn completed(&self, ended: UnderWay) {
-        let mut gathered = self.gathered();
-        gathered.replay = gathered.replay.saturating_sub(ended.replay);
-        gathered.last_checkpoint = self.env.clock.now();
-        let took = gathered.last_checkpoint.since(ended.began);
-        self.made.completed(took);
+    fn finish_checkpoint(&self, ended: RunningCheckpoint) {
+        let mut accumulated = self.accumulated();
+        accumulated.replay = accumulated.replay.saturating_sub(ended.replay);
+        accumulated.last_checkpoint = self.env.clock.now();
+        let took = accumulated.last_checkpoint.since(ended.began);
+        self.checkpoint_stats.record_completed(took);
     }
 
     /// Returns the checkpoint counters since the node started.
     #[must_use]
     pub fn checkpoints(&self) -> Checkpoints {
-        self.made.counts()
+        self.checkpoint_stats.counts()
     }
 
     /// Returns the duration histogram of completed checkpoints.
     #[must_use]
     pub fn checkpoint_times(&self) -> LatencyCounts {
-        self.made.times()
+        self.checkpoint_stats.times()
     }
 
     /// Returns whether memory is exhausted and a checkpoint would free some. The leader proposes no
@@ -319,12 +322,12 @@ impl Replica {
     #[must_use]
     pub fn pressure(&self) -> Pressure {
         let due = self.store.checkpoint_due();
-        let gathered = self.gathered();
+        let accumulated = self.accumulated();
         Pressure {
-            replay: gathered.replay,
+            replay: accumulated.replay,
             image_bytes: due.image_bytes,
             entries: due.entries,
-            age: self.env.clock.now().since(gathered.last_checkpoint),
+            age: self.env.clock.now().since(accumulated.last_checkpoint),
         }
     }
 
@@ -416,9 +419,9 @@ impl Replica {
         *base = None;
         self.store.install(installer)?;
         drop(base);
-        let mut gathered = self.gathered();
-        gathered.replay = Duration::ZERO;
-        gathered.last_checkpoint = self.env.clock.now();
+        let mut accumulated = self.accumulated();
+        accumulated.replay = Duration::ZERO;
+        accumulated.last_checkpoint = self.env.clock.now();
         Ok(())
     }
 }

@@ -4,8 +4,8 @@
 /// at that index. This is part of statement mode's format, because all nodes must compute the same
 /// seed.
 #[must_use]
-pub fn request_seed(seed: u64, place: usize) -> u64 {
-    let steps = u64::try_from(place).expect("an index fits in 64 bits") + 1;
+pub fn request_seed(seed: u64, position: usize) -> u64 {
+    let steps = u64::try_from(position).expect("an index fits in 64 bits") + 1;
     let mut word = seed.wrapping_add(steps.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

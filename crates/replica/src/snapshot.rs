@@ -10,8 +10,8 @@
 //! Each chunk still covers the same page range (safety rule 11: pins and spilling). A source that
 //! receives no offer sends every page.
 
-use crate::at_hand::AtHand;
-use crate::chunk::{self, Chunk, Head, Run};
+use crate::chunk::{self, Chunk, Header, Run};
+use crate::local_pages::LocalPages;
 use crate::offer::Offered;
 use crate::{ReplicaError, entry_end, position, table};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -43,7 +43,7 @@ struct Pages {
     /// Whether the receiver will send more offers.
     more: bool,
     /// Number of pages omitted so far.
-    spared: u64,
+    omitted: u64,
 }
 
 impl Source {
@@ -60,7 +60,7 @@ impl Source {
                 next: None,
                 offered: Offered::default(),
                 more: false,
-                spared: 0,
+                omitted: 0,
             }),
         }
     }
@@ -97,7 +97,7 @@ impl SnapshotSource for Source {
     }
 
     fn spared_pages(&self) -> u64 {
-        self.pages.as_ref().map_or(0, |pages| pages.spared)
+        self.pages.as_ref().map_or(0, |pages| pages.omitted)
     }
 }
 
@@ -106,7 +106,7 @@ impl Pages {
         let Some(first) = self.next else {
             self.next = Some(1);
             let end = self.pin.end();
-            return Ok(Some(chunk::encode_head(&Head {
+            return Ok(Some(chunk::encode_header(&Header {
                 page_size: self.store.page_size(),
                 pages: end.pages,
                 checksum: end.checksum,
@@ -121,9 +121,9 @@ impl Pages {
         let Some(last) = pages.last() else {
             return Ok(None);
         };
-        let left_out = self.left_out(&pages)?;
-        let chunk = if left_out.contains(&true) {
-            self.runs(pages.iter().copied().zip(left_out))?
+        let omitted = self.find_omitted(&pages)?;
+        let chunk = if omitted.contains(&true) {
+            self.runs(pages.iter().copied().zip(omitted))?
         } else {
             self.images(&pages)?
         };
@@ -132,14 +132,14 @@ impl Pages {
     }
 
     /// Returns, for each of `pages`, whether the receiver offered a page with the same hash.
-    fn left_out(&self, pages: &[PageNumber]) -> Result<Vec<bool>, ReplicaError> {
-        let is_left_out = |page: &PageNumber| {
+    fn find_omitted(&self, pages: &[PageNumber]) -> Result<Vec<bool>, ReplicaError> {
+        let is_omitted = |page: &PageNumber| {
             let Some(offered) = self.offered.hash(*page) else {
                 return Ok(false);
             };
             Ok(offered == self.pin.hash(*page)?)
         };
-        pages.iter().map(is_left_out).collect()
+        pages.iter().map(is_omitted).collect()
     }
 
     fn images(&self, pages: &[PageNumber]) -> Result<Bytes, ReplicaError> {
@@ -164,7 +164,7 @@ impl Pages {
                 self.pin.read(page, 0, &mut image)?;
                 out.put_slice(&image);
             }
-            self.spared += run.at_hand().count() as u64;
+            self.omitted += run.local().count() as u64;
         }
         Ok(chunk::seal(out))
     }
@@ -245,14 +245,14 @@ pub struct Sink {
     state: Receiving,
     /// `None` until pages are first offered or inherited, and again after completion. The mutex
     /// exists only to make the sink `Sync`.
-    at_hand: Mutex<Option<AtHand>>,
+    local_pages: Mutex<Option<LocalPages>>,
 }
 
 /// The state of a sink. Pages are accepted only after the header and the whole key table, and
 /// before `complete`.
 enum Receiving {
     Nothing,
-    Table(Box<Head>, BytesMut),
+    Table(Box<Header>, BytesMut),
     Pages(Installer),
     Complete(Installer),
 }
@@ -265,13 +265,13 @@ impl Sink {
             store,
             executor,
             state: Receiving::Nothing,
-            at_hand: Mutex::default(),
+            local_pages: Mutex::default(),
         }
     }
 
     /// Returns the mode's metadata in the snapshot. It is empty until the first chunk is received.
     #[must_use]
-    pub fn mode_side(&self) -> &[u8] {
+    pub fn mode_metadata(&self) -> &[u8] {
         &self.mode
     }
 
@@ -285,31 +285,31 @@ impl Sink {
         }
     }
 
-    fn begin(&mut self, head: Head) -> Result<(), ReplicaError> {
+    fn begin(&mut self, header: Header) -> Result<(), ReplicaError> {
         if !matches!(self.state, Receiving::Nothing) {
             return Err(damaged("received a second header"));
         }
-        if head.page_size != self.store.page_size() {
-            let (theirs, ours) = (head.page_size.bytes(), self.store.page_size().bytes());
+        if header.page_size != self.store.page_size() {
+            let (theirs, ours) = (header.page_size.bytes(), self.store.page_size().bytes());
             return Err(damaged(format!(
                 "its page size is {theirs} bytes, but this database uses {ours}"
             )));
         }
-        if head.table_bytes > chunk::TABLE_BYTES_MAX {
-            let bytes = head.table_bytes;
+        if header.table_bytes > chunk::TABLE_BYTES_MAX {
+            let bytes = header.table_bytes;
             return Err(damaged(format!(
                 "key table of {bytes} bytes exceeds the size limit"
             )));
         }
-        self.state = Receiving::Table(Box::new(head), BytesMut::new());
+        self.state = Receiving::Table(Box::new(header), BytesMut::new());
         self.end_table()
     }
 
     /// Appends a part of the key table.
     fn table(&mut self, part: &[u8]) -> Result<(), ReplicaError> {
         match &mut self.state {
-            Receiving::Table(head, table)
-                if (table.len() + part.len()) as u64 <= head.table_bytes =>
+            Receiving::Table(header, table)
+                if (table.len() + part.len()) as u64 <= header.table_bytes =>
             {
                 table.extend_from_slice(part);
                 self.end_table()
@@ -320,12 +320,12 @@ impl Sink {
 
     /// Starts accepting pages if the key table is complete.
     fn end_table(&mut self) -> Result<(), ReplicaError> {
-        let (head, bytes) = match std::mem::replace(&mut self.state, Receiving::Nothing) {
-            Receiving::Table(head, table) if table.len() as u64 == head.table_bytes => {
-                (*head, table.freeze())
+        let (header, bytes) = match std::mem::replace(&mut self.state, Receiving::Nothing) {
+            Receiving::Table(header, table) if table.len() as u64 == header.table_bytes => {
+                (*header, table.freeze())
             }
-            under_way => {
-                self.state = under_way;
+            other => {
+                self.state = other;
                 return Ok(());
             }
         };
@@ -333,10 +333,10 @@ impl Sink {
         let id = self.end.id.ok_or_else(|| damaged("missing log entry ID"))?;
         let side = Side {
             core: self.end.side.clone(),
-            mode: head.mode.clone(),
+            mode: header.mode.clone(),
             table: table(&self.end.keys),
         };
-        let (pages, checksum) = (head.pages, head.checksum);
+        let (pages, checksum) = (header.pages, header.checksum);
         let end = InstallEnd {
             position: position(id),
             pages,
@@ -344,19 +344,19 @@ impl Sink {
             side,
         };
         self.state = Receiving::Pages(self.store.begin_install_on(&*self.executor, end)?);
-        self.mode = head.mode;
+        self.mode = header.mode;
         Ok(())
     }
 
     fn take(&mut self, bytes: &[u8]) -> Result<(), ReplicaError> {
         match chunk::decode(bytes).map_err(damaged)? {
-            Chunk::Head(head) => self.begin(head),
+            Chunk::Header(header) => self.begin(header),
             Chunk::Table(part) => self.table(part),
             Chunk::Pages(body) => self.take_pages(body),
-            Chunk::Packed(body) => self.take_pages(&chunk::unpacked(body).map_err(damaged)?),
+            Chunk::Compressed(body) => self.take_pages(&chunk::decompress(body).map_err(damaged)?),
             Chunk::Runs(body) => {
                 let page_size = self.store.page_size();
-                let runs = chunk::runs_of(body, page_size).map_err(damaged)?;
+                let runs = chunk::parse_runs(body, page_size).map_err(damaged)?;
                 runs.into_iter()
                     .try_for_each(|(run, images)| self.take_run(run, images))
             }
@@ -364,15 +364,15 @@ impl Sink {
     }
 
     fn take_pages(&mut self, body: &[u8]) -> Result<(), ReplicaError> {
-        let installer = under_way(&mut self.state)?;
-        for page in chunk::pages_of(body, self.store.page_size()).map_err(damaged)? {
+        let installer = active_installer(&mut self.state)?;
+        for page in chunk::parse_pages(body, self.store.page_size()).map_err(damaged)? {
             let (number, image) = page.map_err(damaged)?;
             installer.write(number, image)?;
         }
         Ok(())
     }
 
-    fn shows(&mut self, end: EntryEnd) -> Result<(), ReplicaError> {
+    fn set_end(&mut self, end: EntryEnd) -> Result<(), ReplicaError> {
         let id = end.id.ok_or_else(|| damaged("missing log entry ID"))?;
         let side = Side {
             core: end.side.clone(),
@@ -380,16 +380,18 @@ impl Sink {
             table: table(&end.keys),
         };
         let mode = side.mode.clone();
-        under_way(&mut self.state)?.becomes(position(id), side)?;
+        active_installer(&mut self.state)?.becomes(position(id), side)?;
         (self.end, self.mode) = (end, mode);
         Ok(())
     }
 
     fn take_run(&mut self, run: Run, images: &[u8]) -> Result<(), ReplicaError> {
-        let installer = under_way(&mut self.state)?;
-        let mut at_hand = at_hand(&mut self.at_hand).as_mut();
-        for page in run.at_hand() {
-            let image = at_hand.as_mut().and_then(|at_hand| at_hand.take(page));
+        let installer = active_installer(&mut self.state)?;
+        let mut local_pages = local_pages(&mut self.local_pages).as_mut();
+        for page in run.local() {
+            let image = local_pages
+                .as_mut()
+                .and_then(|local_pages| local_pages.take(page));
             let gone = || damaged(format!("local page {page} does not match an offered page"));
             installer.write(page, image.ok_or_else(gone)?)?;
         }
@@ -402,15 +404,16 @@ impl Sink {
 
     /// Returns the partial transfer that is most useful to the next sink: this sink's pages or the
     /// pages that it inherited, whichever are more.
-    fn farthest(self) -> Option<Installer> {
-        let came = match self.state {
+    fn into_longest_partial(self) -> Option<Installer> {
+        let received = match self.state {
             Receiving::Pages(installer) => Some(installer),
             Receiving::Nothing | Receiving::Table(..) | Receiving::Complete(_) => None,
         };
-        let at_hand = self.at_hand.into_inner();
-        let at_hand = at_hand.unwrap_or_else(PoisonError::into_inner);
-        let inherited = at_hand.and_then(AtHand::into_half);
-        came.into_iter()
+        let local_pages = self.local_pages.into_inner();
+        let local_pages = local_pages.unwrap_or_else(PoisonError::into_inner);
+        let inherited = local_pages.and_then(LocalPages::into_partial);
+        received
+            .into_iter()
             .chain(inherited)
             .max_by_key(|installer| installer.came().0)
     }
@@ -424,13 +427,13 @@ impl Sink {
         }
     }
 
-    fn begin_at_hand(&self, half: Option<Installer>) -> AtHand {
+    fn open_local_pages(&self, partial: Option<Installer>) -> LocalPages {
         let own = self.store.pin(PinKind::Snapshot);
-        AtHand::new(self.store.page_size(), half, own)
+        LocalPages::new(self.store.page_size(), partial, own)
     }
 }
 
-fn under_way(state: &mut Receiving) -> Result<&mut Installer, ReplicaError> {
+fn active_installer(state: &mut Receiving) -> Result<&mut Installer, ReplicaError> {
     match state {
         Receiving::Pages(installer) => Ok(installer),
         _ => Err(damaged(
@@ -439,8 +442,10 @@ fn under_way(state: &mut Receiving) -> Result<&mut Installer, ReplicaError> {
     }
 }
 
-fn at_hand(at_hand: &mut Mutex<Option<AtHand>>) -> &mut Option<AtHand> {
-    at_hand.get_mut().unwrap_or_else(PoisonError::into_inner)
+fn local_pages(local_pages: &mut Mutex<Option<LocalPages>>) -> &mut Option<LocalPages> {
+    local_pages
+        .get_mut()
+        .unwrap_or_else(PoisonError::into_inner)
 }
 
 fn damaged(what: impl Into<String>) -> ReplicaError {
@@ -457,12 +462,12 @@ impl SnapshotSink for Sink {
     }
 
     fn becomes(&mut self, end: EntryEnd) -> Result<(), MachineError> {
-        Ok(self.shows(end)?)
+        Ok(self.set_end(end)?)
     }
 
     fn verify(&mut self) -> Result<(), MachineError> {
-        if let Some(at_hand) = at_hand(&mut self.at_hand) {
-            at_hand.begin_anew();
+        if let Some(local_pages) = local_pages(&mut self.local_pages) {
+            local_pages.restart();
         }
         match &mut self.state {
             Receiving::Pages(installer) => Ok(installer.verify().map_err(ReplicaError::from)?),
@@ -474,20 +479,20 @@ impl SnapshotSink for Sink {
 
     fn offer(&mut self) -> Option<Bytes> {
         let next = self.next_page()?;
-        if at_hand(&mut self.at_hand).is_none() {
-            *at_hand(&mut self.at_hand) = Some(self.begin_at_hand(None));
+        if local_pages(&mut self.local_pages).is_none() {
+            *local_pages(&mut self.local_pages) = Some(self.open_local_pages(None));
         }
-        at_hand(&mut self.at_hand).as_mut()?.offer(next)
+        local_pages(&mut self.local_pages).as_mut()?.offer(next)
     }
 
     fn inherit(&mut self, abandoned: Self) {
-        if let Some(half) = abandoned.farthest() {
-            *at_hand(&mut self.at_hand) = Some(self.begin_at_hand(Some(half)));
+        if let Some(partial) = abandoned.into_longest_partial() {
+            *local_pages(&mut self.local_pages) = Some(self.open_local_pages(Some(partial)));
         }
     }
 
     fn complete(&mut self) -> Result<(), MachineError> {
-        *at_hand(&mut self.at_hand) = None;
+        *local_pages(&mut self.local_pages) = None;
         match std::mem::replace(&mut self.state, Receiving::Nothing) {
             Receiving::Pages(mut installer) => {
                 installer.complete().map_err(ReplicaError::from)?;

@@ -56,7 +56,7 @@ pub fn leader_stamp(clock: UnixMillis, last: UnixMillis) -> UnixMillis {
 mod tests {
     use super::*;
 
-    fn stamped(clock: u64, last: u64) -> (u64, bool) {
+    fn compute(clock: u64, last: u64) -> (u64, bool) {
         let stamp = stamp(UnixMillis(clock), UnixMillis(last));
         (stamp.at.0, stamp.went_back)
     }
@@ -65,10 +65,10 @@ mod tests {
     /// leader's clock.
     #[test]
     fn time_goes_backwards_only_after_an_implausible_timestamp() {
-        assert_eq!(stamped(100_000, 0), (100_000, false));
-        assert_eq!(stamped(100_000, 105_000), (105_000, false));
-        assert_eq!(stamped(100_000, 110_000), (110_000, false));
-        assert_eq!(stamped(100_000, 110_001), (100_000, true));
-        assert_eq!(stamped(u64::MAX, 5), (u64::MAX, false));
+        assert_eq!(compute(100_000, 0), (100_000, false));
+        assert_eq!(compute(100_000, 105_000), (105_000, false));
+        assert_eq!(compute(100_000, 110_000), (110_000, false));
+        assert_eq!(compute(100_000, 110_001), (100_000, true));
+        assert_eq!(compute(u64::MAX, 5), (u64::MAX, false));
     }
 }

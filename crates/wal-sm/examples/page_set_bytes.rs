@@ -17,13 +17,15 @@ use sqlrep_env::{Env, Moment};
 use sqlrep_store::{
     Change, Checksum, Image, PageCount, PageNumber, PageSize, StoreError, page_hash,
 };
-use sqlrep_wal_sm::{Head, NewPage, Old, PageSet, PageSource, Tail, apply, encode};
+use sqlrep_wal_sm::{
+    NewPage, PageSet, PageSetHeader, PageSource, PreviousImage, Tail, apply, encode,
+};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::process::ExitCode;
 use std::time::Duration;
 
-type Answer<T> = Result<T, Box<dyn Error>>;
+type AnyResult<T> = Result<T, Box<dyn Error>>;
 
 /// The workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,7 +144,7 @@ struct Leader {
 }
 
 impl Leader {
-    fn new(scale: Scale, load: Load) -> Answer<Self> {
+    fn new(scale: Scale, load: Load) -> AnyResult<Self> {
         let file = tempfile::NamedTempFile::new()?.into_temp_path();
         let connection = Connection::open(&file)?;
         connection.execute_batch(
@@ -173,7 +175,7 @@ impl Leader {
         Ok(leader)
     }
 
-    fn transaction(&self, load: Load, scale: Scale) -> Answer<()> {
+    fn transaction(&self, load: Load, scale: Scale) -> AnyResult<()> {
         let (random, same) = (scale.random_bytes, 100 - scale.random_bytes);
         let payload = format!("CAST(randomblob({random}) || zeroblob({same}) AS BLOB)");
         let sql = match load {
@@ -192,7 +194,7 @@ impl Leader {
 
     /// Returns the header and the changed pages of a page set that covers all changes since the
     /// last capture.
-    fn look(&mut self) -> Answer<(Head, BTreeMap<PageNumber, NewPage>)> {
+    fn capture(&mut self) -> AnyResult<(PageSetHeader, BTreeMap<PageNumber, NewPage>)> {
         let bytes = self.connection.serialize("main")?;
         let size = self.seen.page_size.bytes() as usize;
         let mut change = Change {
@@ -209,16 +211,18 @@ impl Leader {
             }
             let new = Image::copy_from_slice(new);
             post.0 ^= page_hash(number, &new) ^ old.as_ref().map_or(0, |(_, hash)| *hash);
-            let old = old.map_or(Old::Zeros, |(image, _)| Old::Image(image));
+            let old = old.map_or(PreviousImage::Zeros, |(image, _)| {
+                PreviousImage::Image(image)
+            });
             change.pages.insert(number, new.clone());
             pages.insert(number, NewPage { old, new });
         }
-        let head = self.head(post, change.count);
+        let header = self.header(post, change.count);
         self.seen.install(change, post);
-        Ok((head, pages))
+        Ok((header, pages))
     }
 
-    fn head(&mut self, post: Checksum, count: PageCount) -> Head {
+    fn header(&mut self, post: Checksum, count: PageCount) -> PageSetHeader {
         let tail = |sequence| Tail {
             term: Term(7),
             node: NodeId::new(1).expect("1 is a valid node ID"),
@@ -226,7 +230,7 @@ impl Leader {
             sequence,
         };
         self.sequence += 1;
-        Head {
+        PageSetHeader {
             predecessor: Some(tail(self.sequence)),
             tail: tail(self.sequence + 1),
             page_size: self.seen.page_size,
@@ -239,9 +243,9 @@ impl Leader {
 
 /// Runs a workload, applies its page sets to a copy of the database, and checks that the copy
 /// equals the original.
-pub(crate) fn run(load: Load, scale: Scale, env: &Env) -> Answer<Figures> {
+pub(crate) fn run(load: Load, scale: Scale, env: &Env) -> AnyResult<Figures> {
     let mut leader = Leader::new(scale, load)?;
-    leader.look()?;
+    leader.capture()?;
     let mut follower = leader.seen.clone();
     let mut figures = Figures::default();
     let mut entries = Vec::new();
@@ -249,9 +253,9 @@ pub(crate) fn run(load: Load, scale: Scale, env: &Env) -> Answer<Figures> {
         for _ in 0..scale.transactions_per_set {
             leader.transaction(load, scale)?;
         }
-        let (head, pages) = leader.look()?;
+        let (header, pages) = leader.capture()?;
         let began = env.clock.now();
-        let parts = encode(&head, &pages);
+        let parts = encode(&header, &pages);
         figures.encode += since(env, began);
         figures.pages += pages.len();
         figures.transactions += scale.transactions_per_set;
@@ -265,7 +269,7 @@ pub(crate) fn run(load: Load, scale: Scale, env: &Env) -> Answer<Figures> {
     for entry in &entries {
         let set = PageSet::decode(entry)?;
         let change = apply(&set, &follower)?;
-        follower.install(change, set.head().post);
+        follower.install(change, set.header().post);
     }
     figures.apply = since(env, began);
     if follower == leader.seen {
@@ -279,7 +283,7 @@ fn since(env: &Env, began: Moment) -> Duration {
     env.clock.now().since(began)
 }
 
-fn print_all() -> Answer<()> {
+fn print_all() -> AnyResult<()> {
     println!(
         "{:<18} {:>7} {:>7} {:>9} {:>10} {:>22} {:>11} {:>11}",
         "load",

@@ -10,7 +10,7 @@
 
 use crate::PageModeError;
 use crate::error::malformed;
-use crate::page_set::bytes::{Reader, put_number};
+use crate::page_set::bytes::{Reader, put_varint};
 use bytes::Bytes;
 use sqlrep_env::UnixMillis;
 use sqlrep_sql::Counters;
@@ -29,9 +29,9 @@ impl Body {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(32 + self.part.len());
         out.push(FORMAT);
-        put_number(&mut out, self.stamp.0);
-        put_number(&mut out, zigzag(self.counters.last_insert_id));
-        put_number(&mut out, self.counters.rows_affected);
+        put_varint(&mut out, self.stamp.0);
+        put_varint(&mut out, zigzag(self.counters.last_insert_id));
+        put_varint(&mut out, self.counters.rows_affected);
         out.extend_from_slice(&self.part);
         out.into()
     }

@@ -15,11 +15,11 @@
 //! that many requests change therefore has a single image, the image that is sent.
 
 use crate::body::Body;
-use crate::held::Lent;
+use crate::interactive::InteractiveTransaction;
+use crate::metadata::Metadata;
 use crate::page_set::{encode_part, parts};
-use crate::side::Side;
 use crate::state::{SealedSet, State};
-use crate::{Head, NewPage, Old, PageModeError, Tail};
+use crate::{NewPage, PageModeError, PageSetHeader, PreviousImage, Tail};
 use sqlrep_core::{Epoch, EpochEnd, EpochId, Interactive, Interrupt, Sealed, Step, WriteError};
 use sqlrep_env::{Env, UnixMillis};
 use sqlrep_replica::messages::kept_reply;
@@ -37,7 +37,7 @@ pub(crate) fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 
 /// The configuration that all epochs of a machine share.
 #[derive(Clone)]
-pub(crate) struct Lead {
+pub(crate) struct EpochConfig {
     pub(crate) replica: Arc<Replica>,
     pub(crate) settings: SqlSettings,
     /// Maximum total size in bytes of the page images in one part of a page set.
@@ -47,26 +47,26 @@ pub(crate) struct Lead {
 /// A page set with parts that are still to be encoded. Its pages stay in the store for as long as
 /// the epoch exists.
 struct Sealing {
-    head: Head,
+    header: PageSetHeader,
     delta: Delta,
     /// The version that the set builds on.
     from: Version,
     stamp: UnixMillis,
     counters: Counters,
     /// Number of parts encoded so far.
-    made: usize,
+    parts_encoded: usize,
 }
 
 /// The leader's write state for one leadership in page mode.
 pub struct PageEpoch {
     id: EpochId,
-    pub(crate) lead: Lead,
+    pub(crate) lead: EpochConfig,
     state: SharedState,
     pub(crate) stop: Stop,
     /// The writer connection, opened by the first request.
     pub(crate) writer: Option<Writer>,
     /// The interactive transaction that is open on the writer, if any.
-    pub(crate) lent: Option<Lent>,
+    pub(crate) transaction: Option<InteractiveTransaction>,
     /// The tail after the most recently sealed page set.
     tail: Option<Tail>,
     pub(crate) version: Version,
@@ -76,9 +76,9 @@ pub struct PageEpoch {
     /// Number of page sets sealed so far.
     sequence: u64,
     /// Whether any request since the last seal must be included in a page set.
-    pub(crate) taken: bool,
+    pub(crate) needs_set: bool,
     /// Number of requests run since the last seal.
-    gathered: usize,
+    batched: usize,
     /// The seed of `random()` in the requests since the last seal.
     seed: u64,
     /// The newest page set, until all of its parts are encoded.
@@ -87,9 +87,9 @@ pub struct PageEpoch {
 }
 
 /// Interrupts the running request and causes all later requests to be rejected.
-pub(crate) struct Stopping(pub(crate) Stop);
+pub(crate) struct StopHandle(pub(crate) Stop);
 
-impl Interrupt for Stopping {
+impl Interrupt for StopHandle {
     fn interrupt(&self) {
         self.0.stop();
     }
@@ -97,7 +97,7 @@ impl Interrupt for Stopping {
 
 /// Returns the timestamp for the next request and stores it in `last` (safety rule 39: time
 /// stamps).
-fn stamped(env: &Env, last: &mut UnixMillis) -> UnixMillis {
+fn next_timestamp(env: &Env, last: &mut UnixMillis) -> UnixMillis {
     *last = leader_stamp(env.clock.wall(), *last);
     *last
 }
@@ -105,45 +105,45 @@ fn stamped(env: &Env, last: &mut UnixMillis) -> UnixMillis {
 /// Returns the timestamp and a fresh random seed for a statement of an interactive transaction.
 pub(crate) fn scene(env: &Env, last: &mut UnixMillis) -> Scene {
     Scene {
-        now: stamped(env, last),
+        now: next_timestamp(env, last),
         seed: env.entropy.next(),
     }
 }
 
 impl PageEpoch {
     /// Starts an epoch at the last applied entry.
-    pub(crate) fn begin(id: EpochId, lead: Lead, state: SharedState) -> (Self, Stopping) {
+    pub(crate) fn begin(id: EpochId, lead: EpochConfig, state: SharedState) -> (Self, StopHandle) {
         let stop = Stop::default();
-        let (side, version) = lock(&state).lead();
-        let Side {
+        let (metadata, version) = lock(&state).lead();
+        let Metadata {
             last_stamp,
             counters,
             tail,
-        } = side;
+        } = metadata;
         let epoch = Self {
             id,
             lead,
             state,
             stop: stop.clone(),
             writer: None,
-            lent: None,
+            transaction: None,
             tail,
             version,
             last_stamp,
             counters,
             sequence: 0,
-            taken: false,
-            gathered: 0,
+            needs_set: false,
+            batched: 0,
             seed: 0,
             sealing: None,
             ended: None,
         };
-        (epoch, Stopping(stop))
+        (epoch, StopHandle(stop))
     }
 
     /// Returns the error to reject requests with if the epoch has ended or is waiting for a
     /// checkpoint.
-    pub(crate) fn refusal(&mut self) -> Option<WriteError> {
+    pub(crate) fn rejection(&mut self) -> Option<WriteError> {
         if self.ended.is_none() && self.stop.is_stopped() {
             self.ended = Some(EpochEnd::Interrupted);
         }
@@ -169,8 +169,8 @@ impl PageEpoch {
 
     /// Returns the writer connection for a request that belongs to the next page set. The first
     /// call after a seal starts that set.
-    pub(crate) fn gather(&mut self) -> Result<&mut Writer, SqlFailure> {
-        if self.gathered == 0 {
+    pub(crate) fn batch_writer(&mut self) -> Result<&mut Writer, SqlFailure> {
+        if self.batched == 0 {
             let memory_limit = self.lead.replica.sql_memory().write_limit();
             let writer = self.writer()?;
             writer.set_memory_limit(memory_limit);
@@ -178,16 +178,16 @@ impl PageEpoch {
             self.lead.replica.store().open_version();
             self.seed = self.lead.replica.env().entropy.next();
         }
-        self.gathered += 1;
+        self.batched += 1;
         self.writer()
     }
 
     /// Runs a request. Returns its reply and whether it changed anything.
     fn execute(&mut self, request: &Request) -> Result<(Reply, bool), SqlFailure> {
-        self.gather()?;
+        self.batch_writer()?;
         let scene = Scene {
-            now: stamped(self.lead.replica.env(), &mut self.last_stamp),
-            seed: request_seed(self.seed, self.gathered),
+            now: next_timestamp(self.lead.replica.env(), &mut self.last_stamp),
+            seed: request_seed(self.seed, self.batched),
         };
         let writer = self.writer.as_mut().expect("the writer was opened above");
         let before = self.counters;
@@ -195,7 +195,7 @@ impl PageEpoch {
         // An internal error cannot cause divergence here: only the leader runs the request, and the
         // failed request changes no pages.
         if let Some(what) = writer.take_unforeseen() {
-            self.lead.replica.failed_inside(&what);
+            self.lead.replica.record_internal_error(&what);
         }
         let changed = writer.take_published().is_some() || self.counters != before;
         Ok((reply, changed))
@@ -205,7 +205,7 @@ impl PageEpoch {
         if request.statements.is_empty() {
             return Step::Answered(Reply::default());
         }
-        if let Some(error) = self.refusal() {
+        if let Some(error) = self.rejection() {
             return Step::Refused(error);
         }
         match self.execute(request) {
@@ -215,34 +215,34 @@ impl PageEpoch {
                 self.ended = Some(EpochEnd::Interrupted);
                 Step::Refused(WriteError::NotDone)
             }
-            Ok((reply, changed)) => self.done(reply, changed || keyed),
-            Err(failure) => Step::Refused(self.failed(failure)),
+            Ok((reply, changed)) => self.record_step(reply, changed || keyed),
+            Err(failure) => Step::Refused(self.fail_request(failure)),
         }
     }
 
-    fn done(&mut self, reply: Reply, is_in_set: bool) -> Step<Reply> {
+    fn record_step(&mut self, reply: Reply, is_in_set: bool) -> Step<Reply> {
         if !is_in_set {
             return Step::Answered(reply);
         }
-        self.taken = true;
+        self.needs_set = true;
         let key_reply = kept_reply(&reply);
         Step::Executed { reply, key_reply }
     }
 
     /// Runs a prefix of `requests` in one shared transaction, if possible. Also returns whether
     /// that changed anything.
-    fn share(&mut self, requests: &[Request]) -> (Shared, bool) {
-        if self.refusal().is_some() {
+    fn run_shared_prefix(&mut self, requests: &[Request]) -> (Shared, bool) {
+        if self.rejection().is_some() {
             return (Shared::Apart(1), false);
         }
-        if let Err(failure) = self.gather() {
+        if let Err(failure) = self.batch_writer() {
             return (Shared::Failed { place: 0, failure }, false);
         }
         let scene = |_| {
-            self.gathered += 1;
+            self.batched += 1;
             Scene {
-                now: stamped(self.lead.replica.env(), &mut self.last_stamp),
-                seed: request_seed(self.seed, self.gathered),
+                now: next_timestamp(self.lead.replica.env(), &mut self.last_stamp),
+                seed: request_seed(self.seed, self.batched),
             }
         };
         let writer = self.writer.as_mut().expect("the writer was opened above");
@@ -254,9 +254,9 @@ impl PageEpoch {
 
     /// Runs a non-empty prefix of `requests` and returns the outcome of each request in it.
     fn steps(&mut self, requests: &[Request], keyed: &[bool]) -> Vec<Step<Reply>> {
-        match self.share(requests) {
+        match self.run_shared_prefix(requests) {
             (Shared::Done(replies), changed) => {
-                let done = |(reply, keyed): (_, &bool)| self.done(reply, changed || *keyed);
+                let done = |(reply, keyed): (_, &bool)| self.record_step(reply, changed || *keyed);
                 replies.into_iter().zip(keyed).map(done).collect()
             }
             (Shared::Apart(count), _) => {
@@ -273,7 +273,7 @@ impl PageEpoch {
             }
             (Shared::Failed { place, failure }, _) => {
                 let errors = std::iter::repeat_n(WriteError::NotDone, place);
-                let errors = errors.chain([self.failed(failure)]);
+                let errors = errors.chain([self.fail_request(failure)]);
                 errors.map(Step::Refused).collect()
             }
         }
@@ -281,7 +281,7 @@ impl PageEpoch {
 
     /// Ends the epoch because of `failure`, and returns the error for the client whose request
     /// caused it.
-    pub(crate) fn failed(&mut self, failure: SqlFailure) -> WriteError {
+    pub(crate) fn fail_request(&mut self, failure: SqlFailure) -> WriteError {
         let what = failure.to_string();
         self.fail(failure.into());
         match self.ended {
@@ -301,7 +301,7 @@ impl PageEpoch {
     }
 
     /// Starts a page set with the changes since the last set, and returns its first part.
-    fn set(&mut self) -> Result<Option<Sealed>, PageModeError> {
+    fn seal_set(&mut self) -> Result<Option<Sealed>, PageModeError> {
         let clock = self.lead.replica.env().clock.clone();
         let began = clock.now();
         let store = self.lead.replica.store();
@@ -312,7 +312,7 @@ impl PageEpoch {
             epoch: self.id.epoch,
             sequence: self.sequence + 1,
         };
-        let head = Head {
+        let header = PageSetHeader {
             predecessor: self.tail,
             tail,
             page_size: store.page_size(),
@@ -322,16 +322,16 @@ impl PageEpoch {
         };
         let version = delta.version;
         self.sealing = Some(Sealing {
-            head,
+            header,
             delta,
             from: self.version,
             stamp: self.last_stamp,
             counters: self.counters,
-            made: 0,
+            parts_encoded: 0,
         });
-        let first = self.part()?;
+        let first = self.encode_next_part()?;
         let parts = first.as_ref().map_or(1, |first| first.parts_left + 1);
-        lock(&self.state).sealed(SealedSet {
+        lock(&self.state).record_sealed(SealedSet {
             tail,
             version,
             // Assume that each remaining part takes as long as the first.
@@ -344,7 +344,7 @@ impl PageEpoch {
 
     /// Encodes the next part of the current page set. Returns `None` if there is none or the epoch
     /// was interrupted.
-    fn part(&mut self) -> Result<Option<Sealed>, PageModeError> {
+    fn encode_next_part(&mut self) -> Result<Option<Sealed>, PageModeError> {
         let Some(mut sealing) = self.sealing.take() else {
             return Ok(None);
         };
@@ -354,24 +354,24 @@ impl PageEpoch {
         }
         let pages = &sealing.delta.pages;
         let image_bytes_max = self.lead.part_image_bytes_max;
-        let parts = parts(pages, sealing.head.page_size, image_bytes_max);
-        let (part, pages) = parts[sealing.made];
-        let changed = self.changed(&sealing, pages)?;
+        let parts = parts(pages, sealing.header.page_size, image_bytes_max);
+        let (part, pages) = parts[sealing.parts_encoded];
+        let changed = self.read_changes(&sealing, pages)?;
         let pages: Vec<_> = changed.iter().map(|(page, new)| (*page, new)).collect();
         let body = Body {
             stamp: sealing.stamp,
             counters: sealing.counters,
-            part: encode_part(&sealing.head, part, &pages),
+            part: encode_part(&sealing.header, part, &pages),
         };
         let parts_left = part.of - part.number;
-        sealing.made += 1;
+        sealing.parts_encoded += 1;
         self.sealing = (parts_left > 0).then_some(sealing);
         let body = body.encode();
         Ok(Some(Sealed { body, parts_left }))
     }
 
     /// Returns the new images of `pages`, together with their images after the previous page set.
-    fn changed(
+    fn read_changes(
         &self,
         sealing: &Sealing,
         pages: &[PageNumber],
@@ -382,9 +382,9 @@ impl PageEpoch {
         for &page in pages {
             let new = store.image_at(page, delta.version)?;
             let old = if delta.base_count.contains(page) {
-                Old::Image(store.image_at(page, *from)?)
+                PreviousImage::Image(store.image_at(page, *from)?)
             } else {
-                Old::Zeros
+                PreviousImage::Zeros
             };
             changed.push((page, NewPage { old, new }));
         }
@@ -421,19 +421,19 @@ impl Epoch for PageEpoch {
             self.sealing.is_none(),
             "cannot seal while the previous page set has parts left"
         );
-        self.gathered = 0;
+        self.batched = 0;
         self.lead.replica.store().close_version();
-        if !std::mem::take(&mut self.taken) {
+        if !std::mem::take(&mut self.needs_set) {
             return None;
         }
-        self.set().unwrap_or_else(|error| {
+        self.seal_set().unwrap_or_else(|error| {
             self.fail(error);
             None
         })
     }
 
     fn next_part(&mut self) -> Option<Sealed> {
-        self.part().unwrap_or_else(|error| {
+        self.encode_next_part().unwrap_or_else(|error| {
             self.fail(error);
             None
         })

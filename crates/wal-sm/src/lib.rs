@@ -28,26 +28,30 @@
 #![forbid(unsafe_code)]
 
 mod body;
+mod deprecated;
 mod epoch;
 mod error;
-mod held;
+mod interactive;
 mod machine;
+mod metadata;
 mod page_set;
-mod side;
 mod source;
 mod state;
 mod tail;
 #[cfg(test)]
 mod tests;
 
+#[allow(deprecated, reason = "the old names stay exported")]
+pub use deprecated::{Applying, Ended, Head, Old};
 pub use epoch::PageEpoch;
 pub use error::PageModeError;
 pub use machine::PageMachine;
+pub use metadata::last_stamp;
 pub use page_set::{
-    Applying, Base, ENCODE_BYTES_MAX, Ended, Head, NewPage, Old, PART_BYTES_MAX,
-    PART_IMAGE_BYTES_MAX, PageChange, PageSet, PageSource, Part, apply, encode,
+    AppliedPageSet, Base, ENCODE_BYTES_MAX, NewPage, PART_BYTES_MAX, PART_IMAGE_BYTES_MAX,
+    PageChange, PageSet, PageSetApplier, PageSetHeader, PageSource, Part, PreviousImage, apply,
+    encode,
 };
-pub use side::last_stamp;
 pub use tail::Tail;
 
 /// Returns the leader's timestamp in an entry body, or `None` if this release cannot decode the

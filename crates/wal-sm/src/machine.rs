@@ -1,7 +1,7 @@
 //! The state machine of page mode.
 
-use crate::epoch::{Lead, PageEpoch, SharedState, lock};
-use crate::side::Side;
+use crate::epoch::{EpochConfig, PageEpoch, SharedState, lock};
+use crate::metadata::Metadata;
 use crate::state::State;
 use crate::{PART_IMAGE_BYTES_MAX, PageModeError};
 use sqlrep_core::{Applied, Committed, EntryEnd, EpochId, Interrupt, Mismatch};
@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// The page mode state machine of one node.
 pub struct PageMachine {
     replica: Arc<Replica>,
-    lead: Mutex<Lead>,
+    lead: Mutex<EpochConfig>,
     /// Locked for as long as a page set is applied.
     state: SharedState,
     /// A copy of the counter in `state`, for status requests.
@@ -37,7 +37,7 @@ impl PageMachine {
         settings: SqlSettings,
         part_image_bytes_max: usize,
     ) -> Result<Arc<Self>, PageModeError> {
-        let side = Side::decode(&replica.mode_side())?;
+        let metadata = Metadata::decode(&replica.mode_metadata())?;
         // Report invalid settings at startup rather than when this node first becomes the leader.
         let opened = Writer::lead(replica.store(), replica.env(), &settings, Stop::default());
         match opened.map(drop).map_err(ReplicaError::from) {
@@ -45,8 +45,8 @@ impl PageMachine {
             Err(error) if error.is_damage() => replica.distrust(&error.to_string())?,
             opened => opened?,
         }
-        let state = Arc::new(Mutex::new(State::begin(replica.clone(), side)));
-        let lead = Lead {
+        let state = Arc::new(Mutex::new(State::begin(replica.clone(), metadata)));
+        let lead = EpochConfig {
             replica: replica.clone(),
             settings,
             part_image_bytes_max,
@@ -65,7 +65,7 @@ impl PageMachine {
         self.replica.set_settings(settings);
     }
 
-    fn lead(&self) -> MutexGuard<'_, Lead> {
+    fn lead(&self) -> MutexGuard<'_, EpochConfig> {
         self.lead.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -104,8 +104,8 @@ impl Mode for PageMachine {
     }
 
     fn lead(&self, epoch: EpochId) -> (PageEpoch, Box<dyn Interrupt>) {
-        let (epoch, stopping) = PageEpoch::begin(epoch, self.lead().clone(), self.state.clone());
-        (epoch, Box::new(stopping))
+        let (epoch, stop_handle) = PageEpoch::begin(epoch, self.lead().clone(), self.state.clone());
+        (epoch, Box::new(stop_handle))
     }
 
     fn prepare(&self, command: Committed<'_>) -> Result<Applied<Reply>, PageModeError> {

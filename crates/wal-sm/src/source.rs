@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 /// The committed pages of a store. They stay readable while newer versions are created, because no
 /// entry is finished during that time.
-pub(crate) struct Before<'a> {
+pub(crate) struct CommittedPages<'a> {
     store: &'a Store,
     end: Arc<EntryEnd>,
 }
 
-impl<'a> Before<'a> {
+impl<'a> CommittedPages<'a> {
     /// Captures the currently committed state.
     pub(crate) fn of(store: &'a Store) -> Self {
         let end = store.committed();
@@ -19,7 +19,7 @@ impl<'a> Before<'a> {
     }
 }
 
-impl PageSource for Before<'_> {
+impl PageSource for CommittedPages<'_> {
     fn page_size(&self) -> PageSize {
         self.store.page_size()
     }

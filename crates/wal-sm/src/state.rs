@@ -27,9 +27,9 @@
 
 use crate::body::Body;
 use crate::error::malformed;
-use crate::side::Side;
-use crate::source::Before;
-use crate::{Applying, Ended, Head, PageModeError, PageSet, Part, Tail};
+use crate::metadata::Metadata;
+use crate::source::CommittedPages;
+use crate::{AppliedPageSet, PageModeError, PageSet, PageSetApplier, PageSetHeader, Part, Tail};
 use sqlrep_core::{Applied, Committed, EntryEnd, LogIndex, Mismatch, Term};
 use sqlrep_env::Moment;
 use sqlrep_replica::{Finished, Replica, Sink};
@@ -40,7 +40,7 @@ use std::time::Duration;
 
 /// Number of consecutive rejected sets of one epoch that indicates divergence. A lost proposal ends
 /// its epoch, so it can only cause the rejection of the few sets that were in flight.
-const REFUSED_MAX: u32 = 32;
+const REJECTIONS_MAX: u32 = 32;
 
 /// A page set that the current epoch has sealed and whose entry is not yet finished.
 pub(crate) struct SealedSet {
@@ -54,7 +54,7 @@ pub(crate) struct SealedSet {
 /// A split page set of which only some parts have been applied.
 #[derive(Clone)]
 struct Staged {
-    head: Head,
+    header: PageSetHeader,
     /// The next expected part.
     due: Part,
     pages: Pages,
@@ -67,16 +67,16 @@ enum Pages {
     Own { version: Version, took: Duration },
     /// The pages were copied from the set's parts into versions up to `version`.
     Copied {
-        applying: Box<Applying>,
+        applier: Box<PageSetApplier>,
         version: Version,
     },
 }
 
 /// The effect that an entry has when it is finished.
-enum Verdict {
+enum Effect {
     /// The set is rejected. The database is unchanged, and any staged set is discarded.
-    Refused {
-        head: Head,
+    Rejected {
+        header: PageSetHeader,
         part: Part,
     },
     Part(Staged),
@@ -94,18 +94,18 @@ fn version_of(staged: &Staged) -> Version {
 }
 
 struct Prepared {
-    verdict: Verdict,
-    side: Side,
+    effect: Effect,
+    metadata: Metadata,
     took: Duration,
 }
 
 impl Prepared {
     /// Returns whether preparing the entry copied pages into the store.
-    fn copied(&self) -> bool {
-        match &self.verdict {
-            Verdict::Refused { .. } => false,
-            Verdict::Part(staged) => matches!(staged.pages, Pages::Copied { .. }),
-            Verdict::Set { own, .. } => !own,
+    fn has_copied_pages(&self) -> bool {
+        match &self.effect {
+            Effect::Rejected { .. } => false,
+            Effect::Part(staged) => matches!(staged.pages, Pages::Copied { .. }),
+            Effect::Set { own, .. } => !own,
         }
     }
 }
@@ -114,14 +114,14 @@ impl Prepared {
 pub(crate) struct State {
     replica: Arc<Replica>,
     /// The metadata after the last applied entry.
-    side: Side,
+    metadata: Metadata,
     /// The sealed, unfinished sets of the current epoch in order, or `None` if there is no epoch.
     speculation: Option<VecDeque<SealedSet>>,
     staged: Option<Staged>,
     prepared: Option<Prepared>,
     /// The term and number of the epoch whose set was last rejected, and the number of its
     /// consecutive rejected sets.
-    refused: Option<((Term, u64), u32)>,
+    rejections: Option<((Term, u64), u32)>,
     /// Number of checksum mismatches.
     mismatches: u64,
     /// The most recent mismatch, until it is taken.
@@ -130,14 +130,14 @@ pub(crate) struct State {
 
 impl State {
     /// Creates the state at the last applied entry.
-    pub(crate) fn begin(replica: Arc<Replica>, side: Side) -> Self {
+    pub(crate) fn begin(replica: Arc<Replica>, metadata: Metadata) -> Self {
         Self {
             replica,
-            side,
+            metadata,
             speculation: None,
             staged: None,
             prepared: None,
-            refused: None,
+            rejections: None,
             mismatches: 0,
             mismatch: None,
         }
@@ -154,7 +154,7 @@ impl State {
     /// Starts an epoch, and returns the metadata and version that it builds on. Any staged parts
     /// are discarded: the outcome of all earlier proposals is known, so the remaining parts will
     /// never arrive.
-    pub(crate) fn lead(&mut self) -> (Side, Version) {
+    pub(crate) fn lead(&mut self) -> (Metadata, Version) {
         assert!(
             self.speculation.is_none(),
             "only one epoch may exist at a time"
@@ -162,11 +162,11 @@ impl State {
         (self.prepared, self.staged) = (None, None);
         self.store().abort();
         self.speculation = Some(VecDeque::new());
-        (self.side, self.store().committed().version)
+        (self.metadata, self.store().committed().version)
     }
 
     /// Records a page set that the current epoch has sealed.
-    pub(crate) fn sealed(&mut self, set: SealedSet) {
+    pub(crate) fn record_sealed(&mut self, set: SealedSet) {
         let sets = self.speculation.as_mut();
         sets.expect("only the current epoch seals page sets")
             .push_back(set);
@@ -177,18 +177,18 @@ impl State {
     /// follower (safety rule 24: epochs).
     pub(crate) fn end_epoch(&mut self) {
         self.speculation = None;
-        let keep = self.applying();
+        let keep = self.applying_version();
         self.store().abort_above(keep);
     }
 
     /// Returns the newest version of the set that is being applied, or else the committed version.
-    fn applying(&self) -> Version {
+    fn applying_version(&self) -> Version {
         let committed = self.store().committed().version;
         match (&self.prepared, &self.staged) {
-            (Some(prepared), _) => match &prepared.verdict {
-                Verdict::Set { version, .. } => *version,
-                Verdict::Part(staged) => version_of(staged),
-                Verdict::Refused { .. } => committed,
+            (Some(prepared), _) => match &prepared.effect {
+                Effect::Set { version, .. } => *version,
+                Effect::Part(staged) => version_of(staged),
+                Effect::Rejected { .. } => committed,
             },
             (None, Some(staged)) => version_of(staged),
             (None, None) => committed,
@@ -214,27 +214,27 @@ impl State {
         let began = self.replica.env().clock.now();
         self.undo();
         let body = Body::decode(command.body)?;
-        let (head, part) = PageSet::head_of(&body.part)?;
-        let staged = self.continued(&head, part, command.id.term);
+        let (header, part) = PageSet::decode_header(&body.part)?;
+        let staged = self.continue_staged(&header, part, command.id.term);
         let begins = part.number == 1
             && Tail::accepts(
-                self.side.tail,
-                head.predecessor,
-                head.tail.term,
+                self.metadata.tail,
+                header.predecessor,
+                header.tail.term,
                 command.id.term,
             );
         let staged = match staged {
             Some(staged) => staged,
             None if begins => {
                 self.discard();
-                self.first(&body, head, part)?
+                self.begin_set(&body, header, part)?
             }
             None => {
-                self.prepared = Some(self.nothing(head, part, began));
+                self.prepared = Some(self.reject(header, part, began));
                 return Ok(Applied::Refused);
             }
         };
-        self.prepared = Some(self.part(&body, staged, began)?);
+        self.prepared = Some(self.apply_part(&body, staged, began)?);
         Ok(if part.number == part.of {
             Applied::Accepted
         } else {
@@ -244,23 +244,32 @@ impl State {
 
     /// Undoes a previous `prepare` whose entry could not be finished and is being prepared again.
     fn undo(&mut self) {
-        if self.prepared.take().is_some_and(|former| former.copied()) {
+        if self
+            .prepared
+            .take()
+            .is_some_and(|former| former.has_copied_pages())
+        {
             let staged = self.staged.as_ref().map_or(Version(0), version_of);
             self.store().abort_above(staged);
         }
     }
 
     /// Returns the staged set if `part` is its next part.
-    fn continued(&self, head: &Head, part: Part, term: Term) -> Option<Staged> {
+    fn continue_staged(&self, header: &PageSetHeader, part: Part, term: Term) -> Option<Staged> {
         let staged = self.staged.as_ref()?;
-        let same = staged.head == *head && staged.due == part && head.tail.term == term;
+        let same = staged.header == *header && staged.due == part && header.tail.term == term;
         same.then(|| staged.clone())
     }
 
     /// Starts applying a set, using the local epoch's versions if that epoch sealed the set.
-    fn first(&self, body: &Body, head: Head, part: Part) -> Result<Staged, PageModeError> {
+    fn begin_set(
+        &self,
+        body: &Body,
+        header: PageSetHeader,
+        part: Part,
+    ) -> Result<Staged, PageModeError> {
         let front = self.speculation.as_ref().and_then(VecDeque::front);
-        let pages = match front.filter(|set| set.tail == head.tail) {
+        let pages = match front.filter(|set| set.tail == header.tail) {
             Some(SealedSet { version, took, .. }) => Pages::Own {
                 version: *version,
                 took: *took,
@@ -272,43 +281,43 @@ impl State {
                     ));
                 }
                 let set = PageSet::decode(&body.part)?;
-                let applying = Applying::begin(&set, &Before::of(self.store()))?;
+                let applier = PageSetApplier::begin(&set, &CommittedPages::of(self.store()))?;
                 Pages::Copied {
-                    applying: Box::new(applying),
+                    applier: Box::new(applier),
                     version: self.store().committed().version,
                 }
             }
         };
         Ok(Staged {
-            head,
+            header,
             due: part,
             pages,
         })
     }
 
     /// Applies the next expected part.
-    fn part(
+    fn apply_part(
         &self,
         body: &Body,
         mut staged: Staged,
         began: Moment,
     ) -> Result<Prepared, PageModeError> {
         let is_last = staged.due.number == staged.due.of;
-        let mut verdict = match &mut staged.pages {
+        let mut effect = match &mut staged.pages {
             Pages::Own { version, .. } => {
                 let (version, differs) = (*version, None);
-                let set = Verdict::Set {
+                let set = Effect::Set {
                     version,
                     own: true,
                     differs,
                 };
                 is_last.then_some(set)
             }
-            Pages::Copied { applying, version } => {
+            Pages::Copied { applier, version } => {
                 let differs;
-                (*version, differs) = self.copy(body, applying, is_last)?;
+                (*version, differs) = self.copy(body, applier, is_last)?;
                 let version = *version;
-                let set = Verdict::Set {
+                let set = Effect::Set {
                     version,
                     own: false,
                     differs,
@@ -320,20 +329,20 @@ impl State {
         if let (Pages::Own { took: sealing, .. }, true) = (&staged.pages, is_last) {
             took += *sealing;
         }
-        let mut side = self.side;
-        if verdict.is_some() {
-            side = Side {
+        let mut metadata = self.metadata;
+        if effect.is_some() {
+            metadata = Metadata {
                 last_stamp: body.stamp,
                 counters: body.counters,
-                tail: Some(staged.head.tail),
+                tail: Some(staged.header.tail),
             };
         } else {
             staged.due.number += 1;
-            verdict = Some(Verdict::Part(staged));
+            effect = Some(Effect::Part(staged));
         }
         Ok(Prepared {
-            verdict: verdict.expect("both branches set the outcome"),
-            side,
+            effect: effect.expect("both branches set the outcome"),
+            metadata,
             took,
         })
     }
@@ -343,29 +352,29 @@ impl State {
     fn copy(
         &self,
         body: &Body,
-        applying: &mut Applying,
+        applier: &mut PageSetApplier,
         is_last: bool,
     ) -> Result<(Version, Option<PageModeError>), PageModeError> {
         let store = self.store();
-        let (set, before) = (PageSet::decode(&body.part)?, Before::of(store));
-        let pages = applying.part(&set, &before)?;
+        let (set, before) = (PageSet::decode(&body.part)?, CommittedPages::of(store));
+        let pages = applier.part(&set, &before)?;
         let (_, held) = store.newest();
         let last = pages.keys().next_back().map_or(0, |page| page.get());
-        let Ended { count, differs } = if is_last {
-            applying.clone().end(&before)?
+        let AppliedPageSet { count, differs } = if is_last {
+            applier.clone().end(&before)?
         } else {
             // Parts are ordered by page number, so all new pages up to `last` have arrived.
             let (count, differs) = (PageCount(held.0.max(last)), None);
-            Ended { count, differs }
+            AppliedPageSet { count, differs }
         };
         let version = store.publish(Change { pages, count })?;
         Ok((version, differs))
     }
 
-    fn nothing(&self, head: Head, part: Part, began: Moment) -> Prepared {
+    fn reject(&self, header: PageSetHeader, part: Part, began: Moment) -> Prepared {
         Prepared {
-            verdict: Verdict::Refused { head, part },
-            side: self.side,
+            effect: Effect::Rejected { header, part },
+            metadata: self.metadata,
             took: self.replica.env().clock.now().since(began),
         }
     }
@@ -377,16 +386,16 @@ impl State {
         let term = end.id.map(|id| id.term);
         let before = self.replica.applied().id.map(|id| id.index);
         let around = (before, end.id.map(|id| id.index));
-        let over = |staged: &Staged| term.is_some_and(|term| staged.head.tail.term < term);
-        let (version, side, stays, took) = match &self.prepared {
+        let over = |staged: &Staged| term.is_some_and(|term| staged.header.tail.term < term);
+        let (version, metadata, stays, took) = match &self.prepared {
             None => {
                 let stays = self.staged.as_ref().is_some_and(|staged| !over(staged));
-                (None, self.side, stays, Duration::ZERO)
+                (None, self.metadata, stays, Duration::ZERO)
             }
-            Some(done) => match &done.verdict {
-                Verdict::Refused { .. } => (None, done.side, false, done.took),
-                Verdict::Part(_) => (None, done.side, true, done.took),
-                Verdict::Set { version, .. } => (Some(*version), done.side, false, done.took),
+            Some(done) => match &done.effect {
+                Effect::Rejected { .. } => (None, done.metadata, false, done.took),
+                Effect::Part(_) => (None, done.metadata, true, done.took),
+                Effect::Set { version, .. } => (Some(*version), done.metadata, false, done.took),
             },
         };
         if !stays && version.is_none() {
@@ -395,31 +404,31 @@ impl State {
         self.replica.finish(Finished {
             version,
             end,
-            mode: side.encode(),
+            mode: metadata.encode(),
             anchor: !stays,
             took,
         })?;
-        self.side = side;
-        match self.prepared.take().map(|done| done.verdict) {
+        self.metadata = metadata;
+        match self.prepared.take().map(|done| done.effect) {
             None => {}
-            Some(Verdict::Refused { head, part }) => {
+            Some(Effect::Rejected { header, part }) => {
                 self.staged = None;
-                if term == Some(head.tail.term) {
-                    self.refused(&head, part, around);
+                if term == Some(header.tail.term) {
+                    self.check_rejection(&header, part, around);
                 }
             }
-            Some(Verdict::Part(staged)) => self.staged = Some(staged),
-            Some(Verdict::Set { own, differs, .. }) => {
-                (self.staged, self.refused) = (None, None);
-                self.ended(own);
-                self.differs(differs, around);
+            Some(Effect::Part(staged)) => self.staged = Some(staged),
+            Some(Effect::Set { own, differs, .. }) => {
+                (self.staged, self.rejections) = (None, None);
+                self.complete_set(own);
+                self.record_mismatch(differs, around);
             }
         }
         Ok(())
     }
 
     /// Removes a completed set from the local epoch's queue if that epoch sealed it.
-    fn ended(&mut self, own: bool) {
+    fn complete_set(&mut self, own: bool) {
         if let (true, Some(sets)) = (own, &mut self.speculation) {
             sets.pop_front();
         }
@@ -431,46 +440,51 @@ impl State {
     /// An epoch starts after all previously accepted sets, so its first set must continue every
     /// node's tail, and a lost proposal causes only a few rejections. Any other rejection means
     /// that this node's tail, and therefore its database, differs from the leader's.
-    fn refused(&mut self, head: &Head, part: Part, around: (Option<LogIndex>, Option<LogIndex>)) {
+    fn check_rejection(
+        &mut self,
+        header: &PageSetHeader,
+        part: Part,
+        around: (Option<LogIndex>, Option<LogIndex>),
+    ) {
         let Tail {
             term,
             epoch,
             sequence,
             ..
-        } = head.tail;
+        } = header.tail;
         let whole = u32::from(part.number == part.of);
-        let former = self.refused.filter(|(of, _)| *of == (term, epoch));
+        let former = self.rejections.filter(|(of, _)| *of == (term, epoch));
         let count = former.map_or(0, |(_, count)| count) + whole;
-        self.refused = Some(((term, epoch), count.min(REFUSED_MAX)));
+        self.rejections = Some(((term, epoch), count.min(REJECTIONS_MAX)));
         let first = sequence == 1 && part.number == 1;
-        if !first && count < REFUSED_MAX {
+        if !first && count < REJECTIONS_MAX {
             return;
         }
         let ours = self.store().committed().checksum;
-        let differs = if ours != head.base {
-            let recorded = head.base;
+        let differs = if ours != header.base {
+            let recorded = header.base;
             PageModeError::Base { ours, recorded }
-        } else if ours != head.post && part.of == 1 {
-            let recorded = head.post;
+        } else if ours != header.post && part.of == 1 {
+            let recorded = header.post;
             PageModeError::Post { ours, recorded }
         } else {
             return;
         };
-        self.differs(Some(differs), around);
+        self.record_mismatch(Some(differs), around);
     }
 
     /// Records a checksum mismatch with the leader, either before or after an entry.
-    fn differs(
+    fn record_mismatch(
         &mut self,
         differs: Option<PageModeError>,
         (before, after): (Option<LogIndex>, Option<LogIndex>),
     ) {
-        let told = match differs {
+        let mismatch = match differs {
             Some(PageModeError::Base { ours, recorded }) => before.map(|at| (at, ours, recorded)),
             Some(PageModeError::Post { ours, recorded }) => after.map(|at| (at, ours, recorded)),
             _ => None,
         };
-        if let Some((index, ours, recorded)) = told {
+        if let Some((index, ours, recorded)) = mismatch {
             self.mismatches += 1;
             self.mismatch = Some(Mismatch {
                 index,
@@ -486,11 +500,11 @@ impl State {
             self.speculation.is_none(),
             "cannot install a snapshot during an epoch"
         );
-        let side = Side::decode(sink.mode_side())?;
+        let metadata = Metadata::decode(sink.mode_metadata())?;
         // The versions of a partly applied set are dropped together with the old database.
         self.replica.install(sink)?;
-        (self.prepared, self.staged, self.refused) = (None, None, None);
-        self.side = side;
+        (self.prepared, self.staged, self.rejections) = (None, None, None);
+        self.metadata = metadata;
         Ok(())
     }
 }

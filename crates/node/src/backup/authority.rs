@@ -2,7 +2,7 @@
 //! be entitled to succeed the owner, and a majority must confirm that this node is the leader.
 
 use super::lineage::Lineage;
-use super::{AGAIN_MAX, Keeper};
+use super::{BACKOFF_MAX, BackupManager};
 use crate::machine::Member;
 use sqlrep_backup::{BackupError, Grant, Owner, Provenance, Store};
 use sqlrep_core::{ClusterId, ReadBound, ReadLevel, Role, Term};
@@ -84,11 +84,11 @@ pub(super) async fn publish_takeover(member: Member, store: Arc<dyn Store>, owne
     };
     while let Err(error) = publish().await {
         tracing::warn!(%error, "failed to record --backup-takeover at the destination; retrying");
-        sleep(AGAIN_MAX).await;
+        sleep(BACKOFF_MAX).await;
     }
 }
 
-impl Keeper {
+impl BackupManager {
     /// Checks that `cluster` may write to a destination with this provenance. Returns the
     /// applicable grant if the destination still belongs to a predecessor.
     pub(super) async fn authorize(

@@ -9,7 +9,7 @@ use roaring::RoaringBitmap;
 use std::collections::VecDeque;
 
 /// Number of spans of equal rank at which the two oldest are merged.
-const ALIKE: usize = 4;
+const MERGE_THRESHOLD: usize = 4;
 
 struct Span {
     /// The log index of the span's last change.
@@ -28,7 +28,7 @@ pub(super) struct Changes {
 
 impl Changes {
     /// Creates an empty history that starts after index `from`.
-    pub(super) fn behind(from: u64) -> Self {
+    pub(super) fn after(from: u64) -> Self {
         Self {
             from,
             spans: VecDeque::new(),
@@ -45,7 +45,7 @@ impl Changes {
         loop {
             let oldest = self.spans.partition_point(|span| span.rank > rank);
             let newer = self.spans.partition_point(|span| span.rank >= rank);
-            if newer - oldest < ALIKE {
+            if newer - oldest < MERGE_THRESHOLD {
                 return;
             }
             if let Some(old) = self.spans.remove(oldest) {
@@ -77,20 +77,20 @@ mod tests {
         #[test]
         fn result_covers_all_requested_changes_and_few_others(count in 1..3000u32, ago in 0..3000u32) {
             let ago = ago.min(count);
-            let mut changes = Changes::behind(7);
+            let mut changes = Changes::after(7);
             for change in 1..=count {
                 changes.add(7 + u64::from(change), RoaringBitmap::from([change]));
             }
-            let told = changes.since(7 + u64::from(count - ago)).unwrap();
-            prop_assert!(told.contains_range(count - ago + 1..count + 1));
-            prop_assert!(told.len() <= u64::from(ago + ago / 2), "{} for {ago}", told.len());
-            prop_assert!(changes.spans.len() <= ALIKE * 12);
+            let changed = changes.since(7 + u64::from(count - ago)).unwrap();
+            prop_assert!(changed.contains_range(count - ago + 1..count + 1));
+            prop_assert!(changed.len() <= u64::from(ago + ago / 2), "{} for {ago}", changed.len());
+            prop_assert!(changes.spans.len() <= MERGE_THRESHOLD * 12);
         }
     }
 
     #[test]
     fn changes_before_the_history_are_unknown() {
-        let changes = Changes::behind(7);
+        let changes = Changes::after(7);
         assert_eq!(changes.since(6), None);
         assert_eq!(changes.since(7), Some(RoaringBitmap::new()));
     }

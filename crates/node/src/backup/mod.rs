@@ -21,23 +21,23 @@
 //!
 //! All backup work runs on a dedicated thread.
 
-mod ask;
 mod authority;
+mod chain;
 mod changes;
-mod copy;
 mod lineage;
-mod proof;
 mod scheduled;
-mod shared;
+mod status;
 mod tracker;
 mod upload;
+mod verify;
+mod wait;
 
 pub use lineage::Lineage;
-pub(crate) use shared::Shared;
+pub(crate) use status::BackupState;
 pub(crate) use tracker::Tracker;
 
 use crate::machine::Member;
-use crate::peer::{self, Answer, Ask};
+use crate::peer::{self, PeerRequest, PeerResponse};
 use sqlrep_backup::{Levels, Owner, Store};
 use sqlrep_core::LogIndex;
 use sqlrep_env::{Actor, Clock, Env};
@@ -49,14 +49,14 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 /// Minimum interval between polls for changes. Entries applied within it are processed together.
-const GATHER: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Minimum and maximum backoff between attempts when the destination fails.
-const AGAIN_MIN: Duration = Duration::from_millis(100);
-const AGAIN_MAX: Duration = Duration::from_secs(10);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum time that the leader holds a follower's status request while waiting for progress.
-const LISTEN: Duration = Duration::from_secs(30);
+const LONG_POLL_MAX: Duration = Duration::from_secs(30);
 
 /// Extra time that a follower allows for the response to a status request.
 const GRACE: Duration = Duration::from_secs(1);
@@ -75,45 +75,45 @@ pub struct ContinuousBackup {
 }
 
 /// Tracks the cluster's changes, and uploads them while this node is the leader.
-pub(crate) struct Keeper {
+pub(crate) struct BackupManager {
     pub(crate) member: Member,
     pub(crate) backup: ContinuousBackup,
     /// Owners whose backup the operator allows this cluster to replace.
     pub(crate) takeover: Vec<Owner>,
     pub(crate) tracker: Arc<Tracker>,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<BackupState>,
     pub(crate) env: Env,
 }
 
 /// A handle to the backup thread. Dropping it stops the thread shortly afterwards.
-pub(crate) struct Running {
+pub(crate) struct BackupThread {
     stop: oneshot::Sender<()>,
     ended: oneshot::Receiver<()>,
 }
 
-impl Running {
+impl BackupThread {
     /// Starts the backup thread.
-    pub(crate) fn start(keeper: Keeper) -> Self {
+    pub(crate) fn start(manager: BackupManager) -> Self {
         let (stop, stopped) = oneshot::channel();
         let (end, ended) = oneshot::channel();
-        if keeper.backup.store.is_inline() {
+        if manager.backup.store.is_inline() {
             tokio::spawn(async move {
                 tokio::select! {
                     _ = stopped => {}
-                    _ = keeper.run() => {}
+                    _ = manager.run() => {}
                 }
                 // The receiver is gone if the node was dropped.
                 end.send(()).ok();
             });
             return Self { stop, ended };
         }
-        let worker = Actor::start(&*keeper.env.executor.clone(), "backup", 1, ());
+        let worker = Actor::start(&*manager.env.executor.clone(), "backup", 1, ());
         let queued = worker.send(move |()| {
             match Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => runtime.block_on(async {
                     tokio::select! {
                         _ = stopped => {}
-                        _ = keeper.run() => {}
+                        _ = manager.run() => {}
                     }
                 }),
                 Err(error) => tracing::error!(%error, "failed to start the backup runtime; this node will not upload backups"),
@@ -132,7 +132,7 @@ impl Running {
     }
 }
 
-impl Keeper {
+impl BackupManager {
     async fn run(self) -> Infallible {
         let follow = follow(
             self.member.clone(),
@@ -156,47 +156,48 @@ impl Keeper {
                     never = self.lead() => match never {},
                 },
                 Err(_) => tokio::select! {
-                    () = self.listen() => {}
-                    () = self.elected() => {}
+                    () = self.poll_leader() => {}
+                    () = self.wait_until_elected() => {}
                 },
             }
         }
     }
 
     /// Waits until this node is the leader and has applied the first entry of its term.
-    async fn elected(&self) {
+    async fn wait_until_elected(&self) {
         let mut applied = self.member.applied();
         while self.member.leadership().is_err() {
-            if let Ok(Err(_)) = timeout(AGAIN_MAX, applied.changed()).await {
+            if let Ok(Err(_)) = timeout(BACKOFF_MAX, applied.changed()).await {
                 std::future::pending().await
             }
         }
     }
 
     /// Polls the leader once for the backup status.
-    async fn listen(&self) {
-        let Ok(leader) = self.member.leader(LISTEN).await else {
+    async fn poll_leader(&self) {
+        let Ok(leader) = self.member.leader(LONG_POLL_MAX).await else {
             return;
         };
         if leader == self.member.status().node {
             // This node has just been elected.
-            return sleep(GATHER).await;
+            return sleep(POLL_INTERVAL).await;
         }
         let next = self.shared.index().map_or(1, |index| index.0 + 1);
-        let ask = Ask::BackedUp {
+        let request = PeerRequest::BackedUp {
             // After a failure, request the status immediately, because the failure may be resolved.
             index: LogIndex(if self.shared.is_failing() { 0 } else { next }),
-            in_a_hurry: false,
-            wait_max: LISTEN,
+            urgent: false,
+            wait_max: LONG_POLL_MAX,
         };
-        let failing = match peer::ask(&self.member, leader, &ask, LISTEN + GRACE).await {
-            Ok(Answer::BackedUp(status)) => {
-                let is_news = status.index >= Some(LogIndex(next));
+        let failing = match peer::call(&self.member, leader, &request, LONG_POLL_MAX + GRACE).await
+        {
+            Ok(PeerResponse::BackedUp(status)) => {
+                let has_progressed = status.index >= Some(LogIndex(next));
                 if let Some(index) = status.index {
                     self.tracker.remember_index(index.0);
                 }
                 self.shared.change(|own| *own = status);
-                return sleep(if is_news { GATHER } else { GRACE }).await;
+                return sleep(if has_progressed { POLL_INTERVAL } else { GRACE }).await;
             }
             Ok(_) => format!(
                 "the leader, node {}, was started without --backup",
@@ -205,17 +206,22 @@ impl Keeper {
             Err(error) => error.to_string(),
         };
         self.shared.change(|status| status.failing = Some(failing));
-        sleep(AGAIN_MAX).await;
+        sleep(BACKOFF_MAX).await;
     }
 }
 
 /// Updates the tracker whenever entries are applied, so that it never pins an old state for long.
-async fn follow(member: Member, tracker: Arc<Tracker>, shared: Arc<Shared>, clock: Arc<dyn Clock>) {
+async fn follow(
+    member: Member,
+    tracker: Arc<Tracker>,
+    shared: Arc<BackupState>,
+    clock: Arc<dyn Clock>,
+) {
     let mut applied = member.applied();
     while applied.changed().await.is_ok() {
         let last = applied.borrow_and_update().map(|last| last.index);
-        shared.follows(last, clock.wall().0);
+        shared.record_applied(last, clock.wall().0);
         tracker.since(None);
-        sleep(GATHER).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -15,12 +15,12 @@ impl Node {
     ///
     /// This node isn't the leader, or no majority responds within ten seconds.
     pub fn confirm_leadership(&self) -> BoxFuture<'_, Result<Term, BackupError>> {
-        let member = &self.front.member;
+        let member = &self.service.member;
         Box::pin(confirm_leadership(member, ReadLevel::Linearizable))
     }
 
     /// Publishes the state of scheduled uploads in this node's status and metrics.
     pub fn report_auto_backup(&self, status: AutoBackupStatus) {
-        self.front.facts.auto_backup.send_replace(Some(status));
+        self.service.info.auto_backup.send_replace(Some(status));
     }
 }

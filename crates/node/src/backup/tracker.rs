@@ -62,7 +62,7 @@ impl Tracker {
     /// Starts tracking changes from the current state.
     pub(crate) fn new(store: Arc<Store>) -> Self {
         let state = Arc::new(store.pin(PinKind::Backup));
-        let changes = Changes::behind(index(&state));
+        let changes = Changes::after(index(&state));
         let milestones = VecDeque::from([(index(&state), state.end().checksum.0)]);
         let seen = Mutex::new(Seen {
             changes,
@@ -134,7 +134,7 @@ impl Tracker {
             // The database was replaced, or the previous pin was revoked to free memory.
             None => {
                 let now = index(&newest);
-                seen.changes = Changes::behind(now);
+                seen.changes = Changes::after(now);
                 // After a load, the oldest checksum in the store is that of the loaded database.
                 let oldest = (now.saturating_sub(STORE_CHECKSUMS)..=now)
                     .find_map(|index| Some((index, self.store.checksum_at(index)?)));

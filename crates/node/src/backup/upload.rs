@@ -1,9 +1,9 @@
 //! The leader's upload loop. Any error restarts the loop, which then inspects the destination again.
 
 use super::authority::{check_quorum, cluster_id, confirm_leadership};
-use super::copy::Copy;
-use super::proof::{Proofs, Prover};
-use super::{AGAIN_MAX, AGAIN_MIN, Keeper};
+use super::chain::BackupChain;
+use super::verify::{VerificationSchedule, Verifier};
+use super::{BACKOFF_MAX, BACKOFF_MIN, BackupManager};
 use sqlrep_backup::{BackupError, Grant, Lease, Provenance, Upkeep, Writer};
 use sqlrep_core::{ClusterId, ReadLevel};
 use sqlrep_env::Moment;
@@ -20,10 +20,10 @@ const TICK: Duration = Duration::from_secs(5);
 /// Time between two checks that the newest file at the destination belongs to this history.
 const AUDIT: Duration = Duration::from_secs(20);
 
-impl Keeper {
+impl BackupManager {
     /// Keeps the backup up to date, and retries after any error.
     pub(super) async fn lead(&self) -> Infallible {
-        let mut backoff = AGAIN_MIN;
+        let mut backoff = BACKOFF_MIN;
         loop {
             let Err(error) = Box::pin(self.acquire_and_upload(&mut backoff)).await;
             self.shared.change(|status| {
@@ -34,7 +34,7 @@ impl Keeper {
                 }
             });
             sleep(backoff).await;
-            backoff = (backoff * 2).min(AGAIN_MAX);
+            backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 
@@ -56,7 +56,7 @@ impl Keeper {
     }
 
     /// Inspects the destination and decides how to continue the backup chain.
-    async fn open(&self, cluster: ClusterId) -> Result<(Copy, Option<Grant>), BackupError> {
+    async fn open(&self, cluster: ClusterId) -> Result<(BackupChain, Option<Grant>), BackupError> {
         let store = &self.backup.store;
         let writer = Writer::resume(store.clone()).await?;
         let provenance = Provenance::read(store).await?;
@@ -67,16 +67,16 @@ impl Keeper {
         if let Some(damage) = writer.damage().filter(|_| grant.is_none()) {
             self.shared.report_damage(damage, None);
         }
-        let mut copy = Copy::resume(writer, cluster, &provenance, &self.tracker);
+        let mut chain = BackupChain::resume(writer, cluster, &provenance, &self.tracker);
         if self.shared.damage().is_some() {
-            copy.require_snapshot();
+            chain.require_snapshot();
         }
-        self.shared.change(|status| status.index = copy.index());
-        if copy.lacks_snapshot_txid(&self.tracker) {
+        self.shared.change(|status| status.index = chain.index());
+        if chain.lacks_snapshot_txid(&self.tracker) {
             // A barrier entry provides an unused TXID without changing the offset.
             confirm_leadership(&self.member, ReadLevel::Strong).await?;
         }
-        Ok((copy, grant))
+        Ok((chain, grant))
     }
 
     async fn upload(
@@ -86,20 +86,20 @@ impl Keeper {
     ) -> Result<Infallible, BackupError> {
         let (store, clock) = (&self.backup.store, &self.env.clock);
         let mut applied = self.member.applied();
-        let mut proofs = Proofs::open(self).await?;
-        let (mut copy, mut grant) = self.open(cluster).await?;
+        let mut verifications = VerificationSchedule::open(self).await?;
+        let (mut chain, mut grant) = self.open(cluster).await?;
         let mut upkeep = Upkeep::new(store.clone(), self.backup.levels.clone());
         let (mut audited, mut stored) = (clock.now(), Moment::default());
         loop {
             applied.borrow_and_update();
-            let was_current = copy.index().is_some();
+            let was_current = chain.index().is_some();
             if let Some(damage) = self.shared.damage().filter(|_| was_current) {
                 return Err(BackupError::Unknown {
                     what: damage.message,
                 });
             }
             if self.is_trusted() {
-                let has_stored = copy.bring_up(&self.tracker, self.now_ms()).await?;
+                let has_stored = chain.upload_changes(&self.tracker, self.now_ms()).await?;
                 if has_stored {
                     stored = clock.now();
                 }
@@ -107,46 +107,46 @@ impl Keeper {
                     self.finish_new_chain(grant.take()).await;
                 }
                 self.shared
-                    .report_progress(copy.index(), has_stored.then(|| clock.wall().0));
-                *backoff = AGAIN_MIN;
+                    .report_progress(chain.index(), has_stored.then(|| clock.wall().0));
+                *backoff = BACKOFF_MIN;
             }
             if clock.now().since(audited) >= AUDIT {
                 audited = clock.now();
-                self.audit(&copy).await?;
+                self.audit(&chain).await?;
             }
-            self.monitor(&mut upkeep, &copy);
+            self.monitor(&mut upkeep, &chain);
             // Retention must not delete files of a chain that this cluster hasn't continued.
-            if copy.index().is_some() {
-                self.maintain(&mut upkeep, &copy, &mut proofs).await;
+            if chain.index().is_some() {
+                self.maintain(&mut upkeep, &chain, &mut verifications).await;
             }
             let interval = self.backup.interval;
             let remaining = interval.saturating_sub(clock.now().since(stored));
             let wait = async {
-                self.idle(&mut upkeep, &copy, remaining).await;
+                self.idle(&mut upkeep, &chain, remaining).await;
                 timeout(TICK, applied.changed()).await.ok();
             };
             tokio::select! {
                 biased;
-                () = self.shared.hurried() => {}
+                () = self.shared.wait_for_urgent_request() => {}
                 () = wait => {}
             }
         }
     }
 
     /// Waits for the rest of the upload interval, and keeps monitoring the destination meanwhile.
-    async fn idle(&self, upkeep: &mut Upkeep, copy: &Copy, mut remaining: Duration) {
+    async fn idle(&self, upkeep: &mut Upkeep, chain: &BackupChain, mut remaining: Duration) {
         while remaining > TICK {
             sleep(TICK).await;
             remaining -= TICK;
-            self.monitor(upkeep, copy);
+            self.monitor(upkeep, chain);
         }
         sleep(remaining.max(POLL_MIN)).await;
     }
 
     /// Reports a broken chain, which wakes the upload loop.
-    fn monitor(&self, upkeep: &mut Upkeep, copy: &Copy) {
-        if copy.index().is_some()
-            && let Some(damage) = upkeep.poll_damage(copy.newest(), self.now_ms())
+    fn monitor(&self, upkeep: &mut Upkeep, chain: &BackupChain) {
+        if chain.index().is_some()
+            && let Some(damage) = upkeep.poll_damage(chain.newest(), self.now_ms())
         {
             self.shared.report_damage(&damage, None);
         }
@@ -170,10 +170,11 @@ impl Keeper {
     }
 
     /// Fails if this node has lost its majority, or if another writer has stored newer files.
-    async fn audit(&self, copy: &Copy) -> Result<(), BackupError> {
+    async fn audit(&self, chain: &BackupChain) -> Result<(), BackupError> {
         check_quorum(&self.member).await?;
         let store = &self.backup.store;
-        if copy.index().is_none() || copy.matches(&Provenance::read(store).await?, &self.tracker) {
+        if chain.index().is_none() || chain.matches(&Provenance::read(store).await?, &self.tracker)
+        {
             return Ok(());
         }
         self.shared.change(|status| status.index = None);
@@ -189,25 +190,30 @@ impl Keeper {
     }
 
     /// Runs one job at a time: a verification, a snapshot, or compaction and retention.
-    async fn maintain(&self, upkeep: &mut Upkeep, copy: &Copy, proofs: &mut Proofs) {
+    async fn maintain(
+        &self,
+        upkeep: &mut Upkeep,
+        chain: &BackupChain,
+        verifications: &mut VerificationSchedule,
+    ) {
         let now_ms = self.now_ms();
         if upkeep.is_busy() || !self.is_trusted() || self.shared.damage().is_some() {
             return;
         }
-        if proofs.is_next(self) {
-            let prover = Prover {
+        if verifications.is_next(self) {
+            let verifier = Verifier {
                 store: self.backup.store.clone(),
                 clock: self.env.clock.clone(),
                 tracker: self.tracker.clone(),
                 shared: self.shared.clone(),
-                copy: copy.clone(),
+                chain: chain.clone(),
             };
-            upkeep.begin(prover.run());
-        } else if upkeep.is_time_for_snapshot(copy.newest(), now_ms).await {
-            let (mut copy, tracker) = (copy.clone(), self.tracker.clone());
+            upkeep.begin(verifier.run());
+        } else if upkeep.is_time_for_snapshot(chain.newest(), now_ms).await {
+            let (mut chain, tracker) = (chain.clone(), self.tracker.clone());
             let (state, _) = tracker.since(None);
             upkeep.begin(async move {
-                if let Err(error) = copy.put_whole(&tracker, state, now_ms).await {
+                if let Err(error) = chain.put_whole(&tracker, state, now_ms).await {
                     tracing::warn!(%error, "failed to store a snapshot");
                 }
             });

@@ -64,7 +64,10 @@ mod tests {
             part("vote", Verdict::Damaged, None),
             part("page 7", Verdict::Damaged, Some(7)),
         ];
-        let told = advice(damaged);
-        assert_eq!((told.len(), told[0], told[1]), (3, REPLACE, RESTORE));
+        let actions = advice(damaged);
+        assert_eq!(
+            (actions.len(), actions[0], actions[1]),
+            (3, REPLACE, RESTORE)
+        );
     }
 }

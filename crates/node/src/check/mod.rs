@@ -83,7 +83,7 @@ impl Report {
             .unwrap_or(Verdict::Ok)
     }
 
-    fn say(&mut self, part: &str, verdict: Verdict, text: impl Into<String>) {
+    fn add(&mut self, part: &str, verdict: Verdict, text: impl Into<String>) {
         self.parts.push(Part {
             part: part.to_owned(),
             verdict,
@@ -112,7 +112,7 @@ pub fn check(directory: &Path) -> Result<Report, NodeError> {
     database(&found, &mut report);
     if let Some(log) = log {
         let belongs = identity.is_some_and(|identity| identity.cluster.0 != 0);
-        together(&log, &found, belongs, &mut report);
+        check_consistency(&log, &found, belongs, &mut report);
     }
     pages(&*disk, directory, &found, &mut report);
     if found.generation.is_some() && found.whole && found.errors.is_empty() {
@@ -135,23 +135,23 @@ fn identity(
                 _ => format!("cluster {cluster}"),
             };
             let text = format!("node {node}, {cluster}, mode {mode}");
-            report.say("identity", Verdict::Ok, text);
+            report.add("identity", Verdict::Ok, text);
             Ok(Some(identity))
         }
         Ok(None) => {
-            let Err(error) = crate::open::untouched(disk) else {
-                let shown = directory.display();
+            let Err(error) = crate::open::check_no_data(disk) else {
+                let path = directory.display();
                 return Err(NodeError::refused(format!(
-                    "{shown} is not a sqlrep data directory: it has no identity file; specify \
+                    "{path} is not a sqlrep data directory: it has no identity file; specify \
                      the directory that the node uses as --data-dir"
                 )));
             };
-            report.say("identity", Verdict::Damaged, error.to_string());
+            report.add("identity", Verdict::Damaged, error.to_string());
             Ok(None)
         }
         Err(error) => {
             let unreadable = matches!(&error, NodeError::Disk(disk) if is_unreadable(disk));
-            report.say("identity", judged(unreadable), error.to_string());
+            report.add("identity", verdict_for_error(unreadable), error.to_string());
             Ok(None)
         }
     }
@@ -166,7 +166,7 @@ fn is_unreadable(error: &DiskError) -> bool {
     }
 }
 
-fn judged(unreadable: bool) -> Verdict {
+fn verdict_for_error(unreadable: bool) -> Verdict {
     if unreadable {
         Verdict::Unknown
     } else {
@@ -182,7 +182,7 @@ fn log(
 ) -> Option<(LogFound, VoteFound)> {
     let Some(identity) = identity else {
         let text = "not checked: verifying its checksums requires the identity file";
-        report.say("log", Verdict::Unknown, text);
+        report.add("log", Verdict::Unknown, text);
         return None;
     };
     let whose = LogIdentity {
@@ -191,22 +191,22 @@ fn log(
     };
     let (log, vote) = sqlrep_raft_log::inspect(disk, whose);
     match &vote {
-        Ok(found) => say_vote(found, report),
-        Err(error) => say_log_error("vote", error, report),
+        Ok(found) => report_vote(found, report),
+        Err(error) => report_log_error("vote", error, report),
     }
     match &log {
-        Ok(found) => say_log(found, report),
-        Err(error) => say_log_error("log", error, report),
+        Ok(found) => report_log(found, report),
+        Err(error) => report_log_error("log", error, report),
     }
     log.ok().zip(vote.ok())
 }
 
-fn say_log_error(part: &str, error: &LogError, report: &mut Report) {
+fn report_log_error(part: &str, error: &LogError, report: &mut Report) {
     let unreadable = matches!(error, LogError::Disk(disk) if is_unreadable(disk));
-    report.say(part, judged(unreadable), error.to_string());
+    report.add(part, verdict_for_error(unreadable), error.to_string());
 }
 
-fn say_vote(found: &VoteFound, report: &mut Report) {
+fn report_vote(found: &VoteFound, report: &mut Report) {
     let text = match &found.vote {
         None => "never voted".to_owned(),
         Some(vote) => match vote.node {
@@ -217,13 +217,13 @@ fn say_vote(found: &VoteFound, report: &mut Report) {
     if found.single {
         let text =
             format!("{text}; one of its two copies is damaged and will be rewritten at startup");
-        report.say("vote", Verdict::Note, text);
+        report.add("vote", Verdict::Note, text);
     } else {
-        report.say("vote", Verdict::Ok, text);
+        report.add("vote", Verdict::Ok, text);
     }
 }
 
-fn say_log(found: &LogFound, report: &mut Report) {
+fn report_log(found: &LogFound, report: &mut Report) {
     let entries = match (found.first, found.last) {
         (Some(first), Some(last)) => {
             format!("entries {first} to {}, term {}", last.index, last.term)
@@ -236,7 +236,7 @@ fn say_log(found: &LogFound, report: &mut Report) {
         let torn = found.torn_bytes;
         text += &format!("; ends in a torn tail of {torn} bytes, which is normal after a crash");
     }
-    report.say("log", Verdict::Ok, text);
+    report.add("log", Verdict::Ok, text);
 }
 
 /// Reports the findings about the database other than its pages.
@@ -249,36 +249,36 @@ fn database(found: &Inspection, report: &mut Report) {
         (Some(generation), Some(size)) => {
             let (pages, bytes) = (found.pages.0, size.bytes());
             let text = format!("at {at}; {pages} pages of {bytes} bytes; generation {generation}");
-            report.say("database", Verdict::Ok, text);
+            report.add("database", Verdict::Ok, text);
         }
         (None, _) if found.errors.is_empty() => {
-            report.say("database", Verdict::Ok, "not created yet");
+            report.add("database", Verdict::Ok, "not created yet");
         }
         _ => {}
     }
     if found.journal {
         let text = "a checkpoint was interrupted and will be completed at startup";
-        report.say("checkpoint", Verdict::Ok, text);
+        report.add("checkpoint", Verdict::Ok, text);
     }
     for file in &found.single {
         let text = format!("one of the two copies in {file} is damaged; the other copy is used");
-        report.say("database", Verdict::Note, text);
+        report.add("database", Verdict::Note, text);
     }
     for error in &found.errors {
         let unreadable = matches!(error, StoreError::Disk(disk) if is_unreadable(disk));
-        report.say("database", judged(unreadable), error.to_string());
+        report.add("database", verdict_for_error(unreadable), error.to_string());
     }
     if let Some(why) = &found.distrusted {
         let text = format!(
             "quarantined because it diverged from the other nodes: {why}; in a cluster, the node \
              will fetch the leader's state"
         );
-        report.say("distrusted", Verdict::Damaged, text);
+        report.add("distrusted", Verdict::Damaged, text);
     }
 }
 
 /// Checks that the log and the database are consistent: together they must cover every entry.
-fn together(
+fn check_consistency(
     (log, vote): &(LogFound, VoteFound),
     found: &Inspection,
     belongs: bool,
@@ -323,7 +323,7 @@ fn together(
         let text = format!("{} log entries will be replayed at startup", last - held);
         (Verdict::Ok, text)
     };
-    report.say("log and database", verdict, text);
+    report.add("log and database", verdict, text);
 }
 
 /// Reports the page hash verification, and the table or index of each damaged page.
@@ -333,12 +333,12 @@ fn pages(disk: &dyn Disk, directory: &Path, found: &Inspection, report: &mut Rep
     };
     if found.whole {
         let text = format!("all {} pages match their hashes", found.pages.0);
-        return report.say("pages", Verdict::Ok, text);
+        return report.add("pages", Verdict::Ok, text);
     }
     if found.damaged.is_empty() {
         let text = "the pages do not match the database checksum, but the damaged pages cannot be \
              identified";
-        return report.say("pages", judged(!found.errors.is_empty()), text);
+        return report.add("pages", verdict_for_error(!found.errors.is_empty()), text);
     }
     let owners = owners::owners(disk, directory, generation, found);
     for page in &found.damaged {
@@ -358,14 +358,14 @@ fn integrity(options: Options, report: &mut Report) -> Result<(), NodeError> {
     let store = Store::open(options).map_err(NodeError::database)?;
     let lines = integrity_lines(&store).unwrap_or_else(|error| vec![error]);
     if lines == ["ok"] {
-        report.say(
+        report.add(
             "integrity",
             Verdict::Ok,
             "PRAGMA integrity_check found no problems",
         );
     }
     for line in lines.iter().filter(|line| *line != "ok") {
-        report.say("integrity", Verdict::Damaged, line);
+        report.add("integrity", Verdict::Damaged, line);
     }
     Ok(())
 }
@@ -374,10 +374,10 @@ fn integrity_lines(store: &Arc<Store>) -> Result<Vec<String>, String> {
     let reader = Connection::open(store, &Env::real(), Kind::Reader);
     let reader = reader.map_err(|error| error.to_string())?;
     let sql = format!("PRAGMA integrity_check({INTEGRITY_LINES_MAX})");
-    let ask = || {
+    let run = || {
         let mut statement = reader.sqlite().prepare(&sql)?;
         let lines = statement.query_map([], |row| row.get::<_, String>(0))?;
         lines.collect::<Result<Vec<_>, _>>()
     };
-    ask().map_err(|error: sqlrep_vfs::rusqlite::Error| error.to_string())
+    run().map_err(|error: sqlrep_vfs::rusqlite::Error| error.to_string())
 }

@@ -1,8 +1,8 @@
 //! Streams one committed state of the database as a SQLite file, a vacuumed copy or a SQL dump.
 
-use super::scratch::{Scratch, ScratchRoom};
-use super::{failed, fit, of_replica, of_script};
-use crate::front::Front;
+use super::scratch::{Scratch, ScratchSpace};
+use super::{failed, replica_error, script_error, validate};
+use crate::service::NodeService;
 use async_trait::async_trait;
 use bytes::Bytes;
 use flate2::Compression;
@@ -16,61 +16,61 @@ use std::io::{self, Write};
 use tokio::sync::mpsc;
 
 /// Maximum number of chunks buffered for the consumer.
-const PIECES_MAX: usize = 4;
+const CHUNKS_MAX: usize = 4;
 
 /// Size of a chunk in bytes.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
-type Piece = Result<Bytes, String>;
+type Chunk = Result<Bytes, String>;
 
 /// The stream of chunks that the worker produces. An empty chunk marks the end of the file, so a
 /// stream that closes without it is incomplete.
-struct Written(mpsc::Receiver<Piece>);
+struct ChunkStream(mpsc::Receiver<Chunk>);
 
 #[async_trait]
-impl Pieces for Written {
+impl Pieces for ChunkStream {
     async fn next(&mut self) -> Result<Option<Bytes>, String> {
         match self.0.recv().await {
             Some(Ok(end)) if end.is_empty() => Ok(None),
-            Some(piece) => piece.map(Some),
+            Some(chunk) => chunk.map(Some),
             None => Err("the backup stream ended unexpectedly".to_owned()),
         }
     }
 }
 
 /// The worker's end of the stream.
-struct Out {
-    to: mpsc::Sender<Piece>,
-    gathered: Vec<u8>,
+struct ChunkWriter {
+    to: mpsc::Sender<Chunk>,
+    buffer: Vec<u8>,
 }
 
-impl Out {
-    fn give(&self, piece: Piece) -> io::Result<()> {
+impl ChunkWriter {
+    fn send(&self, chunk: Chunk) -> io::Result<()> {
         let gone = |_| {
             io::Error::new(
                 io::ErrorKind::BrokenPipe,
                 "the client stopped reading the backup",
             )
         };
-        self.to.blocking_send(piece).map_err(gone)
+        self.to.blocking_send(chunk).map_err(gone)
     }
 }
 
-impl Write for Out {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.gathered.extend_from_slice(bytes);
-        if self.gathered.len() >= PIECE_BYTES {
+        self.buffer.extend_from_slice(bytes);
+        if self.buffer.len() >= CHUNK_BYTES {
             self.flush()?;
         }
         Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        match self.gathered.is_empty() {
+        match self.buffer.is_empty() {
             true => Ok(()),
             false => {
-                let piece = std::mem::take(&mut self.gathered);
-                self.give(Ok(piece.into()))
+                let chunk = std::mem::take(&mut self.buffer);
+                self.send(Ok(chunk.into()))
             }
         }
     }
@@ -79,13 +79,13 @@ impl Write for Out {
 /// The state to back up, and the resources and options for doing so.
 struct Job {
     image: DatabaseImage,
-    scratch: ScratchRoom,
+    scratch: ScratchSpace,
     functions: Functions,
     options: BackupOptions,
 }
 
-impl Front {
-    pub(crate) async fn backed_up(&self, options: BackupOptions) -> Result<Backup, FileError> {
+impl NodeService {
+    pub(crate) async fn stream_backup(&self, options: BackupOptions) -> Result<Backup, FileError> {
         if options.vacuum && options.format != BackupFormat::Sqlite {
             return Err(FileError::Input("invalid backup format".to_owned()));
         }
@@ -99,23 +99,23 @@ impl Front {
         };
         let permitted = self.member.permit(level, bound).await;
         permitted.map_err(|_| FileError::NoLeader)?;
-        let image = self.facts.replica.image();
+        let image = self.info.replica.image();
         let is_plain =
             options.format == BackupFormat::Sqlite && !options.vacuum && !options.compress;
         let bytes = is_plain.then(|| image.bytes());
         let index = image.end().id.map_or(LogIndex(0), |id| id.index);
         let job = Job {
             image,
-            scratch: self.facts.scratch.clone(),
-            functions: self.facts.replica.functions().clone(),
+            scratch: self.info.scratch.clone(),
+            functions: self.info.replica.functions().clone(),
             options,
         };
-        let (to, pieces) = mpsc::channel(PIECES_MAX);
+        let (to, pieces) = mpsc::channel(CHUNKS_MAX);
         let worker = Actor::start(&*self.env.executor, "backup", 1, ());
-        let gathered = Vec::with_capacity(PIECE_BYTES);
-        let queued = worker.send(move |()| job.run(Out { to, gathered }));
+        let buffer = Vec::with_capacity(CHUNK_BYTES);
+        let queued = worker.send(move |()| job.run(ChunkWriter { to, buffer }));
         queued.map_err(|_| failed("failed to start the backup"))?;
-        let pieces = Box::new(Written(pieces));
+        let pieces = Box::new(ChunkStream(pieces));
         Ok(Backup {
             index,
             bytes,
@@ -125,13 +125,13 @@ impl Front {
 }
 
 impl Job {
-    fn run(mut self, mut out: Out) {
+    fn run(mut self, mut out: ChunkWriter) {
         let done = match self.options.compress {
             false => self.write(&mut out),
             true => {
-                let mut packed = GzEncoder::new(&mut out, Compression::fast());
-                let written = self.write(&mut packed);
-                written.and_then(|()| packed.finish().map(drop).map_err(failed))
+                let mut encoder = GzEncoder::new(&mut out, Compression::fast());
+                let written = self.write(&mut encoder);
+                written.and_then(|()| encoder.finish().map(drop).map_err(failed))
             }
         };
         let done = done.and_then(|()| out.flush().map_err(failed));
@@ -143,7 +143,7 @@ impl Job {
             }
         };
         // The send fails only if the consumer has disconnected.
-        out.give(last).ok();
+        out.send(last).ok();
     }
 
     fn write(&mut self, out: &mut impl Write) -> Result<(), FileError> {
@@ -151,7 +151,8 @@ impl Job {
             BackupFormat::Sqlite if !self.options.vacuum => self.copy(out),
             BackupFormat::Sqlite => {
                 let file = self.scratch()?;
-                let compact = fit::compact(&fit::open(&file, &self.functions)?, &self.scratch)?;
+                let compact =
+                    validate::compact(&validate::open(&file, &self.functions)?, &self.scratch)?;
                 drop(file);
                 io::copy(&mut compact.cursor(), out)
                     .map(drop)
@@ -159,16 +160,16 @@ impl Job {
             }
             BackupFormat::Sql => {
                 let file = self.scratch()?;
-                let sqlite = fit::open(&file, &self.functions)?;
+                let sqlite = validate::open(&file, &self.functions)?;
                 let dumped = sqlrep_script::dump(&sqlite, &self.options.tables, out);
-                dumped.map(drop).map_err(of_script)
+                dumped.map(drop).map_err(script_error)
             }
         }
     }
 
     fn copy(&mut self, out: &mut impl Write) -> Result<(), FileError> {
-        while let Some(piece) = self.image.next_piece().map_err(of_replica)? {
-            out.write_all(&piece).map_err(failed)?;
+        while let Some(chunk) = self.image.next_chunk().map_err(replica_error)? {
+            out.write_all(&chunk).map_err(failed)?;
         }
         Ok(())
     }

@@ -13,10 +13,10 @@
 //!    the same result. If the request fails, the script is run on a copy, which reports the error.
 //! 2. A script is run on a copy only if its request certainly changed nothing.
 
-use super::scratch::{Scratch, ScratchRoom};
-use super::{failed, fit, of_replica, of_store, request};
+use super::scratch::{Scratch, ScratchSpace};
+use super::{failed, replica_error, request, store_error, validate};
 use crate::Mode;
-use crate::front::Front;
+use crate::service::NodeService;
 use flate2::read::MultiGzDecoder;
 use sqlrep_core::{EntryId, ReadBound, ReadLevel, WriteError};
 use sqlrep_env::{Actor, Executor};
@@ -38,41 +38,41 @@ const WRITE_BYTES: usize = 1 << 20;
 struct Upload {
     file: Scratch,
     bytes: u64,
-    scratch: ScratchRoom,
+    scratch: ScratchSpace,
 }
 
 /// A database that is ready to replace the cluster's database.
-struct Ready {
+struct Replacement {
     chunks: DatabaseChunks,
     /// The checksum of the state that it was derived from, or `None` for an uploaded SQLite file.
     base: Option<u64>,
     statements: Option<u64>,
 }
 
-impl Front {
-    pub(crate) async fn loaded(
+impl NodeService {
+    pub(crate) async fn load_upload(
         &self,
         mut pieces: Box<dyn Pieces>,
         options: LoadOptions,
     ) -> Result<Loaded, FileError> {
-        let _turn = self.loading.turn.try_lock().map_err(|_| FileError::Busy)?;
-        let scratch = self.facts.scratch.clone();
+        let _guard = self.loading.lock.try_lock().map_err(|_| FileError::Busy)?;
+        let scratch = self.info.scratch.clone();
         let upload = Upload {
             file: scratch.file()?,
             bytes: 0,
             scratch,
         };
         let worker = Worker::start(&*self.env.executor, upload);
-        let mut gathered = Vec::new();
-        while let Some(piece) = pieces.next().await.map_err(FileError::Input)? {
-            gathered.extend_from_slice(&piece);
-            if gathered.len() >= WRITE_BYTES {
-                let rest = gathered.split_off(gathered.len() / WRITE_BYTES * WRITE_BYTES);
-                let whole = std::mem::replace(&mut gathered, rest);
+        let mut buffer = Vec::new();
+        while let Some(chunk) = pieces.next().await.map_err(FileError::Input)? {
+            buffer.extend_from_slice(&chunk);
+            if buffer.len() >= WRITE_BYTES {
+                let rest = buffer.split_off(buffer.len() / WRITE_BYTES * WRITE_BYTES);
+                let whole = std::mem::replace(&mut buffer, rest);
                 worker.call(move |upload| upload.take(&whole)).await?;
             }
         }
-        worker.call(move |upload| upload.take(&gathered)).await?;
+        worker.call(move |upload| upload.take(&buffer)).await?;
         let is_file = worker.call(|upload| upload.is_file()).await?;
         if !is_file && options.only_file {
             return Err(FileError::Input("invalid SQLite data".to_owned()));
@@ -84,15 +84,15 @@ impl Front {
             return Ok(loaded);
         }
         if !is_file {
-            self.caught_up().await?;
+            self.catch_up().await?;
         }
-        let replica = self.facts.replica.clone();
-        let (settings, mode) = (self.agreed.get(), self.facts.mode);
+        let replica = self.info.replica.clone();
+        let (settings, mode) = (self.shared_settings.get(), self.info.mode);
         let ready = worker.end(move |upload| match is_file {
             true => upload.into_file(&replica, mode),
             false => upload.into_text(&replica, mode, &settings.sql, options.only_if_empty),
         });
-        let Ready {
+        let Replacement {
             chunks,
             base,
             statements,
@@ -107,8 +107,8 @@ impl Front {
 
     /// Replaces the database with a compacted copy of itself, unless it is written in the meantime.
     pub(super) async fn replace_with_compacted_copy(&self) -> Result<(), FileError> {
-        let _turn = self.loading.turn.try_lock().map_err(|_| FileError::Busy)?;
-        let (scratch, replica) = (self.facts.scratch.clone(), self.facts.replica.clone());
+        let _guard = self.loading.lock.try_lock().map_err(|_| FileError::Busy)?;
+        let (scratch, replica) = (self.info.scratch.clone(), self.info.replica.clone());
         let upload = Upload {
             file: scratch.file()?,
             bytes: 0,
@@ -117,16 +117,17 @@ impl Front {
         let worker = Worker::start(&*self.env.executor, upload);
         let ready = worker.end(move |Upload { file, scratch, .. }| {
             let base = copy_database(&replica, &file)?;
-            let compact = fit::compact(&fit::open(&file, replica.functions())?, &scratch)?;
-            Ready::of(compact, &scratch, Some(base), None)
+            let compact =
+                validate::compact(&validate::open(&file, replica.functions())?, &scratch)?;
+            Replacement::of(compact, &scratch, Some(base), None)
         });
-        let Ready { chunks, base, .. } = ready.await?;
+        let Replacement { chunks, base, .. } = ready.await?;
         Box::pin(self.replicate(chunks, base)).await.map(drop)
     }
 
     /// Waits until this node has applied all acknowledged writes, because a script runs on a copy
     /// of its local state.
-    async fn caught_up(&self) -> Result<(), FileError> {
+    async fn catch_up(&self) -> Result<(), FileError> {
         let bound = ReadBound {
             wait_max: Some(crate::QUERY_WAIT_MAX),
             ..ReadBound::default()
@@ -137,7 +138,7 @@ impl Front {
 
     /// Loads text as one request. Returns `None` if the text has to be run on a copy instead.
     async fn as_request(&self, worker: &Worker) -> Result<Option<Loaded>, FileError> {
-        let settings = self.agreed.get();
+        let settings = self.shared_settings.get();
         let bytes_max = settings.request_bytes_max.min(REQUEST_BYTES_MAX);
         let converted = worker.call(move |upload| {
             let text = upload.file.cursor();
@@ -197,19 +198,19 @@ fn within_memory<T>(
 /// Writes this node's current database to an empty file and returns its checksum.
 fn copy_database(replica: &Replica, file: &Scratch) -> Result<u64, FileError> {
     let (mut image, mut to) = (replica.image(), file.cursor());
-    while let Some(piece) = image.next_piece().map_err(of_replica)? {
-        to.write_all(&piece).map_err(failed)?;
+    while let Some(chunk) = image.next_chunk().map_err(replica_error)? {
+        to.write_all(&chunk).map_err(failed)?;
     }
     Ok(image.checksum())
 }
 
 impl Upload {
-    fn take(&mut self, piece: &[u8]) -> Result<(), FileError> {
+    fn take(&mut self, chunk: &[u8]) -> Result<(), FileError> {
         self.file
             .file
-            .write_through(self.bytes, piece)
-            .map_err(of_store)?;
-        self.bytes += piece.len() as u64;
+            .write_through(self.bytes, chunk)
+            .map_err(store_error)?;
+        self.bytes += chunk.len() as u64;
         Ok(())
     }
 
@@ -218,14 +219,14 @@ impl Upload {
         let mut plain = Vec::new();
         let begin = self.file.cursor().take(MAGIC_BYTES).read_to_end(&mut plain);
         begin.map_err(failed)?;
-        if plain == fit::MAGIC {
+        if plain == validate::MAGIC {
             return Ok(true);
         }
-        let mut packed = Vec::new();
-        let unpacked = MultiGzDecoder::new(self.file.cursor());
-        let begin = unpacked.take(MAGIC_BYTES).read_to_end(&mut packed);
+        let mut decompressed = Vec::new();
+        let decoder = MultiGzDecoder::new(self.file.cursor());
+        let begin = decoder.take(MAGIC_BYTES).read_to_end(&mut decompressed);
         // Anything else is treated as SQL text, whose parser reports any errors.
-        if begin.is_err() || packed != fit::MAGIC {
+        if begin.is_err() || decompressed != validate::MAGIC {
             return Ok(false);
         }
         let plain = self.scratch.file()?;
@@ -239,10 +240,10 @@ impl Upload {
         Ok(true)
     }
 
-    fn into_file(self, replica: &Replica, mode: Mode) -> Result<Ready, FileError> {
-        let file = fit::fit(self.file, &self.scratch, replica.functions())?;
-        fit::check_rowids(&fit::open(&file, replica.functions())?, mode)?;
-        Ready::of(file, &self.scratch, None, None)
+    fn into_file(self, replica: &Replica, mode: Mode) -> Result<Replacement, FileError> {
+        let file = validate::normalize(self.file, &self.scratch, replica.functions())?;
+        validate::check_rowids(&validate::open(&file, replica.functions())?, mode)?;
+        Replacement::of(file, &self.scratch, None, None)
     }
 
     fn into_text(
@@ -251,34 +252,34 @@ impl Upload {
         mode: Mode,
         settings: &SqlSettings,
         only_if_empty: bool,
-    ) -> Result<Ready, FileError> {
+    ) -> Result<Replacement, FileError> {
         let copy = self.scratch.file()?;
         let base = match only_if_empty {
             true if replica.image().bytes() > 0 => return Err(FileError::Conflict),
             true => EMPTY,
             false => copy_database(replica, &copy)?,
         };
-        let mut sqlite = fit::open(&copy, replica.functions())?;
-        fit::fix_format(&sqlite, &self.scratch)?;
+        let mut sqlite = validate::open(&copy, replica.functions())?;
+        validate::fix_format(&sqlite, &self.scratch)?;
         let limit = replica.sql_memory().write_limit();
-        let statements = within_memory(limit, || fit::run(&mut sqlite, &self.file, settings))?;
-        fit::check_rowids(&sqlite, mode)?;
+        let statements = within_memory(limit, || validate::run(&mut sqlite, &self.file, settings))?;
+        validate::check_rowids(&sqlite, mode)?;
         drop(sqlite);
-        Ready::of(copy, &self.scratch, Some(base), Some(statements))
+        Replacement::of(copy, &self.scratch, Some(base), Some(statements))
     }
 }
 
-impl Ready {
+impl Replacement {
     fn of(
         file: Scratch,
-        scratch: &ScratchRoom,
+        scratch: &ScratchSpace,
         base: Option<u64>,
         statements: Option<u64>,
     ) -> Result<Self, FileError> {
-        let bytes = file.file.bytes().map_err(of_store)?;
+        let bytes = file.file.bytes().map_err(store_error)?;
         let chunks = DatabaseChunks::of(file.file, bytes, scratch.store.page_size());
         Ok(Self {
-            chunks: chunks.map_err(of_replica)?,
+            chunks: chunks.map_err(replica_error)?,
             base,
             statements,
         })
@@ -289,7 +290,7 @@ impl Ready {
 const EMPTY: u64 = 0;
 
 /// Number of bytes needed to recognize a SQLite file.
-const MAGIC_BYTES: u64 = fit::MAGIC.len() as u64;
+const MAGIC_BYTES: u64 = validate::MAGIC.len() as u64;
 
 /// The worker thread that owns an upload.
 struct Worker(Actor<Option<Upload>>);

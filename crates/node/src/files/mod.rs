@@ -21,7 +21,6 @@
 //! 2. No node exposes any part of a load until all of it is installed.
 
 mod backup;
-mod fit;
 mod load;
 mod replicate;
 mod request;
@@ -29,9 +28,10 @@ mod scratch;
 #[cfg(test)]
 mod tests;
 mod vacuum;
+mod validate;
 
-pub(crate) use replicate::{LoadStep, Stepped};
-pub(crate) use scratch::ScratchRoom;
+pub(crate) use replicate::{LoadStep, StepResult};
+pub(crate) use scratch::ScratchSpace;
 
 use sqlrep_replica::ReplicaError;
 use sqlrep_script::ScriptError;
@@ -47,13 +47,13 @@ const REPLICATE_MAX: Duration = Duration::from_secs(600);
 /// Serializes the loads through this node, and tracks the current load's progress in pages.
 #[derive(Debug, Default)]
 pub(crate) struct Loading {
-    turn: Mutex<()>,
+    lock: Mutex<()>,
     pub(crate) pages: AtomicU64,
     pub(crate) replicated: AtomicU64,
 }
 
 impl Loading {
-    fn tell(&self, pages: u32, replicated: u32) {
+    fn set_progress(&self, pages: u32, replicated: u32) {
         self.pages.store(pages.into(), Ordering::Relaxed);
         self.replicated.store(replicated.into(), Ordering::Relaxed);
     }
@@ -63,15 +63,15 @@ fn failed(what: impl ToString) -> FileError {
     FileError::Failed(what.to_string())
 }
 
-fn of_store(error: StoreError) -> FileError {
+fn store_error(error: StoreError) -> FileError {
     failed(error)
 }
 
-fn of_replica(error: ReplicaError) -> FileError {
+fn replica_error(error: ReplicaError) -> FileError {
     failed(error)
 }
 
-fn of_script(error: ScriptError) -> FileError {
+fn script_error(error: ScriptError) -> FileError {
     let (is_input, line) = (error.is_input(), error.line());
     let what = error.to_string();
     match line {

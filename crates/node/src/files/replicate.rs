@@ -4,9 +4,9 @@
 //! Invariant: once the last step may have been committed, the load never starts over and is never
 //! reported as failed. A second replacement would discard the writes that followed the first.
 
-use super::{REPLICATE_MAX, failed, of_replica};
-use crate::front::Front;
-use crate::peer::{self, Ask};
+use super::{REPLICATE_MAX, failed, replica_error};
+use crate::peer::{self, PeerRequest, PeerResponse};
+use crate::service::NodeService;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sqlrep_core::{AskError, EntryId, NodeId, Retry, WriteError};
@@ -24,7 +24,7 @@ const PART_BYTES: usize = 2 << 20;
 /// Timeout for one step, after which it is sent again to the current leader.
 const STEP_MAX: Duration = Duration::from_secs(30);
 
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Maximum number of retries after an unknown outcome if the leader does not know the load. The
 /// leader may still be applying the entries of its predecessor.
@@ -46,7 +46,7 @@ pub(crate) enum LoadStep {
 }
 
 /// The result of a step. For the last step, it contains the entry that replaced the database.
-pub(crate) type Stepped = Result<Option<EntryId>, WriteError>;
+pub(crate) type StepResult = Result<Option<EntryId>, WriteError>;
 
 /// A successful step. For the last step, it contains the entry that replaced the database.
 struct Done(Option<EntryId>);
@@ -54,9 +54,9 @@ struct Done(Option<EntryId>);
 /// How to continue after a failed step.
 #[derive(Debug, PartialEq, Eq)]
 enum Next {
-    Again,
-    Anew,
-    Over(FileError),
+    Retry,
+    Restart,
+    Fail(FileError),
 }
 
 /// The failed attempts of one step.
@@ -79,19 +79,19 @@ impl Attempts {
         }
         match error {
             // A conflict is decided in the log, so it applies to every attempt.
-            WriteError::Conflict => Next::Over(FileError::Conflict),
-            WriteError::Failed { .. } if self.unknown.is_none() => Next::Anew,
+            WriteError::Conflict => Next::Fail(FileError::Conflict),
+            WriteError::Failed { .. } if self.unknown.is_none() => Next::Restart,
             // A leader that has restarted or seen another load since has forgotten the outcome of
             // this load.
             WriteError::Failed { .. } if self.rechecks < RECHECKS_MAX => {
                 self.rechecks += 1;
-                Next::Again
+                Next::Retry
             }
             WriteError::Failed { .. } | WriteError::Stopped | WriteError::Unsupported { .. } => {
-                Next::Over(self.give_up(failed(error)))
+                Next::Fail(self.give_up(failed(error)))
             }
-            _ if is_overdue => Next::Over(self.give_up(failed(error))),
-            _ => Next::Again,
+            _ if is_overdue => Next::Fail(self.give_up(failed(error))),
+            _ => Next::Retry,
         }
     }
 
@@ -103,15 +103,15 @@ impl Attempts {
 }
 
 /// Translates the response of another node. A missing response is an unknown outcome.
-fn of_response(response: Result<peer::Answer, AskError>, is_last: bool) -> Stepped {
+fn step_result(response: Result<PeerResponse, AskError>, is_last: bool) -> StepResult {
     let unknown = |cause: String| Err(WriteError::Unknown { cause });
     match response {
         // Unlike a shutdown of this node, a shutdown of the leader doesn't end the load.
-        Ok(peer::Answer::Loaded(Err(WriteError::Stopped))) => {
+        Ok(PeerResponse::Loaded(Err(WriteError::Stopped))) => {
             unknown("the leader stopped".to_owned())
         }
-        Ok(peer::Answer::Loaded(stepped)) => stepped,
-        Ok(peer::Answer::Refused(what)) => Err(WriteError::Unsupported { what }),
+        Ok(PeerResponse::Loaded(stepped)) => stepped,
+        Ok(PeerResponse::Rejected(what)) => Err(WriteError::Unsupported { what }),
         Ok(_) => unknown("the leader sent an unexpected response".to_owned()),
         Err(error @ AskError::Mismatch { .. }) if !is_last => Err(WriteError::Unsupported {
             what: error.to_string(),
@@ -127,9 +127,9 @@ impl LoadStep {
     }
 }
 
-impl Front {
+impl NodeService {
     /// Performs a step on this node, which must be the leader.
-    pub(crate) async fn load_here(&self, step: LoadStep) -> Stepped {
+    pub(crate) async fn load_locally(&self, step: LoadStep) -> StepResult {
         let member = &self.member;
         match step {
             LoadStep::Part {
@@ -145,14 +145,15 @@ impl Front {
         }
     }
 
-    async fn load_at(&self, leader: NodeId, step: LoadStep) -> Stepped {
+    async fn load_at(&self, leader: NodeId, step: LoadStep) -> StepResult {
         let step = async {
-            if leader == self.facts.node {
-                return self.load_here(step).await;
+            if leader == self.info.node {
+                return self.load_locally(step).await;
             }
             let is_last = step.is_last();
-            let response = peer::ask(&self.member, leader, &Ask::Load(step), STEP_MAX).await;
-            of_response(response, is_last)
+            let response =
+                peer::call(&self.member, leader, &PeerRequest::Load(step), STEP_MAX).await;
+            step_result(response, is_last)
         };
         let late = |_| {
             let cause = format!("the leader didn't respond within {STEP_MAX:?}");
@@ -178,9 +179,9 @@ impl Front {
                 Err(error) => error,
             };
             match attempts.record(&error, Instant::now() >= until) {
-                Next::Over(error) => return Err(error),
-                Next::Anew => return Ok(None),
-                Next::Again => tokio::time::sleep(LOOK_AGAIN).await,
+                Next::Fail(error) => return Err(error),
+                Next::Restart => return Ok(None),
+                Next::Retry => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
     }
@@ -193,13 +194,13 @@ impl Front {
         chunks: DatabaseChunks,
         base: Option<u64>,
     ) -> Result<EntryId, FileError> {
-        self.all_take("a database").map_err(failed)?;
+        self.check_members_support("a database").map_err(failed)?;
         let until = Instant::now() + REPLICATE_MAX;
         let reader = Actor::start(&*self.env.executor, "load", 1, chunks);
         loop {
             let load = self.env.entropy.next();
             let attempt = self.attempt(&reader, load, base, until).await;
-            self.loading.tell(0, 0);
+            self.loading.set_progress(0, 0);
             match attempt? {
                 Some(at) => return Ok(at),
                 None if Instant::now() >= until => {
@@ -228,7 +229,7 @@ impl Front {
         let mut part = on(reader, Part::next).await?;
         while !part.chunks.is_empty() {
             parts += 1;
-            self.loading.tell(part.pages, part.before);
+            self.loading.set_progress(part.pages, part.before);
             let step = LoadStep::Part {
                 load,
                 part: parts,
@@ -289,7 +290,7 @@ async fn on<T: Send + 'static>(
     });
     queued.map_err(|_| failed("the load's file reader is busy"))?;
     let done = receiver.await.map_err(|_| failed("the node is stopping"))?;
-    done.map_err(of_replica)
+    done.map_err(replica_error)
 }
 
 #[cfg(test)]
@@ -309,14 +310,14 @@ mod tests {
     }
 
     /// Returns the responses after which the step may have been executed.
-    fn lost_responses() -> [Result<peer::Answer, AskError>; 4] {
+    fn lost_responses() -> [Result<PeerResponse, AskError>; 4] {
         let (node, cause) = (NodeId::new(2).unwrap(), "reset".to_owned());
         let waited = STEP_MAX;
         [
             Err(AskError::Lost { node, cause }),
             Err(AskError::Timeout { node, waited }),
             Err(AskError::Mismatch { node }),
-            Ok(peer::Answer::Loaded(Err(WriteError::Stopped))),
+            Ok(PeerResponse::Loaded(Err(WriteError::Stopped))),
         ]
     }
 
@@ -324,34 +325,34 @@ mod tests {
     fn a_load_that_may_be_committed_never_starts_over_or_fails() {
         for response in lost_responses() {
             let mut attempts = last_step();
-            let lost = of_response(response, true).unwrap_err();
-            assert_eq!(attempts.record(&lost, false), Next::Again, "{lost}");
+            let lost = step_result(response, true).unwrap_err();
+            assert_eq!(attempts.record(&lost, false), Next::Retry, "{lost}");
             let unknown = FileError::Unknown(lost.to_string());
             assert_eq!(attempts.give_up(FileError::NoLeader), unknown);
-            let unknown = Next::Over(unknown);
+            let unknown = Next::Fail(unknown);
             assert_eq!(attempts.record(&WriteError::NotDone, true), unknown);
             for _ in 0..RECHECKS_MAX {
-                assert_eq!(attempts.record(&forgotten(), false), Next::Again);
+                assert_eq!(attempts.record(&forgotten(), false), Next::Retry);
             }
             assert_eq!(attempts.record(&forgotten(), false), unknown);
         }
         let stopped = last_step().record(&WriteError::Stopped, false);
-        assert!(matches!(stopped, Next::Over(FileError::Unknown(_))));
+        assert!(matches!(stopped, Next::Fail(FileError::Unknown(_))));
     }
 
     #[test]
     fn a_load_that_is_certainly_not_committed_starts_over() {
         let (node, cause) = (NodeId::new(2).unwrap(), "refused".to_owned());
-        let unsent = of_response(Err(AskError::Unreachable { node, cause }), true);
+        let unsent = step_result(Err(AskError::Unreachable { node, cause }), true);
         let mut attempts = last_step();
-        assert_eq!(attempts.record(&unsent.unwrap_err(), false), Next::Again);
+        assert_eq!(attempts.record(&unsent.unwrap_err(), false), Next::Retry);
         assert_eq!(attempts.give_up(FileError::NoLeader), FileError::NoLeader);
-        assert_eq!(attempts.record(&forgotten(), false), Next::Anew);
+        assert_eq!(attempts.record(&forgotten(), false), Next::Restart);
 
         let [lost, ..] = lost_responses();
         let mut part = Attempts::default();
-        let lost = of_response(lost, false).unwrap_err();
-        assert_eq!(part.record(&lost, false), Next::Again);
-        assert_eq!(part.record(&forgotten(), false), Next::Anew);
+        let lost = step_result(lost, false).unwrap_err();
+        assert_eq!(part.record(&lost, false), Next::Retry);
+        assert_eq!(part.record(&forgotten(), false), Next::Restart);
     }
 }

@@ -1,7 +1,7 @@
 //! Scratch files in `tmp/`, which this crate accesses through the node's disk and SQLite opens by
 //! path.
 
-use super::{failed, of_store};
+use super::{failed, store_error};
 use sqlrep_service::FileError;
 use sqlrep_store::{ScratchFile, Store, StoreError};
 use std::io::{self, Read, Write};
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// Creates scratch files.
 #[derive(Clone)]
-pub(crate) struct ScratchRoom {
+pub(crate) struct ScratchSpace {
     pub(crate) store: Arc<Store>,
     /// The data directory, or `None` if SQLite can't open files there.
     pub(crate) directory: Option<PathBuf>,
@@ -23,9 +23,9 @@ pub(super) struct Scratch {
     path: Option<PathBuf>,
 }
 
-impl ScratchRoom {
+impl ScratchSpace {
     pub(super) fn file(&self) -> Result<Scratch, FileError> {
-        let file = self.store.scratch_file().map_err(of_store)?;
+        let file = self.store.scratch_file().map_err(store_error)?;
         let directory = self.directory.as_deref();
         let path = directory.map(|directory| directory.join(file.path()));
         Ok(Scratch { file, path })
@@ -56,15 +56,17 @@ pub(super) struct Cursor<'a> {
     at: u64,
 }
 
-fn told(error: StoreError) -> io::Error {
+fn io_error(error: StoreError) -> io::Error {
     io::Error::other(error)
 }
 
 impl Read for Cursor<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let left = self.file.bytes().map_err(told)?.saturating_sub(self.at);
+        let left = self.file.bytes().map_err(io_error)?.saturating_sub(self.at);
         let read = into.len().min(usize::try_from(left).unwrap_or(usize::MAX));
-        self.file.read(self.at, &mut into[..read]).map_err(told)?;
+        self.file
+            .read(self.at, &mut into[..read])
+            .map_err(io_error)?;
         self.at += read as u64;
         Ok(read)
     }
@@ -72,7 +74,7 @@ impl Read for Cursor<'_> {
 
 impl Write for Cursor<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write(self.at, bytes).map_err(told)?;
+        self.file.write(self.at, bytes).map_err(io_error)?;
         self.at += bytes.len() as u64;
         Ok(bytes.len())
     }

@@ -64,8 +64,8 @@ impl Fixture {
         };
         let mut pieces = self.node.admin().backup(options).await.unwrap().pieces;
         let mut bytes = Vec::new();
-        while let Some(piece) = pieces.next().await.unwrap() {
-            bytes.extend_from_slice(&piece);
+        while let Some(chunk) = pieces.next().await.unwrap() {
+            bytes.extend_from_slice(&chunk);
         }
         bytes
     }
@@ -359,11 +359,11 @@ async fn text_of_many_statements_does_not_conflict_with_concurrent_writes() {
 async fn scratch_copies_are_private() {
     use std::os::unix::fs::PermissionsExt;
     let fixture = Fixture::start(Mode::Page, &[]).await;
-    let scratch = &fixture.node.front.facts.scratch;
+    let scratch = &fixture.node.service.info.scratch;
     let file = scratch.file().unwrap();
-    let sqlite = super::fit::open(&file, &sqlrep_sql::Functions::default()).unwrap();
+    let sqlite = super::validate::open(&file, &sqlrep_sql::Functions::default()).unwrap();
     sqlite.execute_batch(FAMILY).unwrap();
-    let copy = super::fit::compact(&sqlite, scratch).unwrap();
+    let copy = super::validate::compact(&sqlite, scratch).unwrap();
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!(
         [&file, &copy].map(|one| mode(one.path().unwrap())),

@@ -6,7 +6,7 @@
 
 use super::failed;
 use crate::Node;
-use crate::front::Front;
+use crate::service::NodeService;
 use sqlrep_core::Retry;
 use sqlrep_service::{Database, FileError, QueryOptions, WriteOptions};
 use sqlrep_sql::{Outcome, Request};
@@ -27,11 +27,11 @@ impl Node {
     /// Nothing has changed unless the error is [`FileError::Unknown`]. If a table has neither a
     /// primary key nor an index, a concurrent write makes the call fail.
     pub async fn vacuum(&self) -> Result<(), FileError> {
-        Box::pin(self.front.vacuum()).await
+        Box::pin(self.service.vacuum()).await
     }
 }
 
-impl Front {
+impl NodeService {
     async fn vacuum(&self) -> Result<(), FileError> {
         let query = Request::query(RENUMBERED_TABLE);
         let found = self.query(query, QueryOptions::linearizable()).await;

@@ -19,34 +19,34 @@ const FORMAT: &str = "sqlrep applying 1";
 const BYTES: usize = 72;
 
 /// Records each entry before it is replayed.
-pub(super) struct Applying {
+pub(super) struct ReplayRecorder {
     disk: Arc<dyn Disk>,
     last: Option<EntryId>,
     /// The open file, or `None` once recording has stopped.
     file: Mutex<Option<Arc<dyn File>>>,
 }
 
-impl Applying {
+impl ReplayRecorder {
     /// Starts recording the entries after `durable`, up to `last`.
     pub(super) fn until(
         disk: Arc<dyn Disk>,
         last: Option<EntryId>,
         durable: Option<EntryId>,
     ) -> Self {
-        let applying = Self {
+        let recorder = Self {
             disk,
             last: last.filter(|last| Some(*last) > durable),
             file: Mutex::default(),
         };
-        match applying.last {
-            Some(_) => applying.hold(applying.disk.open(FILE, OpenMode::Create).map(Some)),
-            None => applying.hold(applying.disk.remove(FILE).map(|()| None)),
+        match recorder.last {
+            Some(_) => recorder.set_file(recorder.disk.open(FILE, OpenMode::Create).map(Some)),
+            None => recorder.set_file(recorder.disk.remove(FILE).map(|()| None)),
         }
-        applying
+        recorder
     }
 
     /// Records that entry `id` is about to be applied.
-    pub(super) fn begins(&self, id: EntryId) {
+    pub(super) fn record(&self, id: EntryId) {
         let file = self
             .file
             .lock()
@@ -55,16 +55,16 @@ impl Applying {
         let Some(file) = file else { return };
         if Some(id) > self.last {
             drop(file);
-            return self.hold(self.disk.remove(FILE).map(|()| None));
+            return self.set_file(self.disk.remove(FILE).map(|()| None));
         }
         let written = file.write_at(0, encode(id).as_bytes());
         if written.is_err() {
-            self.hold(written.map(|()| None));
+            self.set_file(written.map(|()| None));
         }
     }
 
     /// Stores the file handle. An error is only logged, because the file is purely diagnostic.
-    fn hold(&self, file: Result<Option<Arc<dyn File>>, DiskError>) {
+    fn set_file(&self, file: Result<Option<Arc<dyn File>>, DiskError>) {
         let file = file.unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to record the entry being replayed");
             None
@@ -74,7 +74,7 @@ impl Applying {
 
     /// Returns the entry that the previous process was replaying, or `None` if its replay completed
     /// or the file is malformed.
-    pub(super) fn left(disk: &dyn Disk) -> Result<Option<EntryId>, NodeError> {
+    pub(super) fn read_previous(disk: &dyn Disk) -> Result<Option<EntryId>, NodeError> {
         let file = match disk.open(FILE, OpenMode::Existing) {
             Ok(file) => file,
             Err(DiskError::NotFound { .. }) => return Ok(None),
@@ -129,24 +129,28 @@ mod tests {
     fn only_replayed_entries_are_recorded() {
         let disk = SimulatedDisk::new(1);
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let left = || Applying::left(&disk).unwrap();
-        let applying = Applying::until(shared.clone(), Some(id(7)), Some(id(5)));
+        let left = || ReplayRecorder::read_previous(&disk).unwrap();
+        let recorder = ReplayRecorder::until(shared.clone(), Some(id(7)), Some(id(5)));
         assert_eq!(left(), None);
-        applying.begins(id(6));
-        applying.begins(id(7));
+        recorder.record(id(6));
+        recorder.record(id(7));
         assert_eq!(left(), Some(id(7)));
-        applying.begins(id(8));
+        recorder.record(id(8));
         assert_eq!(left(), None);
-        drop(Applying::until(shared.clone(), Some(id(7)), Some(id(5))));
-        Applying::until(shared, Some(id(7)), Some(id(7))).begins(id(8));
+        drop(ReplayRecorder::until(
+            shared.clone(),
+            Some(id(7)),
+            Some(id(5)),
+        ));
+        ReplayRecorder::until(shared, Some(id(7)), Some(id(7))).record(id(8));
         assert_eq!(disk.read_file(FILE), None);
     }
 
     proptest! {
         #[test]
         fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
-            let behind = [FORMAT.as_bytes(), &bytes].concat();
-            prop_assert!(decode(&bytes).is_none() && decode(&behind).is_none());
+            let with_header = [FORMAT.as_bytes(), &bytes].concat();
+            prop_assert!(decode(&bytes).is_none() && decode(&with_header).is_none());
         }
     }
 }

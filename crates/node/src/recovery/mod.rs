@@ -13,18 +13,20 @@
 //! Entries are never skipped automatically. Page mode entries cannot be skipped at all, because
 //! later entries build on their pages.
 
-mod alone;
 mod applying;
-mod passed;
+mod new_cluster;
+mod skipped;
 
-pub(crate) use alone::asked;
-pub use alone::{Survivor, survive};
+#[allow(deprecated, reason = "the old names stay exported")]
+pub use crate::deprecated::{named, pass_over, survive};
+pub(crate) use new_cluster::recover_if_requested;
+pub use new_cluster::{Survivor, force_new_cluster};
 
 use crate::identity::Identity;
 use crate::machine::{Kind, Machine};
 use crate::{Mode, NodeError};
-use applying::Applying;
-use passed::Passed;
+use applying::ReplayRecorder;
+use skipped::SkippedEntries;
 use sqlrep_core::{Done, Entry, EntryId, LogIndex, LogStore, StateMachine};
 use sqlrep_disk::{Disk, OverlayDisk, RealDisk};
 use sqlrep_env::Env;
@@ -53,9 +55,9 @@ pub struct Suspect {
 ///
 /// Fails if the directory is not a sqlrep data directory or is in use, or if its log cannot be
 /// read.
-pub fn named(directory: &Path) -> Result<Option<Suspect>, NodeError> {
-    let stopped = Stopped::at(directory)?;
-    let Some(id) = Applying::left(&*stopped.disk)? else {
+pub fn crashing_entry(directory: &Path) -> Result<Option<Suspect>, NodeError> {
+    let stopped = StoppedDirectory::at(directory)?;
+    let Some(id) = ReplayRecorder::read_previous(&*stopped.disk)? else {
         return Ok(None);
     };
     let requests = requests(&stopped.entry(id.index)?)?;
@@ -68,8 +70,8 @@ pub fn named(directory: &Path) -> Result<Option<Suspect>, NodeError> {
 /// # Errors
 ///
 /// Fails like [`crashing_entry`], or if there is no entry at `index` that can be skipped.
-pub fn pass_over(directory: &Path, index: LogIndex) -> Result<Suspect, NodeError> {
-    let stopped = Stopped::at(directory)?;
+pub fn skip_entry(directory: &Path, index: LogIndex) -> Result<Suspect, NodeError> {
+    let stopped = StoppedDirectory::at(directory)?;
     if stopped.identity.mode == Mode::Page {
         return Err(NodeError::refused(
             "entries cannot be skipped in page mode, because they execute no SQL and later \
@@ -92,7 +94,7 @@ pub fn pass_over(directory: &Path, index: LogIndex) -> Result<Suspect, NodeError
     drop((store, stopped));
     let real = RealDisk::open(directory)?;
     let _lock = real.lock()?;
-    Passed::load(&real)?.add(id).save(&real)?;
+    SkippedEntries::load(&real)?.add(id).save(&real)?;
     Ok(Suspect { id, requests })
 }
 
@@ -106,35 +108,35 @@ pub(crate) fn follow(
     let Kind::Statement(statement) = &machine.kind else {
         return Ok(());
     };
-    let passed = Passed::load(&**disk)?;
-    if let Some(id) = Applying::left(&**disk)? {
+    let skipped = SkippedEntries::load(&**disk)?;
+    if let Some(id) = ReplayRecorder::read_previous(&**disk)? {
         tracing::warn!(entry = %id.index, "the previous start exited while applying this entry; if this happens on every \
              start, see `sqlrep recover`");
     }
-    let applying = Applying::until(disk.clone(), last, machine.durable().id);
+    let recorder = ReplayRecorder::until(disk.clone(), last, machine.durable().id);
     statement.ask_before_each(move |id| {
-        applying.begins(id);
-        !passed.has(id)
+        recorder.record(id);
+        !skipped.has(id)
     });
     Ok(())
 }
 
 /// The data directory of a stopped node. All writes to it are kept in memory.
-struct Stopped {
+struct StoppedDirectory {
     disk: Arc<dyn Disk>,
     identity: Identity,
     _lock: Box<dyn Send + Sync>,
 }
 
-impl Stopped {
+impl StoppedDirectory {
     fn at(directory: &Path) -> Result<Self, NodeError> {
         let overlay =
             OverlayDisk::new(Arc::new(RealDisk::read_only(directory)?), OVERLAY_BYTES_MAX);
         let lock = overlay.lock()?;
         let identity = Identity::load(&overlay)?.ok_or_else(|| {
-            let shown = directory.display();
+            let path = directory.display();
             NodeError::refused(format!(
-                "{shown} is not a sqlrep data directory: it has no identity file"
+                "{path} is not a sqlrep data directory: it has no identity file"
             ))
         })?;
         Ok(Self {
@@ -176,9 +178,9 @@ fn open_log(
 }
 
 /// Runs an asynchronous log operation and blocks until it completes.
-fn wait<T: Send + 'static>(ask: impl FnOnce(Done<T>)) -> Result<T, NodeError> {
+fn wait<T: Send + 'static>(operation: impl FnOnce(Done<T>)) -> Result<T, NodeError> {
     let (sender, receiver) = mpsc::channel();
-    ask(Box::new(move |done| {
+    operation(Box::new(move |done| {
         // The receiver waits below.
         sender.send(done).ok();
     }));

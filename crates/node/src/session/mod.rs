@@ -18,20 +18,20 @@
 //! 2. A timeout never cancels a COMMIT that has begun. Its actual outcome is returned.
 //! 3. The registry records the end of a session before the last caller receives its response.
 
-mod drafting;
-mod ground;
-mod holding;
-mod life;
-mod once;
-mod reading;
+mod context;
+mod dedup;
+mod locking;
+mod optimistic;
+mod read_only;
 mod registry;
-mod serve;
-mod settling;
+mod resolve_commit;
+mod routing;
+mod task;
 mod transaction;
 
-pub(crate) use ground::Ground;
+pub(crate) use context::SessionContext;
 pub(crate) use registry::Registry;
-pub(crate) use serve::{Manner, SessionCall, Told};
+pub(crate) use routing::{Concurrency, SessionCall, SessionResponse};
 
 /// Maximum number of sessions that a node has open at the same time.
 pub const SESSIONS_MAX: usize = 256;

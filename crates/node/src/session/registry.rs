@@ -7,8 +7,8 @@
 //!    further sessions end first.
 
 use super::SESSIONS_MAX;
-use super::life::{CALLS_MAX, Call, Life};
-use super::once::Once;
+use super::dedup::CallDedup;
+use super::task::{CALLS_MAX, Call, SessionTask};
 use super::transaction::Transaction;
 use sqlrep_core::{IdempotencyKey, NodeId, WriteError};
 use sqlrep_env::{Env, Moment};
@@ -73,9 +73,9 @@ pub(crate) struct Registry {
 }
 
 /// A slot reserved for a session that is being opened.
-pub(super) struct Place(Arc<Registry>);
+pub(super) struct Slot(Arc<Registry>);
 
-impl Drop for Place {
+impl Drop for Slot {
     fn drop(&mut self) {
         self.0.state().opening -= 1;
     }
@@ -91,7 +91,7 @@ struct Entry {
 impl Drop for Entry {
     fn drop(&mut self) {
         if let Some(registry) = self.registry.upgrade() {
-            registry.ended(self.id, self.end.clone());
+            registry.record_end(self.id, self.end.clone());
         }
     }
 }
@@ -112,7 +112,7 @@ impl Registry {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn reserve(self: &Arc<Self>) -> Result<Place, SessionError> {
+    pub(super) fn reserve(self: &Arc<Self>) -> Result<Slot, SessionError> {
         if *self.stopping.borrow() {
             return Err(WriteError::Stopped.into());
         }
@@ -122,23 +122,23 @@ impl Registry {
             return Err(SessionError::Full { limit });
         }
         state.opening += 1;
-        Ok(Place(self.clone()))
+        Ok(Slot(self.clone()))
     }
 
     /// Starts the task of a new session in a reserved slot.
-    pub(super) fn fill(
+    pub(super) fn spawn(
         self: &Arc<Self>,
-        place: Place,
+        slot: Slot,
         transaction: Box<dyn Transaction>,
         options: &SessionOptions,
     ) -> SessionId {
         let secret = || u128::from(self.env.entropy.next());
         let id = SessionId::new(self.owner, secret() << 64 | secret());
         let (sender, calls) = mpsc::channel(CALLS_MAX);
-        let mut life = Life {
+        let mut task = SessionTask {
             transaction,
             calls,
-            once: Once::default(),
+            dedup: CallDedup::default(),
             stopping: self.stopping.subscribe(),
             idle_max: options.idle_max,
             until: Instant::now() + options.total_max,
@@ -154,20 +154,20 @@ impl Registry {
             state.opened += 1;
             self.count.send_replace(state.open.len());
         }
-        drop(place);
+        drop(slot);
         tracing::debug!(session = %id, begin = ?options.begin, "session opened");
         tokio::spawn(async move {
-            let (end, parting) = life.live().await;
+            let (end, respond) = task.run_to_end().await;
             entry.end = end;
             // Record the end first, then respond to the last call, and then fail the queued calls.
             drop(entry);
-            parting();
-            drop(life);
+            respond();
+            drop(task);
         });
         id
     }
 
-    fn ended(&self, id: SessionId, end: End) {
+    fn record_end(&self, id: SessionId, end: End) {
         match &end {
             End::RolledBack | End::Committed(_) => {
                 tracing::debug!(session = %id, %end, "session ended")
@@ -185,7 +185,7 @@ impl Registry {
     }
 
     /// Returns the error for a session that is not open.
-    fn gone(&self, id: SessionId) -> SessionError {
+    fn not_open_error(&self, id: SessionId) -> SessionError {
         let now = self.env.clock.now();
         let mut state = self.state();
         state.forget(now);
@@ -193,23 +193,25 @@ impl Registry {
         end.map_or(SessionError::NotFound, SessionError::Ended)
     }
 
-    async fn ask<T>(
+    async fn send_call<T>(
         &self,
         id: SessionId,
         call: impl FnOnce(oneshot::Sender<Result<T, SessionError>>) -> Call,
     ) -> Result<T, SessionError> {
         let (sender, receiver) = oneshot::channel();
-        let line = self.state().open.get(&id).cloned().flatten();
-        let Some(line) = line else {
-            return Err(self.gone(id));
+        let queue = self.state().open.get(&id).cloned().flatten();
+        let Some(queue) = queue else {
+            return Err(self.not_open_error(id));
         };
-        match line.try_send(call(sender)) {
+        match queue.try_send(call(sender)) {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Full(_)) => return Err(WriteError::Overloaded.into()),
-            Err(mpsc::error::TrySendError::Closed(_)) => return Err(self.gone(id)),
+            Err(mpsc::error::TrySendError::Closed(_)) => return Err(self.not_open_error(id)),
         }
-        drop(line);
-        receiver.await.unwrap_or_else(|_| Err(self.gone(id)))
+        drop(queue);
+        receiver
+            .await
+            .unwrap_or_else(|_| Err(self.not_open_error(id)))
     }
 
     /// Runs a request. A numbered call runs only once, however often it is retried.
@@ -219,7 +221,8 @@ impl Registry {
         request: Request,
         number: Option<CallNumber>,
     ) -> Result<Reply, SessionError> {
-        self.ask(id, |to| Call::Run(request, number, to)).await
+        self.send_call(id, |to| Call::Run(request, number, to))
+            .await
     }
 
     pub(super) async fn commit(
@@ -227,12 +230,12 @@ impl Registry {
         id: SessionId,
         key: Option<IdempotencyKey>,
     ) -> Result<Committed, SessionError> {
-        self.ask(id, |to| Call::Commit(key, to)).await
+        self.send_call(id, |to| Call::Commit(key, to)).await
     }
 
     /// Rolls back a session. Succeeds if the session has already ended without committing.
     pub(super) async fn rollback(&self, id: SessionId) -> Result<(), SessionError> {
-        match self.ask(id, Call::Rollback).await {
+        match self.send_call(id, Call::Rollback).await {
             Err(SessionError::Ended(end))
                 if !matches!(end, End::Committed(_) | End::Unknown(_)) =>
             {
@@ -244,8 +247,8 @@ impl Registry {
 
     /// Rolls back a session whose only client has disconnected, without waiting.
     pub(super) fn abandon(&self, id: SessionId) {
-        if let Some(line) = self.state().open.get_mut(&id) {
-            *line = None;
+        if let Some(queue) = self.state().open.get_mut(&id) {
+            *queue = None;
         }
     }
 
@@ -255,7 +258,7 @@ impl Registry {
     }
 
     /// Waits until no session is open.
-    pub(crate) async fn emptied(&self) {
+    pub(crate) async fn wait_until_empty(&self) {
         let mut count = self.count.subscribe();
         // This cannot fail, because `self` owns the sender.
         count.wait_for(|count| *count == 0).await.ok();

@@ -6,7 +6,7 @@ use sqlrep_service::{Committed, End, SessionError};
 use sqlrep_sql::{Reply, Request};
 
 /// The result of running a request in a transaction.
-pub(super) struct Ran {
+pub(super) struct RunResult {
     pub(super) reply: Reply,
     /// The reason why the transaction ended with this reply, or `None` if it is still open.
     pub(super) over: Option<End>,
@@ -19,7 +19,7 @@ pub(super) struct Ran {
 #[async_trait]
 pub(super) trait Transaction: Send {
     /// Runs statements. Only [`SessionError::Ended`] ends the transaction.
-    async fn run(&mut self, request: Request) -> Result<Ran, SessionError>;
+    async fn run(&mut self, request: Request) -> Result<RunResult, SessionError>;
 
     /// Commits the transaction, recording `key` as its idempotency key. Only [`SessionError::Open`]
     /// leaves the transaction open.

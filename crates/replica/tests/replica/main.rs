@@ -2,8 +2,8 @@
 //! instead of Raft.
 #![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
-mod at_hand;
-mod bed;
-mod life;
+mod fixture;
+mod lifecycle;
+mod local_pages;
 mod readers;
 mod snapshot;

@@ -1,7 +1,7 @@
 //! Tests of single readers and the reader pool, with concurrent writes, failures and snapshot
 //! installs.
 
-use super::bed::*;
+use super::fixture::*;
 use sqlrep_disk::{Fault, Operation};
 use sqlrep_env::{Entropy, Env, Executor, Wake, Worker};
 use sqlrep_replica::{
@@ -26,23 +26,23 @@ fn text(text: &str) -> Value {
     Value::Text(text.to_owned())
 }
 
-type Answers<T> = Receiver<Result<T, ReplicaError>>;
+type Results<T> = Receiver<Result<T, ReplicaError>>;
 
 /// Returns a query job and the channel that receives its result.
-fn job(sql: &str) -> (QueryJob, Answers<Reply>) {
+fn job(sql: &str) -> (QueryJob, Results<Reply>) {
     let (sender, receiver) = channel();
     let job = QueryJob {
         request: Request::query(sql),
         limits: ReadLimits::default(),
-        done: Box::new(move |answer| sender.send(answer).unwrap()),
+        done: Box::new(move |result| sender.send(result).unwrap()),
     };
     (job, receiver)
 }
 
-fn ask(readers: &Readers, sql: &str) -> Result<Value, ReplicaError> {
-    let (job, answers) = job(sql);
+fn query(readers: &Readers, sql: &str) -> Result<Value, ReplicaError> {
+    let (job, results) = job(sql);
     let _ticket = readers.query(job).unwrap();
-    answers.recv_timeout(LONG).unwrap().map(first)
+    results.recv_timeout(LONG).unwrap().map(first)
 }
 
 fn pool(replica: &Replica, readers: usize) -> Readers {
@@ -58,7 +58,7 @@ fn pool(replica: &Replica, readers: usize) -> Readers {
 fn query_that_was_short_on_a_worker_runs_inline() {
     let mut node = Node::filled(1);
     let readers = pool(&node.replica, 1);
-    let count = |sql: &str| readers.at_once(&Request::query(sql), &ReadLimits::default());
+    let count = |sql: &str| readers.run_inline(&Request::query(sql), &ReadLimits::default());
     let short = "SELECT count(*) FROM t";
     assert!(
         count(short).is_none(),
@@ -80,16 +80,16 @@ fn query_that_was_short_on_a_worker_runs_inline() {
         request
     };
     // A short run with a small parameter marks the SQL text as short.
-    let (mut asked, answers) = job(long);
-    asked.request = to(1);
-    let _ticket = readers.query(asked).unwrap();
+    let (mut query_job, results) = job(long);
+    query_job.request = to(1);
+    let _ticket = readers.query(query_job).unwrap();
     assert_eq!(
-        first(answers.recv_timeout(LONG).unwrap().unwrap()),
+        first(results.recv_timeout(LONG).unwrap().unwrap()),
         Value::Integer(1)
     );
-    let none = readers.at_once(&to(10_000_000), &ReadLimits::default());
+    let none = readers.run_inline(&to(10_000_000), &ReadLimits::default());
     assert!(none.is_none(), "the long inline run must be interrupted");
-    assert!(readers.at_once(&to(1), &ReadLimits::default()).is_none());
+    assert!(readers.run_inline(&to(1), &ReadLimits::default()).is_none());
 }
 
 /// Blocks the first query that calls `randomblob()` after `block` is set, in the middle of a step.
@@ -124,7 +124,7 @@ fn inline_queries_occupy_no_more_threads_than_allowed() {
     until_known(&readers, sql);
     let runs_inline = |concurrency_max| {
         let (request, limits) = (Request::query(sql), ReadLimits::default());
-        let result = readers.at_once_limited(&request, &limits, concurrency_max);
+        let result = readers.run_inline_limited(&request, &limits, concurrency_max);
         result.is_some()
     };
     entropy.block.store(true, Ordering::SeqCst);
@@ -140,8 +140,8 @@ fn inline_queries_occupy_no_more_threads_than_allowed() {
 /// Repeats `sql` until it runs inline. The first run is slow because it opens the connection.
 fn until_known(readers: &Readers, sql: &str) {
     let known = |_: &u32| {
-        ask(readers, sql).unwrap();
-        let again = readers.at_once(&Request::query(sql), &ReadLimits::default());
+        query(readers, sql).unwrap();
+        let again = readers.run_inline(&Request::query(sql), &ReadLimits::default());
         again.is_some()
     };
     assert!((0..1000).any(|time| known(&time)));
@@ -156,14 +156,14 @@ fn readers_see_the_newest_entry_end() {
     for index in 2..20 {
         let count = Value::Integer(98 + i64::try_from(index).unwrap());
         let sql = "SELECT count(*) FROM t";
-        assert_eq!(ask(&readers, sql).unwrap(), count);
+        assert_eq!(query(&readers, sql).unwrap(), count);
         let alone = reader
             .run(&Request::query(sql), &ReadLimits::default())
             .unwrap();
         assert_eq!(first(alone), count);
         node.run("INSERT INTO t(b) VALUES ('first')");
         assert_eq!(
-            ask(&readers, sql).unwrap(),
+            query(&readers, sql).unwrap(),
             count,
             "an unfinished entry must be invisible"
         );
@@ -184,7 +184,7 @@ fn pool_detects_read_only_requests() {
         let (sender, receiver) = channel();
         let job = ReadOnlyJob {
             request: Request::execute(sql),
-            done: Box::new(move |answer| sender.send(answer).unwrap()),
+            done: Box::new(move |result| sender.send(result).unwrap()),
         };
         let _ticket = readers.is_read_only(job).unwrap();
         assert_eq!(
@@ -219,14 +219,14 @@ fn a_reader_does_not_keep_pages_of_the_old_generation() {
     };
     for _ in 0..4 {
         assert_eq!(
-            (ask(&readers, sql).unwrap(), alone()),
+            (query(&readers, sql).unwrap(), alone()),
             (text("wrong"), text("wrong"))
         );
     }
     transfer(&right, &wrong).unwrap();
     for _ in 0..4 {
         assert_eq!(
-            (ask(&readers, sql).unwrap(), alone()),
+            (query(&readers, sql).unwrap(), alone()),
             (text("right"), text("right"))
         );
     }
@@ -260,7 +260,7 @@ fn readers_see_a_consistent_state_during_installs() {
                 while after < 20 {
                     let before = installed.load(Ordering::Acquire);
                     let sql = "SELECT group_concat(DISTINCT substr(b, 1, 3)) || count(*) FROM t";
-                    let seen = ask(&readers, sql).unwrap();
+                    let seen = query(&readers, sql).unwrap();
                     reads.fetch_add(1, Ordering::Relaxed);
                     match before {
                         true => assert_eq!(seen, text("new200")),
@@ -289,7 +289,7 @@ fn disk_error_fails_one_read_and_the_next_read_succeeds() {
     let readers = pool(&node.replica, 1);
     for nth in 1..10 {
         node.disk.inject(Fault::io(nth).only(Operation::Read));
-        let failed = ask(&readers, "SELECT sum(length(b)) FROM t");
+        let failed = query(&readers, "SELECT sum(length(b)) FROM t");
         node.disk.heal();
         if let Err(error) = &failed {
             assert!(matches!(error, ReplicaError::Sql(_)), "{error}");
@@ -299,29 +299,29 @@ fn disk_error_fails_one_read_and_the_next_read_succeeds() {
             "the first disk read of a new connection must fail"
         );
         assert_eq!(
-            ask(&readers, "SELECT count(*) FROM t").unwrap(),
+            query(&readers, "SELECT count(*) FROM t").unwrap(),
             Value::Integer(100)
         );
     }
 }
 
 /// An executor whose workers never run, so that queues fill up.
-struct Asleep;
+struct StalledExecutor;
 
-impl Wake for Asleep {
+impl Wake for StalledExecutor {
     fn wake(&self) {}
 }
 
-impl Executor for Asleep {
+impl Executor for StalledExecutor {
     fn start(&self, _name: &'static str, _worker: Box<dyn Worker>) -> Arc<dyn Wake> {
         Arc::new(Self)
     }
 }
 
-fn asleep(queue_max: usize) -> Readers {
+fn stalled_pool(queue_max: usize) -> Readers {
     let disk = sqlrep_disk::SimulatedDisk::new(8);
     let env = Env {
-        executor: Arc::new(Asleep),
+        executor: Arc::new(StalledExecutor),
         ..Env::inline(8)
     };
     let store = open_store(&disk, PAGE_BYTES).unwrap();
@@ -335,7 +335,7 @@ fn asleep(queue_max: usize) -> Readers {
 
 #[test]
 fn burst_of_jobs_wakes_one_worker() {
-    let readers = asleep(3);
+    let readers = stalled_pool(3);
     let waiting: Vec<_> = (0..3)
         .map(|_| readers.query(job("SELECT 1").0).unwrap())
         .collect();
@@ -375,33 +375,33 @@ fn worker_wakes_another_if_jobs_remain() {
 
 #[test]
 fn full_queue_returns_the_job_immediately() {
-    let readers = asleep(3);
+    let readers = stalled_pool(3);
     let waiting: Vec<_> = (0..3)
         .map(|n| {
-            let (job, answers) = job(&format!("SELECT {n}"));
-            (readers.query(job).unwrap(), answers)
+            let (job, results) = job(&format!("SELECT {n}"));
+            (readers.query(job).unwrap(), results)
         })
         .collect();
-    let (job, answers) = job("SELECT 'back'");
+    let (job, results) = job("SELECT 'back'");
     let back = readers.query(job).unwrap_err();
     assert_eq!(back.to_string(), "too many reads are waiting");
     assert_eq!(back.0.request, Request::query("SELECT 'back'"));
     drop(back);
     assert!(
-        answers.recv().is_err(),
+        results.recv().is_err(),
         "a rejected job must not be completed"
     );
     assert_eq!(readers.queued(), 3);
     // Dropping the pool fails every queued job.
     drop(readers);
-    for (_ticket, answers) in waiting {
-        assert!(matches!(answers.recv().unwrap(), Err(ReplicaError::Closed)));
+    for (_ticket, results) in waiting {
+        assert!(matches!(results.recv().unwrap(), Err(ReplicaError::Closed)));
     }
 }
 
 #[test]
 fn canceled_job_leaves_the_queue() {
-    let readers = asleep(2);
+    let readers = stalled_pool(2);
     let (first, gone) = job("SELECT 1");
     let (second, waits) = job("SELECT 2");
     let first = readers.query(first).unwrap();
@@ -423,16 +423,16 @@ fn canceled_query_releases_its_reader() {
         "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n";
     let (long, ended) = job(endless);
     let ticket = readers.query(long).unwrap();
-    let (next, answers) = job("SELECT 1");
+    let (next, results) = job("SELECT 1");
     let _next = readers.query(next).unwrap();
     assert_eq!(readers.busy(), 1);
     assert!(
-        answers.try_recv().is_err(),
+        results.try_recv().is_err(),
         "the second query must wait for the reader"
     );
     drop(ticket);
     assert_eq!(
-        first(answers.recv_timeout(LONG).unwrap().unwrap()),
+        first(results.recv_timeout(LONG).unwrap().unwrap()),
         Value::Integer(1)
     );
     drop(ended);
@@ -443,7 +443,7 @@ fn close_reports_when_all_connections_are_closed() {
     let node = Node::filled(9);
     let before = Arc::strong_count(node.store());
     let readers = pool(&node.replica, 3);
-    assert_eq!(ask(&readers, "SELECT 1").unwrap(), Value::Integer(1));
+    assert_eq!(query(&readers, "SELECT 1").unwrap(), Value::Integer(1));
     let (sender, closed) = channel();
     readers.close(move || sender.send(()).unwrap());
     closed.recv_timeout(LONG).unwrap();
@@ -465,7 +465,7 @@ fn long_query_blocks_no_others_and_is_interrupted_on_close() {
     let _ticket = readers.query(long).unwrap();
     for n in 0..10 {
         assert_eq!(
-            ask(&readers, &format!("SELECT {n}")).unwrap(),
+            query(&readers, &format!("SELECT {n}")).unwrap(),
             Value::Integer(n)
         );
     }

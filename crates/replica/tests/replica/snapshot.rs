@@ -1,6 +1,6 @@
 //! Tests of snapshot transfers between two nodes.
 
-use super::bed::*;
+use super::fixture::*;
 use sqlrep_core::{CheckpointStep, EntryEnd, KeyTable, SnapshotSink, SnapshotSource, Which};
 use sqlrep_disk::{Fault, Loss, Operation, SimulatedDisk};
 use sqlrep_env::Retry;
@@ -25,7 +25,7 @@ fn snapshot_transfers_pages_checksum_and_metadata() {
         from.replica.applied(),
         "an install is durable"
     );
-    assert_eq!(to.replica.mode_side(), "mode 1");
+    assert_eq!(to.replica.mode_metadata(), "mode 1");
     from.checkpoint();
     assert_eq!(to.base_file(), from.base_file());
     assert_eq!(to.crashed(Loss::Everything).rows(), "100/100");
@@ -86,7 +86,7 @@ fn sent() -> (Node, Vec<Vec<u8>>) {
 
 /// Returns the error caused by tampering with the chunks, and asserts that the receiver's state is
 /// unchanged.
-fn refused(tamper: impl FnOnce(&mut Vec<Vec<u8>>)) -> String {
+fn rejection(tamper: impl FnOnce(&mut Vec<Vec<u8>>)) -> String {
     let (from, mut chunks) = sent();
     tamper(&mut chunks);
     let mut to = Node::new(8);
@@ -110,16 +110,16 @@ fn refused(tamper: impl FnOnce(&mut Vec<Vec<u8>>)) -> String {
 /// chunks.
 #[test]
 fn corrupt_truncated_missing_and_duplicate_chunks_are_rejected() {
-    assert!(refused(|chunks| chunks[0][5] ^= 1).contains("hash"));
-    assert!(refused(|chunks| chunks[1][300] ^= 0x80).contains("hash"));
-    assert!(refused(|chunks| chunks[1].truncate(1000)).contains("hash"));
-    assert!(refused(|chunks| chunks[1].clear()).contains("too short to contain a hash"));
-    assert!(refused(|chunks| drop(chunks.remove(0))).contains("before the header"));
-    assert!(refused(|chunks| drop(chunks.pop())).contains("pages came"));
-    assert!(refused(|chunks| chunks.insert(1, chunks[0].clone())).contains("second header"));
-    assert!(refused(|chunks| chunks.push(chunks[1].clone())).contains("came where page"));
-    assert!(refused(|chunks| chunks.truncate(1)).contains("0 of"));
-    assert!(refused(Vec::clear).contains("before the header"));
+    assert!(rejection(|chunks| chunks[0][5] ^= 1).contains("hash"));
+    assert!(rejection(|chunks| chunks[1][300] ^= 0x80).contains("hash"));
+    assert!(rejection(|chunks| chunks[1].truncate(1000)).contains("hash"));
+    assert!(rejection(|chunks| chunks[1].clear()).contains("too short to contain a hash"));
+    assert!(rejection(|chunks| drop(chunks.remove(0))).contains("before the header"));
+    assert!(rejection(|chunks| drop(chunks.pop())).contains("pages came"));
+    assert!(rejection(|chunks| chunks.insert(1, chunks[0].clone())).contains("second header"));
+    assert!(rejection(|chunks| chunks.push(chunks[1].clone())).contains("came where page"));
+    assert!(rejection(|chunks| chunks.truncate(1)).contains("0 of"));
+    assert!(rejection(Vec::clear).contains("before the header"));
 }
 
 /// Rules 5 and 29: the idempotency keys of the snapshot's entry end are sent before its pages, and
@@ -148,9 +148,9 @@ fn keys_are_installed_atomically_with_the_pages() {
     let to = received(&sent).unwrap();
     assert_eq!(to.replica.applied(), end);
     assert_eq!(to.crashed(Loss::Everything).replica.applied(), end);
-    let without = |place: usize| {
+    let without = |position: usize| {
         let mut fewer = sent.clone();
-        fewer.remove(place);
+        fewer.remove(position);
         received(&fewer).map(|_| ()).unwrap_err()
     };
     assert!(without(1).contains("before the header and key table or after the end"));
@@ -184,12 +184,15 @@ fn source_resumes_after_any_chunk() {
     let mut source = from.replica.snapshot(Which::Newest).unwrap();
     let whole = chunks(&mut source);
     assert!(whole.len() > 5, "{} chunks", whole.len());
-    for place in 0..=whole.len() {
-        let index = 6 + place as u64;
+    for position in 0..=whole.len() {
+        let index = 6 + position as u64;
         from.entry(index, "UPDATE t SET b = b || 'x'; VACUUM", true);
         from.checkpoint();
-        source.seek(place as u64).unwrap();
-        assert!(chunks(&mut source) == whole[place..], "after chunk {place}");
+        source.seek(position as u64).unwrap();
+        assert!(
+            chunks(&mut source) == whole[position..],
+            "after chunk {position}"
+        );
     }
 }
 
@@ -200,18 +203,18 @@ fn sink_resumes_after_any_chunk() {
     let from = long();
     let mut source = from.replica.snapshot(Which::Newest).unwrap();
     let whole = chunks(&mut source);
-    for place in 0..=whole.len() {
+    for position in 0..=whole.len() {
         let to = Node::new(12);
         let mut sink = to.replica.receive(EntryEnd {
             keys: KeyTable::default(),
             ..source.end()
         });
-        for chunk in &whole[..place] {
+        for chunk in &whole[..position] {
             sink.write(chunk).unwrap();
         }
         sink.verify().unwrap();
         assert_eq!(to.replica.applied(), EntryEnd::default());
-        fill(&mut sink, &whole[place..]).unwrap();
+        fill(&mut sink, &whole[position..]).unwrap();
         to.replica.install(sink).unwrap();
         let after = to.crashed(Loss::Everything);
         assert_eq!(after.anchor_pages(), from.anchor_pages());
@@ -273,7 +276,7 @@ fn pages_of_another_state_are_rejected() {
     longer.entry(2, "UPDATE t SET b = 'else' WHERE a = 1", true);
     let of = |node: &Node| chunks(&mut node.replica.snapshot(Which::Newest).unwrap());
     let (head, pages) = (of(&other), of(&longer));
-    let error = refused(|chunks| *chunks = [vec![head[0].clone()], pages[1..].to_vec()].concat());
+    let error = rejection(|chunks| *chunks = [vec![head[0].clone()], pages[1..].to_vec()].concat());
     assert!(error.contains("checksum"), "{error}");
 }
 
@@ -300,8 +303,8 @@ fn corrupt_page_aborts_the_snapshot() {
         .into_iter()
         .find(|path| path.ends_with("/main.db"));
     disk.flip(&path.unwrap(), 7 * u64::from(PAGE_BYTES) + 99, 1);
-    let rotten = Node::on(disk, sqlrep_replica::CheckpointPolicy::default());
-    let mut source = rotten.replica.snapshot(Which::Newest).unwrap();
+    let corrupt = Node::on(disk, sqlrep_replica::CheckpointPolicy::default());
+    let mut source = corrupt.replica.snapshot(Which::Newest).unwrap();
     let mut pages = 0;
     let error = loop {
         match source.next() {
@@ -331,7 +334,7 @@ fn install_concurrent_with_checkpoints_ends_in_the_installed_state() {
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 while !stop.load(Ordering::Acquire) {
-                    made_durable(&to.replica, id(u64::MAX), true).unwrap();
+                    run_checkpoint(&to.replica, id(u64::MAX), true).unwrap();
                 }
             });
             let installed = to.replica.install(sink);
@@ -384,7 +387,7 @@ pub(crate) const LOSSES: [Loss; 3] = [Loss::Nothing, Loss::Everything, Loss::Ran
 /// Receives and installs a snapshot while `inject` causes a fault at each disk call in turn.
 /// Asserts that a power loss then leaves the old or the new state, and that the next install
 /// succeeds.
-fn one_of_the_two_states(story: &str, strike: impl Fn(&SimulatedDisk, u64)) {
+fn assert_old_or_new_state(scenario: &str, inject: impl Fn(&SimulatedDisk, u64)) {
     let (from, chunks) = sent();
     let (mut old, mut new) = (0, 0);
     for nth in 1.. {
@@ -392,7 +395,7 @@ fn one_of_the_two_states(story: &str, strike: impl Fn(&SimulatedDisk, u64)) {
         to.entry(1, "CREATE TABLE t(a INTEGER PRIMARY KEY, b)", true);
         to.close_writer();
         to.checkpoint();
-        strike(&to.disk, nth);
+        inject(&to.disk, nth);
         let mut sink = to.replica.receive(from.replica.applied());
         let done = fill(&mut sink, &chunks).is_ok() && to.replica.install(sink).is_ok();
         if to.disk.injected() == 0 {
@@ -405,9 +408,12 @@ fn one_of_the_two_states(story: &str, strike: impl Fn(&SimulatedDisk, u64)) {
             match &rows[..] {
                 "0/0" => old += 1,
                 "100/100" => new += 1,
-                other => panic!("{story}: {other} rows after call {nth}, {loss:?}"),
+                other => panic!("{scenario}: {other} rows after call {nth}, {loss:?}"),
             }
-            assert!(!done || rows == "100/100", "{story}: call {nth}, {loss:?}");
+            assert!(
+                !done || rows == "100/100",
+                "{scenario}: call {nth}, {loss:?}"
+            );
             assert_eq!(again.one("PRAGMA integrity_check"), "ok");
             transfer(&from, &again).unwrap();
             assert_eq!(again.rows(), "100/100");
@@ -418,7 +424,7 @@ fn one_of_the_two_states(story: &str, strike: impl Fn(&SimulatedDisk, u64)) {
     let mut terminal = std::io::stderr();
     writeln!(
         terminal,
-        "snapshot install, {story}: {states} states, {new} of them new"
+        "snapshot install, {scenario}: {states} states, {new} of them new"
     )
     .unwrap();
     assert!(old > 15 && new > 2, "{old} old, {new} new");
@@ -428,18 +434,18 @@ fn one_of_the_two_states(story: &str, strike: impl Fn(&SimulatedDisk, u64)) {
 /// state.
 #[test]
 fn crash_at_any_call_of_an_install_leaves_old_or_new_state() {
-    one_of_the_two_states("a power loss", |disk, nth| disk.crash_at(nth));
+    assert_old_or_new_state("a power loss", |disk, nth| disk.crash_at(nth));
 }
 
 /// Rule 3: a failed disk call leaves the old or the new state, whether or not later calls also
 /// fail.
 #[test]
 fn failed_call_of_an_install_leaves_old_or_new_state() {
-    one_of_the_two_states("a failed call", |disk, nth| disk.inject(Fault::io(nth)));
-    one_of_the_two_states("a failing disk", |disk, nth| {
+    assert_old_or_new_state("a failed call", |disk, nth| disk.inject(Fault::io(nth)));
+    assert_old_or_new_state("a failing disk", |disk, nth| {
         disk.inject(Fault::io(nth).forever());
     });
-    one_of_the_two_states("a full disk", |disk, nth| disk.inject(Fault::full(nth)));
+    assert_old_or_new_state("a full disk", |disk, nth| disk.inject(Fault::full(nth)));
 }
 
 /// Rule 7: if any read of the source fails, once or permanently, the transfer ends with that error.

@@ -11,7 +11,7 @@
 //! prior state compute the same images, and the divergence check determines which node is wrong.
 //! The caller must not expose the images before [`PageSetApplier::end`] has returned.
 
-use super::{Base, Head, PageChange, PageSet, Part, page_bytes};
+use super::{Base, PageChange, PageSet, PageSetHeader, Part, page_bytes};
 use crate::PageModeError;
 use sqlrep_store::{
     Change, Checksum, Image, PageCount, PageNumber, PageSize, StoreError, page_hash,
@@ -48,7 +48,7 @@ pub trait PageSource {
 
 /// The result of applying all parts of a page set.
 #[derive(Debug)]
-pub struct Ended {
+pub struct AppliedPageSet {
     /// The new size of the database in pages.
     pub count: PageCount,
     /// [`PageModeError::Base`] or [`PageModeError::Post`] if the database differs from the
@@ -59,8 +59,8 @@ pub struct Ended {
 /// Applies a page set part by part. It keeps no images, so its memory use does not depend on the
 /// size of the set.
 #[derive(Clone, Debug)]
-pub struct Applying {
-    head: Head,
+pub struct PageSetApplier {
+    header: PageSetHeader,
     /// The database checksum before the set.
     base: Checksum,
     parts: u32,
@@ -72,20 +72,20 @@ pub struct Applying {
     checksum: Checksum,
 }
 
-impl Applying {
+impl PageSetApplier {
     /// Starts applying a page set, given any of its parts.
     ///
     /// # Errors
     ///
     /// Fails if the set's page size differs from the database's.
     pub fn begin(set: &PageSet, source: &impl PageSource) -> Result<Self, PageModeError> {
-        let (head, base) = (set.head, source.checksum());
-        let (found, size) = (head.page_size, source.page_size());
+        let (header, base) = (set.header, source.checksum());
+        let (found, size) = (header.page_size, source.page_size());
         if found != size {
             return Err(PageModeError::PageSize { found, ours: size });
         }
         Ok(Self {
-            head,
+            header,
             base,
             parts: set.part.of,
             next: 1,
@@ -107,7 +107,7 @@ impl Applying {
         set: &PageSet,
         source: &impl PageSource,
     ) -> Result<BTreeMap<PageNumber, Image>, PageModeError> {
-        self.take_turn(set)?;
+        self.advance(set)?;
         let mut images = BTreeMap::new();
         for change in &set.changes {
             images.insert(change.page, self.change(change, source)?);
@@ -115,11 +115,11 @@ impl Applying {
         Ok(images)
     }
 
-    fn take_turn(&mut self, set: &PageSet) -> Result<(), PageModeError> {
+    fn advance(&mut self, set: &PageSet) -> Result<(), PageModeError> {
         let first = set.changes.first().map(|change| change.page);
         let ascends = first.is_none_or(|first| self.last.is_none_or(|last| last < first));
         let due = set.part.number == self.next && set.part.of == self.parts;
-        if !due || set.head != self.head || !ascends {
+        if !due || set.header != self.header || !ascends {
             return Err(PageModeError::Parts {
                 found: set.part.number,
                 parts: set.part.of,
@@ -144,15 +144,15 @@ impl Applying {
             self.check_next(page, source)?;
         }
         let previous = match change.base {
-            Base::Previous => Some(previous_of(page, source)?),
+            Base::Previous => Some(read_previous(page, source)?),
             Base::Zeros | Base::Whole => None,
         };
         let donors = change
             .delta
             .donors()
-            .map(|donor| previous_of(donor, source));
+            .map(|donor| read_previous(donor, source));
         let donors: Vec<Image> = donors.collect::<Result<_, _>>()?;
-        let page_bytes = page_bytes(self.head.page_size);
+        let page_bytes = page_bytes(self.header.page_size);
         let image = change
             .delta
             .image(previous.as_deref(), &donors, page_bytes)?;
@@ -163,7 +163,7 @@ impl Applying {
     /// Checks that new pages are contiguous. Otherwise a part could name a distant page and make
     /// this node allocate all pages up to it.
     fn check_next(&self, page: PageNumber, source: &impl PageSource) -> Result<(), PageModeError> {
-        let (before, lock) = (source.count(), self.head.page_size.lock_page());
+        let (before, lock) = (source.count(), self.header.page_size.lock_page());
         let has_lock = u32::from(lock < page && !before.contains(lock));
         let grown = page.get() - before.0 - has_lock;
         let held = self.new_pages;
@@ -179,7 +179,7 @@ impl Applying {
     /// # Errors
     ///
     /// Fails if parts or new pages are missing, or if the store fails.
-    pub fn end(mut self, source: &impl PageSource) -> Result<Ended, PageModeError> {
+    pub fn end(mut self, source: &impl PageSource) -> Result<AppliedPageSet, PageModeError> {
         if u64::from(self.next) != u64::from(self.parts) + 1 {
             return Err(PageModeError::Parts {
                 found: 0,
@@ -189,24 +189,24 @@ impl Applying {
         }
         self.check_growth(source.count())?;
         self.drop_pages(source)?;
-        let count = self.head.count;
-        let differs = self.differs();
-        Ok(Ended { count, differs })
+        let count = self.header.count;
+        let differs = self.find_mismatch();
+        Ok(AppliedPageSet { count, differs })
     }
 
-    fn differs(&self) -> Option<PageModeError> {
-        let (ours, recorded) = (self.base, self.head.base);
+    fn find_mismatch(&self) -> Option<PageModeError> {
+        let (ours, recorded) = (self.base, self.header.base);
         if ours != recorded {
             return Some(PageModeError::Base { ours, recorded });
         }
-        let (ours, recorded) = (self.checksum, self.head.post);
+        let (ours, recorded) = (self.checksum, self.header.post);
         (ours != recorded).then_some(PageModeError::Post { ours, recorded })
     }
 
     /// Returns the header of the set.
     #[must_use]
-    pub fn head(&self) -> &Head {
-        &self.head
+    pub fn header(&self) -> &PageSetHeader {
+        &self.header
     }
 
     /// Returns the next expected part.
@@ -221,7 +221,7 @@ impl Applying {
     /// Checks that the set contains every new page. Pages that SQLite never wrote are included as
     /// zeros.
     fn check_growth(&self, before: PageCount) -> Result<(), PageModeError> {
-        let (lock, after) = (self.head.page_size.lock_page(), self.head.count);
+        let (lock, after) = (self.header.page_size.lock_page(), self.header.count);
         let has_lock = u32::from(after.contains(lock) && !before.contains(lock));
         let grown = after.0.saturating_sub(before.0) - has_lock;
         let held = self.new_pages;
@@ -233,9 +233,9 @@ impl Applying {
     }
 
     fn drop_pages(&mut self, source: &impl PageSource) -> Result<(), PageModeError> {
-        let dropped = self.head.count.0.saturating_add(1)..=source.count().0;
+        let dropped = self.header.count.0.saturating_add(1)..=source.count().0;
         for page in dropped.filter_map(PageNumber::new) {
-            if page != self.head.page_size.lock_page() && !self.head.count.contains(page) {
+            if page != self.header.page_size.lock_page() && !self.header.count.contains(page) {
                 self.checksum.0 ^= source.hash(page)?;
             }
         }
@@ -244,7 +244,7 @@ impl Applying {
 }
 
 /// Returns the image of `page` before the set, after verifying it against its recorded hash.
-fn previous_of(page: PageNumber, source: &impl PageSource) -> Result<Image, PageModeError> {
+fn read_previous(page: PageNumber, source: &impl PageSource) -> Result<Image, PageModeError> {
     if !source.count().contains(page) || page == source.page_size().lock_page() {
         return Err(PageModeError::NoPrevious { page });
     }
@@ -265,8 +265,8 @@ fn previous_of(page: PageNumber, source: &impl PageSource) -> Result<Image, Page
 /// Returns the errors of [`PageSetApplier`], [`PageModeError::Parts`] if the set has several parts,
 /// or a checksum mismatch.
 pub fn apply(set: &PageSet, source: &impl PageSource) -> Result<Change, PageModeError> {
-    let mut applying = Applying::begin(set, source)?;
-    let pages = applying.part(set, source)?;
-    let Ended { count, differs } = applying.end(source)?;
+    let mut applier = PageSetApplier::begin(set, source)?;
+    let pages = applier.part(set, source)?;
+    let AppliedPageSet { count, differs } = applier.end(source)?;
     differs.map_or(Ok(Change { pages, count }), Err)
 }

@@ -8,7 +8,7 @@
 use crate::PageModeError;
 use crate::error::malformed;
 
-pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
+pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number.to_le_bytes()[0] | 0x80);
         number >>= 7;
@@ -18,7 +18,7 @@ pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
 
 /// Appends a length or an offset as a varint.
 pub(crate) fn put_length(out: &mut Vec<u8>, length: usize) {
-    put_number(
+    put_varint(
         out,
         u64::try_from(length).expect("a length fits in 64 bits"),
     );
@@ -41,19 +41,19 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn bytes(&mut self, length: usize) -> Result<&'a [u8], PageModeError> {
-        let (front, rest) = self.rest.split_at_checked(length).ok_or_else(cut)?;
+        let (front, rest) = self.rest.split_at_checked(length).ok_or_else(truncated)?;
         self.rest = rest;
         Ok(front)
     }
 
     pub(crate) fn byte(&mut self) -> Result<u8, PageModeError> {
-        let (byte, rest) = self.rest.split_first().ok_or_else(cut)?;
+        let (byte, rest) = self.rest.split_first().ok_or_else(truncated)?;
         self.rest = rest;
         Ok(*byte)
     }
 
     pub(crate) fn fixed(&mut self) -> Result<u64, PageModeError> {
-        let (word, rest) = self.rest.split_first_chunk().ok_or_else(cut)?;
+        let (word, rest) = self.rest.split_first_chunk().ok_or_else(truncated)?;
         self.rest = rest;
         Ok(u64::from_le_bytes(*word))
     }
@@ -91,7 +91,7 @@ impl<'a> Reader<'a> {
 }
 
 #[cold]
-fn cut() -> PageModeError {
+fn truncated() -> PageModeError {
     malformed("unexpected end of input")
 }
 
@@ -118,7 +118,7 @@ mod tests {
         fn varints_round_trip(number: u64, shift in 0..64) {
             let number = number >> shift;
             let mut out = Vec::new();
-            put_number(&mut out, number);
+            put_varint(&mut out, number);
             let mut reader = Reader::new(&out);
             prop_assert_eq!(reader.number().unwrap(), number);
             prop_assert!(reader.rest().is_empty());

@@ -9,7 +9,7 @@
 //! Evicted samples and hash collisions only make the encoding larger, because the page set records
 //! which donors were used.
 
-use super::{NewPage, Old};
+use super::{NewPage, PreviousImage};
 use sqlrep_store::PageNumber;
 
 /// Maximum number of donors for one page.
@@ -43,14 +43,14 @@ pub(super) fn find(
     let samples = Samples::of(&olds);
     for at in rewritten {
         let (page, change) = pages[*at];
-        let own = usize::from(matches!(change.old, Old::Image(_)));
-        let room = (REACH_BYTES / page_bytes).saturating_sub(1 + own);
+        let own = usize::from(matches!(change.old, PreviousImage::Image(_)));
+        let capacity = (REACH_BYTES / page_bytes).saturating_sub(1 + own);
         let mut found = samples.sources(&change.new, &olds);
         found.retain(|(donor, _)| *donor != page);
-        found.truncate(room.min(DONORS_MAX));
+        found.truncate(capacity.min(DONORS_MAX));
         // Put the best donor last, because LZ4 prefers the most recent occurrence of a match.
-        for (place, (donor, _)) in found.iter().rev().enumerate() {
-            donors[*at][place] = Some(*donor);
+        for (position, (donor, _)) in found.iter().rev().enumerate() {
+            donors[*at][position] = Some(*donor);
         }
     }
     donors
@@ -58,13 +58,13 @@ pub(super) fn find(
 
 fn old((page, change): (PageNumber, &NewPage)) -> Option<(PageNumber, &[u8])> {
     match &change.old {
-        Old::Image(image) => Some((page, image)),
-        Old::Zeros | Old::Unknown => None,
+        PreviousImage::Image(image) => Some((page, image)),
+        PreviousImage::Zeros | PreviousImage::Unknown => None,
     }
 }
 
 /// Returns the hashes of an image's sampled windows: those whose top four bits are zero.
-fn selected(image: &[u8]) -> impl Iterator<Item = u64> {
+fn sample_hashes(image: &[u8]) -> impl Iterator<Item = u64> {
     let words = image
         .array_windows::<8>()
         .map(|bytes| u64::from_le_bytes(*bytes));
@@ -84,7 +84,7 @@ impl Samples {
     fn of(olds: &[(PageNumber, &[u8])]) -> Self {
         let mut slots = vec![(0, 0); 1 << SLOT_BITS];
         for (at, (_, image)) in olds.iter().enumerate() {
-            for hash in selected(image) {
+            for hash in sample_hashes(image) {
                 slots[slot(hash)] = (hash, at);
             }
         }
@@ -94,7 +94,7 @@ impl Samples {
     /// Returns the old images that share enough samples with `image`, best first.
     fn sources(&self, image: &[u8], olds: &[(PageNumber, &[u8])]) -> Vec<(PageNumber, u32)> {
         let mut counts = vec![0; olds.len()];
-        for hash in selected(image) {
+        for hash in sample_hashes(image) {
             let (known, at) = self.slots[slot(hash)];
             counts[at] += u32::from(known == hash);
         }
@@ -130,17 +130,17 @@ mod tests {
 
     #[test]
     fn split_page_is_a_donor_for_its_new_sibling_but_not_itself() {
-        let new = |old: Old, new: Vec<u8>| NewPage {
+        let new = |old: PreviousImage, new: Vec<u8>| NewPage {
             old,
             new: Image::from(new),
         };
-        let old = |seed| Old::Image(noise(seed).into());
+        let old = |seed| PreviousImage::Image(noise(seed).into());
         let mut halves = noise(2);
         halves.rotate_left(504);
         let list = [
             (number(2), new(old(1), noise(1))),
             (number(5), new(old(2), noise(2))),
-            (number(9), new(Old::Zeros, halves)),
+            (number(9), new(PreviousImage::Zeros, halves)),
         ];
         let pages: Vec<_> = list.iter().map(|(page, new)| (*page, new)).collect();
         let none = Donors::default();

@@ -21,7 +21,7 @@
 //! so runs are smaller.
 
 use super::Base;
-use super::bytes::{Reader, put_number};
+use super::bytes::{Reader, put_varint};
 use super::donors::Donors;
 use super::runs;
 use crate::PageModeError;
@@ -34,7 +34,7 @@ use std::borrow::Cow;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Encoding {
     Runs,
-    PackedRuns,
+    CompressedRuns,
     Blocks,
 }
 
@@ -42,7 +42,7 @@ impl Encoding {
     pub(super) fn id(self) -> u8 {
         match self {
             Self::Runs => 0,
-            Self::PackedRuns => 1,
+            Self::CompressedRuns => 1,
             Self::Blocks => 2,
         }
     }
@@ -50,7 +50,7 @@ impl Encoding {
     pub(super) fn of(id: u8) -> Result<Self, PageModeError> {
         match id {
             0 => Ok(Self::Runs),
-            1 => Ok(Self::PackedRuns),
+            1 => Ok(Self::CompressedRuns),
             2 => Ok(Self::Blocks),
             other => Err(malformed(format!("unknown encoding {other}"))),
         }
@@ -101,7 +101,7 @@ impl Delta {
                 let mut image = vec![0; page_bytes];
                 let dictionary = dictionary(donors.iter().map(|image| &image[..]), base);
                 let made = decompress_into_with_dict(block, &mut image, &dictionary);
-                filled(made, page_bytes)?;
+                check_decompressed(made, page_bytes)?;
                 Ok(image.into())
             }
         }
@@ -122,7 +122,7 @@ pub(super) fn dictionary<'a>(
 }
 
 /// Checks that a block decompressed to exactly `bytes` bytes.
-pub(super) fn filled(
+pub(super) fn check_decompressed(
     made: Result<usize, lz4_flex::block::DecompressError>,
     bytes: usize,
 ) -> Result<(), PageModeError> {
@@ -137,11 +137,11 @@ pub(super) fn filled(
 
 /// Encodes and decodes the page number and base of each change, relative to the previous change.
 #[derive(Default)]
-pub(super) struct Places {
+pub(super) struct PageNumberCodec {
     before: u32,
 }
 
-impl Places {
+impl PageNumberCodec {
     pub(super) fn put(&mut self, out: &mut Vec<u8>, page: PageNumber, base: Base) {
         let between = u64::from(page.get() - self.before - 1);
         self.before = page.get();
@@ -150,7 +150,7 @@ impl Places {
             Base::Zeros => 1,
             Base::Whole => 2,
         };
-        put_number(out, between << 2 | base);
+        put_varint(out, between << 2 | base);
     }
 
     pub(super) fn take(

@@ -36,12 +36,12 @@ mod read;
 mod runs;
 mod write;
 
-pub use apply::{Applying, Ended, PageSource, apply};
+pub use apply::{AppliedPageSet, PageSetApplier, PageSource, apply};
 pub use write::ENCODE_BYTES_MAX;
 
 use crate::error::malformed;
 use crate::{PageModeError, Tail};
-use bytes::{Reader, put_length, put_number};
+use bytes::{Reader, put_length, put_varint};
 use encoding::Encoding;
 use sqlrep_core::{NodeId, Term};
 use sqlrep_store::{Checksum, Image, PageCount, PageNumber, PageSize};
@@ -72,7 +72,7 @@ pub enum Base {
 
 /// The header of a page set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
+pub struct PageSetHeader {
     /// The preceding page set, or `None` for the first set of a database.
     pub predecessor: Option<Tail>,
     /// The identifier of this set, which becomes the tail once the set is accepted. Its term is the
@@ -99,7 +99,7 @@ pub struct Part {
 
 /// The previous content of a changed page, as known to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Old {
+pub enum PreviousImage {
     /// The page's image before the set.
     Image(Image),
     /// The page is new, or was truncated and recreated, so it starts from zeros.
@@ -112,7 +112,7 @@ pub enum Old {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewPage {
     /// The image that the change starts from.
-    pub old: Old,
+    pub old: PreviousImage,
     /// The image after the set.
     pub new: Image,
 }
@@ -144,7 +144,7 @@ impl PageChange {
 /// and matches the database ([`PageSetApplier`]), in that order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PageSet {
-    head: Head,
+    header: PageSetHeader,
     part: Part,
     changes: Vec<PageChange>,
 }
@@ -152,14 +152,14 @@ pub struct PageSet {
 impl PageSet {
     /// Returns the header.
     #[must_use]
-    pub fn head(&self) -> &Head {
-        &self.head
+    pub fn header(&self) -> &PageSetHeader {
+        &self.header
     }
 
     /// Returns the term in which the leader created the set.
     #[must_use]
     pub fn made_in(&self) -> Term {
-        self.head.tail.term
+        self.header.tail.term
     }
 
     /// Returns the position of this part within the set.
@@ -180,11 +180,11 @@ impl PageSet {
     /// # Errors
     ///
     /// See [`decode`](Self::decode).
-    pub fn head_of(set: &[u8]) -> Result<(Head, Part), PageModeError> {
-        let mut reader = Reader::new(sealed(set)?);
+    pub fn decode_header(set: &[u8]) -> Result<(PageSetHeader, Part), PageModeError> {
+        let mut reader = Reader::new(verify_hash(set)?);
         check_format(reader.byte()?)?;
         Encoding::of(reader.byte()?)?;
-        take_head(&mut reader)
+        take_header(&mut reader)
     }
 
     /// Decodes a part produced by [`encode`] on any node. Allocations are bounded by the changes
@@ -196,15 +196,15 @@ impl PageSet {
     /// Returns [`PageModeError::Malformed`] if the input is invalid or was written by a newer
     /// release.
     pub fn decode(set: &Image) -> Result<Self, PageModeError> {
-        let mut reader = Reader::new(sealed(set)?);
+        let mut reader = Reader::new(verify_hash(set)?);
         check_format(reader.byte()?)?;
         let encoding = Encoding::of(reader.byte()?)?;
-        let (head, part) = take_head(&mut reader)?;
-        let changes = reader.length(pages_max(head.page_size))?;
+        let (header, part) = take_header(&mut reader)?;
+        let changes = reader.length(pages_max(header.page_size))?;
         let body = set.slice_ref(reader.rest());
-        let changes = read::decode(encoding, &head, changes, body)?;
+        let changes = read::decode(encoding, &header, changes, body)?;
         Ok(Self {
-            head,
+            header,
             part,
             changes,
         })
@@ -222,7 +222,7 @@ fn check_format(format: u8) -> Result<(), PageModeError> {
 }
 
 /// Verifies the trailing hash and returns the bytes before it.
-fn sealed(set: &[u8]) -> Result<&[u8], PageModeError> {
+fn verify_hash(set: &[u8]) -> Result<&[u8], PageModeError> {
     if set.len() > PART_BYTES_MAX {
         return Err(malformed(format!(
             "part of {} bytes exceeds the limit of {PART_BYTES_MAX}",
@@ -248,7 +248,7 @@ fn page_bytes(size: PageSize) -> usize {
     usize::try_from(size.bytes()).expect("a page size fits in a usize")
 }
 
-fn take_head(reader: &mut Reader<'_>) -> Result<(Head, Part), PageModeError> {
+fn take_header(reader: &mut Reader<'_>) -> Result<(PageSetHeader, Part), PageModeError> {
     let size = reader.byte()?;
     let page_size = 1u32.checked_shl(u32::from(size)).and_then(PageSize::new);
     let page_size = page_size.ok_or_else(|| malformed(format!("invalid page size 2^{size}")))?;
@@ -261,7 +261,7 @@ fn take_head(reader: &mut Reader<'_>) -> Result<(Head, Part), PageModeError> {
         1 => Some(take_tail(reader)?),
         other => return Err(malformed(format!("invalid predecessor flag {other}"))),
     };
-    let head = Head {
+    let header = PageSetHeader {
         predecessor,
         tail: take_tail(reader)?,
         page_size,
@@ -269,7 +269,7 @@ fn take_head(reader: &mut Reader<'_>) -> Result<(Head, Part), PageModeError> {
         post: Checksum(reader.fixed()?),
         count: PageCount(reader.small()?),
     };
-    Ok((head, Part { number, of }))
+    Ok((header, Part { number, of }))
 }
 
 fn take_tail(reader: &mut Reader<'_>) -> Result<Tail, PageModeError> {
@@ -282,21 +282,21 @@ fn take_tail(reader: &mut Reader<'_>) -> Result<Tail, PageModeError> {
     })
 }
 
-fn put_head(out: &mut Vec<u8>, encoding: Encoding, head: &Head, part: Part) {
-    let size = head.page_size.bytes().ilog2();
+fn put_header(out: &mut Vec<u8>, encoding: Encoding, header: &PageSetHeader, part: Part) {
+    let size = header.page_size.bytes().ilog2();
     out.extend([FORMAT, encoding.id(), size.to_le_bytes()[0]]);
-    put_number(out, part.number.into());
-    put_number(out, part.of.into());
-    out.push(u8::from(head.predecessor.is_some()));
-    for tail in head.predecessor.iter().chain([&head.tail]) {
+    put_varint(out, part.number.into());
+    put_varint(out, part.of.into());
+    out.push(u8::from(header.predecessor.is_some()));
+    for tail in header.predecessor.iter().chain([&header.tail]) {
         let numbers = [tail.term.0, tail.node.into(), tail.epoch, tail.sequence];
         numbers
             .into_iter()
-            .for_each(|number| put_number(out, number));
+            .for_each(|number| put_varint(out, number));
     }
-    out.extend(head.base.0.to_le_bytes());
-    out.extend(head.post.0.to_le_bytes());
-    put_number(out, head.count.0.into());
+    out.extend(header.base.0.to_le_bytes());
+    out.extend(header.post.0.to_le_bytes());
+    put_varint(out, header.count.0.into());
 }
 
 /// Encodes a page set and returns one entry payload per part, in order. There is a single part if
@@ -308,10 +308,10 @@ fn put_head(out: &mut Vec<u8>, encoding: Encoding, head: &Head, part: Part) {
 /// Panics if an image is not exactly one page long, or if a page is beyond the end of the database
 /// or is the lock page. No transaction changes such a page.
 #[must_use]
-pub fn encode(head: &Head, pages: &BTreeMap<PageNumber, NewPage>) -> Vec<Image> {
+pub fn encode(header: &PageSetHeader, pages: &BTreeMap<PageNumber, NewPage>) -> Vec<Image> {
     let pages: Vec<(PageNumber, &NewPage)> = pages.iter().map(|(page, new)| (*page, new)).collect();
-    let parts = parts(&pages, head.page_size, PART_IMAGE_BYTES_MAX);
-    let part = |(part, pages): (Part, &[_])| encode_part(head, part, pages);
+    let parts = parts(&pages, header.page_size, PART_IMAGE_BYTES_MAX);
+    let part = |(part, pages): (Part, &[_])| encode_part(header, part, pages);
     parts.into_iter().map(part).collect()
 }
 
@@ -334,32 +334,36 @@ pub(crate) fn parts<T>(pages: &[T], size: PageSize, image_bytes_max: usize) -> V
         .collect()
 }
 
-fn check(head: &Head, page: PageNumber, change: &NewPage) {
+fn check(header: &PageSetHeader, page: PageNumber, change: &NewPage) {
     assert!(
-        head.count.contains(page) && page != head.page_size.lock_page(),
+        header.count.contains(page) && page != header.page_size.lock_page(),
         "page {page} is beyond the database or is the lock page"
     );
     let old = match &change.old {
-        Old::Image(image) => Some(image),
-        Old::Zeros | Old::Unknown => None,
+        PreviousImage::Image(image) => Some(image),
+        PreviousImage::Zeros | PreviousImage::Unknown => None,
     };
     for image in old.into_iter().chain([&change.new]) {
         assert_eq!(
             image.len(),
-            page_bytes(head.page_size),
+            page_bytes(header.page_size),
             "an image must be exactly one page long"
         );
     }
 }
 
 /// Encodes one part as an entry payload. Panics under the same conditions as [`encode`].
-pub(crate) fn encode_part(head: &Head, part: Part, pages: &[(PageNumber, &NewPage)]) -> Image {
+pub(crate) fn encode_part(
+    header: &PageSetHeader,
+    part: Part,
+    pages: &[(PageNumber, &NewPage)],
+) -> Image {
     for (page, change) in pages {
-        check(head, *page, change);
+        check(header, *page, change);
     }
-    let (encoding, changes) = write::encode(page_bytes(head.page_size), pages);
+    let (encoding, changes) = write::encode(page_bytes(header.page_size), pages);
     let mut out = Vec::with_capacity(128 + changes.len());
-    put_head(&mut out, encoding, head, part);
+    put_header(&mut out, encoding, header, part);
     put_length(&mut out, pages.len());
     out.extend(changes);
     let hash = xxh3_64(&out);

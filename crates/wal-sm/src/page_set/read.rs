@@ -2,9 +2,9 @@
 
 use super::bytes::Reader;
 use super::donors::{DONORS_MAX, Donors};
-use super::encoding::{Delta, Encoding, Places, filled};
+use super::encoding::{Delta, Encoding, PageNumberCodec, check_decompressed};
 use super::runs::Runs;
-use super::{Base, Head, PART_BYTES_MAX, PageChange, page_bytes};
+use super::{Base, PART_BYTES_MAX, PageChange, PageSetHeader, page_bytes};
 use crate::PageModeError;
 use crate::error::malformed;
 use lz4_flex::block::decompress_into;
@@ -16,17 +16,17 @@ const LZ4_GROWTH_MAX: usize = 255;
 /// Decodes the changes of a part.
 pub(super) fn decode(
     encoding: Encoding,
-    head: &Head,
+    header: &PageSetHeader,
     changes: usize,
     body: Image,
 ) -> Result<Vec<PageChange>, PageModeError> {
     let body = match encoding {
-        Encoding::PackedRuns => unpacked(&body)?,
+        Encoding::CompressedRuns => decompress(&body)?,
         Encoding::Runs | Encoding::Blocks => body,
     };
     let delta = match encoding {
         Encoding::Blocks => take_block,
-        Encoding::Runs | Encoding::PackedRuns => take_runs,
+        Encoding::Runs | Encoding::CompressedRuns => take_runs,
     };
     if changes > body.len() {
         return Err(malformed(format!(
@@ -36,16 +36,16 @@ pub(super) fn decode(
     }
     let mut list = Vec::with_capacity(changes);
     let mut reader = Reader::new(&body);
-    let mut places = Places::default();
+    let mut page_numbers = PageNumberCodec::default();
     for _ in 0..changes {
-        let (page, base) = places.take(&mut reader)?;
-        if !head.count.contains(page) || page == head.page_size.lock_page() {
+        let (page, base) = page_numbers.take(&mut reader)?;
+        if !header.count.contains(page) || page == header.page_size.lock_page() {
             return Err(malformed(format!(
                 "invalid page {page} in a database of {} pages",
-                head.count.0
+                header.count.0
             )));
         }
-        let delta = delta(&mut reader, &body, base, page_bytes(head.page_size))?;
+        let delta = delta(&mut reader, &body, base, page_bytes(header.page_size))?;
         list.push(PageChange { page, base, delta });
     }
     if reader.rest().is_empty() {
@@ -55,7 +55,7 @@ pub(super) fn decode(
     }
 }
 
-fn unpacked(body: &[u8]) -> Result<Image, PageModeError> {
+fn decompress(body: &[u8]) -> Result<Image, PageModeError> {
     let mut reader = Reader::new(body);
     let length = reader.length(PART_BYTES_MAX)?;
     let block = reader.rest();
@@ -66,7 +66,7 @@ fn unpacked(body: &[u8]) -> Result<Image, PageModeError> {
         )));
     }
     let mut runs = vec![0; length];
-    filled(decompress_into(block, &mut runs), length)?;
+    check_decompressed(decompress_into(block, &mut runs), length)?;
     Ok(runs.into())
 }
 

@@ -92,8 +92,8 @@ fn tail(sequence: u64) -> Tail {
     }
 }
 
-fn head(before: &Database, after: &Database) -> Head {
-    Head {
+fn header(before: &Database, after: &Database) -> PageSetHeader {
+    PageSetHeader {
         predecessor: Some(tail(299)),
         tail: tail(300),
         page_size: before.page_size,
@@ -103,7 +103,7 @@ fn head(before: &Database, after: &Database) -> Head {
     }
 }
 
-fn new_page(old: Old, new: impl Into<Image>) -> NewPage {
+fn new_page(old: PreviousImage, new: impl Into<Image>) -> NewPage {
     NewPage {
         old,
         new: new.into(),
@@ -138,19 +138,19 @@ impl Case {
         new[10] = 0xff;
         new[300..304].copy_from_slice(b"rows");
         let pages = [
-            (number(2), new_page(Old::Image(old), new)),
-            (number(5), new_page(Old::Zeros, vec![0; 512])),
-            (number(6), new_page(Old::Unknown, vec![7; 512])),
+            (number(2), new_page(PreviousImage::Image(old), new)),
+            (number(5), new_page(PreviousImage::Zeros, vec![0; 512])),
+            (number(6), new_page(PreviousImage::Unknown, vec![7; 512])),
         ];
         Self::new(before, pages.into(), 6)
     }
 
-    fn head(&self) -> Head {
-        head(&self.before, &self.after)
+    fn header(&self) -> PageSetHeader {
+        header(&self.before, &self.after)
     }
 
     fn one(&self) -> Image {
-        let parts = encode(&self.head(), &self.pages);
+        let parts = encode(&self.header(), &self.pages);
         assert_eq!(parts.len(), 1);
         parts[0].clone()
     }
@@ -162,7 +162,7 @@ impl Case {
 
     fn assert_applies(&self, bytes: &Image) {
         let set = PageSet::decode(bytes).unwrap();
-        assert_eq!(*set.head(), self.head());
+        assert_eq!(*set.header(), self.header());
         let change = apply(&set, &self.before).unwrap();
         assert_eq!(change.count, self.after.count);
         assert!(change.pages == self.images(), "the images differ");
@@ -176,12 +176,12 @@ impl Case {
         let runs = write::put_runs(bytes, &pages);
         let rewritten = runs.rewritten(bytes);
         let all: Vec<usize> = (0..pages.len()).collect();
-        let packed = write::put_packed(&runs.bytes);
+        let compressed = write::put_compressed(&runs.bytes);
         let blocks = write::put_blocks(bytes, &pages, &runs, &rewritten);
         let given = write::put_blocks(bytes, &pages, &runs, &all);
         let all = [
             (Encoding::Runs, runs.bytes),
-            (Encoding::PackedRuns, packed),
+            (Encoding::CompressedRuns, compressed),
             (Encoding::Blocks, blocks),
             (Encoding::Blocks, given),
         ];
@@ -190,7 +190,12 @@ impl Case {
 
     fn written(&self, encoding: Encoding, changes: &[u8]) -> Image {
         let mut out = Vec::new();
-        put_head(&mut out, encoding, &self.head(), Part { number: 1, of: 1 });
+        put_header(
+            &mut out,
+            encoding,
+            &self.header(),
+            Part { number: 1, of: 1 },
+        );
         put_length(&mut out, self.pages.len());
         out.extend(changes);
         hashed(out)
@@ -206,21 +211,21 @@ fn hashed(mut bytes: Vec<u8>) -> Image {
 /// failing cases shrink well.
 fn contents(kind: u8, seed: u64, old: &[u8]) -> Vec<u8> {
     let mut word = seed | 1;
-    let mut draw = || {
+    let mut random = || {
         word = word.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
         (word >> 32).to_le_bytes()
     };
     let mut new = old.to_vec();
     match kind {
         0 => new.fill(0),
-        1 => new.iter_mut().for_each(|byte| *byte = draw()[0]),
+        1 => new.iter_mut().for_each(|byte| *byte = random()[0]),
         2 => new.rotate_right(2),
-        3 => new.fill_with(|| draw()[0] & 1),
+        3 => new.fill_with(|| random()[0] & 1),
         _ => {
             for _ in 0..=seed % 9 {
-                let at = usize::from(u16::from_le_bytes([draw()[0], draw()[1]])) % new.len();
-                let end = new.len().min(at + 1 + usize::from(draw()[0] & 31));
-                new[at..end].fill_with(|| draw()[0]);
+                let at = usize::from(u16::from_le_bytes([random()[0], random()[1]])) % new.len();
+                let end = new.len().min(at + 1 + usize::from(random()[0] & 31));
+                new[at..end].fill_with(|| random()[0]);
             }
         }
     }
@@ -233,14 +238,14 @@ fn cases() -> impl Strategy<Value = Case> {
     let page = (0..6u8, 0..3u8, any::<u64>(), 0..10u32);
     let pages = proptest::collection::vec(page, 0..10);
     let shape = (0..8usize, any::<bool>(), 0..7u32, 0..9u32);
-    (shape, pages).prop_map(|((size, at_lock, before, after), drawn)| {
+    (shape, pages).prop_map(|((size, at_lock, before, after), generated)| {
         let lock = (1 << 30) / SIZES[size] + 1;
         let floor = if at_lock { lock - 4 } else { 0 };
         let mut database = Database::new(SIZES[size], floor + before);
         let (mut old_images, mut pages) = (BTreeMap::new(), BTreeMap::new());
         let writable = |page: u32, count: u32| page > 0 && page <= count && page != lock;
-        for (kind, old, seed, place) in drawn {
-            let page = if place == 9 { 1 } else { floor + place };
+        for (kind, old, seed, position) in generated {
+            let page = if position == 9 { 1 } else { floor + position };
             if writable(page, floor + before) {
                 let image = contents(kind, seed ^ 77, &database.page(number(page)));
                 old_images.insert(number(page), Image::from(image));
@@ -259,9 +264,9 @@ fn cases() -> impl Strategy<Value = Case> {
             let image = database.page(page);
             let new = contents(kind, seed, &image);
             let old = match old {
-                0 if database.count.contains(page) => Old::Image(image),
-                2 => Old::Unknown,
-                _ => Old::Zeros,
+                0 if database.count.contains(page) => PreviousImage::Image(image),
+                2 => PreviousImage::Unknown,
+                _ => PreviousImage::Zeros,
             };
             (page, new_page(old, new))
         });
@@ -316,11 +321,11 @@ proptest! {
     ) {
         let set = &case.in_all_encodings()[which];
         let mut bytes = set[..set.len() - HASH_BYTES].to_vec();
-        let place = at.index(bytes.len());
+        let position = at.index(bytes.len());
         match cut {
-            0 => bytes.truncate(place),
-            1 => bytes.insert(place, with),
-            _ => bytes[place] = with,
+            0 => bytes.truncate(position),
+            1 => bytes.insert(position, with),
+            _ => bytes[position] = with,
         }
         let applied = PageSet::decode(&hashed(bytes)).and_then(|set| apply(&set, &case.before));
         if let Ok(change) = applied {
@@ -335,8 +340,8 @@ proptest! {
     #[test]
     fn flipped_bit_is_detected(at in any::<prop::sample::Index>(), bit in 0..8u8) {
         let mut bytes = Case::small().one().to_vec();
-        let place = at.index(bytes.len());
-        bytes[place] ^= 1 << bit;
+        let position = at.index(bytes.len());
+        bytes[position] ^= 1 << bit;
         prop_assert!(PageSet::decode(&bytes.into()).is_err());
     }
 }
@@ -369,8 +374,8 @@ fn encoding_is_stable() {
 
     let literals = &runs[..16];
     let sevens = b"\x01\0\xff\xe8\x50\x07\x07\x07\x07\x07";
-    let packed = [&b"\x8f\x04\xff\x01"[..], literals, sevens].concat();
-    case.assert_applies(&hashed([start(1), packed].concat()));
+    let compressed = [&b"\x8f\x04\xff\x01"[..], literals, sevens].concat();
+    case.assert_applies(&hashed([start(1), compressed].concat()));
 
     let moved = b"\x06\0\x02\x1f\xff\0\x02\xff\x0f\x4frows\0\x02\xb8\x50\xfb\xfc\xfd\xfe\xff";
     let blocks = [&b"\x04\x5c"[..], moved, b"\x09\0\0\x02\x30\x1f\x07", sevens].concat();
@@ -382,7 +387,7 @@ fn encoding_is_stable() {
 fn donor_encoding_is_stable() {
     let before = Case::small().before;
     let donor = before.page(number(2));
-    let pages = [(number(5), new_page(Old::Zeros, donor))].into();
+    let pages = [(number(5), new_page(PreviousImage::Zeros, donor))].into();
     let case = Case::new(before, pages, 5);
     let with = |donor: u8| {
         let block = b"\x0f\0\x02\xff\xe9\x50\xfb\xfc\xfd\xfe\xff";
@@ -412,7 +417,7 @@ fn incompressible_pages_fit_in_a_part() {
                 &vec![0; page_bytes(before.page_size)],
             )
         };
-        let page = |at: u32| (number(2 * at), new_page(Old::Unknown, noise(at)));
+        let page = |at: u32| (number(2 * at), new_page(PreviousImage::Unknown, noise(at)));
         let case = Case::new(
             before.clone(),
             (1..=pages).map(page).collect(),
@@ -426,7 +431,7 @@ fn incompressible_pages_fit_in_a_part() {
             (1..=pages + 1).map(page).collect(),
             before.count.0,
         );
-        assert_eq!(encode(&case.head(), &case.pages).len(), 2);
+        assert_eq!(encode(&case.header(), &case.pages).len(), 2);
     }
 }
 
@@ -437,11 +442,11 @@ fn split() -> (Case, Vec<PageSet>) {
         let kind = u8::from(at.is_multiple_of(3));
         (
             number(at),
-            new_page(Old::Zeros, contents(kind, at.into(), &[0; 65536])),
+            new_page(PreviousImage::Zeros, contents(kind, at.into(), &[0; 65536])),
         )
     };
     let case = Case::new(before, (50..=350).map(page).collect(), 350);
-    let parts = encode(&case.head(), &case.pages);
+    let parts = encode(&case.header(), &case.pages);
     let parts = parts.iter().map(|part| PageSet::decode(part).unwrap());
     (case.clone(), parts.collect())
 }
@@ -451,13 +456,13 @@ fn a_split_set_is_applied_part_by_part() {
     let (case, parts) = split();
     let numbers: Vec<u32> = parts.iter().map(|set| set.part().number).collect();
     assert_eq!(numbers, [1, 2, 3]);
-    let mut applying = Applying::begin(&parts[0], &case.before).unwrap();
+    let mut applier = PageSetApplier::begin(&parts[0], &case.before).unwrap();
     let mut images = BTreeMap::new();
     for part in &parts {
-        images.extend(applying.part(part, &case.before).unwrap());
+        images.extend(applier.part(part, &case.before).unwrap());
     }
     assert!(images == case.images());
-    let ended = applying.end(&case.before).unwrap();
+    let ended = applier.end(&case.before).unwrap();
     assert_eq!(ended.count, PageCount(350));
     assert!(ended.differs.is_none());
 }
@@ -465,7 +470,7 @@ fn a_split_set_is_applied_part_by_part() {
 #[test]
 fn parts_out_of_order_or_missing_are_an_error() {
     let (case, parts) = split();
-    let begin = || Applying::begin(&parts[0], &case.before).unwrap();
+    let begin = || PageSetApplier::begin(&parts[0], &case.before).unwrap();
     let is_parts = |error: PageModeError| matches!(error, PageModeError::Parts { .. });
     assert!(is_parts(begin().part(&parts[1], &case.before).unwrap_err()));
     assert!(is_parts(begin().end(&case.before).unwrap_err()));
@@ -475,7 +480,7 @@ fn parts_out_of_order_or_missing_are_an_error() {
     let mut other = begin();
     other.part(&parts[0], &case.before).unwrap();
     let mut foreign = parts[1].clone();
-    foreign.head.tail.epoch += 1;
+    foreign.header.tail.epoch += 1;
     assert!(is_parts(other.part(&foreign, &case.before).unwrap_err()));
     assert!(is_parts(apply(&parts[0], &case.before).unwrap_err()));
 }
@@ -506,9 +511,9 @@ fn different_database_is_a_mismatch() {
 }
 
 /// A database whose pages no longer match their recorded hashes.
-struct Rotten(Database);
+struct Corrupt(Database);
 
-impl PageSource for Rotten {
+impl PageSource for Corrupt {
     fn page_size(&self) -> PageSize {
         self.0.page_size
     }
@@ -536,12 +541,12 @@ impl PageSource for Rotten {
 fn corrupt_or_missing_base_is_an_error() {
     let case = Case::small();
     let set = PageSet::decode(&case.one()).unwrap();
-    let rotten = apply(&set, &Rotten(case.before.clone())).unwrap_err();
-    assert!(matches!(rotten, PageModeError::DamagedPrevious { page } if page == number(2)));
+    let corrupt = apply(&set, &Corrupt(case.before.clone())).unwrap_err();
+    assert!(matches!(corrupt, PageModeError::DamagedPrevious { page } if page == number(2)));
 
     let mut case = Case::small();
     let image = case.before.page(number(5));
-    case.pages.get_mut(&number(5)).unwrap().old = Old::Image(image);
+    case.pages.get_mut(&number(5)).unwrap().old = PreviousImage::Image(image);
     let set = PageSet::decode(&case.one()).unwrap();
     let missing = apply(&set, &case.before).unwrap_err();
     assert!(matches!(missing, PageModeError::NoPrevious { page } if page == number(5)));
@@ -564,7 +569,7 @@ fn recreated_page_starts_from_zeros() {
     let before = before.changed(&[(number(3), vec![9; 512].into())].into(), before.count);
     let mut new = vec![0; 512];
     new[5] = 1;
-    let pages = [(number(3), new_page(Old::Zeros, new))].into();
+    let pages = [(number(3), new_page(PreviousImage::Zeros, new))].into();
     let case = Case::new(before, pages, 3);
     for set in case.in_all_encodings() {
         assert_eq!(
@@ -579,12 +584,12 @@ fn recreated_page_starts_from_zeros() {
 #[test]
 fn shortest_encoding_is_chosen() {
     let encoding = |case: &Case| case.one()[1];
-    assert_eq!(encoding(&Case::small()), Encoding::PackedRuns.id());
+    assert_eq!(encoding(&Case::small()), Encoding::CompressedRuns.id());
     let before = Database::new(4096, 2);
     let old: Image = contents(1, 5, &[0; 4096]).into();
     let before = before.changed(&[(number(2), old.clone())].into(), before.count);
     let with = |new: Vec<u8>| {
-        let pages = [(number(2), new_page(Old::Image(old.clone()), new))].into();
+        let pages = [(number(2), new_page(PreviousImage::Image(old.clone()), new))].into();
         encoding(&Case::new(before.clone(), pages, 2))
     };
     let mut moved = old.to_vec();
@@ -599,31 +604,31 @@ fn shortest_encoding_is_chosen() {
 #[test]
 fn lengths_beyond_the_input_are_rejected() {
     let case = Case::small();
-    let packed = |claim: usize, block: &[u8]| {
+    let compressed = |claim: usize, block: &[u8]| {
         let mut changes = Vec::new();
         put_length(&mut changes, claim);
         changes.extend(block);
-        PageSet::decode(&case.written(Encoding::PackedRuns, &changes))
+        PageSet::decode(&case.written(Encoding::CompressedRuns, &changes))
             .unwrap_err()
             .to_string()
     };
-    assert!(packed(PART_BYTES_MAX + 1, &[0; 9]).contains("exceeds the limit of 8"));
-    assert!(packed(PART_BYTES_MAX, &[0; 9]).contains("in a block of 9"));
+    assert!(compressed(PART_BYTES_MAX + 1, &[0; 9]).contains("exceeds the limit of 8"));
+    assert!(compressed(PART_BYTES_MAX, &[0; 9]).contains("in a block of 9"));
     let many = Case::new(Database::new(65536, 1), BTreeMap::new(), 1);
-    for (claim, refusal) in [
+    for (claim, message) in [
         (129, "exceeds the limit of 128"),
         (128, "128 changes in 0 bytes"),
     ] {
         let mut out = Vec::new();
-        put_head(
+        put_header(
             &mut out,
             Encoding::Runs,
-            &many.head(),
+            &many.header(),
             Part { number: 1, of: 1 },
         );
         put_length(&mut out, claim);
         let error = PageSet::decode(&hashed(out)).unwrap_err().to_string();
-        assert!(error.contains(refusal), "{error}");
+        assert!(error.contains(message), "{error}");
     }
     let long = PageSet::decode(&vec![0; PART_BYTES_MAX + 1].into()).unwrap_err();
     assert!(long.to_string().contains("exceeds the limit of 8"));

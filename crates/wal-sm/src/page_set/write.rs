@@ -1,10 +1,10 @@
 //! Encodes changed pages on the leader, choosing the shortest encoding within a work budget.
 
-use super::bytes::{put_length, put_number};
+use super::bytes::{put_length, put_varint};
 use super::donors::{self, DONORS_MAX, Donors};
-use super::encoding::{Encoding, Places, dictionary};
+use super::encoding::{Encoding, PageNumberCodec, dictionary};
 use super::runs;
-use super::{Base, NewPage, Old};
+use super::{Base, NewPage, PreviousImage};
 use lz4_flex::block::{compress, compress_into_with_dict, get_maximum_output_size};
 use sqlrep_store::PageNumber;
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ pub(super) fn encode(page_bytes: usize, pages: &[(PageNumber, &NewPage)]) -> (En
     let block_bytes = block_bytes(page_bytes, pages, &runs);
     let tries_blocks = block_bytes <= runs.bytes.len().saturating_mul(BLOCK_BYTES_PER_RUN_BYTE)
         && runs.bytes.len() + block_bytes <= ENCODE_BYTES_MAX;
-    let packed = Some((Encoding::PackedRuns, put_packed(&runs.bytes)));
+    let compressed = Some((Encoding::CompressedRuns, put_compressed(&runs.bytes)));
     let rewritten = runs.rewritten(page_bytes);
     let blocks = || {
         (
@@ -41,7 +41,7 @@ pub(super) fn encode(page_bytes: usize, pages: &[(PageNumber, &NewPage)]) -> (En
             put_blocks(page_bytes, pages, &runs, &rewritten),
         )
     };
-    let others: Vec<_> = [packed, tries_blocks.then(blocks)]
+    let others: Vec<_> = [compressed, tries_blocks.then(blocks)]
         .into_iter()
         .flatten()
         .collect();
@@ -72,8 +72,8 @@ fn block_bytes(page_bytes: usize, pages: &[(PageNumber, &NewPage)], runs: &RunLi
 
 fn old(change: &NewPage) -> Option<&[u8]> {
     match &change.old {
-        Old::Image(image) => Some(image),
-        Old::Zeros | Old::Unknown => None,
+        PreviousImage::Image(image) => Some(image),
+        PreviousImage::Zeros | PreviousImage::Unknown => None,
     }
 }
 
@@ -97,7 +97,7 @@ impl RunList {
 pub(super) fn put_runs(page_bytes: usize, pages: &[(PageNumber, &NewPage)]) -> RunList {
     let zeros = vec![0; page_bytes];
     let (mut bytes, mut deltas, mut runs) = (Vec::new(), Vec::new(), Vec::new());
-    let mut places = Places::default();
+    let mut page_numbers = PageNumberCodec::default();
     for (page, change) in pages {
         let base = base(change);
         runs.clear();
@@ -105,7 +105,7 @@ pub(super) fn put_runs(page_bytes: usize, pages: &[(PageNumber, &NewPage)]) -> R
             runs::put(&mut runs, old(change).unwrap_or(&zeros), &change.new);
         }
         let whole = base == Base::Whole || runs.len() >= page_bytes;
-        places.put(&mut bytes, *page, if whole { Base::Whole } else { base });
+        page_numbers.put(&mut bytes, *page, if whole { Base::Whole } else { base });
         let start = bytes.len();
         bytes.extend_from_slice(if whole { &change.new } else { &runs });
         deltas.push(start..bytes.len());
@@ -115,13 +115,13 @@ pub(super) fn put_runs(page_bytes: usize, pages: &[(PageNumber, &NewPage)]) -> R
 
 fn base(change: &NewPage) -> Base {
     match change.old {
-        Old::Image(_) => Base::Previous,
-        Old::Zeros => Base::Zeros,
-        Old::Unknown => Base::Whole,
+        PreviousImage::Image(_) => Base::Previous,
+        PreviousImage::Zeros => Base::Zeros,
+        PreviousImage::Unknown => Base::Whole,
     }
 }
 
-pub(super) fn put_packed(runs: &[u8]) -> Vec<u8> {
+pub(super) fn put_compressed(runs: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     put_length(&mut out, runs.len());
     out.extend(compress(runs));
@@ -141,26 +141,26 @@ pub(super) fn put_blocks(
         .iter()
         .filter_map(|(page, new)| Some((*page, old(new)?)));
     let olds: BTreeMap<PageNumber, &[u8]> = olds.collect();
-    let mut room = vec![0; get_maximum_output_size(page_bytes)];
-    let (mut out, mut places) = (Vec::new(), Places::default());
+    let mut buffer = vec![0; get_maximum_output_size(page_bytes)];
+    let (mut out, mut page_numbers) = (Vec::new(), PageNumberCodec::default());
     for (at, (page, change)) in pages.iter().enumerate() {
         let delta = &runs.bytes[runs.deltas[at].clone()];
         let images = donors[at].iter().flatten().map(|donor| olds[donor]);
         let images: Vec<&[u8]> = images.collect();
         let dictionary = dictionary(images.into_iter(), old(change));
         let tried = delta.len() > SMALL_RUNS_BYTES;
-        let block = tried.then(|| compressed(&change.new, &dictionary, &mut room));
+        let block = tried.then(|| compress_page(&change.new, &dictionary, &mut buffer));
         match block {
             Some(block) if block.len() < delta.len() => {
-                places.put(&mut out, *page, base(change));
+                page_numbers.put(&mut out, *page, base(change));
                 put_block(&mut out, block, donors[at]);
             }
             _ if delta.len() == page_bytes => {
-                places.put(&mut out, *page, Base::Whole);
+                page_numbers.put(&mut out, *page, Base::Whole);
                 put_block(&mut out, &change.new, Donors::default());
             }
             _ => {
-                places.put(&mut out, *page, base(change));
+                page_numbers.put(&mut out, *page, base(change));
                 put_block(&mut out, &[], Donors::default());
                 out.extend_from_slice(delta);
             }
@@ -169,16 +169,16 @@ pub(super) fn put_blocks(
     out
 }
 
-fn compressed<'a>(image: &[u8], dictionary: &[u8], room: &'a mut [u8]) -> &'a [u8] {
-    let made = compress_into_with_dict(image, room, dictionary);
-    &room[..made.expect("the buffer is large enough for incompressible input")]
+fn compress_page<'a>(image: &[u8], dictionary: &[u8], buffer: &'a mut [u8]) -> &'a [u8] {
+    let made = compress_into_with_dict(image, buffer, dictionary);
+    &buffer[..made.expect("the buffer is large enough for incompressible input")]
 }
 
 fn put_block(out: &mut Vec<u8>, block: &[u8], donors: Donors) {
     let count = donors.iter().flatten().count();
     put_length(out, block.len() << 2 | count);
     for donor in donors.into_iter().flatten() {
-        put_number(out, donor.get().into());
+        put_varint(out, donor.get().into());
     }
     out.extend_from_slice(block);
 }

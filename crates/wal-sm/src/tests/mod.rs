@@ -1,7 +1,7 @@
 //! Tests of page mode state machines. The tests supply the log entries instead of Raft.
 
-mod bed;
-mod held;
+mod fixture;
+mod interactive;
 mod model;
-mod scenes;
 mod shared;
+mod speculation;

@@ -2,7 +2,7 @@
 //! lost, page sets are split and abandoned, and nodes crash, install snapshots and restart epochs.
 //! The model predicts which sets are accepted and what every node contains after every entry.
 
-use super::bed::{Bed, Entry, Payload, id};
+use super::fixture::{Entry, Fixture, Payload, id};
 use crate::body::Body;
 use crate::{PageEpoch, PageSet, Tail};
 use proptest::prelude::*;
@@ -42,7 +42,7 @@ struct Expected {
 }
 
 struct World {
-    beds: Vec<Bed>,
+    nodes: Vec<Fixture>,
     log: Vec<Entry>,
     term: u64,
     epochs: u64,
@@ -53,7 +53,7 @@ struct World {
     sets: BTreeMap<(u64, u64, u64), Ids>,
     /// The expected state after each entry.
     expected: Vec<Expected>,
-    refused: u32,
+    rejected: u32,
     parted: u32,
 }
 
@@ -64,7 +64,7 @@ fn name(tail: &Tail) -> (u64, u64, u64) {
 impl World {
     fn new() -> Self {
         Self {
-            beds: (1..=NODES as u64).map(Bed::new).collect(),
+            nodes: (1..=NODES as u64).map(Fixture::new).collect(),
             log: Vec::new(),
             term: 0,
             epochs: 0,
@@ -73,7 +73,7 @@ impl World {
             pending: VecDeque::new(),
             sets: BTreeMap::new(),
             expected: vec![Expected::default()],
-            refused: 0,
+            rejected: 0,
             parted: 0,
         }
     }
@@ -85,27 +85,27 @@ impl World {
             next.staged = None;
         }
         if let Payload::Set(body) = &payload {
-            let (head, part) = PageSet::head_of(&Body::decode(body).unwrap().part).unwrap();
+            let (header, part) = PageSet::decode_header(&Body::decode(body).unwrap().part).unwrap();
             let due = match next.staged.take() {
-                Some((tail, due)) if tail == head.tail && part.number == due => true,
+                Some((tail, due)) if tail == header.tail && part.number == due => true,
                 _ => {
                     part.number == 1
                         && Tail::accepts(
                             next.tail,
-                            head.predecessor,
-                            head.tail.term,
+                            header.predecessor,
+                            header.tail.term,
                             id(term, 0).term,
                         )
                 }
             };
             if due && part.number == part.of {
-                next.tail = Some(head.tail);
-                next.ids.extend(&self.sets[&name(&head.tail)]);
+                next.tail = Some(header.tail);
+                next.ids.extend(&self.sets[&name(&header.tail)]);
             } else if due {
-                next.staged = Some((head.tail, part.number + 1));
+                next.staged = Some((header.tail, part.number + 1));
                 self.parted += 1;
             } else {
-                self.refused += 1;
+                self.rejected += 1;
             }
         }
         self.log
@@ -115,7 +115,7 @@ impl World {
 
     /// Applies the next entry on a node and checks the result against the model.
     fn apply(&mut self, node: usize) {
-        let at = self.beds[node].applied();
+        let at = self.nodes[node].applied();
         let Some(entry) = self.log.get(at).cloned() else {
             return;
         };
@@ -123,9 +123,9 @@ impl World {
         if self.leadership.as_ref().is_some_and(foreign) {
             self.leadership = None;
         }
-        let verdict = self.beds[node].apply(&entry);
+        let effect = self.nodes[node].apply(&entry);
         let (before, after) = (&self.expected[at], &self.expected[at + 1]);
-        match verdict {
+        match effect {
             None => {}
             Some(Applied::Accepted) => assert_ne!(before.tail, after.tail),
             Some(Applied::Part) => assert!(after.staged.is_some()),
@@ -137,17 +137,20 @@ impl World {
                 panic!("page mode must not execute requests while applying")
             }
         }
-        self.look(node, at + 1);
+        self.assert_matches_model(node, at + 1);
     }
 
-    fn look(&self, node: usize, at: usize) {
+    fn assert_matches_model(&self, node: usize, at: usize) {
         let mut ids = self.expected[at].ids.clone();
         ids.sort_unstable();
-        assert_eq!(self.beds[node].numbers("SELECT id FROM t ORDER BY id"), ids);
+        assert_eq!(
+            self.nodes[node].numbers("SELECT id FROM t ORDER BY id"),
+            ids
+        );
     }
 
     fn apply_all(&mut self, node: usize) {
-        while self.beds[node].applied() < self.log.len() {
+        while self.nodes[node].applied() < self.log.len() {
             self.apply(node);
         }
     }
@@ -170,7 +173,7 @@ impl World {
         self.pending.clear();
         self.apply_all(node);
         self.epochs += 1;
-        let (epoch, _) = self.beds[node].lead(self.term, self.epochs);
+        let (epoch, _) = self.nodes[node].lead(self.term, self.epochs);
         self.leadership = Some(Leadership {
             node,
             term: self.term,
@@ -241,8 +244,8 @@ impl World {
             assert_eq!(ids, []);
             return;
         };
-        let (head, _) = PageSet::head_of(&Body::decode(&next.body).unwrap().part).unwrap();
-        self.sets.insert(name(&head.tail), ids);
+        let (header, _) = PageSet::decode_header(&Body::decode(&next.body).unwrap().part).unwrap();
+        self.sets.insert(name(&header.tail), ids);
         let (term, epoch) = (led.term, self.epochs);
         self.pending.push_back(Pending { term, epoch, next });
     }
@@ -285,22 +288,22 @@ impl World {
         if self.leadership.as_ref().is_some_and(|led| led.node == node) {
             self.leadership = None;
         }
-        self.beds[node] = self.beds[node].crashed(Loss::Random { seed });
-        self.look(node, self.beds[node].applied());
+        self.nodes[node] = self.nodes[node].crashed(Loss::Random { seed });
+        self.assert_matches_model(node, self.nodes[node].applied());
     }
 
     fn install(&mut self, node: usize, from: usize) {
         let leads = self.leadership.as_ref().is_some_and(|led| led.node == node);
         if node != from && !leads {
-            self.beds[node].install(&self.beds[from]);
-            self.look(node, self.beds[node].applied());
+            self.nodes[node].install(&self.nodes[from]);
+            self.assert_matches_model(node, self.nodes[node].applied());
         }
     }
 
-    fn step(&mut self, kind: u8, draw: u64) {
-        let node = place(draw);
+    fn step(&mut self, kind: u8, random: u64) {
+        let node = node_index(random);
         match kind {
-            0..=24 => self.run((draw % 12) as u8),
+            0..=24 => self.run((random % 12) as u8),
             25..=49 => self.seal(),
             50..=62 => self.commit(),
             63..=82 => self.apply(node),
@@ -314,9 +317,9 @@ impl World {
                     self.lead(led.node);
                 }
             }
-            95..=96 => self.beds[node].checkpoint(),
-            97..=98 => self.crash(node, draw),
-            _ => self.install(node, place(draw / 7)),
+            95..=96 => self.nodes[node].checkpoint(),
+            97..=98 => self.crash(node, random),
+            _ => self.install(node, node_index(random / 7)),
         }
     }
 
@@ -332,12 +335,15 @@ impl World {
         for node in 0..NODES {
             self.apply_all(node);
         }
-        let first = self.beds[0].pages();
-        for bed in &self.beds {
-            assert!(bed.pages() == first, "the databases must be byte-identical");
-            assert_eq!(bed.machine.checksum_mismatches(), 0);
+        let first = self.nodes[0].pages();
+        for fixture in &self.nodes {
+            assert!(
+                fixture.pages() == first,
+                "the databases must be byte-identical"
+            );
+            assert_eq!(fixture.machine.checksum_mismatches(), 0);
             assert_eq!(
-                bed.rows("PRAGMA integrity_check").unwrap(),
+                fixture.rows("PRAGMA integrity_check").unwrap(),
                 [[sqlrep_sql::Value::Text("ok".to_owned())]]
             );
         }
@@ -345,18 +351,18 @@ impl World {
 }
 
 /// Maps a random number to a node index.
-fn place(draw: u64) -> usize {
-    usize::try_from(draw % NODES as u64).expect("a node index is below 3")
+fn node_index(random: u64) -> usize {
+    usize::try_from(random % NODES as u64).expect("a node index is below 3")
 }
 
-fn story(steps: &[(u8, u64)]) -> World {
+fn run_scenario(steps: &[(u8, u64)]) -> World {
     let mut world = World::new();
     world.elect(0);
     world.run(0);
     world.seal();
     world.commit();
-    for (kind, draw) in steps {
-        world.step(*kind, *draw);
+    for (kind, random) in steps {
+        world.step(*kind, *random);
     }
     world.end();
     world
@@ -370,7 +376,7 @@ proptest! {
     /// nodes end up equal.
     #[test]
     fn nodes_match_the_model(steps in proptest::collection::vec((0u8..100, any::<u64>()), 60..160)) {
-        story(&steps);
+        run_scenario(&steps);
     }
 }
 
@@ -379,17 +385,17 @@ proptest! {
 fn scenarios_include_rejections_and_split_sets() {
     use sqlrep_env::{Entropy, SimulatedEntropy};
     let entropy = SimulatedEntropy::new(7);
-    let (mut refused, mut parted) = (0, 0);
+    let (mut rejected, mut parted) = (0, 0);
     for _ in 0..40 {
         let steps: Vec<(u8, u64)> = (0..150)
             .map(|_| ((entropy.next() % 100) as u8, entropy.next()))
             .collect();
-        let world = story(&steps);
-        refused += world.refused;
+        let world = run_scenario(&steps);
+        rejected += world.rejected;
         parted += world.parted;
     }
     assert!(
-        refused >= 5 && parted >= 10,
-        "{refused} rejected sets, {parted} parts"
+        rejected >= 5 && parted >= 10,
+        "{rejected} rejected sets, {parted} parts"
     );
 }

@@ -1,7 +1,7 @@
 //! Tests of batched requests that share a transaction on the leader's writer.
 
-use super::bed::{change, id, seal};
-use super::scenes::{IDS, equal, pair};
+use super::fixture::{change, id, seal};
+use super::speculation::{IDS, assert_equal, pair};
 use crate::PageEpoch;
 use sqlrep_core::{Epoch, EpochEnd, Step, WriteError};
 use sqlrep_disk::{Fault, Operation};
@@ -38,7 +38,7 @@ fn requests_share_one_commit_unless_one_fails() {
             assert_eq!(node.numbers("SELECT count(DISTINCT x) FROM t"), [rows]);
             assert_eq!(node.numbers("PRAGMA data_version"), [before + commits]);
         }
-        equal(&leader, &follower);
+        assert_equal(&leader, &follower);
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tests on a paused clock of how sessions end, and of what is remembered afterwards.
 
-use super::super::transaction::Ran;
+use super::super::transaction::RunResult;
 use super::*;
 use async_trait::async_trait;
 use sqlrep_core::LogIndex;
@@ -24,12 +24,12 @@ impl Drop for Running {
 
 #[async_trait]
 impl Transaction for Slow {
-    async fn run(&mut self, request: Request) -> Result<Ran, SessionError> {
+    async fn run(&mut self, request: Request) -> Result<RunResult, SessionError> {
         self.running.fetch_add(1, Ordering::Relaxed);
         let _running = Running(self.running.clone());
         let took = request.statements[0].sql.parse().unwrap();
         tokio::time::sleep(Duration::from_millis(took)).await;
-        Ok(Ran {
+        Ok(RunResult {
             reply: Reply::default(),
             over: None,
         })
@@ -44,12 +44,12 @@ impl Transaction for Slow {
     }
 }
 
-struct Bed {
+struct Fixture {
     registry: Arc<Registry>,
     running: Arc<AtomicUsize>,
 }
 
-impl Bed {
+impl Fixture {
     fn new() -> Self {
         Self {
             registry: Registry::new(NodeId::MAX, Env::inline(1)),
@@ -63,8 +63,8 @@ impl Bed {
             running: self.running.clone(),
         };
         let options = SessionOptions::new(Begin::Deferred);
-        let place = self.registry.reserve().unwrap();
-        self.registry.fill(place, Box::new(transaction), &options)
+        let slot = self.registry.reserve().unwrap();
+        self.registry.spawn(slot, Box::new(transaction), &options)
     }
 
     async fn run(&self, id: SessionId, millis: u64) -> Result<Reply, SessionError> {
@@ -81,27 +81,27 @@ fn ended<T>(end: End) -> Result<T, SessionError> {
 /// error.
 #[tokio::test(start_paused = true)]
 async fn the_total_deadline_stops_a_statement() {
-    let bed = Bed::new();
-    let id = bed.open();
+    let fixture = Fixture::new();
+    let id = fixture.open();
     let began = Instant::now();
-    let (ran, waited) = tokio::join!(bed.run(id, 60_000), bed.run(id, 1));
+    let (ran, waited) = tokio::join!(fixture.run(id, 60_000), fixture.run(id, 1));
     assert_eq!((ran, waited), (ended(End::Total), ended(End::Total)));
     assert_eq!(began.elapsed().as_secs(), 30);
-    assert_eq!(bed.running.load(Ordering::Relaxed), 0);
-    assert_eq!(bed.run(id, 1).await, ended(End::Total));
+    assert_eq!(fixture.running.load(Ordering::Relaxed), 0);
+    assert_eq!(fixture.run(id, 1).await, ended(End::Total));
 }
 
 /// Rule 41: a client that keeps sending calls keeps its session until the total timeout.
 #[tokio::test(start_paused = true)]
 async fn each_call_resets_the_idle_timeout() {
-    let bed = Bed::new();
-    let (kept, left) = (bed.open(), bed.open());
+    let fixture = Fixture::new();
+    let (kept, left) = (fixture.open(), fixture.open());
     for _ in 0..5 {
         tokio::time::sleep(Duration::from_millis(4_900)).await;
-        assert_eq!(bed.run(kept, 0).await, Ok(Reply::default()));
+        assert_eq!(fixture.run(kept, 0).await, Ok(Reply::default()));
     }
-    assert_eq!(bed.run(left, 0).await, ended(End::Idle));
-    let counts = bed.registry.counts();
+    assert_eq!(fixture.run(left, 0).await, ended(End::Idle));
+    let counts = fixture.registry.counts();
     assert_eq!((counts.open, counts.opened), (1, 2));
     assert_eq!(counts.ended["idle"], 1);
 }
@@ -110,64 +110,64 @@ async fn each_call_resets_the_idle_timeout() {
 /// returned.
 #[tokio::test(start_paused = true)]
 async fn commit_in_progress_is_not_canceled() {
-    let bed = Bed::new();
-    let id = bed.open();
-    let registry = bed.registry.clone();
+    let fixture = Fixture::new();
+    let id = fixture.open();
+    let registry = fixture.registry.clone();
     let commit = tokio::spawn(async move { registry.commit(id, None).await });
     tokio::time::sleep(Duration::from_secs(40)).await;
-    bed.registry.stop();
-    bed.registry.emptied().await;
+    fixture.registry.stop();
+    fixture.registry.wait_until_empty().await;
     let at = LogIndex(7);
     assert_eq!(commit.await.unwrap(), Ok(Committed { at, wrote: true }));
     let committed = End::Committed(Some(at));
-    assert_eq!(bed.run(id, 0).await, ended(committed.clone()));
-    assert_eq!(bed.registry.rollback(id).await, ended(committed));
+    assert_eq!(fixture.run(id, 0).await, ended(committed.clone()));
+    assert_eq!(fixture.registry.rollback(id).await, ended(committed));
 }
 
 #[tokio::test(start_paused = true)]
 async fn full_call_queue_rejects_calls_but_keeps_the_session() {
-    let bed = Bed::new();
-    let id = bed.open();
-    let calls = (0..CALLS_MAX + 3).map(|_| bed.run(id, 10));
-    let answers = futures_util::future::join_all(calls).await;
-    let refused = |answer: &Result<Reply, SessionError>| {
-        *answer == Err(SessionError::Write(WriteError::Overloaded))
+    let fixture = Fixture::new();
+    let id = fixture.open();
+    let calls = (0..CALLS_MAX + 3).map(|_| fixture.run(id, 10));
+    let results = futures_util::future::join_all(calls).await;
+    let rejected = |result: &Result<Reply, SessionError>| {
+        *result == Err(SessionError::Write(WriteError::Overloaded))
     };
-    let refused = answers.iter().filter(|answer| refused(answer)).count();
-    assert!(refused > 0 && refused < 4, "{answers:?}");
-    assert_eq!(bed.run(id, 1).await, Ok(Reply::default()));
+    let rejected = results.iter().filter(|result| rejected(result)).count();
+    assert!(rejected > 0 && rejected < 4, "{results:?}");
+    assert_eq!(fixture.run(id, 1).await, Ok(Reply::default()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn session_limit_includes_sessions_being_opened() {
-    let bed = Bed::new();
-    let mut places: Vec<_> = (0..SESSIONS_MAX)
-        .map(|_| bed.registry.reserve().unwrap())
+    let fixture = Fixture::new();
+    let mut slots: Vec<_> = (0..SESSIONS_MAX)
+        .map(|_| fixture.registry.reserve().unwrap())
         .collect();
     let limit = SESSIONS_MAX;
-    let refused = bed.registry.reserve().err();
-    assert_eq!(refused, Some(SessionError::Full { limit }));
-    places.pop();
-    bed.open();
-    assert!(bed.registry.reserve().is_err());
-    places.clear();
-    assert!(bed.registry.reserve().is_ok());
+    let rejected = fixture.registry.reserve().err();
+    assert_eq!(rejected, Some(SessionError::Full { limit }));
+    slots.pop();
+    fixture.open();
+    assert!(fixture.registry.reserve().is_err());
+    slots.clear();
+    assert!(fixture.registry.reserve().is_ok());
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_the_newest_ends_are_remembered() {
-    let bed = Bed::new();
-    let first = bed.open();
-    bed.registry.rollback(first).await.unwrap();
+    let fixture = Fixture::new();
+    let first = fixture.open();
+    fixture.registry.rollback(first).await.unwrap();
     let mut last = first;
     for _ in 0..ENDED_KEPT_MAX {
-        assert_eq!(bed.run(first, 0).await, ended(End::RolledBack));
-        last = bed.open();
-        bed.registry.rollback(last).await.unwrap();
+        assert_eq!(fixture.run(first, 0).await, ended(End::RolledBack));
+        last = fixture.open();
+        fixture.registry.rollback(last).await.unwrap();
     }
-    assert_eq!(bed.run(first, 0).await, Err(SessionError::NotFound));
-    assert_eq!(bed.run(last, 0).await, ended(End::RolledBack));
-    let state = bed.registry.state();
+    assert_eq!(fixture.run(first, 0).await, Err(SessionError::NotFound));
+    assert_eq!(fixture.run(last, 0).await, ended(End::RolledBack));
+    let state = fixture.registry.state();
     assert_eq!(
         (state.ended.len(), state.order.len()),
         (ENDED_KEPT_MAX, ENDED_KEPT_MAX)
@@ -178,7 +178,7 @@ async fn only_the_newest_ends_are_remembered() {
 /// for them forever.
 #[test]
 fn dropping_the_runtime_ends_its_sessions() {
-    let bed = Bed::new();
+    let fixture = Fixture::new();
     let runtime = || {
         tokio::runtime::Builder::new_current_thread()
             .enable_time()
@@ -186,10 +186,10 @@ fn dropping_the_runtime_ends_its_sessions() {
             .unwrap()
     };
     let clients = runtime();
-    let id = clients.block_on(async { bed.open() });
+    let id = clients.block_on(async { fixture.open() });
     drop(clients);
     runtime().block_on(async {
-        bed.registry.emptied().await;
-        assert_eq!(bed.run(id, 0).await, ended(End::NodeStopped));
+        fixture.registry.wait_until_empty().await;
+        assert_eq!(fixture.run(id, 0).await, ended(End::NodeStopped));
     });
 }

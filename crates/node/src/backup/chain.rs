@@ -1,0 +1,173 @@
+//! The chain of backup files that the leader writes. Each file is named after a range of log
+//! indexes.
+//!
+//! Invariant: a file contains the pages that a range of log entries changed, as of the last entry
+//! in that range. This content is the same on every node, so a late file from a deposed leader is
+//! compatible with its successor's files, whichever is stored first.
+//!
+//! A history that isn't provably this cluster's is never extended. Instead, a snapshot is stored
+//! with a TXID above every existing one. The TXID of that snapshot has no file in level 0, so
+//! neither a restore nor compaction can combine files from both sides of the snapshot.
+
+use super::tracker::{Ancestry, Pages, Tracker, index};
+use sqlrep_backup::{BackupError, Owner, PageSize, Provenance, Stamp, Txid, Writer};
+use sqlrep_core::{ClusterId, LogIndex};
+use sqlrep_store::Pin;
+use std::sync::Arc;
+
+/// The backup chain of one cluster.
+#[derive(Clone)]
+pub(super) struct BackupChain {
+    writer: Writer,
+    cluster: ClusterId,
+    /// The offset from this cluster's log indexes to TXIDs.
+    offset: u64,
+    /// The log index up to which the backup is complete.
+    index: Option<u64>,
+}
+
+impl BackupChain {
+    /// Resumes the chain at a destination. The caller must have confirmed its leadership after it
+    /// inspected the destination.
+    pub(super) fn resume(
+        writer: Writer,
+        cluster: ClusterId,
+        provenance: &Provenance,
+        tracker: &Tracker,
+    ) -> Self {
+        let newest = writer.newest().0;
+        let (offset, index) = match (provenance.owner, provenance.stamp) {
+            (_, Some((txid, stamp))) if stamp.cluster == cluster.0 => {
+                let offset = txid.0.saturating_sub(stamp.index);
+                let is_intact = txid.0 == newest && writer.damage().is_none();
+                match tracker.ancestry(stamp) {
+                    Ancestry::Equal(index) => (offset, is_intact.then_some(index)),
+                    Ancestry::Unknown => (offset, None),
+                    Ancestry::Diverged => {
+                        tracing::warn!(
+                            index = stamp.index,
+                            "the backup contains a state that is not in this cluster's log, \
+                             possibly because the data directory was rolled back; storing a new \
+                             snapshot"
+                        );
+                        (newest, None)
+                    }
+                }
+            }
+            (Some(Owner::Cluster(id)), None) if id == cluster.0 => (0, None),
+            _ => (newest, None),
+        };
+        Self {
+            writer,
+            cluster,
+            offset,
+            index,
+        }
+    }
+
+    /// Returns the backed-up log index, or `None` until the destination has a state of this cluster
+    /// that can be extended.
+    pub(super) fn index(&self) -> Option<LogIndex> {
+        self.index.map(LogIndex)
+    }
+
+    /// Returns the highest TXID that is stored.
+    pub(super) fn newest(&self) -> Txid {
+        self.writer.newest()
+    }
+
+    /// Makes the next upload a snapshot.
+    pub(super) fn require_snapshot(&mut self) {
+        self.index = None;
+    }
+
+    /// Returns whether a snapshot is required but the TXID of the current state is already in use.
+    pub(super) fn lacks_snapshot_txid(&self, tracker: &Tracker) -> bool {
+        self.index.is_none() && self.txid(index(&tracker.since(None).0)) <= self.newest()
+    }
+
+    /// Returns whether a file that ends at `txid` with this stamp can belong to this history.
+    pub(super) fn contains(&self, txid: Txid, stamp: Stamp, tracker: &Tracker) -> bool {
+        stamp.cluster == self.cluster.0
+            && txid == self.txid(stamp.index)
+            && tracker.ancestry(stamp) != Ancestry::Diverged
+    }
+
+    /// Returns `false` if another history has superseded this chain at the destination. Missing
+    /// files are detected separately, by the monitor.
+    pub(super) fn matches(&self, provenance: &Provenance, tracker: &Tracker) -> bool {
+        match provenance.stamp {
+            Some((txid, stamp)) if txid < self.newest() => stamp.cluster == self.cluster.0,
+            Some((txid, stamp)) => self.contains(txid, stamp, tracker),
+            None => provenance.owner != Some(Owner::External),
+        }
+    }
+
+    /// Uploads the changes since the last upload. Returns whether a file was stored.
+    pub(super) async fn upload_changes(
+        &mut self,
+        tracker: &Tracker,
+        unix_ms: i64,
+    ) -> Result<bool, BackupError> {
+        let (state, changed) = tracker.since(self.index);
+        let now = index(&state);
+        if state.end().pages.0 == 0 || self.index.is_some_and(|index| now <= index) {
+            return Ok(false);
+        }
+        let Some(changed) = changed else {
+            if self.txid(now) <= self.newest() {
+                self.offset = self.newest().0;
+            }
+            self.put_whole(tracker, state, unix_ms).await?;
+            return Ok(true);
+        };
+        let any = !changed.is_empty();
+        if any {
+            let (size, stamp) = (size(&state)?, self.stamp(&state));
+            tracker.remember(&state);
+            let pages = Pages::some(state, size, changed);
+            let max = self.txid(now);
+            self.writer
+                .put_to(max, pages, unix_ms, stamp.origin())
+                .await?;
+        }
+        self.index = Some(now);
+        Ok(any)
+    }
+
+    /// Uploads a snapshot of the whole database.
+    pub(super) async fn put_whole(
+        &mut self,
+        tracker: &Tracker,
+        state: Arc<Pin>,
+        unix_ms: i64,
+    ) -> Result<(), BackupError> {
+        let (now, size, stamp) = (index(&state), size(&state)?, self.stamp(&state));
+        tracker.remember(&state);
+        let pages = Pages::all(state, size);
+        let max = self.txid(now);
+        self.writer
+            .put_whole(max, pages, unix_ms, stamp.origin())
+            .await?;
+        self.index = Some(now);
+        Ok(())
+    }
+
+    fn txid(&self, index: u64) -> Txid {
+        Txid(self.offset.saturating_add(index))
+    }
+
+    fn stamp(&self, state: &Pin) -> Stamp {
+        Stamp {
+            cluster: self.cluster.0,
+            index: index(state),
+            checksum: state.end().checksum.0,
+        }
+    }
+}
+
+fn size(state: &Pin) -> Result<PageSize, BackupError> {
+    PageSize::new(state.page_size().bytes()).map_err(|error| BackupError::Source {
+        source: error.into(),
+    })
+}

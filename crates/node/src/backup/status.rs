@@ -1,0 +1,201 @@
+//! This node's view of the backup status, and requests for an immediate upload.
+
+use sqlrep_backup::FileId;
+use sqlrep_core::LogIndex;
+use sqlrep_service::BackupStatus;
+use std::fmt::Display;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
+
+/// The applied state, from which the backup's lag is computed.
+#[derive(Default)]
+struct Applied {
+    last: Option<LogIndex>,
+    /// The Unix time in milliseconds at which the oldest entry not yet backed up was applied.
+    missing_unix_ms: u64,
+}
+
+/// Damage at the destination that no snapshot has repaired yet.
+#[derive(Clone)]
+pub(super) struct PendingRepair {
+    pub(super) message: String,
+    /// A file to delete after the repair.
+    pub(super) file: Option<FileId>,
+}
+
+/// The state shared between the upload task and the callers that wait for it or report on it.
+pub(crate) struct BackupState {
+    status: watch::Sender<BackupStatus>,
+    applied: Mutex<Applied>,
+    urgent: Notify,
+    damage: Mutex<Option<PendingRepair>>,
+    /// Whether this node has maintained the destination since it started.
+    has_owned: AtomicBool,
+}
+
+impl BackupState {
+    pub(crate) fn new(place: String) -> Self {
+        let status = BackupStatus {
+            place,
+            ..BackupStatus::default()
+        };
+        Self {
+            status: watch::Sender::new(status),
+            applied: Mutex::default(),
+            urgent: Notify::new(),
+            damage: Mutex::default(),
+            has_owned: AtomicBool::new(false),
+        }
+    }
+
+    fn applied(&self) -> MutexGuard<'_, Applied> {
+        // A panic cannot leave these two numbers in an invalid state.
+        self.applied.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records the last applied index.
+    pub(super) fn record_applied(&self, last: Option<LogIndex>, now_unix_ms: u64) {
+        let mut applied = self.applied();
+        if self.index() >= applied.last {
+            applied.missing_unix_ms = now_unix_ms;
+        }
+        applied.last = last;
+    }
+
+    pub(crate) fn status(&self, now_unix_ms: u64) -> BackupStatus {
+        let (mut status, applied) = (self.status.borrow().clone(), self.applied());
+        if status.index < applied.last {
+            status.behind_ms = now_unix_ms.saturating_sub(applied.missing_unix_ms);
+        }
+        status
+    }
+
+    /// Returns the metric values by name.
+    pub(crate) fn metrics(&self, now_unix_ms: u64) -> impl Iterator<Item = (String, f64)> {
+        let status = self.status(now_unix_ms);
+        let since = |then: u64| Duration::from_millis(now_unix_ms.saturating_sub(then));
+        #[allow(
+            clippy::cast_precision_loss,
+            reason = "gauges may lose precision above 2^53"
+        )]
+        let number = |value: u64| value as f64;
+        let seconds = |time: Duration| time.as_secs_f64();
+        [
+            ("backup_index", status.index.map(|index| number(index.0))),
+            (
+                "backup_age_seconds",
+                status.stored_unix_ms.map(since).map(seconds),
+            ),
+            (
+                "backup_behind_seconds",
+                Some(seconds(Duration::from_millis(status.behind_ms))),
+            ),
+            (
+                "backup_proof_age_seconds",
+                status.proven_unix_ms.map(since).map(seconds),
+            ),
+            (
+                "backup_failing",
+                Some(f64::from(u8::from(status.failing.is_some()))),
+            ),
+        ]
+        .into_iter()
+        .filter_map(|(name, value)| Some((name.to_owned(), value?)))
+    }
+
+    pub(crate) fn index(&self) -> Option<LogIndex> {
+        self.status.borrow().index
+    }
+
+    pub(super) fn proven_unix_ms(&self) -> Option<u64> {
+        self.status.borrow().proven_unix_ms
+    }
+
+    pub(super) fn is_failing(&self) -> bool {
+        self.status.borrow().failing.is_some()
+    }
+
+    pub(super) fn has_owned(&self) -> bool {
+        self.has_owned.load(Ordering::Relaxed)
+    }
+
+    fn lock_damage(&self) -> MutexGuard<'_, Option<PendingRepair>> {
+        // The value is only ever replaced as a whole.
+        self.damage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn damage(&self) -> Option<PendingRepair> {
+        self.lock_damage().clone()
+    }
+
+    pub(super) fn take_damage(&self) -> Option<PendingRepair> {
+        self.lock_damage().take()
+    }
+
+    /// Records that the backup can't be restored, and wakes the upload loop. No log entry counts as
+    /// backed up until the damage has been repaired.
+    pub(super) fn report_damage(&self, error: &dyn Display, file: Option<FileId>) {
+        let mut damage = self.lock_damage();
+        if damage.is_some() {
+            return;
+        }
+        tracing::error!(%error, "the backup can't be restored; storing a new snapshot");
+        let message = format!("the backup can't be restored: {error}");
+        self.change(|status| (status.index, status.failing) = (None, Some(message.clone())));
+        *damage = Some(PendingRepair { message, file });
+        self.urgent.notify_one();
+    }
+
+    /// Publishes the backed-up index, unless the destination is known to be damaged.
+    pub(super) fn report_progress(&self, index: Option<LogIndex>, stored_unix_ms: Option<u64>) {
+        self.has_owned.fetch_or(index.is_some(), Ordering::Relaxed);
+        let damage = self.lock_damage();
+        if damage.is_some() {
+            return;
+        }
+        self.change(|status| {
+            if status.failing.take().is_some() {
+                tracing::warn!("the backup is up to date again");
+            }
+            status.index = index;
+            status.stored_unix_ms = stored_unix_ms.or(status.stored_unix_ms);
+        });
+    }
+
+    /// Modifies the status, and wakes waiters if it changed.
+    pub(super) fn change(&self, change: impl FnOnce(&mut BackupStatus)) {
+        self.status.send_if_modified(|status| {
+            let before = status.clone();
+            change(status);
+            *status != before
+        });
+    }
+
+    /// Waits up to `wait_max` until `index` is backed up, and returns the status. An `urgent` call
+    /// triggers an immediate upload. Any other call also returns early if the backup is failing.
+    pub(crate) async fn wait_until_stored(
+        &self,
+        index: LogIndex,
+        urgent: bool,
+        wait_max: Duration,
+    ) -> BackupStatus {
+        let mut known = self.status.subscribe();
+        let has_progressed = |status: &BackupStatus| {
+            status.index >= Some(index) || (!urgent && status.failing.is_some())
+        };
+        if urgent && !has_progressed(&known.borrow()) {
+            self.urgent.notify_one();
+        }
+        // Return the current status even after a timeout.
+        timeout(wait_max, known.wait_for(has_progressed)).await.ok();
+        self.status.borrow().clone()
+    }
+
+    /// Waits until an immediate upload is requested.
+    pub(super) async fn wait_for_urgent_request(&self) {
+        self.urgent.notified().await;
+    }
+}

@@ -1,0 +1,139 @@
+//! The resources that a node's transactions share: the Raft member, the replica, and workers for
+//! blocking calls.
+
+use crate::machine::Member;
+use crate::shared_settings::SharedSettings;
+use crate::{Mode, QUERY_RUN_MAX};
+use sqlrep_core::{LogIndex, ReadBound, ReadError, ReadLevel};
+use sqlrep_env::{Env, Pool, Room};
+use sqlrep_replica::{Replica, ReplicaError};
+use sqlrep_service::{End, SessionError, SessionOptions};
+use sqlrep_sql::SqlFailure;
+use sqlrep_store::{Pin, PinKind};
+use std::sync::Arc;
+use tokio::sync::oneshot;
+
+/// Number of workers that run session statements. One session delays others only if all workers are
+/// busy.
+const WORKERS: usize = 4;
+
+/// Capacity of the job queue. Each session has at most one live job and one abandoned job.
+const JOBS_MAX: usize = 2 * super::SESSIONS_MAX;
+
+/// The resources shared by all transactions of a node.
+pub(crate) struct SessionContext {
+    pub(crate) member: Member,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) env: Env,
+    pub(crate) shared_settings: SharedSettings,
+    pub(crate) mode: Mode,
+    /// The memory budget for the rows that queries and sessions read.
+    pub(crate) read_budget: Arc<Room>,
+    pool: Pool,
+}
+
+/// The pinned version that a transaction reads from.
+pub(super) struct Version {
+    pub(super) pin: Arc<Pin>,
+    /// The generation of the pinned database. Installing a snapshot creates a new generation.
+    generation: u64,
+}
+
+impl Version {
+    pub(super) fn index(&self) -> LogIndex {
+        let position = self.pin.end().position;
+        LogIndex(position.map_or(0, |position| position.index))
+    }
+}
+
+impl SessionContext {
+    pub(crate) fn new(
+        member: Member,
+        replica: Arc<Replica>,
+        env: Env,
+        shared_settings: SharedSettings,
+        mode: Mode,
+        read_budget: Arc<Room>,
+    ) -> Self {
+        let pool = Pool::start(&*env.executor, "session", WORKERS, JOBS_MAX);
+        Self {
+            member,
+            replica,
+            env,
+            shared_settings,
+            mode,
+            read_budget,
+            pool,
+        }
+    }
+
+    /// Obtains a read permit and pins the newest version.
+    pub(super) async fn pin(&self, options: &SessionOptions) -> Result<Version, ReadError> {
+        let (level, bound) = (options.level, options.bound);
+        let mut permit = match self.member.permit(level, bound).await {
+            Err(ReadError::NotLeader { leader: Some(_) }) if needs_leader(level) => {
+                self.member.permit(ReadLevel::Linearizable, bound).await?
+            }
+            permit => permit?,
+        };
+        loop {
+            let store = self.replica.store();
+            let generation = store.generation();
+            let pin = Arc::new(store.pin(PinKind::Sql));
+            match self.member.recheck(&permit).await? {
+                None => return Ok(Version { pin, generation }),
+                Some(again) => permit = again,
+            }
+        }
+    }
+
+    /// Fails if this node is quarantined, in which case it must not expose its state any further.
+    pub(super) async fn check_trusted(&self) -> Result<(), SessionError> {
+        let pending = self.member.permit(ReadLevel::None, ReadBound::default());
+        match pending.await {
+            Ok(_) => Ok(()),
+            Err(error) => Err(SessionError::Ended(End::Failed(error.to_string()))),
+        }
+    }
+
+    /// Runs `job` on a worker. Its captured values are dropped if the future is dropped or the
+    /// queue is full.
+    pub(super) async fn on_worker<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, SessionError> {
+        let (sender, receiver) = oneshot::channel();
+        let sent = self.pool.send(move || {
+            if !sender.is_closed() {
+                // If the caller has stopped waiting, the result is dropped here.
+                drop(sender.send(job()));
+            }
+        });
+        let lost = |what: &str| SessionError::Ended(End::Failed(what.to_owned()));
+        sent.map_err(|_| lost("too many session statements are queued"))?;
+        receiver.await.map_err(|_| lost("the node is stopping"))
+    }
+
+    /// Converts a local failure into the error that ends the session, and takes the node out of
+    /// service if its pages are corrupt (safety rule 7: page hashes).
+    pub(super) fn failed(&self, version: &Version, failure: SqlFailure) -> SessionError {
+        let error = ReplicaError::from(failure);
+        let end = SessionError::Ended(End::Failed(error.to_string()));
+        // An error in a database that has since been replaced says nothing about the live database.
+        if self.replica.store().generation() != version.generation {
+            return end;
+        }
+        crate::service::handle_read_failure(&self.member, error);
+        end
+    }
+}
+
+/// Returns whether reads at this level can be served only by the leader.
+fn needs_leader(level: ReadLevel) -> bool {
+    matches!(level, ReadLevel::Weak | ReadLevel::Auto)
+}
+
+/// Returns the deadline for a read that starts now.
+pub(super) fn run_until(env: &Env) -> sqlrep_env::Moment {
+    env.clock.now().after(QUERY_RUN_MAX)
+}

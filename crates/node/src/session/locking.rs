@@ -1,0 +1,221 @@
+//! Locking write transactions in page mode, which run on the leader (safety rule 41: sessions).
+//!
+//! ```text
+//!   deferred ─► reads a pinned version ─┐ first write or savepoint
+//!   immediate ──────────────────────────┴─► queues for the writer ─► holds it until the end
+//!                                             statement ─► runs on the newest version
+//!                                             commit    ─► its pages become the next entry
+//! ```
+//!
+//! A reading transaction is upgraded only if its version is still the newest, because it would
+//! otherwise write to a different state than it has read. Nothing else is written while it holds
+//! the writer, so its COMMIT cannot conflict.
+//!
+//! Invariant: the transaction ends when the leadership that it began in ends, even if the same node
+//! is reelected.
+
+use super::context::SessionContext;
+use super::read_only::{NeedsWriter, ReadTransaction};
+use super::transaction::{RunResult, Transaction};
+use crate::WRITE_WAIT_MAX;
+use crate::machine::Machine;
+use async_trait::async_trait;
+use sqlrep_core::{
+    Committing, IdempotencyKey, Leadership, LogIndex, Reserved, Stepped, WriteError, Written,
+};
+use sqlrep_service::{Committed, End, SessionError, SessionOptions, WRITER_WAIT_MAX};
+use sqlrep_sql::{Outcome, Reader, Reply, Request, Statement};
+use std::sync::Arc;
+
+pub(super) struct LockingTransaction {
+    context: Arc<SessionContext>,
+    options: SessionOptions,
+    leadership: Leadership<Machine>,
+    state: State,
+    /// `PRAGMA foreign_keys` statements that preceded all others. They are run before the first
+    /// write.
+    deferred_pragmas: Vec<Statement>,
+}
+
+enum State {
+    /// The session has run no statement yet.
+    Deferred,
+    Reading(Box<ReadTransaction>),
+    Writing(Box<Reserved<Machine>>),
+}
+
+const NEEDS_WRITER: NeedsWriter = Reader::needs_writer;
+
+impl LockingTransaction {
+    /// Begins a transaction that only reads until its first write.
+    pub(super) fn deferred(
+        context: Arc<SessionContext>,
+        options: SessionOptions,
+    ) -> Result<Self, SessionError> {
+        let leadership = context.member.leadership()?;
+        Ok(Self {
+            context,
+            options,
+            leadership,
+            state: State::Deferred,
+            deferred_pragmas: Vec::new(),
+        })
+    }
+
+    /// Begins a transaction after waiting for the writer.
+    pub(super) async fn immediate(
+        context: Arc<SessionContext>,
+        options: SessionOptions,
+    ) -> Result<Self, SessionError> {
+        let wait_max = options.total_max.min(WRITER_WAIT_MAX);
+        let mut begun = Self::deferred(context, options)?;
+        let writer = begun.context.member.reserve(None, wait_max).await?;
+        begun.state = State::Writing(Box::new(writer));
+        Ok(begun)
+    }
+
+    /// Runs `request` on a reader if possible. Otherwise the inner `Err` means that it needs the
+    /// writer, and holds the version that the transaction has read, if any.
+    async fn read(
+        &mut self,
+        request: &Request,
+    ) -> Result<Result<RunResult, Option<u64>>, SessionError> {
+        match &mut self.state {
+            State::Writing(_) => Ok(Err(None)),
+            State::Reading(reading) => {
+                let ran = reading.attempt(request.clone(), NEEDS_WRITER).await?;
+                Ok(ran.ok_or(Some(reading.version())))
+            }
+            State::Deferred => {
+                let mut reading =
+                    ReadTransaction::begin(self.context.clone(), &self.options).await?;
+                let ran = reading.attempt(request.clone(), NEEDS_WRITER).await?;
+                if ran.is_some() {
+                    self.state = State::Reading(Box::new(reading));
+                }
+                Ok(ran.ok_or(None))
+            }
+        }
+    }
+
+    /// Waits for the writer. After an error the transaction can still read, unless the error ends
+    /// it.
+    async fn reserve_writer(
+        &mut self,
+        base: Option<u64>,
+    ) -> Result<Reserved<Machine>, SessionError> {
+        let reserved = self.context.member.reserve(base, WRITER_WAIT_MAX).await;
+        reserved.map_err(|error| match error {
+            WriteError::Conflict => SessionError::Outdated,
+            error => session_error(error),
+        })
+    }
+
+    /// Returns the last applied index, for a transaction that ran no statement.
+    fn index(&self) -> LogIndex {
+        let applied = self.context.replica.applied().id;
+        applied.map_or(LogIndex(0), |id| id.index)
+    }
+}
+
+/// Returns the reason why a transaction ended when it lost the writer.
+fn lost(error: WriteError) -> End {
+    match error {
+        WriteError::NotLeader { .. } | WriteError::NotDone => End::LeaderChanged,
+        WriteError::Stopped => End::NodeStopped,
+        error => End::Failed(error.to_string()),
+    }
+}
+
+/// Converts a write error into a session error. A loss of leadership ends the session.
+fn session_error(error: WriteError) -> SessionError {
+    match error {
+        WriteError::NotLeader { .. } | WriteError::NotDone => {
+            SessionError::Ended(End::LeaderChanged)
+        }
+        error => error.into(),
+    }
+}
+
+fn commit_error(reply: Reply) -> SessionError {
+    match reply.outcomes.into_iter().next() {
+        Some(Outcome::Failed(error)) => SessionError::Open(error),
+        _ => SessionError::Ended(End::Failed("the COMMIT returned no result".to_owned())),
+    }
+}
+
+fn committed(written: Written<Reply>) -> Committed {
+    Committed {
+        at: written.at.index,
+        wrote: !written.reply.outcomes.is_empty(),
+    }
+}
+
+#[async_trait]
+impl Transaction for LockingTransaction {
+    async fn run(&mut self, mut request: Request) -> Result<RunResult, SessionError> {
+        if matches!(self.state, State::Deferred) && request.only_sets_foreign_keys() {
+            let written = |_: &Statement| Outcome::Written(sqlrep_sql::Written::default());
+            let outcomes = request.statements.iter().map(written).collect();
+            self.deferred_pragmas.append(&mut request.statements);
+            let reply = Reply { outcomes };
+            return Ok(RunResult { reply, over: None });
+        }
+        let base = match self.read(&request).await? {
+            Ok(ran) => return Ok(ran),
+            Err(base) => base,
+        };
+        if !matches!(self.state, State::Writing(_)) {
+            self.state = State::Writing(Box::new(self.reserve_writer(base).await?));
+        }
+        let State::Writing(writer) = &mut self.state else {
+            let what = "the transaction lost the writer".to_owned();
+            return Err(SessionError::Ended(End::Failed(what)));
+        };
+        let deferred_pragmas = self.deferred_pragmas.len();
+        request
+            .statements
+            .splice(..0, self.deferred_pragmas.drain(..));
+        let ran = writer.run(request).await;
+        let Stepped { mut reply, open } = ran.map_err(|error| SessionError::Ended(lost(error)))?;
+        // Hide the results of the deferred pragmas, unless one failed: its error is then the
+        // response.
+        let is_done = |one: &Outcome| !matches!(one, Outcome::Failed(_));
+        let done = reply
+            .outcomes
+            .iter()
+            .take(deferred_pragmas)
+            .filter(|one| is_done(one));
+        let done = done.count();
+        reply.outcomes.drain(..done);
+        let over = (!open).then_some(End::Statement);
+        Ok(RunResult { reply, over })
+    }
+
+    async fn commit(&mut self, key: Option<IdempotencyKey>) -> Result<Committed, SessionError> {
+        match &mut self.state {
+            State::Deferred => Ok(Committed {
+                at: self.index(),
+                wrote: false,
+            }),
+            State::Reading(reading) => reading.commit(key).await,
+            State::Writing(writer) => {
+                let committing = writer.commit_keyed(key.as_ref(), WRITE_WAIT_MAX);
+                match committing.await.map_err(session_error)? {
+                    Committing::Done(written) => Ok(committed(written)),
+                    Committing::Open(reply) => Err(commit_error(reply)),
+                }
+            }
+        }
+    }
+
+    async fn lost(&mut self) -> End {
+        match &mut self.state {
+            State::Writing(writer) => lost(writer.lost().await),
+            State::Deferred | State::Reading(_) => {
+                self.leadership.lost().await;
+                End::LeaderChanged
+            }
+        }
+    }
+}

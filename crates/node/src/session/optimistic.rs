@@ -1,0 +1,227 @@
+//! Optimistic write transactions, which never block other writers. They are used for all write
+//! transactions in statement mode, and for private sessions in page mode (safety rule 41:
+//! sessions).
+//!
+//! ```text
+//!   begin     ─► pin a version and open a private writer on it (deferred: at the first statement)
+//!   statement ─► runs privately; its text, time, seed and result digest are recorded
+//!   commit    ─► all statements are replayed as one request: same results, or a conflict
+//! ```
+//!
+//! The transaction does not enter the write queue before it commits, and it survives leader
+//! changes: the replay decides the outcome, whichever leader proposes the COMMIT.
+
+use super::context::{SessionContext, Version};
+use super::transaction::{RunResult, Transaction};
+use crate::machine::last_stamp;
+use crate::{Mode, WRITE_WAIT_MAX};
+use async_trait::async_trait;
+use sqlrep_core::{IdempotencyKey, LogIndex, Route, WriteError};
+use sqlrep_replica::ContextGenerator;
+use sqlrep_service::{Committed, End, SessionError, SessionOptions};
+use sqlrep_sql::{Draft, Drafted, Request, SqlFailure};
+use sqlrep_vfs::rusqlite::InterruptHandle;
+use std::sync::Arc;
+
+pub(super) struct OptimisticTransaction {
+    context: Arc<SessionContext>,
+    options: SessionOptions,
+    state: State,
+}
+
+enum State {
+    /// No statement has run yet.
+    Deferred,
+    Open(Box<Open>),
+    /// A worker is using the transaction, or the transaction has ended.
+    Taken,
+}
+
+struct Open {
+    draft: Draft,
+    contexts: ContextGenerator,
+    version: Version,
+}
+
+/// Interrupts the running statement when its caller stops waiting.
+struct Stop(InterruptHandle);
+
+impl Drop for Stop {
+    fn drop(&mut self) {
+        self.0.interrupt();
+    }
+}
+
+/// The outcome of the COMMIT on the private writer.
+enum LocalCommit {
+    Nothing,
+    Proposal(Box<Request>),
+    StillOpen(Box<Open>, sqlrep_sql::SqlError),
+    Over,
+    Failed(Version, SqlFailure),
+}
+
+impl OptimisticTransaction {
+    pub(super) fn deferred(context: Arc<SessionContext>, options: SessionOptions) -> Self {
+        Self {
+            context,
+            options,
+            state: State::Deferred,
+        }
+    }
+
+    /// Begins the transaction immediately.
+    pub(super) async fn immediate(
+        context: Arc<SessionContext>,
+        options: SessionOptions,
+    ) -> Result<Self, SessionError> {
+        let state = State::Open(open(&context, &options).await?);
+        Ok(Self {
+            context,
+            options,
+            state,
+        })
+    }
+
+    /// Takes the open transaction, beginning it if it was deferred. After an error it is still
+    /// deferred.
+    async fn take_open(&mut self) -> Result<Box<Open>, SessionError> {
+        if let State::Deferred = self.state {
+            return open(&self.context, &self.options).await;
+        }
+        match std::mem::replace(&mut self.state, State::Taken) {
+            State::Open(open) => Ok(open),
+            State::Deferred | State::Taken => Err(over(End::Failed(
+                "the transaction's connection was lost".to_owned(),
+            ))),
+        }
+    }
+
+    /// Checks that the recorded statements and `request` still fit in a single request.
+    fn check(&self, draft: &Draft, request: &Request) -> Result<(), SessionError> {
+        let wide = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
+        let settings = self.context.shared_settings.get();
+        let texts = wide(draft.texts()) + wide(request.statements.len());
+        let bytes = wide(draft.bytes()) + wide(request.size_bytes());
+        for (what, count, limit) in [
+            ("statements", texts, u64::from(settings.sql.statements_max)),
+            ("bytes", bytes, settings.request_bytes_max),
+        ] {
+            if count > limit {
+                let what = what.to_owned();
+                return Err(SessionError::TooLong { what, limit });
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn open(
+    context: &SessionContext,
+    options: &SessionOptions,
+) -> Result<Box<Open>, SessionError> {
+    let version = context.pin(options).await?;
+    let last = last_stamp(context.mode, &version.pin.end().side.mode);
+    let last = last.map_err(|error| over(End::Failed(error.to_string())))?;
+    let contexts = ContextGenerator::begin(&context.env, last);
+    let (store, env) = (context.replica.store().clone(), context.env.clone());
+    let (settings, pin) = (
+        context.shared_settings.get().sql.clone(),
+        version.pin.clone(),
+    );
+    let (mode, functions) = (context.mode, context.replica.functions().clone());
+    let begin = move || match mode {
+        Mode::Statement => Draft::begin(&store, &env, &settings, pin),
+        Mode::Page => Draft::lead(&store, &env, &settings, pin, &functions),
+    };
+    let begun = context.on_worker(begin).await?;
+    let draft = begun.map_err(|failure| context.failed(&version, failure))?;
+    let memory = context.replica.sql_memory();
+    let draft = draft.with_memory(memory.write_limit(), memory.pool());
+    Ok(Box::new(Open {
+        draft,
+        contexts,
+        version,
+    }))
+}
+
+/// Commits through the log, where the replay decides the outcome.
+async fn propose(
+    context: &SessionContext,
+    request: Request,
+    key: Option<IdempotencyKey>,
+) -> Result<Committed, SessionError> {
+    let written = context
+        .member
+        .write_keyed(request, key, Route::Forward, WRITE_WAIT_MAX);
+    let written = Box::pin(written).await?;
+    if !written.reply.outcomes.is_empty() {
+        return Err(WriteError::Conflict.into());
+    }
+    Ok(Committed {
+        at: written.at.index,
+        wrote: true,
+    })
+}
+
+fn over(end: End) -> SessionError {
+    SessionError::Ended(end)
+}
+
+fn commit(mut open: Box<Open>) -> LocalCommit {
+    match open.draft.commit() {
+        Ok(Ok(None)) => LocalCommit::Nothing,
+        Ok(Ok(Some(request))) => LocalCommit::Proposal(Box::new(request)),
+        Ok(Err(error)) if open.draft.is_open() => LocalCommit::StillOpen(open, error),
+        Ok(Err(_)) => LocalCommit::Over,
+        Err(failure) => LocalCommit::Failed(open.version, failure),
+    }
+}
+
+#[async_trait]
+impl Transaction for OptimisticTransaction {
+    async fn run(&mut self, request: Request) -> Result<RunResult, SessionError> {
+        self.context.check_trusted().await?;
+        let mut open = self.take_open().await?;
+        if let Err(error) = self.check(&open.draft, &request) {
+            self.state = State::Open(open);
+            return Err(error);
+        }
+        self.state = State::Taken;
+        let _stop = Stop(open.draft.interrupt_handle());
+        let job = move || (open.draft.run(&request, || open.contexts.generate()), open);
+        let (ran, open) = self.context.on_worker(job).await?;
+        match ran {
+            Ok(Drafted { reply, open: true }) => {
+                self.state = State::Open(open);
+                Ok(RunResult { reply, over: None })
+            }
+            Ok(Drafted { reply, open: false }) => Ok(RunResult {
+                reply,
+                over: Some(End::Statement),
+            }),
+            Err(failure) => Err(self.context.failed(&open.version, failure)),
+        }
+    }
+
+    async fn commit(&mut self, key: Option<IdempotencyKey>) -> Result<Committed, SessionError> {
+        if let State::Deferred = self.state {
+            let applied = self.context.replica.applied().id;
+            let at = applied.map_or(LogIndex(0), |id| id.index);
+            return Ok(Committed { at, wrote: false });
+        }
+        self.context.check_trusted().await?;
+        let open = self.take_open().await?;
+        let at = open.version.index();
+        match self.context.on_worker(move || commit(open)).await? {
+            LocalCommit::Nothing => Ok(Committed { at, wrote: false }),
+            LocalCommit::Proposal(request) => propose(&self.context, *request, key).await,
+            LocalCommit::StillOpen(open, error) => {
+                self.state = State::Open(open);
+                Err(SessionError::Open(error))
+            }
+            LocalCommit::Over => Err(over(End::Statement)),
+            LocalCommit::Failed(version, failure) => Err(self.context.failed(&version, failure)),
+        }
+    }
+}
