@@ -546,7 +546,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn header_round_trips(mode in proptest::collection::vec(any::<u8>(), 0..200), table_bytes in 0u64..3) {
+        fn header_round_trips(
+            mode in proptest::collection::vec(any::<u8>(), 0..200),
+            table_bytes in 0u64..3,
+        ) {
             let header = header(mode, table_bytes);
             let bytes = encode_header(&header);
             prop_assert_eq!(decode(&bytes), Ok(Chunk::Header(header)));
@@ -561,7 +564,9 @@ mod tests {
         }
 
         #[test]
-        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
+        fn decoding_arbitrary_bytes_does_not_panic(
+            bytes in proptest::collection::vec(any::<u8>(), 0..600),
+        ) {
             let mut sealed = BytesMut::from(&bytes[..]);
             let hash = xxh3_64(&bytes);
             sealed.put_u64_le(hash);
@@ -574,7 +579,9 @@ mod tests {
         }
 
         #[test]
-        fn decoding_arbitrary_runs_does_not_panic(body in proptest::collection::vec(0u8..3, 0..2000)) {
+        fn decoding_arbitrary_runs_does_not_panic(
+            body in proptest::collection::vec(0u8..3, 0..2000),
+        ) {
             let mut sealed = begin_runs();
             sealed.put_slice(&body);
             let sealed = seal(sealed);
@@ -588,7 +595,10 @@ mod tests {
         /// Rule 11: for any set of local pages, every other page is sent with its own image, and
         /// the result fits in a chunk.
         #[test]
-        fn runs_round_trip(flags in proptest::collection::vec(any::<bool>(), 1..=508), first in 1u32..2_000_000) {
+        fn runs_round_trip(
+            flags in proptest::collection::vec(any::<bool>(), 1..=508),
+            first in 1u32..2_000_000,
+        ) {
             let numbers = (first..).map(|number| PageNumber::new(number).unwrap());
             let pages: Vec<_> = numbers.zip(flags).collect();
             let mut out = begin_runs();

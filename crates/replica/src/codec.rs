@@ -156,7 +156,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_does_not_panic(
+            bytes in proptest::collection::vec(any::<u8>(), 0..200),
+        ) {
             let bytes = [&[FORMAT][..], &bytes].concat();
             if let Ok(request) = decode::<Request, 1000>(&bytes) {
                 prop_assert!(request.statements.len() <= bytes.len());

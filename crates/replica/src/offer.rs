@@ -239,13 +239,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn offers_round_trip(first in 1..u32::MAX - 300, hashes in proptest::collection::vec(any::<u64>(), 1..300)) {
+        fn offers_round_trip(
+            first in 1..u32::MAX - 300,
+            hashes in proptest::collection::vec(any::<u64>(), 1..300),
+        ) {
             let offered = Offered::of(first, hashes);
             prop_assert_eq!(Offered::decode(&offered.encode()), Ok(offered));
         }
 
         #[test]
-        fn decoding_arbitrary_bytes_does_not_panic(body in proptest::collection::vec(any::<u8>(), 0..100), format in proptest::bool::ANY) {
+        fn decoding_arbitrary_bytes_does_not_panic(
+            body in proptest::collection::vec(any::<u8>(), 0..100),
+            format in proptest::bool::ANY,
+        ) {
             let body = if format { [vec![FORMAT], body].concat() } else { body };
             let _raw = Offered::decode(&body);
             if let Ok(offered) = Offered::decode(&sealed(body.clone())) {
