@@ -120,7 +120,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn metadata_round_trips(last_stamp: u64, last_insert_id: i64, rows_affected: u64, numbers: Option<[u32; 4]>) {
+        fn metadata_round_trips(
+            last_stamp: u64,
+            last_insert_id: i64,
+            rows_affected: u64,
+            numbers: Option<[u32; 4]>,
+        ) {
             let tail = numbers.map(|numbers| tail(numbers.map(u64::from)).unwrap());
             let counters = Counters { last_insert_id, rows_affected };
             let metadata = Metadata { last_stamp: UnixMillis(last_stamp), counters, tail };
@@ -128,7 +133,9 @@ mod tests {
         }
 
         #[test]
-        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..70)) {
+        fn decoding_arbitrary_bytes_does_not_panic(
+            bytes in proptest::collection::vec(any::<u8>(), 0..70),
+        ) {
             let bytes = [&[FORMAT][..], &bytes].concat();
             prop_assert_eq!(Metadata::decode(&bytes).is_ok_and(|metadata| metadata.encode() == bytes), [25, 57].contains(&bytes.len()) && Metadata::decode(&bytes).is_ok());
         }

@@ -375,7 +375,9 @@ proptest! {
     /// crashes and snapshots, every node contains a committed prefix after every entry, and all
     /// nodes end up equal.
     #[test]
-    fn nodes_match_the_model(steps in proptest::collection::vec((0u8..100, any::<u64>()), 60..160)) {
+    fn nodes_match_the_model(
+        steps in proptest::collection::vec((0u8..100, any::<u64>()), 60..160),
+    ) {
         run_scenario(&steps);
     }
 }
