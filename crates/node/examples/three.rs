@@ -9,9 +9,9 @@ use std::error::Error;
 use std::path::Path;
 
 /// Any error, which ends the example.
-pub(crate) type Anything = Box<dyn Error + Send + Sync>;
+pub(crate) type AnyError = Box<dyn Error + Send + Sync>;
 
-async fn start(directory: &Path, name: &str, join: &[&str]) -> Result<Node, Anything> {
+async fn start(directory: &Path, name: &str, join: &[&str]) -> Result<Node, AnyError> {
     let node = Node::builder(directory.join(name))
         .mode(Mode::Statement)
         .join(join.iter().copied())
@@ -29,7 +29,7 @@ fn rows(reply: &Reply) -> usize {
 }
 
 /// Runs the example in `directory`, and returns the row counts seen by the last two nodes.
-pub(crate) async fn three(directory: &Path) -> Result<(usize, usize), Anything> {
+pub(crate) async fn three(directory: &Path) -> Result<(usize, usize), AnyError> {
     let first = start(directory, "one", &[]).await?;
     let second = start(directory, "two", &[first.raft_address()]).await?;
     let third = start(directory, "three", &[first.raft_address()]).await?;
@@ -57,7 +57,7 @@ pub(crate) async fn three(directory: &Path) -> Result<(usize, usize), Anything> 
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Anything> {
+async fn main() -> Result<(), AnyError> {
     let directory = tempfile::tempdir()?;
     let (linearizable, local) = Box::pin(three(directory.path())).await?;
     #[allow(clippy::print_stdout, reason = "the example prints its result")]

@@ -13,7 +13,7 @@ use std::error::Error;
 use std::path::Path;
 
 /// Any error, which ends the example.
-pub(crate) type Anything = Box<dyn Error + Send + Sync>;
+pub(crate) type AnyError = Box<dyn Error + Send + Sync>;
 
 fn integer(reply: &Reply) -> i64 {
     match reply.outcomes.first() {
@@ -47,7 +47,7 @@ async fn transfer(node: &Node, amount: i64, disturb: bool) -> Result<bool, Sessi
 
 /// Runs the example in `directory`. Returns the number of conflicts and the second account's
 /// balance.
-pub(crate) async fn transaction(directory: &Path) -> Result<(u32, i64), Anything> {
+pub(crate) async fn transaction(directory: &Path) -> Result<(u32, i64), AnyError> {
     let mut options = NodeOptions::new(directory);
     options.mode = Some(Mode::Statement);
     let node = Box::pin(Node::start(options)).await?;
@@ -73,7 +73,7 @@ pub(crate) async fn transaction(directory: &Path) -> Result<(u32, i64), Anything
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Anything> {
+async fn main() -> Result<(), AnyError> {
     let directory = tempfile::tempdir()?;
     let (conflicts, balance) = Box::pin(transaction(directory.path())).await?;
     #[allow(clippy::print_stdout, reason = "the example prints its result")]

@@ -263,7 +263,7 @@ impl NodeService {
             .into_iter()
             .chain(self.session_metrics()),
         );
-        let mirror = self.info.mirror.iter().flat_map(|status| status.metrics());
+        let mirror = self.info.mirror.iter().flat_map(|mirror| mirror.metrics());
         metrics.extend(mirror.map(|(name, value)| (name.to_owned(), number(value))));
         let backup = self.info.backup.iter();
         metrics.extend(backup.flat_map(|shared| shared.metrics(self.env.clock.wall().0)));
@@ -486,7 +486,10 @@ impl Admin for NodeService {
         let members = self.member.status().members;
         // A node that is unknown here may still be a member, so let the leader decide.
         let node = find_member(&members, node).unwrap_or(node);
-        self.member.remove(node, wait_max).await.map_err(admin_error)
+        self.member
+            .remove(node, wait_max)
+            .await
+            .map_err(admin_error)
     }
 
     async fn set_vote(
@@ -513,7 +516,10 @@ impl Admin for NodeService {
         if to.is_some() && status.leader == to {
             return Err(AdminError::AlreadyLeader);
         }
-        self.member.transfer(to, wait_max).await.map_err(admin_error)
+        self.member
+            .transfer(to, wait_max)
+            .await
+            .map_err(admin_error)
     }
 
     async fn checkpoint(&self) -> Result<bool, AdminError> {

@@ -156,8 +156,11 @@ impl IdentityWriter {
             match &saved {
                 Ok(()) => *identity = named,
                 Err(error) => {
-                    tracing::error!(%error, "failed to write the cluster ID and settings to the data directory; \
-                         retrying");
+                    tracing::error!(
+                        %error,
+                        "failed to write the cluster ID and settings to the data directory; \
+                         retrying"
+                    );
                 }
             }
             // The send fails only if the caller has stopped waiting.
@@ -352,7 +355,9 @@ mod tests {
         }
 
         #[test]
-        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_does_not_panic(
+            bytes in proptest::collection::vec(any::<u8>(), 0..200),
+        ) {
             prop_assert!(Identity::decode(&bytes).is_err());
         }
     }

@@ -97,7 +97,11 @@ impl MirrorWorker {
         self.mirror = None;
         let why = error.to_string();
         if self.failed.as_ref() != Some(&why) {
-            tracing::warn!(%path, error = %why, "failed to update the mirror; retrying every second");
+            tracing::warn!(
+                %path,
+                error = %why,
+                "failed to update the mirror; retrying every second"
+            );
             self.failed = Some(why);
         }
         false
@@ -119,7 +123,10 @@ impl MirrorWorker {
                 changed.map(|pages| pages.into_iter().map(PageNumber::get).collect());
             if mirror.update(&Pinned(&newest), changed.as_deref())? {
                 let path = self.path.display();
-                tracing::warn!(%path, "another process wrote to the mirror; its changes were overwritten");
+                tracing::warn!(
+                    %path,
+                    "another process wrote to the mirror; its changes were overwritten"
+                );
             }
         }
         let index = newest.end().position.map_or(0, |position| position.index);

@@ -263,7 +263,11 @@ impl Node {
         match self.remove_boxed(node, wait_max).await {
             Ok(()) => self.left.store(true, Ordering::Release),
             Err(error) => {
-                tracing::warn!(%node, %error, "failed to leave the cluster; this node remains a member")
+                tracing::warn!(
+                    %node,
+                    %error,
+                    "failed to leave the cluster; this node remains a member"
+                )
             }
         }
         self.left.load(Ordering::Acquire)
@@ -296,7 +300,10 @@ impl Node {
                 && let Some(durable) = log.durable()
                 && let Err(error) = machine.checkpoint(durable, true)
             {
-                tracing::warn!(%error, "failed to checkpoint at shutdown; the next start will replay the log");
+                tracing::warn!(
+                    %error,
+                    "failed to checkpoint at shutdown; the next start will replay the log"
+                );
             }
             log.close(Box::new(move || {
                 sender.send(()).ok();

@@ -209,8 +209,8 @@ fn check_options(options: &NodeOptions, identity: &Identity) -> Result<(), NodeE
         && asked.name() != identity.node.name()
     {
         return Err(NodeError::refused(format!(
-            "this data directory belongs to node {}, not {asked}; start it with --node-id {} or choose \
-             another --data-dir",
+            "this data directory belongs to node {}, not {asked}; start it with --node-id {} or \
+             choose another --data-dir",
             identity.node, identity.node
         )));
     }
@@ -232,7 +232,8 @@ fn check_options(options: &NodeOptions, identity: &Identity) -> Result<(), NodeE
         } = &differs;
         if differs.is_fixed() {
             return Err(NodeError::refused(format!(
-                "the cluster setting {name} is {stands} and can't be changed to {asked}: it is fixed when a cluster is formed"
+                "the cluster setting {name} is {stands} and can't be changed to {asked}: it is \
+                 fixed when a cluster is formed"
             )));
         }
         tracing::warn!(

@@ -295,7 +295,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_does_not_panic(
+            bytes in proptest::collection::vec(any::<u8>(), 0..200),
+        ) {
             let mut framed = vec![1];
             framed.extend(bytes);
             let read = decode::<PeerRequest>(&framed).is_ok() || decode::<PeerResponse>(&framed).is_ok();

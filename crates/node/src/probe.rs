@@ -1,9 +1,9 @@
 //! The two active checks of `/readyz`: a query on the database and a request to the leader.
 //!
 //! A health check never waits for SQL. The query has its own connection and thread, because all
-//! readers may be busy. The request shares the link to the leader with forwarded statements. So each
-//! check runs in the background, and if it takes longer than [`WAIT_MAX`] the caller gets the result
-//! of the previous check.
+//! readers may be busy. The request shares the link to the leader with forwarded statements. So
+//! each check runs in the background, and if it takes longer than [`WAIT_MAX`] the caller gets the
+//! result of the previous check.
 
 use crate::peer::{self, PeerRequest, PeerResponse};
 use crate::service::{NodeService, handle_read_failure};
@@ -90,7 +90,8 @@ impl Check {
 }
 
 impl NodeService {
-    /// Checks that the database can be read. With `sync`, waits up to `wait_max` for a current result.
+    /// Checks that the database can be read. With `sync`, waits up to `wait_max` for a current
+    /// result.
     pub(crate) async fn probe_database(
         &self,
         sync: bool,

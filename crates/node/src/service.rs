@@ -48,7 +48,8 @@ const FORWARD_GRACE: Duration = Duration::from_secs(1);
 pub const QUERY_WAIT_MAX: Duration = Duration::from_secs(10);
 
 thread_local! {
-    /// Cached, because every access to the runtime's handle writes to memory that all threads share.
+    /// Cached, because every access to the runtime's handle writes to memory that all threads
+    /// share.
     static INLINE_MAX: usize = inline_max();
 }
 

@@ -313,7 +313,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_does_not_panic(
+            bytes in proptest::collection::vec(any::<u8>(), 0..200),
+        ) {
             prop_assert!(ClusterSettings::decode(&bytes).is_err());
         }
     }

@@ -75,7 +75,10 @@ mod tests {
         /// Each change touches a different page, so the result shows exactly which changes it
         /// covers.
         #[test]
-        fn result_covers_all_requested_changes_and_few_others(count in 1..3000u32, ago in 0..3000u32) {
+        fn result_covers_all_requested_changes_and_few_others(
+            count in 1..3000u32,
+            ago in 0..3000u32,
+        ) {
             let ago = ago.min(count);
             let mut changes = Changes::after(7);
             for change in 1..=count {

@@ -116,7 +116,10 @@ impl BackupThread {
                         _ = manager.run() => {}
                     }
                 }),
-                Err(error) => tracing::error!(%error, "failed to start the backup runtime; this node will not upload backups"),
+                Err(error) => tracing::error!(
+                    %error,
+                    "failed to start the backup runtime; this node will not upload backups"
+                ),
             }
             // The receiver is gone if the node was dropped.
             end.send(()).ok();

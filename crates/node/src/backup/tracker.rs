@@ -15,7 +15,7 @@ const MILESTONES_MAX: usize = 64;
 /// Number of recent entries whose checksums the store keeps.
 const STORE_CHECKSUMS: u64 = 4096;
 
-struct Seen {
+struct History {
     changes: Changes,
     state: Arc<Pin>,
     /// The log index and checksum of states that the destination is likely to contain, oldest
@@ -24,7 +24,7 @@ struct Seen {
     milestones: VecDeque<(u64, u64)>,
 }
 
-impl Seen {
+impl History {
     fn remember(&mut self, index: u64, checksum: u64) {
         self.milestones
             .retain(|milestone| *milestone != (index, checksum));
@@ -50,7 +50,7 @@ pub(super) enum Ancestry {
 /// Tracks changed pages. It is shared by the tracking task and the upload task.
 pub(crate) struct Tracker {
     store: Arc<Store>,
-    seen: Mutex<Seen>,
+    history: Mutex<History>,
 }
 
 /// Returns the last log index applied to `state`.
@@ -64,28 +64,29 @@ impl Tracker {
         let state = Arc::new(store.pin(PinKind::Backup));
         let changes = Changes::after(index(&state));
         let milestones = VecDeque::from([(index(&state), state.end().checksum.0)]);
-        let seen = Mutex::new(Seen {
+        let history = Mutex::new(History {
             changes,
             state,
             milestones,
         });
-        Self { store, seen }
+        Self { store, history }
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
+    fn history(&self) -> MutexGuard<'_, History> {
         // Nothing that runs under this lock can panic.
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Remembers the checksum of a state that is about to be uploaded.
     pub(super) fn remember(&self, state: &Pin) {
-        self.seen().remember(index(state), state.end().checksum.0);
+        self.history()
+            .remember(index(state), state.end().checksum.0);
     }
 
     /// Remembers the checksum at a log index that the leader has uploaded.
     pub(super) fn remember_index(&self, index: u64) {
         if let Some(checksum) = self.store.checksum_at(index) {
-            self.seen().remember(index, checksum.0);
+            self.history().remember(index, checksum.0);
         }
     }
 
@@ -98,8 +99,8 @@ impl Tracker {
         let at_stamp = self.store.checksum_at(stamp.index);
         let at_stamp = at_stamp.map(|checksum| (stamp.index, checksum.0));
         let current = (index(&state), state.end().checksum.0);
-        let seen = self.seen();
-        let known = seen.milestones.iter().copied().chain(at_stamp);
+        let history = self.history();
+        let known = history.milestones.iter().copied().chain(at_stamp);
         let (mut equal, mut differs) = (None, false);
         for (index, checksum) in known.chain([current]) {
             if index >= stamp.index && checksum == stamp.checksum {
@@ -118,33 +119,33 @@ impl Tracker {
     pub(super) fn had_checksum(&self, checksum: u64) -> bool {
         let (state, _) = self.since(None);
         let is_equal = |(_, known): &(u64, u64)| *known == checksum;
-        state.end().checksum.0 == checksum || self.seen().milestones.iter().any(is_equal)
+        state.end().checksum.0 == checksum || self.history().milestones.iter().any(is_equal)
     }
 
     /// Returns the newest state, and the pages that changed after log index `from` if they are
     /// known.
     pub(super) fn since(&self, from: Option<u64>) -> (Arc<Pin>, Option<RoaringBitmap>) {
-        let mut seen = self.seen();
+        let mut history = self.history();
         let newest = Arc::new(self.store.pin(PinKind::Backup));
-        match newest.changed_since(&seen.state) {
+        match newest.changed_since(&history.state) {
             Some(pages) => {
                 let pages = pages.into_iter().map(PageNumber::get).collect();
-                seen.changes.add(index(&newest), pages);
+                history.changes.add(index(&newest), pages);
             }
             // The database was replaced, or the previous pin was revoked to free memory.
             None => {
                 let now = index(&newest);
-                seen.changes = Changes::after(now);
+                history.changes = Changes::after(now);
                 // After a load, the oldest checksum in the store is that of the loaded database.
                 let oldest = (now.saturating_sub(STORE_CHECKSUMS)..=now)
                     .find_map(|index| Some((index, self.store.checksum_at(index)?)));
                 if let Some((index, checksum)) = oldest {
-                    seen.remember(index, checksum.0);
+                    history.remember(index, checksum.0);
                 }
             }
         }
-        seen.state = newest.clone();
-        let changed = from.and_then(|from| seen.changes.since(from));
+        history.state = newest.clone();
+        let changed = from.and_then(|from| history.changes.since(from));
         let within = |mut pages: RoaringBitmap| {
             pages.remove_range(newest.end().pages.0.saturating_add(1)..);
             pages

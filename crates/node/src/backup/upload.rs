@@ -1,4 +1,5 @@
-//! The leader's upload loop. Any error restarts the loop, which then inspects the destination again.
+//! The leader's upload loop. Any error restarts the loop, which then inspects the destination
+//! again.
 
 use super::authority::{check_quorum, cluster_id, confirm_leadership};
 use super::chain::BackupChain;
@@ -162,7 +163,11 @@ impl BackupManager {
         }
         if let Some(grant) = grant {
             let previous = grant.predecessor.describe();
-            tracing::warn!(destination = store.name(), %previous, "took over the backup destination");
+            tracing::warn!(
+                destination = store.name(),
+                %previous,
+                "took over the backup destination"
+            );
             if let Err(error) = grant.remove(store).await {
                 tracing::warn!(%error, "failed to delete the used takeover permission");
             }

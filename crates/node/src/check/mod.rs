@@ -111,8 +111,8 @@ pub fn check(directory: &Path) -> Result<Report, NodeError> {
     let found = sqlrep_store::inspect(&options);
     database(&found, &mut report);
     if let Some(log) = log {
-        let belongs = identity.is_some_and(|identity| identity.cluster.0 != 0);
-        check_consistency(&log, &found, belongs, &mut report);
+        let is_member = identity.is_some_and(|identity| identity.cluster.0 != 0);
+        check_consistency(&log, &found, is_member, &mut report);
     }
     pages(&*disk, directory, &found, &mut report);
     if found.generation.is_some() && found.whole && found.errors.is_empty() {
@@ -281,7 +281,7 @@ fn database(found: &Inspection, report: &mut Report) {
 fn check_consistency(
     (log, vote): &(LogFound, VoteFound),
     found: &Inspection,
-    belongs: bool,
+    is_member: bool,
     report: &mut Report,
 ) {
     if !found.errors.is_empty() {
@@ -297,7 +297,7 @@ fn check_consistency(
              its cluster"
         );
         (Verdict::Damaged, text)
-    } else if belongs && vote.vote.is_none() {
+    } else if is_member && vote.vote.is_none() {
         let text = "log/ is empty, but the node belongs to a cluster: the log and this node's vote are \
              lost; empty the directory and restart the node so that it rejoins its cluster";
         (Verdict::Damaged, text.to_owned())

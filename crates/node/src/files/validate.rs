@@ -98,7 +98,8 @@ pub(super) fn check_rowids(sqlite: &Connection, mode: Mode) -> Result<(), FileEr
     match table_with_largest_rowid(sqlite).map_err(failed)? {
         None => Ok(()),
         Some(table) => Err(FileError::Input(format!(
-            "table {table} has the rowid {}, after which each node would choose different rowids in statement mode; change that rowid or use page mode",
+            "table {table} has the rowid {}, after which each node would choose different rowids \
+             in statement mode; change that rowid or use page mode",
             i64::MAX
         ))),
     }

@@ -148,7 +148,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+        fn decoding_arbitrary_bytes_does_not_panic(
+            bytes in proptest::collection::vec(any::<u8>(), 0..80),
+        ) {
             let with_header = [FORMAT.as_bytes(), &bytes].concat();
             prop_assert!(decode(&bytes).is_none() && decode(&with_header).is_none());
         }

@@ -110,8 +110,11 @@ pub(crate) fn follow(
     };
     let skipped = SkippedEntries::load(&**disk)?;
     if let Some(id) = ReplayRecorder::read_previous(&**disk)? {
-        tracing::warn!(entry = %id.index, "the previous start exited while applying this entry; if this happens on every \
-             start, see `sqlrep recover`");
+        tracing::warn!(
+            entry = %id.index,
+            "the previous start exited while applying this entry; if this happens on every start, \
+             see `sqlrep recover`"
+        );
     }
     let recorder = ReplayRecorder::until(disk.clone(), last, machine.durable().id);
     statement.ask_before_each(move |id| {

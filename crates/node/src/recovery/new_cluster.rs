@@ -80,7 +80,11 @@ pub(crate) fn recover_if_requested(
     disk.rename(PEERS, PEERS_DONE)?;
     disk.sync_dir("raft")?;
     let last = survivor.last.map_or(LogIndex(0), |last| last.index);
-    tracing::warn!(node = %survivor.node, %last, "found raft/peers.json; recovered this node as a new single-node cluster");
+    tracing::warn!(
+        node = %survivor.node,
+        %last,
+        "found raft/peers.json; recovered this node as a new single-node cluster"
+    );
     Ok(identity)
 }
 

@@ -1,4 +1,4 @@
-//! The `skipped-over` file, which lists the log entries that an operator has told this node to skip.
+//! The `passed-over` file, which lists the log entries that this node must skip.
 //!
 //! ```text
 //!   sqlrep passed-over 1
@@ -84,7 +84,7 @@ impl SkippedEntries {
 }
 
 /// Returns the error for an invalid file. The node must not start, or it would apply the entries
-/// that it was told to skip.
+/// that must be skipped.
 fn unreadable(what: &str) -> NodeError {
     NodeError::refused(format!(
         "failed to read the file {FILE} in the data directory: {what}; copy the file from \
@@ -105,7 +105,7 @@ mod tests {
         }
     }
 
-    /// Checks the `skipped-over` file format specified in `docs/formats.md`.
+    /// Checks the `passed-over` file format specified in `docs/formats.md`.
     #[test]
     fn encoding_is_stable() {
         let disk = SimulatedDisk::new(1);

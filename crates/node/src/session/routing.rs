@@ -319,7 +319,11 @@ impl SessionRouter {
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
                 let outcome = router.rollback(session).await;
-                tracing::debug!(%session, told = ?outcome, "attempted to roll back an abandoned session");
+                tracing::debug!(
+                    %session,
+                    told = ?outcome,
+                    "attempted to roll back an abandoned session"
+                );
             });
         }
     }
