@@ -2,10 +2,12 @@
 
 use super::{Part, Report, Verdict};
 
-const REPLACE: &str = "if other nodes have the data, empty this directory and restart the node so that it rejoins \
-     the cluster";
-const RESTORE: &str = "if this is the only copy of the data, copy the directory first, then load the newest backup \
-     into a new cluster";
+const REPLACE: &str = "\
+    if other nodes have the data, empty this directory and restart the node so that it rejoins \
+    the cluster";
+const RESTORE: &str = "\
+    if this is the only copy of the data, copy the directory first, then load the newest backup \
+    into a new cluster";
 
 impl Report {
     /// Returns the recommended actions in order, without duplicates. The list is empty if the node

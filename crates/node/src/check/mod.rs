@@ -298,8 +298,9 @@ fn check_consistency(
         );
         (Verdict::Damaged, text)
     } else if is_member && vote.vote.is_none() {
-        let text = "log/ is empty, but the node belongs to a cluster: the log and this node's vote are \
-             lost; empty the directory and restart the node so that it rejoins its cluster";
+        let text = "\
+            log/ is empty, but the node belongs to a cluster: the log and this node's vote are \
+            lost; empty the directory and restart the node so that it rejoins its cluster";
         (Verdict::Damaged, text.to_owned())
     } else if purged > held {
         let text = format!(
