@@ -3,6 +3,7 @@
 use crate::cluster::Cluster;
 use crate::command::sqlrep;
 use crate::load::Load;
+use crate::mode::test_in_both_modes;
 use crate::process::NodeProcess;
 use crate::waiting::until;
 use rusqlite::Connection;
@@ -52,7 +53,6 @@ fn whole_copies(place: &Path) -> usize {
 
 /// Leaders are killed under load, and each next one goes on with what changed. Then all machines are gone: what was answered is in the backup,
 /// and a new cluster begins with it, whose own backup goes on at the same place.
-#[test]
 fn a_cluster_is_lost_and_its_backup_is_not() {
     let place = tempfile::tempdir().unwrap();
     // All flags may be there from the first start on.
@@ -103,7 +103,6 @@ fn a_cluster_is_lost_and_its_backup_is_not() {
 }
 
 /// The place is away, and a file of it is damaged: writes go on, operators are told, and both are mended.
-#[test]
 fn a_place_that_fails_holds_nothing_up_and_is_mended() {
     let folder = tempfile::tempdir().unwrap();
     let (place, away) = (folder.path().join("place"), folder.path().join("away"));
@@ -160,7 +159,6 @@ fn a_place_that_fails_holds_nothing_up_and_is_mended() {
     );
 }
 
-#[test]
 fn without_a_backup_nothing_is_promised() {
     let mut cluster = Cluster::of(1);
     cluster.start_all();
@@ -174,3 +172,9 @@ fn without_a_backup_nothing_is_promised() {
     let tables = cluster.nodes[0].rows("SELECT count(*) FROM sqlite_schema", "weak");
     assert_eq!(tables.unwrap()[0][0], 0);
 }
+
+test_in_both_modes!(
+    a_cluster_is_lost_and_its_backup_is_not,
+    a_place_that_fails_holds_nothing_up_and_is_mended,
+    without_a_backup_nothing_is_promised,
+);

@@ -2,6 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::command::{Run, sqlrep};
+use crate::mode::test_in_both_modes;
 use crate::process::NodeProcess;
 use crate::waiting::until;
 use serde_json::Value;
@@ -115,7 +116,6 @@ fn pages_of(directory: &Path, name: &str) -> Vec<u64> {
     pages.map(|page| page.unwrap().into()).collect()
 }
 
-#[test]
 fn a_stopped_node_is_sound_and_a_killed_one_too() {
     let mut copies = Copies::begin();
     let out = is_sound(copies.original());
@@ -146,7 +146,6 @@ fn a_stopped_node_is_sound_and_a_killed_one_too() {
     assert!(is_sound(&torn).contains("a torn tail of"));
 }
 
-#[test]
 fn a_damaged_page_is_named_with_its_table_or_index() {
     let mut copies = Copies::begin();
     let (table, index) = (
@@ -175,7 +174,6 @@ fn a_damaged_page_is_named_with_its_table_or_index() {
     assert_eq!(page["text"], "index t_by_name of table t");
 }
 
-#[test]
 fn damage_beside_the_pages_is_named_and_ends_no_check() {
     let mut copies = Copies::begin();
     let segment = "log/0000000000000001.seg";
@@ -211,7 +209,6 @@ fn damage_beside_the_pages_is_named_and_ends_no_check() {
     is_damaged(&at, "distrusted", "page 7 differs");
 }
 
-#[test]
 fn a_directory_that_is_none_of_ours_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("notes.txt"), "mine").unwrap();
@@ -231,7 +228,6 @@ fn compare(node: &NodeProcess, more: &[&str]) -> Run {
     sqlrep(&[&["check", "--cluster", &address], more].concat(), "")
 }
 
-#[test]
 fn a_cluster_is_equal_also_under_writes_and_not_known_with_a_node_down() {
     let mut cluster = Cluster::start(3);
     filled(&cluster.nodes[0]);
@@ -273,3 +269,11 @@ fn a_cluster_is_equal_also_under_writes_and_not_known_with_a_node_down() {
     assert!(run.out.contains("it isn't known"), "{run:?}");
     assert!(run.out.contains("doesn't answer"), "{run:?}");
 }
+
+test_in_both_modes!(
+    a_stopped_node_is_sound_and_a_killed_one_too,
+    a_damaged_page_is_named_with_its_table_or_index,
+    damage_beside_the_pages_is_named_and_ends_no_check,
+    a_directory_that_is_none_of_ours_is_refused,
+    a_cluster_is_equal_also_under_writes_and_not_known_with_a_node_down,
+);

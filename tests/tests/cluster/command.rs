@@ -24,6 +24,8 @@ pub(crate) fn program() -> Command {
     }
     // A single node would start 1.5 s later. Tests of that wait pass the flag.
     command.env("SQLREP_REJOIN_WAIT", "0s");
+    // Zero-filling segments of the default size would be a third of the CPU time of these tests.
+    command.env("SQLREP_LOG_SEGMENT_SIZE", "4MiB");
     command
 }
 

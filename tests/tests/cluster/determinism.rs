@@ -3,6 +3,7 @@
 
 use crate::client::{Client, Outcome};
 use crate::cluster::Cluster;
+use crate::mode::test_in_both_modes;
 use crate::process::NodeProcess;
 use crate::waiting::{pause, until};
 use rusqlite::{Connection, OpenFlags};
@@ -112,7 +113,6 @@ fn to_a_reset_point(node: &NodeProcess) {
 }
 
 /// Rules 33, 34 and 38: see the file's story.
-#[test]
 fn the_same_requests_give_the_same_bytes() {
     let mut cluster = Cluster::with(3, &["--log-retention-entries=10"]);
     cluster.start_all();
@@ -202,3 +202,5 @@ fn main_file(node: &NodeProcess) -> std::path::PathBuf {
     let folder = node.directory.join("db").join(live.to_string());
     folder.join("main.db")
 }
+
+test_in_both_modes!(the_same_requests_give_the_same_bytes,);

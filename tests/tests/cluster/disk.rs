@@ -6,6 +6,7 @@ use crate::client::Outcome;
 use crate::cluster::Cluster;
 use crate::command::{program, run};
 use crate::load::noise;
+use crate::mode::test_in_both_modes;
 use crate::process::NodeProcess;
 use crate::waiting::until;
 use rustix::process::{Resource, Rlimit, prlimit};
@@ -47,7 +48,6 @@ fn command(node: &NodeProcess, before: &Before) -> Command {
 
 /// Rule 6: a write of the log that fails ends the process with the code that calls for another disk, and so does the next
 /// start on that disk; once it works, what was acknowledged is there.
-#[test]
 fn a_failed_write_ends_the_process_with_code_5_and_loses_nothing() {
     let mut cluster = Cluster::of(1);
     let unsignalled = command(&cluster.nodes[0], &Before::Unsignalled);
@@ -97,7 +97,6 @@ fn cut_log(node: &NodeProcess) {
 
 /// Rule 6: a leader that can't read what a follower lacks from its log ends with that code, too, and the others go on with all
 /// that was acknowledged.
-#[test]
 fn a_failed_read_of_the_log_ends_the_process_with_code_5() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
@@ -128,3 +127,8 @@ fn a_failed_read_of_the_log_ends_the_process_with_code_5() {
         (shown(&cluster.nodes[late], "linearizable").ok()? == last).then_some(())
     });
 }
+
+test_in_both_modes!(
+    a_failed_write_ends_the_process_with_code_5_and_loses_nothing,
+    a_failed_read_of_the_log_ends_the_process_with_code_5,
+);

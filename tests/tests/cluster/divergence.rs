@@ -1,9 +1,9 @@
 //! A running cluster, one of whose databases isn't what the others have: found out, taken out of service, repaired, back; as an
 //! operator sees it.
 
-use crate::MODE;
 use crate::cluster::Cluster;
 use crate::command::sqlrep;
+use crate::mode::{mode, test_in_both_modes};
 use crate::process::NodeProcess;
 use crate::waiting::until;
 use serde_json::json;
@@ -60,7 +60,6 @@ fn counted(node: &NodeProcess, name: &str) -> f64 {
 }
 
 /// Rule 31: the check tells that replicas differ; the one that does judges itself, is repaired, and is equal again.
-#[test]
 fn a_check_tells_that_replicas_differ_and_the_wrong_one_is_repaired() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE t (id INTEGER PRIMARY KEY, text)");
@@ -97,7 +96,7 @@ fn a_check_tells_that_replicas_differ_and_the_wrong_one_is_repaired() {
     assert!(counted(&cluster.nodes[sick], "in_doubt") >= 1.0);
     // Statement mode's stop left entries behind the last reset point, whose replay compares; page mode's left none.
     let compared = || counted(&cluster.nodes[sick], "checksum_mismatches_total") >= 1.0;
-    match MODE {
+    match mode() {
         "statement" => until("its replay compares", || compared().then_some(())),
         _ => assert!(!compared()),
     }
@@ -145,7 +144,6 @@ fn rot(node: &NodeProcess) {
 
 /// Rule 16: a node that finds its own page damaged serves nothing while nobody can repair it, says so everywhere, and returns by
 /// itself once the others are there.
-#[test]
 fn a_damaged_node_serves_nothing_until_the_others_repair_it() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE t (id INTEGER PRIMARY KEY, text)");
@@ -196,3 +194,8 @@ fn a_damaged_node_serves_nothing_until_the_others_repair_it() {
     assert_eq!(rows, json!([[70, 70 * 220]]));
     cluster.agree_on_bytes();
 }
+
+test_in_both_modes!(
+    a_check_tells_that_replicas_differ_and_the_wrong_one_is_repaired,
+    a_damaged_node_serves_nothing_until_the_others_repair_it,
+);

@@ -1,8 +1,8 @@
 //! dqlite's protocol at whole programs: how a client finds who serves it, and what its transactions keep others from. What others wrote for
 //! dqlite runs by `cargo xtask dqlite`.
 
-use crate::MODE;
 use crate::cluster::Cluster;
+use crate::mode::{mode, test_in_both_modes};
 use crate::process::free_addresses;
 use crate::waiting::{LIMIT, until};
 use std::io::{Read, Write};
@@ -117,7 +117,6 @@ pub(crate) fn leader(nodes: &[String]) -> (u64, String) {
     })
 }
 
-#[test]
 fn a_client_finds_the_leader_and_looks_for_the_next_one() {
     let (cluster, nodes) = started();
     let (id, first) = leader(&nodes);
@@ -142,7 +141,6 @@ fn a_client_finds_the_leader_and_looks_for_the_next_one() {
 }
 
 /// Both add one to what they have read.
-#[test]
 fn no_update_of_two_clients_is_lost() {
     let (_cluster, nodes) = started();
     let (_, address) = leader(&nodes);
@@ -157,7 +155,7 @@ fn no_update_of_two_clients_is_lost() {
             other.must("UPDATE t SET a = a + 1 RETURNING a");
             (read, other.exec("COMMIT").0)
         });
-        if MODE == "statement" {
+        if mode() == "statement" {
             // Nobody waits: the second ends first, and so the first is the one that conflicts.
             assert_eq!(waits.join().unwrap(), (0, 6));
             let late = one.exec("COMMIT");
@@ -170,7 +168,6 @@ fn no_update_of_two_clients_is_lost() {
 }
 
 /// As on one connection of SQLite's, though each transaction runs on a connection of its own.
-#[test]
 fn temporary_tables_live_as_long_as_their_client() {
     let (cluster, nodes) = started();
     let (_, address) = leader(&nodes);
@@ -207,7 +204,6 @@ fn temporary_tables_live_as_long_as_their_client() {
 }
 
 /// As in SQLite, where BEGIN alone reads nothing.
-#[test]
 fn a_transaction_sees_what_was_committed_before_its_first_statement() {
     let (_cluster, nodes) = started();
     let (_, address) = leader(&nodes);
@@ -221,7 +217,6 @@ fn a_transaction_sees_what_was_committed_before_its_first_statement() {
     assert_eq!(one.number("SELECT a FROM t"), 2);
 }
 
-#[test]
 fn the_port_isn_t_opened_beside_passwords() {
     let cluster = Cluster::of(1);
     let refused = cluster.nodes[0].refused(&["--dqlite-addr=127.0.0.1:9", "--auth=users.json"]);
@@ -232,3 +227,11 @@ fn the_port_isn_t_opened_beside_passwords() {
         refused.err
     );
 }
+
+test_in_both_modes!(
+    a_client_finds_the_leader_and_looks_for_the_next_one,
+    no_update_of_two_clients_is_lost,
+    temporary_tables_live_as_long_as_their_client,
+    a_transaction_sees_what_was_committed_before_its_first_statement,
+    the_port_isn_t_opened_beside_passwords,
+);

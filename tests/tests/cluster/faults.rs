@@ -1,8 +1,8 @@
 //! Nodes die, freeze and come back while clients write.
 
-use crate::MODE;
 use crate::cluster::Cluster;
 use crate::load::Load;
+use crate::mode::{mode, test_in_both_modes};
 use crate::process::NodeProcess;
 use crate::waiting::until;
 
@@ -20,7 +20,6 @@ fn progress(load: &Load, more: u64) {
     });
 }
 
-#[test]
 fn every_node_takes_writes_and_shows_them() {
     let cluster = cluster();
     for (number, node) in cluster.nodes.iter().enumerate() {
@@ -29,7 +28,6 @@ fn every_node_takes_writes_and_shows_them() {
     cluster.check(&[0, 1, 2].into(), &[].into());
 }
 
-#[test]
 fn kill_nine_of_the_leader_loses_nothing() {
     let mut cluster = cluster();
     let load = Load::start(&cluster);
@@ -45,7 +43,6 @@ fn kill_nine_of_the_leader_loses_nothing() {
     cluster.check(&done, &refused);
 }
 
-#[test]
 fn kill_nine_of_a_follower_is_hardly_noticed() {
     let mut cluster = cluster();
     let load = Load::start(&cluster);
@@ -60,7 +57,6 @@ fn kill_nine_of_a_follower_is_hardly_noticed() {
     cluster.check(&done, &refused);
 }
 
-#[test]
 fn a_majority_and_all_nodes_die_and_come_back_also_during_recovery() {
     let mut cluster = cluster();
     let load = Load::start(&cluster);
@@ -87,7 +83,6 @@ fn a_majority_and_all_nodes_die_and_come_back_also_during_recovery() {
     cluster.check(&done, &refused);
 }
 
-#[test]
 fn a_frozen_leader_is_replaced_and_comes_back_as_a_follower() {
     let mut cluster = cluster();
     let load = Load::start(&cluster);
@@ -102,7 +97,6 @@ fn a_frozen_leader_is_replaced_and_comes_back_as_a_follower() {
     cluster.check(&done, &refused);
 }
 
-#[test]
 fn a_leader_that_is_stopped_hands_over() {
     let mut cluster = cluster();
     let load = Load::start(&cluster);
@@ -177,7 +171,6 @@ fn die_while_replaying(cluster: &mut Cluster) -> bool {
 
 /// The second kill meets nodes that have applied some of their log again, and not all of it. The disk is slow, so that a
 /// checkpoint is seconds behind the applied end; each write is some work to apply.
-#[test]
 fn all_nodes_die_again_while_they_replay_their_logs() {
     let mut cluster = Cluster::with(
         3,
@@ -197,7 +190,7 @@ fn all_nodes_die_again_while_they_replay_their_logs() {
     let rounds = (1..=15).find(|_| die_while_replaying(&mut cluster));
     // Page mode copies what statement mode executes, and may be done before a kill arrives.
     assert!(
-        rounds.is_some() || MODE == "page",
+        rounds.is_some() || mode() == "page",
         "each time some node was done before it was killed"
     );
     cluster.start_all();
@@ -205,3 +198,13 @@ fn all_nodes_die_again_while_they_replay_their_logs() {
     let done = done.into_iter().chain([0]).collect();
     cluster.check(&done, &refused);
 }
+
+test_in_both_modes!(
+    every_node_takes_writes_and_shows_them,
+    kill_nine_of_the_leader_loses_nothing,
+    kill_nine_of_a_follower_is_hardly_noticed,
+    a_majority_and_all_nodes_die_and_come_back_also_during_recovery,
+    a_frozen_leader_is_replaced_and_comes_back_as_a_follower,
+    a_leader_that_is_stopped_hands_over,
+    all_nodes_die_again_while_they_replay_their_logs,
+);

@@ -4,6 +4,7 @@ use crate::client::{Answer, Client};
 use crate::cluster::Cluster;
 use crate::command::{program, run, sqlrep};
 use crate::load::Load;
+use crate::mode::test_in_both_modes;
 use crate::waiting::until;
 use rusqlite::Connection;
 use serde_json::json;
@@ -63,7 +64,6 @@ fn loaded(node: &Client, file: &[u8]) {
     );
 }
 
-#[test]
 fn a_file_is_in_at_once_and_out_again_from_any_node() {
     let folder = tempfile::tempdir().unwrap();
     let (file, text) = original(folder.path());
@@ -91,7 +91,6 @@ fn a_file_is_in_at_once_and_out_again_from_any_node() {
     cluster.agree_on_bytes();
 }
 
-#[test]
 fn a_dump_is_loaded_as_people_save_it() {
     let folder = tempfile::tempdir().unwrap();
     let (_, text) = original(folder.path());
@@ -138,7 +137,6 @@ fn a_dump_is_loaded_as_people_save_it() {
     assert!(cluster.leader() < 3);
 }
 
-#[test]
 fn the_commands_take_files_as_people_have_them() {
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
@@ -211,7 +209,6 @@ fn uploading(node: &Client, file: &[u8]) -> std::thread::JoinHandle<Result<Answe
 }
 
 /// Whoever dies in the middle, the database is the old one or the new one. `SQLREP_TEST_MB` gives it another size.
-#[test]
 fn a_large_file_is_loaded_while_others_write_and_the_leader_dies() {
     let megabytes: u64 = std::env::var("SQLREP_TEST_MB").map_or(50, |size| size.parse().unwrap());
     let count = megabytes * 250;
@@ -266,7 +263,6 @@ fn a_large_file_is_loaded_while_others_write_and_the_leader_dies() {
     cluster.agree_on_bytes();
 }
 
-#[test]
 fn what_comes_out_of_one_mode_goes_into_the_other() {
     let folder = tempfile::tempdir().unwrap();
     let wide = folder.path().join("wide.db");
@@ -296,7 +292,6 @@ fn what_comes_out_of_one_mode_goes_into_the_other() {
 }
 
 /// Both tables are always written together, and a file that is cut off is an error.
-#[test]
 fn a_backup_is_one_state_and_whole_or_none() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(3);
@@ -346,7 +341,6 @@ fn a_backup_is_one_state_and_whole_or_none() {
 }
 
 /// What an operator of one node has, written for rqlite: wait, back up and restore with curl.
-#[test]
 fn an_operators_scripts_for_rqlite_do_their_work() {
     if std::process::Command::new("curl")
         .arg("-V")
@@ -391,3 +385,13 @@ answer=$(curl -fsS -u admin:secret -XPOST "$URL/db/load" -H "Content-type: appli
 case "$answer" in *error*) echo "$answer" >&2; exit 1;; esac
 curl -fsS -u admin:secret -XPOST "$URL/boot" -H "Transfer-Encoding: chunked" --upload-file backup.sqlite3
 "#;
+
+test_in_both_modes!(
+    a_file_is_in_at_once_and_out_again_from_any_node,
+    a_dump_is_loaded_as_people_save_it,
+    the_commands_take_files_as_people_have_them,
+    a_large_file_is_loaded_while_others_write_and_the_leader_dies,
+    what_comes_out_of_one_mode_goes_into_the_other,
+    a_backup_is_one_state_and_whole_or_none,
+    an_operators_scripts_for_rqlite_do_their_work,
+);

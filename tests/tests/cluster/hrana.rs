@@ -1,9 +1,9 @@
 //! libSQL's protocol at whole programs: a stream that goes from node to node, what its transactions keep others from, and what becomes of them.
 //! Its drivers have their own stories (`cargo xtask drivers`).
 
-use crate::MODE;
 use crate::client::Client;
 use crate::cluster::Cluster;
+use crate::mode::{mode, test_in_both_modes};
 use crate::process::NodeProcess;
 use serde_json::{Value, json};
 
@@ -60,7 +60,6 @@ impl Driver {
     }
 }
 
-#[test]
 fn a_stream_goes_from_node_to_node() {
     let cluster = Cluster::start(3);
     let mut driver = Driver::new(&cluster);
@@ -97,7 +96,6 @@ fn a_stream_goes_from_node_to_node() {
 }
 
 /// Both add one to what they have read.
-#[test]
 fn no_update_is_lost_between_two_transactions() {
     let cluster = Cluster::start(3);
     let (mut one, mut other) = (Driver::new(&cluster), Driver::new(&cluster));
@@ -119,7 +117,7 @@ fn no_update_is_lost_between_two_transactions() {
     );
     other.must("ROLLBACK");
     assert_eq!(other.must("SELECT x FROM ledger")[0][0]["value"], "1");
-    if MODE != "page" {
+    if mode() != "page" {
         return;
     }
     // Who asks for the writer at the beginning has it alone.
@@ -139,7 +137,6 @@ fn no_update_is_lost_between_two_transactions() {
 }
 
 /// The answer was lost, and the client asks again, elsewhere.
-#[test]
 fn a_request_that_is_sent_again_writes_once() {
     let cluster = Cluster::start(3);
     let mut driver = Driver::new(&cluster);
@@ -193,7 +190,6 @@ fn begun_on_the_leader(cluster: &mut Cluster) -> (Driver, usize, Vec<Client>) {
 }
 
 /// Nothing slips out of it into a transaction of its own.
-#[test]
 fn a_transaction_that_lost_its_leader_fails_until_its_client_ends_it() {
     for end in ["ROLLBACK", "COMMIT"] {
         let mut cluster = Cluster::start(3);
@@ -219,7 +215,6 @@ fn a_transaction_that_lost_its_leader_fails_until_its_client_ends_it() {
 }
 
 /// Nobody but the log knows of it.
-#[test]
 fn a_commit_whose_answer_was_lost_with_its_leader_is_known_everywhere() {
     let mut cluster = Cluster::start(3);
     let (driver, leader, others) = begun_on_the_leader(&mut cluster);
@@ -243,7 +238,6 @@ fn a_commit_whose_answer_was_lost_with_its_leader_is_known_everywhere() {
 }
 
 /// An address has moved to another cluster.
-#[test]
 fn a_baton_of_another_cluster_does_nothing_here() {
     let (cluster, other) = (Cluster::start(1), Cluster::start(1));
     let mut driver = Driver::new(&other);
@@ -267,3 +261,12 @@ fn a_baton_of_another_cluster_does_nothing_here() {
     }
     assert_eq!(driver.count(), "1");
 }
+
+test_in_both_modes!(
+    a_stream_goes_from_node_to_node,
+    no_update_is_lost_between_two_transactions,
+    a_request_that_is_sent_again_writes_once,
+    a_transaction_that_lost_its_leader_fails_until_its_client_ends_it,
+    a_commit_whose_answer_was_lost_with_its_leader_is_known_everywhere,
+    a_baton_of_another_cluster_does_nothing_here,
+);

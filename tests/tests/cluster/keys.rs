@@ -3,6 +3,7 @@
 use crate::client::{Answer, Client};
 use crate::cluster::Cluster;
 use crate::load::writers;
+use crate::mode::test_in_both_modes;
 use crate::waiting::{pause, until};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -101,7 +102,6 @@ fn check(cluster: &Cluster, last: u64) {
 
 /// Rules 28 and 30: clients that send again after every lost or refused answer, while leaders die, freeze and come back,
 /// write each id exactly once; and once all is quiet, each key is still known on every node.
-#[test]
 fn who_insists_under_a_key_writes_once_whoever_dies() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[1].must("CREATE TABLE ledger (id INTEGER)");
@@ -139,7 +139,6 @@ fn retried(client: &Client, id: u64) -> (Value, String) {
 
 /// Rules 5 and 29: a node that was emptied and got all by a snapshot answers retries as the leader did that executed them,
 /// and so do all of them after kill -9 and a restart; a key of another request is refused.
-#[test]
 fn keys_survive_restarts_and_come_with_a_snapshot() {
     let mut cluster = Cluster::with(3, &["--log-retention-entries=10"]);
     cluster.start_all();
@@ -216,3 +215,8 @@ fn lead(cluster: &mut Cluster, at: usize) {
         None
     });
 }
+
+test_in_both_modes!(
+    who_insists_under_a_key_writes_once_whoever_dies,
+    keys_survive_restarts_and_come_with_a_snapshot,
+);

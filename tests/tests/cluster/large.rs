@@ -1,7 +1,7 @@
 //! Transactions larger than the memory that nodes are given for them, on three nodes, by the measurement that an operator runs.
 
-use crate::MODE;
 use crate::command::sqlrep;
+use crate::mode::{mode, test_in_both_modes};
 use serde_json::Value;
 
 /// The table; each of the three statements changes all of it.
@@ -11,7 +11,7 @@ const MIB: f64 = 96.0;
 /// keeps and a few parts of 8 MiB on their way to each follower. A node that held a set as a whole would have it as parts and as
 /// commands too, twice the table more.
 fn memory_mib_max() -> f64 {
-    match MODE {
+    match mode() {
         "page" => 280.0,
         _ => 160.0,
     }
@@ -19,14 +19,13 @@ fn memory_mib_max() -> f64 {
 
 /// Rule 26: a large transaction is one entry of SQL, or a set of many parts of which few are in memory at a time; either way all
 /// nodes have the same bytes in the end.
-#[test]
 fn transactions_larger_than_memory_end_equal_on_all_nodes() {
     let folder = tempfile::tempdir().unwrap();
     let dir = format!("--dir={}", folder.path().display());
-    let (mode, mib) = (format!("--mode={MODE}"), format!("--mib={MIB}"));
+    let (with_mode, mib) = (format!("--mode={}", mode()), format!("--mib={MIB}"));
     let little = ["--version-memory=8388608", "--transaction-memory=2097152"];
     let all = [
-        &["bench", "large", "--json", &dir, &mode, &mib],
+        &["bench", "large", "--json", &dir, &with_mode, &mib],
         &little[..],
     ]
     .concat();
@@ -44,7 +43,7 @@ fn transactions_larger_than_memory_end_equal_on_all_nodes() {
     assert!(figure("database") >= MIB * 0.9);
     for statement in ["INSERT", "UPDATE", "VACUUM"] {
         let entries = figure(&format!("{statement}: log entries"));
-        match MODE {
+        match mode() {
             "page" => assert!(entries >= MIB / 8.0, "{statement}: {entries} entries"),
             _ => assert!(entries <= 4.0, "{statement}: {entries} entries"),
         }
@@ -57,3 +56,5 @@ fn transactions_larger_than_memory_end_equal_on_all_nodes() {
     let left = std::fs::read_dir(folder.path()).unwrap();
     assert_eq!(left.count(), 0, "the measured folder is removed");
 }
+
+test_in_both_modes!(transactions_larger_than_memory_end_equal_on_all_nodes,);

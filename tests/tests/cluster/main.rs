@@ -34,6 +34,7 @@ mod membership;
 mod memory;
 mod migrations;
 mod mirror;
+mod mode;
 mod moved;
 mod names;
 mod poison;
@@ -58,6 +59,3 @@ mod usage;
 mod waiting;
 mod wrong;
 mod zones;
-
-/// How changes travel in these stories; `tests/page` tells them in page mode.
-const MODE: &str = "statement";

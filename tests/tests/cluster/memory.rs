@@ -3,13 +3,13 @@
 use crate::cluster::Cluster;
 use crate::command::sqlrep;
 use crate::load::Load;
+use crate::mode::test_in_both_modes;
 use serde_json::json;
 use sqlrep_env::memory::most_resident_of;
 use std::fmt::Write as _;
 
 const MIB: u64 = 1 << 20;
 
-#[test]
 fn a_node_does_its_work_within_the_memory_it_is_given() {
     let mut cluster = Cluster::with(3, &["--memory=256MiB"]);
     cluster.start_all();
@@ -55,7 +55,6 @@ fn a_node_does_its_work_within_the_memory_it_is_given() {
 }
 
 /// Rule 45: the member with the least memory sets the write limit, until the cluster has its own.
-#[test]
 fn a_large_statement_fails_within_the_memory_of_the_smallest_member() {
     let mut cluster = Cluster::start(1);
     let mut small = cluster.newcomer(2);
@@ -92,3 +91,8 @@ fn a_large_statement_fails_within_the_memory_of_the_smallest_member() {
     assert_eq!(error(0, "/db/execute", &insert), None);
     assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[1]]));
 }
+
+test_in_both_modes!(
+    a_node_does_its_work_within_the_memory_it_is_given,
+    a_large_statement_fails_within_the_memory_of_the_smallest_member,
+);

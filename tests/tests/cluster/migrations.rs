@@ -2,6 +2,7 @@
 //! ends up with what plain SQLite has, through whichever node they are sent.
 
 use crate::cluster::Cluster;
+use crate::mode::test_in_both_modes;
 use rusqlite::Connection;
 use serde_json::json;
 
@@ -147,7 +148,6 @@ fn in_sqlite((_, statements): Sent) -> Vec<String> {
     })
 }
 
-#[test]
 fn migrations_of_five_tools_end_as_in_sqlite() {
     let mut cluster = Cluster::with(3, &["--foreign-keys=true"]);
     cluster.start_all();
@@ -183,3 +183,5 @@ fn migrations_of_five_tools_end_as_in_sqlite() {
         }
     }
 }
+
+test_in_both_modes!(migrations_of_five_tools_end_as_in_sqlite,);

@@ -2,6 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::load::writers;
+use crate::mode::test_in_both_modes;
 use crate::process::NodeProcess;
 use crate::waiting::{pause, until};
 use rusqlite::Connection;
@@ -150,7 +151,6 @@ fn delays(node: &NodeProcess) -> Vec<Duration> {
     delays
 }
 
-#[test]
 fn every_program_reads_a_whole_state_from_the_mirror_whatever_happens() {
     let mut cluster = Cluster::of(3);
     let founding = cluster.founding();
@@ -205,7 +205,6 @@ fn every_program_reads_a_whole_state_from_the_mirror_whatever_happens() {
     );
 }
 
-#[test]
 fn a_mirror_that_cannot_be_written_is_told_of_and_caught_up_with() {
     let mut cluster = Cluster::of(1);
     let folder = tempfile::tempdir().unwrap();
@@ -239,3 +238,8 @@ fn a_mirror_that_cannot_be_written_is_told_of_and_caught_up_with() {
         .unwrap();
     assert_eq!(found, 1);
 }
+
+test_in_both_modes!(
+    every_program_reads_a_whole_state_from_the_mirror_whatever_happens,
+    a_mirror_that_cannot_be_written_is_told_of_and_caught_up_with,
+);

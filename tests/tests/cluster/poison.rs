@@ -1,8 +1,8 @@
 //! Requests that would never end or never fit: refused on every node alike, and again by every node that replays them.
 
-use crate::MODE;
 use crate::client::Outcome;
 use crate::cluster::Cluster;
+use crate::mode::{mode, test_in_both_modes};
 use crate::process::NodeProcess;
 use crate::waiting::LIMIT;
 use serde_json::json;
@@ -49,7 +49,7 @@ fn prepare(cluster: &Cluster) {
 
 /// Kills all nodes and starts them; each has to meet the newest entry again.
 fn kill_and_replay(cluster: &mut Cluster, limit: Duration) {
-    if MODE == "page" {
+    if mode() == "page" {
         // What was refused isn't in the log there, and what came before it may be checkpointed by now.
         let table = format!("CREATE TABLE behind_{} (x)", applied(cluster));
         cluster.nodes[0].must(&table);
@@ -68,7 +68,6 @@ fn kill_and_replay(cluster: &mut Cluster, limit: Duration) {
 
 /// Rule 37: with the settings that a cluster has by itself an endless request ends too, live and in the replay of all nodes, and
 /// the cluster takes writes. It takes each node half a minute, twice; the cross join takes as long and isn't repeated here.
-#[test]
 fn poison_ends_with_the_default_settings_too() {
     const PATIENCE: Duration = Duration::from_secs(300);
     let flags = ["--sync-floor=50ms", "--log-level=warn,sqlrep_core=info"];
@@ -88,7 +87,6 @@ fn poison_ends_with_the_default_settings_too() {
 
 /// Rule 37: after each one the cluster takes writes; killed right behind it, every node meets it again in its log, and the
 /// cluster takes writes. The disk is slow, so that no checkpoint takes the entry out of the replay.
-#[test]
 fn poison_leaves_a_cluster_writable_and_equal_also_where_all_nodes_replay_it() {
     let flags = [
         BUDGET,
@@ -118,7 +116,6 @@ fn poison_leaves_a_cluster_writable_and_equal_also_where_all_nodes_replay_it() {
 }
 
 /// What a client sends as an EXPLAIN of a savepoint's end, or of anything else, describes it: through every node, in both modes.
-#[test]
 fn an_explain_never_ends_a_node() {
     let mut cluster = Cluster::of(3);
     cluster.start_all();
@@ -148,3 +145,9 @@ fn an_explain_never_ends_a_node() {
     }
     cluster.check(&(0..id).collect(), &[].into());
 }
+
+test_in_both_modes!(
+    poison_ends_with_the_default_settings_too,
+    poison_leaves_a_cluster_writable_and_equal_also_where_all_nodes_replay_it,
+    an_explain_never_ends_a_node,
+);

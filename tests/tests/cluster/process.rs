@@ -1,9 +1,9 @@
 //! A node as an operator runs it: a process with flags, a data directory, two ports, and signals. It never outlives
 //! its handle.
 
-use crate::MODE;
 use crate::client::Client;
 use crate::command::{Run, program, run};
+use crate::mode::mode;
 use crate::waiting::until;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::Write;
@@ -76,7 +76,7 @@ impl NodeProcess {
         let mut command = program();
         command.arg("node");
         if !more.iter().any(|flag| flag.starts_with("--mode=")) {
-            command.arg(format!("--mode={MODE}"));
+            command.arg(format!("--mode={}", mode()));
         }
         if let Some(name) = name {
             command.args(["--node-id", name]);

@@ -1,13 +1,13 @@
 //! What each read level promises, on each node.
 
 use crate::cluster::Cluster;
+use crate::mode::test_in_both_modes;
 use crate::waiting::until;
 use serde_json::json;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-#[test]
 fn every_level_works_on_every_node() {
     let cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE t (x)");
@@ -23,7 +23,6 @@ fn every_level_works_on_every_node() {
     assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[10]]));
 }
 
-#[test]
 fn at_least_an_index_is_waited_for() {
     let cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE t (x)");
@@ -47,7 +46,6 @@ fn at_least_an_index_is_waited_for() {
     }
 }
 
-#[test]
 fn a_lone_survivor_serves_level_none_and_refuses_the_rest() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE t (x)");
@@ -67,7 +65,6 @@ fn a_lone_survivor_serves_level_none_and_refuses_the_rest() {
 
 /// A query that only the leader may run takes its limits along: the leader ends it, and its reader is free again. Where the
 /// leader doesn't answer at all, the node that asked it does.
-#[test]
 fn a_forwarded_query_keeps_its_limits() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE t (x)");
@@ -112,7 +109,6 @@ fn asked(http: &str) -> TcpStream {
 
 /// Rule 42: a leader that was frozen finds its figures as they were. What it was asked after another one had taken over, it
 /// doesn't answer from them.
-#[test]
 fn a_leader_that_was_frozen_shows_nothing_old() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE t (x)");
@@ -143,3 +139,11 @@ fn a_leader_that_was_frozen_shows_nothing_old() {
         cluster.ready();
     }
 }
+
+test_in_both_modes!(
+    every_level_works_on_every_node,
+    at_least_an_index_is_waited_for,
+    a_lone_survivor_serves_level_none_and_refuses_the_rest,
+    a_forwarded_query_keeps_its_limits,
+    a_leader_that_was_frozen_shows_nothing_old,
+);

@@ -1,8 +1,8 @@
 //! What an earlier release wrote opens whole: `tests/released` has the data directories of a cluster of each, and what it answered.
 
-use crate::MODE;
 use crate::backups::{restored, safe};
 use crate::cluster::Cluster;
+use crate::mode::{mode, test_in_both_modes};
 use liblzma::read::XzDecoder;
 use rusqlite::Connection;
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ struct Stored {
 impl Stored {
     fn unpack(release: &str) -> Self {
         let archives = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released");
-        let archive = File::open(archives.join(format!("{release}-{MODE}.tar.xz"))).unwrap();
+        let archive = File::open(archives.join(format!("{release}-{}.tar.xz", mode()))).unwrap();
         let directory = tempfile::tempdir().unwrap();
         let mut archive = Archive::new(XzDecoder::new(archive));
         archive.unpack(directory.path()).unwrap();
@@ -80,12 +80,10 @@ impl Stored {
     }
 }
 
-#[test]
 fn data_directories_of_4d6e96b_open_whole() {
     Stored::unpack("4d6e96b").start(&[]);
 }
 
-#[test]
 fn data_directories_of_a834171_open_whole_and_their_backup_continues() {
     let stored = Stored::unpack("a834171");
     let backup = stored.directory.path().join("backup");
@@ -97,3 +95,8 @@ fn data_directories_of_a834171_open_whole_and_their_backup_continues() {
     safe(&cluster.nodes[0], "CREATE TABLE durable (a)");
     stored.check_backup(&backup, &["more", "durable"]);
 }
+
+test_in_both_modes!(
+    data_directories_of_4d6e96b_open_whole,
+    data_directories_of_a834171_open_whole_and_their_backup_continues,
+);

@@ -4,6 +4,7 @@ use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::command::{Run, sqlrep};
 use crate::load::Load;
+use crate::mode::test_in_both_modes;
 use crate::waiting::until;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
@@ -35,7 +36,6 @@ fn done(node: &Client, body: &str) -> Value {
     answer.json()
 }
 
-#[test]
 fn a_hundred_thousand_statements_and_a_row_of_64_mb_are_requests_as_any() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
@@ -73,7 +73,6 @@ fn settings(cluster: &Cluster, node: usize, values: &[&str]) -> Run {
     sqlrep(&[&["settings", "--addr", &address], values].concat(), "")
 }
 
-#[test]
 fn a_cluster_s_limits_are_raised_while_it_serves() {
     let mut cluster = Cluster::with(3, &FORMER);
     cluster.start_all();
@@ -137,7 +136,6 @@ fn a_cluster_s_limits_are_raised_while_it_serves() {
     cluster.check(&sent, &refused);
 }
 
-#[test]
 fn who_sends_too_much_can_read_the_answer() {
     let cluster = Cluster::start(1);
     let bytes = (192 << 20) + 1;
@@ -160,3 +158,9 @@ fn who_sends_too_much_can_read_the_answer() {
     );
     cluster.nodes[0].must("CREATE TABLE t (x)");
 }
+
+test_in_both_modes!(
+    a_hundred_thousand_statements_and_a_row_of_64_mb_are_requests_as_any,
+    a_cluster_s_limits_are_raised_while_it_serves,
+    who_sends_too_much_can_read_the_answer,
+);

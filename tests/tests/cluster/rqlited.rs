@@ -1,8 +1,8 @@
 //! Nodes that are started by rqlited's command line, as its documentation does it.
 
-use crate::MODE;
 use crate::cluster::Cluster;
 use crate::command::{program, run};
+use crate::mode::mode;
 use crate::waiting::{LIMIT, until};
 use serde_json::json;
 use std::io::Read;
@@ -18,7 +18,7 @@ fn line(cluster: &Cluster, at: usize, join: &str) -> Command {
         .args(["rqlited", "-node-id", &format!("node{}", at + 1)])
         .args(["-http-addr", &node.http, "-raft-addr", &node.raft])
         .args(["-bootstrap-expect", "3", "-join", join])
-        .args(["-raft-reap-node-timeout=72h", "-fk", "-mode", MODE])
+        .args(["-raft-reap-node-timeout=72h", "-fk", "-mode", mode()])
         .arg(&node.directory);
     command
 }
@@ -72,7 +72,7 @@ fn a_database_is_uploaded_by_itself_and_a_new_cluster_begins_with_it() {
         let node = &cluster.nodes[at];
         let mut command = program();
         command
-            .args(["rqlited", "-mode", MODE, "-http-addr", &node.http])
+            .args(["rqlited", "-mode", mode(), "-http-addr", &node.http])
             .args(["-raft-addr", &node.raft, flag])
             .args([file, &node.directory]);
         command
@@ -131,7 +131,7 @@ fn an_opentelemetry_collector_gets_the_metrics() {
         &node.raft,
     ]);
     command.args(["-otlp-endpoint", &address, "-otlp-insecure"]);
-    command.args(["-otlp-interval=50ms", "-mode", MODE]);
+    command.args(["-otlp-interval=50ms", "-mode", mode()]);
     command.arg(&node.directory);
     node.spawn_as(command);
     let (mut called, _) = collector.accept().unwrap();

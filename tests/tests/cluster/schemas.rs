@@ -1,11 +1,11 @@
 //! A table is there for every node's clients as soon as its CREATE is answered, whichever node answered it.
 
 use crate::cluster::Cluster;
+use crate::mode::test_in_both_modes;
 use serde_json::json;
 
 /// A row is written through another node than its table was made through, which may know an older schema. A longer run:
 /// `SQLREP_TEST_TABLES=5000`.
-#[test]
 fn the_first_write_to_a_table_may_go_through_any_node() {
     let tables = std::env::var("SQLREP_TEST_TABLES").map_or(300, |count| count.parse().unwrap());
     let mut cluster = Cluster::of(3);
@@ -24,3 +24,5 @@ fn the_first_write_to_a_table_may_go_through_any_node() {
         }
     }
 }
+
+test_in_both_modes!(the_first_write_to_a_table_may_go_through_any_node,);

@@ -1,8 +1,8 @@
 //! Interactive transactions of whole binaries, over HTTP.
 
-use crate::MODE;
 use crate::client::{Client, Outcome};
 use crate::cluster::Cluster;
+use crate::mode::{mode, test_in_both_modes};
 use crate::waiting::until;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -34,7 +34,6 @@ fn commit(client: &Client, session: &str) -> Outcome {
 }
 
 /// Rule 41: one session through every node; a conflict is 409 and leaves nothing; a server-side end is 410 everywhere.
-#[test]
 fn a_session_is_used_through_every_node() {
     let cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER PRIMARY KEY, x)");
@@ -58,7 +57,7 @@ fn a_session_is_used_through_every_node() {
     assert_eq!(answer["results"][0]["values"], json!([[9]]));
     cluster.nodes[2].must("INSERT INTO ledger VALUES (99, 0)");
     let (status, answer) = run(node, &session, &json!(["DELETE FROM ledger"])).unwrap();
-    let end = match MODE {
+    let end = match mode() {
         // It drafts on, and is a conflict as a whole.
         "statement" => "commit",
         // Its version isn't the newest: it becomes no writer.
@@ -103,7 +102,7 @@ fn whole(client: &Client, id: u64) -> Outcome {
 /// for itself.
 fn committing(client: Client, id: u64) -> JoinHandle<Outcome> {
     let mut session = None;
-    if MODE == "statement" {
+    if mode() == "statement" {
         let limits = json!({ "total_ms": 60_000, "idle_ms": 60_000 });
         let open = open(&client, &limits).unwrap();
         let insert = json!([["INSERT INTO ledger VALUES (?)", id]]);
@@ -122,7 +121,6 @@ fn committing(client: Client, id: u64) -> JoinHandle<Outcome> {
 
 /// Rule 41: the leader dies by kill -9 while sessions commit, theirs and those of other nodes: each is there once or not at all,
 /// as its client was told.
-#[test]
 fn a_commit_survives_the_death_of_the_leader_or_not_and_says_so() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
@@ -136,7 +134,7 @@ fn a_commit_survives_the_death_of_the_leader_or_not_and_says_so() {
             id += 1;
             commits.push((id, committing((**node).clone(), id)));
         }
-        if MODE == "page" {
+        if mode() == "page" {
             let node = &cluster.nodes[(leader + 1) % 3];
             until("one of them is done", || {
                 (counted(node)? > before).then_some(())
@@ -156,9 +154,14 @@ fn a_commit_survives_the_death_of_the_leader_or_not_and_says_so() {
         }
         cluster.start_all();
     }
-    if MODE == "statement" {
+    if mode() == "statement" {
         assert!(done.len() >= 12, "those of other nodes commit: {done:?}");
     }
     assert!(!done.is_empty());
     cluster.check(&done, &refused);
 }
+
+test_in_both_modes!(
+    a_session_is_used_through_every_node,
+    a_commit_survives_the_death_of_the_leader_or_not_and_says_so,
+);

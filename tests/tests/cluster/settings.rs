@@ -1,8 +1,8 @@
 //! What a node is told by flags, environment and file arrives: in what it does, and in what it shows.
 
-use crate::MODE;
 use crate::cluster::Cluster;
 use crate::command::run;
+use crate::mode::{mode, other_mode, test_in_both_modes};
 use crate::process::NodeProcess;
 use crate::wrong::ends;
 use serde_json::{Value, json};
@@ -10,12 +10,11 @@ use std::process::Command;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The other one.
-const OTHER: &str = if MODE.len() == 4 { "statement" } else { "page" };
 
 /// The command that starts it, without the mode.
 fn without_mode(node: &NodeProcess) -> Command {
     let with = node.command(&[]);
-    let with_mode = format!("--mode={MODE}");
+    let with_mode = format!("--mode={}", mode());
     let mut command = crate::command::program();
     command.args(with.get_args().filter(|one| *one != with_mode.as_str()));
     assert_eq!(command.get_args().count() + 1, with.get_args().count());
@@ -27,7 +26,7 @@ fn change_mode(node: &NodeProcess, to: &str) -> Vec<u8> {
     let path = node.directory.join("identity");
     let before = std::fs::read_to_string(&path).unwrap();
     let (text, _) = before.split_once("checksum ").unwrap();
-    let mode = format!("\nmode {MODE}\n");
+    let mode = format!("\nmode {}\n", mode());
     assert!(text.contains(&mode), "{text}");
     let text = text.replace(&mode, &format!("\nmode {to}\n"));
     let sum = xxh3_64(text.as_bytes());
@@ -35,7 +34,6 @@ fn change_mode(node: &NodeProcess, to: &str) -> Vec<u8> {
     before.into_bytes()
 }
 
-#[test]
 fn the_mode_may_be_left_out_once_it_is_known_and_another_is_refused() {
     let mut cluster = Cluster::of(1);
     let first = run(without_mode(&cluster.nodes[0]), "");
@@ -47,13 +45,17 @@ fn the_mode_may_be_left_out_once_it_is_known_and_another_is_refused() {
     cluster.nodes[0].spawn_as(again);
     cluster.ready();
     cluster.nodes[0].must("INSERT INTO t VALUES (1)");
-    assert_eq!(cluster.nodes[0].status()["sqlrep"]["mode"], MODE);
+    assert_eq!(cluster.nodes[0].status()["sqlrep"]["mode"], mode());
     assert!(cluster.nodes[0].stop().success());
 
     let node = &cluster.nodes[0];
-    let kept = change_mode(node, OTHER);
+    let kept = change_mode(node, other_mode());
     let refused = node.refused(&[]);
-    ends(&refused, 3, &format!("is of mode {OTHER}, not {MODE}"));
+    ends(
+        &refused,
+        3,
+        &format!("is of mode {}, not {}", other_mode(), mode()),
+    );
     ends(&refused, 3, "a cluster keeps its mode");
     let refused = run(without_mode(node), "");
     assert_eq!(refused.code, Some(6), "{refused:?}");
@@ -64,7 +66,6 @@ fn the_mode_may_be_left_out_once_it_is_known_and_another_is_refused() {
 }
 
 /// One setting only in the file, one there and in the environment, one in all three.
-#[test]
 fn the_environment_wins_over_the_file_and_a_flag_over_both() {
     let mut cluster = Cluster::of(1);
     let folder = tempfile::tempdir().unwrap();
@@ -112,7 +113,6 @@ fn advertised(node: &NodeProcess) -> [String; 2] {
 }
 
 /// The others, and clients that are redirected, learn the advertised addresses; nobody listens under those names.
-#[test]
 fn advertised_addresses_arrive_everywhere() {
     let mut cluster = Cluster::of(1);
     let flags = advertised(&cluster.nodes[0]);
@@ -148,7 +148,6 @@ fn advertised_addresses_arrive_everywhere() {
     assert_eq!(answer.unwrap().header("location"), there);
 }
 
-#[test]
 fn healthy_nodes_are_silent_and_one_that_is_asked_for_it_logs_json_lines() {
     let mut cluster = Cluster::of(1);
     for flags in [&[][..], &["--log-format=json", "--log-level=info"]] {
@@ -176,3 +175,10 @@ fn healthy_nodes_are_silent_and_one_that_is_asked_for_it_logs_json_lines() {
         assert!(line["timestamp"].is_string() && line["target"].is_string());
     }
 }
+
+test_in_both_modes!(
+    the_mode_may_be_left_out_once_it_is_known_and_another_is_refused,
+    the_environment_wins_over_the_file_and_a_flag_over_both,
+    advertised_addresses_arrive_everywhere,
+    healthy_nodes_are_silent_and_one_that_is_asked_for_it_logs_json_lines,
+);

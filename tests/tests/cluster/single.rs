@@ -2,6 +2,7 @@
 
 use crate::client::Outcome;
 use crate::cluster::Cluster;
+use crate::mode::test_in_both_modes;
 use crate::waiting::until;
 use serde_json::json;
 
@@ -12,7 +13,6 @@ fn alone() -> Cluster {
     cluster
 }
 
-#[test]
 fn a_killed_node_comes_back_with_everything_it_acknowledged() {
     let mut cluster = alone();
     cluster.nodes[0].must("CREATE TABLE t (id INTEGER PRIMARY KEY, x)");
@@ -32,7 +32,6 @@ fn a_killed_node_comes_back_with_everything_it_acknowledged() {
     assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[50]]));
 }
 
-#[test]
 fn a_transaction_happens_whole_or_not_at_all() {
     let cluster = alone();
     let node = &cluster.nodes[0];
@@ -50,7 +49,6 @@ fn a_transaction_happens_whole_or_not_at_all() {
     );
 }
 
-#[test]
 fn a_directory_in_use_and_a_busy_port_are_refused_by_name() {
     let cluster = alone();
     let mut second = cluster.newcomer(1);
@@ -76,7 +74,6 @@ fn a_directory_in_use_and_a_busy_port_are_refused_by_name() {
     }
 }
 
-#[test]
 fn what_a_directory_holds_cannot_be_changed_by_flags() {
     let mut cluster = alone();
     assert!(cluster.nodes[0].stop().success());
@@ -91,7 +88,6 @@ fn what_a_directory_holds_cannot_be_changed_by_flags() {
     assert!(ended.err.contains("--node-id 1"), "{}", ended.err);
 }
 
-#[test]
 fn a_flipped_log_is_named_with_file_and_offset() {
     let mut cluster = alone();
     cluster.nodes[0].must("CREATE TABLE t (x)");
@@ -117,7 +113,6 @@ fn a_flipped_log_is_named_with_file_and_offset() {
     assert!(ended.err.contains("offset"), "{}", ended.err);
 }
 
-#[test]
 fn poison_leaves_the_node_writable_also_after_a_kill() {
     let mut cluster = Cluster::with(1, &["--setting=steps_max=200000"]);
     cluster.start_all();
@@ -140,7 +135,6 @@ fn poison_leaves_the_node_writable_also_after_a_kill() {
     });
 }
 
-#[test]
 fn metrics_name_each_series_once_and_count_what_was_asked() {
     let cluster = alone();
     let node = &cluster.nodes[0];
@@ -216,7 +210,6 @@ fn metrics_name_each_series_once_and_count_what_was_asked() {
 }
 
 /// Fields of `/status` that follow the database, its file and the log behind it.
-#[test]
 fn status_tells_the_file_and_the_log_behind_it() {
     let mut cluster = alone();
     cluster.nodes[0].must("CREATE TABLE t (x)");
@@ -250,3 +243,14 @@ fn status_tells_the_file_and_the_log_behind_it() {
     let file = std::fs::metadata(last["path"].as_str().unwrap()).unwrap();
     assert_eq!(json!(file.len()), last["size"]);
 }
+
+test_in_both_modes!(
+    a_killed_node_comes_back_with_everything_it_acknowledged,
+    a_transaction_happens_whole_or_not_at_all,
+    a_directory_in_use_and_a_busy_port_are_refused_by_name,
+    what_a_directory_holds_cannot_be_changed_by_flags,
+    a_flipped_log_is_named_with_file_and_offset,
+    poison_leaves_the_node_writable_also_after_a_kill,
+    metrics_name_each_series_once_and_count_what_was_asked,
+    status_tells_the_file_and_the_log_behind_it,
+);

@@ -4,6 +4,7 @@
 use crate::client::Outcome;
 use crate::cluster::Cluster;
 use crate::load::{Load, noise};
+use crate::mode::test_in_both_modes;
 use crate::process::NodeProcess;
 use crate::waiting::until;
 use serde_json::json;
@@ -36,7 +37,6 @@ const RETENTION_BYTES: usize = 1 << 20;
 
 /// Rule 17: a follower that stands still with its connections open doesn't keep the leader from purging what it lacks; when it
 /// goes on it gets a snapshot. Here its silence ends the stream to it, or the bound on what it holds, whichever comes first.
-#[test]
 fn a_follower_that_stands_still_holds_no_log_and_gets_a_snapshot() {
     let flags = [
         format!("--log-retention-bytes={RETENTION_BYTES}"),
@@ -90,7 +90,6 @@ fn kill_amid_a_snapshot(node: &mut NodeProcess) {
 
 /// Rules 3, 15 and 17: a newcomer and a node that was away get what the log no longer has; kill -9 of the newcomer in the middle of it,
 /// twice, and then of the leader that sends it, costs nothing but the time.
-#[test]
 fn who_needs_what_is_purged_gets_a_snapshot() {
     let mut cluster = Cluster::with(3, &["--log-retention-entries=10"]);
     cluster.start_all();
@@ -127,3 +126,8 @@ fn who_needs_what_is_purged_gets_a_snapshot() {
     assert!(has.last() > had.last(), "no snapshot: {had:?}, {has:?}");
     assert!(number(&cluster.nodes[leader], "purged_index") > 0);
 }
+
+test_in_both_modes!(
+    a_follower_that_stands_still_holds_no_log_and_gets_a_snapshot,
+    who_needs_what_is_purged_gets_a_snapshot,
+);

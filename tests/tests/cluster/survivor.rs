@@ -2,11 +2,11 @@
 
 use crate::cluster::Cluster;
 use crate::command::sqlrep;
+use crate::mode::test_in_both_modes;
 use crate::waiting::until;
 use serde_json::json;
 
 /// Two of three machines are lost for good.
-#[test]
 fn a_survivor_goes_on_alone_and_its_former_members_join_without_their_data() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE t(a)");
@@ -77,7 +77,6 @@ fn folder(cluster: &Cluster, at: usize) -> &str {
     cluster.nodes[at].directory.to_str().unwrap()
 }
 
-#[test]
 fn two_voters_are_warned_of() {
     let mut cluster = Cluster::start(2);
     let warning = "two voters: if either is lost, writes stop";
@@ -94,3 +93,8 @@ fn two_voters_are_warned_of() {
     until("the warning is over", || (!warned(&cluster)).then_some(()));
     assert!(cluster.leader() < 3);
 }
+
+test_in_both_modes!(
+    a_survivor_goes_on_alone_and_its_former_members_join_without_their_data,
+    two_voters_are_warned_of,
+);

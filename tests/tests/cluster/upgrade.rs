@@ -3,6 +3,7 @@
 use crate::backups::{restored, safe};
 use crate::client::Outcome;
 use crate::cluster::Cluster;
+use crate::mode::test_in_both_modes;
 use crate::waiting::until;
 use serde_json::json;
 use sqlrep_core::NodeId;
@@ -53,8 +54,6 @@ fn compare(cluster: &Cluster, rows: u64) {
     cluster.agree_on_bytes();
 }
 
-#[test]
-#[ignore = "needs the program of an earlier release: cargo xtask upgrade"]
 fn a_cluster_serves_while_it_is_upgraded_node_by_node() {
     let mut cluster = Cluster::of(3);
     spawn_released(FIRST, &mut cluster, 0..3);
@@ -95,8 +94,6 @@ fn a_cluster_serves_while_it_is_upgraded_node_by_node() {
 }
 
 /// They were numbers to it, which it goes on to show.
-#[test]
-#[ignore = "needs the program of an earlier release: cargo xtask upgrade"]
 fn nodes_get_their_names_beside_an_earlier_release_that_knows_none() {
     let names = ["db-0", "db-1", "db-2"];
     let numbers = names.map(|name| NodeId::called(name).unwrap().get());
@@ -174,8 +171,6 @@ fn write_under_each_leader(cluster: &mut Cluster, rows: &mut u64) {
     compare(cluster, *rows);
 }
 
-#[test]
-#[ignore = "needs the program of an earlier release: cargo xtask upgrade"]
 fn a_cluster_of_a834171_keeps_its_backup_while_it_is_upgraded() {
     let backup = tempfile::tempdir().unwrap();
     let destination = format!("--backup={}", backup.path().display());
@@ -203,3 +198,12 @@ fn a_cluster_of_a834171_keeps_its_backup_while_it_is_upgraded() {
         }
     }
 }
+
+test_in_both_modes!(
+    #[ignore = "needs the program of an earlier release: cargo xtask upgrade"]
+    a_cluster_serves_while_it_is_upgraded_node_by_node,
+    #[ignore = "needs the program of an earlier release: cargo xtask upgrade"]
+    nodes_get_their_names_beside_an_earlier_release_that_knows_none,
+    #[ignore = "needs the program of an earlier release: cargo xtask upgrade"]
+    a_cluster_of_a834171_keeps_its_backup_while_it_is_upgraded,
+);

@@ -1,9 +1,9 @@
 //! Whatever is wrong is refused by name, with what to do and with its own status or exit code, and does no harm.
 
-use crate::MODE;
 use crate::client::Outcome;
 use crate::cluster::Cluster;
 use crate::command::Run;
+use crate::mode::{mode, other_mode, test_in_both_modes};
 use crate::waiting::{LIMIT, until};
 use serde_json::json;
 use std::io::{Read, Write};
@@ -31,7 +31,6 @@ pub(crate) fn copy(from: &Path, to: &Path) {
     }
 }
 
-#[test]
 fn a_body_that_is_no_request_is_refused_with_a_status_and_a_text() {
     let mut cluster = Cluster::of(1);
     cluster.start_all();
@@ -86,11 +85,10 @@ fn only_replayed() -> Option<(&'static str, &'static str)> {
         "INSERT INTO t VALUES (sqlite_version())",
         "differs between nodes",
     );
-    (MODE == "statement").then_some(differs)
+    (mode() == "statement").then_some(differs)
 }
 
 /// Rules 35 and 40: SQL that reaches outside, into transactions or beyond a limit is refused in every way to send it.
-#[test]
 fn sql_that_cannot_be_is_refused_by_name_and_changes_nothing() {
     let flags = [
         "--setting=transaction_pages_max=16",
@@ -154,7 +152,6 @@ fn sql_that_cannot_be_is_refused_by_name_and_changes_nothing() {
     );
 }
 
-#[test]
 fn what_is_wrong_with_a_data_directory_is_named_with_its_exit_code() {
     let mut cluster = Cluster::of(1);
     cluster.start_all();
@@ -205,13 +202,12 @@ fn what_is_wrong_with_a_data_directory_is_named_with_its_exit_code() {
     ends(&node.refused(&[]), 3, "node-8");
     node.directory = node.directory.join("below");
     ends(&node.refused(&[]), 3, "can't make the folder");
-    let other = if MODE == "page" { "statement" } else { "page" };
+    let other = other_mode();
     let other_mode = cluster.nodes[0].refused(&[&format!("--mode={other}")]);
-    ends(&other_mode, 3, &format!("of mode {MODE}, not {other}"));
+    ends(&other_mode, 3, &format!("of mode {}, not {other}", mode()));
 }
 
 /// Nobody votes under an id whose data is elsewhere or gone, and nobody takes another's place.
-#[test]
 fn a_cluster_lets_nobody_in_who_is_not_who_it_says() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
@@ -250,7 +246,6 @@ fn a_cluster_lets_nobody_in_who_is_not_who_it_says() {
     cluster.check(&[1].into(), &[].into());
 }
 
-#[test]
 fn a_client_port_to_join_is_named_and_other_numbers_of_nodes_are_refused() {
     let mut cluster = Cluster::of(1);
     cluster.start_all();
@@ -275,7 +270,6 @@ fn a_client_port_to_join_is_named_and_other_numbers_of_nodes_are_refused() {
 }
 
 /// As rqlite does, wherever in the request it stands.
-#[test]
 fn a_pragma_that_cant_be_honoured_refuses_the_whole_request() {
     let mut cluster = Cluster::of(1);
     cluster.start_all();
@@ -298,3 +292,12 @@ fn a_pragma_that_cant_be_honoured_refuses_the_whole_request() {
     let rows = node.rows("SELECT count(*) FROM t", "strong").unwrap();
     assert_eq!(rows, json!([[0]]));
 }
+
+test_in_both_modes!(
+    a_body_that_is_no_request_is_refused_with_a_status_and_a_text,
+    sql_that_cannot_be_is_refused_by_name_and_changes_nothing,
+    what_is_wrong_with_a_data_directory_is_named_with_its_exit_code,
+    a_cluster_lets_nobody_in_who_is_not_who_it_says,
+    a_client_port_to_join_is_named_and_other_numbers_of_nodes_are_refused,
+    a_pragma_that_cant_be_honoured_refuses_the_whole_request,
+);

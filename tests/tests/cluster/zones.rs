@@ -1,6 +1,7 @@
 //! Nodes in three time zones: each starts, and `'localtime'` in SQL is the same on all.
 
 use crate::cluster::Cluster;
+use crate::mode::test_in_both_modes;
 use serde_json::json;
 
 /// By rule, so that they need no data on the machine.
@@ -11,7 +12,6 @@ const ZONES: [&str; 3] = [
 ];
 
 /// Rule 35: local time is UTC wherever a node stands, for writes and for reads.
-#[test]
 fn local_time_is_the_same_in_every_time_zone() {
     let mut cluster = Cluster::of(3);
     let founding = cluster.founding();
@@ -34,7 +34,6 @@ fn local_time_is_the_same_in_every_time_zone() {
     cluster.agree_on_bytes();
 }
 
-#[test]
 fn a_cluster_has_the_local_time_that_it_was_formed_with() {
     let zone = "--local-time=CET-1CEST,M3.5.0,M10.5.0/3";
     let mut cluster = Cluster::with(1, &[zone]);
@@ -51,3 +50,8 @@ fn a_cluster_has_the_local_time_that_it_was_formed_with() {
     assert_eq!(refused.code, Some(3), "{refused:?}");
     assert!(refused.err.contains("local_time"), "{refused:?}");
 }
+
+test_in_both_modes!(
+    local_time_is_the_same_in_every_time_zone,
+    a_cluster_has_the_local_time_that_it_was_formed_with,
+);

@@ -1,12 +1,6 @@
 //! The embedding API with idempotency keys, on a lone node with a simulated disk.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
 
-mod lone;
-
-use lone::{start, value};
+use crate::lone::{start, value};
 use sqlrep_core::{IdempotencyKey, WriteError};
 use sqlrep_disk::{Loss, SimulatedDisk};
 use sqlrep_node::Node;

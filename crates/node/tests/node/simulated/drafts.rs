@@ -1,7 +1,8 @@
 //! Interactive transactions that keep nobody waiting, as all of statement mode do: their COMMIT may be a conflict.
 
-use crate::sessions::{agree, commit, counted, filled, leader, rollback, run};
-use crate::world::{LIMIT, World, simulated, write};
+use super::mode::test_in_both_modes;
+use super::sessions::{agree, commit, counted, filled, leader, rollback, run};
+use super::world::{LIMIT, World, simulated, write};
 use sqlrep_core::WriteError;
 use sqlrep_node::Node;
 use sqlrep_service::{CommitName, End, FoundCommit, SessionError, SessionId, SessionOptions};
@@ -16,7 +17,6 @@ async fn open(node: &Node, begin: Begin) -> SessionId {
 }
 
 /// Rule 41: what it was shown has changed: a conflict, on all nodes alike, and nothing is done; run again it is.
-#[test]
 fn a_concurrent_write_and_a_phantom_are_conflicts() {
     simulated(async || {
         let mut world = World::begin(42);
@@ -57,7 +57,6 @@ fn a_concurrent_write_and_a_phantom_are_conflicts() {
 }
 
 /// Two sessions that each read what the other writes: write skew. One of them commits.
-#[test]
 fn write_skew_doesnt_happen() {
     simulated(async || {
         let mut world = World::begin(43);
@@ -79,7 +78,6 @@ fn write_skew_doesnt_happen() {
 }
 
 /// Rule 41: while they think, others write; what each did is done at its COMMIT, on top of that. What they drew at random stays.
-#[test]
 fn nobody_waits_for_who_thinks() {
     simulated(async || {
         let mut world = World::begin(45);
@@ -115,7 +113,6 @@ fn nobody_waits_for_who_thinks() {
 
 /// Rule 41: no leadership has to last. A session goes on when leadership is handed over, and when the
 /// leader dies; its COMMIT is proposed by whoever leads then.
-#[test]
 fn the_leader_changes_between_begin_and_commit() {
     simulated(async || {
         let mut world = World::begin(47);
@@ -153,7 +150,6 @@ fn the_leader_changes_between_begin_and_commit() {
 }
 
 /// At its bounds a call is refused as a whole and the transaction stays as it is.
-#[test]
 fn a_transaction_holds_so_many_statements() {
     simulated(async || {
         let mut world = World::of(51, 1);
@@ -181,7 +177,6 @@ fn a_transaction_holds_so_many_statements() {
 }
 
 /// A COMMIT that had a conflict is in the log under its key, like one that succeeded.
-#[test]
 fn a_conflict_is_not_reported_as_committed_after_the_session_is_lost() {
     simulated(async || {
         let mut world = World::begin(46);
@@ -202,7 +197,6 @@ fn a_conflict_is_not_reported_as_committed_after_the_session_is_lost() {
     });
 }
 
-#[test]
 fn only_one_session_commits_under_a_name() {
     simulated(async || {
         let mut world = World::begin(47);
@@ -220,7 +214,7 @@ fn only_one_session_commits_under_a_name() {
 
         let mut results = Vec::new();
         for node in &nodes {
-            let session = crate::sessions::open(node, Begin::Immediate).await;
+            let session = super::sessions::open(node, Begin::Immediate).await;
             run(node, session, &["UPDATE t SET x = x + 1"])
                 .await
                 .unwrap();
@@ -234,3 +228,13 @@ fn only_one_session_commits_under_a_name() {
         assert_eq!(counted(&nodes[0], "SELECT max(x) FROM t").await, 1);
     });
 }
+
+test_in_both_modes!(
+    a_concurrent_write_and_a_phantom_are_conflicts,
+    write_skew_doesnt_happen,
+    nobody_waits_for_who_thinks,
+    the_leader_changes_between_begin_and_commit,
+    a_transaction_holds_so_many_statements,
+    a_conflict_is_not_reported_as_committed_after_the_session_is_lost,
+    only_one_session_commits_under_a_name,
+);

@@ -1,8 +1,8 @@
 //! The leader ends at each step of its backup: before, behind and in the middle of each kind of call to the place.
 
-use crate::cluster::Cluster;
-use crate::moody::half;
-use crate::{LIMIT, compare, until};
+use super::cluster::Cluster;
+use super::moody::half;
+use super::{LIMIT, compare, until};
 use async_trait::async_trait;
 use bytes::Bytes;
 use sqlrep_backup::{BackupError, Content, FileId, Level, Levels, Place, Store, Stored, known};

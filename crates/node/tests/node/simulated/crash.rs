@@ -5,8 +5,9 @@
 //! node of three that is found wrong and repaired (conviction, snapshot install, catching up). Log, store and snapshots
 //! have loops of their own over far more states, beside their code; here they run together.
 
-use crate::divergence::{agree, alter, equal};
-use crate::world::{LIMIT, World, rows, simulated, write};
+use super::divergence::{agree, alter, equal};
+use super::mode::test_in_both_modes;
+use super::world::{LIMIT, World, rows, simulated, write};
 use sqlrep_core::{ReadLevel, Retry};
 use sqlrep_disk::{Fault, Loss, SimulatedDisk};
 use sqlrep_node::Node;
@@ -237,7 +238,6 @@ fn calls_of_a_life() -> u64 {
     calls
 }
 
-#[test]
 fn a_node_survives_trouble_at_any_call_of_its_life() {
     let (calls, mut tried) = (calls_of_a_life(), Tried::default());
     for call in 1..=calls {
@@ -298,7 +298,6 @@ async fn repaired(disks: &[SimulatedDisk], call: u64, strike: Strike) -> (u64, b
     (calls, fell)
 }
 
-#[test]
 fn a_node_survives_trouble_at_any_call_of_its_repair() {
     let mut disks = Vec::new();
     simulated(async || {
@@ -309,22 +308,16 @@ fn a_node_survives_trouble_at_any_call_of_its_repair() {
     });
     let mut calls = 0;
     simulated(async || calls = repaired(&disks, u64::MAX, Strike::FailsOnce).await.0);
-    let struck = |from: u64| {
-        let mut tried = Tried::default();
-        for call in (from..=calls).step_by(2) {
-            for strike in strikes(call) {
-                simulated(async || tried.count(repaired(&disks, call, strike).await.1));
-            }
+    let mut tried = Tried::default();
+    for call in 1..=calls {
+        for strike in strikes(call) {
+            simulated(async || tried.count(repaired(&disks, call, strike).await.1));
         }
-        tried
-    };
-    let tried = std::thread::scope(|both| {
-        let odd = both.spawn(|| struck(1));
-        let (even, odd) = (struck(2), odd.join().unwrap());
-        Tried {
-            struck: even.struck + odd.struck,
-            beyond: even.beyond + odd.beyond,
-        }
-    });
+    }
     tried.tell("trouble in a node's repair", calls, REPAIR_STATES_MIN);
 }
+
+test_in_both_modes!(
+    a_node_survives_trouble_at_any_call_of_its_life,
+    a_node_survives_trouble_at_any_call_of_its_repair,
+);

@@ -1,5 +1,6 @@
 //! Whole nodes on simulated disks, network and time, on one thread.
 
+use super::mode::mode;
 use sqlrep_core::memory::{RuntimeTimer, Switchboard};
 use sqlrep_core::{NodeId, ReadBound, ReadLevel};
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
@@ -82,7 +83,7 @@ impl World {
         let node = NodeId::new(id).unwrap();
         let timer: Arc<dyn Timer> = self.timer.clone();
         let mut options = NodeOptions::new(format!("node-{id}"));
-        options.mode = Some(crate::MODE);
+        options.mode = Some(mode());
         options.node_id = Some(node);
         options.raft_address = address(id);
         options.join = (1..=size).map(address).collect();

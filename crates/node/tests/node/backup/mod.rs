@@ -1,6 +1,5 @@
 //! A cluster that backs itself up, while leaders change, nodes end, clocks jump and its place fails: whatever the place has leads to a state
 //! that the log had.
-#![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
 mod cluster;
 mod moody;

@@ -4,7 +4,8 @@
 //! when the schema changes. The reference compiles every statement afresh. `cargo xtask valgrind`
 //! runs this test under Memcheck, which also finds a use after free that returns the right result.
 
-use crate::world::{World, simulated};
+use super::mode::test_in_both_modes;
+use super::world::{World, simulated};
 use serde_json::json;
 use sqlrep_env::{Entropy, SimulatedEntropy};
 use sqlrep_hrana::{Connection, Hrana, Limits, Rights};
@@ -236,7 +237,6 @@ async fn run_seed(seed: u64) -> BTreeMap<&'static str, u32> {
 }
 
 /// `SQLREP_TEST_SEEDS` sets the number of seeds.
-#[test]
 fn cached_statements_follow_schema_changes() {
     let seeds = std::env::var("SQLREP_TEST_SEEDS").map_or(2, |count| count.parse().unwrap());
     for seed in 1..=seeds {
@@ -244,3 +244,5 @@ fn cached_statements_follow_schema_changes() {
         assert_eq!(succeeded.len(), 7, "seed {seed}: {succeeded:?}");
     }
 }
+
+test_in_both_modes!(cached_statements_follow_schema_changes,);

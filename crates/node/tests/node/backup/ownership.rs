@@ -1,7 +1,7 @@
 //! A cluster extends only its own history, leaves other owners' backups alone, and repairs damage.
 
-use crate::cluster::Cluster;
-use crate::{LIMIT, ids, until};
+use super::cluster::Cluster;
+use super::{LIMIT, ids, until};
 use async_trait::async_trait;
 use bytes::Bytes;
 use sqlrep_backup::{

@@ -1,6 +1,7 @@
 //! A member whose log is lost before its first checkpoint.
 
-use crate::world::{World, simulated, write};
+use super::mode::test_in_mode;
+use super::world::{World, simulated, write};
 use sqlrep_disk::{Disk, Loss, OpenMode, SimulatedDisk};
 use sqlrep_service::Role;
 use std::time::Duration;
@@ -23,7 +24,6 @@ async fn belongs(disk: &SimulatedDisk) {
 
 /// Rule 6: with its log it has forgotten its vote, and entries that counted as stored on it: it doesn't come back under its id, and says
 /// what to do. The others go on.
-#[test]
 fn a_member_that_lost_its_log_before_any_checkpoint_is_refused_by_name() {
     simulated(async || {
         let mut world = World::begin(51);
@@ -52,3 +52,8 @@ fn a_member_that_lost_its_log_before_any_checkpoint_is_refused_by_name() {
         write(&nodes[0], "INSERT INTO t VALUES (1)".to_owned()).await;
     });
 }
+
+test_in_mode!(
+    statement, Statement:
+    a_member_that_lost_its_log_before_any_checkpoint_is_refused_by_name,
+);

@@ -1,8 +1,4 @@
 //! A node that was killed replays its log, and tells how much that was.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
 
 use sqlrep_node::{Mode, Node};
 use sqlrep_sql::Request;

@@ -1,8 +1,9 @@
 //! Disks of a cluster that are full: of one follower, of the leader, of all three. Reads go on, what is refused is refused by
 //! name and isn't there, and everything goes on by itself when space is back.
 
-use crate::divergence::equal;
-use crate::world::{LIMIT, World, rows, simulated};
+use super::divergence::equal;
+use super::mode::test_in_both_modes;
+use super::world::{LIMIT, World, rows, simulated};
 use sqlrep_core::{ReadLevel, WriteError};
 use sqlrep_node::Node;
 use sqlrep_service::Role;
@@ -100,7 +101,6 @@ async fn refuse_and_read(nodes: &[Node], last: u8) {
     }
 }
 
-#[test]
 fn a_full_follower_takes_nothing_in_reads_go_on_and_it_catches_up() {
     simulated(async || {
         let mut world = World::begin(41);
@@ -122,7 +122,6 @@ fn a_full_follower_takes_nothing_in_reads_go_on_and_it_catches_up() {
     });
 }
 
-#[test]
 fn a_full_leader_makes_way_for_one_with_space_says_so_and_heals() {
     simulated(async || {
         let mut world = World::begin(42);
@@ -143,7 +142,6 @@ fn a_full_leader_makes_way_for_one_with_space_says_so_and_heals() {
     });
 }
 
-#[test]
 fn three_full_nodes_refuse_by_name_read_and_heal() {
     simulated(async || {
         let mut world = World::begin(43);
@@ -165,3 +163,9 @@ fn three_full_nodes_refuse_by_name_read_and_heal() {
         heals(&nodes).await;
     });
 }
+
+test_in_both_modes!(
+    a_full_follower_takes_nothing_in_reads_go_on_and_it_catches_up,
+    a_full_leader_makes_way_for_one_with_space_says_so_and_heals,
+    three_full_nodes_refuse_by_name_read_and_heal,
+);

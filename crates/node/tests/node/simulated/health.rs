@@ -1,6 +1,7 @@
 //! Health checks respond promptly, and report a healthy node, while SQL occupies the node.
 
-use crate::world::{World, rows, simulated, write};
+use super::mode::test_in_mode;
+use super::world::{World, rows, simulated, write};
 use sqlrep_core::ReadLevel;
 use sqlrep_node::Node;
 use sqlrep_service::Role;
@@ -22,7 +23,6 @@ async fn assert_healthy(nodes: &[Node]) {
     }
 }
 
-#[test]
 fn a_node_whose_readers_are_busy_is_healthy() {
     simulated(async || {
         let mut world = World::begin(1);
@@ -38,7 +38,6 @@ fn a_node_whose_readers_are_busy_is_healthy() {
 }
 
 /// The write takes all the bytes that the link to the leader allows for requests in flight.
-#[test]
 fn a_follower_that_forwards_a_large_write_is_healthy() {
     simulated(async || {
         let mut world = World::begin(2);
@@ -58,3 +57,9 @@ fn a_follower_that_forwards_a_large_write_is_healthy() {
         written.unwrap();
     });
 }
+
+test_in_mode!(
+    statement, Statement:
+    a_node_whose_readers_are_busy_is_healthy,
+    a_follower_that_forwards_a_large_write_is_healthy,
+);

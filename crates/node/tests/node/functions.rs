@@ -1,8 +1,4 @@
 //! Functions of the program's own in page mode: whatever they answer, replicas are equal byte for byte.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
 
 use sqlrep_core::NodeId;
 use sqlrep_env::Env;

@@ -1,6 +1,7 @@
 //! Interactive transactions on whole nodes, on simulated disks, network and time.
 
-use crate::world::{LIMIT, World, rows, simulated, write};
+use super::mode::{mode, test_in_both_modes};
+use super::world::{LIMIT, World, rows, simulated, write};
 use sqlrep_core::{ReadError, ReadLevel, WriteError};
 use sqlrep_disk::Loss;
 use sqlrep_node::{Mode, Node, SESSIONS_MAX};
@@ -62,7 +63,7 @@ pub(crate) fn leader(nodes: &[Node]) -> usize {
 
 /// Which node a session lives on that may write and was asked for at `at`.
 pub(crate) fn home(nodes: &[Node], at: usize) -> usize {
-    match crate::MODE {
+    match mode() {
         Mode::Statement => at,
         Mode::Page => leader(nodes),
     }
@@ -101,7 +102,6 @@ pub(crate) async fn agree(nodes: &[Node]) {
 
 /// Rule 41: a session of any node, used through every node, becomes one transaction on all of them; what it drew at random
 /// and saw as now is what they hold.
-#[test]
 fn a_session_of_each_node_through_each_node() {
     simulated(async || {
         let mut world = World::begin(41);
@@ -135,7 +135,6 @@ fn a_session_of_each_node_through_each_node() {
     });
 }
 
-#[test]
 fn rollback_savepoints_and_a_dropped_session() {
     simulated(async || {
         let mut world = World::of(44, 1);
@@ -188,7 +187,6 @@ pub(crate) fn metric(node: &Node, name: &str) -> f64 {
 
 /// Rule 41: behind a rollback by the server nothing that is sent to the session runs, in autocommit neither, until its client
 /// ends it; and the reason is told.
-#[test]
 fn deadlines_end_a_session_and_nothing_slips_into_autocommit() {
     simulated(async || {
         let mut world = World::begin(45);
@@ -229,7 +227,6 @@ fn deadlines_end_a_session_and_nothing_slips_into_autocommit() {
 }
 
 /// Rule 41: a read-only session shows its version and never waits for writers, on any node; it never becomes a writer.
-#[test]
 fn a_read_only_session_shows_one_version() {
     simulated(async || {
         let mut world = World::begin(46);
@@ -254,10 +251,9 @@ fn a_read_only_session_shows_one_version() {
 
 /// Rule 41: the leader loses its power at some point of a COMMIT. What its client is told is true: committed once, or not at
 /// all, or unknown; and never twice.
-#[test]
 fn the_leader_dies_during_a_commit() {
     // In page mode no other node ends the COMMIT: some points have to lie behind its end.
-    let step = match crate::MODE {
+    let step = match mode() {
         Mode::Statement => Duration::from_micros(60),
         Mode::Page => Duration::from_micros(500),
     };
@@ -305,7 +301,6 @@ fn the_leader_dies_during_a_commit() {
     assert!(told.contains(&"committed") && told.len() > 1, "{told:?}");
 }
 
-#[test]
 fn no_more_than_so_many_are_open() {
     simulated(async || {
         let mut world = World::of(49, 1);
@@ -313,7 +308,7 @@ fn no_more_than_so_many_are_open() {
         let mut open = Vec::new();
         for number in 0..SESSIONS_MAX {
             // One at most is page mode's writer.
-            let second = match crate::MODE {
+            let second = match mode() {
                 Mode::Statement => Begin::Immediate,
                 Mode::Page => Begin::Deferred,
             };
@@ -346,7 +341,6 @@ fn no_more_than_so_many_are_open() {
 }
 
 /// Rule 20: what sessions hold open is taken back, not waited for, and what waits behind one goes on elsewhere.
-#[test]
 fn a_node_that_stops_takes_its_sessions_back_and_says_so() {
     simulated(async || {
         let mut world = World::begin(50);
@@ -376,7 +370,6 @@ fn a_node_that_stops_takes_its_sessions_back_and_says_so() {
 }
 
 /// Without a leader a session whose level asks for one isn't begun; one at level none reads what is here.
-#[test]
 fn levels_decide_how_fresh_a_session_is() {
     simulated(async || {
         let mut world = World::begin(52);
@@ -399,3 +392,14 @@ fn levels_decide_how_fresh_a_session_is() {
         assert_eq!(integers(&reply), [[2]]);
     });
 }
+
+test_in_both_modes!(
+    a_session_of_each_node_through_each_node,
+    rollback_savepoints_and_a_dropped_session,
+    deadlines_end_a_session_and_nothing_slips_into_autocommit,
+    a_read_only_session_shows_one_version,
+    the_leader_dies_during_a_commit,
+    no_more_than_so_many_are_open,
+    a_node_that_stops_takes_its_sessions_back_and_says_so,
+    levels_decide_how_fresh_a_session_is,
+);

@@ -1,6 +1,7 @@
 //! A disk that needs 100 ms for each sync, under a storm of writes: reads answer, heartbeats are heard, nobody is elected.
 
-use crate::world::{World, rows, simulated};
+use super::mode::test_in_both_modes;
+use super::world::{World, rows, simulated};
 use sqlrep_core::{ReadBound, ReadLevel, Term, WriteError};
 use sqlrep_node::Node;
 use sqlrep_service::QueryOptions;
@@ -113,7 +114,8 @@ async fn storm() {
     }
 }
 
-#[test]
 fn a_disk_that_syncs_in_100_ms_leaves_reads_and_heartbeats_alive() {
     simulated(storm);
 }
+
+test_in_both_modes!(a_disk_that_syncs_in_100_ms_leaves_reads_and_heartbeats_alive,);

@@ -1,9 +1,10 @@
 //! Page mode's interactive transactions: one of them has the writer at a time, and the others wait in line.
 
-use crate::sessions::{
+use super::mode::test_in_mode;
+use super::sessions::{
     agree, commit, counted, filled, integers, leader, open, rollback, run, texts,
 };
-use crate::world::{LIMIT, World, rows, simulated, write};
+use super::world::{LIMIT, World, rows, simulated, write};
 use sqlrep_core::{ReadLevel, WriteError};
 use sqlrep_disk::Loss;
 use sqlrep_node::Node;
@@ -48,7 +49,6 @@ async fn ids(node: &Node) -> Vec<i64> {
 
 /// Rule 41: one fair line for sessions and writes of their own: each has its turn in the order in which it came, whichever node it
 /// came to, and what a session read before it wrote is still so at its COMMIT.
-#[test]
 fn a_second_writer_waits_for_its_turn() {
     simulated(async || {
         let mut world = World::begin(61);
@@ -81,7 +81,6 @@ fn a_second_writer_waits_for_its_turn() {
 }
 
 /// Rule 41: what would be write skew: the second session waits, and sees what the first one did.
-#[test]
 fn a_transaction_reads_what_the_one_before_it_wrote() {
     simulated(async || {
         let mut world = World::begin(62);
@@ -104,7 +103,6 @@ fn a_transaction_reads_what_the_one_before_it_wrote() {
 }
 
 /// Drivers switch foreign keys on before each transaction, also before those that only read.
-#[test]
 fn a_switch_of_foreign_keys_takes_the_writer_from_nobody_and_holds_for_what_is_written() {
     simulated(async || {
         let mut world = World::begin(66);
@@ -130,7 +128,6 @@ fn a_switch_of_foreign_keys_takes_the_writer_from_nobody_and_holds_for_what_is_w
     });
 }
 
-#[test]
 fn a_deferred_transaction_may_begin_with_a_temporary_table() {
     simulated(async || {
         let mut world = World::begin(67);
@@ -148,7 +145,6 @@ fn a_deferred_transaction_may_begin_with_a_temporary_table() {
 
 /// Rule 41: a client that says nothing holds up the others for as long as it may idle, no longer; and a client that goes away in the
 /// middle of a statement for no time.
-#[test]
 fn the_line_goes_on_when_a_session_idles_or_is_dropped() {
     simulated(async || {
         let mut world = World::begin(63);
@@ -179,7 +175,6 @@ fn the_line_goes_on_when_a_session_idles_or_is_dropped() {
 /// Rule 41: clients of a follower that go away in line, or just as their turn comes, hold up nobody. The going away travels with a
 /// beat of half a second, and an opening that was granted before it came back to nobody: its session, which no client knew, held the
 /// writer until it had idled for long enough.
-#[test]
 fn an_opening_that_nobody_waits_for_is_undone() {
     simulated(async || {
         let mut world = World::begin(66);
@@ -207,7 +202,6 @@ fn an_opening_that_nobody_waits_for_is_undone() {
 }
 
 /// Rule 41: a deferred session reads one version; it becomes the writer if that is the newest, and else stays a reader.
-#[test]
 fn a_reader_becomes_the_writer_only_on_the_newest_version() {
     simulated(async || {
         let mut world = World::begin(64);
@@ -245,7 +239,6 @@ fn a_reader_becomes_the_writer_only_on_the_newest_version() {
 }
 
 /// Rule 41: whose turn doesn't come in time is told so, and nothing was begun; a deferred session goes on as the reader it is.
-#[test]
 fn the_wait_for_the_writer_runs_out() {
     simulated(async || {
         let mut world = World::begin(65);
@@ -271,7 +264,6 @@ fn the_wait_for_the_writer_runs_out() {
 
 /// Rule 41: leadership is handed over: at once, and every session of the leader ends with it, those that have the writer and those that
 /// might have become it. Nothing of them is there.
-#[test]
 fn sessions_end_with_the_leadership() {
     simulated(async || {
         let mut world = World::begin(66);
@@ -301,7 +293,6 @@ fn sessions_end_with_the_leadership() {
 }
 
 /// Rule 41: the leader dies with a session open: nothing of it is anywhere, and whoever asks for it isn't told that it was done.
-#[test]
 fn nothing_is_left_of_a_session_whose_node_died() {
     simulated(async || {
         let mut world = World::begin(67);
@@ -327,7 +318,6 @@ fn nothing_is_left_of_a_session_whose_node_died() {
 
 /// Rule 41: a leader that is cut off proposes a COMMIT that never gets a majority: its outcome is unknown until it is known
 /// that it wasn't done, and never told as anything else.
-#[test]
 fn the_outcome_of_a_lost_commit_is_unknown() {
     simulated(async || {
         let mut world = World::begin(68);
@@ -351,7 +341,6 @@ fn the_outcome_of_a_lost_commit_is_unknown() {
 }
 
 /// Rule 25: a session that only reads as the writer, or takes back what it did, leaves nothing in the log or in the database.
-#[test]
 fn a_rollback_leaves_no_trace() {
     simulated(async || {
         let mut world = World::of(69, 1);
@@ -386,7 +375,6 @@ fn a_rollback_leaves_no_trace() {
 
 /// Rule 36: a transaction that changes more pages than one may is refused at its COMMIT, with what to do, and leaves nothing; the line
 /// goes on.
-#[test]
 fn a_transaction_over_the_limit_is_refused() {
     simulated(async || {
         let mut world = World::of(70, 1);
@@ -409,3 +397,20 @@ fn a_transaction_over_the_limit_is_refused() {
         assert_eq!(ids(node).await, [1, 2, 3]);
     });
 }
+
+test_in_mode!(
+    page, Page:
+    a_second_writer_waits_for_its_turn,
+    a_transaction_reads_what_the_one_before_it_wrote,
+    a_switch_of_foreign_keys_takes_the_writer_from_nobody_and_holds_for_what_is_written,
+    a_deferred_transaction_may_begin_with_a_temporary_table,
+    the_line_goes_on_when_a_session_idles_or_is_dropped,
+    an_opening_that_nobody_waits_for_is_undone,
+    a_reader_becomes_the_writer_only_on_the_newest_version,
+    the_wait_for_the_writer_runs_out,
+    sessions_end_with_the_leadership,
+    nothing_is_left_of_a_session_whose_node_died,
+    the_outcome_of_a_lost_commit_is_unknown,
+    a_rollback_leaves_no_trace,
+    a_transaction_over_the_limit_is_refused,
+);

@@ -1,7 +1,8 @@
 //! A follower that needs a snapshot, and whose network fails while it comes.
 
-use crate::divergence::equal;
-use crate::world::{World, rows, simulated, write};
+use super::divergence::equal;
+use super::mode::test_in_both_modes;
+use super::world::{World, rows, simulated, write};
 use sqlrep_core::ReadLevel;
 use sqlrep_node::Node;
 use sqlrep_service::Role;
@@ -30,7 +31,6 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
 
 /// Rule 11: half of the database is there when the network fails; when it is back only the other half comes, though the
 /// leader goes on writing and checkpointing meanwhile.
-#[test]
 fn a_snapshot_goes_on_where_the_network_failed() {
     simulated(async || {
         let mut world = World::begin(41);
@@ -81,7 +81,6 @@ fn a_snapshot_goes_on_where_the_network_failed() {
 }
 
 /// Rule 11: a follower that has been away for a while, and has most of the database, is sent the pages that changed.
-#[test]
 fn a_follower_that_was_away_is_sent_what_changed() {
     simulated(async || {
         let mut world = World::begin(42);
@@ -122,3 +121,8 @@ fn a_follower_that_was_away_is_sent_what_changed() {
         assert_eq!(count.unwrap(), [[Value::Integer(rows_there)]]);
     });
 }
+
+test_in_both_modes!(
+    a_snapshot_goes_on_where_the_network_failed,
+    a_follower_that_was_away_is_sent_what_changed,
+);

@@ -1,14 +1,8 @@
 //! Disk trouble under a whole node. A disk fills up: writes are refused by name before anything fails half way, reads go on,
 //! and writes go on when space is back, without anybody's help. A write, a sync or a read of the log fails: the node says that its
 //! process has to end.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
 
-mod lone;
-
-use lone::{options, start, value};
+use crate::lone::{options, start, value};
 use sqlrep_core::{ReadError, WriteError};
 use sqlrep_disk::{Fault, Loss, Operation, SimulatedDisk};
 use sqlrep_node::{CheckpointPolicy, Failure, Node, NodeError, NodeOptions};

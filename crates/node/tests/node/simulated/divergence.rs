@@ -2,7 +2,8 @@
 //!
 //! Three whole nodes on simulated disks, network and time. What is wrong is put into a data directory while its node is
 //! stopped, so that the product has no part in it.
-use crate::world::{World, rows, simulated, write};
+use super::mode::test_in_both_modes;
+use super::world::{World, rows, simulated, write};
 use sqlrep_core::{NodeId, ReadLevel, WriteError};
 use sqlrep_disk::{Disk, OpenMode, SimulatedDisk};
 use sqlrep_node::Node;
@@ -155,7 +156,6 @@ async fn led_by(world: &World, nodes: &[Node], wanted: usize) {
 
 /// Rules 16 and 31: a database that differs while every hash in it is right is found by the checksums that travel in the
 /// log, whether its node follows or leads; the two others agree, so that one is repaired.
-#[test]
 fn a_node_that_differs_is_found_and_repaired() {
     for (sick, leader) in [(0, 0), (1, 1), (0, 1), (1, 2), (2, 0)] {
         simulated(async || {
@@ -182,7 +182,6 @@ fn a_node_that_differs_is_found_and_repaired() {
 }
 
 /// Rules 11 and 16: a repair brings the pages that differ; the rest of the database stays where it is.
-#[test]
 fn a_repair_brings_only_the_pages_that_differ() {
     let damages: [fn(&SimulatedDisk); 2] = [alter, rot];
     for damage in damages {
@@ -219,7 +218,6 @@ fn a_repair_brings_only_the_pages_that_differ() {
 }
 
 /// Rules 7, 16 and 31: a page that rotted on disk is met by a reader, which gets no answer from it; the node is repaired.
-#[test]
 fn a_node_with_a_rotten_page_is_repaired() {
     for sick in 0..3 {
         simulated(async || {
@@ -237,7 +235,6 @@ fn a_node_with_a_rotten_page_is_repaired() {
 
 /// Without its first page SQLite opens nothing: the node started no more, and called for a new disk. Found by the
 /// simulation.
-#[test]
 fn a_node_whose_first_page_is_rotten_starts_and_is_repaired() {
     simulated(async || {
         let mut world = World::begin(14);
@@ -253,7 +250,6 @@ fn a_node_whose_first_page_is_rotten_starts_and_is_repaired() {
 }
 
 /// A node that was found wrong and stopped before its repair serves nothing after the restart either.
-#[test]
 fn what_a_node_was_found_guilty_of_outlives_it() {
     simulated(async || {
         let mut world = World::begin(13);
@@ -282,3 +278,11 @@ fn what_a_node_was_found_guilty_of_outlives_it() {
         assert!(!is_marked(&world.disks[sick]));
     });
 }
+
+test_in_both_modes!(
+    a_node_that_differs_is_found_and_repaired,
+    a_repair_brings_only_the_pages_that_differ,
+    a_node_with_a_rotten_page_is_repaired,
+    a_node_whose_first_page_is_rotten_starts_and_is_repaired,
+    what_a_node_was_found_guilty_of_outlives_it,
+);

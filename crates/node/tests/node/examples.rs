@@ -1,14 +1,10 @@
 //! The examples do what they tell, on real files and sockets.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
 
-#[path = "../examples/three.rs"]
+#[path = "../../examples/three.rs"]
 #[allow(dead_code, reason = "its main is for those who run it")]
 mod three;
 
-#[path = "../examples/transaction.rs"]
+#[path = "../../examples/transaction.rs"]
 #[allow(dead_code, reason = "its main is for those who run it")]
 mod transaction;
 

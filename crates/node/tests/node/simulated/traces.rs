@@ -1,6 +1,7 @@
 //! Election, writes, power loss of all nodes at once, recovery; twice with one seed, with equal traces.
 
-use crate::world::{World, rows, simulated};
+use super::mode::test_in_both_modes;
+use super::world::{World, rows, simulated};
 use sqlrep_core::ReadLevel;
 use sqlrep_core::memory::RuntimeTimer;
 use sqlrep_disk::Loss;
@@ -79,7 +80,6 @@ fn traced(seed: u64) -> String {
 }
 
 /// What a majority has on disk survives the power loss of all, and one seed gives one history.
-#[test]
 fn three_nodes_lose_power_and_recover_alike_twice() {
     let first = traced(7);
     let second = traced(7);
@@ -89,3 +89,5 @@ fn three_nodes_lose_power_and_recover_alike_twice() {
     }
     assert_eq!(first, second);
 }
+
+test_in_both_modes!(three_nodes_lose_power_and_recover_alike_twice,);

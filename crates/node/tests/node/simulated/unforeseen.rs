@@ -1,0 +1,65 @@
+//! What nobody foresaw while an entry ran: every node meets it, none ends, and all serve again once they know that they are equal.
+//!
+//! The first rules have such a thing: EXPLAIN RELEASE was followed as a RELEASE that SQLite had never run.
+
+use super::mode::test_in_mode;
+use super::world::{World, rows, simulated};
+use sqlrep_core::ReadLevel;
+use sqlrep_node::Node;
+use sqlrep_sql::{Outcome, Request, Rules, SqlError, Statement, Value};
+
+fn poison() -> Request {
+    let texts = ["INSERT INTO t VALUES (7)", "EXPLAIN RELEASE x"];
+    Request {
+        statements: texts.map(Statement::text).into(),
+        transaction: true,
+        ..Request::default()
+    }
+}
+
+async fn count(node: &Node) -> i64 {
+    let rows = rows(node, "SELECT count(*) FROM t", ReadLevel::Linearizable).await;
+    match rows.unwrap()[0][0] {
+        Value::Integer(count) => count,
+        ref other => panic!("{other:?}"),
+    }
+}
+
+fn an_entry_that_fails_inside_everywhere_ends_nobody() {
+    simulated(async || {
+        let mut world = World::begin(36);
+        world.rules_max = Rules::V1;
+        let nodes = world.ready().await;
+        let made = Request::execute("CREATE TABLE t(a)");
+        Box::pin(nodes[0].execute(made)).await.unwrap();
+        for round in 1..=3 {
+            for node in &nodes {
+                let answer = Box::pin(node.execute(poison())).await.unwrap();
+                let inside = matches!(
+                    answer.reply.outcomes.last(),
+                    Some(Outcome::Failed(SqlError { code: 2, .. }))
+                );
+                assert!(inside, "{answer:?}");
+            }
+            let written = Request::execute("INSERT INTO t VALUES (1)");
+            Box::pin(nodes[round - 1].execute(written)).await.unwrap();
+            for node in &nodes {
+                assert_eq!(count(node).await, i64::try_from(round).unwrap());
+            }
+        }
+        for node in nodes {
+            let status = node.status();
+            assert_eq!(status.metrics["internal_errors_total"], 9.0);
+            assert_eq!(status.metrics["state_repairs_total"], 0.0);
+            Box::pin(node.stop()).await;
+        }
+        // The log still holds them.
+        let nodes = world.ready().await;
+        assert_eq!(count(&nodes[0]).await, 3);
+    });
+}
+
+test_in_mode!(
+    statement, Statement:
+    an_entry_that_fails_inside_everywhere_ends_nobody,
+);
