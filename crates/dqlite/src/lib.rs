@@ -29,8 +29,9 @@
 //! client certificates are the only access control.
 #![forbid(unsafe_code)]
 
-mod conversation;
+mod connection;
 mod failure;
+mod handler;
 mod input;
 mod members;
 mod names;
@@ -39,7 +40,6 @@ mod prepared;
 mod request;
 mod response;
 mod server;
-mod talk;
 #[cfg(test)]
 mod tests;
 mod wire;

@@ -2,7 +2,7 @@
 //! steps.
 
 use crate::HranaError;
-use crate::ask::{Batch, BatchStep, Condition};
+use crate::request::{Batch, BatchStep, Condition};
 use crate::result::Step;
 use crate::stream::Stream;
 

@@ -4,7 +4,7 @@
 //! A client that tampers with a baton affects only its own stream, because permissions are checked
 //! on every request.
 
-use crate::temporary::Temporary;
+use crate::temp_tables::Temporary;
 use crate::{HranaError, Limits};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -1,9 +1,9 @@
 //! An emulated SQLite connection for other protocols whose clients stay connected, such as dqlite.
 
+use crate::classify::{self, Kind};
 use crate::parameters::names;
 use crate::result::Column;
 use crate::stream::Stream;
-use crate::text::{self, Kind};
 use crate::{Hrana, HranaError, Rights};
 use sqlrep_sql::{Parameter, Statement, Value};
 
@@ -44,7 +44,7 @@ pub struct Counted {
 /// Splits `sql` into statements, skipping those that contain only comments. Each item is a slice of
 /// `sql`.
 pub fn statements(sql: &str) -> impl Iterator<Item = &str> {
-    text::statements(sql)
+    classify::statements(sql)
 }
 
 /// Returns the number of parameters in a statement.
@@ -110,7 +110,7 @@ impl Connection<'_> {
         if !self.stream.is_autocommit() {
             let text =
                 "query_only can't be changed within a transaction; commit or roll back first";
-            return Err(HranaError::sqlite(crate::run::ERROR, text));
+            return Err(HranaError::sqlite(crate::execute::ERROR, text));
         }
         self.stream.rights.write = !read_only;
         Ok(())
@@ -129,6 +129,6 @@ impl Connection<'_> {
             let ended = self.stream.roll_back().await;
             tracing::debug!(?ended, "connection reset; rolled back its open transaction");
         }
-        self.stream.rest.temporary = crate::temporary::Temporary::default();
+        self.stream.rest.temporary = crate::temp_tables::Temporary::default();
     }
 }

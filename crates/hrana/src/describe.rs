@@ -11,11 +11,11 @@
 //! | others | no columns; EXPLAIN checks that the statement compiles |
 
 use crate::HranaError;
+use crate::classify::{Change, Kind, only};
+use crate::execute::done;
 use crate::parameters::names;
 use crate::result::{Column, Description, Done};
-use crate::run::done;
 use crate::stream::Stream;
-use crate::text::{Change, Kind, only};
 use sqlrep_sql::{Parameter, Request, Shape, Statement, Value, tokens};
 
 impl Stream<'_> {

@@ -10,10 +10,10 @@
 //! The HTTP server must send the content type unchanged, without adding a charset, because clients
 //! compare the whole header.
 
-use crate::ask::{Asked, Batch, Kind, Pipeline, Single, read};
 use crate::baton::Rest;
-use crate::socket::unknown;
+use crate::request::{Asked, Batch, Kind, Pipeline, Single, read};
 use crate::stream::Stream;
+use crate::websocket::unknown;
 use crate::{Hrana, HranaError, Rights, offload, render};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;

@@ -27,36 +27,36 @@
 //! The crate is independent of sockets, HTTP headers, users and the replication mode.
 #![forbid(unsafe_code)]
 
-mod ask;
+mod atomic_batch;
 mod batch;
 mod baton;
+mod classify;
 mod codes;
 mod connection;
 mod describe;
 mod error;
+mod execute;
 mod http;
 mod offload;
 mod parameters;
 mod render;
-mod repeat;
+mod request;
 mod result;
-mod run;
-mod socket;
+mod retry;
 mod stream;
-mod talk;
-mod temporary;
+mod temp_tables;
 #[cfg(test)]
 mod tests;
-mod text;
 mod transaction;
-mod whole;
+mod websocket;
+mod ws_session;
 
 pub use connection::{Connection, Counted, Ran, parameters, statements};
 pub use error::HranaError;
 pub use http::{Answer, PATHS};
 pub use offload::{OFFLOAD_BYTES_MIN, offload};
 pub use result::Column;
-pub use socket::{Door, accept_key, subprotocol};
+pub use websocket::{Door, accept_key, subprotocol};
 
 use sqlrep_env::Entropy;
 use sqlrep_service::{Admin, Database};

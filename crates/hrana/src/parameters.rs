@@ -2,7 +2,7 @@
 //! (<https://sqlite.org/lang_expr.html#varparam>), and matches the arguments to them.
 
 use crate::HranaError;
-use crate::ask::{NamedArg, Sent, Stmt};
+use crate::request::{NamedArg, Sent, Stmt};
 use sqlrep_sql::{Parameter, tokens};
 
 /// Largest parameter number that SQLite allows (`SQLITE_MAX_VARIABLE_NUMBER`).

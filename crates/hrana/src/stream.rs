@@ -3,10 +3,10 @@
 //! Invariant: dropping a stream rolls back its open transaction, unless the client may retry the
 //! current request.
 
-use crate::ask::{Asked, Kind, Seen};
 use crate::baton::{Rest, Texts};
-use crate::repeat::Repeatable;
+use crate::request::{Asked, Kind, Seen};
 use crate::result::{Description, Done, Step};
+use crate::retry::Repeatable;
 use crate::{Hrana, HranaError, Rights};
 use sqlrep_core::{EntryId, LogIndex, ReadBound, ReadLevel};
 use sqlrep_service::{End, QueryOptions, Role, SessionError};
@@ -193,12 +193,12 @@ impl<'a> Stream<'a> {
 
     /// Runs the statements in `sql` one at a time, stopping at the first error.
     async fn sequence(&mut self, sql: &str) -> Result<(), HranaError> {
-        let mut statements = crate::text::statements(sql);
+        let mut statements = crate::classify::statements(sql);
         while let Some(statement) = statements.next() {
-            let stmt = crate::ask::Stmt {
+            let stmt = crate::request::Stmt {
                 sql: Some(statement.to_owned()),
                 want_rows: Some(false),
-                ..crate::ask::Stmt::default()
+                ..crate::request::Stmt::default()
             };
             match self.execute(stmt).await {
                 Ok(_) => {}

@@ -3,5 +3,5 @@
 
 mod fixture;
 mod http;
-mod socket;
 mod transactions;
+mod websocket;

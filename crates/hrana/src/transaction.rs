@@ -6,10 +6,10 @@
 
 use crate::HranaError;
 use crate::baton::Transaction;
+use crate::classify::Kind;
+use crate::execute::{ERROR, Sending, done, done_alone, switch};
 use crate::result::Done;
-use crate::run::{ERROR, Sending, done, done_alone, switch};
 use crate::stream::Stream;
-use crate::text::Kind;
 use sqlrep_core::{LogIndex, WriteError};
 use sqlrep_service::{CallNumber, End, SessionError, SessionId, SessionOptions};
 use sqlrep_sql::{Begin, Outcome, Request, Shape, SqlError, Statement};

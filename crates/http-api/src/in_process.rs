@@ -3,7 +3,7 @@
 //! A request takes the same path as one that hyper has parsed from a loopback connection.
 
 use crate::Api;
-use crate::front::Front;
+use crate::router::Front;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response};

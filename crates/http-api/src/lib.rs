@@ -34,51 +34,25 @@
 //! rqlite.
 #![forbid(unsafe_code)]
 
-mod admission;
-mod body;
-mod browser;
-mod callers;
-mod check;
-mod console;
-mod data;
-mod date;
-mod durable;
-mod duration;
-mod eager;
-mod files;
-mod front;
-mod held;
-mod hrana;
-mod idle;
+mod access;
+mod admin;
+mod format;
 mod in_process;
-mod json;
-mod key;
-mod members;
-mod metrics;
+mod monitoring;
 mod options;
-mod outcome;
-mod params;
-mod parse;
-mod queue;
-mod render;
-mod rewritten;
+mod request;
+mod response;
+mod router;
 mod routes;
-mod secured;
 mod server;
-mod sessions;
-mod settings;
-mod stall;
-mod status;
+mod sql;
 #[cfg(test)]
 mod tests;
-mod upgrade;
-mod upkeep;
-mod vars;
 
-pub use callers::CallerLimits;
-pub use duration::parse as duration;
+pub use access::client_limits::CallerLimits;
+pub use format::duration::parse as duration;
 pub use in_process::InProcess;
 pub use options::{Api, Options};
-pub use queue::QueueOptions;
 pub use server::{HEAD_BYTES_MAX, Server};
+pub use sql::queue::QueueOptions;
 pub use sqlrep_access::Tls;

@@ -3,13 +3,13 @@
 //! The table is a macro invocation so that the handlers become the arms of a `match`. Function
 //! pointers would require a boxed future, and thus an allocation, for every request.
 
-use crate::callers::Visit;
-use crate::front::{Call, Front};
-use crate::outcome::{Refusal, Response, plain};
-use crate::{
-    body, check, console, data, files, hrana, members, metrics, queue, rewritten, sessions,
-    settings, status, upkeep, vars,
-};
+use crate::access::client_limits::Visit;
+use crate::admin::{backup, checkpoint, members, settings};
+use crate::monitoring::{check, console, metrics, status, vars};
+use crate::request::body;
+use crate::response::{Refusal, Response, plain};
+use crate::router::{Call, Front};
+use crate::sql::{hrana, queue, rewrite, sessions, statements};
 use Access::{CheckedByHandler, Needs, NeedsByMethod};
 use PathPattern::{Exact, OneOf, Prefix};
 use bytes::Bytes;
@@ -147,18 +147,18 @@ routes! {
         Execute(Prefix("/db/execute"), POST, Needs(&[Execute])) =>
             match call.params.has("queue") {
                 true => queue::accept(front, call, &body, reservation).await,
-                false => data::execute(front, call, &body).await,
+                false => statements::execute(front, call, &body).await,
             },
         Query(Prefix("/db/query"), GET_POST, Needs(&[Query])) =>
-            data::query(front, call, &body).await,
+            statements::query(front, call, &body).await,
         Request(Prefix("/db/request"), POST, Needs(&[Query, Execute])) =>
-            data::request(front, call, &body).await,
+            statements::request(front, call, &body).await,
         Sessions(Prefix(sessions::PATH), POST_DELETE, Needs(&[Query, Execute])) =>
             sessions::answer(front, call, &body).await,
         Sql(Prefix("/db/sql"), GET_POST, Needs(&[Query])) =>
-            rewritten::answer(front, call, &body).await,
+            rewrite::answer(front, call, &body).await,
         Backup(Prefix("/db/backup"), GET, Needs(&[Backup])) =>
-            files::backup(front, call).await,
+            backup::backup(front, call).await,
 
         Ready(Prefix("/readyz"), GET, Needs(&[Ready])) =>
             members::ready(front, call).await,
@@ -190,9 +190,9 @@ routes! {
             Exact("/settings"), GET_POST, NeedsByMethod { post: &[LeaderOps], other: &[Status] }
         ) => settings::answer(front, call, &body).await,
         Snapshot(Exact("/snapshot"), POST, Needs(&[Snapshot])) =>
-            upkeep::snapshot(front).await,
+            checkpoint::snapshot(front).await,
         Reap(Exact("/reap"), POST, Needs(&[Snapshot])) =>
-            upkeep::reap(front, call).await,
+            checkpoint::reap(front, call).await,
 
         Console(Prefix("/console/"), GET_HEAD, Needs(&[Ui])) =>
             console::answer(call),
@@ -208,9 +208,9 @@ routes! {
         Hrana(OneOf(&sqlrep_hrana::PATHS), ANY, CheckedByHandler) =>
             Ok(Box::pin(hrana::answer(front, call, body, visit)).await),
         Load(Prefix("/db/load"), POST, Needs(&[Load])) =>
-            files::load(front, call, body, false).await,
+            backup::load(front, call, body, false).await,
         Boot(Exact("/boot"), POST, Needs(&[Load])) =>
-            files::load(front, call, body, true).await,
+            backup::load(front, call, body, true).await,
         Pprof(Prefix("/debug/pprof"), ANY, Needs(&[Status])) =>
             Err(Refusal::NotBuilt("/debug/pprof")),
     }

@@ -1,7 +1,7 @@
 //! Tests of the whole API against a mock database. They check the responses and the calls that
 //! reach the database.
 
-mod admission;
+mod auth;
 mod browser;
 mod fixture;
 mod hrana;

@@ -11,12 +11,12 @@
 //! Verifying a hash takes tens of milliseconds and 19 MiB. Concurrent verifications are therefore
 //! limited, and a verified password is cached as an HMAC whose key exists only in this process.
 
-mod admitted;
-mod book;
+mod cache;
+mod file;
 mod password;
 
-pub use admitted::Admitted;
-pub use book::Permission;
+pub use cache::Admitted;
+pub use file::Permission;
 pub use password::hashed;
 
 use crate::AccessError;
@@ -25,7 +25,7 @@ use base64::Engine;
 use base64::alphabet;
 use base64::engine::general_purpose::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use book::Book;
+use file::Book;
 use password::Checked;
 use ring::hmac;
 use sqlrep_env::Entropy;

@@ -1,7 +1,7 @@
 //! Password hashing and constant-time verification, with a cache that avoids hashing a correct
 //! password again.
 
-use super::book::Book;
+use super::file::Book;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use argon2::{Argon2, PasswordHash};
 use ring::hmac;

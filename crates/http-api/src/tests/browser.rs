@@ -1,6 +1,6 @@
 //! Cross-origin and DNS rebinding requests from browsers.
 
-use super::admission::guarded;
+use super::auth::guarded;
 use super::fixture::Serve;
 use sqlrep_service::mock::Mock;
 

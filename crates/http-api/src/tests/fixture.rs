@@ -1,6 +1,6 @@
 //! Serves the HTTP API over the service mock.
 
-use crate::front::Front;
+use crate::router::Front;
 use crate::{Api, Options};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};

@@ -1,6 +1,6 @@
 //! Hrana over the HTTP port: routing, content types and authorization.
 
-use super::admission::guarded;
+use super::auth::guarded;
 use super::fixture::Serve;
 use serde_json::Value;
 use sqlrep_service::mock::{Call, Mock, rows, text};

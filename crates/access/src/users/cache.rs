@@ -1,0 +1,52 @@
+//! Caches a connection's last successful authorization. Most connections repeat the same
+//! credentials for the same kind of request.
+//!
+//! Invariant: a cached decision is reused only for the same header, the same permissions and the
+//! same version of the users file. Rejections aren't cached.
+
+use super::file::Book;
+use super::{Credentials, Permission, Users};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use subtle::ConstantTimeEq;
+
+/// The last successful authorization on one connection.
+#[derive(Default)]
+pub struct Admitted(Mutex<Option<Verdict>>);
+
+struct Verdict {
+    /// The version of the users file. The weak reference keeps a later version from reusing its
+    /// address.
+    book: Weak<Book>,
+    header: Box<[u8]>,
+    needs: &'static [Permission],
+}
+
+impl Admitted {
+    fn last(&self) -> MutexGuard<'_, Option<Verdict>> {
+        // Poisoning is harmless: the value is replaced in a single assignment.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether the credentials in an `Authorization` header grant all of `needs`. This is a
+    /// cached form of [`Users::allow`].
+    pub async fn allows(&self, users: &Users, header: &[u8], needs: &'static [Permission]) -> bool {
+        let book = Arc::downgrade(&users.book.get());
+        let is_same = |last: &Verdict| {
+            // Compare in constant time, because a proxy sends the requests of many users over one
+            // connection.
+            let is_same_header: bool = last.header.ct_eq(header).into();
+            is_same_header && last.needs == needs && last.book.ptr_eq(&book)
+        };
+        if self.last().as_ref().is_some_and(is_same) {
+            return true;
+        }
+        let who = Credentials::of_header(header);
+        let allowed = users.allow(who.as_ref(), needs).await;
+        *self.last() = allowed.then(|| Verdict {
+            book,
+            header: header.into(),
+            needs,
+        });
+        allowed
+    }
+}

@@ -1,0 +1,5 @@
+//! Integration tests of TLS and user authentication.
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
+
+mod tls;
+mod users;

@@ -1,0 +1,141 @@
+//! `/db/backup`, `/db/load` and `/boot`: streaming download and upload of a whole database.
+//!
+//! If a backup fails midway, the connection is closed before the end of the body, so a client can't
+//! mistake a truncated backup for a complete one. An upload isn't buffered in memory, so only the
+//! node's disk space limits its size.
+
+use crate::response::{Answered, OUTCOME, Refusal, Response, empty, json};
+use crate::router::{Call, Front, tell_cluster, tell_index};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::stream;
+use http_body_util::{BodyExt, Either, StreamBody};
+use hyper::StatusCode;
+use hyper::body::{Body, Frame};
+use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
+use sqlrep_service::{BackupFormat, BackupOptions, FileError, LoadOptions, Pieces};
+use std::io;
+use std::pin::Pin;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Adapts a request body to a stream of chunks.
+struct Sent<B> {
+    body: Pin<Box<B>>,
+    /// Maximum time to wait for the next chunk.
+    idle_max: Duration,
+}
+
+#[async_trait]
+impl<B> Pieces for Sent<B>
+where
+    B: Body<Data = Bytes> + Send,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    async fn next(&mut self) -> Result<Option<Bytes>, String> {
+        loop {
+            let frame = timeout(self.idle_max, self.body.frame()).await;
+            let frame = frame.map_err(|_| "timed out reading the request body".to_owned())?;
+            let Some(frame) = frame else {
+                return Ok(None);
+            };
+            let broken =
+                |error: B::Error| format!("failed to read the request body: {}", error.into());
+            if let Ok(piece) = frame.map_err(broken)?.into_data() {
+                return Ok(Some(piece));
+            }
+        }
+    }
+}
+
+pub(crate) async fn backup(front: &Front, call: &Call<'_>) -> Result<Response, Refusal> {
+    front.redirect(call).await?;
+    let is_sql = call
+        .params
+        .get("fmt")
+        .is_some_and(|format| format.eq_ignore_ascii_case("sql"));
+    let names = call.params.get("tables").unwrap_or_default().split(',');
+    let names = names.map(str::trim).filter(|name| !name.is_empty());
+    let options = BackupOptions {
+        format: if is_sql {
+            BackupFormat::Sql
+        } else {
+            BackupFormat::Sqlite
+        },
+        tables: names.map(str::to_owned).collect(),
+        vacuum: call.params.has("vacuum"),
+        compress: call.params.has("compress"),
+        local: call.params.has("noleader"),
+        wait_max: front.members_timeout(call),
+    };
+    let backup = front.api.admin.backup(options).await?;
+    let pieces = stream::try_unfold(backup.pieces, |mut pieces| async move {
+        let piece = pieces.next().await.map_err(io::Error::other)?;
+        Ok::<_, io::Error>(piece.map(|piece| (Frame::data(piece), pieces)))
+    });
+    let body: Answered = Either::Right(BodyExt::boxed_unsync(StreamBody::new(pieces)));
+    let mut response = Response::new(body);
+    let content_type = match is_sql {
+        true => "application/sql",
+        false => "application/octet-stream",
+    };
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    if let Some(bytes) = backup.bytes {
+        headers.insert(CONTENT_LENGTH, HeaderValue::from(bytes));
+    }
+    tell_index(&mut response, backup.index.into());
+    tell_cluster(&mut response, front.api.admin.cluster());
+    front.served_by(&mut response, None);
+    Ok(response)
+}
+
+/// Loads the request body into the database. `only_file` is set for `/boot`, which accepts only
+/// SQLite files and returns an empty body.
+pub(crate) async fn load<B>(
+    front: &Front,
+    call: &Call<'_>,
+    body: B,
+    only_file: bool,
+) -> Result<Response, Refusal>
+where
+    B: Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    front.redirect(call).await?;
+    let file = Box::new(Sent {
+        body: Box::pin(body),
+        idle_max: front.api.options.body_timeout,
+    });
+    let options = LoadOptions {
+        only_file,
+        ..LoadOptions::default()
+    };
+    let (results, outcome, index) = match front.api.admin.load(file, options).await {
+        Ok(loaded) => {
+            let results = match loaded.statements {
+                None => serde_json::json!([]),
+                Some(_) => serde_json::json!([{}]),
+            };
+            (results, "committed", Some(loaded.index))
+        }
+        Err(FileError::Statement(error)) => {
+            (serde_json::json!([{ "error": error }]), "failed", None)
+        }
+        Err(error) => return Err(error.into()),
+    };
+    let mut response = if only_file {
+        empty(StatusCode::OK)
+    } else {
+        let answer = serde_json::json!({ "results": results });
+        json(answer.to_string().into_bytes(), call.pretty())
+    };
+    let headers = response.headers_mut();
+    headers.insert(OUTCOME, HeaderValue::from_static(outcome));
+    if let Some(index) = index {
+        tell_index(&mut response, index.into());
+        tell_cluster(&mut response, front.api.admin.cluster());
+    }
+    front.served_by(&mut response, None);
+    Ok(response)
+}

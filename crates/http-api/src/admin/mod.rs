@@ -1,0 +1,6 @@
+//! Handlers that administer the cluster and its database.
+
+pub(crate) mod backup;
+pub(crate) mod checkpoint;
+pub(crate) mod members;
+pub(crate) mod settings;

@@ -1,0 +1,7 @@
+//! Handlers that report the state of a node or the cluster.
+
+pub(crate) mod check;
+pub(crate) mod console;
+pub(crate) mod metrics;
+pub(crate) mod status;
+pub(crate) mod vars;

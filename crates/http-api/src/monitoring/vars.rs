@@ -1,0 +1,87 @@
+//! `/debug/vars`: the counters that have an equivalent in rqlite, under rqlite's expvar names. All
+//! other metrics are in `/metrics`.
+
+use crate::response::{Response, json};
+use crate::router::{Call, Front};
+use serde_json::{Value, json};
+use sqlrep_env::memory;
+use sqlrep_service::Status;
+
+pub(crate) fn answer(front: &Front, call: &Call<'_>) -> Response {
+    let mut all = all(front, &front.api.admin.status());
+    if let Some(key) = call.params.get("key") {
+        let one = all.get(key).cloned().unwrap_or(Value::Null);
+        all = json!({ key: one });
+    }
+    let mut text = all.to_string().into_bytes();
+    text.push(b'\n');
+    json(text, call.pretty())
+}
+
+/// Returns the number of observations in a latency histogram.
+fn times(status: &Status, name: &str) -> u64 {
+    let histogram = status.histograms.get(name);
+    histogram
+        .and_then(|histogram| histogram.counts.last().copied())
+        .unwrap_or(0)
+}
+
+fn all(front: &Front, status: &Status) -> Value {
+    let counted = |name: &str| status.metrics.get(name).copied().unwrap_or(0.0);
+    let [waiting, failed] = front.queue.counts();
+    let arguments = std::env::args_os().map(|word| hide_secret(&word.to_string_lossy()));
+    let arguments: Vec<String> = arguments.collect();
+    json!({
+        "cmdline": arguments,
+        "memstats": { "Sys": memory::resident_of(std::process::id()) },
+        "http": {
+            "executions": times(status, "write_seconds"),
+            "queries": times(status, "query_seconds"),
+        },
+        "store": {
+            "num_snapshots": counted("checkpoints_total"),
+            "num_restores": counted("state_repairs_total"),
+        },
+        "db": {
+            "execute_transactions": counted("proposed_requests_total"),
+        },
+        "queue": { "waiting": waiting, "failed": failed },
+    })
+}
+
+/// Hides the whole value of a command-line argument that may hold a secret: a URL with a user or
+/// with parameters, or JSON. This crate doesn't know the binary's flags, so it goes by syntax. That
+/// makes it stricter than the backup crate's `redact_url`, which knows that its input is a URL.
+fn hide_secret(argument: &str) -> String {
+    const MARKS: [char; 3] = ['@', '?', '{'];
+    if !argument.contains(MARKS) {
+        return argument.to_owned();
+    }
+    match argument.split_once('=') {
+        Some((flag, _)) if flag.starts_with('-') && !flag.contains(MARKS) => {
+            format!("{flag}=[redacted]")
+        }
+        _ => "[redacted]".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_line_is_shown_without_secrets() {
+        for (argument, shown) in [
+            ("--backup=sftp://ann:hush@host/a", "--backup=[redacted]"),
+            ("sftp://ann:hush=1@host/a", "[redacted]"),
+            ("s3://bucket?secret-access-key=hush", "[redacted]"),
+            (
+                r#"-disco-config={"token":"hush"}"#,
+                "-disco-config=[redacted]",
+            ),
+            ("--backup=s3://bucket/app", "--backup=s3://bucket/app"),
+        ] {
+            assert_eq!(hide_secret(argument), shown);
+        }
+    }
+}

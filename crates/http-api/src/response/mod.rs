@@ -1,0 +1,348 @@
+//! Builds responses, and maps every outcome to its status code, headers and message.
+//!
+//! | outcome | status | `X-Sqlrep-Outcome` |
+//! | --- | --- | --- |
+//! | write executed; SQL errors are in the results | 200 | `committed`; `failed` if no effect |
+//! | retried write whose response wasn't stored | 200 with `error` | `committed` |
+//! | write may or may not have been executed | 200 with `error` | `unknown` |
+//! | not executed, can be retried | 503, 429, 408; 200 if stale | `refused` |
+//! | transaction conflict, can be retried as a whole | 409 | `refused` |
+//! | not executed, a retry would fail too | 400, 409, 413 | `refused` |
+//! | idempotency key belongs to another request | 422 | `refused` |
+//! | unknown session | 404 | `refused` |
+//! | session has ended | 410 | `refused`, `committed` or `unknown` |
+//! | redirect to the leader | 301 | `refused` |
+//!
+//! Invariant: a statement with an ambiguous outcome never gets a 5xx, because clients retry on 5xx.
+//! `Admin` calls are safe to repeat, so their errors are 500, as in rqlite.
+
+pub(crate) mod budget;
+pub(crate) mod render;
+
+use crate::format::json;
+use crate::router::tell_index;
+use bytes::Bytes;
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{Either, Full};
+use hyper::StatusCode;
+use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER};
+use sqlrep_core::{ReadError, Retry, WriteError};
+use sqlrep_service::{AdminError, End, FileError, SessionError};
+use std::io;
+
+/// A response body, either buffered or streamed.
+pub(crate) type Answered = Either<Full<Bytes>, UnsyncBoxBody<Bytes, io::Error>>;
+
+/// An HTTP response.
+pub(crate) type Response = hyper::Response<Answered>;
+
+/// Header that reports whether a request took effect.
+pub(crate) const OUTCOME: HeaderName = HeaderName::from_static("x-sqlrep-outcome");
+
+const NOSNIFF: HeaderName = HeaderName::from_static("x-content-type-options");
+
+/// An error that prevents a request from returning results.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub(crate) enum Refusal {
+    /// The parameters or the body are invalid.
+    #[error("{0}")]
+    BadRequest(String),
+    /// A bad request for which rqlite sends no message.
+    #[error("")]
+    BadRequestSilent,
+    #[error("")]
+    NoSuchPath,
+    /// An rqlite endpoint that sqlrep doesn't implement.
+    #[error("{0} is not available in this release of sqlrep")]
+    NotBuilt(&'static str),
+    /// Authentication failed or a permission is missing. The response doesn't reveal which.
+    #[error("")]
+    Unauthorized,
+    /// The route doesn't accept the request's method.
+    #[error("")]
+    MethodNotAllowed,
+    /// The body exceeds the size limit.
+    #[error(
+        "the request body is longer than the limit of {limit} bytes; use /db/load for files of \
+         any size"
+    )]
+    BodyTooLarge { limit: usize },
+    /// The client's address exceeded its request rate limit.
+    #[error("rate limit exceeded: too many requests per second from this address; try again later")]
+    TooMany,
+    /// The memory budget for request bodies is exhausted.
+    #[error("too many bytes of requests are in flight; try again later")]
+    BodiesFull,
+    /// A query's response doesn't fit in the memory budget for responses.
+    #[error("response memory limit reached; try again later, or request fewer rows")]
+    AnswersFull,
+    /// The request has too many statements and parameters.
+    #[error("more than {limit} statements and parameters")]
+    TooManyItems { limit: usize },
+    /// The body arrived too slowly.
+    #[error("timed out reading the request body")]
+    BodyTimeout,
+    /// The wait for a queued write timed out.
+    #[error("timed out waiting for the queued write; it is still queued and will be executed")]
+    QueueTimeout,
+    /// The body was truncated or malformed.
+    #[error("failed to read the request body: {0}")]
+    BodyBroken(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// The client asked to be redirected to the leader, which is at this URL.
+    #[error("the leader is at {0}")]
+    Elsewhere(String),
+    /// The cluster has no leader.
+    #[error("leader not found")]
+    NoLeader,
+    /// The cluster has a leader, but its HTTP address is unknown.
+    #[error("leader not found")]
+    LeaderUnreachable,
+    #[error(transparent)]
+    Write(#[from] WriteError),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Session(SessionError),
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// An `Admin` call failed. `call` names the operation in the message.
+    #[error("{call}: {source}")]
+    Admin {
+        call: &'static str,
+        /// The cause of the failure.
+        source: AdminError,
+    },
+}
+
+impl From<SessionError> for Refusal {
+    fn from(error: SessionError) -> Self {
+        match error {
+            SessionError::Write(error) => Self::Write(error),
+            SessionError::Read(error) => Self::Read(error),
+            error => Self::Session(error),
+        }
+    }
+}
+
+impl Refusal {
+    /// Returns whether the request can be retried.
+    pub(crate) fn retry(&self) -> Retry {
+        match self {
+            Self::Write(error) => error.retry(),
+            Self::Read(error) => error.retry(),
+            Self::Session(error) => error.retry(),
+            Self::File(error) => error.retry(),
+            Self::Admin { source, .. } => source.retry(),
+            Self::BodyTimeout | Self::BodyBroken(_) | Self::BodiesFull | Self::AnswersFull => {
+                Retry::Safe
+            }
+            Self::NoLeader | Self::LeaderUnreachable => Retry::Safe,
+            Self::TooMany => Retry::Safe,
+            Self::QueueTimeout => Retry::Ambiguous,
+            _ => Retry::Useless,
+        }
+    }
+
+    pub(crate) fn status(&self) -> StatusCode {
+        match self {
+            Self::NoSuchPath | Self::NotBuilt(_) => StatusCode::NOT_FOUND,
+            Self::Unauthorized => StatusCode::UNAUTHORIZED,
+            Self::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
+            Self::BodyTooLarge { .. } | Self::TooManyItems { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::TooMany | Self::BodiesFull | Self::AnswersFull => StatusCode::TOO_MANY_REQUESTS,
+            Self::BodyTimeout | Self::QueueTimeout => StatusCode::REQUEST_TIMEOUT,
+            Self::Elsewhere(_) => StatusCode::MOVED_PERMANENTLY,
+            Self::NoLeader => StatusCode::SERVICE_UNAVAILABLE,
+            Self::LeaderUnreachable => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::Write(error) => of_write(error),
+            Self::Read(error) => of_read(error),
+            Self::Session(error) => of_session(error),
+            Self::File(error) => of_file(error),
+            Self::Admin { source, .. } => of_admin(source),
+            Self::BadRequest(_) | Self::BadRequestSilent | Self::BodyBroken(_) => {
+                StatusCode::BAD_REQUEST
+            }
+        }
+    }
+}
+
+fn of_write(error: &WriteError) -> StatusCode {
+    match (error, error.retry()) {
+        (WriteError::Overloaded, _) => StatusCode::TOO_MANY_REQUESTS,
+        (WriteError::TooLarge { .. }, _) => StatusCode::PAYLOAD_TOO_LARGE,
+        (WriteError::Conflict, _) => StatusCode::CONFLICT,
+        (WriteError::KeyReused, _) => StatusCode::UNPROCESSABLE_ENTITY,
+        (WriteError::ReplyNotKept { .. }, _) => StatusCode::OK,
+        (_, Retry::Ambiguous) => StatusCode::OK,
+        (_, Retry::Safe) => StatusCode::SERVICE_UNAVAILABLE,
+        (_, Retry::Useless) => StatusCode::BAD_REQUEST,
+    }
+}
+
+fn of_read(error: &ReadError) -> StatusCode {
+    match error {
+        ReadError::Stale => StatusCode::OK,
+        ReadError::Overloaded => StatusCode::TOO_MANY_REQUESTS,
+        ReadError::OtherCluster { .. } => StatusCode::CONFLICT,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    }
+}
+
+fn of_session(error: &SessionError) -> StatusCode {
+    match error {
+        SessionError::NotFound => StatusCode::NOT_FOUND,
+        SessionError::Ended(_) => StatusCode::GONE,
+        SessionError::ReadOnly | SessionError::Open(_) | SessionError::Outdated => {
+            StatusCode::CONFLICT
+        }
+        SessionError::Full { .. } => StatusCode::TOO_MANY_REQUESTS,
+        SessionError::TooLong { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+        SessionError::Write(error) => of_write(error),
+        SessionError::Read(error) => of_read(error),
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    }
+}
+
+fn of_file(error: &FileError) -> StatusCode {
+    match (error, error.retry()) {
+        (FileError::Conflict, _) => StatusCode::CONFLICT,
+        (FileError::Busy, _) => StatusCode::TOO_MANY_REQUESTS,
+        (_, Retry::Ambiguous) => StatusCode::OK,
+        (_, Retry::Safe) => StatusCode::SERVICE_UNAVAILABLE,
+        (_, Retry::Useless) => StatusCode::BAD_REQUEST,
+    }
+}
+
+fn of_admin(error: &AdminError) -> StatusCode {
+    match error {
+        AdminError::NoLeader => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+/// Builds the response for an error.
+pub(crate) fn refused(refusal: &Refusal, pretty: bool) -> Response {
+    let status = refusal.status();
+    let mut response = match refusal {
+        Refusal::BadRequestSilent
+        | Refusal::NoSuchPath
+        | Refusal::Unauthorized
+        | Refusal::MethodNotAllowed => empty(status),
+        Refusal::Elsewhere(location) => redirect(status, location),
+        Refusal::Admin {
+            source: AdminError::NoLeader,
+            ..
+        } => text(status, "leader not found"),
+        Refusal::Admin {
+            call,
+            source: AdminError::UnknownNode(_),
+        } => text(status, &format!("{call}: node not found in cluster")),
+        Refusal::Write(WriteError::ReplyNotKept { at }) => {
+            let mut response = json(render::not_kept(&refusal.to_string()), pretty);
+            tell_index(&mut response, at.index.into());
+            response
+        }
+        _ if status == StatusCode::OK => json(render::error(&refusal.to_string()), pretty),
+        _ => text(status, &refusal.to_string()),
+    };
+    let headers = response.headers_mut();
+    let outcome = match refusal.retry() {
+        _ if matches!(
+            refusal,
+            Refusal::Write(WriteError::ReplyNotKept { .. })
+                | Refusal::Session(SessionError::Ended(End::Committed(_)))
+        ) =>
+        {
+            "committed"
+        }
+        Retry::Ambiguous => "unknown",
+        Retry::Safe | Retry::Useless => "refused",
+    };
+    headers.insert(OUTCOME, HeaderValue::from_static(outcome));
+    if matches!(status.as_u16(), 429 | 503) {
+        headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+    }
+    response
+}
+
+/// Returns the `X-Sqlrep-Outcome` value for a write that was executed. `failed` means that the
+/// write changed nothing.
+pub(crate) fn of_write_effect(failed: bool) -> HeaderValue {
+    HeaderValue::from_static(if failed { "failed" } else { "committed" })
+}
+
+/// Number of headers in the response to an authenticated write. Reserving them in advance avoids
+/// rehashing the header map.
+const HEADERS_USUAL: usize = 12;
+
+pub(crate) fn with_body(status: StatusCode, body: Bytes, content_type: &'static str) -> Response {
+    let mut response = Response::new(Either::Left(Full::new(body)));
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.reserve(HEADERS_USUAL);
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
+
+/// Builds a response without a body.
+pub(crate) fn empty(status: StatusCode) -> Response {
+    let mut response = Response::new(Either::Left(Full::default()));
+    *response.status_mut() = status;
+    response
+}
+
+/// Builds a plain-text error response, as Go's `http.Error` does.
+fn text(status: StatusCode, message: &str) -> Response {
+    let mut response = plain(status, format!("{message}\n"));
+    response
+        .headers_mut()
+        .insert(NOSNIFF, HeaderValue::from_static("nosniff"));
+    response
+}
+
+pub(crate) fn plain(status: StatusCode, text: String) -> Response {
+    with_body(status, text.into(), "text/plain; charset=utf-8")
+}
+
+/// Builds the response for a static file of the console.
+pub(crate) fn file(text: &'static str, content_type: &'static str) -> Response {
+    let mut response = with_body(
+        StatusCode::OK,
+        Bytes::from_static(text.as_bytes()),
+        content_type,
+    );
+    response
+        .headers_mut()
+        .insert(NOSNIFF, HeaderValue::from_static("nosniff"));
+    response
+}
+
+pub(crate) fn json(compact: Vec<u8>, pretty: bool) -> Response {
+    json_as_is(laid_out(compact, pretty).into())
+}
+
+/// Indents compact JSON if the client asked for `pretty`.
+pub(crate) fn laid_out(compact: Vec<u8>, pretty: bool) -> Vec<u8> {
+    if pretty {
+        json::indented(&compact)
+    } else {
+        compact
+    }
+}
+
+/// Builds a response from JSON that is already formatted.
+pub(crate) fn json_as_is(body: Bytes) -> Response {
+    with_body(StatusCode::OK, body, "application/json; charset=utf-8")
+}
+
+/// Builds a redirect. A location that is not a valid header value is treated as an unreachable
+/// leader.
+fn redirect(status: StatusCode, location: &str) -> Response {
+    let Ok(location) = HeaderValue::from_str(location) else {
+        return refused(&Refusal::LeaderUnreachable, false);
+    };
+    let mut response = with_body(status, Bytes::new(), "application/json; charset=utf-8");
+    response.headers_mut().insert(LOCATION, location);
+    response
+}

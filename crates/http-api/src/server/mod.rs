@@ -1,0 +1,189 @@
+//! The HTTP server, which serves each connection in its own task.
+//!
+//! A connection that exceeds a connection limit gets 503 and is closed without being read.
+//!
+//! Invariants:
+//!
+//! 1. A connection that is idle, or slow to send its request headers, is closed after
+//!    `header_timeout`.
+//! 2. A connection whose client stops reading the response is closed after `write_timeout`.
+//! 3. After [`Server::stop`] returns, no request is running and no WebSocket is open.
+
+mod eager_poll;
+mod tls;
+mod websocket;
+mod write_timeout;
+
+use crate::access::browser::BrowserPolicy;
+use crate::access::client_limits::Visit;
+use crate::router::Front;
+use crate::{Api, Options};
+use eager_poll::eagerly;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use sqlrep_service::{ClientProtocol, Listener, Metric, ShutdownSignal};
+use std::borrow::Cow;
+use std::convert::Infallible;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tls::Opened;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use websocket::Upgrade;
+use write_timeout::Stall;
+
+/// Maximum size of a request line and its headers, which is also the size of the read buffer.
+pub const HEAD_BYTES_MAX: usize = 64 << 10;
+
+const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: text/plain; charset=utf-8\r\nRetry-After: 1\r\n\
+X-Sqlrep-Outcome: refused\r\nContent-Length: 21\r\nConnection: close\r\n\r\ntoo many connections\n";
+
+/// A running HTTP server. Dropping it closes all connections immediately.
+pub struct Server {
+    listener: Listener,
+    front: Arc<Front>,
+}
+
+impl Server {
+    /// Starts serving on a bound socket.
+    ///
+    /// # Panics
+    ///
+    /// Panics if called outside a tokio runtime.
+    #[must_use]
+    pub fn start(listener: TcpListener, api: Api) -> Self {
+        Self::start_with_hosts(listener, api, &[])
+    }
+
+    /// Like [`start`](Self::start), with additional host names that browsers may use. By default, a
+    /// server on a loopback address without authentication accepts browsers only as `localhost` or
+    /// by IP address. `*` allows all names.
+    ///
+    /// # Panics
+    ///
+    /// Panics if called outside a tokio runtime.
+    #[must_use]
+    pub fn start_with_hosts(listener: TcpListener, api: Api, hosts: &[String]) -> Self {
+        let local_addr = listener
+            .local_addr()
+            .expect("a bound socket has a local address");
+        let mut front = Front::new(api, local_addr);
+        front.browsers = BrowserPolicy::new(&front.api.options, local_addr, hosts);
+        let front = Arc::new(front);
+        Self {
+            listener: Listener::start(listener, front.clone()),
+            front,
+        }
+    }
+
+    /// Returns the address that the server listens on.
+    #[must_use]
+    pub fn local_addr(&self) -> SocketAddr {
+        self.listener.local_addr()
+    }
+
+    /// Returns the metrics that `/metrics` exports.
+    #[must_use]
+    pub fn measured(&self) -> Vec<Metric> {
+        self.front.measured()
+    }
+
+    /// Stops accepting queued writes and flushes the queue, giving up after `wait_max`. Call this
+    /// while the node can still write.
+    pub async fn end_queue(&self, wait_max: Duration) {
+        self.front.queue.close(wait_max).await;
+    }
+
+    /// Stops accepting connections, waits up to `drain_max` for requests in flight, and then aborts
+    /// the rest. The outcome of an aborted write is unknown to its client, as with any lost
+    /// response.
+    pub async fn stop(self, drain_max: Duration) {
+        self.listener.stop(drain_max).await;
+    }
+}
+
+impl ClientProtocol for Front {
+    const NAME: &'static str = "HTTP";
+
+    type Permit = Visit;
+
+    fn connections_max(&self) -> usize {
+        self.api.options.connections_max
+    }
+
+    fn admit(&self, address: IpAddr) -> Option<Visit> {
+        self.callers.enter(address)
+    }
+
+    fn rejection(&self) -> Cow<'static, [u8]> {
+        FULL.into()
+    }
+
+    fn serve(
+        self: Arc<Self>,
+        stream: TcpStream,
+        visit: Visit,
+        draining: ShutdownSignal,
+    ) -> impl Future<Output = ()> + Send + 'static {
+        serve(stream, visit, self, draining)
+    }
+}
+
+async fn serve(stream: TcpStream, visit: Visit, front: Arc<Front>, mut draining: ShutdownSignal) {
+    if let Err(error) = stream.set_nodelay(true) {
+        tracing::debug!(%error, "failed to set TCP_NODELAY; responses may be delayed");
+    }
+    let opened = tokio::select! {
+        opened = tls::open(stream, &front.api.options) => opened,
+        () = draining.wait() => None,
+    };
+    match opened {
+        Some(Opened::Plain(stream)) => answer(stream, visit, front, draining).await,
+        Some(Opened::Encrypted(stream)) => Box::pin(answer(*stream, visit, front, draining)).await,
+        None => {}
+    }
+}
+
+/// Serves the requests of one connection in sequence.
+async fn answer(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    visit: Visit,
+    front: Arc<Front>,
+    mut draining: ShutdownSignal,
+) {
+    let io = TokioIo::new(Stall::new(stream, front.api.options.write_timeout));
+    let builder = builder(&front.api.options);
+    let upgrade = Upgrade::default();
+    let service = service_fn(|mut request| {
+        let (front, visit, upgrade) = (&front, &visit, &upgrade);
+        async move {
+            Ok::<_, Infallible>(match upgrade.answer(front, &mut request) {
+                Some(response) => response,
+                None => front.answer(request, visit).await,
+            })
+        }
+    });
+    let mut connection = std::pin::pin!(builder.serve_connection(io, service).with_upgrades());
+    let ended = tokio::select! {
+        ended = eagerly(connection.as_mut()) => ended,
+        () = draining.wait() => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    match ended {
+        Ok(()) => Box::pin(upgrade.talk(&front, draining)).await,
+        Err(error) => tracing::debug!(%error, "HTTP connection failed"),
+    }
+}
+
+fn builder(options: &Options) -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder
+        .timer(TokioTimer::new())
+        .header_read_timeout(options.header_timeout)
+        .max_buf_size(HEAD_BYTES_MAX);
+    builder
+}

@@ -1,0 +1,101 @@
+//! WebSocket upgrades on the HTTP port for libSQL's Hrana protocol, and authentication of WebSocket
+//! clients.
+
+use crate::access::auth::Admission;
+use crate::response::{Response, empty, with_body};
+use crate::router::Front;
+use async_trait::async_trait;
+use hyper::header::{
+    CONNECTION, HeaderName, HeaderValue, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY,
+    SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, UPGRADE,
+};
+use hyper::upgrade::OnUpgrade;
+use hyper::{HeaderMap, Method, Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use sqlrep_access::Credentials;
+use sqlrep_hrana::{Answer, Door, Rights, accept_key, subprotocol};
+use sqlrep_service::ShutdownSignal;
+use std::sync::{Mutex, PoisonError};
+
+/// A connection's pending WebSocket upgrade, which takes effect after its last HTTP response.
+#[derive(Default)]
+pub(crate) struct Upgrade(Mutex<Option<OnUpgrade>>);
+
+fn text<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
+    headers.get(name)?.to_str().ok()
+}
+
+impl Upgrade {
+    /// Returns the response to a WebSocket upgrade request, or `None` for any other request.
+    pub(crate) fn answer<B>(&self, front: &Front, request: &mut Request<B>) -> Option<Response> {
+        let headers = request.headers();
+        let asks =
+            text(headers, &UPGRADE).is_some_and(|word| word.eq_ignore_ascii_case("websocket"));
+        if !asks || request.method() != Method::GET || request.uri().path() != "/" {
+            return None;
+        }
+        if let Some(rejection) = front.browsers.reject(headers) {
+            return Some(rejection);
+        }
+        let key = headers.get(SEC_WEBSOCKET_KEY);
+        let (Some(key), Some("13")) = (key, text(headers, &SEC_WEBSOCKET_VERSION)) else {
+            let mut response = empty(StatusCode::UPGRADE_REQUIRED);
+            response
+                .headers_mut()
+                .insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+            return Some(response);
+        };
+        let accepted = HeaderValue::from_str(&accept_key(key.as_bytes())).ok()?;
+        let spoken = text(headers, &SEC_WEBSOCKET_PROTOCOL)
+            .map(subprotocol)
+            .transpose();
+        let spoken = match spoken {
+            Ok(spoken) => spoken,
+            Err(error) => {
+                let answer = Answer::refused(400, "VERSION_UNKNOWN", &error.to_string());
+                return Some(with_body(
+                    StatusCode::BAD_REQUEST,
+                    answer.body,
+                    answer.content_type,
+                ));
+            }
+        };
+        let mut response = empty(StatusCode::SWITCHING_PROTOCOLS);
+        let told = response.headers_mut();
+        told.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+        told.insert(UPGRADE, HeaderValue::from_static("websocket"));
+        told.insert(SEC_WEBSOCKET_ACCEPT, accepted);
+        if let Some(spoken) = spoken {
+            told.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(spoken));
+        }
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(hyper::upgrade::on(request));
+        Some(response)
+    }
+
+    /// If the connection was upgraded, serves the WebSocket until the client closes it or the
+    /// server shuts down.
+    pub(crate) async fn talk(&self, front: &Front, mut draining: ShutdownSignal) {
+        let upgrade = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let Some(upgrade) = upgrade else {
+            return;
+        };
+        match upgrade.await {
+            Ok(socket) => {
+                let talk =
+                    front
+                        .hrana
+                        .converse(TokioIo::new(socket), &front.admission, draining.wait());
+                talk.await;
+            }
+            Err(error) => tracing::debug!(%error, "WebSocket upgrade failed"),
+        }
+    }
+}
+
+#[async_trait]
+impl Door for Admission {
+    async fn rights(&self, token: Option<&str>) -> Option<Rights> {
+        let who = token.and_then(Credentials::of_token);
+        Self::rights(self, who.as_ref()).await
+    }
+}

@@ -1,0 +1,9 @@
+//! Handlers that run SQL.
+
+pub(crate) mod durable;
+pub(crate) mod empty_statements;
+pub(crate) mod hrana;
+pub(crate) mod queue;
+pub(crate) mod rewrite;
+pub(crate) mod sessions;
+pub(crate) mod statements;

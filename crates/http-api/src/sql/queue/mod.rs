@@ -1,0 +1,362 @@
+//! `/db/execute?queue`: writes that are acknowledged before they are executed, and replicated in
+//! batches in the order of their arrival.
+//!
+//! ```text
+//!   requests ─► this node's queue ─► a batch of independent requests ─► one log entry
+//!                                     └─ retried until each request has a result (`batch`)
+//! ```
+//!
+//! Each request is executed once, even across a leader change, with its own transaction, limits and
+//! idempotency key. With `wait` the response reports its outcome. Without `wait`, a node that shuts
+//! down gracefully writes its queue first, and a node that is killed loses it.
+
+mod batch;
+
+use crate::request::{idempotency, parse};
+use crate::response::{OUTCOME, Refusal, Response, json, of_write_effect};
+use crate::router::{Call, Front};
+use crate::sql::durable;
+use batch::{Batch, Completion};
+use serde_json::{Value, json};
+use sqlrep_core::{IdempotencyKey, LogIndex, WriteError};
+use sqlrep_env::Share;
+use sqlrep_service::{Admin, Database, Role};
+use sqlrep_sql::Request;
+use std::collections::hash_map::RandomState;
+use std::hash::{BuildHasher, Hasher};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// Bounds of the exponential backoff between attempts that make no progress.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+
+/// Maximum total body size of one batch. A larger request forms its own batch.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// Hard limit on the number of requests in one batch. A batch's short-lived idempotency keys must
+/// be a small fraction of the keys that the cluster remembers.
+const BATCH_REQUESTS_MAX: usize = 4096;
+
+/// Options for queued writes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueueOptions {
+    /// Capacity of the queue in requests. Further requests wait for a free slot. Default: 1024, as
+    /// in rqlite.
+    pub requests_max: usize,
+    /// Maximum number of requests in one batch. Default: 128.
+    pub batch_requests_max: usize,
+    /// Maximum time to wait for more requests before a batch is written. Default: 50 ms.
+    pub gather_max: Duration,
+    /// Whether each request is a transaction, as if it had the `transaction` parameter. Default false.
+    pub transaction: bool,
+}
+
+impl Default for QueueOptions {
+    fn default() -> Self {
+        Self {
+            requests_max: 1024,
+            batch_requests_max: 128,
+            gather_max: Duration::from_millis(50),
+            transaction: false,
+        }
+    }
+}
+
+/// A queued request.
+struct Queued {
+    number: u64,
+    request: Request,
+    /// The client's `Idempotency-Key`.
+    key: Option<IdempotencyKey>,
+    bytes: usize,
+    /// Memory reserved for the request body, released on drop.
+    _share: Share,
+    /// Channel to the client, if it waits for the result.
+    done: Option<oneshot::Sender<Result<Completion, WriteError>>>,
+}
+
+enum State {
+    /// Nothing has been queued yet, so the writer task hasn't started.
+    Idle,
+    Running(mpsc::Sender<Queued>, JoinHandle<()>),
+    Closed,
+}
+
+#[derive(Default)]
+struct Counts {
+    waiting: AtomicU64,
+    failed: AtomicU64,
+}
+
+/// A node's write queue.
+pub(crate) struct Queue {
+    database: Arc<dyn Database>,
+    options: QueueOptions,
+    state: Mutex<State>,
+    /// The most recent sequence number. It is initialized from the node's start time, so that the
+    /// numbers keep increasing across restarts.
+    next: Mutex<u64>,
+    counts: Arc<Counts>,
+    pub(crate) name: u64,
+}
+
+/// Returns a random number that distinguishes this process's idempotency keys from those of other
+/// processes.
+fn drawn() -> u64 {
+    RandomState::new().build_hasher().finish()
+}
+
+impl Queue {
+    pub(crate) fn new(database: Arc<dyn Database>, options: QueueOptions, began_ms: u64) -> Self {
+        Self {
+            database,
+            options,
+            state: Mutex::new(State::Idle),
+            next: Mutex::new(began_ms.saturating_mul(1_000_000)),
+            counts: Arc::default(),
+            name: drawn(),
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        // Poisoning is harmless: no update under this lock can panic halfway.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the queue's sender, starting the writer task on first use.
+    fn sender(&self, admin: &Arc<dyn Admin>) -> Result<mpsc::Sender<Queued>, WriteError> {
+        let mut state = self.state();
+        if let State::Idle = *state {
+            let (sender, queued) = mpsc::channel(self.options.requests_max);
+            let writer = Writer {
+                database: self.database.clone(),
+                admin: admin.clone(),
+                options: self.options.clone(),
+                counts: self.counts.clone(),
+                name: self.name,
+                committed: LogIndex::default(),
+            };
+            *state = State::Running(sender, tokio::spawn(writer.run(queued)));
+        }
+        match &*state {
+            State::Running(sender, _) => Ok(sender.clone()),
+            _ => Err(WriteError::Stopped),
+        }
+    }
+
+    /// Stops accepting requests and writes the queued ones. Gives up after `wait_max`.
+    pub(crate) async fn close(&self, wait_max: Duration) {
+        let before = std::mem::replace(&mut *self.state(), State::Closed);
+        let State::Running(sender, mut task) = before else {
+            return;
+        };
+        drop(sender);
+        if timeout(wait_max, &mut task).await.is_err() {
+            task.abort();
+            let lost = self.counts.waiting.load(Ordering::Relaxed);
+            tracing::warn!(lost, "failed to flush the write queue before shutdown");
+        }
+    }
+
+    pub(crate) fn status(&self) -> Value {
+        let next = *self.next.lock().unwrap_or_else(PoisonError::into_inner);
+        json!({ "_default": {
+            "max_size": self.options.requests_max,
+            "batch_size": self.options.batch_requests_max,
+            "timeout": crate::format::duration::text(self.options.gather_max),
+            "sequence_number": next,
+        }})
+    }
+
+    /// Returns the number of queued requests and the number of failures.
+    pub(crate) fn counts(&self) -> [u64; 2] {
+        [&self.counts.waiting, &self.counts.failed].map(|count| count.load(Ordering::Relaxed))
+    }
+}
+
+/// Handles `/db/execute?queue`.
+pub(crate) async fn accept(
+    front: &Front,
+    call: &Call<'_>,
+    body: &[u8],
+    share: Share,
+) -> Result<Response, Refusal> {
+    durable::is_asked(front, call)?;
+    let waits = call.params.has("wait");
+    let statements = match parse::statements(body, front.api.options.items_max) {
+        // An empty body with `wait` waits for the requests that are already queued.
+        Err(Refusal::BadRequest(_)) if waits && body.trim_ascii().is_empty() => Vec::new(),
+        parsed => parsed?,
+    };
+    let queue = &front.queue;
+    let request = Request {
+        statements,
+        transaction: queue.options.transaction || call.params.has("transaction"),
+        ..Request::default()
+    };
+    let key = idempotency::of(call)?;
+    front.api.database.check_limits(&request)?;
+    if !call.params.has("noleader") && !leader_is_known(front) {
+        return Err(Refusal::NoLeader);
+    }
+    let until = Instant::now() + front.members_timeout(call);
+    let sender = queue.sender(&front.api.admin)?;
+    let room = timeout_at(until, sender.reserve()).await;
+    let room = room.map_err(|_| WriteError::Overloaded)?;
+    let room = room.map_err(|_| WriteError::Stopped)?;
+    let (done, written) = oneshot::channel();
+    let number = {
+        let mut next = queue.next.lock().unwrap_or_else(PoisonError::into_inner);
+        *next += 1;
+        queue.counts.waiting.fetch_add(1, Ordering::Relaxed);
+        room.send(Queued {
+            number: *next,
+            request,
+            key,
+            bytes: body.len(),
+            _share: share,
+            done: waits.then_some(done),
+        });
+        *next
+    };
+    let mut body = json!({ "results": [], "sequence_number": number });
+    if !waits {
+        return Ok(json(body.to_string().into_bytes(), call.pretty()));
+    }
+    let written = timeout_at(until, written).await;
+    let written = written.map_err(|_| Refusal::QueueTimeout)?;
+    let stopped = |_| WriteError::Unknown {
+        cause: "the node stopped before the queued write had a result".to_owned(),
+    };
+    let completion = written.map_err(stopped)??;
+    if let Some(error) = completion.errors.into_iter().next() {
+        body["error"] = error.into();
+    }
+    let mut response = json(body.to_string().into_bytes(), call.pretty());
+    let outcome = of_write_effect(completion.failed);
+    response.headers_mut().insert(OUTCOME, outcome);
+    Ok(response)
+}
+
+fn leader_is_known(front: &Front) -> bool {
+    let admin = &front.api.admin;
+    admin.role() == Role::Leader || admin.status().leader.is_some()
+}
+
+/// The task that drains the queue.
+struct Writer {
+    database: Arc<dyn Database>,
+    admin: Arc<dyn Admin>,
+    options: QueueOptions,
+    counts: Arc<Counts>,
+    name: u64,
+    /// The newest entry that this queue has written; the node may not have applied it yet.
+    committed: LogIndex,
+}
+
+impl Writer {
+    async fn run(mut self, mut queued: mpsc::Receiver<Queued>) {
+        let mut left: Option<Queued> = None;
+        loop {
+            let first = match left.take() {
+                None => queued.recv().await,
+                left => left,
+            };
+            let Some(first) = first else { return };
+            let mut batch = vec![first];
+            left = self.gather(&mut batch, &mut queued).await;
+            self.write(batch).await;
+        }
+    }
+
+    /// Adds queued requests to `batch` until it is full or the batching delay expires. Returns a
+    /// request that was received but didn't fit, which starts the next batch.
+    async fn gather(
+        &self,
+        batch: &mut Vec<Queued>,
+        queued: &mut mpsc::Receiver<Queued>,
+    ) -> Option<Queued> {
+        let until = Instant::now() + self.options.gather_max;
+        let (mut bytes, mut client_waits) = (0, false);
+        while batch.len() < self.options.batch_requests_max.min(BATCH_REQUESTS_MAX) {
+            let last = batch.last()?;
+            bytes += last.bytes;
+            client_waits |= last.done.is_some();
+            let next = match client_waits {
+                true => queued.try_recv().ok()?,
+                false => timeout_at(until, queued.recv()).await.ok().flatten()?,
+            };
+            if bytes + next.bytes > BATCH_BYTES_MAX {
+                return Some(next);
+            }
+            batch.push(next);
+        }
+        None
+    }
+
+    /// Writes a batch, retrying until every request has a result.
+    async fn write(&mut self, requests: Vec<Queued>) {
+        let mut batch = Batch::new(requests, self.name, self.known_index());
+        let mut pause = PAUSE_MIN;
+        loop {
+            while let Some((queued, result)) = batch.pop_finished() {
+                self.report(queued, result);
+            }
+            let writes = batch.next_attempt();
+            if writes.is_empty() {
+                return;
+            }
+            let results = self.database.execute_batch(writes).await;
+            let entries = results
+                .iter()
+                .flatten()
+                .filter_map(|done| done.answer.entry);
+            self.committed = entries.fold(self.committed, |max, entry| max.max(entry.index));
+            match batch.record(results, || self.known_index()) {
+                Ok(()) => pause = PAUSE_MIN,
+                Err(error) => {
+                    if pause == PAUSE_MAX {
+                        tracing::info!(%error, "failed to write queued requests; retrying");
+                    }
+                    tokio::time::sleep(pause).await;
+                    pause = (pause * 2).min(PAUSE_MAX);
+                }
+            }
+        }
+    }
+
+    /// Returns a log index that precedes every future attempt.
+    fn known_index(&self) -> LogIndex {
+        let applied = self.admin.status().log.applied;
+        applied.map_or(self.committed, |entry| entry.index.max(self.committed))
+    }
+
+    /// Logs and counts failures, which a client without `wait` never sees.
+    fn report(&self, queued: Queued, result: Result<Completion, WriteError>) {
+        let number = queued.number;
+        let failures = match &result {
+            Ok(Completion { errors, .. }) => {
+                if let Some(error) = errors.first() {
+                    let count = errors.len();
+                    tracing::warn!(number, count, %error, "statements of queued writes failed");
+                }
+                errors.len() as u64
+            }
+            Err(error) => {
+                tracing::warn!(number, %error, "a queued write failed");
+                1
+            }
+        };
+        self.counts.failed.fetch_add(failures, Ordering::Relaxed);
+        self.counts.waiting.fetch_sub(1, Ordering::Relaxed);
+        if let Some(done) = queued.done {
+            // The client may have timed out.
+            done.send(result).ok();
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! `/db/sql`: shows how each statement would be rewritten before replication.
+//!
+//! Unlike rqlite, sqlrep never rewrites SQL, because it replicates the time and the random seed
+//! alongside the statement. The endpoint therefore returns each statement unchanged, or its syntax
+//! error.
+
+use crate::request::parse;
+use crate::response::{Refusal, Response, json};
+use crate::router::{Call, Front};
+use hyper::Method;
+use serde_json::{Value, json};
+use sqlrep_core::{ReadBound, ReadLevel};
+use sqlrep_service::QueryOptions;
+use sqlrep_sql::{Outcome, Request, Shape, Statement};
+
+/// Fragments of SQLite's parser errors. Other errors, such as a missing table, aren't reported.
+const UNREADABLE: [&str; 3] = ["syntax error", "unrecognized token", "incomplete input"];
+
+pub(crate) async fn answer(
+    front: &Front,
+    call: &Call<'_>,
+    body: &[u8],
+) -> Result<Response, Refusal> {
+    let statements = match (call.method == Method::GET, call.params.get("q")) {
+        (true, Some(sql)) => vec![Statement::text(sql)],
+        (true, None) => return Err(Refusal::BadRequest("query not specified".to_owned())),
+        (false, _) => parse::statements(body, front.api.options.items_max)?,
+    };
+    let explained = statements.iter().map(|statement| {
+        let sql = format!("EXPLAIN {}", statement.sql);
+        Statement::text(sql)
+    });
+    let request = Request {
+        statements: explained.collect(),
+        transaction: false,
+        shape: Shape::Query,
+        qualify_columns: false,
+        replay: None,
+    };
+    let options = QueryOptions {
+        level: ReadLevel::None,
+        bound: ReadBound::default(),
+        run_max: None,
+    };
+    let answer = front.api.database.query(request, options).await?;
+    let results = statements.iter().zip(&answer.reply.outcomes).map(told);
+    let results: Vec<Value> = results.collect();
+    let all = json!({ "results": results }).to_string();
+    Ok(json(all.into_bytes(), call.pretty()))
+}
+
+fn told((statement, outcome): (&Statement, &Outcome)) -> Value {
+    let original = &statement.sql;
+    match outcome {
+        Outcome::Failed(error) if UNREADABLE.iter().any(|text| error.message.contains(text)) => {
+            json!({ "original": original, "error": error.message })
+        }
+        _ => json!({ "original": original, "rewritten": original }),
+    }
+}

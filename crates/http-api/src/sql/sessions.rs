@@ -1,0 +1,263 @@
+//! `/v1/sessions`: interactive transactions. The path contains the session id, and any node accepts
+//! requests for any session.
+//!
+//! | request | response |
+//! | --- | --- |
+//! | `POST /v1/sessions` | 201 `{"session":"…"}` |
+//! | `POST /v1/sessions/{s}/statements` | same body and response as `/db/request` |
+//! | `POST /v1/sessions/{s}/commit` | `{"raft_index":N}` |
+//! | `POST /v1/sessions/{s}/rollback` | `{}` |
+//! | `DELETE /v1/sessions/{s}` | 204, unless the session was or may have been committed |
+//!
+//! This module is stateless. The sessions are kept by [`Sessions`](sqlrep_service::Sessions).
+
+use crate::request::parse;
+use crate::response::render;
+use crate::response::{OUTCOME, Refusal, Response, empty, json};
+use crate::router::{Call, Front, tell_index};
+use crate::sql::durable;
+use crate::sql::statements;
+use hyper::header::HeaderValue;
+use hyper::{Method, StatusCode};
+use serde_json::{Map, Value, json as object};
+use sqlrep_core::ReadLevel;
+use sqlrep_service::{
+    QueryOptions, SESSION_IDLE, SESSION_MAX, SESSION_TOTAL, SessionError, SessionId, SessionOptions,
+};
+use sqlrep_sql::{Begin, Outcome, Reply, Request, Shape, uses_fail};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Path prefix of the session endpoints.
+pub(crate) const PATH: &str = "/v1/sessions";
+
+enum Asked {
+    Open,
+    Run(SessionId),
+    Commit(SessionId),
+    Rollback(SessionId),
+    Delete(SessionId),
+}
+
+impl Asked {
+    fn of(call: &Call<'_>) -> Result<Self, Refusal> {
+        let post = call.method == Method::POST;
+        let rest = call.path.strip_prefix(PATH).unwrap_or_default();
+        if rest.is_empty() {
+            return post.then_some(Self::Open).ok_or(Refusal::MethodNotAllowed);
+        }
+        let rest = rest.strip_prefix('/').ok_or(Refusal::NoSuchPath)?;
+        let (name, what) = match rest.split_once('/') {
+            Some((name, what)) => (name, Some(what)),
+            None => (rest, None),
+        };
+        let session = || {
+            let read = name.parse::<SessionId>();
+            read.map_err(|_| Refusal::Session(SessionError::NotFound))
+        };
+        match what {
+            None if post => Err(Refusal::MethodNotAllowed),
+            None => session().map(Self::Delete),
+            Some("statements" | "commit" | "rollback") if !post => Err(Refusal::MethodNotAllowed),
+            Some("statements") => session().map(Self::Run),
+            Some("commit") => session().map(Self::Commit),
+            Some("rollback") => session().map(Self::Rollback),
+            Some(_) => Err(Refusal::NoSuchPath),
+        }
+    }
+}
+
+pub(crate) async fn answer(
+    front: &Front,
+    call: &Call<'_>,
+    body: &[u8],
+) -> Result<Response, Refusal> {
+    let sessions = &front.api.database;
+    match Asked::of(call)? {
+        Asked::Open => open(front, call, body).await,
+        Asked::Run(session) => run(front, call, body, session).await,
+        Asked::Commit(session) => {
+            let is_durable = durable::is_asked(front, call)?;
+            let committed = sessions.commit(session).await?;
+            let index = u64::from(committed.at);
+            let mut body = object!({ "raft_index": index });
+            if is_durable && let Some(why) = durable::missing(front, call, Some(committed.at)).await
+            {
+                body["error"] = why.into();
+            }
+            let mut response = json(body.to_string().into_bytes(), call.pretty());
+            durable::tell(front, &mut response);
+            tell_index(&mut response, index);
+            told(&mut response, "committed");
+            Ok(response)
+        }
+        Asked::Rollback(session) => {
+            sessions.rollback(session).await?;
+            Ok(json(b"{}".to_vec(), call.pretty()))
+        }
+        Asked::Delete(session) => {
+            sessions.rollback(session).await?;
+            Ok(empty(StatusCode::NO_CONTENT))
+        }
+    }
+}
+
+fn told(response: &mut Response, outcome: &'static str) {
+    let outcome = HeaderValue::from_static(outcome);
+    response.headers_mut().insert(OUTCOME, outcome);
+}
+
+async fn open(front: &Front, call: &Call<'_>, body: &[u8]) -> Result<Response, Refusal> {
+    let (options, is_private) = options(front, call, body)?;
+    let database = &front.api.database;
+    let session = match is_private {
+        true => database.open_private(options).await?,
+        false => database.open(options).await?,
+    };
+    let body = format!("{{\"session\":\"{}\"}}", session.token());
+    let mut response = json(body.into_bytes(), call.pretty());
+    *response.status_mut() = StatusCode::CREATED;
+    Ok(response)
+}
+
+async fn run(
+    front: &Front,
+    call: &Call<'_>,
+    body: &[u8],
+    session: SessionId,
+) -> Result<Response, Refusal> {
+    let started = Instant::now();
+    if call.params.has("transaction") {
+        let text = "the transaction parameter is not allowed in a session, which is already a \
+             transaction; use SAVEPOINT instead";
+        return Err(Refusal::BadRequest(text.to_owned()));
+    }
+    let request = Request {
+        statements: parse::statements(body, front.api.options.items_max)?,
+        shape: Shape::Request,
+        qualify_columns: call.params.has("qualify_columns"),
+        ..Request::default()
+    };
+    let texts = || request.statements.iter().map(|statement| &*statement.sql);
+    let is_atomic =
+        texts().all(|sql| sqlrep_hrana::statements(sql).nth(1).is_none() && !uses_fail(sql));
+    let reply = front.api.database.run(session, request).await?;
+    let (format, took) = (statements::format(call, true), started.elapsed());
+    let envelope = render::Envelope {
+        took: format.timings.then_some(took),
+        ..render::Envelope::default()
+    };
+    let failed = reply.all_failed() && is_atomic && !may_keep_changes(front, &reply).await;
+    let bytes = statements::reply_bytes(&reply);
+    let render = move || render::reply(&reply, format, envelope);
+    // If the response is dropped, the statements have still been executed. The client must then end
+    // the transaction, because it hasn't seen their results.
+    let mut response = statements::respond(front, call, bytes, render)
+        .await
+        .ok_or_else(statements::untold)?;
+    if failed {
+        told(&mut response, "failed");
+    }
+    Ok(response)
+}
+
+/// Returns whether an `ON CONFLICT FAIL` clause in the schema may have kept some changes of a
+/// failed statement.
+async fn may_keep_changes(front: &Front, reply: &Reply) -> bool {
+    let violates = |outcome: &Outcome| matches!(outcome, Outcome::Failed(error) if error.is_constraint_violation());
+    if !reply.outcomes.iter().any(violates) {
+        return false;
+    }
+    let request = Request::query("SELECT sql FROM sqlite_schema WHERE instr(lower(sql), 'fail')");
+    let options = QueryOptions {
+        level: ReadLevel::None,
+        ..QueryOptions::linearizable()
+    };
+    let Ok(answer) = front.api.database.query(request, options).await else {
+        return true;
+    };
+    answer.reply.outcomes.iter().any(|outcome| match outcome {
+        Outcome::Rows(rows) => {
+            let mut values = rows.values.iter().flatten();
+            values.any(|value| matches!(value, sqlrep_sql::Value::Text(sql) if uses_fail(sql)))
+        }
+        _ => true,
+    })
+}
+
+/// Parses the session options from the body. Also returns whether the session is private
+/// (optimistic).
+fn options(front: &Front, call: &Call<'_>, body: &[u8]) -> Result<(SessionOptions, bool), Refusal> {
+    let fields = fields(body)?;
+    let named = |name: &str| fields.get(name).filter(|value| !value.is_null());
+    let read = statements::query_options(front, call);
+    let not_bool = || bad("private must be true or false");
+    let is_private = named("private").map_or(Ok(false), |it| it.as_bool().ok_or_else(not_bool))?;
+    let options = SessionOptions {
+        begin: named("begin").map_or(Ok(Begin::Deferred), begin)?,
+        level: named("level").map_or(Ok(read.level), level)?,
+        bound: read.bound,
+        idle_max: named("idle_ms").map_or(Ok(SESSION_IDLE), |it| millis("idle_ms", it))?,
+        total_max: named("total_ms").map_or(Ok(SESSION_TOTAL), |it| millis("total_ms", it))?,
+    };
+    Ok((options, is_private))
+}
+
+fn bad(text: impl Into<String>) -> Refusal {
+    Refusal::BadRequest(text.into())
+}
+
+/// Parses the body as a JSON object. An empty body is treated as an empty object.
+fn fields(body: &[u8]) -> Result<Map<String, Value>, Refusal> {
+    const NAMES: [&str; 5] = ["begin", "level", "idle_ms", "total_ms", "private"];
+    if body.iter().all(u8::is_ascii_whitespace) {
+        return Ok(Map::new());
+    }
+    let read = serde_json::from_slice::<Value>(body);
+    let Value::Object(fields) = read.map_err(|error| bad(format!("invalid JSON body: {error}")))?
+    else {
+        return Err(bad(
+            "the body must be an object, such as {\"begin\":\"deferred\"}",
+        ));
+    };
+    match fields.keys().find(|name| !NAMES.contains(&name.as_str())) {
+        None => Ok(fields),
+        Some(_) => Err(bad(format!(
+            "unknown field in the body; valid fields are {}",
+            NAMES.join(", ")
+        ))),
+    }
+}
+
+fn begin(value: &Value) -> Result<Begin, Refusal> {
+    match value.as_str() {
+        Some("deferred") => Ok(Begin::Deferred),
+        Some("immediate") => Ok(Begin::Immediate),
+        Some("read") => Ok(Begin::Read),
+        _ => Err(bad("begin must be \"deferred\", \"immediate\" or \"read\"")),
+    }
+}
+
+fn level(value: &Value) -> Result<ReadLevel, Refusal> {
+    match value.as_str() {
+        Some("none") => Ok(ReadLevel::None),
+        Some("weak") => Ok(ReadLevel::Weak),
+        Some("linearizable") => Ok(ReadLevel::Linearizable),
+        Some("strong") => Ok(ReadLevel::Strong),
+        Some("auto") => Ok(ReadLevel::Auto),
+        _ => Err(bad(
+            "level must be \"none\", \"weak\", \"linearizable\", \"strong\" or \"auto\"",
+        )),
+    }
+}
+
+fn millis(name: &str, value: &Value) -> Result<Duration, Refusal> {
+    let max =
+        u64::try_from(SESSION_MAX.as_millis()).expect("an hour in milliseconds fits in 64 bits");
+    match value.as_u64() {
+        Some(millis) if (1..=max).contains(&millis) => Ok(Duration::from_millis(millis)),
+        _ => Err(bad(format!(
+            "{name} must be a whole number of milliseconds from 1 to {max}"
+        ))),
+    }
+}
